@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use clap::Parser;
+use clap::{Parser, ValueEnum};
 use georepl::storage::fault::{Fault, FaultTransport};
 use georepl::storage::wire::{Limits, Protocol, TcpConfig};
 use georepl::storage::{
@@ -25,13 +25,16 @@ use serde_json::Value;
 /// Each entry is on three bookies and acknowledged when two have it, with 5,000 entries or 16 MiB unconfirmed. Appends go
 /// to bookies that keep nothing, a process of this program, and to real ones, which do not sync; reads are in order, 1,000
 /// entries a call. The processor time is that of the client's process. The Java client warms up first; its processes are
-/// started for each turn. A recovery finds entries of 1 KiB on three bookies of which none is known to be confirmed; Java's
-/// is the median of the second half of its runs.
+/// started for each turn. A recovery finds entries of 1 KiB on three bookies of which none is known to be confirmed; a turn
+/// is the median of the last 10 of 20. A turn of appends to real bookies ends early at 1 GiB, and so does its warm-up.
 #[derive(Debug, Parser)]
 #[command(
-    after_help = "Example:\n  TMPDIR=/dev/shm cargo run --release -p georepl-benches --features interop --bin bookkeeper -- --sizes 1024\n\nIt needs a JDK 17 and Maven."
+    after_help = "Example:\n  TMPDIR=/dev/shm cargo run --release -p georepl-benches --features interop --bin bookkeeper -- --sizes 1024\n\nIt needs a JDK 17, Maven, and 12 GB in TMPDIR."
 )]
 struct Arguments {
+    /// What is measured
+    #[arg(long, value_delimiter = ',', default_value = "null,real,read,recovery")]
+    only: Vec<Part>,
     /// Sizes of payloads, in bytes
     #[arg(long, value_delimiter = ',', default_values_t = [100, 1024, 65_536])]
     sizes: Vec<usize>,
@@ -58,6 +61,29 @@ struct Arguments {
     null_bookies: Option<String>,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Part {
+    /// Appends to bookies that keep nothing
+    Null,
+    /// Appends to real bookies
+    Real,
+    /// Reads, by an entry a request and by batches
+    Read,
+    /// Recoveries
+    Recovery,
+}
+
+impl Part {
+    fn steps(self, arguments: &Arguments) -> usize {
+        let cases = match self {
+            Self::Null | Self::Real => PROTOCOLS.len() * arguments.sizes.len(),
+            Self::Read => READS.len(),
+            Self::Recovery => arguments.unconfirmed.len(),
+        };
+        cases * arguments.rounds
+    }
+}
+
 #[tokio::main]
 async fn main() -> Result<(), Failed> {
     let arguments = Arguments::parse();
@@ -72,16 +98,17 @@ async fn main() -> Result<(), Failed> {
     let (rounds, json) = (arguments.rounds, arguments.json);
     let mut report =
         Report { bench: "bookkeeper", rounds, limits, rows: Vec::new(), figures: Vec::new() };
-    let cases = PROTOCOLS.len() * (2 * arguments.sizes.len() + 1);
-    let recoveries_of_each = rounds + BATCHES.len();
-    let steps = cases * rounds + arguments.unconfirmed.len() * recoveries_of_each;
-    let progress = progress(steps);
-    for kind in [Kind::Null, Kind::Real] {
-        let cluster = Cluster::up(kind)?;
-        report.rows.extend(appends(&cluster, kind, &arguments, &progress).await?);
-        if kind == Kind::Real {
-            report.rows.extend(reads(&cluster, &arguments, &progress).await?);
-            report.figures.extend(recoveries(&cluster, &arguments, &progress).await?);
+    let progress = progress(arguments.only.iter().map(|part| part.steps(&arguments)).sum());
+    for part in &arguments.only {
+        let cluster = Cluster::up(if *part == Part::Null { Kind::Null } else { Kind::Real })?;
+        match part {
+            Part::Null | Part::Real => {
+                report.rows.extend(appends(&cluster, &arguments, &progress).await?);
+            }
+            Part::Read => report.rows.extend(reads(&cluster, &arguments, &progress).await?),
+            Part::Recovery => {
+                report.figures.extend(recoveries(&cluster, &arguments, &progress).await?);
+            }
         }
     }
     progress.finish_and_clear();
@@ -91,7 +118,6 @@ async fn main() -> Result<(), Failed> {
 
 async fn appends(
     cluster: &Cluster,
-    kind: Kind,
     arguments: &Arguments,
     progress: &ProgressBar,
 ) -> Result<Vec<Row>, Failed> {
@@ -107,7 +133,8 @@ async fn appends(
                 turns.push(ours?, java?);
                 progress.inc(1);
             }
-            let what = format!("append {}, {}, {}", payload(size), kind.name(), name(protocol));
+            let what =
+                format!("append {}, {}, {}", payload(size), cluster.kind.name(), name(protocol));
             rows.extend(turns.rows(&what));
         }
     }
@@ -120,17 +147,18 @@ async fn reads(
     progress: &ProgressBar,
 ) -> Result<Vec<Row>, Failed> {
     let mut rows = Vec::new();
-    for protocol in PROTOCOLS {
+    for (protocol, batch) in READS {
         progress.set_message("read");
         let mut turns = Turns::default();
         for round in 0..arguments.rounds {
-            let ours = cluster.read(protocol, arguments);
-            let java = async { cluster.java_read(protocol, arguments) };
+            let ours = cluster.read(protocol, batch, arguments);
+            let java = async { cluster.java_read(protocol, batch, arguments) };
             let (ours, java) = in_turns(round, Box::pin(ours), java).await;
             turns.push(ours?, java?);
             progress.inc(1);
         }
-        rows.extend(turns.rows(&format!("read {}, {}", payload(SIZE), name(protocol))));
+        let read = if batch > 1 { "batch read" } else { "read" };
+        rows.extend(turns.rows(&format!("{read} {}, {}", payload(SIZE), name(protocol))));
     }
     Ok(rows)
 }
@@ -143,20 +171,25 @@ async fn recoveries(
     let mut figures = Vec::new();
     for &entries in &arguments.unconfirmed {
         progress.set_message(format!("recovery of {}", count(entries)));
-        let of = |by: &str, times: &[f64]| Figure {
-            what: format!("recovery of {}, {by}", count(entries)),
-            unit: Unit::Nanoseconds,
-            value: spread(times.iter().copied()),
-        };
-        let mut ours = Vec::new();
-        for _ in 0..arguments.rounds {
-            ours.push(cluster.recovery(entries).await?.as_nanos() as f64);
+        let (mut ours, mut java) = (Vec::new(), Vec::new());
+        for round in 0..arguments.rounds {
+            let theirs = async { BATCHES.map(|(_, set)| cluster.java_recovery(entries, set)) };
+            let (own, [single, batched]) =
+                in_turns(round, Box::pin(cluster.recovery(entries)), theirs).await;
+            ours.push(own?);
+            java.push([single?, batched?]);
             progress.inc(1);
         }
-        figures.push(of("georepl", &ours));
-        for (by, setting) in BATCHES {
-            figures.push(of(by, &cluster.java_recovery(entries, setting)?));
-            progress.inc(1);
+        let mut note = |by: &str, unit, value| {
+            let what = format!("recovery of {}, {by}", count(entries));
+            figures.push(Figure { what, unit, value });
+        };
+        note("georepl", Unit::Nanoseconds, spread(ours.iter().copied()));
+        for (index, (by, _)) in BATCHES.into_iter().enumerate() {
+            let times = || java.iter().map(|times| times[index]);
+            note(by, Unit::Nanoseconds, spread(times()));
+            let ratios = times().zip(&ours).map(|(java, ours)| java / ours);
+            note(&format!("times as fast as {by}"), Unit::Ratio, spread(ratios));
         }
     }
     Ok(figures)
@@ -169,6 +202,14 @@ enum Kind {
 }
 
 impl Kind {
+    /// How many entries of a size a turn may append, and its warm-up.
+    fn entries_max(self, size: usize) -> u64 {
+        match self {
+            Self::Null => u32::MAX.into(),
+            Self::Real => (1 << 30) / size.max(1) as u64,
+        }
+    }
+
     const fn name(self) -> &'static str {
         match self {
             Self::Null => "null bookies",
@@ -208,6 +249,7 @@ impl Turns {
 /// A cluster that is up.
 struct Cluster {
     rig: Rig,
+    kind: Kind,
     /// Serves the bookies, if they keep nothing.
     _bookies: Option<Process>,
 }
@@ -241,25 +283,25 @@ impl Cluster {
                 if line.trim() != "serving" {
                     return Err("the bookies that keep nothing do not serve".into());
                 }
-                Ok(Self { rig, _bookies: Some(process) })
+                Ok(Self { rig, kind, _bookies: Some(process) })
             }
             Kind::Real => {
-                let all_pending = "maxPendingAddRequestsPerThread=10000000";
-                let rig = Rig::up(&[&options[..], &["3", "--set", all_pending]].concat());
-                Ok(Self { rig, _bookies: None })
+                let settings = SETTINGS.map(|setting| ["--set", setting]);
+                let rig = Rig::up(&[&options[..], &["3"], settings.as_flattened()].concat());
+                Ok(Self { rig, kind, _bookies: None })
             }
         }
     }
 
-    async fn storage(&self, protocol: Protocol) -> Result<Storage, Failed> {
-        let limits = Limits { protocol, ..Limits::default() };
+    async fn storage(&self, protocol: Protocol, batch_entries_max: u32) -> Result<Storage, Failed> {
+        let limits = Limits { protocol, batch_entries_max, ..Limits::default() };
         let bookies = TcpConfig { limits, ..TcpConfig::default() };
         let config = BookKeeperConfig { bookies, ..BookKeeperConfig::new(self.rig.uri()) };
         Ok(Storage::bookkeeper(config).await?)
     }
 
-    async fn client(&self, protocol: Protocol) -> Result<LedgerClient, Failed> {
-        Ok(self.storage(protocol).await?.client(ClientConfig::default()))
+    async fn client(&self, protocol: Protocol, batch: u32) -> Result<LedgerClient, Failed> {
+        Ok(self.storage(protocol, batch).await?.client(ClientConfig::default()))
     }
 
     async fn appended(
@@ -268,11 +310,11 @@ impl Cluster {
         size: usize,
         arguments: &Arguments,
     ) -> Result<Sample, Failed> {
-        let client = self.client(protocol).await?;
+        let client = self.client(protocol, 1).await?;
         let mut appender = Appender::create(&client).await?;
-        let payloads = payloads(size);
-        let before = appender.append(&payloads, in_flight(size), during(OWN_WARM_UP)).await?;
-        let seconds = during(Duration::from_secs(arguments.seconds));
+        let (payloads, most) = (payloads(size), self.kind.entries_max(size));
+        let before = appender.append(&payloads, in_flight(size), during(OWN_WARM_UP, most)).await?;
+        let seconds = during(Duration::from_secs(arguments.seconds), before + most);
         let work = appender.append(&payloads, in_flight(size), seconds);
         let (confirmed, sample) = measure(0, work).await;
         appender.writer().close().await?;
@@ -286,12 +328,18 @@ impl Cluster {
         size: usize,
         arguments: &Arguments,
     ) -> Result<Sample, Failed> {
-        let size = size.to_string();
-        self.java(protocol, &["bench-append", "--delete", "--size", &size], arguments)
+        let (most, size) = ((2 * self.kind.entries_max(size)).to_string(), size.to_string());
+        let what = ["bench-append", "--delete", "--size", &size, "--max-entries", &most];
+        self.java(protocol, &what, arguments)
     }
 
-    async fn read(&self, protocol: Protocol, arguments: &Arguments) -> Result<Sample, Failed> {
-        let client = self.client(protocol).await?;
+    async fn read(
+        &self,
+        protocol: Protocol,
+        batch: u32,
+        arguments: &Arguments,
+    ) -> Result<Sample, Failed> {
+        let client = self.client(protocol, batch).await?;
         let mut appender = Appender::create(&client).await?;
         let (entries, payloads) = (arguments.entries, payloads(SIZE));
         appender.append(&payloads, in_flight(SIZE), |sent| entries - sent).await?;
@@ -325,24 +373,33 @@ impl Cluster {
         Ok(Sample { entries: read?, ..sample })
     }
 
-    fn java_read(&self, protocol: Protocol, arguments: &Arguments) -> Result<Sample, Failed> {
+    fn java_read(
+        &self,
+        protocol: Protocol,
+        batch: u32,
+        arguments: &Arguments,
+    ) -> Result<Sample, Failed> {
         let (entries, size) = (arguments.entries.to_string(), SIZE.to_string());
         let chunk = READ_ENTRIES.to_string();
         let what = ["bench-read", "--entries", &entries, "--size", &size, "--chunk", &chunk];
-        self.java(protocol, &what, arguments)
+        let how: &[&str] = if batch > 1 { &["--batch"] } else { &[] };
+        self.java(protocol, &[&what[..], how].concat(), arguments)
     }
 
-    /// How long a ledger takes to recover whose writer is gone.
-    async fn recovery(&self, entries: u64) -> Result<Duration, Failed> {
-        let storage = self.storage(Protocol::V3).await?;
+    /// How many nanoseconds a ledger takes to recover whose writer is gone.
+    async fn recovery(&self, entries: u64) -> Result<f64, Failed> {
+        let storage = self.storage(Protocol::V3, 1).await?;
         let client = storage.client(ClientConfig::default());
-        let ledger = self.abandoned(&storage, entries).await?;
-        let begun = Instant::now();
-        let reader = client.recover(ledger, &Password::default()).await?;
-        let time = begun.elapsed();
-        assert_eq!(reader.last_add_confirmed().map(|last| last.get() + 1), Some(entries));
-        client.delete(ledger).await?;
-        Ok(time)
+        let mut times = Vec::new();
+        for _ in 0..RECOVERIES {
+            let ledger = self.abandoned(&storage, entries).await?;
+            let begun = Instant::now();
+            let reader = client.recover(ledger, &Password::default()).await?;
+            times.push(begun.elapsed().as_nanos() as f64);
+            assert_eq!(reader.last_add_confirmed().map(|last| last.get() + 1), Some(entries));
+            client.delete(ledger).await?;
+        }
+        Ok(spread(times.split_off(RECOVERIES / 2)).median)
     }
 
     /// A ledger of entries that are on every bookie, and that nobody knows to be confirmed.
@@ -362,13 +419,11 @@ impl Cluster {
         Ok(appender.writer().id())
     }
 
-    fn java_recovery(&self, entries: u64, setting: Option<&str>) -> Result<Vec<f64>, Failed> {
-        let entries = entries.to_string();
-        let mut command = vec!["bench-recovery", "--runs", "20", "--entries", &entries];
+    fn java_recovery(&self, entries: u64, setting: Option<&str>) -> Result<f64, Failed> {
+        let (entries, runs) = (entries.to_string(), RECOVERIES.to_string());
+        let mut command = vec!["bench-recovery", "--runs", &runs, "--entries", &entries];
         command.extend(setting.into_iter().flat_map(|setting| ["--conf", setting]));
-        let found = self.tool(Protocol::V3, &command);
-        let of = |key: &str| number(&found, key).map(|millis| millis * 1e6);
-        Ok(vec![of("warm_min_ms")?, of("warm_median_ms")?, of("warm_max_ms")?])
+        Ok(number(&self.tool(Protocol::V3, &command), "warm_median_ms")? * 1e6)
     }
 
     /// A turn of the Java client, by what it says of it.
@@ -381,6 +436,9 @@ impl Cluster {
         let (warm_up, seconds) = (arguments.warm_up.to_string(), arguments.seconds.to_string());
         let times = ["--warmup", &warm_up, "--seconds", &seconds];
         let found = self.tool(protocol, &[what, &times].concat());
+        if ["failed", "wrong"].iter().any(|key| found[key].as_i64().is_some_and(|n| n != 0)) {
+            return Err(format!("the Java client has failed: {found}").into());
+        }
         let entries = number(&found, "entries")?;
         let cpu_ns = number(&found, "client_cpu_ns_per_entry")? * entries;
         let wall = Duration::from_secs_f64(number(&found, "seconds")?);
@@ -397,10 +455,10 @@ fn number(found: &Value, key: &str) -> Result<f64, Failed> {
     found[key].as_f64().ok_or_else(|| format!("the Java client says no {key}: {found}").into())
 }
 
-/// More entries at a time for as long.
-fn during(time: Duration) -> impl FnMut(u64) -> u64 {
+/// More entries at a time for as long, until so many are sent.
+fn during(time: Duration, most: u64) -> impl FnMut(u64) -> u64 {
     let end = Instant::now() + time;
-    move |_| if Instant::now() < end { 1_000 } else { 0 }
+    move |sent| if Instant::now() < end { 1_000.min(most - sent) } else { 0 }
 }
 
 fn in_flight(size: usize) -> u64 {
@@ -411,6 +469,17 @@ const PROTOCOLS: [Protocol; 2] = [Protocol::V3, Protocol::V2];
 /// Java's recoveries: with one read at a time, and with more.
 const BATCHES: [(&str, Option<&str>); 2] =
     [("Java", None), ("Java with batches of 100", Some("recoveryReadBatchSize=100"))];
+/// In which protocol entries are read, and how many a request may ask for.
+const READS: [(Protocol, u32); 3] = [(Protocol::V3, 1), (Protocol::V2, 1), (Protocol::V2, 1_000)];
+/// Real bookies refuse no add, which would end a Java writer, and soon give back the room of deleted ledgers.
+const SETTINGS: [&str; 4] = [
+    "maxPendingAddRequestsPerThread=10000000",
+    "gcWaitTime=2000",
+    "flushInterval=2000",
+    "logSizeLimit=134217728",
+];
+/// Of one turn.
+const RECOVERIES: usize = 20;
 const BOOKIES: usize = 3;
 /// Of what is read and recovered.
 const SIZE: usize = 1 << 10;
