@@ -7,8 +7,8 @@ use super::machine::{Machine, State, Word, Work};
 use super::{CloseError, ClosedElsewhere, Error};
 use crate::metadata::{LedgerEnd, LedgerState};
 
-/// To how many reads in a row there may be no answer before a close gives up. It may be asked for again.
-const UNANSWERED_READS_MAX: u32 = 3;
+/// How often the record may be asked for in vain before a close gives up. It may be asked for again.
+const UNANSWERED_MAX: u32 = 3;
 
 impl Machine {
     pub(super) fn on_close(&mut self) {
@@ -102,8 +102,11 @@ impl Machine {
 
     /// A store that does not answer must not keep whoever waits for the close for ever.
     pub(super) fn give_up_closing(&mut self) -> Progress {
-        if self.work == Work::Closing
-            && let Some(reason) = self.record.give_up(UNANSWERED_READS_MAX)
+        // Behind a change that no entry waits for, no entry's timeout ends the wait either.
+        let is_due =
+            matches!(self.state, State::Closing) && self.adds.oldest_unconfirmed().is_none();
+        if (self.work == Work::Closing || is_due)
+            && let Some(reason) = self.record.give_up(UNANSWERED_MAX)
         {
             self.finish_close(Err(CloseError::Unknown { ledger: self.ledger, reason }));
             return Progress::Made;

@@ -211,6 +211,41 @@ fn a_close_gives_up_on_a_silent_store_and_may_be_asked_for_again() {
     assert_eq!(bench.land(), RecordAnswer::Conflict, "the first attempt comes too late");
 }
 
+/// Fails every write and answers every read, as a store on a full disk does, until the close of a ledger with one entry
+/// gives up. Then there is space again.
+fn assert_close_outlives_a_full_store(mut bench: Bench) {
+    for _ in 0..20 {
+        match (&bench.question, bench.machine.wake_at()) {
+            (Some(RecordRequest::Read), _) => bench.store(),
+            (Some(RecordRequest::Write { .. }), _) => bench.feed_unknown(),
+            (None, Some(wake_at)) => bench.pass_to(wake_at),
+            (None, None) => break,
+        }
+    }
+    let said = bench.said();
+    assert!(matches!(said[..], [Closed(Err(CloseError::Unknown { .. }))]), "{said:?}");
+    assert!(at(0) < bench.now && bench.now < at(2), "it pauses between its attempts");
+    bench.feed(Input::Close);
+    bench.store_all();
+    assert_eq!(bench.said(), [Closed(Ok(end(0)))]);
+}
+
+#[test]
+fn a_close_gives_up_on_a_store_that_is_read_and_takes_no_write() {
+    assert_close_outlives_a_full_store(closing(1));
+}
+
+#[test]
+fn a_close_gives_up_behind_a_change_that_the_store_does_not_take() {
+    let mut bench = Bench::new((3, 3, 2), "b1 b2 b3 b4");
+    bench.append(1);
+    bench.ack_all("b1 b2", [0]);
+    bench.refuse("b3", 0, DOWN);
+    bench.feed(Input::Close);
+    assert_eq!(bench.said(), [Confirmed(0)]);
+    assert_close_outlives_a_full_store(bench);
+}
+
 #[test]
 fn a_failed_writer_closes_its_ledger_by_itself_and_then_says_why() {
     let mut bench = Bench::new((3, 3, 2), "b1 b2 b3 b4");

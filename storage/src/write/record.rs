@@ -5,7 +5,7 @@
 //!  Settled ───────────► Asking ─────────► Settled
 //!     ▲                 │    ▲ Conflict, or a write without answer: read
 //!     │ Found           │    └───────────────┐
-//!     └─────────────────┴── a read without answer ──► Pausing
+//!     └─────────────────┴── a read, or a second write in a row, without answer ──► Pausing
 //! ```
 //!
 //! A write whose outcome is unknown may still land, but only while the record has the version that it expects. So
@@ -19,8 +19,8 @@ use std::time::Duration;
 use crate::metadata::{LedgerMetadata, RecordAnswer, RecordRequest, Version};
 use crate::time::Time;
 
-/// How long to wait after a read without answer before the next one. Short beside an operation's timeout, and enough
-/// that a store which refuses at once is not asked in a loop.
+/// How long to wait after a question without answer before the next one. Short beside an operation's timeout, and
+/// enough that a store which refuses at once is not asked in a loop.
 const PAUSE: Duration = Duration::from_millis(250);
 
 /// The newest record that is known, and how to get on from it.
@@ -34,7 +34,7 @@ pub(super) struct Record {
     /// No older version is believed: a store may answer a read with a value that has been replaced.
     least: Version,
     sight: Sight,
-    /// Why there was no answer to the last reads, and to how many in a row.
+    /// Why there was no answer to the last question, and how many pauses there were since the record was settled.
     unanswered: Option<(u32, Arc<str>)>,
     rights: Rights,
 }
@@ -120,11 +120,11 @@ impl Record {
         }
     }
 
-    /// Stops asking after so many reads in a row without answer, and says why there was none to the last. What is in
+    /// Stops asking after so many pauses for want of an answer, and says why there was none before the last. What is in
     /// doubt stays so until the next read.
-    pub(super) fn give_up(&mut self, reads_max: u32) -> Option<Arc<str>> {
-        let (reads, reason) = self.unanswered.as_ref()?;
-        if *reads < reads_max || matches!(self.phase, Phase::Asked(_)) {
+    pub(super) fn give_up(&mut self, pauses_max: u32) -> Option<Arc<str>> {
+        let (pauses, reason) = self.unanswered.as_ref()?;
+        if *pauses < pauses_max || matches!(self.phase, Phase::Asked(_)) {
             return None;
         }
         let reason = reason.clone();
@@ -176,6 +176,12 @@ impl Record {
                 self.phase = Phase::Settled;
                 Learnt::Unusable(reason)
             }
+            // A store on a full disk answers every read, and fails every write at once.
+            (RecordRequest::Write { .. }, RecordAnswer::Unknown(reason))
+                if self.doubt.is_some() =>
+            {
+                self.pause(now, reason)
+            }
             (RecordRequest::Write { expected, .. }, _) => {
                 self.doubt = Some(expected);
                 self.ask(RecordRequest::Read);
@@ -186,10 +192,7 @@ impl Record {
                     RecordAnswer::Unknown(reason) => reason,
                     _ => "the answer was older than what is known".into(),
                 };
-                let reads = self.unanswered.take().map_or(0, |(reads, _)| reads);
-                self.unanswered = Some((reads + 1, reason));
-                self.phase = Phase::Pausing { until: now + PAUSE };
-                Learnt::Unsettled
+                self.pause(now, reason)
             }
         }
     }
@@ -223,7 +226,7 @@ impl Record {
     }
 
     fn adopt(&mut self, record: Arc<LedgerMetadata>, version: Version) -> Learnt {
-        (self.newest, self.version, self.unanswered) = (record, version, None);
+        (self.newest, self.version) = (record, version);
         (self.least, self.sight) = (version, Sight::Found);
         // The write without answer still finds the version it expects. It must not land after what is decided now:
         // the change it carries would make entries acknowledged meanwhile ones of an ensemble that lacks them.
@@ -232,9 +235,16 @@ impl Record {
             self.ask(RecordRequest::Write { record, expected: version });
             return Learnt::Unsettled;
         }
-        self.doubt = None;
+        (self.doubt, self.unanswered) = (None, None);
         self.phase = Phase::Settled;
         Learnt::Settled
+    }
+
+    fn pause(&mut self, now: Time, reason: Arc<str>) -> Learnt {
+        let pauses = self.unanswered.take().map_or(0, |(pauses, _)| pauses);
+        self.unanswered = Some((pauses + 1, reason));
+        self.phase = Phase::Pausing { until: now + PAUSE };
+        Learnt::Unsettled
     }
 
     fn ask(&mut self, question: RecordRequest) {
