@@ -583,10 +583,19 @@ async fn collect_garbage(own: Weak<Own>, attendance: Attendance, deleted: Arc<No
         match garbage::collect(&own.bookies, attendance, &*own.store).await {
             Ok(0) => {}
             Ok(ledgers) => tracing::info!(ledgers, "the bookies have dropped deleted ledgers"),
-            Err(error) => tracing::warn!("deleted ledgers are dropped later: {error}"),
+            Err(error) => {
+                tracing::warn!("deleted ledgers are dropped later: {error}");
+                drop(own);
+                // On a full disk no other deletion may ever come, and this one is what makes space.
+                let _ = tokio::time::timeout(GARBAGE_PAUSE, deleted.notified()).await;
+                deleted.notify_one();
+            }
         }
     }
 }
+
+/// Before what could not be dropped is tried again.
+const GARBAGE_PAUSE: Duration = Duration::from_secs(2);
 
 /// Deletes, once, what earlier processes have created and nobody names. Not at once: a command that is over in a moment
 /// does not pay for looking at every ledger.

@@ -22,7 +22,7 @@ use tokio::sync::Notify;
 
 use super::Bookies;
 
-/// Why what was deleted may still be on the bookies. It is tried again after the next deletion and at the next opening.
+/// Why what was deleted may still be on the bookies. It is tried again after a pause, and at the next opening.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Error {
     #[error(transparent)]

@@ -650,6 +650,39 @@ async fn region_whose_disk_was_full_goes_on_when_there_is_space() {
     assert_eq!(payloads, (0..=published).map(payload).collect::<Vec<_>>());
 }
 
+#[tokio::test]
+async fn ledger_that_was_deleted_on_a_full_disk_is_dropped_when_there_is_space_for_that() {
+    let disk = Arc::new(CrashDisk::new());
+    let store = Arc::new(MemoryMetadataStore::default());
+    let (bookies, failed) =
+        DurableBookies::open(disk.clone(), ["a".into()], &*store, &DurableConfig::default()).await;
+    assert!(failed.is_empty(), "{failed:?}");
+    let bookies = Bookies::Disk(Arc::new(bookies));
+    let mut settings = Settings::default();
+    settings.ledgers.sizes = QuorumSizes::new(1, 1, 1).unwrap();
+    let west = Region::on_own("west".into(), settings, bookies, store, Vec::new(), Tenure::Memory);
+    let topic = west.topic(TOPIC).await.unwrap();
+    let ledger = topic.publish(message(0)).await.unwrap().ledger;
+    topic.ledger().close().await.unwrap();
+    let is_held = async || own(&west).bookies.ledgers().await.contains(&ledger);
+    assert!(is_held().await);
+
+    disk.set_space(Some(4096));
+    let openings = disk.openings();
+    west.client().delete(ledger).await.unwrap();
+    let dropped = async {
+        // A file is opened again after a write that has failed.
+        while disk.openings() == openings {
+            tokio::task::yield_now().await;
+        }
+        disk.set_space(None);
+        while is_held().await {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), dropped).await.expect("it is tried again");
+}
+
 /// Others take its place in new ledgers, so nobody has a request for it.
 #[tokio::test]
 async fn bookie_that_failed_is_named_and_comes_back_by_itself() {
