@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
 use std::process::{Child, Stdio};
 
-use super::site::{ATTEMPTS, Publisher, Server, Site, assert_ok, terminate};
+use super::site::{Publisher, Server, Site, assert_ok, eventually, terminate};
 use super::{assert_refused, file, georepl, report, run, run_with_input, spawn, words};
 
 /// Its exit status, and what it said beside its answer and that it ends.
@@ -27,7 +27,7 @@ fn publisher_that_is_interrupted_says_with_which_line_to_go_on() {
         let mut publisher = Publisher::hold(&site.west, "orders");
         lines.iter().for_each(|line| publisher.write(line));
         let consumed = || words(&run(&["consume", "--region", &site.west, "orders"])).0;
-        assert!((0..ATTEMPTS).any(|_| consumed().lines().eq(lines.iter().copied())));
+        assert!(eventually(|| consumed().lines().eq(lines.iter().copied())));
         // Not at its end: there may be more lines.
         let stdin = publisher.0.stdin.take();
         terminate(&publisher.0);
@@ -85,7 +85,7 @@ fn replication_that_is_interrupted_says_what_is_left_and_why() {
             std::thread::yield_now();
         }
         let why = || words(&site.on_west(&["why"])).0;
-        assert!((0..ATTEMPTS).any(|_| why().contains("bookie")), "{}", why());
+        assert!(eventually(|| why().contains("bookie")), "{}", why());
         terminate(&replicating);
         let mut stdout = String::new();
         let out = replicating.stdout.as_mut().expect("it was piped");

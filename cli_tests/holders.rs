@@ -8,7 +8,7 @@ use georepl::Region;
 use georepl::replicator::EmbeddedTopics;
 use serde_json::{Value, json};
 
-use super::site::{ATTEMPTS, Server, Site, assert_ok, inside, terminate};
+use super::site::{Server, Site, assert_ok, eventually, inside, terminate};
 use super::{report, run, spawn, words};
 
 /// A word of the protocol, as it goes over the socket.
@@ -148,7 +148,7 @@ fn replication_counts_what_holders_that_have_ended_have_replicated_for_it() {
 
 fn arrives(region: &str, lines: &[&str]) -> bool {
     let consumed = || words(&run(&["consume", "--region", region, "orders"])).0;
-    (0..ATTEMPTS).any(|_| consumed().lines().eq(lines.iter().copied()))
+    eventually(|| consumed().lines().eq(lines.iter().copied()))
 }
 
 #[test]
@@ -204,7 +204,7 @@ fn replication_that_is_killed_while_it_tries_in_vain_has_left_a_note_of_it() {
         std::thread::yield_now();
     }
     let why = || report(&site.on_west(&["why", "--json"]))[0].clone();
-    assert!((0..ATTEMPTS).any(|_| why()["reason"] == "waiting-for-entries"), "{}", why());
+    assert!(eventually(|| why()["reason"] == "waiting-for-entries"), "{}", why());
     std::fs::rename(&site.east, format!("{}.away", site.east)).expect("it is a directory");
     drop(east);
     // The holder of west is the replication, so this waits for nobody.

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use super::site::{ATTEMPTS, Publisher, Server, Site, assert_ok};
+use super::site::{Publisher, Server, Site, assert_ok, eventually};
 use super::{assert_refused, report, run, run_with_input, words};
 
 /// Writes over a text wherever the files of a region's bookies have it.
@@ -43,8 +43,11 @@ fn publish_and_be_killed(site: &Site, lines: &[&str]) {
     for (before, line) in lines.iter().enumerate() {
         holder.write(line);
         let consume = || words(&site.on_west(&["consume", "orders"])).0.lines().count();
-        assert!((0..ATTEMPTS).any(|_| consume() > before), "{line} does not arrive");
+        assert!(eventually(|| consume() > before), "{line} does not arrive");
     }
+    // Two copies are an answer. A bookie works in order: when all have taken something later, the third is there too.
+    let on_all = ["ledger", "write", "--region", &site.west, "--quorums", "4,4,4"];
+    assert_ok(&run_with_input(&on_all, b"later\n"));
     holder.kill();
 }
 

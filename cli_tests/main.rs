@@ -39,9 +39,12 @@ fn spawn(args: &[&str], stdin: Stdio) -> Child {
 fn run_with_input(args: &[&str], input: &[u8]) -> Output {
     let mut child = spawn(args, Stdio::piped());
     let mut stdin = child.stdin.take().expect("it was piped");
-    stdin.write_all(input).expect("the whole input is read");
+    let written = stdin.write_all(input);
     drop(stdin);
-    child.wait_with_output().expect("it ends")
+    let output = child.wait_with_output().expect("it ends");
+    // Whoever is refused may have ended before there was anything to read.
+    assert!(written.is_ok() || !output.status.success(), "the whole input is read: {output:?}");
+    output
 }
 
 /// A file of its own for each test.

@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use std::path::Path;
 use std::process::Stdio;
 
-use super::site::{ATTEMPTS, Server, Site, assert_ok, inside};
+use super::site::{Server, Site, assert_ok, eventually, inside};
 use super::{assert_refused, run, run_with_input, spawn, words};
 
 /// What a server said that has ended, and its exit status.
@@ -47,7 +47,7 @@ fn publisher_to_a_directory_that_is_gone_is_refused_its_next_line() {
     let mut stdin = publisher.stdin.take().expect("it was piped");
     writeln!(stdin, "one").expect("it reads");
     let consumed = || words(&run(&["consume", "--region", &site.west, "orders"])).0;
-    assert!((0..ATTEMPTS).any(|_| consumed() == "one\n"));
+    assert!(eventually(|| consumed() == "one\n"));
     fs::remove_dir_all(&site.west).expect("it is there");
     // Another one begins in its place, and is left alone.
     assert_ok(&run_with_input(&args, b"another\n"));
@@ -129,7 +129,7 @@ fn region_whose_metadata_goes_while_it_is_served_takes_nothing_more_and_can_be_r
     let mut publisher = spawn(&args, Stdio::piped());
     let mut stdin = publisher.stdin.take().expect("it was piped");
     writeln!(stdin, "two").expect("it reads");
-    assert!((0..ATTEMPTS).any(|_| Site::consumed(&site.west) == ["one", "two"]));
+    assert!(eventually(|| Site::consumed(&site.west) == ["one", "two"]));
     let (metadata, away) = (site.file("metadata.redb"), site.file("away"));
     fs::rename(&metadata, &away).expect("it is there");
     fs::copy(&away, &metadata).expect("there is room");
@@ -162,7 +162,7 @@ fn replication_to_a_region_whose_metadata_goes_waits_until_it_is_back() {
     let backlog = |entries| {
         let why = || words(&site.on_west(&["why"])).0;
         let told = format!("east: {entries} ");
-        assert!((0..ATTEMPTS).any(|_| why().contains(&told)), "{entries}: {}", why());
+        assert!(eventually(|| why().contains(&told)), "{entries}: {}", why());
     };
     backlog("0");
     let (metadata, away) = (format!("{}/metadata.redb", site.east), format!("{}/away", site.east));

@@ -11,7 +11,7 @@ use georepl::Region;
 use georepl::storage::Expected;
 use serde_json::Value;
 
-use super::site::{ATTEMPTS, Publisher, Server, Site, assert_ok, inside, terminate};
+use super::site::{Publisher, Server, Site, assert_ok, eventually, inside, terminate};
 use super::{assert_refused, file, report, run, run_with_input, spawn, words};
 
 #[test]
@@ -77,9 +77,12 @@ fn regions_that_two_processes_hold_are_replicated_by_a_third() {
     let args = ["replicate", "--from", &site.west, "--to", &site.east, "orders", "--follow"];
     let following = spawn(&args, Stdio::null());
     site.publish(&["later"]);
-    let arrived = (0..ATTEMPTS).any(|_| Site::consumed(&site.east).len() > 3_000);
+    let arrived = eventually(|| Site::consumed(&site.east).len() > 3_000);
     assert!(arrived, "what is published while it follows is replicated");
-    let why = report(&site.on_west(&["why", "--json"]));
+    let why = || report(&site.on_west(&["why", "--json"]));
+    // Until its receipt is back, a seek would pass over it.
+    assert!(eventually(|| why()[0]["backlog"] == 0), "{}", why());
+    let why = why();
     assert_ne!(why[0]["reason"], "not-running", "{why}");
     let seek = ["seek", "orders", "--remote", "east", "--to", "latest", "--json"];
     assert_eq!(report(&site.on_west(&seek))["done"], true, "the replicator that runs does it");

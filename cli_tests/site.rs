@@ -119,8 +119,17 @@ pub(crate) fn copy_files(from: &str, to: &str) {
     }
 }
 
-/// How often it is looked whether something has arrived. Each look takes a process.
-pub(crate) const ATTEMPTS: usize = 500;
+/// Looks again and again whether something has come about. For a time, not for a number of looks: a quick machine is
+/// through with those before a pause of the program is over.
+pub(crate) fn eventually(mut is_so: impl FnMut() -> bool) -> bool {
+    let begun = Instant::now();
+    while !is_so() {
+        if begun.elapsed() > PATIENCE {
+            return false;
+        }
+    }
+    true
+}
 
 /// A process that holds a region for as long as it has lines to publish. Killed with the test.
 pub(crate) struct Publisher(pub(crate) Child);
@@ -175,5 +184,5 @@ impl Drop for Publisher {
     }
 }
 
-/// Of a process that begins to serve.
+/// How long anything may take before it counts as stuck.
 const PATIENCE: Duration = Duration::from_secs(60);

@@ -10,19 +10,19 @@ use georepl::replicator::EmbeddedTopics;
 use georepl::storage::{Expected, LedgerId, ledger_key};
 use serde_json::Value;
 
-use super::site::{ATTEMPTS, Publisher, Server, Site, assert_ok, copy_files, inside, terminate};
+use super::site::{Publisher, Server, Site, assert_ok, copy_files, eventually, inside, terminate};
 use super::{assert_refused, report, run, run_with_input, spawn, words};
 
 fn arrives(region: &str, lines: &[&str]) -> bool {
     let lines: String = lines.iter().map(|line| format!("{line}\n")).collect();
     // There may be no topic yet, or no region.
-    (0..ATTEMPTS).any(|_| words(&run(&["consume", "--region", region, "orders"])).0 == lines)
+    eventually(|| words(&run(&["consume", "--region", region, "orders"])).0 == lines)
 }
 
 /// Asks the process that holds west.
 fn nothing_is_left(site: &Site) -> bool {
     let answered = || site.on_west(&["why", "--json"]).stdout;
-    (0..ATTEMPTS).any(|_| {
+    eventually(|| {
         serde_json::from_slice::<Value>(&answered()).is_ok_and(|links| {
             let links = links.as_array().expect("a list");
             !links.is_empty() && links.iter().all(|link| link["backlog"] == 0)
@@ -82,11 +82,11 @@ fn target_that_has_gone_is_named_and_replicated_to_when_it_is_back() {
     assert_ok(&holder.end());
     site.publish(&["two"]);
     let why = || words(&site.on_west(&["why"])).0;
-    assert!((0..ATTEMPTS).any(|_| why().contains("there is no region in ")), "{}", why());
+    assert!(eventually(|| why().contains("there is no region in ")), "{}", why());
     assert!(!Path::new(&site.east).exists(), "no other takes its place");
     fs::rename(&away, &site.east).expect("it is a directory");
     // Not by asking east, whose holder this would be when it is looked for again.
-    assert!((0..ATTEMPTS).any(|_| why().contains("east: 0 entries behind")), "{}", why());
+    assert!(eventually(|| why().contains("east: 0 entries behind")), "{}", why());
     assert_eq!(Site::consumed(&site.east), ["one", "two"]);
     terminate(&following);
     assert_ok(&following.wait_with_output().expect("it ends"));
