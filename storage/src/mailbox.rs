@@ -88,8 +88,10 @@ impl<T> Mailbox<T> {
             if !out.is_empty() {
                 return Ok(());
             }
-            if let Door::Closed = self.state.lock().door {
-                return Err(MailboxClosed);
+            if matches!(self.state.lock().door, Door::Closed) {
+                // The last items may have come since the look above.
+                self.take_into(out);
+                return if out.is_empty() { Err(MailboxClosed) } else { Ok(()) };
             }
             // An item that arrived since `take_into` has left a permit, so this returns at once.
             self.arrived.notified().await;
@@ -168,6 +170,24 @@ mod tests {
         let mut items = Vec::new();
         assert_eq!(mailbox.recv_into(&mut items).await, Ok(()));
         assert_eq!(items, [1, 2]);
+    }
+
+    #[test]
+    fn an_item_that_comes_just_before_the_close_is_not_lost() {
+        let mut context = Context::from_waker(Waker::noop());
+        for _ in 0..2_000 {
+            let (mailbox, mut items) = (Mailbox::new(), Vec::new());
+            std::thread::scope(|threads| {
+                threads.spawn(|| {
+                    mailbox.push(1);
+                    mailbox.close();
+                });
+                while std::pin::pin!(mailbox.recv_into(&mut items)).poll(&mut context).is_pending()
+                {
+                }
+            });
+            assert_eq!(items, [1]);
+        }
     }
 
     #[test]
