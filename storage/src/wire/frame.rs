@@ -12,7 +12,10 @@ const LENGTH_BYTES: usize = 4;
 
 /// A payload at least this long is sent from where it is. A shorter one is copied behind the head of its frame: one
 /// more piece in a vectored write costs more than the copy.
-const SHARED_BYTES_MIN: usize = 4 << 10;
+const SHARED_BYTES_MIN: usize = 512;
+
+/// Heads of frames and short payloads are put into buffers of at least this size.
+const TAIL_BYTES: usize = 16 << 10;
 
 /// Bytes that are no frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -80,6 +83,9 @@ impl Outgoing {
     }
 
     pub(super) fn put(&mut self, bytes: &[u8]) {
+        if self.tail.capacity() - self.tail.len() < bytes.len() {
+            self.tail.reserve(TAIL_BYTES.max(bytes.len()));
+        }
         self.tail.put_slice(bytes);
         self.bytes += bytes.len();
     }

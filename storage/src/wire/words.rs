@@ -33,7 +33,7 @@ enum Kind {
 }
 
 /// What an answer in v2 is matched by.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Place {
     operation: Operation,
     ledger: LedgerId,

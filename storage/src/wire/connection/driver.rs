@@ -100,9 +100,8 @@ pub(crate) async fn run(
                     driver.handle(Input::Lost(Lost::Unwanted));
                     return driver.hand_over();
                 }
-                let last = asked.pop();
+                let (last, now) = (asked.pop(), driver.clock.now());
                 for (Request { id, ledger, body }, sink) in asked.drain(..) {
-                    let now = driver.clock.now();
                     driver.machine.queue(now, Token { id, sink }, ledger, body);
                 }
                 if let Some((Request { id, ledger, body }, sink)) = last {
@@ -178,6 +177,7 @@ impl Driver {
     }
 
     fn on_received(&mut self) {
+        let now = self.clock.now();
         // Handling an answer may end the connection or encrypt it.
         while let Way::Open(link) = &mut self.way {
             let protocol = self.machine.answers_in();
@@ -186,15 +186,20 @@ impl Driver {
                 Ok(Some(frame)) => protocol.decode_response(frame).map_err(Lost::from),
                 Err(error) => Err(error.into()),
             };
-            self.handle(decoded.map_or_else(Input::Lost, Input::Received));
+            self.handle_at(now, decoded.map_or_else(Input::Lost, Input::Received));
         }
     }
 
     /// Hands in what has happened and does what follows from it.
     fn handle(&mut self, input: Input<Token>) {
+        self.handle_at(self.clock.now(), input);
+    }
+
+    /// The same for one of many inputs that came together, and share a look at the clock.
+    fn handle_at(&mut self, now: Time, input: Input<Token>) {
         let mut next = Some(input);
         while let Some(input) = next.take() {
-            self.machine.handle(self.clock.now(), input);
+            self.machine.handle(now, input);
             while let Some(output) = self.machine.poll_output() {
                 next = self.carry_out(output).or(next);
             }

@@ -1,18 +1,21 @@
 //! A stream with its buffers.
 
 use std::future::poll_fn;
-use std::io;
+use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::Buf;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio_util::io::{poll_read_buf, poll_write_buf};
+use tokio_util::io::poll_read_buf;
 
 use crate::wire::frame::{Incoming, Outgoing};
 
 /// How much is read at a time.
 const READ_BYTES: usize = 64 << 10;
+
+/// How many pieces one write may have: as many as Linux takes.
+const PIECES_MAX: usize = 1_024;
 
 /// A stream of bytes in both directions.
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -69,9 +72,14 @@ impl Link {
 
     fn poll_turn(&mut self, context: &mut Context<'_>, reading: Reading) -> Poll<io::Result<Turn>> {
         while self.outgoing.has_remaining() {
-            match poll_write_buf(Pin::new(&mut self.stream), context, &mut self.outgoing)? {
+            let mut pieces = [IoSlice::new(&[]); PIECES_MAX];
+            let count = self.outgoing.chunks_vectored(&mut pieces);
+            match Pin::new(&mut self.stream).poll_write_vectored(context, &pieces[..count])? {
                 Poll::Ready(0) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                Poll::Ready(_) => self.flushing = Flushing::Needed,
+                Poll::Ready(written) => {
+                    self.outgoing.advance(written);
+                    self.flushing = Flushing::Needed;
+                }
                 Poll::Pending => break,
             }
         }

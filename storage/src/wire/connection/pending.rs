@@ -1,6 +1,9 @@
 //! The requests of a connection that have no answer yet.
 
+use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
+
+use rustc_hash::{FxBuildHasher, FxHashMap};
 
 use super::REQUEST_BYTES;
 use crate::id::{EntryId, LedgerId};
@@ -15,14 +18,14 @@ pub(super) type Number = u64;
 /// and whoever removes it answers it: that is what makes it one answer each.
 #[derive(Debug)]
 pub(super) struct Pending<T> {
-    requests: BTreeMap<Number, Asked<T>>,
-    /// Not sent yet, in order. Those that were given up are passed over.
-    unsent: VecDeque<Number>,
+    requests: FxHashMap<Number, Asked<T>>,
+    /// Not sent yet, in order. Their words are here, so that what is looked up by number is small.
+    unsent: VecDeque<Unsent>,
     /// When they are overdue, in order: ordinary requests, and waits for the LAC, which may take longer. Those at the
     /// fronts are pending.
     due: [VecDeque<(Time, Number)>; 2],
     /// Sent and unanswered, by what an answer in v2 is matched by.
-    places: BTreeMap<Place, Number>,
+    places: FxHashMap<Place, Number>,
     /// Reads of entries in a row that were sent as one, by the number of the first.
     batches: BTreeMap<Number, Vec<Number>>,
     bytes: usize,
@@ -38,17 +41,22 @@ pub(super) struct Asked<T> {
 
 #[derive(Debug)]
 pub(super) enum Stage {
-    Unsent(Priority, Request),
+    Unsent,
     Sent { at: Time },
 }
 
-impl<T> Asked<T> {
-    /// What it reads, if it does nothing else and is not sent.
+#[derive(Debug)]
+struct Unsent {
+    number: Number,
+    priority: Priority,
+    request: Request,
+}
+
+impl Unsent {
+    /// What it reads, if it does nothing else.
     const fn plain_read(&self) -> Option<(LedgerId, EntryId)> {
-        match &self.stage {
-            Stage::Unsent(_, Request::Read { ledger, entry, fence: None }) => {
-                Some((*ledger, *entry))
-            }
+        match &self.request {
+            Request::Read { ledger, entry, fence: None } => Some((*ledger, *entry)),
             _ => None,
         }
     }
@@ -79,10 +87,10 @@ pub(super) enum Matching {
 impl<T> Pending<T> {
     pub(super) const fn new() -> Self {
         Self {
-            requests: BTreeMap::new(),
+            requests: FxHashMap::with_hasher(FxBuildHasher),
             unsent: VecDeque::new(),
             due: [VecDeque::new(), VecDeque::new()],
-            places: BTreeMap::new(),
+            places: FxHashMap::with_hasher(FxBuildHasher),
             batches: BTreeMap::new(),
             bytes: 0,
         }
@@ -107,10 +115,9 @@ impl<T> Pending<T> {
     ) {
         let bytes = weight(&request);
         self.bytes += bytes;
-        self.unsent.push_back(number);
+        self.unsent.push_back(Unsent { number, priority, request });
         self.due[usize::from(question.is_wait())].push_back((due, number));
-        let stage = Stage::Unsent(priority, request);
-        self.requests.insert(number, Asked { token, question, stage, bytes });
+        self.requests.insert(number, Asked { token, question, stage: Stage::Unsent, bytes });
     }
 
     /// The next request to send, which counts as sent then.
@@ -120,46 +127,27 @@ impl<T> Pending<T> {
         {
             return batch;
         }
-        let by_place = matching != Matching::ByNumber;
-        while let Some(number) = self.unsent.front().copied() {
-            let Some(asked) = self.requests.get_mut(&number) else {
-                self.unsent.pop_front();
-                continue;
+        let Some(Unsent { number, .. }) = self.unsent.front() else { return Next::None };
+        let asked = self.requests.get_mut(number).expect("what is unsent is pending");
+        if matching != Matching::ByNumber {
+            let Entry::Vacant(place) = self.places.entry(asked.question.place()) else {
+                return Next::Occupied;
             };
-            if by_place {
-                let place = asked.question.place();
-                if self.places.contains_key(&place) {
-                    return Next::Occupied;
-                }
-                self.places.insert(place, number);
-            }
-            self.unsent.pop_front();
-            let stage = std::mem::replace(&mut asked.stage, Stage::Sent { at: now });
-            if let Stage::Unsent(priority, request) = stage {
-                return Next::Request(number, priority, request, asked.bytes);
-            }
+            place.insert(*number);
         }
-        Next::None
+        asked.stage = Stage::Sent { at: now };
+        let Unsent { number, priority, request } = self.unsent.pop_front().expect("it was seen");
+        Next::Request(number, priority, request, asked.bytes)
     }
 
     /// The reads of entries in a row at the front, which count as sent then; none if there are not at least two.
     fn next_batch(&mut self, now: Time, entries_max: u32) -> Option<Next> {
-        let mut batch = Vec::new();
-        let mut begins = None;
-        // Those that were given up are passed over when they come to the front.
-        for number in &self.unsent {
-            let Some(asked) = self.requests.get(number) else { break };
-            let Some((ledger, entry)) = asked.plain_read() else { break };
-            let (of, first) = *begins.get_or_insert((ledger, entry));
-            if of != ledger
-                || first.get() + batch.len() as u64 != entry.get()
-                || batch.len() == entries_max as usize
-            {
-                break;
-            }
-            batch.push(*number);
-        }
-        let (ledger, first) = begins.filter(|_| batch.len() > 1)?;
+        let (ledger, first) = self.unsent.front()?.plain_read()?;
+        let in_a_row = (self.unsent.iter().zip(0..entries_max)).take_while(|(unsent, behind)| {
+            unsent.plain_read() == Some((ledger, EntryId(first.get() + u64::from(*behind))))
+        });
+        in_a_row.clone().nth(1)?;
+        let batch: Vec<_> = in_a_row.map(|(unsent, _)| unsent.number).collect();
         for number in &batch {
             self.unsent.pop_front();
             if let Some(asked) = self.requests.get_mut(number) {
@@ -180,8 +168,9 @@ impl<T> Pending<T> {
     pub(super) fn ask_again(&mut self, reads: &[Number]) {
         for number in reads.iter().rev() {
             if let Some(asked) = self.requests.get_mut(number) {
-                asked.stage = Stage::Unsent(Priority::Normal, asked.question.read_again());
-                self.unsent.push_front(*number);
+                asked.stage = Stage::Unsent;
+                let (priority, request) = (Priority::Normal, asked.question.read_again());
+                self.unsent.push_front(Unsent { number: *number, priority, request });
             }
         }
     }
@@ -196,7 +185,7 @@ impl<T> Pending<T> {
         self.requests.get(&number).filter(|asked| matches!(asked.stage, Stage::Sent { .. }))
     }
 
-    /// Takes a request out, to be answered.
+    /// Takes a request out, to be answered. Of those that are unsent, only [`take_overdue`](Self::take_overdue) may.
     pub(super) fn remove(&mut self, number: Number) -> Option<Asked<T>> {
         let asked = self.requests.remove(&number)?;
         self.bytes -= asked.bytes;
@@ -223,13 +212,17 @@ impl<T> Pending<T> {
                 overdue.extend(self.remove(number));
             }
         }
+        if overdue.iter().any(|asked| matches!(asked.stage, Stage::Unsent)) {
+            self.unsent.retain(|unsent| self.requests.contains_key(&unsent.number));
+        }
         overdue
     }
 
     /// Takes out everything, in the order it came in.
     pub(super) fn take_all(&mut self) -> impl Iterator<Item = T> {
-        let all = std::mem::replace(self, Self::new());
-        all.requests.into_values().map(|asked| asked.token)
+        let mut all: Vec<_> = std::mem::replace(self, Self::new()).requests.into_iter().collect();
+        all.sort_unstable_by_key(|(number, _)| *number);
+        all.into_iter().map(|(_, asked)| asked.token)
     }
 
     /// When the next one is overdue.
