@@ -61,7 +61,7 @@ mod check;
 #[cfg(feature = "io")]
 mod client;
 
-#[cfg(feature = "zookeeper")]
+#[cfg(feature = "io")]
 mod storage;
 
 #[cfg(feature = "io")]
@@ -110,6 +110,7 @@ pub use crate::{
     },
     read::{LacError, LacUnknown, LedgerEntry, LedgerReader, ReadError, RecordError, Tail},
     registry::{BookieRegistry, MemoryBookieRegistry},
+    storage::{EmbeddedError, Storage},
     time::Clock,
     transport::{BookieTransport, CompletionSink},
     write::AppendSink,
@@ -121,5 +122,5 @@ pub use crate::{
         UnsupportedLayout, ZooKeeperConfig, ZooKeeperMetadata,
     },
     registry::{ZooKeeperRegistry, registered_address},
-    storage::{BookKeeperConfig, Storage},
+    storage::BookKeeperConfig,
 };

@@ -1,72 +1,41 @@
-//! The storage of a cluster of Apache BookKeeper: bookies, metadata and registry, which belong together.
+//! Bookies, metadata and registry, which belong together.
+
+#[cfg(feature = "zookeeper")]
+mod bookkeeper;
+mod embedded;
 
 use std::fmt;
 use std::sync::Arc;
 
+#[cfg(feature = "zookeeper")]
+pub use self::bookkeeper::BookKeeperConfig;
+pub use self::embedded::EmbeddedError;
 use crate::client::LedgerClient;
-use crate::config::{ClientConfig, RecoveryStart};
-use crate::metadata::{
-    ConnectError, MetadataServiceUri, MetadataStore, ZooKeeperConfig, ZooKeeperMetadata,
-};
-use crate::registry::{BookieRegistry, ZooKeeperRegistry};
+use crate::config::ClientConfig;
+use crate::metadata::MetadataStore;
+use crate::registry::BookieRegistry;
 use crate::transport::BookieTransport;
-use crate::wire::{TcpBookies, TcpConfig};
 
-/// Where ledgers are kept. Clones share connections and session.
-///
-/// ```no_run
-/// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-/// use georepl_storage::{BookKeeperConfig, ClientConfig, LedgerId, Password, Storage};
-///
-/// let uri = "zk://zk1:2181,zk2:2181,zk3:2181/ledgers".parse()?;
-/// let storage = Storage::bookkeeper(BookKeeperConfig::new(uri)).await?;
-/// let client = storage.client(ClientConfig::default());
-/// let ledger = client.open(LedgerId(42), &Password::default()).await?;
-/// println!("up to entry {:?}", ledger.last_add_confirmed());
-/// # Ok(())
-/// # }
-/// ```
+/// Where ledgers are kept: in a directory, or on Apache BookKeeper. Clones share files, connections and session.
 #[derive(Clone)]
 pub struct Storage {
     transport: Arc<dyn BookieTransport>,
     store: Arc<dyn MetadataStore>,
     registry: Arc<dyn BookieRegistry>,
-    read_run_entries: u32,
+    kind: Kind,
 }
 
-/// How to reach a cluster of Apache BookKeeper.
-#[derive(Clone, Debug)]
-pub struct BookKeeperConfig {
-    /// Its metadata.
-    pub metadata: ZooKeeperConfig,
-    /// How its bookies are spoken to.
-    pub bookies: TcpConfig,
-}
-
-impl BookKeeperConfig {
-    /// The cluster whose metadata is there, with the defaults of an unchanged one.
-    #[must_use]
-    pub fn new(uri: MetadataServiceUri) -> Self {
-        Self { metadata: ZooKeeperConfig::new(uri), bookies: TcpConfig::default() }
-    }
+#[derive(Clone, Copy)]
+enum Kind {
+    Embedded,
+    #[cfg(feature = "zookeeper")]
+    BookKeeper {
+        read_run_entries: u32,
+    },
 }
 
 impl Storage {
-    /// The bookies of a cluster that is there. Bookies are found by what they register, and connected to when they are
-    /// needed. It all lives on the runtime in which this is called, until the last clone and client are dropped.
-    /// Cancel-safe.
-    ///
-    /// # Errors
-    /// [`ConnectError`] if its metadata cannot be used.
-    pub async fn bookkeeper(config: BookKeeperConfig) -> Result<Self, ConnectError> {
-        let store = ZooKeeperMetadata::connect(config.metadata).await?;
-        let registry = Arc::new(ZooKeeperRegistry::follow(&store).await);
-        let read_run_entries = config.bookies.limits.batch_entries_max;
-        let transport = Arc::new(TcpBookies::new(registry.clone(), config.bookies));
-        Ok(Self { transport, store: Arc::new(store), registry, read_run_entries })
-    }
-
-    /// A client of its ledgers. Java clients may recover ledgers of the cluster as well, so that recoveries begin at the
+    /// A client of its ledgers. On Apache BookKeeper Java clients may recover them too, so that recoveries begin at the
     /// last ensemble, whatever `config` says; and as many entries in a row are read from one bookie as are asked for at
     /// once.
     #[must_use]
@@ -81,10 +50,13 @@ impl Storage {
         transport: Arc<dyn BookieTransport>,
         config: ClientConfig,
     ) -> LedgerClient {
-        let config = ClientConfig {
-            recovery_start: RecoveryStart::LastKey,
-            read_run_entries: self.read_run_entries,
-            ..config
+        let config = match self.kind {
+            Kind::Embedded => config,
+            #[cfg(feature = "zookeeper")]
+            Kind::BookKeeper { read_run_entries } => {
+                let recovery_start = crate::config::RecoveryStart::LastKey;
+                ClientConfig { recovery_start, read_run_entries, ..config }
+            }
         };
         LedgerClient::new(transport, self.store.clone(), self.registry.clone(), config)
     }
