@@ -26,7 +26,9 @@ class_path() { echo "$tool_jar:$(cat "$jars_file")"; }
 fetch() {
   pick_version
   mkdir -p "$cache/$version"
-  local start; start=$(now_ms)
+  local start lock; start=$(now_ms)
+  # Tests start clusters side by side, also on a machine that has fetched nothing yet.
+  exec {lock}>"$cache/lock"; flock "$lock"
   if [ ! -s "$jars_file" ]; then
     mvn -q -B -Dstyle.color=never -f "$here/pom.xml" "-D$version_property=$version" dependency:build-classpath -Dmdep.outputFile="$jars_file.new" >&2
     mv "$jars_file.new" "$jars_file"
@@ -41,9 +43,10 @@ fetch() {
   fi
   if [ ! -s "$archive" ] && [ -z "${RIG_NO_ARCHIVE:-}" ]; then
     local scratch; scratch=$(mktemp -d "$tmp/rig-warm.XXXXXX")
-    warm "$scratch" -XX:ArchiveClassesAtExit="$archive" >"$cache/$version/warm.log" 2>&1 || rm -f "$archive"
+    warm "$scratch" -XX:ArchiveClassesAtExit="$archive.new" >"$cache/$version/warm.log" 2>&1 && mv "$archive.new" "$archive" || rm -f "$archive.new"
     rm -rf "$scratch"
   fi
+  exec {lock}>&-
   local bytes; bytes=$(tr ':' '\n' <"$jars_file" | xargs -d '\n' stat -L -c %s | awk '{s+=$1} END {printf "%d", s/1000000}')
   echo "fetch: $version, $(tr ':' '\n' <"$jars_file" | grep -c .) jars, $bytes MB, archive $( [ -s "$archive" ] && echo $(($(stat -c %s "$archive") / 1000000)) || echo 0) MB, $(($(now_ms) - start)) ms"
 }
