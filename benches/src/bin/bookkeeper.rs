@@ -44,7 +44,7 @@ struct Arguments {
     /// How long each turn is measured, in seconds
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..))]
     seconds: u64,
-    /// How long the Java client warms up before it, in seconds
+    /// How long the Java client warms up before it, in seconds; real bookies do once, three times as long
     #[arg(long, default_value_t = 10)]
     warm_up: u64,
     /// Entries of the ledger that is read
@@ -101,6 +101,9 @@ async fn main() -> Result<(), Failed> {
     let progress = progress(arguments.only.iter().map(|part| part.steps(&arguments)).sum());
     for part in &arguments.only {
         let cluster = Cluster::up(if *part == Part::Null { Kind::Null } else { Kind::Real })?;
+        if *part != Part::Null {
+            cluster.warm_up(*part, &arguments).await?;
+        }
         match part {
             Part::Null | Part::Real => {
                 report.rows.extend(appends(&cluster, &arguments, &progress).await?);
@@ -302,6 +305,21 @@ impl Cluster {
 
     async fn client(&self, protocol: Protocol, batch: u32) -> Result<LedgerClient, Failed> {
         Ok(self.storage(protocol, batch).await?.client(ClientConfig::default()))
+    }
+
+    /// Real bookies are Java as well: whoever had the first turn would wait for their compiler.
+    async fn warm_up(&self, part: Part, arguments: &Arguments) -> Result<(), Failed> {
+        let end = Instant::now() + Duration::from_secs(3 * arguments.warm_up);
+        while Instant::now() < end {
+            for protocol in PROTOCOLS {
+                match part {
+                    Part::Null | Part::Real => _ = self.appended(protocol, SIZE, arguments).await?,
+                    Part::Read => _ = self.read(protocol, 1, arguments).await?,
+                    Part::Recovery => _ = self.recovery(1_000).await?,
+                }
+            }
+        }
+        Ok(())
     }
 
     async fn appended(
