@@ -1,3 +1,5 @@
 //! The implementations of the seams that need no server.
 
+mod bookies;
 mod metadata;
+mod storage;
