@@ -3,6 +3,11 @@
 
 use std::time::Duration;
 
+use georepl::storage::wire::Protocol;
+use georepl::storage::{
+    AddKind, BookKeeperConfig, ClientConfig, EntryId, LedgerId, Password, Storage,
+};
+use georepl_tests::conformance::bookies::{ADDED, Asker};
 use georepl_tests::rig::{Rig, text};
 use serde_json::Value;
 
@@ -16,7 +21,7 @@ async fn left_by_its_writer(rig: &Rig) -> String {
     let sizes = ["--ensemble", "3", "--write-quorum", "3", "--ack-quorum", "2"];
     let entries = ["--entries", "15", "--size", "10", "--no-close"];
     // It gives nothing up, and so closes nothing, before it is killed.
-    let more = ["--extra-on", go_on, "--linger", "60000", "--conf", "addEntryTimeoutSec=120"];
+    let more = ["--extra-on", go_on, "--linger", "60000"];
     let mut writer = rig.start_tool(&[&["write", "--v2"][..], &sizes, &entries, &more].concat());
     let ledger = writer.line()["ledger"].to_string();
     let record = rig.tool(&["metadata", "--ledger", &ledger]);
@@ -64,13 +69,11 @@ async fn is_read_and_closed(release: &str) {
     let rig = Rig::up(&up);
     let ledger = left_by_its_writer(&rig).await;
     let (user, uri) = (User::new(), rig.uri().to_string());
-    // The machine may be busy.
     let known = || {
-        let patience = ["--conf", "readEntryTimeoutSec=60"];
-        rig.tool(&[&["lac", "--ledger", &ledger, "--v2"][..], &patience].concat())
+        let open = ["open-norecovery", "--ledger", &ledger, "--v2"];
+        [&open[..], &open[..3]].map(|command| rig.tool(command)["lac"].clone())
     };
-    let lac = known();
-    assert_eq!(lac["lac"], 13, "what the bookies know: {lac}");
+    assert_eq!(known(), [13, 13], "what the bookies know, in v2 and in v3");
 
     let read = user.answer(&["ledger", "read", &ledger, "--metadata", &uri]);
     assert_eq!(read.lines().count(), 15);
@@ -90,5 +93,22 @@ async fn is_read_and_closed(release: &str) {
     // Nothing was recovered or fenced: its record is as it was, and the bookies know no more.
     let shown = user.report(&["ledger", "show", &ledger, "--metadata", &uri]);
     assert_eq!(shown["state"], "open");
-    assert_eq!(known(), lac);
+    assert_eq!(known(), [13, 13]);
+    is_read_in_v2_and_not_fenced(&rig, LedgerId(ledger.parse().expect("a number"))).await;
+}
+
+/// The command line speaks v3.
+async fn is_read_in_v2_and_not_fenced(rig: &Rig, ledger: LedgerId) {
+    let mut config = BookKeeperConfig::new(rig.uri());
+    config.bookies.limits.protocol = Protocol::V2;
+    let storage = Storage::bookkeeper(config).await.expect("the cluster is there");
+    let reader = storage.client(ClientConfig::default()).open(ledger, &Password::default()).await;
+    let reader = reader.expect("the bookies tell the LAC");
+    let last = EntryId(14);
+    assert_eq!((reader.stored_lac(), reader.last_add_confirmed()), (Some(EntryId(13)), Some(last)));
+    assert_eq!(reader.read(EntryId::FIRST, last).await.expect("two copies of each").len(), 15);
+    for member in reader.metadata().last_ensemble().1 {
+        let bookie = Asker::new(storage.transport().clone(), member.clone()).about(ledger);
+        assert_eq!(bookie.ask(bookie.add(15, AddKind::Normal)).await, ADDED, "{member}");
+    }
 }

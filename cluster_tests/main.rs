@@ -2,6 +2,7 @@
 
 mod above_lac;
 mod access;
+mod flapping;
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Command, Output, Stdio};

@@ -29,10 +29,11 @@ fn written(rig: &Rig, ensemble: &str, bytes: &str) -> LedgerId {
 #[tokio::test(flavor = "multi_thread")]
 async fn entries_are_read_in_batches_where_each_bookie_has_all_of_them() {
     let rig = Rig::up(&["--no-autorecovery", "--bookies", "3"]);
-    let client = client(&rig, 100).await;
     // In answers of 100 entries, in answers that are full before that, and one by one.
     for (ensemble, bytes) in [("2", 100), ("2", 30_000), ("3", 100)] {
         let ledger = written(&rig, ensemble, &bytes.to_string());
+        // A new one: the last one leaves the bookie that was killed alone for a while.
+        let client = client(&rig, 100).await;
         let reader = client.open(ledger, &password()).await.expect("it is closed");
         let read = async || {
             let mut read = Vec::new();

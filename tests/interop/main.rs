@@ -86,11 +86,43 @@ fn client(rig: &Rig, store: &Arc<MemoryMetadataStore>, protocol: Protocol) -> Le
     let ids = rig.bookies().iter().map(|id| BookieId::from(id.as_str()));
     let registry = Arc::new(MemoryBookieRegistry::new(ids));
     let resolver = Arc::new(IdsAreAddresses::new(&*registry));
-    let limits = Limits { protocol, ..Limits::default() };
-    let transport = TcpBookies::new(resolver, TcpConfig { limits, ..TcpConfig::default() });
+    let transport = TcpBookies::new(resolver, patient_bookies(protocol));
     // The Java client recovers ledgers of this cluster as well.
-    let config = ClientConfig { recovery_start: RecoveryStart::LastKey, ..ClientConfig::default() };
+    let config = ClientConfig { recovery_start: RecoveryStart::LastKey, ..patient_client() };
     LedgerClient::new(Arc::new(transport), store.clone(), registry, config)
+}
+
+/// Where no bookie is made to stand still, none is to be given up because the machine is busy.
+const ANSWERED_WITHIN: Duration = Duration::from_secs(60);
+
+fn patient_bookies(protocol: Protocol) -> TcpConfig {
+    let limits = Limits {
+        protocol,
+        connect_timeout: ANSWERED_WITHIN,
+        request_timeout: 2 * ANSWERED_WITHIN,
+        ..Limits::default()
+    };
+    TcpConfig { limits, ..TcpConfig::default() }
+}
+
+fn patient_client() -> ClientConfig {
+    ClientConfig {
+        request_timeout: ANSWERED_WITHIN,
+        add_quorum_timeout: 2 * ANSWERED_WITHIN,
+        ..ClientConfig::default()
+    }
+}
+
+/// Waits until a writer has replaced a bookie. An ack quorum is there without it, and maybe before its connection is found
+/// to have ended.
+async fn replaced(writer: &LedgerWriter, lost: &str) {
+    let replaced = async {
+        while writer.metadata().last_ensemble().1.contains(&lost.into()) {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    let replaced = tokio::time::timeout(ANSWERED_WITHIN, replaced).await;
+    replaced.unwrap_or_else(|_| panic!("{lost} is still a member"));
 }
 
 /// Where BookKeeper keeps the record of a ledger whose id is below 10,000.
@@ -247,14 +279,7 @@ async fn a_bookie_that_is_killed_is_replaced_and_nothing_is_lost() {
         world.rig.run(&["kill-bookie", &number_of]);
         writer.append(payloads(3, 500..1000, 1000)).expect("it is open");
         confirmed(&mut told, 999).await;
-        // An ack quorum is there without it, and maybe before its connection is found to have ended.
-        let replaced = async {
-            while writer.metadata().last_ensemble().1.contains(&member) {
-                tokio::time::sleep(Duration::from_millis(10)).await;
-            }
-        };
-        let replaced = tokio::time::timeout(Duration::from_secs(60), replaced).await;
-        replaced.unwrap_or_else(|_| panic!("{protocol:?}: {member} is still a member"));
+        replaced(&writer, member.as_str()).await;
 
         let reader = world.client.recover(ledger, &password()).await.expect("enough answer");
         assert_eq!(reader.last_add_confirmed(), Some(EntryId(999)));

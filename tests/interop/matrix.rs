@@ -6,18 +6,20 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use georepl_storage::wire::{ENTRY_BYTES_MAX, Limits, Protocol, TcpConfig};
+use georepl_storage::wire::{ENTRY_BYTES_MAX, Protocol};
 use georepl_storage::{
-    BookKeeperConfig, BookieId, ClientConfig, DigestType, EntryId, LedgerClient, LedgerEnd,
-    LedgerId, LedgerOptions, LedgerReader, LedgerState, LedgerWriter, OpenError, QuorumSizes,
-    Storage, Tail, write,
+    BookKeeperConfig, BookieId, DigestType, EntryId, LedgerClient, LedgerEnd, LedgerId,
+    LedgerOptions, LedgerReader, LedgerState, LedgerWriter, OpenError, QuorumSizes, Storage, Tail,
+    write,
 };
 use georepl_tests::rig::{Rig, Running};
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::mpsc;
 
-use super::{BOTH, Sink, Told, confirmed, password, payloads};
+use super::{
+    BOTH, Sink, Told, confirmed, password, patient_bookies, patient_client, payloads, replaced,
+};
 
 /// The newest release, and the last one whose clients find no LAC above what bookies tell.
 const RELEASES: [&str; 2] = ["4.18.0", "4.14.7"];
@@ -47,11 +49,10 @@ impl Cluster {
 
     async fn of(rig: Rig) -> Self {
         let client = async |protocol| {
-            let limits = Limits { protocol, ..Limits::default() };
-            let bookies = TcpConfig { limits, ..TcpConfig::default() };
+            let bookies = patient_bookies(protocol);
             let config = BookKeeperConfig { bookies, ..BookKeeperConfig::new(rig.uri()) };
             let storage = Storage::bookkeeper(config).await.expect("the cluster is there");
-            storage.client(ClientConfig::default())
+            storage.client(patient_client())
         };
         let (v2, v3) = (client(Protocol::V2).await, client(Protocol::V3).await);
         let (java, java_writer) = (Mutex::new(rig.serve()), Mutex::new(rig.serve()));
@@ -173,9 +174,7 @@ impl Case {
 
     fn command<'a>(self, command: &[&'a str]) -> Vec<&'a str> {
         let protocol: &[&str] = if self.protocol == Protocol::V2 { &["--v2"] } else { &[] };
-        // The machine may be busy.
-        let patience = ["--conf", "addEntryTimeoutSec=60", "--conf", "readEntryTimeoutSec=60"];
-        [command, &patience, protocol].concat()
+        [command, protocol].concat()
     }
 }
 
@@ -223,7 +222,7 @@ async fn we_read_tail_and_recover_what_java_wrote(cluster: &Cluster, case: Case)
     assert_eq!(recovered.metadata().state(), LedgerState::Closed(end), "{case:?}");
 }
 
-async fn java_reads_and_recovers_what_we_wrote(cluster: &Cluster, case: Case) {
+async fn java_reads_checks_tails_and_recovers_what_we_wrote(cluster: &Cluster, case: Case) {
     let entries = payloads(7, 0..ENTRIES, ENTRY_BYTES);
     let (writer, _) = cluster.written(case, entries.clone()).await;
     writer.close().await.expect("all bookies are well");
@@ -235,12 +234,29 @@ async fn java_reads_and_recovers_what_we_wrote(cluster: &Cluster, case: Case) {
         "{case:?}: {read}"
     );
     assert_eq!(read["closed"], true, "{case:?}");
+    // A close does not wait for third copies.
+    let (client, begun) = (cluster.client(case.protocol), Instant::now());
+    while client.check(writer.id(), |_| {}).await.expect("all answer").under_replicated().count()
+        > 0
+    {
+        assert!(begun.elapsed() < super::ANSWERED_WITHIN, "{case:?}: copies are missing");
+    }
+    let check = cluster.java(case, &["check", "--ledger", &closed]);
+    assert_eq!((&check["rc"], &check["lacking_fragments"]), (&0.into(), &0.into()), "{case:?}");
 
-    let (writer, mut told) = cluster.written(case, entries.clone()).await;
+    let (writer, mut told) = cluster.written(case, entries[..10].to_vec()).await;
     let open = writer.id().to_string();
-    let read = cluster.java(case, &["read", "--ledger", &open, "--verify-seed", "7"]);
-    let found = read["entries"].as_u64().expect("a number");
-    assert!((ENTRIES - 1..=ENTRIES).contains(&found), "{case:?}: {read}");
+    // Each entry tells of the one before it.
+    let last = (ENTRIES - 2).to_string();
+    let begun =
+        cluster.java(case, &["tail", "--ledger", &open, "--last", &last, "--verify-seed", "7"]);
+    assert!(matches!(begun["lac"].as_u64(), Some(8 | 9)), "{case:?}: {begun}");
+    for (id, entry) in (0..).zip(&entries).skip(10) {
+        writer.append([entry.clone()]).expect("it is open");
+        confirmed(&mut told, id).await;
+    }
+    let read = cluster.java.lock().line();
+    assert_eq!(read["entries"], ENTRIES - 1, "{case:?}: {read}");
     assert_eq!((&read["wrong"], &read["closed"]), (&0.into(), &false.into()), "{case:?}");
     let opened = cluster.java(case, &["open-recovery", "--ledger", &open]);
     let length = ENTRIES * ENTRY_BYTES as u64;
@@ -320,7 +336,7 @@ async fn matrix(release: &str) {
     let cluster = Cluster::up(release, "3").await;
     for case in Case::all() {
         we_read_tail_and_recover_what_java_wrote(&cluster, case).await;
-        java_reads_and_recovers_what_we_wrote(&cluster, case).await;
+        java_reads_checks_tails_and_recovers_what_we_wrote(&cluster, case).await;
     }
 }
 
@@ -347,6 +363,37 @@ async fn ledgers_at_the_bounds_are_read_by_the_others_and_wrong_passwords_refuse
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn java_and_we_recover_a_ledger_at_once_while_it_is_written_and_agree() {
+    let cluster = Cluster::up(RELEASES[0], "3").await;
+    for case in Case::some() {
+        // In one batch, so that none of them tells of another, and both have much to recover.
+        let (writer, mut told) = cluster.create(case).await;
+        writer.append(payloads(7, 0..300, ENTRY_BYTES)).expect("it is open");
+        confirmed(&mut told, 299).await;
+        let (ledger, password) = (writer.id(), password());
+        cluster.java(case, &["open-recovery", "--ledger", &ledger.to_string(), "--announce"]);
+        let writing = async {
+            let mut acknowledged = 300;
+            while writer.append(payloads(7, [acknowledged], ENTRY_BYTES)).is_ok()
+                && told.recv().await.expect("open").is_ok()
+            {
+                acknowledged += 1;
+            }
+            acknowledged
+        };
+        let recovery = cluster.client(case.protocol).recover(ledger, &password);
+        let (acknowledged, ours) = tokio::join!(writing, recovery);
+        let found = all(&ours.expect("all answer")).await;
+        let entries = found.len() as u64;
+        assert!((acknowledged..=acknowledged + 1).contains(&entries), "{case:?}: {entries}");
+        assert!(found == payloads(7, 0..entries, ENTRY_BYTES), "{case:?}");
+        let theirs = cluster.java.lock().line();
+        assert_eq!(theirs["closed"], true, "{case:?}: {theirs}");
+        assert_eq!(theirs["recorded_last"], entries - 1, "{case:?}: {theirs}");
+    }
+}
+
 /// The members of the last ensemble that a reader knows.
 fn members(reader: &LedgerReader) -> Vec<String> {
     reader.metadata().last_ensemble().1.iter().map(ToString::to_string).collect()
@@ -370,22 +417,24 @@ async fn ledgers_of_several_ensembles_are_read_and_recovered_by_the_others() {
     let lost = kill_member(&cluster, &before);
     writer.append(payloads(7, ENTRIES..2 * ENTRIES, ENTRY_BYTES)).expect("it is open");
     confirmed(&mut told, 2 * ENTRIES - 1).await;
-    let replaced = async {
-        while members(&writer.reader()) == before {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(60), replaced).await.expect("it is replaced");
+    replaced(&writer, &before[0]).await;
     let ledger = writer.id().to_string();
     let opened = cluster.java(case, &["open-recovery", "--ledger", &ledger]);
     assert_eq!(opened["lac"], 2 * ENTRIES - 1, "{opened}");
     let read = cluster.java(case, &["read", "--ledger", &ledger, "--verify-seed", "7"]);
     assert_eq!((&read["entries"], &read["wrong"]), (&(2 * ENTRIES).into(), &0.into()), "{read}");
+    let check = cluster.java(case, &["check", "--ledger", &ledger]);
+    assert!(
+        check["lacking_fragments"].as_u64() > Some(0),
+        "that of the bookie that was killed: {check}"
+    );
     cluster.rig.run(&["start-bookie", &lost]);
 
     // Java's, recovered by us.
     let case = Case { digest: DigestType::Crc32, protocol: Protocol::V2 };
-    let begun = cluster.begun_by_java(case, &["--entries", "20", "--size", "700"]);
+    // With an ack quorum of 2 it may have its last entry confirmed, and end, before it has replaced anybody.
+    let begun =
+        cluster.begun_by_java(case, &["--entries", "20", "--size", "700", "--ack-quorum", "3"]);
     let client = cluster.client(case.protocol);
     let reader = client.open(begun.ledger, &password()).await.expect("the bookies tell the LAC");
     kill_member(&cluster, &members(&reader));
@@ -410,7 +459,11 @@ async fn auto_recovery_repairs_a_ledger_of_ours_while_it_is_written() {
     let (writer, mut told) = cluster.written(case, payloads(7, 0..ENTRIES, ENTRY_BYTES)).await;
     let before = members(&writer.reader());
     kill_member(&cluster, &before);
-    writer.append(payloads(7, ENTRIES..2 * ENTRIES, ENTRY_BYTES)).expect("it is open");
+    writer.append(payloads(7, ENTRIES..=ENTRIES, ENTRY_BYTES)).expect("it is open");
+    confirmed(&mut told, ENTRIES).await;
+    replaced(&writer, &before[0]).await;
+    // AutoRecovery fences a ledger unless an entry of the new ensemble confirms all of the old one.
+    writer.append(payloads(7, ENTRIES + 1..2 * ENTRIES, ENTRY_BYTES)).expect("it is open");
     confirmed(&mut told, 2 * ENTRIES - 1).await;
 
     // It finds the bookie gone when its session has ended, copies what the first fragment lacks, and changes the record

@@ -85,9 +85,15 @@ impl Site {
 
     /// A command of the rig, which takes its time.
     fn run(&self, command: &str, bookie: Option<usize>) {
-        let bookie = bookie.map(|bookie| bookie.to_string());
-        let arguments: Vec<_> = [Some(command), bookie.as_deref()].into_iter().flatten().collect();
-        tokio::task::block_in_place(|| self.rig.run(&arguments));
+        let number = bookie.map(|bookie| bookie.to_string());
+        let arguments: Vec<_> = [Some(command), number.as_deref()].into_iter().flatten().collect();
+        tokio::task::block_in_place(|| {
+            let Err(complaint) = self.rig.try_run(&arguments) else { return };
+            // One that has lost its session ends by itself at any time, also just before it is to be harmed.
+            let has_ended =
+                |bookie: usize| self.rig.environment()["bookies"][bookie - 1]["pid"] == 0;
+            assert!(command != "start-bookie" && bookie.is_some_and(has_ended), "{complaint}");
+        });
     }
 
     /// Waits until all bookies take entries again.
@@ -352,9 +358,8 @@ impl<'a> Audit<'a> {
 
     fn tell_java(&mut self, protocol: Protocol, command: &[&str]) {
         let access = ["--password", "secret"];
-        let patience = ["--conf", "addEntryTimeoutSec=60", "--conf", "readEntryTimeoutSec=60"];
         let protocol: &[&str] = if protocol == Protocol::V2 { &["--v2"] } else { &[] };
-        self.java.tell(&[command, &access, &patience, protocol].concat());
+        self.java.tell(&[command, &access, protocol].concat());
     }
 
     fn told_by_java(&mut self) -> Value {

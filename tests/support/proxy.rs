@@ -120,6 +120,9 @@ impl Drop for Proxy {
 
 async fn carry(client: TcpStream, server: &str, doomed: &Mutex<Option<Doomed>>) -> io::Result<()> {
     let server = TcpStream::connect(server).await?;
+    // Or each request would wait some 40 ms behind its length.
+    server.set_nodelay(true)?;
+    client.set_nodelay(true)?;
     let (mut from_client, mut to_client) = client.into_split();
     let (mut from_server, mut to_server) = server.into_split();
     let loses_answers = AtomicBool::new(false);

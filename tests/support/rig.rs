@@ -87,21 +87,27 @@ impl Rig {
     /// # Panics
     /// If it fails, or takes longer than any of them does.
     pub fn run(&self, arguments: &[&str]) -> String {
+        self.try_run(arguments).unwrap_or_else(|complaint| panic!("{complaint}"))
+    }
+
+    /// The same, for a command that may fail.
+    ///
+    /// # Errors
+    /// All that it has said.
+    pub fn try_run(&self, arguments: &[&str]) -> Result<String, String> {
         let output = self.command(arguments).output().expect("coreutils and bash are there");
         let said = String::from_utf8_lossy(&output.stdout).into_owned();
+        if output.status.success() {
+            return Ok(said);
+        }
         let complained = String::from_utf8_lossy(&output.stderr);
-        assert!(
-            output.status.success(),
-            "rig {arguments:?}: {}\n{said}{complained}",
-            output.status
-        );
-        said
+        Err(format!("rig {arguments:?}: {}\n{said}{complained}", output.status))
     }
 
     /// What the Java client answers; it is told to do something as in `tests/rig/bookkeeper/rig tool help`.
     #[must_use]
     pub fn tool(&self, arguments: &[&str]) -> Value {
-        json(&self.run(&[&["tool"], arguments].concat()))
+        json(&self.run(&[&["tool"], arguments, &PATIENCE].concat()))
     }
 
     /// Starts the Java client and lets it run, for as long as a command may.
@@ -110,7 +116,7 @@ impl Rig {
     /// If it cannot be started.
     #[must_use]
     pub fn start_tool(&self, arguments: &[&str]) -> Running {
-        Running::start(self.command(&[&["tool"], arguments].concat()))
+        Running::start(self.command(&[&["tool"], arguments, &PATIENCE].concat()))
     }
 
     /// Starts a Java client that is told what to do by [`Running::ask`].
@@ -230,7 +236,7 @@ impl Running {
     /// # Panics
     /// If it has ended.
     pub fn tell(&mut self, arguments: &[&str]) {
-        writeln!(self.stdin, "{}", arguments.join(" ")).expect("it goes on");
+        writeln!(self.stdin, "{}", [arguments, &PATIENCE].concat().join(" ")).expect("it goes on");
     }
 
     /// The next line it prints, which is JSON.
@@ -277,6 +283,10 @@ fn json(said: &str) -> Value {
     let line = said.lines().last().unwrap_or_default();
     serde_json::from_str(line).unwrap_or_else(|error| panic!("{error}: {said}"))
 }
+
+/// The Java client gives a bookie 5 s by itself, and the machine may be busy.
+const PATIENCE: [&str; 4] =
+    ["--conf", "addEntryTimeoutSec=120", "--conf", "readEntryTimeoutSec=120"];
 
 const STORE_PASSWORD: &str = "changeit";
 

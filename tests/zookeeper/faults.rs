@@ -10,7 +10,7 @@ use georepl_tests::proxy::{Proxy, Request};
 use georepl_tests::rig::Rig;
 use zookeeper_client as zk;
 
-use crate::roots::{by_way_of, connected, impatient, root, shared};
+use crate::roots::{by_way_of, connected, connected_in_haste, impatient, root, shared};
 
 const KEY: &str = "topics/a";
 
@@ -166,7 +166,7 @@ async fn without_an_answer_an_operation_ends_in_time_and_says_so() {
     let refused = ZooKeeperMetadata::connect(config.clone()).await.expect_err("it is cut off");
     assert!(refused.to_string().contains("did not answer within 300ms"), "{refused}");
     pair.proxy.mend();
-    let store = ZooKeeperMetadata::connect(config).await.expect("it is back");
+    let store = connected_in_haste(config).await;
     pair.proxy.cut();
     let silent = store.get(KEY).await.expect_err("it is cut off");
     assert!(silent.to_string().contains("did not answer within 300ms"), "{silent}");
@@ -175,8 +175,7 @@ async fn without_an_answer_an_operation_ends_in_time_and_says_so() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_store_goes_on_when_zookeeper_is_paused_beyond_its_session_and_when_it_is_killed() {
     let rig = Rig::up(&["--bookies", "0", "--no-autorecovery"]);
-    let config =
-        ZooKeeperConfig { operation_timeout: Duration::from_secs(60), ..impatient(rig.uri()) };
+    let config = impatient(rig.uri());
     let store = ZooKeeperMetadata::connect(config).await.expect("it is there");
     let mut version = store.put(KEY, "0".into(), Expected::Absent).await.expect("absent");
     let first = store.allocate_ledger_id().await.expect("ZooKeeper is there");
@@ -185,7 +184,7 @@ async fn a_store_goes_on_when_zookeeper_is_paused_beyond_its_session_and_when_it
     {
         rig.run(&[fault]);
         // The client gives its session up after 7/5 of its time.
-        let silent = tokio::time::timeout(Duration::from_secs(4), store.get(KEY)).await;
+        let silent = tokio::time::timeout(Duration::from_secs(8), store.get(KEY)).await;
         assert!(silent.is_err(), "{fault}: {silent:?}");
         let change = store.put(KEY, fault.into(), Expected::Version(version));
         let back = async { rig.run(&[end]) };

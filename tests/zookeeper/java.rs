@@ -12,10 +12,9 @@ use serde_json::Value;
 
 use crate::roots::{connected, shared};
 
-/// What the Java client answers, with more patience than it has of itself: the machine may be busy.
+/// What the Java client answers.
 pub(crate) fn java(arguments: &[&str]) -> Value {
-    let patience = ["--conf", "addEntryTimeoutSec=60", "--conf", "readEntryTimeoutSec=60"];
-    shared().tool(&[arguments, &patience].concat())
+    shared().tool(arguments)
 }
 
 /// A ledger of three entries of ten bytes, written by the Java client.

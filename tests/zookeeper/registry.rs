@@ -6,15 +6,16 @@ use std::time::Duration;
 use georepl_storage::bookie_rules::Mode;
 use georepl_storage::wire::BookieResolver;
 use georepl_storage::{
-    BookieRegistry, MetadataStore, RegisteredBookie, ZooKeeperConfig, ZooKeeperMetadata,
-    ZooKeeperRegistry,
+    BookKeeperConfig, BookieRegistry, MetadataStore, RegisteredBookie, Storage, ZooKeeperConfig,
+    ZooKeeperMetadata, ZooKeeperRegistry,
 };
+use georepl_tests::conformance::registry;
 use georepl_tests::proxy::Proxy;
 use georepl_tests::rig::{Rig, text};
 use tokio::sync::watch;
 use zookeeper_client as zk;
 
-use crate::roots::{by_way_of, connected, impatient, root, shared};
+use crate::roots::{by_way_of, connected, connected_in_haste, impatient, root, shared};
 
 type List = watch::Receiver<Arc<[RegisteredBookie]>>;
 
@@ -60,6 +61,16 @@ async fn real_bookies_are_listed_in_their_lives_and_found_by_ids_that_are_no_add
     assert_eq!(list.borrow()[1].instance, first[1].instance, "a restart begins no other life");
     rig.run(&["add-bookie"]);
     comes_to(&mut list, &[("bk1", writable), ("bk2", read_only), ("bk3", writable)]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn bookies_are_listed_while_they_serve() {
+    let rig = Rig::up(&["--bookies", "2", "--no-autorecovery"]);
+    let storage = Storage::bookkeeper(BookKeeperConfig::new(rig.uri())).await.expect("it is there");
+    let ids: Vec<_> = rig.bookies().iter().map(|id| id.as_str().into()).collect();
+    let lose = async || drop(rig.run(&["stop-bookie", "1"]));
+    let (list, bookies) = (&**storage.registry(), storage.transport().clone());
+    registry::bookies_are_listed_while_they_serve(list, bookies, &ids, lose).await;
 }
 
 /// Registers a bookie without a bookie, as releases before 4.11 do: with no word on where it is.
@@ -114,11 +125,11 @@ async fn what_changes_while_the_connection_is_cut_or_the_session_expires_is_lear
 #[tokio::test]
 async fn a_list_that_cannot_be_read_is_empty_until_it_can() {
     let uri = root(shared(), "no-bookies", "Hierarchical").await;
-    let metadata = ZooKeeperMetadata::connect(ZooKeeperConfig {
+    let metadata = connected_in_haste(ZooKeeperConfig {
         operation_timeout: Duration::from_millis(500),
         ..ZooKeeperConfig::new(uri.clone())
-    });
-    let metadata = metadata.await.expect("it is there");
+    })
+    .await;
     let registry = ZooKeeperRegistry::follow(&metadata).await;
     let mut list = registry.bookies();
     assert!(list.borrow().is_empty());

@@ -1,7 +1,7 @@
 //! One ZooKeeper for the tests that leave it alone, and in it a root of ledgers for each of them.
 
 use std::sync::OnceLock;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use georepl_storage::{MetadataServiceUri, ZooKeeperConfig, ZooKeeperMetadata};
 use georepl_tests::rig::Rig;
@@ -30,15 +30,29 @@ pub(crate) fn by_way_of(address: &str, uri: &MetadataServiceUri) -> MetadataServ
     format!("zk://{address}{}", uri.root()).parse().expect("an address of a server")
 }
 
-/// Settings for tests that wait for sessions to expire: the shortest session that the rig's ZooKeeper grants.
+/// Settings for tests that wait for sessions to expire. A shorter one would also expire because the machine is busy.
 pub(crate) fn impatient(uri: MetadataServiceUri) -> ZooKeeperConfig {
     ZooKeeperConfig {
-        session_timeout: Duration::from_secs(2),
-        operation_timeout: Duration::from_secs(20),
+        session_timeout: Duration::from_secs(5),
+        operation_timeout: Duration::from_secs(60),
         ..ZooKeeperConfig::new(uri)
     }
 }
 
 pub(crate) async fn connected(uri: &MetadataServiceUri) -> ZooKeeperMetadata {
     ZooKeeperMetadata::connect(ZooKeeperConfig::new(uri.clone())).await.expect("it is there")
+}
+
+/// With so little time for an operation that a busy machine needs several attempts to connect.
+pub(crate) async fn connected_in_haste(config: ZooKeeperConfig) -> ZooKeeperMetadata {
+    let begun = Instant::now();
+    loop {
+        match ZooKeeperMetadata::connect(config.clone()).await {
+            Ok(store) => return store,
+            Err(error) => {
+                let is_late = error.to_string().contains("did not answer within");
+                assert!(is_late && begun.elapsed() < Duration::from_secs(60), "{error}");
+            }
+        }
+    }
 }

@@ -126,7 +126,7 @@ impl Fault {
                 let begun = Instant::now();
                 while !site.proxy.has_lost_it() {
                     assert!(begun.elapsed() < PATIENCE, "{self:?}: no record changes");
-                    tokio::time::sleep(Duration::from_millis(20)).await;
+                    crew.gets_on(site, Some(bookie), &without_it).await;
                 }
                 crew.gets_on(site, Some(bookie), &without_it).await;
                 on("start-bookie");
