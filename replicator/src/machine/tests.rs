@@ -461,18 +461,6 @@ fn answers_of_other_sessions_change_nothing() {
     assert_eq!(tested.machine, before);
 }
 
-#[test]
-fn failure_of_whoever_runs_it_ends_it_for_good() {
-    let mut tested = Tested::started(reads(1));
-    tested.dispatched(0);
-    tested.machine.fail("its task panicked".into());
-    assert_eq!(tested.machine.poll_output(), None);
-    let reason = StopReason::Failed("its task panicked".into());
-    assert_eq!(tested.machine.ended(), Some(&reason));
-    assert!(tested.input(Input::Start).is_empty());
-    assert!(tested.machine.accounting().balances());
-}
-
 const AFTER_TWO: Poison = Poison::Quarantine { after: 2 };
 
 fn kept(entries: impl IntoIterator<Item = u64>, how: Kept) -> Progress {
@@ -802,3 +790,4 @@ fn remote_topic_that_is_terminated_is_not_tried_again_until_somebody_seeks() {
 }
 
 mod losses;
+mod telling;

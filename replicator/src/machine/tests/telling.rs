@@ -1,0 +1,102 @@
+//! What the machine tells of itself: its end, its session, its counts.
+
+use super::*;
+
+#[test]
+fn failure_of_whoever_runs_it_ends_it_for_good() {
+    let mut tested = Tested::started(reads(1));
+    tested.dispatched(0);
+    tested.machine.fail("its task panicked".into());
+    assert_eq!(tested.machine.poll_output(), None);
+    let reason = StopReason::Failed("its task panicked".into());
+    assert_eq!(tested.machine.ended(), Some(&reason));
+    assert!(tested.input(Input::Start).is_empty());
+    assert!(tested.machine.accounting().balances());
+}
+
+#[test]
+fn failure_ends_one_that_is_stopped_too_and_the_first_end_stays() {
+    let mut tested = Tested::started(reads(1));
+    tested.waits(0);
+    tested.input(Input::Stop(Stop::Now));
+    assert_eq!(tested.machine.ended(), None);
+    tested.machine.fail("first".into());
+    tested.machine.fail("second".into());
+    assert_eq!(tested.machine.ended(), Some(&StopReason::Failed("first".into())));
+}
+
+/// Entries 0 to 2 are sent, and a read waits behind them.
+fn three_under_way() -> Tested {
+    let mut tested = Tested::started(reads(1));
+    tested.dispatched(0);
+    tested.completed(0, entries(0..3));
+    tested.waits(3);
+    tested
+}
+
+#[test]
+fn session_window_and_counts_follow_a_lost_link_and_a_stop() {
+    let mut tested = three_under_way();
+    let seen = |Tested { machine, .. }: &Tested| {
+        let Accounting { sessions, rewinds, rewound, .. } = machine.accounting();
+        let window = machine.window().map(Window::len);
+        (machine.connected(), machine.awaits_rewind(), window, [sessions, rewinds, rewound])
+    };
+    assert_eq!(seen(&tested), (true, false, Some(3), [1, 1, 0]));
+    assert_eq!(tested.machine.outstanding_reads().collect::<Vec<_>>(), [id(3)]);
+
+    tested.input(Input::Lost { session: session(1), message: "cut".into() });
+    tested.input(Input::CancelAnswered(true));
+    tested.tick(at(1));
+    assert_eq!(seen(&tested), (false, true, Some(3), [2, 1, 0]));
+    tested.opened(None, 0);
+    assert_eq!(seen(&tested), (true, false, Some(0), [2, 2, 3]));
+
+    tested.dispatched(0);
+    tested.completed(0, entries(0..2));
+    tested.waits(2);
+    tested.input(Input::Stop(Stop::Now));
+    assert_eq!(seen(&tested), (false, false, None, [2, 2, 5]));
+}
+
+#[test]
+fn reason_is_as_old_as_its_beginning_and_a_backlog_ends_the_wait_for_entries() {
+    let mut tested = three_under_way();
+    tested.now = at(2);
+    tested.published(0..3);
+    tested.tick(at(3));
+    let Why { reason, since, .. } = tested.machine.why(at(7), 0);
+    assert_eq!((reason, since), (Reason::WaitingForEntries, 5 * SECOND));
+    assert_eq!(tested.machine.why(at(7), 1).reason, Reason::Reading);
+}
+
+#[test]
+fn stop_waits_for_a_change_that_is_being_stored_and_a_closed_cursor_does_not() {
+    let mut tested = Tested::keeping(&kept([1], Kept::Quarantined));
+    tested.input(Input::Command(Command::Discard(position(1))));
+    let mut closed = tested.clone();
+    closed.input(Input::CursorClosed);
+    assert_eq!(closed.machine.ended(), Some(&StopReason::CursorClosed));
+
+    assert_eq!(tested.input(Input::Stop(Stop::Now)), []);
+    tested.input(Input::Stored(Ok(0)));
+    assert_eq!(tested.reason(), Reason::Stopped(StopReason::Requested));
+    assert!(tested.machine.progress().discarded.contains(&position(1)));
+}
+
+#[test]
+fn what_others_have_stored_and_what_is_only_counted_tells_no_machines_apart() {
+    let others = [("theirs".to_owned(), Default::default())].into();
+    let mut late = Tested::keeping(&Progress { others, ..Progress::default() });
+    let mut early = Tested::keeping(&Progress::default());
+    assert_eq!(late.machine, early.machine);
+    late.now = at(1);
+    for tested in [&mut early, &mut late] {
+        tested.input(Input::Stop(Stop::Now));
+    }
+    assert_ne!(late.machine, early.machine);
+    for tested in [&mut early, &mut late] {
+        tested.machine.renumber(tested.now, &|session| session, &|generation| generation);
+    }
+    assert_eq!(late.machine, early.machine);
+}
