@@ -25,6 +25,14 @@ fn failure_ends_one_that_is_stopped_too_and_the_first_end_stays() {
     assert_eq!(tested.machine.ended(), Some(&StopReason::Failed("first".into())));
 }
 
+#[test]
+fn it_is_starting_until_its_first_rewind() {
+    let mut tested = Tested::keeping(&Progress::default());
+    assert_eq!(tested.machine.state(), State::Starting);
+    tested.opened(None, 0);
+    assert_eq!(tested.machine.state(), State::Started);
+}
+
 /// Entries 0 to 2 are sent, and a read waits behind them.
 fn three_under_way() -> Tested {
     let mut tested = Tested::started(reads(1));
@@ -99,4 +107,17 @@ fn what_others_have_stored_and_what_is_only_counted_tells_no_machines_apart() {
         tested.machine.renumber(tested.now, &|session| session, &|generation| generation);
     }
     assert_eq!(late.machine, early.machine);
+}
+
+#[test]
+fn acknowledgement_names_the_last_published_entry_only_when_that_is_another() {
+    let mut tested = Tested::keeping(&kept([1], Kept::Quarantined));
+    tested.opened(None, 0);
+    tested.dispatched(0);
+    tested.completed(0, entries(0..1));
+    tested.dispatched(1);
+    let through =
+        |to, last_published| Output::Acknowledge { through: Offset::new(to), last_published };
+    assert_eq!(tested.published([0])[0], through(1, Some(position(0))));
+    assert_eq!(tested.completed(1, entries(1..2))[0], through(2, None));
 }
