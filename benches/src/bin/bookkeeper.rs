@@ -45,7 +45,7 @@ struct Arguments {
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..))]
     seconds: u64,
     /// How long the Java client warms up before it, in seconds; real bookies do once, three times as long
-    #[arg(long, default_value_t = 10)]
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..))]
     warm_up: u64,
     /// Entries of the ledger that is read
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..))]
