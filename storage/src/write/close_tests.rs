@@ -330,3 +330,12 @@ fn a_read_that_misses_the_record_is_repeated_once() {
     let said = bench.said();
     assert!(matches!(said[..], [Closed(Err(CloseError::Record { .. }))]), "{said:?}");
 }
+
+#[test]
+fn a_writer_that_is_fenced_keeps_none_of_its_entries() {
+    let mut bench = Bench::new((3, 3, 2), "b1 b2 b3");
+    bench.append(2);
+    assert!(bench.machine.adds.oldest_unconfirmed().is_some());
+    bench.refuse("b1", 0, BookieError::Fenced);
+    assert!(bench.machine.adds.oldest_unconfirmed().is_none());
+}

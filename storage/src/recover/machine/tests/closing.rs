@@ -177,3 +177,22 @@ fn d5_a_store_that_fails_at_the_end_is_said_once_and_nothing_is_asked_after() {
     recovery.machine.handle(at(99), Input::Wake);
     assert_eq!(recovery.machine.poll_output(), None);
 }
+
+#[test]
+fn a_silent_store_is_asked_again_at_once_and_then_after_pauses_that_double() {
+    let mut recovery = Recovery::new(1, &[]);
+    recovery.record(RecordAnswer::Unknown("lost".into()));
+    for millis in [10, 20, 40, 80, 160, 320, 640, 1_000] {
+        assert_eq!(recovery.asked, Some(RecordRequest::Read));
+        recovery.record(RecordAnswer::Unknown("lost".into()));
+        assert_eq!(recovery.machine.wake_at(), Some(recovery.now + Duration::from_millis(millis)));
+        recovery.wait_to_ask();
+    }
+}
+
+#[test]
+fn a_record_that_is_open_again_while_the_length_is_looked_for_ends_it() {
+    let mut recovery = nothing_behind(&three(), 4);
+    recovery.find(&three(), Version(8));
+    assert!(matches!(recovery.error(), Error::Tampered { .. }));
+}
