@@ -1,6 +1,7 @@
 //! A cluster of real servers on free ports of this machine, which ends with whoever started it.
 
 use std::io::{BufRead, BufReader, Lines, Write};
+use std::ops::Deref;
 use std::path::PathBuf;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
@@ -9,9 +10,15 @@ use serde_json::Value;
 use tempfile::TempDir;
 use zookeeper_client as zk;
 
-/// A running cluster of Apache BookKeeper and ZooKeeper. It ends when this is dropped, or else with the process.
-pub struct Rig {
+/// What one of the rigs in `tests/rig` has started. It ends when this is dropped, or else with the process.
+pub struct Servers {
+    script: PathBuf,
     dir: TempDir,
+}
+
+/// A running cluster of Apache BookKeeper and ZooKeeper.
+pub struct Rig {
+    servers: Servers,
     zookeeper: String,
     bookies: Vec<String>,
 }
@@ -23,13 +30,13 @@ pub struct Running {
     lines: Lines<BufReader<ChildStdout>>,
 }
 
-impl Rig {
-    /// Starts a cluster with these options of `rig up`, which are listed in `tests/rig/bookkeeper/README.md`.
+impl Servers {
+    /// Starts those of the rig `bookkeeper` or `pulsar`, with these options of `rig up`.
     ///
     /// # Panics
-    /// If the servers cannot be started.
+    /// If they cannot be started.
     #[must_use]
-    pub fn up(options: &[&str]) -> Self {
+    pub fn up(rig: &str, options: &[&str]) -> Self {
         for program in ["java", "javac", "mvn"] {
             let found = Command::new(program).arg("-version").output().is_ok();
             assert!(
@@ -38,48 +45,27 @@ impl Rig {
             );
         }
         let dir = tempfile::tempdir().expect("there is room for temporary files");
-        let mut rig = Self { dir, zookeeper: String::new(), bookies: Vec::new() };
-        let owner = std::process::id().to_string();
-        rig.run(&[&["up", "--owner", &owner], options].concat());
-        let environment = rig.environment();
-        rig.zookeeper = text(&environment["zookeeper"]);
-        let bookies = environment["bookies"].as_array().into_iter().flatten();
-        rig.bookies = bookies.map(|bookie| text(&bookie["id"])).collect();
-        rig
+        let script = [env!("CARGO_MANIFEST_DIR"), "rig", rig, "rig"].iter().collect();
+        let (servers, owner) = (Self { script, dir }, std::process::id().to_string());
+        servers.run(&[&["up", "--owner", &owner], options].concat());
+        servers
     }
 
-    /// The ids of the bookies that it began with: bookie 1 of the rig's commands, and so on. They are addresses unless
-    /// they were given names.
+    /// A value of `rig env`.
+    ///
+    /// # Panics
+    /// If there is none of this name.
     #[must_use]
-    pub fn bookies(&self) -> &[String] {
-        &self.bookies
+    pub fn variable(&self, name: &str) -> String {
+        let all = self.run(&["env"]);
+        let value = all.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
+        value.unwrap_or_else(|| panic!("no {name} in {all}")).to_owned()
     }
 
     /// A place for files of the test, as long as the cluster.
     #[must_use]
     pub fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
-    }
-
-    /// `host:port` of ZooKeeper.
-    #[must_use]
-    pub fn zookeeper(&self) -> &str {
-        &self.zookeeper
-    }
-
-    /// The cluster's metadata.
-    ///
-    /// # Panics
-    /// Never.
-    #[must_use]
-    pub fn uri(&self) -> MetadataServiceUri {
-        format!("zk://{}/ledgers", self.zookeeper).parse().expect("an address of a server")
-    }
-
-    /// What the rig says of its servers.
-    #[must_use]
-    pub fn environment(&self) -> Value {
-        json(&self.run(&["env", "--json"]))
     }
 
     /// What a command of the rig prints.
@@ -104,7 +90,7 @@ impl Rig {
         Err(format!("rig {arguments:?}: {}\n{said}{complained}", output.status))
     }
 
-    /// What the Java client answers; it is told to do something as in `tests/rig/bookkeeper/rig tool help`.
+    /// What the Java client answers; it is told to do something as in `rig tool help`.
     #[must_use]
     pub fn tool(&self, arguments: &[&str]) -> Value {
         json(&self.run(&[&["tool"], arguments, &PATIENCE].concat()))
@@ -133,11 +119,66 @@ impl Rig {
     }
 
     fn command_within(&self, seconds: &str, arguments: &[&str]) -> Command {
-        let script = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("rig/bookkeeper/rig");
         let mut command = Command::new("timeout");
-        command.args([seconds, "bash"]).arg(script).arg("--dir");
+        command.args([seconds, "bash"]).arg(&self.script).arg("--dir");
         command.arg(self.dir.path().join("cluster")).args(arguments);
         command
+    }
+}
+
+impl Deref for Rig {
+    type Target = Servers;
+
+    fn deref(&self) -> &Servers {
+        &self.servers
+    }
+}
+
+impl Rig {
+    /// Starts a cluster with these options of `rig up`, which are listed in `tests/rig/bookkeeper/README.md`.
+    ///
+    /// # Panics
+    /// If the servers cannot be started.
+    #[must_use]
+    pub fn up(options: &[&str]) -> Self {
+        let mut rig = Self {
+            servers: Servers::up("bookkeeper", options),
+            zookeeper: String::new(),
+            bookies: Vec::new(),
+        };
+        let environment = rig.environment();
+        rig.zookeeper = text(&environment["zookeeper"]);
+        let bookies = environment["bookies"].as_array().into_iter().flatten();
+        rig.bookies = bookies.map(|bookie| text(&bookie["id"])).collect();
+        rig
+    }
+
+    /// The ids of the bookies that it began with: bookie 1 of the rig's commands, and so on. They are addresses unless
+    /// they were given names.
+    #[must_use]
+    pub fn bookies(&self) -> &[String] {
+        &self.bookies
+    }
+
+    /// `host:port` of ZooKeeper.
+    #[must_use]
+    pub fn zookeeper(&self) -> &str {
+        &self.zookeeper
+    }
+
+    /// The cluster's metadata.
+    ///
+    /// # Panics
+    /// Never.
+    #[must_use]
+    pub fn uri(&self) -> MetadataServiceUri {
+        format!("zk://{}/ledgers", self.zookeeper).parse().expect("an address of a server")
+    }
+
+    /// What the rig says of its servers.
+    #[must_use]
+    pub fn environment(&self) -> Value {
+        json(&self.run(&["env", "--json"]))
     }
 
     /// A client of ZooKeeper, to see what is really there.
@@ -222,7 +263,7 @@ impl Running {
         Self { child, stdin, lines }
     }
 
-    /// What a client that [serves](Rig::serve) answers to a command: also its failure, as `error`.
+    /// What a client that [serves](Servers::serve) answers to a command: also its failure, as `error`.
     ///
     /// # Panics
     /// If it has ended.
@@ -231,7 +272,17 @@ impl Running {
         self.line()
     }
 
-    /// Gives a client that [serves](Rig::serve) a command that answers in several lines.
+    /// As [`Running::ask`], of a line that has to succeed.
+    ///
+    /// # Panics
+    /// If it does not.
+    pub fn must(&mut self, line: &str) -> Value {
+        let answer = self.ask(&[line]);
+        assert!(answer["error"].is_null(), "{line}: {answer}");
+        answer
+    }
+
+    /// Gives a client that [serves](Servers::serve) a command that answers in several lines.
     ///
     /// # Panics
     /// If it has ended.
@@ -256,7 +307,7 @@ impl Drop for Running {
     }
 }
 
-impl Drop for Rig {
+impl Drop for Servers {
     fn drop(&mut self) {
         // A panic in here would hide the one that a test may be ending with.
         let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| self.run(&["down"])));

@@ -1,10 +1,13 @@
 import java.util.List;
+import java.util.Map;
 import java.util.Set;
 import org.apache.pulsar.client.admin.PulsarAdmin;
 import org.apache.pulsar.client.api.MessageId;
 import org.apache.pulsar.common.policies.data.AuthAction;
 import org.apache.pulsar.common.policies.data.BacklogQuota;
+import org.apache.pulsar.common.policies.data.ClusterData;
 import org.apache.pulsar.common.policies.data.SchemaCompatibilityStrategy;
+import org.apache.pulsar.common.policies.data.TenantInfo;
 
 /** What operators do to a cluster. */
 final class Admin {
@@ -24,6 +27,14 @@ final class Admin {
                 admin.topics().createSubscription(at, "keep", MessageId.earliest);
             }
             case "partitioned" -> admin.topics().createPartitionedTopic(at, Integer.parseInt(to));
+            case "enforce-schemas" -> admin.namespaces().setSchemaValidationEnforced(at, true);
+            // Another name for a cluster, with this address of its broker and that of its admin API.
+            case "cluster" -> {
+                admin.clusters().createCluster(at,
+                        ClusterData.builder().brokerServiceUrl(to).serviceUrl(words.get(3)).build());
+                admin.tenants().updateTenant("public",
+                        TenantInfo.builder().allowedClusters(Set.copyOf(admin.clusters().getClusters())).build());
+            }
             case "unload" -> admin.topics().unload(at);
             case "terminate" -> admin.topics().terminateTopic(at);
             case "quota" -> admin.namespaces().setBacklogQuota(at, BacklogQuota.builder()
@@ -39,8 +50,15 @@ final class Admin {
                         : SchemaCompatibilityStrategy.ALWAYS_INCOMPATIBLE);
                 admin.namespaces().setIsAllowAutoUpdateSchema(at, taken);
             }
-            case "publishers" -> {
-                return admin.topics().getStats(at).getPublishers().size();
+            case "schemas-of" -> {
+                return admin.schemas().getAllSchemas(at).stream().map(schema -> Map.of(
+                        "kind", schema.getType().getValue(), "data", Tool.hex(schema.getSchema()))).toList();
+            }
+            case "partitions-of" -> {
+                return admin.topics().getPartitionedTopicMetadata(at).partitions;
+            }
+            case "internals" -> {
+                return admin.topics().getInternalStats(at);
             }
             case "replication" -> {
                 return admin.topics().getStats(at).getReplication();

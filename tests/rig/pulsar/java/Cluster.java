@@ -151,7 +151,8 @@ public final class Cluster {
             set.put("authenticationEnabled", "true");
             set.put("authorizationEnabled", "true");
             set.put("authenticationProviders",
-                    "org.apache.pulsar.broker.authentication.AuthenticationProviderToken");
+                    "org.apache.pulsar.broker.authentication.AuthenticationProviderToken,"
+                    + "org.apache.pulsar.broker.authentication.AuthenticationProviderTls");
             set.put("superUserRoles", ADMIN);
             set.put("tokenSecretKey", "file://" + secret);
             set.put("brokerClientAuthenticationPlugin", "org.apache.pulsar.client.impl.auth.AuthenticationToken");

@@ -68,7 +68,7 @@ final class Produce {
         ProducerBuilder<?> builder = tool.client(options.words.get(0)).newProducer(schema)
                 .topic(options.words.get(1)).blockIfQueueFull(true).enableBatching(batch > 0);
         if (batch > 0) {
-            builder.batchingMaxMessages(batch).batchingMaxPublishDelay(5, TimeUnit.SECONDS);
+            builder.batchingMaxMessages(batch).batchingMaxBytes(1 << 20).batchingMaxPublishDelay(5, TimeUnit.SECONDS);
         }
         if (options.has("by-key")) {
             builder.batcherBuilder(BatcherBuilder.KEY_BASED);

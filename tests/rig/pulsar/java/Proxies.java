@@ -22,7 +22,8 @@ final class Proxies {
             case "cut" -> proxy.cut(false);
             case "refuse" -> proxy.cut(true);
             case "mend" -> proxy.mend();
-            case "spoil" -> proxy.spoilNextSend();
+            case "cut-at" -> proxy.cutAtSend(Integer.parseInt(words.get(2)));
+            case "spoil" -> proxy.spoilSend(Integer.parseInt(words.get(2)));
             case "swallow" -> proxy.swallowReceipts(Integer.parseInt(words.get(2)));
             case "seen" -> {
                 return proxy.seen();

@@ -23,6 +23,7 @@ final class Proxy {
     private final List<Socket> sockets = new CopyOnWriteArrayList<>();
     private final Map<String, Integer> seen = new ConcurrentHashMap<>();
     private final AtomicInteger toSpoil = new AtomicInteger();
+    private final AtomicInteger toCut = new AtomicInteger();
     private final AtomicInteger toSwallow = new AtomicInteger();
     private volatile boolean refuses;
 
@@ -38,17 +39,23 @@ final class Proxy {
     /** Ends every connection; with {@code refuse} also new ones, until it is mended. */
     void cut(boolean refuse) {
         refuses = refuse;
-        sockets.forEach(Proxy::quiet);
-        sockets.clear();
+        List<Socket> open = List.copyOf(sockets);
+        sockets.removeAll(open);
+        open.forEach(Proxy::quiet);
     }
 
     void mend() {
         refuses = false;
     }
 
-    /** Flips a bit in the payload of the next message. */
-    void spoilNextSend() {
-        toSpoil.set(1);
+    /** Flips a bit in the payload of a message; 1 is the next. */
+    void spoilSend(int which) {
+        toSpoil.set(which);
+    }
+
+    /** Ends every connection in the place of a message; 1 is the next. */
+    void cutAtSend(int which) {
+        toCut.set(which);
     }
 
     void swallowReceipts(int count) {
@@ -64,10 +71,12 @@ final class Proxy {
         while (true) {
             try {
                 Socket client = listener.accept();
+                sockets.add(client);
                 Socket server = new Socket("127.0.0.1", target);
-                sockets.addAll(List.of(client, server));
+                sockets.add(server);
                 if (refuses) {
-                    cut(true);
+                    quiet(client);
+                    quiet(server);
                     continue;
                 }
                 client.setTcpNoDelay(true);
@@ -76,7 +85,7 @@ final class Proxy {
                 daemon(() -> carry(server, client));
             } catch (IOException e) {
                 // The broker is down; the client sees its connection end.
-                cut(refuses);
+                sockets.forEach(Proxy::quiet);
             }
         }
     }
@@ -108,7 +117,10 @@ final class Proxy {
         seen.merge(command.getType().name(), 1, Integer::sum);
         switch (command.getType()) {
             case SEND -> {
-                if (toSpoil.getAndUpdate(n -> Math.max(0, n - 1)) > 0) {
+                if (toCut.getAndUpdate(n -> Math.max(0, n - 1)) == 1) {
+                    cut(false);
+                }
+                if (toSpoil.getAndUpdate(n -> Math.max(0, n - 1)) == 1) {
                     frame[frame.length - 1] ^= 1;
                 }
             }

@@ -25,7 +25,7 @@ final class Read {
                 .startMessageId(MessageId.earliest).cryptoKeyReader(Produce.keys(tool));
         try (Reader<GenericRecord> reader = builder.create()) {
             while (reader.hasMessageAvailable()) {
-                Message<GenericRecord> message = reader.readNext(10, TimeUnit.SECONDS);
+                Message<GenericRecord> message = reader.readNext(60, TimeUnit.SECONDS);
                 if (message == null) {
                     throw new IllegalStateException("there is a message, and it does not come: " + found.size());
                 }
@@ -70,7 +70,7 @@ final class Read {
         try (Reader<byte[]> reader = tool.client(cluster).newReader().topic(topic).receiverQueueSize(5000)
                 .startMessageId(MessageId.earliest).create()) {
             while (reader.hasMessageAvailable()) {
-                found.add(number(reader.readNext(10, TimeUnit.SECONDS).getData()));
+                found.add(number(reader.readNext(60, TimeUnit.SECONDS).getData()));
             }
         }
         return found;

@@ -23,7 +23,9 @@ public final class Tool {
             numbers CLUSTER TOPIC                  only what payloads begin with, m-NUMBER-
             stored  CLUSTER TOPIC                  the entries in hexadecimal, from the bookies
             admin   CLUSTER …                      see Admin
-            proxy   open CLUSTER | ID cut|refuse|mend|spoil|swallow N|seen     see Proxy
+            proxy   open CLUSTER | ID cut|refuse|mend|cut-at N|spoil N|swallow N|seen     see Proxy
+            drain   CLUSTER TOPIC REMOTE           see Bench
+            lag     CLUSTER TOPIC [FROM]           see Bench
             token   ROLE [SECONDS]
             serve   (commands follow as lines of standard input, each with its answer; one that fails ends nothing)
             """;
@@ -78,6 +80,8 @@ public final class Tool {
             case "numbers" -> Read.numbers(this, cluster, words.get(1));
             case "stored" -> Read.stored(this, cluster, words.get(1));
             case "admin" -> Admin.run(admin(cluster), words.subList(1, words.size()));
+            case "drain" -> Bench.drain(admin(cluster), cluster, words.get(1), words.get(2));
+            case "lag" -> Bench.lag(client(cluster), words.get(1), words.size() > 2 ? client(words.get(2)) : null);
             case "proxy" -> proxies.run(words);
             case "token" -> Cluster.token(dir.resolve("secret"), cluster, words.size() < 2 ? Optional.empty()
                     : Optional.of(new Date(System.currentTimeMillis() + 1000 * Long.parseLong(words.get(1)))));
@@ -92,7 +96,8 @@ public final class Tool {
     PulsarClient client(String cluster) throws Exception {
         PulsarClient known = clients.get(cluster);
         if (known == null) {
-            var builder = PulsarClient.builder().serviceUrl("pulsar://127.0.0.1:" + port(cluster, "broker"));
+            String url = cluster.contains("://") ? cluster : "pulsar://127.0.0.1:" + port(cluster, "broker");
+            var builder = PulsarClient.builder().serviceUrl(url);
             known = builder.authentication(AuthenticationFactory.token(() -> own())).build();
             clients.put(cluster, known);
         }
