@@ -1,6 +1,7 @@
 //! A look at the metadata's fields without decoding them into a record.
 
 use super::frame::{Frame, FrameError, undecodable};
+use super::metadata::SOURCE_POSITION_PROPERTY;
 
 /// What filtering, publishing and counting need of a frame's metadata. Made without allocation.
 #[derive(Clone, Copy, Debug)]
@@ -10,6 +11,39 @@ pub struct Facts<'a> {
     has_replicate_to: bool,
     messages: u32,
     in_transaction: bool,
+    marker: Option<Marker>,
+    names_position: bool,
+    is_chunk: bool,
+    schema_version: &'a [u8],
+}
+
+/// An entry that a broker wrote for brokers, and that no consumer is given.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Marker {
+    /// Of replicated subscriptions: asks the other clusters where they are.
+    SnapshotRequest,
+    /// Their answer.
+    SnapshotResponse,
+    /// All answers together. It stays in its cluster.
+    Snapshot,
+    /// Where a subscription is, in the positions of the other clusters.
+    SubscriptionUpdate,
+    /// The end of a transaction, which means nothing in another cluster.
+    Transaction,
+}
+
+impl Marker {
+    /// By the numbers of Pulsar's `MarkerType`.
+    fn of(number: u64) -> Option<Self> {
+        match number {
+            10 => Some(Self::SnapshotRequest),
+            11 => Some(Self::SnapshotResponse),
+            12 => Some(Self::Snapshot),
+            13 => Some(Self::SubscriptionUpdate),
+            20..=22 => Some(Self::Transaction),
+            _ => None,
+        }
+    }
 }
 
 impl<'a> Facts<'a> {
@@ -20,6 +54,10 @@ impl<'a> Facts<'a> {
             has_replicate_to: false,
             messages: 1,
             in_transaction: false,
+            marker: None,
+            names_position: false,
+            is_chunk: false,
+            schema_version: &[],
         };
         let mut missing = REQUIRED;
         for field in Fields(frame.metadata_bytes()) {
@@ -36,7 +74,11 @@ impl<'a> Facts<'a> {
     /// Of a field that occurs more than once the last counts, as protobuf has it.
     fn take(&mut self, field: &Field<'a>) -> Result<(), FrameError> {
         match (field.number, &field.value) {
-            (PUBLISH_TIME | MARKER_TYPE, Value::Varint(_)) => {}
+            (PUBLISH_TIME, Value::Varint(_)) => {}
+            (PROPERTIES, _) => self.names_position |= field.is_source_position(),
+            (MARKER_TYPE, Value::Varint(value)) => self.marker = Marker::of(*value),
+            (NUM_CHUNKS_FROM_MSG, Value::Varint(value)) => self.is_chunk = *value > 1,
+            (SCHEMA_VERSION, Value::Bytes(value)) => self.schema_version = value,
             (REPLICATED_FROM, Value::Bytes(value)) => {
                 let cluster = std::str::from_utf8(value);
                 self.replicated_from = Some(cluster.map_err(|e| bad(e.to_string()))?);
@@ -90,10 +132,31 @@ impl<'a> Facts<'a> {
         self.in_transaction
     }
 
-    /// The metadata without the transaction's id, in pieces.
-    pub(super) fn without_transaction(&self) -> impl Iterator<Item = &'a [u8]> {
+    /// Which marker it is, if it is one.
+    pub fn marker(&self) -> Option<Marker> {
+        self.marker
+    }
+
+    /// Whether it is one of several parts of a message.
+    pub fn is_chunk(&self) -> bool {
+        self.is_chunk
+    }
+
+    /// The version of its schema in the cluster that stores it; empty if it has no schema.
+    pub fn schema_version(&self) -> &'a [u8] {
+        self.schema_version
+    }
+
+    /// Whether all of the metadata is sent.
+    pub(super) fn travels_whole(&self) -> bool {
+        !self.in_transaction && !self.names_position
+    }
+
+    /// The metadata without a transaction's id and a source position, in pieces.
+    pub(super) fn travelling(&self) -> impl Iterator<Item = &'a [u8]> {
         self.fields()
             .filter(|field| !matches!(field.number, TXNID_LEAST_BITS | TXNID_MOST_BITS))
+            .filter(|field| !field.is_source_position())
             .map(|field| field.encoded)
     }
 
@@ -109,6 +172,19 @@ struct Field<'a> {
     value: Value<'a>,
     /// Tag and value.
     encoded: &'a [u8],
+}
+
+impl Field<'_> {
+    fn is_source_position(&self) -> bool {
+        let (PROPERTIES, &Value::Bytes(property)) = (self.number, &self.value) else {
+            return false;
+        };
+        let name = SOURCE_POSITION_PROPERTY.as_bytes();
+        let is_key = |part: Field<'_>| {
+            part.number == 1 && matches!(part.value, Value::Bytes(key) if key == name)
+        };
+        property.len() > name.len() && Fields(property).flatten().any(is_key)
+    }
 }
 
 enum Value<'a> {
@@ -196,8 +272,10 @@ pub(super) const PROPERTIES: u32 = 4;
 pub(super) const REPLICATED_FROM: u32 = 5;
 const REPLICATE_TO: u32 = 7;
 const NUM_MESSAGES_IN_BATCH: u32 = 11;
+pub(super) const SCHEMA_VERSION: u32 = 16;
 const MARKER_TYPE: u32 = 20;
 const TXNID_LEAST_BITS: u32 = 22;
 const TXNID_MOST_BITS: u32 = 23;
+const NUM_CHUNKS_FROM_MSG: u32 = 27;
 /// Producer name, sequence id and publish time, as bits.
 const REQUIRED: u64 = 1 << 1 | 1 << 2 | 1 << PUBLISH_TIME;

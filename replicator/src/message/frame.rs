@@ -105,6 +105,13 @@ impl Frame {
         self.layout.checksum
     }
 
+    /// The CRC32C that a payload of so many bytes had when the frame was sealed, whatever has become of it since.
+    pub(super) fn sealed_payload_checksum(&self, payload_bytes: usize) -> Option<u32> {
+        let before = crc32c::crc32c(&self.bytes[self.layout.covered..self.layout.payload]);
+        // Joining is an exclusive or with what the first part contributes, and so undoes itself.
+        Some(joined(before, self.layout.checksum?, payload_bytes))
+    }
+
     /// All that stands before the payload.
     pub(super) fn head(&self) -> &[u8] {
         &self.bytes[..self.layout.payload]

@@ -22,11 +22,11 @@ mod stamp;
 #[cfg(test)]
 mod tests;
 
-pub use facts::Facts;
+pub use facts::{Facts, Marker};
 pub use frame::{Frame, FrameError, compose, verify};
 pub use metadata::{
     BrokerEntryMetadata, Compression, EncryptionKey, MessageMetadata, Origin, Property,
     SOURCE_POSITION_PROPERTY,
 };
-pub use splice::{Spliced, Splicer};
+pub use splice::{Spliced, Splicer, with_schema_version};
 pub use stamp::Unstamped;

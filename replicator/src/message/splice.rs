@@ -5,11 +5,11 @@ use std::cell::RefCell;
 use bytes::{BufMut, Bytes, BytesMut};
 use georepl_cursor::Position;
 use prost::Message;
-use prost::encoding::{encoded_len_varint, message, string};
+use prost::encoding::{self, encoded_len_varint, message, string};
 
 use super::checksum::joined;
-use super::facts::{Facts, PROPERTIES, REPLICATED_FROM};
-use super::frame::{HEADER_BYTES, begin_message, seal};
+use super::facts::{Facts, PROPERTIES, REPLICATED_FROM, SCHEMA_VERSION};
+use super::frame::{Frame, HEADER_BYTES, begin_message, seal};
 use super::metadata::{Property, SOURCE_POSITION_PROPERTY};
 
 /// A frame in two pieces; the payload is the stored entry's own.
@@ -28,6 +28,9 @@ pub struct Spliced {
 /// The broker entry metadata goes, because it is the source's. The transaction's id goes, because it
 /// means another transaction, or none, elsewhere. The origin and the source position are appended to
 /// the metadata: of a single field protobuf takes the last one, and properties are a list.
+///
+/// A source position that is there already goes as well. An application brings one along when it publishes the properties of a
+/// message that it has consumed, and a broker of Pulsar would answer for the entry by that one.
 ///
 /// Heads are carved off one buffer for all splicers of a thread, so that an entry costs no allocation, and who has
 /// nothing to send keeps no buffer. A head that is kept keeps up to [`Splicer::BUFFER_BYTES`] bytes with it.
@@ -67,39 +70,33 @@ impl Splicer {
         let payload = facts.frame().payload();
         self.name_position(source);
         let property_bytes = self.property.encoded_len();
-        let kept_bytes = if facts.is_in_transaction() {
-            facts.without_transaction().map(<[u8]>::len).sum()
-        } else {
+        let kept_bytes = if facts.travels_whole() {
             facts.frame().metadata_bytes().len()
+        } else {
+            facts.travelling().map(<[u8]>::len).sum()
         };
         // The key of the property's field is one byte.
         let metadata_bytes = kept_bytes
             + (1 + encoded_len_varint(property_bytes as u64) + property_bytes)
             + self.origin.len();
 
-        // The payload is gone over once for both checksums.
-        let (checksum, bytes) = (crc32c::crc32c(&payload), payload.len());
-        // Taken, so that nothing half-written stays for others if this panics.
-        let mut buffer = HEADS.take();
+        let (checksum, bytes) = (payload_checksum(facts.frame(), &payload), payload.len());
         let head_bytes = HEADER_BYTES + metadata_bytes;
-        if buffer.capacity() < head_bytes {
-            buffer = BytesMut::with_capacity(head_bytes.max(Self::BUFFER_BYTES));
-        }
+        let mut buffer = head_buffer(head_bytes);
         begin_message(&mut buffer, metadata_bytes);
         self.put_metadata(facts, &mut buffer);
         assert_eq!(buffer.len(), head_bytes, "the metadata has the size written before it");
         seal(&mut buffer, checksum, bytes);
-        let head = buffer.split().freeze();
-        HEADS.set(buffer);
+        let head = carve(buffer);
         let stored_checksum = joined(crc32c::crc32c(facts.frame().head()), checksum, bytes);
         Spliced { head, payload, stored_checksum }
     }
 
     fn put_metadata(&self, facts: &Facts<'_>, head: &mut BytesMut) {
-        if facts.is_in_transaction() {
-            facts.without_transaction().for_each(|field| head.put_slice(field));
-        } else {
+        if facts.travels_whole() {
             head.put_slice(facts.frame().metadata_bytes());
+        } else {
+            facts.travelling().for_each(|field| head.put_slice(field));
         }
         message::encode(PROPERTIES, &self.property, head);
         head.put_slice(&self.origin);
@@ -113,6 +110,39 @@ impl Splicer {
         name.push(':');
         push_number(name, source.entry.get());
     }
+}
+
+/// The head of a spliced message with the version that its schema has at the remote.
+pub fn with_schema_version(head: &Frame, payload: &[u8], version: &Bytes) -> Bytes {
+    let metadata = head.metadata_bytes();
+    let metadata_bytes = metadata.len() + encoding::bytes::encoded_len(SCHEMA_VERSION, version);
+    let mut buffer = head_buffer(HEADER_BYTES + metadata_bytes);
+    begin_message(&mut buffer, metadata_bytes);
+    buffer.put_slice(metadata);
+    encoding::bytes::encode(SCHEMA_VERSION, version, &mut buffer);
+    seal(&mut buffer, payload_checksum(head, payload), payload.len());
+    carve(buffer)
+}
+
+/// Taken from the producer's checksum where there is one. Computed from the bytes, it would vouch for whatever has happened
+/// to them in this process, and the remote would store the damage.
+fn payload_checksum(frame: &Frame, payload: &[u8]) -> u32 {
+    frame.sealed_payload_checksum(payload.len()).unwrap_or_else(|| crc32c::crc32c(payload))
+}
+
+/// The thread's buffer. It is taken, so that nothing half-written stays for others after a panic.
+fn head_buffer(head_bytes: usize) -> BytesMut {
+    let buffer = HEADS.take();
+    if buffer.capacity() >= head_bytes {
+        return buffer;
+    }
+    BytesMut::with_capacity(head_bytes.max(Splicer::BUFFER_BYTES))
+}
+
+fn carve(mut buffer: BytesMut) -> Bytes {
+    let head = buffer.split().freeze();
+    HEADS.set(buffer);
+    head
 }
 
 fn push_number(text: &mut String, number: u64) {

@@ -228,6 +228,37 @@ fn a_flipped_bit_anywhere_behind_the_magic_is_noticed() {
 }
 
 #[test]
+fn damage_to_an_entry_in_memory_is_not_sealed_by_splicing() {
+    let stored = compose(&sample(), b"what the producer sent");
+    let at = Position::new(LedgerId(1), EntryId(2));
+    let producer_name = stored.iter().rposition(|byte| *byte == 0x0a).unwrap() + 2;
+    for damaged in (stored.len() - 22..stored.len()).chain([producer_name]) {
+        let mut bytes = stored.to_vec();
+        bytes[damaged] ^= 1;
+        let frame = Frame::parse(bytes.into()).unwrap();
+        let spliced = Splicer::new("west").splice(&frame.facts().unwrap(), at);
+        assert!(whole(&spliced).verify().is_err(), "byte {damaged}");
+        let head = Frame::parse(spliced.head.clone()).unwrap();
+        let head = with_schema_version(&head, &spliced.payload, &"v".into());
+        assert!(whole(&Spliced { head, ..spliced }).verify().is_err(), "byte {damaged}");
+    }
+}
+
+#[test]
+fn source_position_that_a_publisher_brought_along_is_replaced() {
+    let property = |key: &str, value: &str| Property { key: key.into(), value: value.into() };
+    let other = property("copied", SOURCE_POSITION_PROPERTY);
+    let properties = vec![property(SOURCE_POSITION_PROPERTY, "99:99"), other.clone()];
+    let frame = Frame::parse(compose(&MessageMetadata { properties, ..sample() }, b"x")).unwrap();
+    let sent = whole(&Splicer::new("west").splice(&frame.facts().unwrap(), "1:2".parse().unwrap()));
+    assert_eq!(sent.verify(), Ok(()));
+    assert_eq!(
+        sent.metadata().unwrap().properties,
+        [other, property(SOURCE_POSITION_PROPERTY, "1:2")]
+    );
+}
+
+#[test]
 fn every_cut_is_an_error_that_names_the_part_or_a_wrong_checksum() {
     let original = recorded("broker-metadata-plain").remove(0).frame.bytes().clone();
     for length in 0..original.len() {
