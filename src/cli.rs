@@ -11,10 +11,12 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 
 pub(crate) use ledger::{EntryForm, LedgerCommand};
 pub(crate) use quarantine::{Lane, QuarantineCommand, Settled};
-pub(crate) use region::{BookieCommand, Output, Place, RegionCommand, consent, until};
+pub(crate) use region::{
+    BookieCommand, CheckArgs, Output, Place, RegionCommand, ReplicateArgs, consent, until,
+};
 pub(crate) use topic::{OneTopic, TopicCommand};
 
-use crate::location::{Cluster, Location};
+use crate::location::{Cluster, Location, Pulsar, Remote};
 
 /// Geo-replication for message brokers.
 #[derive(Parser)]
@@ -39,7 +41,8 @@ A region is a directory. Move it, put it back or copy it only while no process h
 georepl status says: files that are copied meanwhile are of different moments.
 
 Exit status: 0 fine; 1 unhealthy or failed; 2 usage; 3 the process that holds the region does not
-answer or has ended; 4 refused because something would be lost or repeated and --yes was not given.";
+answer or has ended, or Pulsar is not reached; 4 refused because something would be lost or repeated
+and --yes was not given.";
 
 const EXAMPLES: &str = "\
 Examples:
@@ -51,6 +54,7 @@ Examples:
   georepl demo --data /tmp/demo              two regions on disk, which stay there
   georepl demo --west zk://127.0.0.1:2181/ledgers --east embedded
                                              from Apache BookKeeper to this process
+  georepl demo --east pulsar://127.0.0.1     from this process to Apache Pulsar
   georepl demo --plant swapped               see the audit fail
   georepl demo --json > report.json          the report for programs
 
@@ -82,9 +86,10 @@ pub(crate) struct DemoArgs {
     /// Apache BookKeeper. Faults of its bookies are yours then; all others are injected
     #[arg(long, value_name = "PLACE", default_value = "embedded", value_parser = side)]
     pub(crate) west: Side,
-    /// Where the region is that they are replicated to, likewise
-    #[arg(long, value_name = "PLACE", default_value = "embedded", value_parser = side)]
-    pub(crate) east: Side,
+    /// Where they are replicated to: likewise, or the address of Apache Pulsar, where each run makes
+    /// topics of its own
+    #[arg(long, value_name = "PLACE", default_value = "embedded", value_parser = far_side)]
+    pub(crate) east: FarSide,
     /// Decides where in the traffic the faults fall
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub(crate) seed: u64,
@@ -102,6 +107,20 @@ pub(crate) enum Side {
     /// In this process.
     Embedded,
     Cluster(Cluster),
+}
+
+/// Where the demo replicates to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum FarSide {
+    Region(Side),
+    Pulsar(Pulsar),
+}
+
+fn far_side(text: &str) -> Result<FarSide, String> {
+    match Remote::read(text.into()).map_err(|malformed| malformed.to_string())? {
+        Remote::Pulsar(address) => Ok(FarSide::Pulsar(address)),
+        Remote::Region(_) => side(text).map(FarSide::Region),
+    }
 }
 
 fn side(text: &str) -> Result<Side, String> {

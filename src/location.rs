@@ -1,6 +1,7 @@
 //! Where a region is: in a directory, or on a cluster of Apache BookKeeper.
 
 mod access;
+mod remote;
 
 use std::ffi::OsString;
 use std::fmt;
@@ -12,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use self::access::Access;
+pub(crate) use self::remote::{Pulsar, Remote};
 use crate::exit::Failure;
 
 /// The place of a region, as people write it.
@@ -100,7 +102,11 @@ impl TryFrom<PathBuf> for Location {
     type Error = Malformed;
 
     fn try_from(path: PathBuf) -> Result<Self, Malformed> {
-        let text = path.to_str().filter(|text| is_address(text));
+        if path.to_str().is_some_and(|text| has_scheme(text, "pulsar")) {
+            let words = "a cluster of Pulsar is no region; topics are replicated to it, with --to";
+            return Err(Malformed(words.into()));
+        }
+        let text = path.to_str().filter(|text| has_scheme(text, "zk"));
         let Some(text) = text else { return Ok(Self::Directory(path)) };
         let (uri, name) = match text.split_once('#') {
             Some((uri, name)) => (uri, Some(name.to_owned())),
@@ -115,10 +121,10 @@ impl TryFrom<PathBuf> for Location {
     }
 }
 
-/// Whether it is meant as an address, well formed or not.
-fn is_address(text: &str) -> bool {
+/// Whether it is meant as an address of this kind, well formed or not.
+fn has_scheme(text: &str, kind: &str) -> bool {
     let scheme = text.split_once("://").map(|(scheme, _)| scheme);
-    scheme.is_some_and(|scheme| scheme.split('+').next() == Some("zk"))
+    scheme.is_some_and(|scheme| scheme.split('+').next() == Some(kind))
 }
 
 impl From<Location> for PathBuf {

@@ -70,14 +70,20 @@ async fn on_region(command: RegionCommand) -> Result<Found, Failure> {
 
 /// What was asked for instead of a run, or one line on what is wrong with the command line.
 fn refuse(error: &clap::Error) -> ExitCode {
-    use clap::error::ErrorKind;
+    use clap::error::{ContextKind, ContextValue, ErrorKind};
     match error.kind() {
         ErrorKind::DisplayHelp
         | ErrorKind::DisplayVersion
         | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => error.exit(),
         _ => {}
     }
-    let text = error.to_string();
+    let mut text = error.to_string();
+    // An address is refused when a secret stands in it in the place of its place.
+    if let Some(ContextValue::String(value)) = error.get(ContextKind::InvalidValue)
+        && let Some((address, _)) = value.split_once('?')
+    {
+        text = text.replace(value, &format!("{address}?…"));
+    }
     let what = in_one_line(&text);
     let command = command_at_hand(std::env::args_os().skip(1));
     let _ = writeln!(std::io::stderr(), "georepl: {what}; see {command} --help");

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use georepl_storage::Advice;
 
 use crate::change::Poison;
+use crate::filter::MarkerHook;
 use crate::limits::{Limits, LimitsError};
 
 /// Which topic goes where, and within which bounds.
@@ -20,6 +21,8 @@ pub struct ReplicatorConfig {
     pub limits: Limits,
     /// What becomes of an entry that cannot be published. Default: it blocks.
     pub poison: Poison,
+    /// Who hears of the markers that came from the remote. Default: nobody.
+    pub markers: Option<Arc<dyn MarkerHook>>,
 }
 
 /// Why a replicator cannot be configured so.
@@ -67,6 +70,7 @@ impl ReplicatorConfig {
             topic: topic.into(),
             limits: Limits::default(),
             poison: Poison::default(),
+            markers: None,
         }
     }
 

@@ -22,7 +22,7 @@ use tokio::sync::{Notify, oneshot, watch};
 
 use crate::change::{Change, Command, CommandRefused};
 use crate::config::{ConfigError, ReplicatorConfig};
-use crate::filter::{Verdict, decide};
+use crate::filter::{Verdict, decide, marker_from};
 use crate::machine::{Accounting, Held, Input, Machine, State, Stop};
 use crate::message::{Frame, FrameError, Splicer};
 use crate::port::{CursorPort, run};
@@ -281,6 +281,7 @@ impl EventSink for Shared {
         self.events.push(Event::Input(match event {
             SessionEvent::Receipts(receipts) => Input::Receipts { session, receipts },
             SessionEvent::NotWritable(message) => Input::NotWritable { session, message },
+            SessionEvent::OutOfOrder(entries) => Input::OutOfOrder(entries),
             SessionEvent::Lost(message) => Input::Lost { session, message },
         }));
     }
@@ -454,7 +455,13 @@ impl Task {
     ) -> Result<Content<Prepared>, FrameError> {
         let frame = Frame::parse(stored)?;
         let facts = frame.facts()?;
-        Ok(match decide(&facts, &self.shared.config.remote_cluster) {
+        let ReplicatorConfig { remote_cluster, markers, .. } = &self.shared.config;
+        if let Some(hook) = markers
+            && let Some(marker) = marker_from(&facts, remote_cluster)
+        {
+            hook.marker(position, marker, frame.payload());
+        }
+        Ok(match decide(&facts, remote_cluster) {
             Verdict::Pass(reason) => Content::Pass(reason),
             Verdict::Send => Content::Send(Prepared::new(self.splicer.splice(&facts, position))),
         })

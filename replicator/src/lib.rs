@@ -33,10 +33,12 @@ pub use change::{Change, Command, CommandRefused, Poison};
 pub use config::{ConfigError, ReplicatorConfig};
 #[cfg(feature = "io")]
 pub use driver::{Ended, Leftover, NewReplicatorError, Replicator};
-pub use filter::PassReason;
+pub use filter::{MarkerHook, PassReason};
 pub use limits::{Limits, LimitsError};
 pub use machine::{Accounting, Held, Input, Machine, Output, State, Stop};
 pub use port::{CursorPort, RemotePort, run};
+#[cfg(feature = "pulsar")]
+pub use producer::pulsar;
 pub use producer::target;
 #[cfg(feature = "io")]
 pub use producer::{

@@ -1,5 +1,6 @@
 //! The bounds of one replicator.
 
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 use georepl_storage::Advice;
@@ -17,6 +18,8 @@ pub struct Limits {
     /// Their stored bytes; one entry larger than it still passes, alone. Default 64 MiB, which fills
     /// 1 Gb/s at 500 ms.
     pub window_bytes: u64,
+    /// Entries that are sent in a second, at most; a batch is one. Default: no limit.
+    pub entries_per_second: Option<NonZeroU32>,
     /// Entries of one read. Default 500.
     pub read_entries: u32,
     /// Bytes of one read. Default 5 MiB.
@@ -46,6 +49,7 @@ impl Default for Limits {
         Self {
             window_entries: 131_072,
             window_bytes: 64 << 20,
+            entries_per_second: None,
             read_entries: 500,
             read_bytes: 5 << 20,
             reads_in_flight: 2,

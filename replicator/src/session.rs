@@ -105,6 +105,9 @@ pub enum OpenError {
     /// The remote is unreachable, or did not answer. Opening again may help.
     #[error("the remote is unreachable: {0}")]
     Unreachable(Arc<str>),
+    /// The remote answers, and lets nothing in until something changes there: a quota, a permission, a policy.
+    #[error("{0}")]
+    NotWritable(Arc<str>),
     /// The remote's topic was terminated, by the message: it takes no entry any more. Opening again never helps.
     #[error("{0}")]
     Terminated(Arc<str>),
@@ -142,7 +145,7 @@ impl OpenError {
     /// What to do about it. The replicator itself opens again as long as that may help.
     pub const fn advice(&self) -> Advice {
         match self {
-            Self::Unreachable(_) => Advice::Retry,
+            Self::Unreachable(_) | Self::NotWritable(_) => Advice::Retry,
             // Whoever took the cursor over goes on; taking it back is a decision.
             Self::LaterOwner { .. } => Advice::Reopen,
             Self::Terminated(_) | Self::LaterIncarnation { .. } | Self::LaterRevision { .. } => {

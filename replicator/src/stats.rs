@@ -44,6 +44,7 @@ pub(crate) struct Meters {
     discarded: Counter,
     skipped: Counter,
     sent_again: Counter,
+    out_of_order: Counter,
     rewinds: Counter,
     /// Set by every turn and every call for figures: stopped or blocked, there are no turns.
     backlog: Gauge,
@@ -69,6 +70,7 @@ impl Meters {
             discarded: counter!("georepl_replication_discarded_total", &labels),
             skipped: counter!("georepl_replication_skipped_total", &labels),
             sent_again: counter!("georepl_replication_sent_again_total", &labels),
+            out_of_order: counter!("georepl_replication_out_of_order_total", &labels),
             rewinds: counter!("georepl_replication_rewinds_total", &labels),
             backlog: gauge!("georepl_replication_backlog", &labels),
         }
@@ -84,6 +86,7 @@ impl Meters {
         self.discarded.increment(accounting.discarded - before.discarded);
         self.skipped.increment(accounting.skipped - before.skipped);
         self.sent_again.increment(accounting.sent_again - before.sent_again);
+        self.out_of_order.increment(accounting.out_of_order - before.out_of_order);
         self.rewinds.increment(accounting.rewinds - before.rewinds);
         self.see_backlog(now, backlog);
     }

@@ -222,6 +222,8 @@ pub enum Reason {
         /// The first of them.
         first: Position,
     },
+    /// The next entry waits for its turn under the limit of the rate.
+    RateLimited,
     /// Storage reads.
     Reading,
     /// Every entry was read; the next one wakes it.
@@ -249,6 +251,7 @@ impl Reason {
             Self::Releasing { .. } => "releasing",
             Self::ReadFailed { .. } => "read-failed",
             Self::AwaitingReceipts { .. } => "awaiting-receipts",
+            Self::RateLimited => "rate-limited",
             Self::Reading => "reading",
             Self::WaitingForEntries => "waiting-for-entries",
             Self::Unexplained => "unexplained",
@@ -314,6 +317,7 @@ impl fmt::Display for Reason {
                 let entries = counted(*entries, "entry", "entries");
                 write!(f, "no receipt yet for {entries} from {first} on")
             }
+            Self::RateLimited => write!(f, "it sends as fast as its rate limit allows"),
             Self::Reading => write!(f, "storage is reading"),
             Self::WaitingForEntries => write!(f, "everything was read; it waits for entries"),
             Self::Unexplained => write!(f, "no reason is known; this is a defect"),

@@ -1,5 +1,6 @@
 //! The commands on regions.
 
+use std::num::NonZeroU32;
 use std::path::PathBuf;
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
@@ -8,7 +9,7 @@ use clap::{Args, Subcommand};
 use super::ledger::LedgerCommand;
 use super::quarantine::QuarantineCommand;
 use super::topic::{TopicCommand, topic};
-use crate::location::Location;
+use crate::location::{Location, Pulsar, Remote};
 use crate::service::words::{Consent, Run, Start, Until};
 
 /// A command on a region.
@@ -68,7 +69,7 @@ Ctrl-C or SIGTERM lets commands that are under way come to their end; a second o
         #[command(flatten)]
         place: Place,
     },
-    /// Replicates topics to another region, until everything is there.
+    /// Replicates topics to another region or to Apache Pulsar, until everything is there.
     ///
     /// If another process holds the first region, that process does it. The second region is
     /// begun if there is none. A topic that fails, or is not there, keeps no other from its end; the
@@ -80,29 +81,27 @@ Examples:
   georepl replicate --from data/west --to data/east orders payments --follow
   georepl replicate --from data/west --to data/east orders --quarantine-after 3
   georepl replicate --from data/west --to zk://zk1:2181,zk2:2181/ledgers#east orders
+  georepl replicate --from data/west --to pulsar://east.example:6650#east orders --follow
 A region on Apache BookKeeper may be open on several machines; a topic is open on one of them at a
-time.")]
-    Replicate {
-        /// The region that has the topics: a directory, or an address such as zk://host:2181/ledgers
-        #[arg(long, value_name = "PLACE", value_parser = location())]
-        from: Location,
-        /// The region they are replicated to, likewise
-        #[arg(long, value_name = "PLACE", value_parser = location())]
-        to: Location,
-        /// The topics
-        #[arg(required = true, value_name = "TOPIC", value_parser = topic)]
-        topics: Vec<String>,
-        /// Go on with what is published later, until interrupted
-        #[arg(long)]
-        follow: bool,
-        /// Put an entry into quarantine that is refused so often in a row, and one that is no message
-        /// or of which no copy is good at once, and go on with the others [default: it blocks them].
-        /// One whose bookies do not answer is waited for in any case
-        #[arg(long, value_name = "TIMES", value_parser = clap::value_parser!(u32).range(1..))]
-        quarantine_after: Option<u32>,
-        #[command(flatten)]
-        output: Output,
-    },
+time. georepl check --help lists what an address of Pulsar may say.")]
+    Replicate(ReplicateArgs),
+    /// Says what would fail if topics were replicated to Apache Pulsar; sends and creates nothing.
+    ///
+    /// Exit status 1 if something would fail, 3 if the cluster is not reached.
+    #[command(after_help = "\
+Examples:
+  georepl check --to pulsar://east.example:6650
+  georepl check --to pulsar://east.example:6650 orders payments
+  georepl check --from data/west --to 'pulsar://east.example?admin=http://east.example:8080#east'
+
+Behind `?` in the address, with `&` between them; a PLACE is file:PATH or env:NAME:
+  token=PLACE            the token to log in with
+  ca=PLACE               for pulsar+ssl://, those who vouch for the brokers, in PEM
+  cert=PLACE, key=PLACE  this client's certificate and its key, in PEM
+  admin=URL              the admin API, to check policies and to create topics
+  order=strict           one entry at a time, so that a refused one is never overtaken
+Behind `#` the cluster's name; without it the cluster is asked.")]
+    Check(CheckArgs),
     /// Shows bookies, topics and cursors; exit status 1 if something is missing or has failed.
     #[command(after_help = "\
 Examples:
@@ -224,6 +223,51 @@ Examples:
         #[command(flatten)]
         output: Output,
     },
+}
+
+#[derive(Args)]
+pub(crate) struct ReplicateArgs {
+    /// The region that has the topics: a directory, or an address such as zk://host:2181/ledgers
+    #[arg(long, value_name = "PLACE", value_parser = location())]
+    pub(crate) from: Location,
+    /// Where they are replicated to: a region, likewise, or Apache Pulsar, as pulsar://host:6650
+    #[arg(long, value_name = "PLACE", value_parser = OsStringValueParser::new().try_map(Remote::read))]
+    pub(crate) to: Remote,
+    /// The topics
+    #[arg(required = true, value_name = "TOPIC", value_parser = topic)]
+    pub(crate) topics: Vec<String>,
+    /// Go on with what is published later, until interrupted
+    #[arg(long)]
+    pub(crate) follow: bool,
+    /// Put an entry into quarantine that is refused so often in a row, and one that is no message
+    /// or of which no copy is good at once, and go on with the others [default: it blocks them].
+    /// One whose bookies do not answer is waited for in any case
+    #[arg(long, value_name = "TIMES", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) quarantine_after: Option<u32>,
+    /// Send at most so many entries of each topic in a second
+    #[arg(long, value_name = "N")]
+    pub(crate) rate: Option<NonZeroU32>,
+    /// Create topics that Pulsar does not have, with as many partitions as here; its address
+    /// needs ?admin=URL
+    #[arg(long)]
+    pub(crate) create_topics: bool,
+    #[command(flatten)]
+    pub(crate) output: Output,
+}
+
+#[derive(Args)]
+pub(crate) struct CheckArgs {
+    /// The cluster, such as pulsar://host:6650
+    #[arg(long, value_name = "ADDRESS")]
+    pub(crate) to: Pulsar,
+    /// The region that has the topics. With it, the sizes and schemas of their messages are checked
+    #[arg(long, value_name = "PLACE", value_parser = location())]
+    pub(crate) from: Option<Location>,
+    /// The topics [default: all of --from]
+    #[arg(value_name = "TOPIC", value_parser = topic)]
+    pub(crate) topics: Vec<String>,
+    #[command(flatten)]
+    pub(crate) output: Output,
 }
 
 /// A command on bookies.

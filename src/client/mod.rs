@@ -1,5 +1,6 @@
 //! Asks the process that holds a region, which may be this one, and shows what it answers.
 
+mod check;
 mod consume;
 mod ledger;
 mod publish;
@@ -8,7 +9,8 @@ mod serve;
 mod show;
 mod talk;
 
-use std::io;
+use std::collections::BTreeMap;
+use std::io::{self, IsTerminal};
 
 use georepl::Absent;
 use serde::Deserialize;
@@ -16,13 +18,13 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::cli::{
-    BookieCommand, Lane, OneTopic, Output, Place, QuarantineCommand, RegionCommand, Settled,
-    TopicCommand, consent, until,
+    BookieCommand, Lane, OneTopic, Output, Place, QuarantineCommand, RegionCommand, ReplicateArgs,
+    Settled, TopicCommand, consent, until,
 };
 use crate::exit::{Exit, Failure, say};
 use crate::interrupt::Interrupt;
-use crate::location::Location;
-use crate::service::words::{self, Command, Move, Replicated, Settle, Until};
+use crate::location::{Location, Remote};
+use crate::service::words::{self, Command, Move, Replicated, Replication, Settle, Until};
 use crate::service::{ENDING, PATIENCE};
 use talk::{Talk, ask};
 
@@ -47,12 +49,8 @@ pub(crate) async fn run(command: RegionCommand, interrupt: Interrupt) -> Result<
             consume::run(&place.region, command, &output, interrupt).await
         }
         On::Serve { place } => serve::run(&place.region, interrupt).await,
-        On::Replicate { from, to, topics, follow, quarantine_after, output } => {
-            // The process that does it may be elsewhere.
-            let (to, until) = (to.absolute(), until(follow));
-            let command = Command::Replicate { to, topics, until, quarantine_after };
-            replicate(&from, command, until, &output, interrupt).await
-        }
+        On::Replicate(args) => replicate(args, interrupt).await,
+        On::Check(args) => check::run(args, interrupt).await,
         On::Status { place, topics, output } => {
             status(&place.region, topics, &output, interrupt).await
         }
@@ -99,25 +97,40 @@ pub(crate) async fn run(command: RegionCommand, interrupt: Interrupt) -> Result<
     }
 }
 
-async fn replicate(
-    from: &Location,
-    command: Command,
-    until: Until,
-    output: &Output,
-    interrupt: Interrupt,
-) -> Result<Found, Failure> {
+async fn replicate(args: ReplicateArgs, interrupt: Interrupt) -> Result<Found, Failure> {
+    let ReplicateArgs { from, to, topics, follow, quarantine_after, rate, create_topics, output } =
+        args;
+    if create_topics && !matches!(&to, Remote::Pulsar(address) if address.has_admin()) {
+        let message = "--create-topics needs an address of Pulsar with ?admin=http://host:8080";
+        return Err(Failure::new(Exit::Usage, message));
+    }
+    // The process that does it may be elsewhere.
+    let (to, until) = (to.absolute(), until(follow));
+    let command = Command::Replicate(Replication {
+        to,
+        topics,
+        until,
+        quarantine_after,
+        rate,
+        create_topics,
+    });
     let mut patience = PATIENCE;
     // By holders that have ended.
     let mut earlier: Option<Replicated> = None;
+    let mut stuck = BTreeMap::new();
     let (report, cut_short) = loop {
         let (mut taken, mut how_far) = (false, Value::Null);
         let talk = async |talk: &mut Talk| {
             taken = true;
-            let report = talk.report_after(|told| how_far = told).await?;
+            let note = |told| {
+                say_what_is_stuck(&told, &mut stuck);
+                how_far = told;
+            };
+            let report = talk.report_after(note).await?;
             Ok((report, talk.is_interrupted()))
         };
         let (asked, interrupt) = (command.clone(), interrupt.clone());
-        let asked = ask(from, Absent::Refuse, patience, asked, interrupt, talk).await;
+        let asked = ask(&from, Absent::Refuse, patience, asked, interrupt, talk).await;
         match asked {
             // It goes on where it was, in this process or whichever holds the region next.
             Err(failure) if failure.exit == Exit::Ended => {}
@@ -137,7 +150,7 @@ async fn replicate(
         }
     };
     let report = whole(report, earlier)?;
-    let found = shown(&report, output, show::replicated)?;
+    let found = shown(&report, &output, show::replicated)?;
     // Whoever follows has no end to miss.
     if !cut_short || until == Until::Told {
         return Ok(found);
@@ -146,6 +159,17 @@ async fn replicate(
     match interrupted(topics.iter().map(|lane| lane.backlog).sum()) {
         Found::Healthy => Ok(found),
         Found::Unhealthy => Ok(Found::Unhealthy),
+    }
+}
+
+/// A log has no line of progress. It gets one line for each time that a topic stands still: `said` has how far each had come.
+fn say_what_is_stuck(how_far: &Value, said: &mut BTreeMap<String, u64>) {
+    let lanes = how_far["topics"].as_array().into_iter().flatten();
+    let lanes = lanes.filter(|lane| lane["retrying"] == true && !io::stderr().is_terminal());
+    for lane in lanes.flat_map(words::Lane::deserialize) {
+        if said.insert(lane.topic.clone(), lane.published) != Some(lane.published) {
+            say(format_args!("{}: {}", lane.topic, lane.why));
+        }
     }
 }
 

@@ -5,7 +5,8 @@ use std::io::{self, Write};
 
 use comfy_table::Table;
 use comfy_table::presets::ASCII_BORDERS_ONLY_CONDENSED;
-use serde_json::Value;
+use georepl::replicator::pulsar::{Finding, Grade};
+use serde_json::{Value, json};
 
 use super::Found;
 use super::words::{
@@ -68,6 +69,10 @@ pub(super) fn replicated(out: &mut dyn Write, report: &Replicated) -> Shown {
     writeln!(out, "{table}")?;
     let mut found = Found::Healthy;
     for lane in topics {
+        if lane.out_of_order > 0 {
+            let words = "entries that were refused at first and arrived out of order";
+            writeln!(out, "{}: {words}: {}", lane.topic, lane.out_of_order)?;
+        }
         if let Some(reason) = &lane.failed {
             writeln!(out, "{} is not replicated: {reason}", lane.topic)?;
             found = Found::Unhealthy;
@@ -76,6 +81,19 @@ pub(super) fn replicated(out: &mut dyn Write, report: &Replicated) -> Shown {
         }
     }
     Ok(found)
+}
+
+pub(super) fn findings(out: &mut dyn Write, findings: &[Finding]) -> Shown {
+    let word = |value: Value| value.as_str().unwrap_or_default().to_owned();
+    for about in findings.chunk_by(|a, b| a.topic == b.topic) {
+        let mut table = table(&["check", "result", "detail"]);
+        for Finding { aspect, grade, detail, .. } in about {
+            table.add_row([word(json!(aspect)), word(json!(grade)), detail.clone()]);
+        }
+        writeln!(out, "{}\n{table}", about[0].topic.as_deref().unwrap_or("the cluster"))?;
+    }
+    let fails = findings.iter().any(|finding| finding.grade == Grade::Failed);
+    Ok(if fails { Found::Unhealthy } else { Found::Healthy })
 }
 
 pub(super) fn status(out: &mut dyn Write, report: &Status) -> Shown {
@@ -355,8 +373,6 @@ fn table(header: &[&str]) -> Table {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]

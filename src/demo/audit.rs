@@ -7,14 +7,17 @@
 use std::collections::HashMap;
 use std::fmt;
 
+use bytes::Bytes;
 use georepl::Region;
 use georepl::cursor::{ListedLedger, Position};
 use georepl::replicator::message::{Frame, FrameError};
+use georepl::replicator::pulsar::{PulsarError, PulsarRemote};
 use georepl::storage::{EntryId, LedgerEntry, LedgerId, LedgerReader, OpenError};
 use hdrhistogram::Histogram;
 use serde::Serialize;
 use sha2::{Digest, Sha256};
 
+use super::east::East;
 use super::ledgers;
 
 /// What was found in one topic.
@@ -28,9 +31,9 @@ pub(crate) struct Audit {
     pub(crate) source_sha256: String,
     /// The same at the target.
     pub(crate) target_sha256: String,
-    /// Between the two brokers' timestamps.
-    pub(crate) lag_p50_ms: u64,
-    pub(crate) lag_p99_ms: u64,
+    /// Between the two brokers' timestamps; none where a broker writes none, as Pulsar by default.
+    pub(crate) lag_p50_ms: Option<u64>,
+    pub(crate) lag_p99_ms: Option<u64>,
     /// Entries after mark-delete, by the entries read.
     pub(crate) backlog: u64,
     /// Entries up to mark-delete that are missing at the target.
@@ -52,6 +55,8 @@ pub(crate) enum AuditError {
     Ledgers(#[from] ledgers::Error),
     #[error("the audit cannot open ledger {ledger} of {region}: {error}")]
     Open { region: String, ledger: LedgerId, error: OpenError },
+    #[error("the audit cannot read from Pulsar: {0}")]
+    Pulsar(#[from] PulsarError),
 }
 
 impl Audit {
@@ -59,21 +64,24 @@ impl Audit {
     /// be at the source; `mark_delete` is its cursor's.
     pub(crate) async fn run(
         source: &Region,
-        target: &Region,
+        target: &East,
         topic: &str,
         published: u64,
         mark_delete: Option<Position>,
     ) -> Result<Self, AuditError> {
         let from = Copy::read(source, topic).await?;
-        let to = Copy::read(target, topic).await?;
+        let to = match target {
+            East::Region(region) => Copy::read(region, topic).await?,
+            East::Pulsar { remote, .. } => Copy::consume(remote, topic).await?,
+        };
         let acknowledged = from.messages.partition_point(|at| Some(at.position) <= mark_delete);
         let mut audit = Self {
             entries: from.messages.len() as u64,
             bytes: from.bytes,
             source_sha256: from.sha256(),
             target_sha256: to.sha256(),
-            lag_p50_ms: 0,
-            lag_p99_ms: 0,
+            lag_p50_ms: None,
+            lag_p99_ms: None,
             backlog: (from.messages.len() - acknowledged) as u64,
             ack_holes: 0,
             missing: 0,
@@ -83,10 +91,10 @@ impl Audit {
             foreign: 0,
             findings: Vec::new(),
         };
-        for (region, copy) in [(source, &from), (target, &to)] {
+        for (region, copy) in [(source.name(), &from), (target.name(), &to)] {
             for (position, why) in &copy.unreadable {
                 audit.unreadable += 1;
-                audit.note(format_args!("{position} of {} is unreadable: {why}", region.name()));
+                audit.note(format_args!("{position} of {region} is unreadable: {why}"));
             }
         }
         audit.check_source(source, &from, published);
@@ -136,7 +144,7 @@ impl Audit {
         }
     }
 
-    fn compare(&mut self, target: &Region, from: &Copy, to: &Copy, acknowledged: usize) {
+    fn compare(&mut self, target: &East, from: &Copy, to: &Copy, acknowledged: usize) {
         let target = target.name();
         let places: HashMap<_, _> =
             from.messages.iter().enumerate().map(|(place, message)| (message.id, place)).collect();
@@ -175,8 +183,8 @@ impl Audit {
                 self.note(format_args!("{} is missing in {target}", message.position));
             }
         }
-        self.lag_p50_ms = lags.value_at_quantile(0.5);
-        self.lag_p99_ms = lags.value_at_quantile(0.99);
+        let lag = |quantile| (!lags.is_empty()).then(|| lags.value_at_quantile(quantile));
+        (self.lag_p50_ms, self.lag_p99_ms) = (lag(0.5), lag(0.99));
     }
 
     fn note(&mut self, finding: fmt::Arguments<'_>) {
@@ -223,6 +231,20 @@ impl Copy {
         Ok(copy)
     }
 
+    async fn consume(remote: &PulsarRemote, topic: &str) -> Result<Self, PulsarError> {
+        let (mut copy, mut reader) = (Self::default(), remote.reader(topic).await?);
+        loop {
+            let entries = reader.read().await?;
+            if entries.is_empty() {
+                return Ok(copy);
+            }
+            for (id, entry) in entries {
+                let [ledger, number] = [id.ledger_id, id.entry_id].map(i64::cast_unsigned);
+                copy.add(Position::new(LedgerId(ledger), EntryId(number)), entry);
+            }
+        }
+    }
+
     async fn read_ledger(&mut self, reader: &LedgerReader) {
         let entries = reader.last_add_confirmed().map_or(0, |last| last.get() + 1);
         let mut first = 0;
@@ -254,7 +276,10 @@ impl Copy {
     }
 
     fn take(&mut self, ledger: LedgerId, entry: LedgerEntry) {
-        let position = Position::new(ledger, entry.id);
+        self.add(Position::new(ledger, entry.id), entry.payload);
+    }
+
+    fn add(&mut self, position: Position, entry: Bytes) {
         match message(position, entry) {
             Ok((message, bytes)) => {
                 self.bytes += bytes;
@@ -274,8 +299,8 @@ impl Copy {
     }
 }
 
-fn message(position: Position, entry: LedgerEntry) -> Result<(Message, u64), FrameError> {
-    let frame = Frame::parse(entry.payload)?;
+fn message(position: Position, entry: Bytes) -> Result<(Message, u64), FrameError> {
+    let frame = Frame::parse(entry)?;
     frame.verify()?;
     let number = frame.metadata()?.sequence_id;
     let at_ms = frame.broker_entry_metadata()?.and_then(|broker| broker.broker_timestamp);

@@ -11,6 +11,7 @@ use georepl::cursor::Offset;
 use georepl::replicator::{Accounting, Reason, ReleaseOrder, State};
 use serde::Serialize;
 
+use super::east::East;
 use super::lane::{Lane, LaneError};
 use super::ledgers;
 use super::wire::{Refused, Repeat};
@@ -70,14 +71,11 @@ impl Fault {
         Self::KillBookie,
     ];
 
-    fn is_in(self, scope: Scope) -> bool {
+    fn is_in(self, scope: Scope, east: &East) -> bool {
         match self {
-            Self::CutLink
-            | Self::RefuseHead
-            | Self::LateReceipts
-            | Self::StopWhileWaiting
-            | Self::RepeatSends
-            | Self::CutLinkAgain => true,
+            Self::CutLink | Self::RefuseHead | Self::LateReceipts | Self::StopWhileWaiting => true,
+            // They try a region's rules on what the network repeats; a connection to a broker repeats nothing.
+            Self::RepeatSends | Self::CutLinkAgain => east.region().is_some(),
             Self::HangBookie | Self::KillBookie => scope == Scope::Region,
         }
     }
@@ -99,7 +97,7 @@ pub(crate) async fn run(lane: &Lane, seed: u64, scope: Scope) -> Result<Vec<Surv
     let begun = || lane.cursor.mark_delete_offset() > Offset::ZERO;
     until(lane, "the first acknowledgement", begun).await?;
     let mut survived = Vec::new();
-    let faults = Fault::ALL.into_iter().filter(|fault| fault.is_in(scope));
+    let faults = Fault::ALL.into_iter().filter(|fault| fault.is_in(scope, &lane.regions.east));
     for (fault, traffic) in faults.zip(segments) {
         let before = Counts::of(lane).await?;
         let fault = inject(lane, fault, traffic).await?;

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use georepl::cursor::{ManagedCursor, OpenCursorError, StartAt};
 use georepl::replicator::message::{MessageMetadata, compose};
 use georepl::replicator::{
-    Accounting, EmbeddedRemote, EmbeddedTopic, EmbeddedTopics, FaultyRemote, NewReplicatorError,
-    PublishError, RemoteFaults, Replicator, ReplicatorConfig,
+    Accounting, EmbeddedTopic, EmbeddedTopics, FaultyRemote, NewReplicatorError, PublishError,
+    RemoteFaults, Replicator, ReplicatorConfig,
 };
 use tokio::sync::watch;
 
@@ -25,7 +25,8 @@ pub(crate) struct Lane {
     pub(crate) messages: u64,
     pub(crate) regions: Regions,
     pub(crate) west: EmbeddedTopic,
-    pub(crate) east: EmbeddedTopic,
+    /// None in Pulsar.
+    east: Option<EmbeddedTopic>,
     pub(crate) cursor: Arc<ManagedCursor>,
     pub(crate) faults: RemoteFaults,
     pub(crate) wire: Tap,
@@ -78,12 +79,14 @@ impl Lane {
     ) -> Result<Self, LaneError> {
         let Regions { west, east } = &regions;
         let local = west.topic(&topic).await.map_err(LaneError::Topic)?;
-        let remote = east.topic(&topic).await.map_err(LaneError::Topic)?;
+        let remote = match east.region() {
+            Some(east) => Some(east.topic(&topic).await.map_err(LaneError::Topic)?),
+            None => None,
+        };
         let name = format!("pulsar.repl.{}", east.name());
         let cursor = ManagedCursor::open(local.ledger(), &name, StartAt::Earliest).await?;
         let (faults, wire) = (RemoteFaults::new(), Tap::default());
-        let region: Arc<dyn EmbeddedTopics> = east.clone();
-        let far_end = Wire::new(EmbeddedRemote::new(region), wire.clone());
+        let far_end = Wire::new(east.remote(), wire.clone());
         let link = Arc::new(FaultyRemote::new(far_end, faults.clone()));
         let config =
             ReplicatorConfig::new(west.name().clone(), east.name().clone(), topic.as_str());
@@ -168,7 +171,8 @@ impl Lane {
     /// Entries published, replicated and acknowledged.
     pub(crate) fn progress(&self) -> [u64; 3] {
         let acknowledged = self.cursor.mark_delete_offset();
-        [self.west.ledger().end(), self.east.ledger().end(), acknowledged].map(|at| at.get())
+        let replicated = self.east.as_ref().map_or(acknowledged, |east| east.ledger().end());
+        [self.west.ledger().end(), replicated, acknowledged].map(|at| at.get())
     }
 
     pub(crate) fn tell(&self, survived: &Survived) {

@@ -2,6 +2,7 @@
 //! and an audit of what their bookies hold afterwards.
 
 mod audit;
+mod east;
 mod faults;
 mod input;
 mod lane;
@@ -14,7 +15,7 @@ mod wire;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use georepl::cursor::{ManagedLedgerConfig, Position};
 use georepl::replicator::EmbeddedTopicConfig;
@@ -23,13 +24,14 @@ use georepl::{Absent, CloseRegionError, ClusterError, OpenRegionError, Region, R
 use serde::Serialize;
 
 use self::audit::{Audit, AuditError};
+use self::east::East;
 use self::faults::Scope;
 use self::input::{Input, InputError};
 use self::lane::{Lane, LaneError, Outcome, Weather};
 use self::ledgers::Ledgers;
 use self::progress::Progress;
 use self::report::{Report, TopicReport};
-use crate::cli::{Damage, DemoArgs, Side};
+use crate::cli::{Damage, DemoArgs, FarSide, Side};
 use crate::exit::Failure;
 use crate::interrupt::Interrupt;
 use crate::location::Cluster;
@@ -97,46 +99,55 @@ pub(crate) enum Error {
 #[derive(Clone)]
 pub(crate) struct Regions {
     pub(crate) west: Arc<Region>,
-    pub(crate) east: Arc<Region>,
+    pub(crate) east: East,
 }
 
 impl Regions {
     #[cfg(test)]
     fn in_memory(ledgers: &ManagedLedgerConfig) -> Self {
         let region = |name| Arc::new(settings(ledgers.clone()).name(name).in_memory());
-        Self { west: region("west"), east: region("east") }
+        Self { west: region("west"), east: East::Region(region("east")) }
     }
 
     /// Both where they are to be. They must have none of the demo's topics yet.
-    async fn open(args: &DemoArgs, ledgers: ManagedLedgerConfig) -> Result<Self, Error> {
+    async fn open(
+        args: &DemoArgs,
+        topics: &[String],
+        ledgers: ManagedLedgerConfig,
+    ) -> Result<Self, Error> {
         let open = async |name: &str, side: &Side| {
             let settings = settings(ledgers.clone());
             match (side, &args.data) {
-                (Side::Cluster(cluster), _) => on_cluster(args, cluster, name, settings).await,
+                (Side::Cluster(cluster), _) => on_cluster(topics, cluster, name, settings).await,
                 (Side::Embedded, Some(data)) => {
                     let directory = data.join(name);
                     let region = settings.name(name).open(&directory).await?;
                     let then = |_: &str| format!("give another directory than {}", data.display());
-                    unused(args, region, then).await
+                    unused(topics, region, then).await
                 }
                 (Side::Embedded, None) => Ok(settings.name(name).in_memory()),
             }
         };
-        let (west, east) = (open("west", &args.west).await?, open("east", &args.east).await?);
+        let west = open("west", &args.west).await?;
+        let east = match &args.east {
+            FarSide::Region(side) => East::Region(Arc::new(open("east", side).await?)),
+            FarSide::Pulsar(address) => East::pulsar(address, &topics[0]).await?,
+        };
         if west.name() == east.name() {
             return Err(Error::SameName(west.name().clone()));
         }
-        Ok(Self { west: Arc::new(west), east: Arc::new(east) })
+        Ok(Self { west: Arc::new(west), east })
     }
 
-    pub(crate) fn both(&self) -> [&Region; 2] {
-        [&self.west, &self.east]
+    /// Those whose bookies can be asked: Pulsar's cannot.
+    pub(crate) fn both(&self) -> Vec<&Region> {
+        [&*self.west].into_iter().chain(self.east.region()).collect()
     }
 }
 
 /// The region on a cluster, which keeps the name that it has, or is given one.
 async fn on_cluster(
-    args: &DemoArgs,
+    topics: &[String],
     cluster: &Cluster,
     name: &str,
     settings: RegionBuilder,
@@ -154,19 +165,19 @@ async fn on_cluster(
     let region = opened.map_err(|error| Error::Cluster { cluster: cluster.clone(), error })?;
     let then =
         |topic: &str| format!("georepl topic delete --region {cluster} {topic} --yes removes it");
-    unused(args, region, then).await
+    unused(topics, region, then).await
 }
 
 /// The region, unless it has a topic of the demo.
 async fn unused(
-    args: &DemoArgs,
+    wanted: &[String],
     region: Region,
     then: impl FnOnce(&str) -> String,
 ) -> Result<Region, Error> {
     let named = || region.name().clone();
     let topics = region.topics().await;
     let topics = topics.map_err(|error| Error::Topics { region: named(), error })?;
-    match (0..args.topics).map(topic).find(|topic| topics.contains(topic)) {
+    match wanted.iter().find(|topic| topics.contains(topic)).cloned() {
         Some(topic) => Err(Error::Used { then: then(&topic), topic, region: named() }),
         None => Ok(region),
     }
@@ -208,18 +219,19 @@ async fn replicate(args: &DemoArgs, progress: &Progress) -> Result<Report, Error
     if args.plant.is_some() && share < PLANT_MESSAGES_MIN {
         return Err(Error::TooFewToPlant { needed: PLANT_MESSAGES_MIN * args.topics });
     }
-    let east_in_memory = args.data.is_none() && args.east == Side::Embedded;
+    let east_in_memory = args.data.is_none() && args.east == FarSide::Region(Side::Embedded);
     if args.plant.is_some() && !east_in_memory {
         return Err(Error::PlantElsewhere);
     }
     let input = Input::open(args.input.as_deref())?;
     // Until here a signal ends it at once: reading the input cannot be cut short.
     let mut interrupt = Interrupt::listen().map_err(Error::Signals)?;
-    let regions = Regions::open(args, ManagedLedgerConfig::default()).await?;
+    let names = topics(args);
+    let regions = Regions::open(args, &names, ManagedLedgerConfig::default()).await?;
     let mut lanes = Vec::new();
-    for n in 0..args.topics {
+    for (n, name) in (0..).zip(names) {
         let messages = share + u64::from(n < args.messages % args.topics);
-        lanes.push(Lane::open(regions.clone(), topic(n), messages, progress.clone()).await?);
+        lanes.push(Lane::open(regions.clone(), name, messages, progress.clone()).await?);
     }
     let outcomes = tokio::select! {
         outcomes = run_all(args, &lanes, &input, weather) => outcomes,
@@ -232,11 +244,15 @@ async fn replicate(args: &DemoArgs, progress: &Progress) -> Result<Report, Error
     for region in regions.both() {
         region.close().await?;
     }
-    progress.line("both regions are closed");
-    if let Some(damage) = args.plant {
-        progress.line(&plant_in(&regions.east, damage).await?);
+    if let (Some(damage), Some(east)) = (args.plant, regions.east.region()) {
+        progress.line(&plant_in(east, damage).await?);
     }
-    progress.line("reading every entry from the bookies of both");
+    progress.line(match regions.east {
+        East::Region(_) => "both regions are closed; reading every entry from the bookies of both",
+        East::Pulsar { .. } => {
+            "west is closed; reading every entry from its bookies and from Pulsar"
+        }
+    });
     let mut topics = Vec::new();
     for (lane, outcome) in lanes.into_iter().zip(outcomes) {
         topics.push(examine(lane, outcome).await?);
@@ -314,6 +330,15 @@ async fn plant_in(east: &Region, damage: Damage) -> Result<String, ledgers::Erro
 
 /// An entry and one after it.
 const PLANT_MESSAGES_MIN: u64 = 2;
+
+/// In Pulsar they have the time in their names: nothing here deletes those of an earlier run.
+fn topics(args: &DemoArgs) -> Vec<String> {
+    let run = match args.east {
+        FarSide::Region(_) => String::new(),
+        FarSide::Pulsar(_) => format!("-{}", UNIX_EPOCH.elapsed().unwrap_or_default().as_millis()),
+    };
+    (0..args.topics).map(|n| topic(n) + &run).collect()
+}
 
 fn topic(n: u64) -> String {
     match n {

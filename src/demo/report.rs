@@ -123,14 +123,15 @@ impl TopicReport {
             ("ack holes", audit.ack_holes, BOOKIES_AND_CURSOR),
             ("ensemble changes", ledgers.ensemble_changes, RECORDS),
             ("under-replicated fragments", ledgers.under_replicated_fragments, UNREPAIRED),
-            ("lag p50, ms", audit.lag_p50_ms, BOOKIES),
-            ("lag p99, ms", audit.lag_p99_ms, BOOKIES),
             ("duplicates refused by east", refused.duplicates, WIRE),
             ("late sends refused by east", refused.late, WIRE),
             ("rewinds", self.rewinds, REPLICATOR),
             ("entries sent again", self.sent_again, REPLICATOR),
         ] {
             table.add_row([name, &value.to_string(), source]);
+        }
+        for (name, lag) in [("lag p50, ms", audit.lag_p50_ms), ("lag p99, ms", audit.lag_p99_ms)] {
+            table.add_rows(lag.map(|lag| [name.to_owned(), lag.to_string(), BOOKIES.to_owned()]));
         }
         table.add_row(["throughput", &self.throughput.to_string(), "bookies, clock"]);
         table.add_row(["SHA-256 in west", &audit.source_sha256, BOOKIES]);

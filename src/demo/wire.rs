@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use georepl::replicator::{
-    EmbeddedRemote, EventSink, OpenError, OpenedSession, Opening, Outgoing, Prepared, Receipt,
-    RemoteProducer, RemoteSession, SessionEvent, SessionEvents, SessionId,
+    EventSink, OpenError, OpenedSession, Opening, Outgoing, Prepared, Receipt, RemoteProducer,
+    RemoteSession, SessionEvent, SessionEvents, SessionId,
 };
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -17,7 +17,7 @@ use tokio::sync::watch;
 
 /// East, at the other end of the wire.
 pub(crate) struct Wire {
-    east: EmbeddedRemote,
+    east: Arc<dyn RemoteProducer>,
     tap: Tap,
 }
 
@@ -58,7 +58,7 @@ struct Late {
 type SharedSession = Arc<Mutex<Box<dyn RemoteSession>>>;
 
 impl Wire {
-    pub(crate) fn new(east: EmbeddedRemote, tap: Tap) -> Self {
+    pub(crate) fn new(east: Arc<dyn RemoteProducer>, tap: Tap) -> Self {
         Self { east, tap }
     }
 }
@@ -98,6 +98,10 @@ impl RemoteProducer for Wire {
         }
         let session = Arc::new(Mutex::new(session));
         Ok(OpenedSession { watermark, session: Box::new(WireSession { session, ear }) })
+    }
+
+    fn keeps_watermark(&self) -> bool {
+        self.east.keeps_watermark()
     }
 }
 
@@ -170,6 +174,7 @@ impl EventSink for Ear {
                     duplicates > 0
                 });
             }
+            SessionEvent::OutOfOrder(entries) => self.events.out_of_order(entries),
             SessionEvent::NotWritable(message) => self.events.not_writable(message),
             SessionEvent::Lost(message) => {
                 let before = std::mem::replace(&mut *self.hearing.lock(), Hearing::Over);

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use georepl::replicator::{EmbeddedTopic, EmbeddedTopics, Poison};
+use georepl::replicator::{EmbeddedTopic, EmbeddedTopics};
 use georepl::{Absent, ClusterError, Misplaced, MissingBookie, OpenRegionError, Region};
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -19,7 +19,9 @@ use super::ledgers::Ledgers;
 use super::line::{self, Broken, Duplex, Frame, Inbox, Outbox};
 use super::seat::Seat;
 use super::words::{Command, Holder, Purpose, Reply, Request, VERSION};
-use super::{consume, links, publish, quarantine, receive, replicate, socket, topics, words};
+use super::{
+    consume, links, publish, pulsar, quarantine, receive, replicate, socket, topics, words,
+};
 use crate::exit::{Exit, Failure, say};
 use crate::location::{Cluster, Location};
 
@@ -298,10 +300,10 @@ impl Host {
                 let what = consume::What { topic, from, count, until };
                 told(consume::run(self, what, inbox, outbox).await?)
             }
-            Command::Replicate { to, topics, until, quarantine_after } => {
-                let quarantine = |after| Poison::Quarantine { after };
-                let poison = quarantine_after.map_or(Poison::Block, quarantine);
-                told(replicate::run(self, to, topics, until, poison, inbox, outbox).await?)
+            Command::Replicate(asked) => told(replicate::run(self, asked, inbox, outbox).await?),
+            Command::Check { to, topics } => {
+                let look = Box::pin(pulsar::check(self, &to, topics, &how_far));
+                told(looked(inbox, outbox, &how_far, look).await?)
             }
             Command::Receive { cluster, topic, owner, counter, incarnation, revision } => {
                 let opening =

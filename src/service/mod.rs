@@ -12,6 +12,7 @@ mod ledgers;
 pub(crate) mod line;
 mod links;
 mod publish;
+mod pulsar;
 mod quarantine;
 mod receive;
 mod replicate;

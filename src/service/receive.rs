@@ -146,6 +146,7 @@ pub(super) async fn run(
                     let said = Said::NotWritable(message.to_string());
                     outbox.word(&said).await.map_err(gone)?;
                 }
+                Some(SessionEvent::OutOfOrder(_)) => unreachable!("a region takes entries by their chain"),
                 Some(SessionEvent::Lost(message)) => return Err(Failure::failed(message)),
                 None => return Err(Failure::failed("the session ended")),
             },
@@ -315,7 +316,9 @@ async fn word<T: serde::de::DeserializeOwned>(inbox: &mut Inbox) -> Result<T, Br
 
 fn refused(error: OpenError) -> Opened {
     match error {
-        OpenError::Unreachable(message) => Opened::Unreachable { message: message.to_string() },
+        OpenError::Unreachable(message) | OpenError::NotWritable(message) => {
+            Opened::Unreachable { message: message.to_string() }
+        }
         OpenError::Terminated(message) => Opened::Terminated { message: message.to_string() },
         OpenError::LaterOwner { newest: SessionId { owner, counter }, .. } => {
             Opened::LaterOwner { owner, counter }

@@ -1,6 +1,7 @@
 //! Replicating topics to another region, each on its own: what fails for one keeps no other from its end.
 
 use std::convert::Infallible;
+use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,30 +21,28 @@ use super::line::{Broken, Inbox, Outbox};
 use super::links::{in_words, needs_operator, of_each, open_cursor};
 use super::stops;
 use super::target::{Target, likely_name};
-use super::words::{Lane, Replicated, Reply, Until};
+use super::words::{Lane, Replicated, Replication, Reply, Until};
 use crate::exit::{Exit, Failure};
-use crate::location::Location;
 
 /// Runs the replicators of topics until everything is replicated, or until told to stop.
 pub(super) async fn run(
     host: &Arc<Host>,
-    to: Location,
-    topics: Vec<String>,
-    until: Until,
-    poison: Poison,
+    asked: Replication,
     inbox: &mut Inbox,
     outbox: &mut Outbox,
 ) -> Result<Replicated, Failure> {
     // Everything that may be refused comes before the other region is touched.
     let ready = async {
-        begins(host, &topics).await?;
-        reach(host, to, &topics).await
+        begins(host, &asked.topics).await?;
+        reach(host, &asked).await
     };
     let target = tokio::select! {
-        target = ready => Arc::new(target?),
+        target = Box::pin(ready) => target?,
         () = inbox.end() => return Err(Failure::failed(NOT_BEGUN)),
         () = host.closing() => return Err(host.ending("run the command again")),
     };
+    let Replication { topics, until, quarantine_after, rate, .. } = asked;
+    let poison = quarantine_after.map_or(Poison::Block, |after| Poison::Quarantine { after });
     let alone = topics.len() == 1;
     let stopped_by_why = match until {
         Until::End => StoppedByWhy::Yes,
@@ -51,7 +50,7 @@ pub(super) async fn run(
         Until::Told if alone => StoppedByWhy::Yes,
         Until::Told => StoppedByWhy::No,
     };
-    let route = Route { host, target: target.clone(), until, stopped_by_why, poison };
+    let route = Route { host, target: &target, until, stopped_by_why, poison, rate };
     let outcome = route.replicate(topics, inbox, outbox).await;
     let closed = target.close().await;
     let lanes = outcome?;
@@ -74,11 +73,11 @@ async fn begins(host: &Host, topics: &[String]) -> Result<(), Failure> {
     Err(Failure::failed(messages.join("; ")))
 }
 
-/// Finds the other region. If it does not open, that is noted with the topics, as why they are not replicated; with none
+/// Finds the remote. If it does not open, that is noted with the topics, as why they are not replicated; with none
 /// left of an earlier time when it does.
-async fn reach(host: &Host, to: Location, topics: &[String]) -> Result<Target, Failure> {
-    let likely = likely_name(&to);
-    let reached = Target::reach(to, host.region.name()).await;
+async fn reach(host: &Host, asked: &Replication) -> Result<Target, Failure> {
+    let likely = likely_name(&asked.to);
+    let reached = Target::reach(host, asked).await;
     let why = match &reached {
         // It is noted when the replicators end.
         Ok(target) if target.name == likely => return reached,
@@ -87,7 +86,7 @@ async fn reach(host: &Host, to: Location, topics: &[String]) -> Result<Target, F
         Err(Failure { exit: Exit::Usage, .. }) => return reached,
         Err(failure) => Some(failure.message.as_str()),
     };
-    for topic in topics {
+    for topic in &asked.topics {
         if let Ok(topic) = host.topic(topic).await {
             stops::note(topic.ledger(), &likely, why).await;
         }
@@ -100,10 +99,11 @@ const NOT_BEGUN: &str = "interrupted before anything was replicated; run the com
 /// What the topics of a command have in common.
 struct Route<'a> {
     host: &'a Arc<Host>,
-    target: Arc<Target>,
+    target: &'a Target,
     until: Until,
     stopped_by_why: StoppedByWhy,
     poison: Poison,
+    rate: Option<NonZeroU32>,
 }
 
 /// Whether a topic that waits for an operator has come to its end.
@@ -249,9 +249,12 @@ impl Carried {
             lane.published += accounting.published;
             lane.duplicate += accounting.duplicate;
             lane.filtered += accounting.filtered();
+            lane.out_of_order += accounting.out_of_order;
+            lane.sent_again += accounting.sent_again;
             lane.rewinds += accounting.rewinds;
             lane.backlog = why.backlog;
             lane.why = in_words(&why);
+            lane.retrying = waits_long(&why);
         }
         lane
     }
@@ -338,7 +341,8 @@ impl Carried {
         let from = route.host.region.name().clone();
         let mut config = ReplicatorConfig::new(from, route.target.name.as_str(), name);
         config.poison = route.poison;
-        let replicator = Replicator::new(config, cursor.clone(), route.target.clone()).await;
+        config.limits.entries_per_second = route.rate;
+        let replicator = Replicator::new(config, cursor.clone(), route.target.remote()).await;
         let replicator = replicator.map_err(Failure::failed)?;
         replicator.start();
         claim.run(replicator.clone());
@@ -418,7 +422,10 @@ async fn look(
                 stops::note(topic.ledger(), remote, Some(&reason.to_string())).await;
                 noted = Some(reason.clone());
             }
-            Reason::AwaitingReceipts { .. } | Reason::Reading | Reason::WaitingForEntries
+            Reason::AwaitingReceipts { .. }
+            | Reason::RateLimited
+            | Reason::Reading
+            | Reason::WaitingForEntries
                 if noted.is_some() =>
             {
                 stops::note(topic.ledger(), remote, None).await;
@@ -439,9 +446,9 @@ fn is_stuck(why: &Why) -> bool {
 fn waits_long(why: &Why) -> bool {
     let tries = match &why.reason {
         Reason::Connecting { failures, .. } => *failures > 0,
-        Reason::RemoteNotWritable { .. } | Reason::Refused { .. } | Reason::ReadFailed { .. } => {
-            true
-        }
+        // Its time begins anew with each attempt.
+        Reason::Refused { times, .. } => return *times >= NOTED_REFUSALS,
+        Reason::RemoteNotWritable { .. } | Reason::ReadFailed { .. } => true,
         Reason::Storing { failed } => failed.is_some(),
         _ => false,
     };
@@ -453,6 +460,8 @@ const BEING_OPENED: &str = "interrupted while it was being opened; run the comma
 const SHUTDOWN: Duration = Duration::from_secs(10);
 /// What lasts so long is noted. Less: a link that is lost for a moment costs writes.
 const NOTED_AFTER: Duration = Duration::from_secs(5);
+/// They take some three seconds.
+const NOTED_REFUSALS: u32 = 5;
 /// Before the next replicator of a topic whose last one ended.
 const AGAIN: Duration = Duration::from_secs(1);
 

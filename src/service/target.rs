@@ -1,6 +1,6 @@
-//! The region that topics are replicated to, whoever holds it.
+//! What topics are replicated to: a cluster of Pulsar, or a region, whoever holds it.
 //!
-//! Its holder may end while topics are on their way, and another process may hold it next, or none. So the way there is
+//! A region's holder may end while topics are on their way, and another process may hold it next, or none. So the way there is
 //! looked for anew at every opening of a session, and a region that nobody holds is held by this process from then on.
 
 use std::fs;
@@ -8,6 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use georepl::replicator::pulsar::PulsarRemote;
 use georepl::replicator::{
     EmbeddedRemote, OpenError, OpenedSession, Opening, RemoteProducer, SessionEvents,
 };
@@ -16,15 +17,24 @@ use tokio::net::UnixStream;
 use tokio::sync::Mutex;
 
 use super::host::{Attached, Host, PATIENCE, PAUSE, attach, holder};
-use super::receive;
-use super::words::Purpose;
+use super::words::{Purpose, Replication};
+use super::{pulsar, receive};
 use crate::exit::{Exit, Failure};
-use crate::location::Location;
+use crate::location::{Location, Remote};
 
 /// Where topics go.
 pub(super) struct Target {
-    /// The region's name.
+    /// The remote's name.
     pub(super) name: String,
+    kind: Kind,
+}
+
+enum Kind {
+    Region(Arc<OtherRegion>),
+    Pulsar(Arc<PulsarRemote>),
+}
+
+struct OtherRegion {
     location: Location,
     hold: Arc<Mutex<Hold>>,
 }
@@ -44,16 +54,51 @@ enum Way {
 }
 
 impl Target {
-    /// Finds the process that holds the region, or opens it, or begins it, for topics of the region `from`.
-    pub(super) async fn reach(location: Location, from: &str) -> Result<Self, Failure> {
-        let same = || {
-            let message = format!("both regions are called {from}; names tell clusters apart");
-            Failure::new(Exit::Usage, message)
+    pub(super) async fn reach(host: &Host, asked: &Replication) -> Result<Self, Failure> {
+        let from = &**host.region.name();
+        let target = match &asked.to {
+            Remote::Region(location) => {
+                // It is not begun to be refused.
+                if is_to_be_called(location, from) {
+                    return Err(same_name(from));
+                }
+                let (name, region) = OtherRegion::reach(location.clone()).await?;
+                Self { name, kind: Kind::Region(Arc::new(region)) }
+            }
+            Remote::Pulsar(address) => {
+                let (name, remote) = pulsar::reach(host, address, asked).await?;
+                Self { name, kind: Kind::Pulsar(Arc::new(remote)) }
+            }
         };
-        // It is not begun to be refused.
-        if is_to_be_called(&location, from) {
-            return Err(same());
+        if target.name == from {
+            target.close().await?;
+            return Err(same_name(from));
         }
+        Ok(target)
+    }
+
+    pub(super) fn remote(&self) -> Arc<dyn RemoteProducer> {
+        match &self.kind {
+            Kind::Region(region) => region.clone(),
+            Kind::Pulsar(remote) => remote.clone(),
+        }
+    }
+
+    pub(super) async fn close(&self) -> Result<(), Failure> {
+        match &self.kind {
+            Kind::Region(region) => region.close().await,
+            Kind::Pulsar(_) => Ok(()),
+        }
+    }
+}
+
+fn same_name(name: &str) -> Failure {
+    Failure::new(Exit::Usage, format!("both regions are called {name}; names tell clusters apart"))
+}
+
+impl OtherRegion {
+    /// Finds the process that holds the region, or opens it, or begins it. Returns its name with it.
+    async fn reach(location: Location) -> Result<(String, Self), Failure> {
         let (name, hold) = loop {
             match Box::pin(attach(&location, Absent::Create, PATIENCE, Purpose::Command)).await? {
                 Attached::Local(host) => break (host.region.name().to_string(), Hold::Here(host)),
@@ -66,16 +111,11 @@ impl Target {
                 }
             }
         };
-        let target = Self { name, location, hold: Arc::new(Mutex::new(hold)) };
-        if target.name == from {
-            target.close().await?;
-            return Err(same());
-        }
-        Ok(target)
+        Ok((name, Self { location, hold: Arc::new(Mutex::new(hold)) }))
     }
 
     /// Lets go of the region, if this process holds it. No session is opened any more.
-    pub(super) async fn close(&self) -> Result<(), Failure> {
+    async fn close(&self) -> Result<(), Failure> {
         match std::mem::replace(&mut *self.hold.lock().await, Hold::Closed) {
             Hold::Here(host) => Box::pin(host.close()).await,
             Hold::Elsewhere | Hold::Closed => Ok(()),
@@ -107,7 +147,7 @@ impl Target {
 }
 
 #[async_trait]
-impl RemoteProducer for Target {
+impl RemoteProducer for OtherRegion {
     async fn open(
         &self,
         opening: Opening,
@@ -122,7 +162,13 @@ impl RemoteProducer for Target {
 }
 
 /// What the region there is called as long as nobody has renamed its directory; its place, where that tells no name.
-pub(super) fn likely_name(location: &Location) -> String {
+pub(super) fn likely_name(remote: &Remote) -> String {
+    let location = match remote {
+        Remote::Region(location) => location,
+        Remote::Pulsar(address) => {
+            return address.name().unwrap_or_else(|| address.url()).to_owned();
+        }
+    };
     let name = match location {
         Location::Directory(directory) => directory.file_name().and_then(|name| name.to_str()),
         Location::Cluster(cluster) => cluster.name(),
@@ -153,7 +199,7 @@ mod tests {
     async fn closed_target_opens_no_region_again() {
         let temporary = tempfile::tempdir().unwrap();
         let directory = temporary.path().join("east");
-        let target = Target::reach(Location::Directory(directory.clone()), "west").await.unwrap();
+        let (_, target) = OtherRegion::reach(Location::Directory(directory.clone())).await.unwrap();
         target.close().await.unwrap();
         assert!(target.way().await.is_err());
         Region::open(directory).await.expect("nobody holds it").close().await.unwrap();

@@ -1,5 +1,7 @@
 //! What can be asked of the process that holds a region, and what it answers.
 
+use std::num::NonZeroU32;
+
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -11,17 +13,31 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::exit::Failure;
-use crate::location::Location;
+use crate::location::{Pulsar, Remote};
 
 /// The version of the protocol. A newer one is refused by name, so it is raised with every word that an older program would
 /// pass over.
-pub(crate) const VERSION: u64 = 3;
+pub(crate) const VERSION: u64 = 4;
 
 /// The line that asks.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Request {
     pub(crate) georepl: u64,
     pub(crate) command: Command,
+}
+
+/// Which topics go where, and how.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Replication {
+    pub(crate) to: Remote,
+    pub(crate) topics: Vec<String>,
+    pub(crate) until: Until,
+    /// Refusals of an entry after which it is put into quarantine; none never.
+    pub(crate) quarantine_after: Option<u32>,
+    /// Entries of each topic in a second, at most.
+    pub(crate) rate: Option<NonZeroU32>,
+    #[serde(default)]
+    pub(crate) create_topics: bool,
 }
 
 /// What every version of the line has.
@@ -47,12 +63,10 @@ pub(crate) enum Command {
         count: Option<u64>,
         until: Until,
     },
-    Replicate {
-        to: Location,
+    Replicate(Replication),
+    Check {
+        to: Pulsar,
         topics: Vec<String>,
-        until: Until,
-        /// Refusals of an entry after which it is put into quarantine; none never.
-        quarantine_after: Option<u32>,
     },
     /// A session of another cluster's topic.
     Receive {
@@ -303,9 +317,16 @@ pub(crate) struct Lane {
     pub(crate) published: u64,
     pub(crate) duplicate: u64,
     pub(crate) filtered: u64,
+    #[serde(default)]
+    pub(crate) out_of_order: u64,
+    #[serde(default)]
+    pub(crate) sent_again: u64,
     pub(crate) rewinds: u64,
     pub(crate) backlog: u64,
     pub(crate) why: String,
+    /// Whether it has failed several times in a row, and goes on trying.
+    #[serde(default)]
+    pub(crate) retrying: bool,
     /// Why it is not replicated to the end; none if it is, or goes on.
     pub(crate) failed: Option<String>,
 }
@@ -319,6 +340,8 @@ impl Replicated {
                 lane.published += earlier.published;
                 lane.duplicate += earlier.duplicate;
                 lane.filtered += earlier.filtered;
+                lane.out_of_order += earlier.out_of_order;
+                lane.sent_again += earlier.sent_again;
                 lane.rewinds += earlier.rewinds;
             }
         }

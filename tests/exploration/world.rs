@@ -160,6 +160,7 @@ impl World {
     pub fn new(bounds: Bounds) -> Self {
         let retry = Backoff { first: SHORT, longest: SHORT };
         let limits = Limits {
+            entries_per_second: None,
             window_entries: bounds.window,
             window_bytes: bounds.window_bytes,
             read_entries: bounds.read_entries,

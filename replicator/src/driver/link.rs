@@ -136,7 +136,10 @@ async fn opened(shared: &Arc<Shared>, remote: &dyn RemoteProducer, opening: Open
     match remote.open(opening, SessionEvents::new(id, sink)).await {
         Ok(OpenedSession { watermark, session }) => {
             match check(&shared.cursor, incarnation, watermark).await {
-                Ok(held) => {
+                Ok(mut held) => {
+                    if !remote.keeps_watermark() {
+                        held = held.or_confirmed(shared.machine.lock().progress());
+                    }
                     note(shared, |progress| held.note(progress)).await;
                     Event::Opened { id, held, session }
                 }

@@ -24,6 +24,7 @@ use crate::why::{Reason, Wake};
 
 mod changing;
 mod lost;
+mod paced;
 
 const TOPIC: &str = "persistent://acme/eu/orders";
 

@@ -18,6 +18,8 @@ pub struct Accounting {
     pub filtered_already_replicated: u64,
     /// Acknowledged because they are not for this remote.
     pub filtered_not_for_this_remote: u64,
+    /// Acknowledged because they mark the end of a transaction.
+    pub filtered_transaction_marker: u64,
     /// Acknowledged and kept in quarantine.
     pub quarantined: u64,
     /// Acknowledged although it was not sent, because an operator had given it up in quarantine.
@@ -30,6 +32,8 @@ pub struct Accounting {
     pub skipped: u64,
     /// Published out of quarantine.
     pub released: u64,
+    /// Published behind entries that follow them, because the remote had refused them and taken those.
+    pub out_of_order: u64,
     /// Stored bytes of what was published.
     pub published_bytes: u64,
     /// Entries given to the remote, every attempt.
@@ -60,7 +64,9 @@ impl Accounting {
 
     /// Acknowledged because of what they are.
     pub fn filtered(&self) -> u64 {
-        self.filtered_already_replicated + self.filtered_not_for_this_remote
+        self.filtered_already_replicated
+            + self.filtered_not_for_this_remote
+            + self.filtered_transaction_marker
     }
 
     pub(super) fn settled(&mut self, how: Settled, bytes: u64) {
@@ -72,6 +78,7 @@ impl Accounting {
             Settled::Duplicate => self.duplicate += 1,
             Settled::Quarantined => self.quarantined += 1,
             Settled::Discarded => self.discarded += 1,
+            Settled::Passed(PassReason::TransactionMarker) => self.filtered_transaction_marker += 1,
             Settled::Passed(PassReason::AlreadyReplicated) => self.filtered_already_replicated += 1,
             Settled::Passed(PassReason::NotForThisRemote) => self.filtered_not_for_this_remote += 1,
         }

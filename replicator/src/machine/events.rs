@@ -141,6 +141,10 @@ impl<E> Machine<E> {
         }
         match error {
             OpenError::Unreachable(message) => flow.retry_open(now, message, &self.limits),
+            OpenError::NotWritable(message) => {
+                flow.retry_open(now, message.clone(), &self.limits);
+                flow.not_writable(message);
+            }
             OpenError::Terminated(message) => self.stop(StopReason::RemoteTerminated(message)),
             OpenError::LaterOwner { newest, .. } => self.stop(StopReason::LaterOwner(newest)),
             OpenError::LaterIncarnation { newest, watermark, .. } => {
@@ -220,7 +224,7 @@ impl<E> Machine<E> {
         let Life::Running(flow) = &mut self.life else {
             return;
         };
-        flow.end_read_retry(now);
+        flow.end_pauses(now);
         let due = |at: Option<Time>| at.is_some_and(|at| at <= now);
         let session = flow.any_session();
         if due(flow.open_due()) {

@@ -1,5 +1,6 @@
 //! What a running replicator knows: its session, its rewind, its window and its reads.
 
+mod pace;
 mod reading;
 mod reasons;
 mod sending;
@@ -10,6 +11,7 @@ use std::sync::Arc;
 use georepl_cursor::{Generation, Offset, Position, ReadId, ReadLimits};
 use georepl_storage::Time;
 
+use self::pace::Pace;
 use super::until;
 use crate::limits::Limits;
 use crate::session::{Receipt, SessionId};
@@ -123,6 +125,7 @@ pub(super) struct Flow<E> {
     /// Why the remote takes no more, by its own words, until it does or the link has failed.
     not_writable: Option<Arc<str>>,
     pub(super) stop_at: Option<Time>,
+    pace: Pace,
 }
 
 /// Coming and going.
@@ -146,6 +149,7 @@ impl<E> Flow<E> {
             awaited: None,
             not_writable: None,
             stop_at: None,
+            pace: Pace::default(),
         }
     }
 

@@ -63,6 +63,18 @@ impl Held {
         Ok(known)
     }
 
+    /// Of a remote that keeps no watermark: it is taken to hold what it has confirmed, where it says less.
+    #[must_use]
+    pub fn or_confirmed(self, progress: &Progress) -> Self {
+        match (self.checked(progress), progress.published()) {
+            (Err(Reason::RemoteBehind { last_published, .. }), None) => {
+                Self::Before(last_published)
+            }
+            (Err(Reason::RemoteBehind { .. }), confirmed) => Self::Through(confirmed),
+            _ => self,
+        }
+    }
+
     /// Notes for whoever seeks next whether the two agree: a seek begins an incarnation above one in which they cannot any
     /// more, and goes on with what a remote has left.
     pub fn note(self, progress: &mut Progress) {
@@ -150,6 +162,8 @@ pub enum Input<E> {
         /// Why, and what to do about it, for people.
         message: Arc<str>,
     },
+    /// The remote has stored so many entries behind their successors, in whichever session.
+    OutOfOrder(u64),
     /// A session ended by itself.
     Lost {
         /// Which session.

@@ -288,6 +288,10 @@ impl<R: RemoteProducer> RemoteProducer for FaultyRemote<R> {
         let session = Box::new(FaultySession { end, inner: opened.session });
         Ok(OpenedSession { watermark: opened.watermark, session })
     }
+
+    fn keeps_watermark(&self) -> bool {
+        self.inner.keeps_watermark()
+    }
 }
 
 /// The remote's end of a link. The link goes when both the session and the remote let go of it.
@@ -315,6 +319,7 @@ impl EventSink for LinkEnd {
             SessionEvent::NotWritable(message) => {
                 self.tell(|events| events.not_writable(message));
             }
+            SessionEvent::OutOfOrder(entries) => self.tell(|events| events.out_of_order(entries)),
             SessionEvent::Lost(message) => self.tell(|events| events.lost(message)),
         }
     }

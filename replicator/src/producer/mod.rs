@@ -1,9 +1,11 @@
-//! Remotes: the seam to them, the rules of their side, and the embedded one.
+//! Remotes: the seam to them, the rules of their side, the embedded one, and Apache Pulsar.
 
 #[cfg(feature = "io")]
 mod embedded;
 #[cfg(feature = "io")]
 mod faulty;
+#[cfg(feature = "pulsar")]
+pub mod pulsar;
 #[cfg(feature = "io")]
 mod remote;
 pub mod target;

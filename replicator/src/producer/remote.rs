@@ -134,6 +134,12 @@ pub trait RemoteProducer: Send + Sync {
         opening: Opening,
         events: SessionEvents,
     ) -> Result<OpenedSession, OpenError>;
+
+    /// Whether the watermark of an opening is all that the remote holds. If not, it is only what is known for certain: the
+    /// remote is taken to hold what it has confirmed besides, and a loss of data there is not noticed.
+    fn keeps_watermark(&self) -> bool {
+        true
+    }
 }
 
 /// An open session. Dropping it closes it; what was submitted before may still land until the
@@ -206,6 +212,8 @@ pub enum SessionEvent {
     /// What was sent waits, and nothing is wrong with it: why the remote takes no more for now, and
     /// what to do about it. Only for people; it is over with the next receipts.
     NotWritable(Arc<str>),
+    /// So many entries were stored behind entries that follow them in the topic.
+    OutOfOrder(u64),
     /// The session is over; the reason is for people. What has no receipt may have landed or not.
     Lost(Arc<str>),
 }
@@ -244,6 +252,13 @@ impl SessionEvents {
     /// What was sent waits until the remote takes more.
     pub fn not_writable(&self, message: impl Into<Arc<str>>) {
         self.sink.session_event(self.session, SessionEvent::NotWritable(message.into()));
+    }
+
+    /// So many entries were stored behind entries that follow them in the topic.
+    pub fn out_of_order(&self, entries: u64) {
+        if entries > 0 {
+            self.sink.session_event(self.session, SessionEvent::OutOfOrder(entries));
+        }
     }
 
     /// The session is over.

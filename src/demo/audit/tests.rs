@@ -39,7 +39,7 @@ async fn ledger_ids(region: &Region) -> Vec<LedgerId> {
 
 struct Regions {
     west: Region,
-    east: Region,
+    east: Arc<Region>,
     /// Of east's second ledger, which holds messages 4 to 7.
     ledger: LedgerId,
 }
@@ -48,7 +48,7 @@ impl Regions {
     async fn new() -> Arc<Self> {
         let (west, east) = (region("west").await, region("east").await);
         let ledger = ledger_ids(&east).await[1];
-        Arc::new(Self { west, east, ledger })
+        Arc::new(Self { west, east: Arc::new(east), ledger })
     }
 
     async fn audit(&self) -> Audit {
@@ -58,7 +58,9 @@ impl Regions {
     }
 
     async fn audit_with(&self, published: u64, mark_delete: Option<Position>) -> Audit {
-        Audit::run(&self.west, &self.east, TOPIC, published, mark_delete).await.unwrap()
+        Audit::run(&self.west, &East::Region(self.east.clone()), TOPIC, published, mark_delete)
+            .await
+            .unwrap()
     }
 
     fn plant(&self, entry: u64, damage: Damage) {

@@ -13,6 +13,7 @@ use super::super::stops::Stop;
 use super::super::words::{Command, Link, Purpose, Request, VERSION};
 use super::super::{line, links, socket, topics};
 use super::*;
+use crate::location::{Location, Remote};
 
 const TOPICS: [&str; 2] =
     ["persistent://public/default/orders", "persistent://public/default/payments"];
@@ -66,12 +67,14 @@ impl Asked {
         let (here, there) = tokio::io::duplex(64 << 10);
         west.serve(Box::new(there));
         let topics = topics.iter().map(|topic| (*topic).to_owned()).collect();
-        let command = Command::Replicate {
-            to: Location::Directory(to.to_owned()),
+        let command = Command::Replicate(Replication {
+            to: Remote::Region(Location::Directory(to.to_owned())),
             topics,
             until,
             quarantine_after: None,
-        };
+            rate: None,
+            create_topics: false,
+        });
         let request = Request { georepl: VERSION, command };
         let (mut inbox, outbox) = line::ask(Box::new(here), &request).await.unwrap();
         let words = tokio::spawn(async move {

@@ -27,6 +27,8 @@ pub use self::auth::{AuthExchange, AuthPlugin};
 #[cfg(feature = "io")]
 pub use self::bookies::{TcpBookies, TcpConfig};
 #[cfg(feature = "io")]
+pub use self::connection::link::Stream;
+#[cfg(feature = "io")]
 pub use self::resolve::{BookieAddress, BookieResolver, IdsAreAddresses};
 #[cfg(feature = "io")]
 pub use self::server::BookieServer;

@@ -92,7 +92,11 @@ impl TlsClient {
         Ok(Self { server_name, ..self })
     }
 
-    pub(super) async fn connect(
+    /// Shakes hands over `stream` with the server at `host`. A dropped call closes the stream.
+    ///
+    /// # Errors
+    /// Those of the stream, and a certificate that is not trusted or has another name.
+    pub async fn connect(
         self,
         host: String,
         stream: Box<dyn Stream>,

@@ -165,7 +165,8 @@ impl<E> Flow<E> {
     }
 
     /// A timer that has struck must go, or the driver would find it due for ever.
-    pub(in crate::machine) fn end_read_retry(&mut self, now: Time) {
+    pub(in crate::machine) fn end_pauses(&mut self, now: Time) {
+        self.pace.expire(now);
         self.read_retry.take_if(|retry| retry.at <= now);
     }
 

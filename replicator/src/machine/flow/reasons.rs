@@ -39,8 +39,15 @@ impl<E> Flow<E> {
             self.read_retry.as_ref().map(|retry| retry.at),
             self.held_back().map(|refused| refused.retry.at),
             self.stop_at,
+            self.paced_until(),
         ];
         times.into_iter().flatten().min()
+    }
+
+    /// When the limit of the rate lets the next entry go, while nothing else holds it back.
+    fn paced_until(&self) -> Option<Time> {
+        let waits = || self.may_send().is_some() && self.window.first_ready().is_some();
+        self.pace.resumes_at().filter(|_| waits() && self.held_back().is_none())
     }
 
     /// The refusal, while its entry is the next to be sent.
@@ -103,6 +110,9 @@ impl<E> Flow<E> {
         if let Some(first) = self.window.first_unanswered() {
             return Reason::AwaitingReceipts { entries: self.window.unanswered(), first };
         }
+        if self.paced_until().is_some() {
+            return Reason::RateLimited;
+        }
         match self.asking {
             _ if self.reads_in_storage() > 0 => Reason::Reading,
             Asking::Waiting => Reason::WaitingForEntries,
@@ -139,6 +149,7 @@ impl<E> Flow<E> {
                 Wake::Storage(after(self.rewinding.map(|rewinding| rewinding.drain_until)))
             }
             Reason::AwaitingReceipts { .. } => Wake::Remote(after(self.receipts_due())),
+            Reason::RateLimited => Wake::Timer(after(self.paced_until())),
             Reason::Reading => Wake::Storage(after(self.read_due)),
             Reason::Storing { .. } | Reason::Releasing { .. } => Wake::Read,
             Reason::WaitingForEntries => Wake::Append,

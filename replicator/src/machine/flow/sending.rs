@@ -23,7 +23,7 @@ impl<E> Flow<E> {
     ) -> Vec<Outgoing<E>> {
         let mut batch = Vec::new();
         while let Some(position) = self.window.next_ready() {
-            if self.holds_back(position, now) {
+            if self.holds_back(position, now) || !self.pace.admit(now, limits.entries_per_second) {
                 break;
             }
             let entry = self.window.send_next();

@@ -1,0 +1,61 @@
+//! A way to a broker on which everything takes its time.
+
+use std::io;
+use std::time::Duration;
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep_until};
+
+pub(crate) const ROUND_TRIP: Duration = Duration::from_millis(150);
+
+/// Serves a way to the broker at `url` for as long as the runtime lasts, and returns its own URL.
+pub(crate) async fn start(url: String) -> io::Result<String> {
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let own = format!("pulsar://{}", listener.local_addr()?);
+    if own.len() != url.len() {
+        return Err(io::Error::other(format!("{own} cannot stand in the place of {url}")));
+    }
+    let renaming = [url.clone(), own.clone()];
+    tokio::spawn(async move {
+        while let Ok((client, _)) = listener.accept().await {
+            let broker = TcpStream::connect(url.trim_start_matches("pulsar://")).await?;
+            let [client, broker] = [client, broker].map(TcpStream::into_split);
+            tokio::spawn(carry(client.0, broker.1, None));
+            tokio::spawn(carry(broker.0, client.1, Some(renaming.clone())));
+        }
+        io::Result::Ok(())
+    });
+    Ok(own)
+}
+
+/// With `renaming`, answers to lookups name this way in the place of the broker.
+async fn carry(
+    mut from: OwnedReadHalf,
+    mut to: OwnedWriteHalf,
+    renaming: Option<[String; 2]>,
+) -> io::Result<()> {
+    to.as_ref().set_nodelay(true)?;
+    let (sender, mut on_the_way) = mpsc::unbounded_channel::<(Instant, Vec<u8>)>();
+    tokio::spawn(async move {
+        while let Some((due, bytes)) = on_the_way.recv().await {
+            sleep_until(due).await;
+            to.write_all(&bytes).await?;
+        }
+        io::Result::Ok(())
+    });
+    let mut buffer = vec![0; 256 << 10];
+    while let read @ 1.. = from.read(&mut buffer).await? {
+        let mut bytes = buffer[..read].to_vec();
+        if let Some([broker, own]) = &renaming {
+            while let Some(at) = bytes.windows(own.len()).position(|text| text == broker.as_bytes())
+            {
+                bytes[at..][..own.len()].copy_from_slice(own.as_bytes());
+            }
+        }
+        sender.send((Instant::now() + ROUND_TRIP / 2, bytes)).map_err(io::Error::other)?;
+    }
+    Ok(())
+}

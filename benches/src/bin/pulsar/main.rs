@@ -1,0 +1,306 @@
+//! Replication to Apache Pulsar, beside Pulsar's own replicator on the same clusters.
+
+mod long_link;
+mod null_broker;
+
+use std::io::{self, BufRead, BufReader, Read};
+use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::{Duration, Instant, UNIX_EPOCH};
+
+use bytes::Bytes;
+use clap::Parser;
+use georepl::Region;
+use georepl::cursor::{ManagedCursor, StartAt};
+use georepl::replicator::message::{Frame, MessageMetadata, compose};
+use georepl::replicator::pulsar::{PulsarConfig, PulsarRemote};
+use georepl::replicator::{EmbeddedTopic, EmbeddedTopics, Replicator};
+use georepl_benches::{
+    Failed, Figure, Report, Row, Sample, Unit, at_least_one, composed, cpu_of, in_turns, lane_name,
+    machine_limits, measure, payload, payloads, progress, publish, replicator_config, spread,
+};
+use georepl_tests::rig::{Running, Servers};
+use parking_lot::Mutex;
+use serde_json::Value;
+
+/// Drains a backlog to a real broker, from a region in memory and from another Pulsar cluster, in turns.
+///
+/// A rate is of messages, from the first acknowledgement to the last. The processor time is that of the whole source: of this
+/// process with its bookies, or of west's JVM with its broker, bookie and ZooKeeper. The rows "east" have the processor time of
+/// the receiving JVM while this process sends. The null broker and the long link are in a process of their own. Lag is from
+/// before a message is published until a Java reader in east has it, at 1,000 messages a second.
+#[derive(Debug, Parser)]
+#[command(
+    after_help = "Example:\n  cargo run --release -p georepl-benches --features interop --bin pulsar -- --rounds 1\n\nIt needs a JDK 17 and Maven, unless --null-only is given."
+)]
+struct Arguments {
+    /// How often each is measured
+    #[arg(long, default_value_t = 3, value_parser = at_least_one)]
+    rounds: usize,
+    /// Only against the broker that keeps nothing
+    #[arg(long)]
+    null_only: bool,
+    /// Print the report as JSON
+    #[arg(long)]
+    json: bool,
+    /// Be the null broker, or the long link to this URL, until standard input ends
+    #[arg(long, hide = true)]
+    serve: Option<String>,
+}
+
+/// A backlog.
+#[derive(Clone, Copy)]
+struct Case {
+    bytes: usize,
+    /// Messages of an entry.
+    batch: u64,
+    entries: u64,
+}
+
+const CASES: [Case; 4] = [
+    Case { bytes: 100, batch: 1, entries: 100_000 },
+    Case { bytes: 1 << 10, batch: 1, entries: 100_000 },
+    Case { bytes: 64 << 10, batch: 1, entries: 3_000 },
+    Case { bytes: 100, batch: 100, entries: 10_000 },
+];
+
+#[tokio::main]
+async fn main() -> Result<(), Failed> {
+    let Arguments { rounds, null_only, json, serve } = Arguments::parse();
+    if let Some(to) = serve {
+        let url = if to == NULL { null_broker::start().await } else { long_link::start(to).await };
+        println!("{}", url?);
+        io::stdin().read_to_end(&mut Vec::new())?;
+        return Ok(());
+    }
+    let limits = machine_limits(&[])?;
+    let mut report =
+        Report { bench: "pulsar", rounds, limits, rows: Vec::new(), figures: Vec::new() };
+    let (_null, url) = start_server(NULL)?;
+    for bytes in [100, 1 << 10] {
+        let (frames, mut samples) = (composed(&payloads(bytes)), Vec::new());
+        for _ in 0..rounds {
+            samples.push(Source::new(&url, lane_name(0)).await?.drain(&frames, 500_000).await?);
+        }
+        report.rows.push(Row::new(format!("{}, null broker", payload(bytes)), &samples, &[], &[]));
+    }
+    if !null_only {
+        Clusters::up().measure(&mut report).await?;
+    }
+    Ok(report.print(json)?)
+}
+
+/// This program as a server, which ends when the child is dropped.
+fn start_server(to: &str) -> Result<(Child, String), Failed> {
+    let mut command = Command::new(std::env::current_exe()?);
+    let mut child =
+        command.args(["--serve", to]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+    let url = BufReader::new(child.stdout.take().ok_or("it is piped")?).lines().next();
+    Ok((child, url.ok_or("the server has ended")??))
+}
+
+/// A topic in memory, and its replicator.
+struct Source {
+    region: Region,
+    topic: EmbeddedTopic,
+    replicator: Replicator,
+}
+
+impl Source {
+    async fn new(url: &str, name: String) -> Result<Self, Failed> {
+        let region = Region::builder().name("west").in_memory();
+        let topic = region.topic(&name).await.map_err(|error| error.to_string())?;
+        let cursor =
+            ManagedCursor::open(topic.ledger(), "pulsar.repl.east", StartAt::Earliest).await?;
+        let remote = Arc::new(PulsarRemote::connect(PulsarConfig::new(url)).await?);
+        let replicator = Replicator::new(replicator_config(name, None), cursor, remote).await?;
+        Ok(Self { region, topic, replicator })
+    }
+
+    async fn drain(self, frames: &[Bytes], entries: u64) -> Result<Sample, Failed> {
+        publish(&self.topic, frames, 0..entries).await?;
+        let work = async {
+            self.replicator.start();
+            while self.replicator.accounting().published == 0 {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+            let (begun, timed) = (Instant::now(), self.replicator.why().backlog);
+            self.replicator.drained().await.map(|()| (begun.elapsed(), timed))
+        };
+        let (drained, whole) = measure(entries, tokio::time::timeout(DRAIN_MAX, work)).await;
+        let (wall, timed) = drained.map_err(|_| self.replicator.why().to_string())??;
+        self.region.close().await?;
+        at_rate(whole, wall, timed)
+    }
+}
+
+/// All of a drain, at the rate of the part that was timed.
+fn at_rate(whole: Sample, wall: Duration, timed: u64) -> Result<Sample, Failed> {
+    if timed == 0 {
+        return Err("the backlog was gone before it could be timed".into());
+    }
+    Ok(Sample { wall: wall.mul_f64(whole.entries as f64 / timed as f64), ..whole })
+}
+
+struct Clusters {
+    java: Mutex<Running>,
+    servers: Servers,
+    namespaces: AtomicU32,
+}
+
+impl Clusters {
+    fn up() -> Self {
+        let servers = Servers::up("pulsar", &["--jit", "--heap", "1500"]);
+        Self { java: Mutex::new(servers.serve()), servers, namespaces: AtomicU32::new(0) }
+    }
+
+    async fn measure(&self, report: &mut Report) -> Result<(), Failed> {
+        let near = self.servers.variable("EAST_BROKER");
+        let (_link, far) = start_server(&near)?;
+        self.java(format!("admin west cluster far {far} {}", self.servers.variable("EAST_ADMIN")));
+        let progress = progress(2 * CASES.len() * report.rounds);
+        // Until the JVMs have compiled what they run.
+        for case in [CASES[0], CASES[1], CASES[0]] {
+            self.theirs(case, "east")?;
+        }
+        for (remote, url, round_trip) in
+            [("east", &near, Duration::ZERO), ("far", &far, long_link::ROUND_TRIP)]
+        {
+            for case in CASES {
+                let what = format!(
+                    "{} x {}, {} ms",
+                    case.batch,
+                    payload(case.bytes),
+                    round_trip.as_millis()
+                );
+                progress.set_message(what.clone());
+                let (mut ours, mut theirs, mut east) = (Vec::new(), Vec::new(), Vec::new());
+                for round in 0..report.rounds {
+                    let peer = async { self.theirs(case, remote) };
+                    let (own, peer) = in_turns(round, Box::pin(self.ours(case, url)), peer).await;
+                    let [own, receiving] = own?;
+                    ours.push(own);
+                    east.push(receiving);
+                    theirs.push(peer?);
+                    progress.inc(1);
+                }
+                report.rows.push(Row::new(format!("{what}, georepl"), &ours, &[], &theirs));
+                report.rows.push(Row::new(format!("{what}, Pulsar"), &theirs, &[], &[]));
+                report.rows.push(Row::new(format!("{what}, east"), &east, &[], &[]));
+            }
+        }
+        progress.finish_and_clear();
+        report.figures = self.lags(&near, report.rounds).await?;
+        Ok(())
+    }
+
+    /// What it costs here, and in east.
+    async fn ours(&self, case: Case, url: &str) -> Result<[Sample; 2], Failed> {
+        let (topic, model) = (self.topic("east"), self.topic("west"));
+        // The entry as the Java client makes it.
+        self.produce(&model, Case { entries: 1, ..case });
+        let west =
+            PulsarRemote::connect(PulsarConfig::new(self.servers.variable("WEST_BROKER"))).await?;
+        let (_, entry) =
+            west.reader(&model).await?.read().await?.pop().ok_or("it was published")?;
+        let source = Source::new(url, topic.clone()).await?;
+        let before = self.cpu("EAST_PID")?;
+        let sample = source.drain(std::slice::from_ref(&entry), case.entries).await?;
+        let cpu = self.cpu("EAST_PID")? - before;
+        self.verify(&topic, &Frame::parse(entry)?.payload(), case.entries).await?;
+        let sample = Sample { entries: case.entries * case.batch, ..sample };
+        Ok([sample, Sample { cpu, ..sample }])
+    }
+
+    async fn verify(&self, topic: &str, payload: &Bytes, entries: u64) -> Result<(), Failed> {
+        let east =
+            PulsarRemote::connect(PulsarConfig::new(self.servers.variable("EAST_BROKER"))).await?;
+        let (mut reader, mut found) = (east.reader(topic).await?, 0);
+        while let read @ [_, ..] = &reader.read().await?[..] {
+            for (_, entry) in read {
+                assert!(
+                    Frame::parse(entry.clone())?.payload() == payload,
+                    "it is what was published"
+                );
+                found += 1;
+            }
+        }
+        assert_eq!(found, entries, "every entry is there, once");
+        Ok(())
+    }
+
+    fn theirs(&self, case: Case, remote: &str) -> Result<Sample, Failed> {
+        let topic = self.topic("west,east");
+        self.produce(&topic, case);
+        let before = self.cpu("WEST_PID")?;
+        let drained = self.java(format!("drain west {topic} {remote}"));
+        let cpu = self.cpu("WEST_PID")? - before;
+        let [nanos, timed] = ["nanos", "entries"].map(|name| drained[name].as_u64().unwrap_or(0));
+        let whole = Sample { wall: Duration::ZERO, cpu, entries: case.entries * case.batch };
+        at_rate(whole, Duration::from_nanos(nanos), timed * case.batch)
+    }
+
+    async fn lags(&self, url: &str, rounds: usize) -> Result<Vec<Figure>, Failed> {
+        let [direct, ours, theirs] =
+            ["east", "east", "west,east"].map(|clusters| self.topic(clusters));
+        self.produce(&theirs, Case { entries: 1, ..CASES[0] });
+        self.java(format!("drain west {theirs} east"));
+        let source = Source::new(url, ours.clone()).await?;
+        source.replicator.start();
+        let lag =
+            |of: String| 1e3 * self.java(format!("lag east {of}")).as_f64().unwrap_or(f64::NAN);
+        let round = |_| {
+            let (direct, theirs) = (lag(format!("{direct} east")), lag(format!("{theirs} west")));
+            let publisher = tokio::spawn(publish_the_time(source.topic.clone()));
+            let ours = lag(ours.clone());
+            publisher.abort();
+            [direct, ours - direct, theirs - direct]
+        };
+        let lags: Vec<_> = (0..rounds).map(round).collect();
+        let names = ["lag p50 of a producer in east", "added by georepl", "added by Pulsar"];
+        let figure = |(at, what): (usize, &str)| {
+            let value = spread(lags.iter().map(|round| round[at]));
+            Figure { what: what.into(), unit: Unit::Nanoseconds, value }
+        };
+        Ok(names.into_iter().enumerate().map(figure).collect())
+    }
+
+    /// A new topic in each of these clusters, which is not replicated.
+    fn topic(&self, clusters: &str) -> String {
+        let namespace = format!("public/b{}", self.namespaces.fetch_add(1, Ordering::Relaxed));
+        let topic = format!("persistent://{namespace}/t");
+        for cluster in clusters.split(',') {
+            self.java(format!("admin {cluster} namespace {namespace} {cluster}"));
+            self.java(format!("admin {cluster} topic {topic}"));
+        }
+        topic
+    }
+
+    fn produce(&self, topic: &str, Case { bytes, batch, entries }: Case) {
+        let (count, batch) = (entries * batch, if batch > 1 { batch } else { 0 });
+        self.java(format!("produce west {topic} --count {count} --size {bytes} --batch {batch}"));
+    }
+
+    fn java(&self, line: String) -> Value {
+        self.java.lock().must(&line)
+    }
+
+    fn cpu(&self, process: &str) -> Result<Duration, Failed> {
+        cpu_of(self.servers.variable(process).parse()?)
+    }
+}
+
+/// 1,000 messages a second, of 100 bytes that begin with the microseconds since 1970.
+async fn publish_the_time(topic: EmbeddedTopic) -> Result<(), Failed> {
+    let mut clock = tokio::time::interval(Duration::from_millis(1));
+    loop {
+        clock.tick().await;
+        let mut payload = u64::try_from(UNIX_EPOCH.elapsed()?.as_micros())?.to_be_bytes().to_vec();
+        payload.resize(100, 0);
+        topic.publish(compose(&MessageMetadata::default(), &payload)).await?;
+    }
+}
+
+const NULL: &str = "null";
+const DRAIN_MAX: Duration = Duration::from_secs(120);

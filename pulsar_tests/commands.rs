@@ -1,0 +1,111 @@
+//! The binary with an address of Pulsar.
+
+use std::io::{BufRead, BufReader};
+use std::process::{Command, Stdio};
+
+use georepl::replicator::pulsar::wire;
+use georepl_tests::broker::{Broker, say};
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::hostile::unearned;
+use crate::protocol::refuse;
+use crate::west::stored;
+
+/// A directory in which commands are run, with a file of five lines.
+pub(crate) struct Shell(pub(crate) TempDir);
+
+impl Shell {
+    pub(crate) fn new() -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::write(directory.path().join("lines"), "m-0-\nm-1-\nm-2-\nm-3-\nm-4-\n").unwrap();
+        Self(directory)
+    }
+
+    fn command(&self, line: &str) -> Command {
+        let mut command = Command::new("timeout");
+        command.args(["300", env!("CARGO_BIN_EXE_georepl")]).args(line.split(' '));
+        command.current_dir(self.0.path());
+        command
+    }
+
+    /// What a command prints and what it complains of, which has to end with this status.
+    pub(crate) fn run(&self, line: &str, status: i32) -> [String; 2] {
+        let output = self.command(line).output().unwrap();
+        let [out, err] =
+            [output.stdout, output.stderr].map(|text| String::from_utf8(text).unwrap());
+        assert_eq!(output.status.code(), Some(status), "{line}\n{out}{err}");
+        [out, err]
+    }
+
+    pub(crate) fn json(&self, line: &str, status: i32) -> Value {
+        serde_json::from_str(&self.run(&format!("{line} --json"), status)[0]).unwrap()
+    }
+
+    pub(crate) fn publish(&self, topic: &str) {
+        self.run(&format!("publish --region west {topic} --input lines"), 0);
+    }
+
+    /// The aspects that a check finds to have this grade.
+    pub(crate) fn check(&self, arguments: &str, status: i32, grade: &str) -> Vec<String> {
+        let findings = self.json(&format!("check {arguments}"), status);
+        println!("{findings}");
+        let graded =
+            findings.as_array().unwrap().iter().filter(|finding| finding["grade"] == grade);
+        graded.map(|finding| finding["aspect"].as_str().unwrap().to_owned()).collect()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replicate_says_what_holds_it_up_and_what_came_late() {
+    let (shell, broker) = (Shell::new(), Broker::start().await);
+    shell.publish("orders");
+    refuse(&broker, 2);
+    let mut command = shell.command(&format!("replicate --from west --to {} orders", broker.url()));
+    let mut running = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let said = BufReader::new(running.stderr.as_mut().unwrap()).lines().next().unwrap().unwrap();
+    assert!(said.contains("the remote refused") && said.contains("NotAllowedError"), "{said}");
+
+    broker.behave();
+    let output = running.wait_with_output().unwrap();
+    let report = String::from_utf8(output.stdout).unwrap();
+    assert!(output.status.success() && report.starts_with("from west to east"), "{report}");
+    assert!(report.contains("out of order: 1"), "{report}");
+    assert_eq!(stored(&broker), [0, 1, 3, 4, 2]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn demo_audits_what_the_broker_holds() {
+    let (shell, broker) = (Shell::new(), Broker::start().await);
+    let demo = format!("demo --east {} --messages 500", broker.url());
+    assert_eq!(shell.json(&demo, 0)["topics"][0]["audit"]["entries"], 500);
+
+    broker.misbehave(|command, message, honest| match command {
+        wire::Command::Send(send) if send.sequence_id == 7 => {
+            vec![say(unearned(send, message))]
+        }
+        _ => honest(),
+    });
+    assert_eq!(shell.json(&format!("{demo} --no-faults"), 1)["topics"][0]["audit"]["missing"], 1);
+}
+
+#[test]
+fn cluster_that_is_not_there_or_not_meant_is_one_error() {
+    let shell = Shell::new();
+    shell.publish("orders");
+    assert_eq!(shell.check("--to pulsar://127.0.0.1:1", 3, "failed"), ["connection"]);
+    for (line, status, words) in [
+        ("replicate --from west --to pulsar://127.0.0.1:1 orders", 3, "Connection refused"),
+        ("replicate --from west --to pulsar://127.0.0.1:1 orders --follow", 3, "#east"),
+        ("replicate --from west --to pulsar://a:b orders", 2, "is no address"),
+        ("replicate --from west --to pulsar://a?token=file:none orders", 2, "the token in"),
+        ("replicate --from west --to pulsar://a?token=s3cret orders", 2, "file:PATH"),
+        ("replicate --from west --to east orders --create-topics", 2, "?admin="),
+        ("replicate --from pulsar://a --to east orders", 2, "is no region"),
+        ("check --to east", 2, "write pulsar://"),
+    ] {
+        let [_, said] = shell.run(line, status);
+        assert!(said.contains(words) && said.lines().count() == 1, "{line}: {said}");
+        assert!(!said.contains("s3cret"), "{said}");
+    }
+}

@@ -1,0 +1,176 @@
+//! What Pulsar 4.2.4 has sent and stored, beside what is sent here.
+
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use georepl::cursor::Position;
+use georepl::replicator::MarkerHook;
+use georepl::replicator::message::{
+    Frame, Marker, MessageMetadata, SOURCE_POSITION_PROPERTY, compose,
+};
+use georepl::replicator::pulsar::wire::{self, Command, Packet};
+use georepl_tests::broker::Broker;
+use parking_lot::Mutex;
+
+use crate::west::{TOPIC, West, drained, metadata, schema};
+
+const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/pulsar");
+
+fn names(folder: &str) -> Vec<String> {
+    let files = fs::read_dir(Path::new(FIXTURES).join(folder)).unwrap();
+    let mut names: Vec<_> =
+        files.map(|file| file.unwrap().file_name().into_string().unwrap()).collect();
+    names.sort();
+    names
+}
+
+pub(crate) fn recorded(folder: &str) -> Vec<Bytes> {
+    let read = |name| fs::read(format!("{FIXTURES}/{folder}/{name}")).unwrap().into();
+    names(folder).into_iter().map(read).collect()
+}
+
+/// Each recorded frame: its bytes, its command and its message.
+pub(crate) fn frames() -> Vec<(Bytes, Command, Bytes)> {
+    let mut all = Bytes::from(recorded("frames").concat());
+    let mut left = BytesMut::from(&all[..]);
+    let next = || {
+        let Packet { command, message } = Packet::take(&mut left, 1 << 20).unwrap()?;
+        Some((all.split_to(all.len() - left.len()), command.unwrap(), message))
+    };
+    std::iter::from_fn(next).collect()
+}
+
+/// The bytes of a message with its fields in the order of their numbers, as Pulsar writes them, and without the value of its
+/// source position, which is the source's own.
+pub(crate) fn comparable(entry: &Bytes) -> Bytes {
+    let frame = Frame::parse(entry.clone()).unwrap();
+    frame.verify().unwrap();
+    let mut metadata = frame.metadata().unwrap();
+    assert_eq!(compose(&metadata, &frame.payload()).len(), entry.len(), "it has nothing else");
+    let position = metadata.properties.last_mut().unwrap();
+    assert_eq!(position.key, SOURCE_POSITION_PROPERTY);
+    position.value.clear();
+    compose(&metadata, &frame.payload())
+}
+
+/// What Pulsar's replicator has brought from west to a recorded topic.
+pub(crate) fn from_west(folder: &str) -> Vec<Bytes> {
+    let is_copy = |entry: &&Bytes| metadata(entry).replicated_from() == "west";
+    recorded(folder).iter().filter(is_copy).map(comparable).collect()
+}
+
+async fn replicate(west: &West, broker: &Broker, entries: &[Bytes]) -> Vec<Bytes> {
+    for field in ["a", "b"] {
+        west.register(&schema(field)).await;
+        broker.state().schemas.push(schema(field));
+    }
+    west.store(entries).await;
+    drained(&west.start().await).await;
+    broker.state().topics[TOPIC].iter().map(comparable).collect()
+}
+
+#[test]
+fn every_recorded_frame_decodes_and_encodes_back() {
+    let frames = frames();
+    assert_eq!(frames.len(), 642);
+    for (recorded, command, message) in frames {
+        let mut again = BytesMut::new();
+        wire::put(&mut again, command.clone(), &[&message]);
+        let mut recorded = recorded.to_vec();
+        // Java writes the name of the method, field 5, before field 3.
+        if let Command::Connect(_) = command {
+            assert!(!format!("{command:?}").contains("eyJ"), "a token is shown");
+            again.sort_unstable();
+            recorded.sort_unstable();
+        }
+        assert_eq!(again, recorded, "{command:?}");
+    }
+}
+
+#[tokio::test]
+async fn recorded_entries_arrive_as_pulsars_replicator_brought_them() {
+    let mut cases = names("");
+    cases.retain(|name| name.starts_with("replicated") && name.contains("-source-"));
+    assert_eq!(cases.len(), 20);
+    for case in cases {
+        let (west, broker) = West::with_broker().await;
+        let arrived = replicate(&west, &broker, &recorded(&case)).await;
+        assert_eq!(arrived, from_west(&case.replace("source", "target")), "{case}");
+    }
+}
+
+#[tokio::test]
+async fn sends_and_producer_are_those_of_pulsars_replicator_but_for_their_ids() {
+    let without_ids = |command: &Command| match command.clone() {
+        Command::Send(send) => Some(wire::Send { producer_id: 0, sequence_id: 0, ..send }.into()),
+        Command::Producer(made) if made.producer_name().starts_with("pulsar.repl.") => {
+            let made =
+                wire::Producer { producer_id: 0, request_id: 0, topic: TOPIC.into(), ..made };
+            Some(Command::Producer(made))
+        }
+        _ => None,
+    };
+    let mut frames = frames();
+    let producer = frames.iter().filter_map(|(_, command, _)| without_ids(command));
+    let producer = producer
+        .into_iter()
+        .find(|command| matches!(command, Command::Producer(first) if first.epoch() == 0));
+    frames
+        .retain(|(.., message)| !message.is_empty() && metadata(message).replicated_from.is_some());
+    assert!(frames.len() > 80, "{}", frames.len());
+    let source = |(.., message): &(_, _, Bytes)| {
+        let mut stored = MessageMetadata { replicated_from: None, ..metadata(message) };
+        stored.properties.pop();
+        compose(&stored, &Frame::parse(message.clone()).unwrap().payload())
+    };
+
+    let (west, broker) = West::with_broker().await;
+    let arrived = replicate(&west, &broker, &Vec::from_iter(frames.iter().map(source))).await;
+
+    assert_eq!(arrived, Vec::from_iter(frames.iter().map(|(.., message)| comparable(message))));
+    let ours: Vec<_> = broker.state().heard.iter().filter_map(without_ids).collect();
+    let sends = frames.iter().filter_map(|(_, send, _)| without_ids(send));
+    assert_eq!(ours, Vec::from_iter(producer.into_iter().chain(sends)));
+}
+
+#[derive(Debug, Default)]
+struct Heard(Mutex<Vec<(u64, Marker)>>);
+
+impl MarkerHook for Heard {
+    fn marker(&self, position: Position, marker: Marker, _: Bytes) {
+        self.0.lock().push((position.entry.get(), marker));
+    }
+}
+
+#[tokio::test]
+async fn own_markers_pass_as_in_pulsar_and_those_of_the_remote_go_to_the_hook() {
+    let ((mut west, broker), heard) = (West::with_broker().await, Arc::new(Heard::default()));
+    west.config.markers = Some(heard.clone());
+    let entries = recorded("markers-source");
+    assert_eq!(replicate(&west, &broker, &entries).await, from_west("markers-target"));
+
+    let of_east =
+        (0..).zip(entries.iter().map(metadata)).filter(|(_, m)| m.replicated_from() == "east");
+    let kinds = [Marker::SnapshotRequest, Marker::SnapshotResponse];
+    let expected: Vec<_> =
+        of_east.map(|(at, m)| (at, kinds[m.marker_type() as usize - 10])).collect();
+    assert!(!expected.is_empty());
+    assert_eq!(*heard.0.lock(), expected);
+}
+
+#[tokio::test]
+async fn neither_markers_nor_ids_of_transactions_leave() {
+    let ((west, broker), entries) = (West::with_broker().await, recorded("transaction"));
+    let messages = entries.iter().filter(|entry| metadata(entry).marker_type.is_none()).count();
+    assert!(messages < entries.len());
+    let arrived = replicate(&west, &broker, &entries).await;
+    assert_eq!(arrived.len(), messages);
+    assert!(
+        arrived
+            .iter()
+            .map(metadata)
+            .all(|m| m.marker_type.is_none() && m.txnid_most_bits.is_none())
+    );
+}

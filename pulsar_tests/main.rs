@@ -1,0 +1,12 @@
+//! Replication to Apache Pulsar: against recorded bytes, against a broker that misbehaves, and with the feature `interop`
+//! against real clusters.
+
+#![cfg(test)]
+
+mod commands;
+mod golden;
+mod hostile;
+mod protocol;
+#[cfg(feature = "interop")]
+mod real;
+mod west;

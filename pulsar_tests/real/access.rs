@@ -1,0 +1,140 @@
+//! Tokens, certificates and permissions, and what becomes of a replication when they change.
+
+use std::fs;
+use std::path::Path;
+
+use georepl::replicator::pulsar::{Secret, Tls};
+use georepl_tests::rig::text;
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+
+use super::Clusters;
+use crate::commands::Shell;
+use crate::west::{West, drained, names, until};
+
+/// A new authority, and its certificates for the broker and for the role `replicator`.
+fn issue(directory: &Path, authority: &str) {
+    let named = |name: &str| {
+        let mut params = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+        params.distinguished_name.push(DnType::CommonName, name);
+        params
+    };
+    let mut params = named(authority);
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
+    fs::create_dir_all(directory).unwrap();
+    fs::write(directory.join("ca.pem"), issuer.pem()).unwrap();
+    for name in ["server", "replicator"] {
+        let key = KeyPair::generate().unwrap();
+        let certificate = named(name).signed_by(&key, &issuer).unwrap();
+        fs::write(directory.join(format!("{name}.pem")), certificate.pem()).unwrap();
+        fs::write(directory.join(format!("{name}.key")), key.serialize_pem()).unwrap();
+    }
+}
+
+struct Guarded {
+    clusters: Clusters,
+    shell: Shell,
+    namespace: String,
+}
+
+/// One cluster for all of it, since it takes longer to start than to try.
+#[tokio::test(flavor = "multi_thread")]
+async fn logins_are_checked_and_tokens_and_certificates_are_rotated() {
+    let shell = Shell::new();
+    let broker = shell.0.path().join("broker");
+    issue(&broker, "first");
+    let settings = "--conf authenticationRefreshCheckSeconds=1 --conf tlsRequireTrustedClientCertOnConnect=true";
+    let clusters =
+        Clusters::up(&format!("--only east --token --tls {} {settings}", broker.display()));
+    let namespace = clusters.namespace("east");
+    clusters.java(format!("admin east grant {namespace} replicator produce"));
+    let guarded = Guarded { clusters, shell, namespace };
+    guarded.hand_out_certificates();
+    guarded.check_names_what_is_wrong();
+    guarded.token_is_refreshed_expires_and_is_renewed().await;
+    guarded.certificates_are_rotated().await;
+}
+
+impl Guarded {
+    fn file(&self, name: &str) -> Secret {
+        Secret::File(self.shell.0.path().join(name))
+    }
+
+    fn hand_out_certificates(&self) {
+        let home = self.shell.0.path();
+        for name in ["ca.pem", "replicator.pem", "replicator.key"] {
+            fs::copy(home.join("broker").join(name), home.join(name)).unwrap();
+        }
+    }
+
+    /// For a role, and so many seconds if they are given.
+    fn hand_out_token(&self, terms: &str) {
+        let home = self.shell.0.path();
+        fs::write(home.join("new"), text(&self.clusters.java(format!("token {terms}"))) + "\n")
+            .unwrap();
+        fs::rename(home.join("new"), home.join("token")).unwrap();
+    }
+
+    fn check_names_what_is_wrong(&self) {
+        let topic = self.clusters.topic(&self.namespace, "checked");
+        let [plain, tls] =
+            ["EAST_BROKER", "EAST_BROKER_TLS"].map(|name| self.clusters.servers.variable(name));
+        let identity = "cert=file:replicator.pem&key=file:replicator.key";
+        issue(&self.shell.0.path().join("other"), "other");
+        self.hand_out_token("stranger");
+        for (address, aspect) in [
+            (plain.clone(), "login"),
+            (format!("{plain}?token=file:lines"), "login"),
+            (format!("{plain}?token=file:token"), "produce"),
+            (format!("{tls}?ca=file:other/ca.pem&{identity}"), "tls"),
+            (format!("{tls}?ca=file:ca.pem&{identity}").replace("127.0.0.1", "localhost"), "tls"),
+        ] {
+            assert_eq!(self.shell.check(&format!("--to {address} {topic}"), 1, "failed"), [aspect]);
+        }
+        let right = format!("--to {tls}?ca=file:ca.pem&{identity} {topic}");
+        assert_eq!(self.shell.check(&right, 0, "warning"), ["read-back"]);
+    }
+
+    async fn token_is_refreshed_expires_and_is_renewed(&self) {
+        let (topic, link) =
+            (self.clusters.topic(&self.namespace, "token"), self.clusters.java("proxy open east"));
+        let mut west = West::new(&topic, &text(&link["broker"])).await;
+        west.east.token = Some(self.file("token"));
+        self.hand_out_token("replicator 3");
+        let replicator = west.start().await;
+        // A broker asks a connection for the second time only if it has taken the first answer.
+        let seen =
+            |what: &str| self.clusters.java(format!("proxy {} seen", link["id"]))[what].as_u64();
+        until(&replicator, || {
+            self.hand_out_token("replicator 3");
+            seen("AUTH_CHALLENGE") > seen("CONNECTED")
+        })
+        .await;
+
+        names(&replicator, "AuthenticationError").await;
+        west.publish(3, 50).await;
+        assert!(!format!("{} {:?}", replicator.why(), west.east).contains("eyJ"));
+        self.hand_out_token("replicator");
+        drained(&replicator).await;
+        assert_eq!(self.clusters.numbers("east", &topic), [0, 1, 2]);
+    }
+
+    async fn certificates_are_rotated(&self) {
+        let topic = self.clusters.topic(&self.namespace, "certificate");
+        let mut west = West::new(&topic, &self.clusters.servers.variable("EAST_BROKER_TLS")).await;
+        let identity = Some((self.file("replicator.pem"), self.file("replicator.key")));
+        west.east.tls = Some(Tls { authorities: self.file("ca.pem"), identity });
+        west.publish(3, 50).await;
+        let replicator = west.start().await;
+        drained(&replicator).await;
+
+        self.clusters.servers.run(&["kill", "east"]);
+        issue(&self.shell.0.path().join("broker"), "second");
+        self.clusters.servers.run(&["start", "east"]);
+        west.publish(3, 50).await;
+        names(&replicator, "invalid peer certificate").await;
+        self.hand_out_certificates();
+        drained(&replicator).await;
+        assert_eq!(self.clusters.numbers("east", &topic), [0, 1, 2, 3, 4, 5]);
+    }
+}

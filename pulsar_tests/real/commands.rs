@@ -1,0 +1,74 @@
+//! The binary and a real cluster.
+
+use georepl::Region;
+
+use super::SHARED;
+use crate::commands::Shell;
+use crate::west::{PATIENCE, West, drained, schema};
+
+fn east() -> String {
+    let [broker, admin] = ["EAST_BROKER", "EAST_ADMIN"].map(|name| SHARED.servers.variable(name));
+    format!("{broker}?admin={admin}")
+}
+
+#[test]
+fn demo_passes_its_audit() {
+    let report =
+        Shell::new().json(&format!("demo --east {} --messages 5000 --topics 2", east()), 0);
+    assert_eq!(report["topics"][1]["audit"]["entries"], 2_500);
+}
+
+#[test]
+fn topics_are_created_with_their_partitions_and_each_run_goes_on_where_the_last_ended() {
+    let (shell, root) = (Shell::new(), format!("persistent://{}/t", SHARED.namespace("east")));
+    let topics =
+        [format!("{root}-partition-0"), format!("{root}-partition-2"), format!("{root}-whole")];
+    topics.iter().for_each(|topic| shell.publish(topic));
+    let route = format!("--from west --to {}", east());
+    assert_eq!(shell.check(&route, 1, "failed"), ["partitions", "partitions"]);
+
+    let replicate = format!("replicate {route} {}", topics.join(" "));
+    assert_eq!(shell.json(&format!("{replicate} --create-topics"), 0)["to"], "east");
+    assert_eq!(SHARED.java(format!("admin east partitions-of {root}")), 3);
+    shell.publish(&topics[1]);
+    shell.run(&replicate, 0);
+    assert_eq!(topics.map(|topic| SHARED.numbers("east", &topic).len()), [5, 10, 5]);
+    assert_eq!(shell.check(&route, 0, "warning"), [""; 0]);
+
+    shell.publish(&root);
+    let [_, said] = shell.run(&format!("replicate {route} {root}"), 1);
+    assert!(said.contains("has 3 partitions at the remote and none here"), "{said}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn check_names_what_would_fail() {
+    let (shell, namespace, east) = (Shell::new(), SHARED.namespace("east"), east());
+    let topic = SHARED.topic(&namespace, "t");
+    assert_eq!(shell.check(&format!("--to {east}#north {topic}"), 1, "failed"), ["name"]);
+    assert_eq!(shell.check(&format!("--to {east} persistent://no/such/t"), 1, "failed"), ["name"]);
+    for _ in 0..2 {
+        assert_eq!(
+            shell.check(&format!("--to {east} {topic}-new"), 0, "warning"),
+            ["partitions", "produce"]
+        );
+    }
+
+    let region = Region::open(shell.0.path().join("west")).await.unwrap();
+    let west = West::of(region, &topic, &SHARED.servers.variable("EAST_BROKER")).await;
+    west.publish_with(1, 50, Some(&schema("a"))).await;
+    let replicator = west.start().await;
+    drained(&replicator).await;
+    replicator.shutdown(PATIENCE).await;
+    west.publish_with(1, 1_000, Some(&schema("a"))).await;
+    west.publish_with(1, 50, Some(&schema("b"))).await;
+    west.region.close().await.unwrap();
+    drop((replicator, west));
+
+    let route = format!("--from west --to {east}#east");
+    assert_eq!(shell.check(&route, 1, "failed"), ["schema"]);
+    SHARED.java(format!("admin east schemas {namespace} taken"));
+    SHARED.limit(&topic, 400);
+    assert_eq!(shell.check(&route, 1, "failed"), ["message-size"]);
+    assert_eq!(shell.check(&route, 1, "warning"), [""; 0]);
+    assert_eq!(SHARED.java(format!("admin east schemas-of {topic}")).as_array().unwrap().len(), 1);
+}

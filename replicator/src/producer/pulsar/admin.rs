@@ -1,0 +1,116 @@
+//! Pulsar's admin API, for what its binary protocol does not do: creating topics and telling policies.
+
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST, LOCATION};
+use hyper::{Method, Request, Response, StatusCode, Uri};
+use hyper_util::rt::TokioIo;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::Value;
+
+use super::address::{ADMIN, Address, topic_parts};
+use super::config::PulsarConfig;
+use super::error::{PulsarError, one_line};
+
+/// The admin API of a cluster.
+pub(super) struct Admin<'a> {
+    config: &'a PulsarConfig,
+    address: Address,
+}
+
+impl<'a> Admin<'a> {
+    pub(super) fn of(config: &'a PulsarConfig) -> Result<Self, PulsarError> {
+        let missing = || PulsarError::Config("the address of the admin API is not given".into());
+        let url = config.admin_url.as_ref().ok_or_else(missing)?;
+        Ok(Self { config, address: ADMIN.read(url)?.swap_remove(0) })
+    }
+
+    /// Creates a topic with so many partitions, or without any for 0.
+    pub(super) async fn create(&self, topic: &str, partitions: u32) -> Result<(), PulsarError> {
+        let path = format!("persistent/{}", topic_path(topic)?);
+        let (path, body) = match partitions {
+            0 => (path, String::new()),
+            count => (format!("{path}/partitions"), count.to_string()),
+        };
+        self.call(Method::PUT, &path, body).await.map(drop)
+    }
+
+    /// What is at `path`, below `/admin/v2/`; null where nothing is set.
+    pub(super) async fn get(&self, path: &str) -> Result<Value, PulsarError> {
+        self.call(Method::GET, path, String::new()).await
+    }
+
+    pub(super) async fn call(
+        &self,
+        method: Method,
+        path: &str,
+        body: String,
+    ) -> Result<Value, PulsarError> {
+        let (mut address, mut target) = (self.address.clone(), format!("/admin/v2/{path}"));
+        for _ in 0..REDIRECTS_MAX {
+            let exchange = self.exchange(&address, method.clone(), &target, body.clone());
+            let response = self.config.in_time(&address, Box::pin(exchange)).await?;
+            let said = serde_json::from_slice(response.body()).unwrap_or(Value::Null);
+            match (response.status(), self.redirect(&response)) {
+                (status, _) if status.is_success() => return Ok(said),
+                (StatusCode::TEMPORARY_REDIRECT, Some(next)) => (address, target) = next,
+                (status, _) => {
+                    let reason = one_line(said["reason"].as_str().unwrap_or("no reason is given"));
+                    return Err(PulsarError::Unfit(format!(
+                        "the admin API says {status}: {reason}"
+                    )));
+                }
+            }
+        }
+        Err(PulsarError::link(&self.address, format!("no answer after {REDIRECTS_MAX} redirects")))
+    }
+
+    /// Where a broker sends the request on to; never out of TLS, since the token goes with it.
+    fn redirect(&self, response: &Response<Bytes>) -> Option<(Address, String)> {
+        let to = Uri::try_from(response.headers().get(LOCATION)?.as_bytes()).ok()?;
+        let address = ADMIN.read(&format!("{}://{}", to.scheme()?, to.authority()?)).ok()?.pop()?;
+        let target = to.path_and_query()?.to_string();
+        (address.tls || !self.address.tls).then_some((address, target))
+    }
+
+    async fn exchange(
+        &self,
+        address: &Address,
+        method: Method,
+        target: &str,
+        body: String,
+    ) -> Result<Response<Bytes>, PulsarError> {
+        let mut request = Request::builder().method(method).uri(target);
+        request =
+            request.header(HOST, address.to_string()).header(CONTENT_TYPE, "application/json");
+        if let Some(token) = self.config.token().await? {
+            request = request.header(AUTHORIZATION, format!("Bearer {token}"));
+        }
+        let request = request.body(Full::<Bytes>::from(body));
+        let request = request.map_err(|error| PulsarError::link(address, error))?;
+        let failed = |error: hyper::Error| PulsarError::link(address, error);
+        let stream = TokioIo::new(self.config.dial(address).await?);
+        let (mut sender, connection) =
+            hyper::client::conn::http1::handshake(stream).await.map_err(failed)?;
+        let answer = async {
+            let (head, body) = sender.send_request(request).await.map_err(failed)?.into_parts();
+            let body = Limited::new(body, BODY_BYTES_MAX).collect().await;
+            let body = body.map_err(|error| PulsarError::link(address, error))?;
+            Ok(Response::from_parts(head, body.to_bytes()))
+        };
+        tokio::select! {
+            answer = answer => answer,
+            Err(error) = connection => Err(failed(error)),
+        }
+    }
+}
+
+/// `tenant/namespace/topic`, as paths have it.
+pub(super) fn topic_path(topic: &str) -> Result<String, PulsarError> {
+    let [tenant, namespace, own] = topic_parts(topic)?;
+    Ok(format!("{tenant}/{namespace}/{}", utf8_percent_encode(own, ESCAPED)))
+}
+
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_');
+const REDIRECTS_MAX: usize = 8;
+const BODY_BYTES_MAX: usize = 1 << 20;

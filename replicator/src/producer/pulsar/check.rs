@@ -1,0 +1,283 @@
+//! What would fail, said before anything is sent. A check creates no topic and registers no schema.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use hyper::Method;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+
+use super::address::{root, topic_parts};
+use super::admin::{Admin, topic_path};
+use super::cluster::{Cluster, shape};
+use super::connection::Connection;
+use super::error::PulsarError;
+use super::producer::{Schemas, probe, require_positions, schema_at, source_schema};
+use super::reader::Reader;
+use super::wire::{MessageId, Schema, ServerError};
+
+/// What is to be sent to a topic, as far as that is known.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Needs {
+    /// The topic's full name.
+    pub topic: String,
+    /// The partitions at the source, if it is one of them.
+    pub partitions: Option<u32>,
+    /// The largest frame as it is sent.
+    pub frame_bytes: usize,
+    /// The largest payload.
+    pub payload_bytes: usize,
+    /// The source's versions of the schemas; an empty one for messages without a schema.
+    pub schema_versions: BTreeSet<Bytes>,
+}
+
+/// One thing that was looked at.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Finding {
+    /// None if it is about the cluster.
+    pub topic: Option<String>,
+    /// What about it.
+    pub aspect: Aspect,
+    /// How it is.
+    pub grade: Grade,
+    /// In words.
+    pub detail: String,
+}
+
+/// What a [`Finding`] is about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Aspect {
+    /// Whether the host has an address, and a broker answers there.
+    Connection,
+    /// Certificates.
+    Tls,
+    /// The token or the certificate as a login.
+    Login,
+    /// Of the cluster, the namespace or the topic.
+    Name,
+    /// Whether both sides have the same.
+    Partitions,
+    /// Whether a producer is let in: by permission, quota and the state of the topic.
+    Produce,
+    /// Whether entries in doubt can be looked for.
+    ReadBack,
+    /// The limits of the broker and of the topic.
+    MessageSize,
+    /// Whether the source's schemas are taken.
+    Schema,
+}
+
+/// How a [`Finding`] is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Grade {
+    /// As it should be.
+    Ok,
+    /// Replication works with a drawback, or it could not be found out.
+    Warning,
+    /// Replication would stop at it.
+    Failed,
+}
+
+type Outcome = Result<(Grade, String), PulsarError>;
+
+pub(super) async fn run(cluster: &Cluster, topics: &[Needs]) -> Vec<Finding> {
+    let mut check = Check { cluster, topic: None, findings: Vec::new() };
+    match cluster.entrance(&cluster.service).await {
+        Err(error) => check.fail(Aspect::Connection, error),
+        Ok(entrance) => {
+            check.entrance(&entrance);
+            for needs in topics {
+                check.topic = Some(&needs.topic);
+                if let Err((aspect, error)) = Box::pin(check.topic(&entrance, needs)).await {
+                    check.fail(aspect, error);
+                }
+            }
+        }
+    }
+    check.findings
+}
+
+struct Check<'a> {
+    cluster: &'a Cluster,
+    topic: Option<&'a str>,
+    findings: Vec<Finding>,
+}
+
+impl Check<'_> {
+    fn entrance(&mut self, entrance: &Connection) {
+        let (address, version) = (&entrance.route().address, &entrance.server_version);
+        let fits = require_positions(entrance).and_then(|()| ok(format!("{version} at {address}")));
+        self.note(Aspect::Connection, fits);
+        let tls = match &self.cluster.config.token {
+            _ if address.tls => ok("the certificate is trusted and has the host's name"),
+            Some(_) => warning("not used: the token can be read on its way"),
+            None => ok("not used"),
+        };
+        self.note(Aspect::Tls, tls);
+        self.note(Aspect::Login, ok("let in"));
+    }
+
+    /// Ends with what leaves nothing more to look at.
+    async fn topic(
+        &mut self,
+        entrance: &Arc<Connection>,
+        needs: &Needs,
+    ) -> Result<(), (Aspect, PulsarError)> {
+        let topic = &needs.topic;
+        topic_parts(topic).map_err(|error| (Aspect::Name, error))?;
+        let there = shape(entrance, topic).await.map_err(|error| (Aspect::Partitions, error))?;
+        let broker =
+            self.cluster.owner(entrance, topic).await.map_err(|error| (Aspect::Name, error))?;
+        self.note(Aspect::Partitions, partitions(needs.partitions, there));
+        let mut schemas = Schemas::Optional;
+        if there.is_some() {
+            let name;
+            (name, schemas) =
+                probe(&broker, topic).await.map_err(|error| (Aspect::Produce, error))?;
+            self.note(Aspect::Name, self.name(&name));
+            self.note(Aspect::Produce, ok("a producer is let in"));
+            let read_back = match Reader::open(&broker, topic, MessageId::LATEST).await {
+                Ok(_) => ok("a reader is let in"),
+                Err(error) => {
+                    warning(format!("entries may arrive twice after a lost link: {error}"))
+                }
+            };
+            self.note(Aspect::ReadBack, read_back);
+        } else {
+            self.note(Aspect::Produce, warning("not tried, since that would create the topic"));
+        }
+        self.note(Aspect::MessageSize, self.size(&broker, needs, there).await);
+        for version in &needs.schema_versions {
+            self.note(Aspect::Schema, self.schema(&broker, topic, version, schemas).await);
+        }
+        Ok(())
+    }
+
+    fn name(&self, name: &str) -> Outcome {
+        match self.cluster.config.cluster.as_deref() {
+            Some(given) if given != name => Err(PulsarError::Unfit(format!(
+                "the cluster is called {name}, not {given}; messages that are meant for {name} alone would be passed over"
+            ))),
+            _ => ok(format!("the cluster is called {name}")),
+        }
+    }
+
+    async fn size(&self, broker: &Connection, needs: &Needs, there: Option<u32>) -> Outcome {
+        let fits = |whose: &str, bytes: usize, limit: usize| {
+            let words = format!("the {whose} takes {limit} bytes");
+            if bytes > limit {
+                return Err(PulsarError::Unfit(format!("{words}, and a message has {bytes}")));
+            }
+            ok(words)
+        };
+        let (_, words) = fits("broker", needs.payload_bytes, broker.message_bytes_max)?;
+        let (Some(_), Ok(admin)) = (there, Admin::of(&self.cluster.config)) else {
+            return ok(format!("{words}; a limit of the topic was not asked for"));
+        };
+        let path = format!("persistent/{}/maxMessageSize", topic_path(root(&needs.topic))?);
+        match admin.get(&path).await.map(|limit| limit.as_u64()) {
+            Ok(Some(limit @ 1..)) => fits("topic", needs.frame_bytes, limit as usize),
+            Ok(_) => ok(words),
+            Err(error) => warning(format!("{words}; the topic's limit is not known: {error}")),
+        }
+    }
+
+    async fn schema(
+        &self,
+        broker: &Connection,
+        topic: &str,
+        version: &[u8],
+        schemas: Schemas,
+    ) -> Outcome {
+        if version.is_empty() && schemas == Schemas::Optional {
+            return ok("messages without a schema are taken");
+        }
+        let schema = source_schema(&self.cluster.config, topic, version).await?;
+        for theirs in 0..VERSIONS_MAX {
+            let asked = Bytes::copy_from_slice(&theirs.to_be_bytes());
+            let Ok(Some(known)) = schema_at(broker, topic, Some(asked)).await else { break };
+            if (known.kind, &known.data) == (schema.kind, &schema.data) {
+                return ok(format!("the topic has the schema as its version {theirs}"));
+            }
+        }
+        match self.takes(topic, &schema).await {
+            Ok(None) => ok("a new schema would be taken"),
+            Ok(Some(why)) => {
+                Err(PulsarError::Unfit(format!("a new schema would be refused: {why}")))
+            }
+            Err(error) => warning(format!("whether a new schema is taken is not known: {error}")),
+        }
+    }
+
+    /// Why the policies of the topic refuse a schema, if they do.
+    async fn takes(&self, topic: &str, schema: &Schema) -> Result<Option<String>, PulsarError> {
+        let admin = Admin::of(&self.cluster.config)?;
+        let [tenant, namespace, _] = topic_parts(topic)?;
+        let updates =
+            admin.get(&format!("namespaces/{tenant}/{namespace}/isAllowAutoUpdateSchema")).await?;
+        if updates == false {
+            return Ok(Some("the namespace lets no producer register one".into()));
+        }
+        let kind = KINDS.iter().find(|(kind, _)| *kind == schema.kind).map(|(_, name)| name);
+        let kind =
+            kind.ok_or_else(|| PulsarError::Unfit("its type cannot be asked about".into()))?;
+        let properties: Map<_, _> =
+            schema.properties.iter().map(|p| (p.key.clone(), Value::from(&*p.value))).collect();
+        let definition = String::from_utf8_lossy(&schema.data);
+        let body = json!({"type": kind, "schema": definition, "properties": properties});
+        let path = format!("schemas/{}/compatibility", topic_path(root(topic))?);
+        match admin.call(Method::POST, &path, body.to_string()).await {
+            Ok(said) => Ok((said["compatibility"] == false).then(|| "it is not compatible".into())),
+            // A broker says no by failing.
+            Err(PulsarError::Unfit(why)) if why.to_lowercase().contains("compatib") => {
+                Ok(Some(why))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    fn note(&mut self, aspect: Aspect, outcome: Outcome) {
+        let (grade, detail) = outcome.unwrap_or_else(|error| (Grade::Failed, error.to_string()));
+        self.findings.push(Finding { topic: self.topic.map(str::to_owned), aspect, grade, detail });
+    }
+
+    /// Some errors say what they are about, whichever step has met them.
+    fn fail(&mut self, step: Aspect, error: PulsarError) {
+        let aspect = match &error {
+            PulsarError::Link { .. } => Aspect::Connection,
+            PulsarError::Tls { .. } => Aspect::Tls,
+            PulsarError::Server { code: ServerError::AuthenticationError, .. } => Aspect::Login,
+            PulsarError::Server { code: ServerError::AuthorizationError, .. } => Aspect::Produce,
+            _ => step,
+        };
+        self.note(aspect, Err(error));
+    }
+}
+
+fn partitions(here: Option<u32>, there: Option<u32>) -> Outcome {
+    match (here, there) {
+        (_, None) => warning("the topic is not there; the broker creates it if its settings allow"),
+        (_, Some(0)) => ok("none"),
+        (Some(here), Some(there)) if here != there => {
+            warning(format!("{here} here and {there} there: a key has another partition there"))
+        }
+        (_, Some(there)) => ok(there.to_string()),
+    }
+}
+
+fn ok(words: impl Into<String>) -> Outcome {
+    Ok((Grade::Ok, words.into()))
+}
+
+fn warning(words: impl Into<String>) -> Outcome {
+    Ok((Grade::Warning, words.into()))
+}
+
+/// Versions of a topic's schema that are compared with the source's.
+const VERSIONS_MAX: u64 = 1_000;
+/// The types whose definition is text, by their numbers in the protocol and their names in the admin API.
+const KINDS: [(i32, &str); 5] =
+    [(1, "STRING"), (2, "JSON"), (3, "PROTOBUF"), (4, "AVRO"), (20, "PROTOBUF_NATIVE")];

@@ -1,0 +1,155 @@
+//! The connections to a cluster, one for each broker, and which of them has a topic.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use parking_lot::Mutex;
+use tokio::sync::OnceCell;
+
+use super::address::{Address, BROKER, partition_of, root, topic_parts};
+use super::config::PulsarConfig;
+use super::connection::{Connection, Route};
+use super::error::PulsarError;
+use super::wire::{self, LookupKind, ServerError};
+
+pub(super) struct Cluster {
+    pub(super) config: Arc<PulsarConfig>,
+    pub(super) service: Vec<Address>,
+    /// Which host of a service is tried first.
+    turn: AtomicUsize,
+    connections: Mutex<HashMap<Route, Attempt>>,
+}
+
+/// All who ask while a connection is being made share it, or its failure.
+type Attempt = Arc<OnceCell<Result<Arc<Connection>, PulsarError>>>;
+
+impl Cluster {
+    pub(super) fn new(config: PulsarConfig) -> Result<Self, PulsarError> {
+        config.validate()?;
+        let service = BROKER.read(&config.service_url)?;
+        let (turn, connections) = Default::default();
+        Ok(Self { config: Arc::new(config), service, turn, connections })
+    }
+
+    pub(super) async fn connection(&self, route: Route) -> Result<Arc<Connection>, PulsarError> {
+        let attempt = {
+            let mut connections = self.connections.lock();
+            connections.retain(|_, attempt| match attempt.get() {
+                Some(made) => made.as_ref().is_ok_and(|connection| connection.is_open()),
+                None => Arc::strong_count(attempt) > 1,
+            });
+            connections.entry(route.clone()).or_default().clone()
+        };
+        let open = async || Connection::open(self.config.clone(), route).await.map(Arc::new);
+        attempt.get_or_init(open).await.clone()
+    }
+
+    /// A connection to the first host of `service` that lets one be made.
+    pub(super) async fn entrance(
+        &self,
+        service: &[Address],
+    ) -> Result<Arc<Connection>, PulsarError> {
+        let first = self.turn.load(Ordering::Relaxed);
+        let mut turn = first;
+        loop {
+            let address = service[turn % service.len()].clone();
+            let made = self.connection(Route { address, behind: None }).await;
+            turn += 1;
+            if made.is_ok() || turn == first + service.len() {
+                return made;
+            }
+            // Kept at once: whoever asks may not have the patience for another silent host.
+            self.turn.store(turn, Ordering::Relaxed);
+        }
+    }
+
+    /// A connection to the broker that has `topic`, if the topic has the right shape there.
+    pub(super) async fn broker(
+        &self,
+        service: &[Address],
+        topic: &str,
+    ) -> Result<Arc<Connection>, PulsarError> {
+        let entrance = self.entrance(service).await?;
+        shape(&entrance, topic).await?;
+        self.owner(&entrance, topic).await
+    }
+
+    /// Follows the answers to lookups.
+    pub(super) async fn owner(
+        &self,
+        entrance: &Arc<Connection>,
+        topic: &str,
+    ) -> Result<Arc<Connection>, PulsarError> {
+        let (mut asked, mut authoritative) = (entrance.clone(), Some(false));
+        let door = &entrance.route().address;
+        for _ in 0..REDIRECTS_MAX {
+            let lookup =
+                |request_id| wire::Lookup { topic: topic.into(), request_id, authoritative };
+            let found: wire::LookupResponse = asked.ask(lookup).await?;
+            let urls = [&found.broker_service_url, &found.broker_service_url_tls];
+            let broker = self.named(urls)?.swap_remove(0);
+            let route = if found.proxy_through_service_url() {
+                Route { address: door.clone(), behind: Some(broker) }
+            } else {
+                Route { address: broker, behind: None }
+            };
+            asked = self.connection(route).await?;
+            if found.response() == LookupKind::Connect as i32 {
+                return Ok(asked);
+            }
+            authoritative = found.authoritative;
+        }
+        Err(PulsarError::link(
+            door,
+            format!("no broker has {topic} after {REDIRECTS_MAX} redirects"),
+        ))
+    }
+
+    /// The hosts that a broker names, of its URLs without TLS and with it. Nobody talks this client out of TLS.
+    pub(super) fn named(&self, urls: [&Option<String>; 2]) -> Result<Vec<Address>, PulsarError> {
+        let tls = self.service[0].tls;
+        let url = urls[usize::from(tls)].as_ref().ok_or_else(|| {
+            let kind = if tls { "with" } else { "without" };
+            PulsarError::Unfit(format!("the cluster names no address {kind} TLS for its broker"))
+        })?;
+        Ok(BROKER.read(url)?.into_iter().map(|host| Address { tls, ..host }).collect())
+    }
+}
+
+/// The partitions of a topic, 0 if it is not partitioned; none if it is not there. Asking does not create it.
+pub(super) async fn partitions(at: &Connection, topic: &str) -> Result<Option<u32>, PulsarError> {
+    let request = |request_id| wire::PartitionedMetadata {
+        topic: topic.into(),
+        request_id,
+        metadata_auto_creation_enabled: Some(false),
+    };
+    match at.ask::<_, wire::PartitionedMetadataResponse>(request).await {
+        Ok(answer) => Ok(Some(answer.partitions())),
+        Err(error) if error.is(ServerError::TopicNotFound) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// As [`partitions`], of the topic that `topic` is or is a partition of; fails if its consumers would not see what is sent.
+pub(super) async fn shape(at: &Connection, topic: &str) -> Result<Option<u32>, PulsarError> {
+    topic_parts(topic)?;
+    let partition = partition_of(topic);
+    let there = partitions(at, root(topic)).await?;
+    Err(PulsarError::Unfit(match (partition, there) {
+        (None, None | Some(0)) => return Ok(there),
+        (Some((_, index)), Some(count)) if index < count => return Ok(there),
+        (None, Some(count)) => format!(
+            "{topic} has {count} partitions at the remote and none here; make it a topic without partitions there"
+        ),
+        (Some((root, _)), None) => {
+            format!("{root} is not at the remote; create it there with as many partitions as here")
+        }
+        (Some((root, index)), Some(count)) => format!(
+            "{root} has {count} partitions at the remote, and so no partition {index}; give it as many as here"
+        ),
+    }))
+}
+
+/// As many as Pulsar's own clients follow.
+const REDIRECTS_MAX: usize = 20;

@@ -1,0 +1,179 @@
+//! How a Pulsar cluster is reached, and what it is shown.
+
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use georepl_storage::wire::{Stream, TlsClient, TlsIdentity};
+use tokio::net::TcpStream;
+
+use super::address::{ADMIN, Address, BROKER};
+use super::error::PulsarError;
+use super::machine::Order;
+use super::schema::SchemaSource;
+
+/// The settings of a [`PulsarRemote`](super::PulsarRemote).
+#[derive(Clone, Debug)]
+pub struct PulsarConfig {
+    /// `pulsar://host:6650` or `pulsar+ssl://host:6651`, of a broker or a proxy. Several hosts, with commas between, are tried
+    /// in turn.
+    pub service_url: String,
+    /// `http://host:8080` or `https://host:8443`. Only to create and check topics; replication does without.
+    pub admin_url: Option<String>,
+    /// The cluster's name. Default: the cluster is asked.
+    pub cluster: Option<Arc<str>>,
+    /// The token to log in with. Without one, the certificate in [`PulsarConfig::tls`] is the login, if there is one.
+    pub token: Option<Secret>,
+    /// Needed for `pulsar+ssl` and `https`.
+    pub tls: Option<Tls>,
+    /// Whether an entry that is refused may arrive behind its successors.
+    pub order: Order,
+    /// Without it, a message that has a schema is held back.
+    pub schemas: Option<Arc<dyn SchemaSource>>,
+    /// For a connection and for each request; less than the replicator's `open_timeout`, so that it is told what failed.
+    /// Default 5 s.
+    pub request_timeout: Duration,
+    /// A connection that is silent for so long is asked for a sign of life, and closed after as long again. Default 30 s.
+    pub keep_alive: Duration,
+    /// How long the topic is read back to find entries that are in doubt; what is not found by then is sent again, and may
+    /// arrive twice. Less than the replicator's `receipt_timeout`. Default 15 s.
+    pub read_back_timeout: Duration,
+}
+
+/// Whom to trust and who to be, in PEM. The name in a server's certificate is always checked.
+#[derive(Clone, Debug)]
+pub struct Tls {
+    /// Those who vouch for the servers.
+    pub authorities: Secret,
+    /// This client's certificate and its key, for servers that ask.
+    pub identity: Option<(Secret, Secret)>,
+}
+
+/// A token, a certificate or a key. It is never shown.
+#[derive(Clone)]
+pub enum Secret {
+    /// Itself.
+    Text(Arc<str>),
+    /// Its file, which is read for every connection and whenever a broker asks again: replace the file to rotate it.
+    File(PathBuf),
+}
+
+impl PulsarConfig {
+    /// For a cluster that asks for nothing, with the defaults.
+    pub fn new(service_url: impl Into<String>) -> Self {
+        Self {
+            service_url: service_url.into(),
+            admin_url: None,
+            cluster: None,
+            token: None,
+            tls: None,
+            order: Order::default(),
+            schemas: None,
+            request_timeout: Duration::from_secs(5),
+            keep_alive: Duration::from_secs(30),
+            read_back_timeout: Duration::from_secs(15),
+        }
+    }
+
+    /// Checks what can be checked without a file or a connection.
+    ///
+    /// # Errors
+    /// [`PulsarError::Config`] names the first setting that is wrong.
+    pub fn validate(&self) -> Result<(), PulsarError> {
+        let mut servers = BROKER.read(&self.service_url)?;
+        if let Some(url) = &self.admin_url {
+            servers.extend(ADMIN.read(url)?);
+        }
+        match (servers.iter().find(|server| server.tls), &self.tls) {
+            (Some(server), None) => return Err(no_authorities(server)),
+            (None, Some(_)) => {
+                let words = "there are certificates, and no address with TLS; write pulsar+ssl://";
+                return Err(PulsarError::Config(words.into()));
+            }
+            _ => {}
+        }
+        let spans = [
+            ("request_timeout", self.request_timeout),
+            ("keep_alive", self.keep_alive),
+            ("read_back_timeout", self.read_back_timeout),
+        ];
+        match spans.iter().find(|(_, span)| span.is_zero()) {
+            Some((name, _)) => Err(PulsarError::Config(format!("{name} is 0; set it to more"))),
+            None => Ok(()),
+        }
+    }
+
+    pub(super) async fn token(&self) -> Result<Option<String>, PulsarError> {
+        let Some(token) = &self.token else { return Ok(None) };
+        Ok(Some(token.read("token").await?.trim().to_owned()))
+    }
+
+    /// A stream to a server. It has no timeout of its own.
+    pub(super) async fn dial(&self, address: &Address) -> Result<Box<dyn Stream>, PulsarError> {
+        let failed = |error| PulsarError::link(address, error);
+        let stream = TcpStream::connect((&*address.host, address.port)).await.map_err(failed)?;
+        stream.set_nodelay(true).map_err(failed)?;
+        if !address.tls {
+            return Ok(Box::new(stream));
+        }
+        let client = self.tls.as_ref().ok_or_else(|| no_authorities(address))?.client().await?;
+        client.connect(address.host.clone(), Box::new(stream)).await.map_err(|error| {
+            PulsarError::Tls { address: address.to_string(), reason: error.to_string() }
+        })
+    }
+
+    /// What a server answers within the time of a request.
+    pub(super) async fn in_time<T>(
+        &self,
+        address: &Address,
+        answer: impl Future<Output = Result<T, PulsarError>>,
+    ) -> Result<T, PulsarError> {
+        let answer = tokio::time::timeout(self.request_timeout, answer).await;
+        answer.unwrap_or_else(|_| Err(silent(address, self.request_timeout)))
+    }
+}
+
+pub(super) fn silent(address: &Address, span: Duration) -> PulsarError {
+    PulsarError::link(address, format_args!("no answer in {:.1} s", span.as_secs_f64()))
+}
+
+fn no_authorities(server: &Address) -> PulsarError {
+    PulsarError::Config(format!("TLS with {server} needs the certificates of its authorities"))
+}
+
+impl Tls {
+    async fn client(&self) -> Result<TlsClient, PulsarError> {
+        let authorities = self.authorities.read("list of authorities").await?;
+        let identity = match &self.identity {
+            Some((chain, key)) => Some((chain.read("certificate").await?, key.read("key").await?)),
+            None => None,
+        };
+        let identity = identity.as_ref().map(|(chain, key)| TlsIdentity {
+            chain_pem: chain.as_bytes(),
+            key_pem: key.as_bytes(),
+        });
+        let client = TlsClient::new(authorities.as_bytes(), identity);
+        client.map_err(|error| PulsarError::Config(error.to_string()))
+    }
+}
+
+impl Secret {
+    async fn read(&self, what: &str) -> Result<String, PulsarError> {
+        match self {
+            Self::Text(text) => Ok(text.to_string()),
+            Self::File(path) => tokio::fs::read_to_string(path).await.map_err(|error| {
+                PulsarError::Config(format!("the {what} in {}: {error}", path.display()))
+            }),
+        }
+    }
+}
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Text(_) => f.write_str("Text(..)"),
+            Self::File(path) => f.debug_tuple("File").field(path).finish(),
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! What goes wrong with a Pulsar cluster, and what is done about it.
+
+use super::wire::ServerError;
+use crate::session::OpenError;
+
+/// Why something could not be done at a Pulsar cluster.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum PulsarError {
+    /// A setting cannot be used, or a file that it names.
+    #[error("{0}")]
+    Config(String),
+    /// There is no connection, it has ended, or the other end is silent or does not speak the protocol.
+    #[error("{address}: {reason}")]
+    Link {
+        /// `host:port`.
+        address: String,
+        /// What happened.
+        reason: String,
+    },
+    /// One side does not accept the other's certificate.
+    #[error("no TLS with {address}: {reason}")]
+    Tls {
+        /// `host:port`.
+        address: String,
+        /// What happened.
+        reason: String,
+    },
+    /// A broker says no.
+    #[error("{message} ({code:?})")]
+    Server {
+        /// Its code; one that is not known here is [`ServerError::UnknownError`].
+        code: ServerError,
+        /// Its words.
+        message: String,
+    },
+    /// The cluster or its topic is not as replication needs it; the words say what to change.
+    #[error("{0}")]
+    Unfit(String),
+}
+
+/// What a replicator does about an error.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Remedy {
+    /// The entry was not stored. It is held back and sent again, or goes to quarantine.
+    RetryEntry,
+    /// Another session is opened. Whether what was sent is stored is not known.
+    Reconnect,
+    /// Something has to change at the remote. That is said, and it is tried again and again.
+    Block,
+    /// It never helps to try again.
+    Stop,
+}
+
+impl PulsarError {
+    pub(super) fn server(code: i32, message: &str) -> Self {
+        let code = ServerError::try_from(code).unwrap_or(ServerError::UnknownError);
+        Self::Server { code, message: one_line(message) }
+    }
+
+    pub(super) fn link(address: &impl ToString, reason: impl ToString) -> Self {
+        Self::Link { address: address.to_string(), reason: reason.to_string() }
+    }
+
+    /// Whether a broker said this.
+    pub fn is(&self, wanted: ServerError) -> bool {
+        matches!(self, Self::Server { code, .. } if *code == wanted)
+    }
+
+    /// What a replicator does about it.
+    pub fn remedy(&self) -> Remedy {
+        use ServerError as E;
+        let code = match self {
+            Self::Link { .. } => return Remedy::Reconnect,
+            Self::Config(_) | Self::Tls { .. } | Self::Unfit(_) => return Remedy::Block,
+            Self::Server { code, .. } => code,
+        };
+        match code {
+            E::ChecksumError | E::NotAllowedError | E::MetadataError | E::IncompatibleSchema => {
+                Remedy::RetryEntry
+            }
+            E::AuthenticationError
+            | E::AuthorizationError
+            | E::ProducerBlockedQuotaExceededError
+            | E::ProducerBlockedQuotaExceededException
+            | E::UnsupportedVersionError
+            | E::TopicNotFound
+            | E::InvalidTopicName
+            | E::ProducerBusy
+            | E::ProducerFenced => Remedy::Block,
+            E::TopicTerminatedError => Remedy::Stop,
+            E::UnknownError
+            | E::PersistenceError
+            | E::ServiceNotReady
+            | E::TooManyRequests
+            | E::ConsumerBusy
+            | E::ConsumerNotFound
+            | E::ConsumerAssignError
+            | E::SubscriptionNotFound
+            | E::TransactionCoordinatorNotFound
+            | E::InvalidTxnStatus
+            | E::TransactionConflict
+            | E::TransactionNotFound => Remedy::Reconnect,
+        }
+    }
+}
+
+impl From<PulsarError> for OpenError {
+    fn from(error: PulsarError) -> Self {
+        let message = error.to_string().into();
+        match error.remedy() {
+            Remedy::Reconnect => Self::Unreachable(message),
+            // At an opening there is no entry that it could be about.
+            Remedy::Block | Remedy::RetryEntry => Self::NotWritable(message),
+            Remedy::Stop => Self::Terminated(message),
+        }
+    }
+}
+
+/// A broker's words are shown on terminals and stored with the topic. They come with the names of Java's exceptions.
+pub(super) fn one_line(message: &str) -> String {
+    let is_class = |word: &&str| word.contains('.') && word.ends_with("Exception:");
+    let words = message.split(|c: char| c.is_whitespace() || c.is_control());
+    let words: Vec<_> = words.filter(|word| !word.is_empty() && !is_class(word)).collect();
+    words.join(" ").chars().take(MESSAGE_CHARS_MAX).collect()
+}
+
+const MESSAGE_CHARS_MAX: usize = 400;

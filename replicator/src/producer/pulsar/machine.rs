@@ -1,0 +1,448 @@
+//! What is known of a topic at a Pulsar cluster, and what may be sent to it next.
+//!
+//! A broker has no chain. It refuses one entry and stores the next, and its deduplication is a high-water mark for each name
+//! of a producer:
+//!
+//! ```text
+//!   sent      3          4         the link or the process ends     3
+//!   broker    refused    stored                                     "duplicate"    3 is nowhere
+//!   heard     ─          ─
+//! ```
+//!
+//! Nothing in that answer tells it from the one for an entry that was stored, so it is never believed. The rules:
+//!
+//! 1. An entry is answered for by a receipt that names its source position and where it is stored, or by being read back from
+//!    the topic with its position and checksum. By nothing else.
+//! 2. What was sent and not answered, by this machine or by one before it, is in doubt: the topic is read back before more is
+//!    sent. Only repeats depend on how much that finds.
+//! 3. An entry that the remote is known to hold is not sent again.
+//! 4. An entry with a successor at the remote, or one that was called a duplicate and not found, is sent under a repair
+//!    identity, whose mark is another one.
+//! 5. Nothing is sent behind an entry that may well be refused, or must not be overtaken, until it is answered.
+//! 6. At the first failure the session sends no more. Its answers count until the next one begins.
+//!
+//! The driver calls [`Machine::begin`] for each session, [`Machine::offer`]s entries in their order, and does what the
+//! [`Verdict`] says.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::mem;
+use std::sync::Arc;
+
+use georepl_cursor::Position;
+
+use super::wire::MessageId;
+use crate::session::{Incarnation, Receipt, Refusal, Watermark};
+
+/// What the order of a topic may cost.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub enum Order {
+    /// Entries are sent without waiting for each other. One that is refused while its successors are on their way arrives
+    /// behind them, and is counted as out of order.
+    #[default]
+    Pipelined,
+    /// One entry at a time: the order is always kept, and a topic moves one entry in a round trip.
+    Strict,
+}
+
+/// Under which name entries are sent.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) enum Identity {
+    #[default]
+    Regular,
+    Repair(u32),
+}
+
+/// An entry that is to be sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Entry {
+    pub(super) position: Position,
+    /// Of the frame as it is sent and stored.
+    pub(super) checksum: u32,
+    /// Of the entry at the source.
+    pub(super) source_checksum: u32,
+    pub(super) bytes: usize,
+    pub(super) kind: Kind,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Kind {
+    Message,
+    /// Consumers drop a message whose parts come out of order.
+    Chunk,
+    /// Its receipt names no position.
+    Marker,
+}
+
+/// What to do with an entry. After all but the first two it is offered again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    /// Send it with this sequence id.
+    Send(u64),
+    /// Nothing: it has its answer.
+    Answered,
+    /// Wait for answers.
+    Wait,
+    /// Read the topic back, and tell [`Machine::read_back`].
+    ReadBack(Search),
+    /// Send under this name from now on.
+    Become(Identity),
+}
+
+/// Where entries in doubt may be.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Search {
+    /// Nowhere; only the topic's end is asked for.
+    Nowhere,
+    /// Behind `anchor`, if that is known, and behind the copy of the entry `confirmed`.
+    Behind { anchor: Option<MessageId>, confirmed: Option<Position> },
+}
+
+/// What reading back has found.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Found {
+    /// The position and the checksum of each copy from this source, by where it is stored.
+    pub(super) copies: BTreeMap<MessageId, (Position, u32)>,
+    /// Where the topic ended.
+    pub(super) end: Option<MessageId>,
+}
+
+/// Which send a receipt is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Subject {
+    Entry(Position),
+    Marker { sequence: u64 },
+}
+
+/// What the replicator is to be told.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Report {
+    pub(super) out_of_order: u64,
+    pub(super) receipts: Vec<Receipt>,
+    pub(super) lost: Option<Arc<str>>,
+}
+
+/// The delivery of one incarnation of a source, over all its sessions.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Machine {
+    order: Order,
+    incarnation: Incarnation,
+    /// Everything that was offered up to here is held.
+    watermark: Option<Watermark>,
+    /// Checksums of what is held beyond it. Those that were read back may be of another history of the source.
+    held: BTreeMap<Position, u32>,
+    /// What is in doubt is stored behind this, if at all.
+    anchor: Option<MessageId>,
+    in_doubt: bool,
+    /// Attempts in a row to read back that the broker failed, although it was there.
+    searches_failed: u32,
+    /// The lowest entry that was called a duplicate, and under which name.
+    denied: Option<(Position, Identity)>,
+    /// The first repair identity that is not known to be past an entry that is missing.
+    repair: u32,
+    /// Entries that were sent although a successor seemed to be held.
+    late: BTreeSet<Position>,
+    /// Those of them that are stored. They are counted when a successor turns out to be one.
+    overtaken: u64,
+    highest_sent: Option<Position>,
+    /// The smallest entry that was refused, until one as large is stored.
+    refused_bytes: Option<usize>,
+    session: Session,
+    report: Report,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+struct Session {
+    /// From the first entry that is not held on, by sequence id.
+    sends: VecDeque<(Entry, Fate)>,
+    first_sequence: u64,
+    identity: Identity,
+    /// The name for entries that are in their turn.
+    usual: Identity,
+    /// The largest entry that was stored.
+    stored_bytes: usize,
+    gate: Gate,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Fate {
+    Unknown,
+    Stored(MessageId),
+    HeldBefore,
+    Refused,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+enum Gate {
+    #[default]
+    Open,
+    UntilAnswered,
+    Shut,
+}
+
+impl Machine {
+    pub(super) fn new(order: Order, incarnation: Incarnation) -> Self {
+        Self {
+            order,
+            incarnation,
+            watermark: None,
+            held: BTreeMap::new(),
+            anchor: None,
+            in_doubt: true,
+            searches_failed: 0,
+            denied: None,
+            repair: 1,
+            late: BTreeSet::new(),
+            overtaken: 0,
+            highest_sent: None,
+            refused_bytes: None,
+            session: Session::default(),
+            report: Report::default(),
+        }
+    }
+
+    /// A session begins, and no answer to an earlier one will be told any more. Returns what is held for certain.
+    pub(super) fn begin(&mut self) -> Option<Watermark> {
+        for (entry, fate) in mem::take(&mut self.session).sends {
+            match fate {
+                Fate::Stored(_) | Fate::HeldBefore => {
+                    self.held.insert(entry.position, entry.checksum);
+                }
+                Fate::Unknown => self.in_doubt = true,
+                Fate::Refused => {}
+            }
+        }
+        self.report = Report { out_of_order: self.report.out_of_order, ..Report::default() };
+        self.watermark
+    }
+
+    /// The next entry, which follows the one at `previous`.
+    pub(super) fn offer(&mut self, previous: Option<Position>, entry: Entry) -> Verdict {
+        if self.session.gate != Gate::Open {
+            return Verdict::Wait;
+        }
+        let last = self.session.sends.back().map(|(last, _)| last.position);
+        let accepted = last.or_else(|| self.watermark.map(|held| held.position)).or(previous);
+        if previous > accepted || Some(entry.position) <= accepted {
+            self.fail_with(Receipt::Gap(entry.position));
+            return Verdict::Answered;
+        }
+        if self.in_doubt {
+            return Verdict::ReadBack(self.search(previous));
+        }
+        if self.take_held(&entry) {
+            let is_own = Some(entry.position) <= self.highest_sent;
+            let receipt = if is_own { Receipt::Published } else { Receipt::Duplicate };
+            self.report.receipts.push(receipt(entry.position));
+            self.session.sends.push_back((entry, Fate::HeldBefore));
+            self.advance();
+            return Verdict::Answered;
+        }
+        let identity = self.identity_for(entry.position);
+        if identity == self.session.identity {
+            return Verdict::Send(self.send(entry));
+        }
+        // Two producers keep no order between them.
+        if !self.is_quiet() {
+            return Verdict::Wait;
+        }
+        self.session.identity = identity;
+        Verdict::Become(identity)
+    }
+
+    pub(super) fn read_back(&mut self, found: Found) {
+        let mut copies = Vec::new();
+        for (id, (position, checksum)) in found.copies {
+            // An earlier incarnation's copies are what this one sends again on purpose. Where its beginning is not known, it
+            // is where positions last went back.
+            let goes_back = copies.last().is_some_and(|(last, _)| *last >= position);
+            if goes_back && self.anchor.is_none() && self.incarnation > FIRST {
+                copies.clear();
+            }
+            if Some(id) > self.anchor {
+                copies.push((position, checksum));
+            }
+        }
+        self.held.extend(copies);
+        self.anchor = found.end.or(self.anchor);
+        (self.in_doubt, self.searches_failed) = (false, 0);
+    }
+
+    /// It is tried again in the next session, but not for ever: a topic that cannot be read may still be written.
+    pub(super) fn read_back_failed(&mut self, why: &str) {
+        self.searches_failed += 1;
+        if self.searches_failed >= SEARCHES_MAX {
+            self.read_back(Found::default());
+        }
+        self.lose(format!("the topic was not read back: {why}").into());
+    }
+
+    /// A receipt: where the entry is stored, or none if it is called a duplicate. One for nothing that waits is passed over.
+    pub(super) fn receipt(&mut self, subject: Subject, stored: Option<MessageId>) {
+        let Some(index) = self.session.find(subject) else { return };
+        let (entry, fate @ Fate::Unknown) = &mut self.session.sends[index] else { return };
+        let Entry { position, bytes, .. } = *entry;
+        let Some(id) = stored else {
+            if self.denied.is_none_or(|(first, _)| position <= first) {
+                self.denied = Some((position, self.session.identity));
+            }
+            if self.session.gate != Gate::Shut {
+                self.lose(format!("the broker calls {position} a duplicate, without proof").into());
+            }
+            return;
+        };
+        *fate = Fate::Stored(id);
+        self.session.stored_bytes = self.session.stored_bytes.max(bytes);
+        self.refused_bytes.take_if(|refused| *refused <= bytes);
+        self.report.receipts.push(Receipt::Published(position));
+        self.advance();
+    }
+
+    /// The broker has not stored the entry of this sequence id, and says why.
+    pub(super) fn refused(&mut self, sequence: u64, message: Arc<str>) {
+        let send = self.session.index(sequence).map(|index| &mut self.session.sends[index]);
+        let Some((entry, fate @ Fate::Unknown)) = send else { return self.lose(message) };
+        *fate = Fate::Refused;
+        let Entry { position, bytes, .. } = *entry;
+        self.refused_bytes = Some(self.refused_bytes.map_or(bytes, |known| known.min(bytes)));
+        self.hold_back(position, message);
+    }
+
+    /// An entry is not for the remote as things are.
+    pub(super) fn hold_back(&mut self, position: Position, message: Arc<str>) {
+        self.fail_with(Receipt::Refused(position, Refusal { message }));
+    }
+
+    /// The session is over. The first reason stays.
+    pub(super) fn lose(&mut self, message: Arc<str>) {
+        if mem::replace(&mut self.session.gate, Gate::Shut) != Gate::Shut {
+            self.report.lost = Some(message);
+        }
+    }
+
+    /// The topic is in another cluster now, whose ids are its own.
+    pub(super) fn migrated(&mut self) {
+        self.anchor = None;
+    }
+
+    pub(super) fn take_report(&mut self) -> Report {
+        mem::take(&mut self.report)
+    }
+
+    /// Whether everything that was offered in this session is held.
+    pub(super) fn is_quiet(&self) -> bool {
+        self.session.sends.is_empty()
+    }
+
+    pub(super) fn has_failed(&self) -> bool {
+        self.session.gate == Gate::Shut
+    }
+
+    fn search(&mut self, confirmed: Option<Position>) -> Search {
+        if self.denied.is_some() && self.watermark.is_none() {
+            // Nothing of this machine's is known to be stored, so it may be a copy of the one before it that is meant.
+            self.anchor = None;
+        }
+        let begins = self.incarnation > FIRST && confirmed.is_none() && self.highest_sent.is_none();
+        if begins { Search::Nowhere } else { Search::Behind { anchor: self.anchor, confirmed } }
+    }
+
+    /// Whether the entry is held. Leaves only what lies behind it.
+    fn take_held(&mut self, entry: &Entry) -> bool {
+        while let Some(first) = self.held.first_entry().filter(|at| *at.key() <= entry.position) {
+            if first.remove_entry() == (entry.position, entry.checksum) {
+                self.denied.take_if(|(at, _)| *at <= entry.position);
+                return true;
+            }
+        }
+        false
+    }
+
+    fn identity_for(&mut self, position: Position) -> Identity {
+        let is_late = !self.held.is_empty();
+        if let Some((_, under)) = self.denied.take_if(|(at, _)| *at <= position) {
+            if let Identity::Repair(past) = under {
+                self.repair = past.saturating_add(1);
+            }
+            // Nothing shows how far the regular name's mark is ahead, so the session keeps away from it.
+            if !is_late || self.session.usual != Identity::Regular {
+                self.session.usual = Identity::Repair(self.repair);
+            }
+        }
+        if is_late { Identity::Repair(self.repair) } else { self.session.usual }
+    }
+
+    fn send(&mut self, entry: Entry) -> u64 {
+        if !self.held.is_empty() {
+            self.late.insert(entry.position);
+        }
+        // A topic's limit is not told. It lies above what was stored, and is suspected a quarter above that, or right there
+        // after a refusal. So the first entry of a session goes alone as well.
+        let stored = self.session.stored_bytes;
+        let trusted = if self.refused_bytes.is_some() { stored } else { stored + stored / 4 };
+        if entry.bytes > trusted || entry.kind == Kind::Chunk || self.order == Order::Strict {
+            self.session.gate = Gate::UntilAnswered;
+        }
+        self.highest_sent = self.highest_sent.max(Some(entry.position));
+        self.session.sends.push_back((entry, Fate::Unknown));
+        self.session.first_sequence + self.session.sends.len() as u64 - 1
+    }
+
+    /// Moves the watermark over what is held without a hole.
+    fn advance(&mut self) {
+        let is_held =
+            |(_, fate): &mut (Entry, Fate)| matches!(fate, Fate::Stored(_) | Fate::HeldBefore);
+        while let Some((entry, fate)) = self.session.sends.pop_front_if(is_held) {
+            let Entry { position, source_checksum: checksum, .. } = entry;
+            self.session.first_sequence += 1;
+            self.watermark = Some(Watermark { incarnation: self.incarnation, position, checksum });
+            if let Fate::Stored(id) = fate {
+                self.anchor = Some(id);
+            }
+            if self.late.remove(&position) {
+                self.overtaken += 1;
+            } else if fate == Fate::HeldBefore {
+                self.report.out_of_order += mem::take(&mut self.overtaken);
+            } else {
+                self.overtaken = 0;
+            }
+        }
+        if self.is_quiet() {
+            self.session.sends.shrink_to(SENDS_KEPT);
+            if self.session.gate == Gate::UntilAnswered {
+                self.session.gate = Gate::Open;
+            }
+        }
+    }
+
+    fn fail_with(&mut self, receipt: Receipt) {
+        if mem::replace(&mut self.session.gate, Gate::Shut) != Gate::Shut {
+            self.report.receipts.push(receipt);
+        }
+    }
+}
+
+impl Session {
+    fn index(&self, sequence: u64) -> Option<usize> {
+        let index = usize::try_from(sequence.checked_sub(self.first_sequence)?).ok()?;
+        (index < self.sends.len()).then_some(index)
+    }
+
+    fn find(&self, subject: Subject) -> Option<usize> {
+        match subject {
+            Subject::Entry(at) if self.sends.front()?.0.position == at => Some(0),
+            Subject::Entry(at) => self.sends.binary_search_by_key(&at, |(e, _)| e.position).ok(),
+            Subject::Marker { sequence } => {
+                self.index(sequence).filter(|index| self.sends[*index].0.kind == Kind::Marker)
+            }
+        }
+    }
+}
+
+/// The incarnation before which nothing was sent.
+pub(super) const FIRST: Incarnation = Incarnation(1);
+const SEARCHES_MAX: u32 = 5;
+/// Places that a session keeps while nothing is on its way.
+const SENDS_KEPT: usize = 16;
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,199 @@
+//! An unmodified cluster of Apache Pulsar, 4.0.4 or later, as a remote.
+//!
+//! Entries arrive as Pulsar's own replicator would have sent them. An entry is confirmed when a broker has said where it is
+//! stored, or when it was read back from the topic; a broker's word that it is a duplicate is never enough. The role needs
+//! the permission to produce, and the permission to consume for entries not to arrive twice after a lost link.
+//!
+//! ```no_run
+//! use std::sync::Arc;
+//!
+//! use georepl_cursor::{ManagedCursor, ManagedLedger, StartAt};
+//! use georepl_replicator::pulsar::{PulsarConfig, PulsarRemote, Secret};
+//! use georepl_replicator::{Replicator, ReplicatorConfig};
+//!
+//! # async fn replicate(orders: ManagedLedger) -> Result<(), Box<dyn std::error::Error>> {
+//! let mut config = PulsarConfig::new("pulsar://pulsar.east.example:6650");
+//! config.cluster = Some("east".into());
+//! config.token = Some(Secret::File("/etc/georepl/token".into()));
+//! let east = Arc::new(PulsarRemote::connect(config).await?);
+//!
+//! let cursor = ManagedCursor::open(&orders, "pulsar.repl.east", StartAt::Earliest).await?;
+//! let config = ReplicatorConfig::new("west", "east", "persistent://public/default/orders");
+//! let replicator = Replicator::new(config, cursor, east).await?;
+//! replicator.start();
+//! replicator.drained().await?;
+//! # Ok(())
+//! # }
+//! ```
+
+pub mod wire;
+
+mod error;
+
+mod address;
+mod machine;
+mod schema;
+
+mod config;
+
+mod admin;
+mod connection;
+
+mod cluster;
+mod producer;
+mod reader;
+
+mod check;
+mod read_back;
+
+mod session;
+
+use std::collections::HashMap;
+use std::fmt;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use parking_lot::Mutex;
+use tokio::sync::{OnceCell, watch};
+
+pub use self::address::partition_of;
+use self::admin::Admin;
+pub use self::check::{Aspect, Finding, Grade, Needs};
+use self::cluster::{Cluster, partitions};
+pub use self::config::{PulsarConfig, Secret, Tls};
+use self::connection::Connection;
+pub use self::error::{PulsarError, Remedy};
+pub use self::machine::Order;
+pub use self::reader::Reader;
+pub use self::schema::{EmbeddedSchemas, SchemaError, SchemaSource};
+use self::session::{Lane, Session};
+pub use self::wire::{MessageId, Schema};
+use super::{OpenedSession, Opening, RemoteProducer, SessionEvents};
+use crate::session::{OpenError, SessionId, Source};
+
+/// A cluster of Apache Pulsar. One serves any number of topics, on one connection for each broker.
+///
+/// All its calls are cancel-safe, and need a runtime with I/O and time.
+pub struct PulsarRemote {
+    cluster: Arc<Cluster>,
+    name: OnceCell<Arc<str>>,
+    /// One for each topic that was ever replicated.
+    sources: Mutex<HashMap<Source, Sessions>>,
+}
+
+struct Sessions {
+    newest: SessionId,
+    /// Every session that is open or being opened listens, and ends when it is told.
+    supersede: watch::Sender<()>,
+    lane: Arc<tokio::sync::Mutex<Lane>>,
+}
+
+impl PulsarRemote {
+    /// Connects and logs in. Later connections are made as they are needed.
+    ///
+    /// # Errors
+    /// [`PulsarError`].
+    pub async fn connect(config: PulsarConfig) -> Result<Self, PulsarError> {
+        let remote = Self::new(config)?;
+        remote.entrance().await?;
+        Ok(remote)
+    }
+
+    /// As [`PulsarRemote::connect`], for who must start while the cluster is down: its replicators say so and try again.
+    ///
+    /// # Errors
+    /// [`PulsarError::Config`].
+    pub fn new(config: PulsarConfig) -> Result<Self, PulsarError> {
+        let name = OnceCell::new_with(config.cluster.clone());
+        Ok(Self { cluster: Arc::new(Cluster::new(config)?), name, sources: Mutex::default() })
+    }
+
+    /// The cluster's name. Unless it is configured it is asked for once, by making a producer of `topic`, which a broker may
+    /// create for that.
+    ///
+    /// # Errors
+    /// [`PulsarError`].
+    pub async fn name(&self, topic: &str) -> Result<Arc<str>, PulsarError> {
+        let ask = async || Ok(producer::probe(&self.broker(topic).await?, topic).await?.0);
+        self.name.get_or_try_init(|| Box::pin(ask())).await.cloned()
+    }
+
+    /// Creates a topic with so many partitions, 0 for none, through the admin API; unless it is there, with however many.
+    ///
+    /// # Errors
+    /// [`PulsarError`].
+    pub async fn create_topic(&self, topic: &str, count: u32) -> Result<(), PulsarError> {
+        let (admin, entrance) = (Admin::of(&self.cluster.config)?, self.entrance().await?);
+        if partitions(&entrance, topic).await?.is_some() {
+            return Ok(());
+        }
+        let Err(refused) = admin.create(topic, count).await else { return Ok(()) };
+        // Somebody else may have been faster.
+        partitions(&entrance, topic).await?.map(drop).ok_or(refused)
+    }
+
+    /// What would fail if these topics were replicated. It sends no message, and creates no topic and no schema.
+    pub async fn check(&self, topics: &[Needs]) -> Vec<Finding> {
+        check::run(&self.cluster, topics).await
+    }
+
+    /// Reads a topic from its beginning.
+    ///
+    /// # Errors
+    /// [`PulsarError`].
+    pub async fn reader(&self, topic: &str) -> Result<Reader, PulsarError> {
+        Reader::open(&self.broker(topic).await?, topic, MessageId::NONE).await
+    }
+
+    async fn entrance(&self) -> Result<Arc<Connection>, PulsarError> {
+        self.cluster.entrance(&self.cluster.service).await
+    }
+
+    async fn broker(&self, topic: &str) -> Result<Arc<Connection>, PulsarError> {
+        self.cluster.broker(&self.cluster.service, topic).await
+    }
+
+    /// Ends the older sessions of a source, and returns what they will leave.
+    fn supersede(
+        &self,
+        opening: &Opening,
+    ) -> Result<(Arc<tokio::sync::Mutex<Lane>>, watch::Receiver<()>), OpenError> {
+        let mut sources = self.sources.lock();
+        let sessions = sources.entry(opening.source.clone()).or_insert_with(|| Sessions {
+            newest: opening.session,
+            supersede: watch::Sender::new(()),
+            lane: Arc::new(Lane::new(&self.cluster, opening.clone()).into()),
+        });
+        if opening.session < sessions.newest {
+            return Err(OpenError::LaterOwner { asked: opening.session, newest: sessions.newest });
+        }
+        sessions.newest = opening.session;
+        sessions.supersede.send_replace(());
+        Ok((sessions.lane.clone(), sessions.supersede.subscribe()))
+    }
+}
+
+#[async_trait]
+impl RemoteProducer for PulsarRemote {
+    async fn open(
+        &self,
+        opening: Opening,
+        events: SessionEvents,
+    ) -> Result<OpenedSession, OpenError> {
+        let (lane, superseded) = self.supersede(&opening)?;
+        let mut lane = lane.lock_owned().await;
+        let name = self.name(&opening.source.topic).await?;
+        lane.hand_to(&self.cluster, opening);
+        Ok(Session::open(self.cluster.clone(), &name, lane, superseded, events).await?)
+    }
+
+    fn keeps_watermark(&self) -> bool {
+        false
+    }
+}
+
+impl fmt::Debug for PulsarRemote {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PulsarRemote").field("config", &self.cluster.config).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,101 @@
+//! Where the schemas of a source's messages come from.
+
+use std::fmt;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use georepl_cursor::key_name;
+use georepl_storage::{Expected, MetadataError, MetadataStore};
+use prost::Message;
+
+use super::address::root;
+use super::wire::Schema;
+
+/// The schema registry of the source cluster.
+#[async_trait]
+pub trait SchemaSource: fmt::Debug + Send + Sync {
+    /// The schema that messages of `topic` mean by `version`, if there is one. It is asked for once in a session, and the
+    /// call may be dropped.
+    ///
+    /// # Errors
+    /// [`SchemaError`], if that cannot be told now. It is asked again in the next session.
+    async fn schema(&self, topic: &str, version: &[u8]) -> Result<Option<Schema>, SchemaError>;
+}
+
+/// A schema could not be read or stored.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the schemas of {topic} at the source: {reason}")]
+pub struct SchemaError {
+    /// Whose.
+    pub topic: String,
+    /// What is wrong.
+    pub reason: String,
+}
+
+/// Schemas in the metadata store of a region. Versions are as Pulsar's: eight bytes, counted from 0, and shared by the
+/// partitions of a topic. Whether one schema may follow another is the remote's to say.
+#[derive(Clone)]
+pub struct EmbeddedSchemas {
+    store: Arc<dyn MetadataStore>,
+}
+
+impl EmbeddedSchemas {
+    /// Those that are in `store`.
+    pub fn new(store: Arc<dyn MetadataStore>) -> Self {
+        Self { store }
+    }
+
+    /// The version by which messages name `schema`; the next one, durably, if the topic does not have it yet.
+    ///
+    /// # Errors
+    /// [`SchemaError`]. Then, and after a dropped call, it may be stored or not: call again.
+    pub async fn register(&self, topic: &str, schema: &Schema) -> Result<Bytes, SchemaError> {
+        let mut version = 0;
+        loop {
+            match self.get(topic, version).await? {
+                Some(known) if known == *schema => break,
+                Some(_) => version += 1,
+                None => {
+                    let (key, value) = (key(topic, version)?, schema.encode_to_vec().into());
+                    match self.store.put(&key, value, Expected::Absent).await {
+                        Ok(_) => break,
+                        Err(MetadataError::VersionConflict { .. }) => {}
+                        Err(error) => return Err(failed(topic, error)),
+                    }
+                }
+            }
+        }
+        Ok(Bytes::copy_from_slice(&version.to_be_bytes()))
+    }
+
+    async fn get(&self, topic: &str, version: u64) -> Result<Option<Schema>, SchemaError> {
+        let stored = self.store.get(&key(topic, version)?).await;
+        let stored = stored.map_err(|error| failed(topic, error))?;
+        let schema = stored.map(|stored| Schema::decode(stored.value)).transpose();
+        schema.map_err(|error| failed(topic, error))
+    }
+}
+
+#[async_trait]
+impl SchemaSource for EmbeddedSchemas {
+    async fn schema(&self, topic: &str, version: &[u8]) -> Result<Option<Schema>, SchemaError> {
+        let Ok(version) = version.try_into() else { return Ok(None) };
+        self.get(topic, u64::from_be_bytes(version)).await
+    }
+}
+
+impl fmt::Debug for EmbeddedSchemas {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("EmbeddedSchemas(..)")
+    }
+}
+
+fn key(topic: &str, version: u64) -> Result<String, SchemaError> {
+    let name = key_name(root(topic)).map_err(|error| failed(topic, error))?;
+    Ok(format!("schemas/{name}/{version}"))
+}
+
+fn failed(topic: &str, reason: impl ToString) -> SchemaError {
+    SchemaError { topic: topic.to_owned(), reason: reason.to_string() }
+}

@@ -1,0 +1,41 @@
+//! `check`: what would fail at a cluster of Apache Pulsar.
+
+use georepl::Absent;
+use georepl::replicator::pulsar::{Aspect, Finding, Grade, Needs, PulsarRemote};
+use serde::Deserialize;
+
+use super::talk::{Talk, ask};
+use super::{Found, show, shown};
+use crate::cli::CheckArgs;
+use crate::exit::{Exit, Failure};
+use crate::interrupt::Interrupt;
+use crate::service::PATIENCE;
+use crate::service::words::Command;
+
+pub(super) async fn run(args: CheckArgs, mut interrupt: Interrupt) -> Result<Found, Failure> {
+    let CheckArgs { from, to, topics, output } = args;
+    let report = match from {
+        // By the process that would replicate, with its environment and its way to the cluster.
+        Some(from) => {
+            let command = Command::Check { to: to.clone().absolute(), topics };
+            let talk = async |talk: &mut Talk| talk.report().await;
+            ask(&from, Absent::Refuse, PATIENCE, command, interrupt, talk).await?
+        }
+        None => {
+            let remote = PulsarRemote::new(to.config()?)?;
+            let needs: Vec<_> =
+                topics.into_iter().map(|topic| Needs { topic, ..Needs::default() }).collect();
+            tokio::select! {
+                findings = remote.check(&needs) => serde_json::to_value(findings).map_err(Failure::failed)?,
+                () = interrupt.wait() => return Err(Failure::failed("interrupted before the report was complete")),
+            }
+        }
+    };
+    let found = shown(&report, &output, |out, findings: &Vec<_>| show::findings(out, findings))?;
+    match Vec::deserialize(report).map_err(Failure::failed)?[..] {
+        [Finding { aspect: Aspect::Connection, grade: Grade::Failed, .. }] => {
+            Err(Failure::new(Exit::Unreachable, format!("{} is not reached", to.url())))
+        }
+        _ => Ok(found),
+    }
+}

@@ -1,0 +1,229 @@
+//! Where topics are replicated to: a region, or a cluster of Apache Pulsar.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::fmt;
+use std::path::PathBuf;
+use std::str::FromStr;
+
+use georepl::replicator::ReplicatorConfig;
+use georepl::replicator::pulsar::{Order, PulsarConfig, PulsarError, Secret, Tls};
+use serde::{Deserialize, Serialize};
+
+use super::{Location, Malformed, has_scheme};
+use crate::exit::{Exit, Failure};
+use crate::reference::Reference;
+
+/// The place of a remote, as people write it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged)]
+pub(crate) enum Remote {
+    Pulsar(Pulsar),
+    Region(Location),
+}
+
+/// Such as `pulsar+ssl://host:6651?ca=file:ca.pem&token=env:TOKEN#east`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub(crate) struct Pulsar {
+    url: String,
+    /// By the names in [`SECRETS`]. They are fetched by whichever process connects.
+    secrets: BTreeMap<&'static str, Reference>,
+    admin: Option<String>,
+    order: Order,
+    name: Option<String>,
+}
+
+impl Remote {
+    pub(crate) fn read(text: OsString) -> Result<Self, Malformed> {
+        match text.to_str().filter(|text| has_scheme(text, "pulsar")) {
+            Some(text) => text.parse().map(Self::Pulsar),
+            None => PathBuf::from(text).try_into().map(Self::Region),
+        }
+    }
+
+    /// The same place for people who are elsewhere.
+    pub(crate) fn absolute(self) -> Self {
+        match self {
+            Self::Pulsar(pulsar) => Self::Pulsar(pulsar.absolute()),
+            Self::Region(location) => Self::Region(location.absolute()),
+        }
+    }
+}
+
+impl Pulsar {
+    /// What the cluster is called, if that was said.
+    pub(crate) fn name(&self) -> Option<&str> {
+        self.name.as_deref()
+    }
+
+    pub(crate) fn url(&self) -> &str {
+        &self.url
+    }
+
+    pub(crate) fn has_admin(&self) -> bool {
+        self.admin.is_some()
+    }
+
+    pub(crate) fn absolute(self) -> Self {
+        let secrets = self.secrets.into_iter().map(|(name, place)| (name, place.absolute()));
+        Self { secrets: secrets.collect(), ..self }
+    }
+
+    pub(crate) fn config(&self) -> Result<PulsarConfig, Failure> {
+        let secret = |name: &str| {
+            let Some(place) = self.secrets.get(name) else { return Ok(None) };
+            let text = place.fetch(name)?;
+            Ok::<_, Failure>(Some(match place {
+                Reference::File(path) => Secret::File(path.clone()),
+                Reference::Environment(_) => Secret::Text(text.into()),
+            }))
+        };
+        let identity = secret(CERT)?.zip(secret(KEY)?);
+        let config = PulsarConfig {
+            admin_url: self.admin.clone(),
+            cluster: self.name().map(Into::into),
+            token: secret(TOKEN)?,
+            tls: secret(CA)?.map(|authorities| Tls { authorities, identity }),
+            order: self.order,
+            ..PulsarConfig::new(&self.url)
+        };
+        config.validate()?;
+        Ok(config)
+    }
+
+    /// An error has no value in it, which may be a secret.
+    fn set(&mut self, option: &str) -> Result<(), String> {
+        match option.split_once('=').unwrap_or((option, "")) {
+            ("admin", url) => self.admin = Some(url.to_owned()),
+            ("order", "strict") => self.order = Order::Strict,
+            ("order", "pipelined") => self.order = Order::Pipelined,
+            ("order", _) => return Err("order in the address is strict or pipelined".into()),
+            (name, place) => {
+                let name = SECRETS.into_iter().find(|known| *known == name).ok_or(
+                    "an address of Pulsar has no option of this name behind its `?`; \
+                     write token, ca, cert, key, admin or order",
+                )?;
+                let place = place.parse().map_err(|why| format!("{name} in the address: {why}"))?;
+                if self.secrets.insert(name, place).is_some() {
+                    return Err(format!("{name} is twice in the address"));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn check(&self) -> Result<(), String> {
+        let has = |name| self.secrets.contains_key(name);
+        if !has_scheme(&self.url, "pulsar") {
+            return Err("write pulsar://host:6650 or pulsar+ssl://host:6651".into());
+        }
+        if has(CERT) != has(KEY) {
+            return Err(format!("{CERT} and {KEY} in the address need each other"));
+        }
+        if !has(CA) && (has(CERT) || self.url.starts_with("pulsar+ssl:")) {
+            return Err(format!("TLS needs ?{CA}=file:PATH, with those who vouch for the brokers"));
+        }
+        let Some(name) = self.name() else { return Ok(()) };
+        let named = ReplicatorConfig::new(name, name, "topic").validate();
+        named.map_err(|_| format!("{name:?} behind the `#` is no name of a cluster"))
+    }
+}
+
+impl FromStr for Pulsar {
+    type Err = Malformed;
+
+    fn from_str(text: &str) -> Result<Self, Malformed> {
+        let (text, name) = text.split_once('#').map_or((text, None), |(a, b)| (a, Some(b.into())));
+        let (url, options) = text.split_once('?').unwrap_or((text, ""));
+        let (secrets, order) = Default::default();
+        let mut pulsar = Self { url: url.to_owned(), secrets, admin: None, order, name };
+        options
+            .split_terminator('&')
+            .try_for_each(|option| pulsar.set(option))
+            .map_err(Malformed)?;
+        pulsar.check().map_err(Malformed)?;
+        Ok(pulsar)
+    }
+}
+
+impl fmt::Display for Pulsar {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.url)?;
+        let secrets = self.secrets.iter().map(|(name, place)| format!("{name}={place}"));
+        let admin = self.admin.iter().map(|url| format!("admin={url}"));
+        let order = (self.order == Order::Strict).then(|| "order=strict".to_owned());
+        for (index, option) in secrets.chain(admin).chain(order).enumerate() {
+            write!(f, "{}{option}", if index == 0 { '?' } else { '&' })?;
+        }
+        self.name.iter().try_for_each(|name| write!(f, "#{name}"))
+    }
+}
+
+impl TryFrom<String> for Pulsar {
+    type Error = Malformed;
+
+    fn try_from(text: String) -> Result<Self, Malformed> {
+        text.parse()
+    }
+}
+
+impl From<Pulsar> for String {
+    fn from(pulsar: Pulsar) -> Self {
+        pulsar.to_string()
+    }
+}
+
+impl From<PulsarError> for Failure {
+    fn from(error: PulsarError) -> Self {
+        match error {
+            PulsarError::Config(_) => Self::new(Exit::Usage, error),
+            PulsarError::Link { .. } => Self::new(Exit::Unreachable, format!("Pulsar at {error}")),
+            PulsarError::Server { .. } => Self::failed(format!("Pulsar says: {error}")),
+            PulsarError::Tls { .. } | PulsarError::Unfit(_) => Self::failed(error),
+        }
+    }
+}
+
+const TOKEN: &str = "token";
+const CA: &str = "ca";
+const CERT: &str = "cert";
+const KEY: &str = "key";
+const SECRETS: [&str; 4] = [TOKEN, CA, CERT, KEY];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn remote_in_a_request_is_the_text_that_was_written() {
+        for text in [
+            "/data/east",
+            "zk://a:2181/ledgers#east",
+            "pulsar://a:6650,b:6650",
+            "pulsar+ssl://a?ca=file:/ca&cert=env:C&key=env:K&token=file:/t&admin=https://a:8443&order=strict#east",
+        ] {
+            let remote = Remote::read(text.into()).unwrap();
+            assert_eq!(matches!(remote, Remote::Pulsar(_)), text.starts_with("pulsar"));
+            let sent = serde_json::to_string(&remote).unwrap();
+            assert_eq!(sent, format!("{text:?}"));
+            assert_eq!(serde_json::from_str::<Remote>(&sent).unwrap(), remote);
+        }
+    }
+
+    #[test]
+    fn what_cannot_be_meant_is_refused_and_no_secret_repeated() {
+        for (text, because) in [
+            ("pulsar://a?token=s3cret", "token in the address: write file:PATH or env:NAME"),
+            ("pulsar://a?s3cret", "no option of this name"),
+            ("pulsar://a?token=env:A&token=env:B", "twice"),
+            ("pulsar://a?order=s3cret", "strict or pipelined"),
+            ("pulsar+ssl://a", "TLS needs ?ca="),
+            ("pulsar+ssl://a?ca=env:A&key=env:K", "need each other"),
+            ("pulsar://a#", "no name of a cluster"),
+        ] {
+            let refused = Remote::read(text.into()).unwrap_err().to_string();
+            assert!(refused.contains(because) && !refused.contains("s3cret"), "{text}: {refused}");
+        }
+    }
+}
