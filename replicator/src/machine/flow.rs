@@ -119,13 +119,13 @@ pub(super) struct Flow<E> {
     read_retry: Option<Retry>,
     /// Failed reads since the last that brought entries.
     read_failures: u32,
+    pace: Pace,
     refused: Option<RefusedHead>,
     pub(super) releasing: Releasing<E>,
     awaited: Option<Awaited>,
     /// Why the remote takes no more, by its own words, until it does or the link has failed.
     not_writable: Option<Arc<str>>,
     pub(super) stop_at: Option<Time>,
-    pace: Pace,
 }
 
 /// Coming and going.
@@ -144,12 +144,12 @@ impl<E> Flow<E> {
             read_due: None,
             read_retry: None,
             read_failures: 0,
+            pace: Pace::default(),
             refused: None,
             releasing: Releasing::Nothing,
             awaited: None,
             not_writable: None,
             stop_at: None,
-            pace: Pace::default(),
         }
     }
 
