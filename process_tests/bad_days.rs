@@ -130,6 +130,33 @@ fn full_disk_fails_publishers_and_has_space_again() {
     assert!(before.starts_with(&text(&long_lines(0..100))), "what was answered is there");
 }
 
+#[test]
+fn full_disk_is_emptied_by_deleting_a_topic() {
+    let site = Site::new();
+    fs::write(site.beside("input"), text(&long_lines(0..20_000))).expect("there is room");
+    fs::create_dir(site.beside("disk")).expect("there is room");
+    // On standard output: the KiB in use on the full disk and after the deletion, and the topic that was kept.
+    let script = r#"
+        cd "$1" && mount -t tmpfs -o size=48m none disk || exit 99
+        echo before | "$0" publish --region disk/west kept >&2 || exit 99
+        "$0" publish --region disk/west orders --input input >&2 && exit 99
+        du -sk disk | cut -f1
+        "$0" topic delete --region disk/west orders --yes >&2 || exit 1
+        du -sk disk | cut -f1
+        echo after | "$0" publish --region disk/west kept >&2 && "$0" consume --region disk/west kept
+    "#;
+    let Some(output) = with_mounts(script, &[site.beside("").to_str().expect("UTF-8")]) else {
+        return cannot_be_made("this machine lets nobody mount a small file system");
+    };
+    let told = stdout(&output);
+    let [full, emptied, "before", "after"] = told.lines().collect::<Vec<_>>()[..] else {
+        panic!("{output:?}")
+    };
+    let [full, emptied] = [full, emptied].map(|kib| kib.parse::<u64>().expect("a number") >> 10);
+    println!("{full} MiB, and {emptied} MiB after the deletion");
+    assert!(full > 32 && emptied < 8, "{output:?}");
+}
+
 /// Runs the binary as somebody who is nobody here. As root it is another user; else it is oneself.
 fn as_nobody(site: &Site, args: &[&str]) -> Option<Command> {
     let id = Command::new("id").arg("-u").output().expect("there is an id");

@@ -167,7 +167,7 @@ impl Region {
         // What an earlier process has deleted.
         deleted.notify_one();
         let store = Arc::new(Watched::new(store, deleted.clone()));
-        let attendance = if missing.is_empty() { Attendance::All } else { Attendance::Some };
+        let attendance = Attendance::without(&missing);
         let bookies = Arc::new(bookies);
         let transport = Arc::new(FaultTransport::new(bookies.transport()));
         let registry = bookies.registry();
@@ -377,6 +377,16 @@ impl Region {
         topic.ledger().set_retention(retention).await?;
         note_time(&self.aging, aged_after(retention));
         topic.ledger().trim().await.map(drop)
+    }
+
+    /// Waits until the region's own bookies have dropped what was deleted so far. They do that by themselves while the region
+    /// is open, so this is for who closes it next. What fails is logged, and tried again later. Cancel-safe.
+    pub async fn return_space(&self) {
+        let Some(own) = &self.own else { return };
+        let attendance = Attendance::without(&self.missing);
+        if let Err(error) = garbage::collect(&own.bookies, attendance, &*own.store).await {
+            tracing::warn!("deleted ledgers are dropped later: {error}");
+        }
     }
 
     /// Closes every topic: its appends are decided, its end is recorded, and what its cursors acknowledged is stored.

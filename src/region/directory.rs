@@ -208,6 +208,10 @@ impl Disk for HeldDisk {
         self.files.locate(name)
     }
 
+    fn free_bytes(&self) -> Option<u64> {
+        self.files.free_bytes()
+    }
+
     fn misplaced(&self, name: &str) -> Option<PathBuf> {
         self.files.misplaced(name).or_else(|| {
             self.gone().map(|gone| match gone {

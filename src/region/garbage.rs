@@ -20,7 +20,7 @@ use georepl_storage::{
 };
 use tokio::sync::Notify;
 
-use super::Bookies;
+use super::{Bookies, MissingBookie};
 
 /// Why what was deleted may still be on the bookies. It is tried again after a pause, and at the next opening.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -38,6 +38,12 @@ pub(super) enum Error {
 pub(super) enum Attendance {
     All,
     Some,
+}
+
+impl Attendance {
+    pub(super) fn without(missing: &[MissingBookie]) -> Self {
+        if missing.is_empty() { Self::All } else { Self::Some }
+    }
 }
 
 /// Lets the bookies drop what was deleted. Says how many ledgers that were.

@@ -155,6 +155,7 @@ pub(super) async fn all_internal(
 pub(super) async fn trim(host: &Arc<Host>, name: String) -> Result<Changed, Failure> {
     let topic = host.topic(&name).await?;
     let ledgers = topic.ledger().trim().await.map_err(Failure::failed)?;
+    host.region.return_space().await;
     Ok(Changed { topic: name, what: format!("deleted {ledgers} ledgers that nobody needs") })
 }
 
@@ -187,6 +188,7 @@ pub(super) async fn retain(
             guard(consent, || format!("{entries} entries of {name} would be deleted"))?;
         }
         host.region.set_retention(&topic, retention).await.map_err(Failure::failed)?;
+        host.region.return_space().await;
     }
     Ok(Retained {
         topic: name,
@@ -229,6 +231,7 @@ pub(super) async fn delete(
             })?;
             let _claim = host.lanes.claim_all(&name)?;
             host.region.delete_unopened_topic(&name).await.map_err(Failure::failed)?;
+            host.region.return_space().await;
             let what = "deleted as it was, for it does not open".to_owned();
             return Ok(Changed { topic: name, what });
         }
@@ -237,6 +240,7 @@ pub(super) async fn delete(
     guard(consent, || format!("{name} has {entries} entries, which would be lost"))?;
     let _claim = host.lanes.claim_all(&name)?;
     host.region.delete_topic(&topic).await.map_err(Failure::failed)?;
+    host.region.return_space().await;
     Ok(Changed { topic: name, what: format!("deleted with {entries} entries") })
 }
 

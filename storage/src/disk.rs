@@ -43,6 +43,11 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// What is no longer where it was when the file of this name was opened, and without which nobody who comes later
     /// finds what is in the file: itself as a rule, removed or with another in its place. None if all is in its place.
     fn misplaced(&self, name: &str) -> Option<PathBuf>;
+
+    /// How many bytes all files together may still grow by; none if that is not known.
+    fn free_bytes(&self) -> Option<u64> {
+        None
+    }
 }
 
 /// Whether a file may be made when it is opened.
@@ -105,5 +110,11 @@ impl Disk for DirectoryDisk {
         let opened = self.opened.lock().get(name).copied()?;
         let path = self.locate(name);
         (FileId::at(&path) != Some(opened)).then_some(path)
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        // A file system without a size, such as ramfs, has no free blocks either.
+        let space = rustix::fs::statvfs(&self.directory).ok().filter(|space| space.f_blocks > 0)?;
+        Some(space.f_bavail.saturating_mul(space.f_frsize))
     }
 }

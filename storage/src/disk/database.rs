@@ -180,6 +180,24 @@ impl DatabaseFile {
         })
     }
 
+    /// See [`Disk::free_bytes`].
+    pub(crate) fn free_bytes(&self) -> Option<u64> {
+        self.disk.free_bytes()
+    }
+
+    /// Moves what the file holds to its beginning and cuts the rest off. Nothing is read meanwhile. Blocks for as long as it
+    /// takes to go over all that it holds.
+    pub(crate) fn compact(&self) -> Result<(), FileError> {
+        let mut slot = self.slot.write();
+        let opening = slot.opening;
+        let Access::Open(database) = &mut slot.access else { return Ok(()) };
+        let compacted = guarded(|| Ok(database.compact()?));
+        drop(slot);
+        compacted.map_err(|error| self.on_failure(opening, &error))?;
+        // Its commits leave out what lets the file be opened after a crash without a repair.
+        self.change(|_| Ok(((), Changed::Something)))
+    }
+
     /// Closes the file for good. Blocks.
     pub(crate) fn close(&self) {
         let closed = Access::Closed { error: self.failed("it was closed"), retry_at: None };

@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 
 use super::ANSWER_BYTES_MAX;
 use super::serving::{Ask, Bookie, Standing, Stop};
-use super::tables::{self, Snapshot, Turn};
+use super::tables::{Snapshot, Turn};
 use crate::bookie::lac_waits::{LacWait, LacWaits};
 use crate::bookie::rules::Mode;
 use crate::disk::{Door, FileError, Patience};
@@ -59,6 +59,8 @@ struct Writer<'b> {
     bookie: &'b Bookie,
     waits: LacWaits,
     deletions: VecDeque<Deletion>,
+    /// Of entries that were deleted since it last looked whether the file can shrink.
+    freed_bytes: u64,
 }
 
 impl Drop for Writer<'_> {
@@ -74,7 +76,7 @@ impl Bookie {
     /// Makes changes until the queue is closed and everything that was taken is done, but for deletions.
     pub(super) fn make_changes(&self) {
         let (waits, deletions) = (LacWaits::default(), VecDeque::new());
-        let mut writer = Writer { bookie: self, waits, deletions };
+        let mut writer = Writer { bookie: self, waits, deletions, freed_bytes: 0 };
         let mut changes = Vec::new();
         loop {
             let idle = writer.deletions.is_empty();
@@ -95,7 +97,7 @@ impl Bookie {
                 self.serve_some(&mut asks, &mut writer.waits);
             }
             if door == Door::Open {
-                self.delete_some(&mut writer.deletions, &mut writer.waits);
+                self.delete_some(&mut writer);
             }
         }
     }
@@ -139,7 +141,10 @@ impl Bookie {
             Standing::Serving(mode) => mode,
             Standing::Failed | Standing::Ended => Mode::Writable,
         };
-        let mut committed = self.try_commit(asks, mode);
+        let mut committed = match mode {
+            Mode::Writable => self.with_room(asks).and_then(|asks| self.try_commit(asks, mode)),
+            Mode::ReadOnly => self.try_commit(asks, mode),
+        };
         if mode == Mode::Writable && matches!(committed, Err(FileError::Full { .. })) {
             // Fences and recoveries may still fit, all the more as a read-only bookie may use its reserve.
             let [writable, read_only] = [Mode::Writable, Mode::ReadOnly].map(Standing::Serving);
@@ -237,11 +242,12 @@ impl Bookie {
     }
 
     /// Goes on with the oldest deletion, for one commit.
-    fn delete_some(&self, deletions: &mut VecDeque<Deletion>, waits: &mut LacWaits) {
+    fn delete_some(&self, writer: &mut Writer<'_>) {
+        let Writer { deletions, waits, freed_bytes, .. } = writer;
         let Some(mut deletion) = deletions.pop_front() else {
             return;
         };
-        let gone = match self.settle(self.delete(&deletion.doomed)) {
+        let gone = match self.settle(self.delete(&deletion.doomed, freed_bytes)) {
             Ok(gone) => gone,
             Err(error) => {
                 // Who asked may have lost interest.
@@ -258,6 +264,7 @@ impl Bookie {
             deletions.push_front(deletion);
             return;
         }
+        self.return_space(freed_bytes);
         if *self.standing.lock() == Standing::Serving(Mode::ReadOnly) {
             self.look_for_space();
         }
@@ -265,7 +272,11 @@ impl Bookie {
     }
 
     /// Deletes what one commit may. Returns how many of the ledgers are gone.
-    fn delete(&self, doomed: &VecDeque<LedgerId>) -> Result<usize, FileError> {
+    fn delete(
+        &self,
+        doomed: &VecDeque<LedgerId>,
+        freed_bytes: &mut u64,
+    ) -> Result<usize, FileError> {
         if doomed.is_empty() {
             return Ok(0);
         }
@@ -273,7 +284,7 @@ impl Bookie {
             let mut turn = Turn::open(transaction, Mode::ReadOnly)?;
             let (mut gone, mut left) = (0, DELETED_PER_COMMIT_MAX);
             for ledger in doomed {
-                let deleted = turn.delete(*ledger, left)?;
+                let deleted = turn.delete(*ledger, left, freed_bytes)?;
                 if deleted == left {
                     break;
                 }
@@ -286,22 +297,6 @@ impl Bookie {
             }
             Ok((gone, turn.finish()?))
         })
-    }
-
-    /// Makes the bookie writable again if it finds that there is space.
-    fn look_for_space(&self) {
-        self.file.limit(self.limit(Mode::Writable));
-        let found = self.file.change(tables::take_space);
-        match found.and_then(|()| self.file.change(tables::free_space)) {
-            Ok(()) => {
-                let [writable, read_only] = [Mode::Writable, Mode::ReadOnly].map(Standing::Serving);
-                self.change_standing(read_only, writable);
-            }
-            Err(error) => {
-                self.file.limit(self.limit(Mode::ReadOnly));
-                tracing::warn!(bookie = %self.id, %error, "the bookie stays read-only");
-            }
-        }
     }
 }
 

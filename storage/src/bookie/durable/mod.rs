@@ -16,6 +16,7 @@ mod held;
 mod open;
 mod reads;
 mod serving;
+mod space;
 mod tables;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -18,8 +18,8 @@ use crate::transport::{
 };
 
 /// What a bookie may use beyond [`DurableConfig::bytes_max`] once it is read-only because of it: fences, recoveries and
-/// deletions need a few pages each.
-const RESERVE_BYTES: u64 = 8 << 20;
+/// deletions need a few pages each. As much of a file system is left free for them, and for the metadata.
+pub(super) const RESERVE_BYTES: u64 = 8 << 20;
 
 /// A request, and whom the response is for.
 pub(super) struct Ask {

@@ -252,6 +252,18 @@ impl Snapshot {
         self.ledgers.iter()?.map(|stored| Ok(LedgerId(stored?.0.value()))).collect()
     }
 
+    /// Whether all entries together have fewer bytes. It reads no more than that.
+    pub(super) fn holds_less_than(&self, bytes: u64) -> Result<bool, redb::Error> {
+        let mut held = 0;
+        for entry in self.entries.iter()? {
+            held += entry?.1.value().len() as u64;
+            if held >= bytes {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
     /// The highest of them.
     pub(super) fn last_ledger(&self) -> Result<Option<LedgerId>, redb::Error> {
         Ok(self.ledgers.last()?.map(|(ledger, _)| LedgerId(ledger.value())))
@@ -350,17 +362,18 @@ impl<'t> Turn<'t> {
 
     /// Deletes up to `rows_max` rows of a ledger, its entries first and its record last: a deletion that is cut short
     /// leaves the fence. Returns how many were deleted besides the record; fewer than allowed means that the ledger is
-    /// gone.
+    /// gone. Their bytes are added to `freed_bytes`.
     pub(super) fn delete(
         &mut self,
         ledger: LedgerId,
         rows_max: usize,
+        freed_bytes: &mut u64,
     ) -> Result<usize, redb::Error> {
         let id = ledger.get();
         let range = (id, 0)..=(id, u64::MAX);
         let mut deleted = 0;
         for entry in self.stored.entries.extract_from_if(range, |_, _| true)?.take(rows_max) {
-            entry?;
+            *freed_bytes += entry?.1.value().len() as u64;
             deleted += 1;
         }
         deleted += held::forget(&mut self.stored.held, ledger, rows_max - deleted)?;

@@ -6,6 +6,7 @@ mod damage;
 mod endings;
 mod failures;
 mod opening;
+mod space;
 
 use parking_lot::Mutex;
 
