@@ -60,11 +60,13 @@ impl Shell {
 async fn replicate_says_what_holds_it_up_and_what_came_late() {
     let (shell, broker) = (Shell::new(), Broker::start().await);
     shell.publish("orders");
-    refuse(&broker, 2);
+    refuse(&broker, 2..3);
     let mut command = shell.command(&format!("replicate --from west --to {} orders", broker.url()));
     let mut running = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    let said = BufReader::new(running.stderr.as_mut().unwrap()).lines().next().unwrap().unwrap();
-    assert!(said.contains("the remote refused") && said.contains("NotAllowedError"), "{said}");
+    let mut said = BufReader::new(running.stderr.as_mut().unwrap()).lines().map(Result::unwrap);
+    assert!(
+        said.any(|line| line.contains("the remote refused") && line.contains("NotAllowedError"))
+    );
 
     broker.behave();
     let output = running.wait_with_output().unwrap();
@@ -102,6 +104,11 @@ fn cluster_that_is_not_there_or_not_meant_is_one_error() {
         ("replicate --from west --to pulsar://a?token=s3cret orders", 2, "file:PATH"),
         ("replicate --from west --to east orders --create-topics", 2, "?admin="),
         ("replicate --from pulsar://a --to east orders", 2, "is no region"),
+        (
+            "check --to pulsar+ssl://a?ca=file:lines&token=file:lines&admin=http://a",
+            2,
+            "without TLS",
+        ),
         ("check --to east", 2, "write pulsar://"),
     ] {
         let [_, said] = shell.run(line, status);

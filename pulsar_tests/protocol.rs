@@ -1,5 +1,6 @@
 //! What a cluster of one broker cannot be made to do at a chosen moment.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,9 +20,9 @@ fn failure(request_id: u64, error: ServerError) -> Vec<Deed> {
     vec![say(wire::Error { request_id, error: error as i32, message: "no".into() })]
 }
 
-pub(crate) fn refuse(broker: &Broker, number: u64) {
+pub(crate) fn refuse(broker: &Broker, numbers: Range<u64>) {
     broker.misbehave(move |command, message, honest| match command {
-        Command::Send(send) if metadata(message).sequence_id == number => {
+        Command::Send(send) if numbers.contains(&metadata(message).sequence_id) => {
             vec![refusal(send, ServerError::NotAllowedError)]
         }
         _ => honest(),
@@ -62,15 +63,17 @@ async fn refusal_that_is_lost_with_the_link_loses_no_entry() {
             _ => honest(),
         });
         west.publish(5, 50).await;
-        drained(&west.start().await).await;
+        let replicator = west.start().await;
+        drained(&replicator).await;
         assert_eq!(stored(&broker), arrived);
+        assert_eq!(replicator.accounting().unresolved_doubts == 0, may_read);
     }
 }
 
 #[tokio::test]
 async fn refused_entry_is_repaired_by_the_next_process_and_its_successors_are_not_sent_again() {
     let (west, broker) = West::with_broker().await;
-    refuse(&broker, 2);
+    refuse(&broker, 2..3);
     west.publish(100, 50).await;
     let first = west.start().await;
     names(&first, "no (NotAllowedError)").await;
@@ -87,10 +90,52 @@ async fn refused_entry_is_repaired_by_the_next_process_and_its_successors_are_no
 }
 
 #[tokio::test]
+async fn process_that_ends_between_two_repairs_repeats_nothing() {
+    for holes in [2, 16, 17, 40] {
+        let (west, broker) = West::with_broker().await;
+        west.publish(200, 50).await;
+        for refused in [3..3 + holes, 2 + holes..3 + holes] {
+            refuse(&broker, refused.clone());
+            let replicator = west.start().await;
+            until(&replicator, || west.acknowledged() == refused.start).await;
+            names(&replicator, "NotAllowedError").await;
+            replicator.shutdown(PATIENCE).await;
+        }
+        broker.behave();
+        drained(&west.start().await).await;
+        assert_eq!(
+            stored(&broker),
+            Vec::from_iter((0..3).chain(3 + holes..200).chain(3..3 + holes))
+        );
+    }
+}
+
+#[tokio::test]
+async fn topic_that_breaks_every_reader_is_written_all_the_same() {
+    let (west, broker) = West::with_broker().await;
+    broker.misbehave(|command, _, honest| match command {
+        Command::Subscribe(_) => vec![Deed::HangUp],
+        _ => honest(),
+    });
+    west.publish(2, 50).await;
+    drained(&west.start().await).await;
+    assert_eq!(stored(&broker), [0, 1]);
+}
+
+#[tokio::test]
+async fn nothing_is_sent_to_a_cluster_of_another_name() {
+    let (mut west, broker) = West::with_broker().await;
+    west.east.cluster = Some("north".into());
+    west.publish(1, 50).await;
+    names(&west.start().await, "the cluster is called east, not north").await;
+    assert!(stored(&broker).is_empty());
+}
+
+#[tokio::test]
 async fn release_and_seek_are_not_taken_for_duplicates() {
     let (mut west, broker) = West::with_broker().await;
     west.config.poison = Poison::Quarantine { after: 2 };
-    refuse(&broker, 1);
+    refuse(&broker, 1..2);
     west.publish(3, 50).await;
     let replicator = west.start().await;
     drained(&replicator).await;

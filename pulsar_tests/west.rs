@@ -46,7 +46,7 @@ impl West {
         let quick =
             Backoff { first: Duration::from_millis(10), longest: Duration::from_millis(300) };
         (config.limits.open_backoff, config.limits.refused_backoff) = (quick, quick);
-        config.limits.receipt_timeout = PATIENCE;
+        (config.limits.open_timeout, config.limits.receipt_timeout) = (PATIENCE / 3, PATIENCE);
         let east = PulsarConfig {
             cluster: Some("east".into()),
             schemas: Some(Arc::new(EmbeddedSchemas::new(region.store()))),

@@ -80,9 +80,9 @@ fn refuse(error: &clap::Error) -> ExitCode {
     let mut text = error.to_string();
     // An address is refused when a secret stands in it in the place of its place.
     if let Some(ContextValue::String(value)) = error.get(ContextKind::InvalidValue)
-        && let Some((address, _)) = value.split_once('?')
+        && let Some((address, _)) = value.split_once(['?', '&'])
     {
-        text = text.replace(value, &format!("{address}?…"));
+        text = text.replace(value, &format!("{address}…"));
     }
     let what = in_one_line(&text);
     let command = command_at_hand(std::env::args_os().skip(1));

@@ -83,15 +83,18 @@ impl Guarded {
         issue(&self.shell.0.path().join("other"), "other");
         self.hand_out_token("stranger");
         for (address, aspect) in [
-            (plain.clone(), "login"),
+            (format!("{plain}?order=strict"), "login"),
             (format!("{plain}?token=file:lines"), "login"),
             (format!("{plain}?token=file:token"), "produce"),
             (format!("{tls}?ca=file:other/ca.pem&{identity}"), "tls"),
             (format!("{tls}?ca=file:ca.pem&{identity}").replace("127.0.0.1", "localhost"), "tls"),
         ] {
-            assert_eq!(self.shell.check(&format!("--to {address} {topic}"), 1, "failed"), [aspect]);
+            assert_eq!(
+                self.shell.check(&format!("--to {address}&timeout=60 {topic}"), 1, "failed"),
+                [aspect]
+            );
         }
-        let right = format!("--to {tls}?ca=file:ca.pem&{identity} {topic}");
+        let right = format!("--to {tls}?ca=file:ca.pem&{identity}&timeout=60 {topic}");
         assert_eq!(self.shell.check(&right, 0, "warning"), ["read-back"]);
     }
 

@@ -8,7 +8,7 @@ use crate::west::{PATIENCE, West, drained, schema};
 
 fn east() -> String {
     let [broker, admin] = ["EAST_BROKER", "EAST_ADMIN"].map(|name| SHARED.servers.variable(name));
-    format!("{broker}?admin={admin}")
+    format!("{broker}?admin={admin}&timeout=60")
 }
 
 #[test]

@@ -362,6 +362,7 @@ async fn broker_stands_still_and_is_killed() {
     let mut running = Vec::new();
     for mut scene in Scene::both(&clusters).await {
         scene.west.config.limits.receipt_timeout = Duration::from_secs(5);
+        scene.west.config.limits.open_timeout = Duration::from_secs(10);
         running.push((scene.begin(100).await, scene));
     }
     for (fault, relief, why) in

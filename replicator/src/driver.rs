@@ -281,7 +281,7 @@ impl EventSink for Shared {
         self.events.push(Event::Input(match event {
             SessionEvent::Receipts(receipts) => Input::Receipts { session, receipts },
             SessionEvent::NotWritable(message) => Input::NotWritable { session, message },
-            SessionEvent::OutOfOrder(entries) => Input::OutOfOrder(entries),
+            SessionEvent::Irregular(counts) => Input::Irregular(counts),
             SessionEvent::Lost(message) => Input::Lost { session, message },
         }));
     }

@@ -48,7 +48,8 @@ pub use producer::{
     RemoteSession, SessionEvent, SessionEvents, WallClock,
 };
 pub use session::{
-    Incarnation, OpenError, Outgoing, Receipt, Refusal, Revision, SessionId, Source, Watermark,
+    Incarnation, Irregularities, OpenError, Outgoing, Receipt, Refusal, Revision, SessionId,
+    Source, Watermark,
 };
 #[cfg(feature = "io")]
 pub use stats::ReplicatorStats;

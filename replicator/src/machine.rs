@@ -131,7 +131,7 @@ impl<E> Machine<E> {
             Input::SetBack { session, owner } => self.on_set_back(now, session, owner),
             Input::Receipts { session, receipts } => self.on_receipts(now, session, receipts),
             Input::NotWritable { session, message } => self.on_not_writable(session, message),
-            Input::OutOfOrder(entries) => self.accounting.out_of_order += entries,
+            Input::Irregular(counts) => self.accounting.irregular(counts),
             Input::Lost { session, message } => self.on_lost(now, session, message),
             Input::Command(command) => self.commands.push_back(command),
             Input::Stored(stored) => self.on_stored(now, stored),

@@ -99,6 +99,15 @@ pub enum Receipt {
     Refused(Position, Refusal),
 }
 
+/// Where a remote without a chain has not kept "once and in order". Nothing is lost by either.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Irregularities {
+    /// Entries that were stored behind entries that follow them in the topic.
+    pub out_of_order: u64,
+    /// Times that entries were sent again although the remote may hold them, because that could not be found out.
+    pub unresolved_doubts: u64,
+}
+
 /// Why a session could not be opened.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum OpenError {

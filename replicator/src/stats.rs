@@ -45,6 +45,7 @@ pub(crate) struct Meters {
     skipped: Counter,
     sent_again: Counter,
     out_of_order: Counter,
+    unresolved_doubts: Counter,
     rewinds: Counter,
     /// Set by every turn and every call for figures: stopped or blocked, there are no turns.
     backlog: Gauge,
@@ -71,6 +72,7 @@ impl Meters {
             skipped: counter!("georepl_replication_skipped_total", &labels),
             sent_again: counter!("georepl_replication_sent_again_total", &labels),
             out_of_order: counter!("georepl_replication_out_of_order_total", &labels),
+            unresolved_doubts: counter!("georepl_replication_unresolved_doubts_total", &labels),
             rewinds: counter!("georepl_replication_rewinds_total", &labels),
             backlog: gauge!("georepl_replication_backlog", &labels),
         }
@@ -87,6 +89,7 @@ impl Meters {
         self.skipped.increment(accounting.skipped - before.skipped);
         self.sent_again.increment(accounting.sent_again - before.sent_again);
         self.out_of_order.increment(accounting.out_of_order - before.out_of_order);
+        self.unresolved_doubts.increment(accounting.unresolved_doubts - before.unresolved_doubts);
         self.rewinds.increment(accounting.rewinds - before.rewinds);
         self.see_backlog(now, backlog);
     }

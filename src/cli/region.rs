@@ -100,6 +100,7 @@ Behind `?` in the address, with `&` between them; a PLACE is file:PATH or env:NA
   cert=PLACE, key=PLACE  this client's certificate and its key, in PEM
   admin=URL              the admin API, to check policies and to create topics
   order=strict           one entry at a time, so that a refused one is never overtaken
+  timeout=SECONDS        for each request, 5 by default
 Behind `#` the cluster's name; without it the cluster is asked.")]
     Check(CheckArgs),
     /// Shows bookies, topics and cursors; exit status 1 if something is missing or has failed.

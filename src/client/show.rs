@@ -69,6 +69,11 @@ pub(super) fn replicated(out: &mut dyn Write, report: &Replicated) -> Shown {
     writeln!(out, "{table}")?;
     let mut found = Found::Healthy;
     for lane in topics {
+        if lane.unresolved_doubts > 0 {
+            let words =
+                "entries may have arrived twice, since what was in doubt could not be read back";
+            writeln!(out, "{}: {words}; see georepl check", lane.topic)?;
+        }
         if lane.out_of_order > 0 {
             let words = "entries that were refused at first and arrived out of order";
             writeln!(out, "{}: {words}: {}", lane.topic, lane.out_of_order)?;

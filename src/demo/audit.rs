@@ -31,6 +31,7 @@ pub(crate) struct Audit {
     pub(crate) source_sha256: String,
     /// The same at the target.
     pub(crate) target_sha256: String,
+    pub(crate) target_read_from: &'static str,
     /// Between the two brokers' timestamps; none where a broker writes none, as Pulsar by default.
     pub(crate) lag_p50_ms: Option<u64>,
     pub(crate) lag_p99_ms: Option<u64>,
@@ -80,6 +81,7 @@ impl Audit {
             bytes: from.bytes,
             source_sha256: from.sha256(),
             target_sha256: to.sha256(),
+            target_read_from: target.region().map_or("broker", |_| "bookies"),
             lag_p50_ms: None,
             lag_p99_ms: None,
             backlog: (from.messages.len() - acknowledged) as u64,

@@ -135,7 +135,7 @@ impl TopicReport {
         }
         table.add_row(["throughput", &self.throughput.to_string(), "bookies, clock"]);
         table.add_row(["SHA-256 in west", &audit.source_sha256, BOOKIES]);
-        table.add_row(["SHA-256 in east", &audit.target_sha256, BOOKIES]);
+        table.add_row(["SHA-256 in east", &audit.target_sha256, audit.target_read_from]);
         table
     }
 }

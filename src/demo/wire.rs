@@ -174,7 +174,7 @@ impl EventSink for Ear {
                     duplicates > 0
                 });
             }
-            SessionEvent::OutOfOrder(entries) => self.events.out_of_order(entries),
+            SessionEvent::Irregular(counts) => self.events.irregular(counts),
             SessionEvent::NotWritable(message) => self.events.not_writable(message),
             SessionEvent::Lost(message) => {
                 let before = std::mem::replace(&mut *self.hearing.lock(), Hearing::Over);

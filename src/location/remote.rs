@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fmt;
+use std::num::NonZeroU16;
 use std::path::PathBuf;
 use std::str::FromStr;
+use std::time::Duration;
 
-use georepl::replicator::ReplicatorConfig;
 use georepl::replicator::pulsar::{Order, PulsarConfig, PulsarError, Secret, Tls};
 use serde::{Deserialize, Serialize};
 
@@ -31,6 +32,7 @@ pub(crate) struct Pulsar {
     secrets: BTreeMap<&'static str, Reference>,
     admin: Option<String>,
     order: Order,
+    timeout_seconds: Option<NonZeroU16>,
     name: Option<String>,
 }
 
@@ -80,7 +82,7 @@ impl Pulsar {
             }))
         };
         let identity = secret(CERT)?.zip(secret(KEY)?);
-        let config = PulsarConfig {
+        let mut config = PulsarConfig {
             admin_url: self.admin.clone(),
             cluster: self.name().map(Into::into),
             token: secret(TOKEN)?,
@@ -88,6 +90,10 @@ impl Pulsar {
             order: self.order,
             ..PulsarConfig::new(&self.url)
         };
+        if let Some(seconds) = self.timeout_seconds {
+            config.request_timeout = Duration::from_secs(seconds.get().into());
+            config.read_back_timeout = 3 * config.request_timeout;
+        }
         config.validate()?;
         Ok(config)
     }
@@ -99,10 +105,15 @@ impl Pulsar {
             ("order", "strict") => self.order = Order::Strict,
             ("order", "pipelined") => self.order = Order::Pipelined,
             ("order", _) => return Err("order in the address is strict or pipelined".into()),
+            ("timeout", seconds) => {
+                let seconds =
+                    seconds.parse().map_err(|_| "timeout in the address is 1 to 65535 seconds")?;
+                self.timeout_seconds = Some(seconds);
+            }
             (name, place) => {
                 let name = SECRETS.into_iter().find(|known| *known == name).ok_or(
                     "an address of Pulsar has no option of this name behind its `?`; \
-                     write token, ca, cert, key, admin or order",
+                     write token, ca, cert, key, admin, order or timeout",
                 )?;
                 let place = place.parse().map_err(|why| format!("{name} in the address: {why}"))?;
                 if self.secrets.insert(name, place).is_some() {
@@ -124,9 +135,13 @@ impl Pulsar {
         if !has(CA) && (has(CERT) || self.url.starts_with("pulsar+ssl:")) {
             return Err(format!("TLS needs ?{CA}=file:PATH, with those who vouch for the brokers"));
         }
-        let Some(name) = self.name() else { return Ok(()) };
-        let named = ReplicatorConfig::new(name, name, "topic").validate();
-        named.map_err(|_| format!("{name:?} behind the `#` is no name of a cluster"))
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-:._".contains(c);
+        if self.name().is_some_and(|name| name.is_empty() || !name.chars().all(is_allowed)) {
+            return Err(
+                "what is behind the `#` is no name of a cluster; options go before it".into()
+            );
+        }
+        Ok(())
     }
 }
 
@@ -137,7 +152,8 @@ impl FromStr for Pulsar {
         let (text, name) = text.split_once('#').map_or((text, None), |(a, b)| (a, Some(b.into())));
         let (url, options) = text.split_once('?').unwrap_or((text, ""));
         let (secrets, order) = Default::default();
-        let mut pulsar = Self { url: url.to_owned(), secrets, admin: None, order, name };
+        let mut pulsar =
+            Self { url: url.to_owned(), secrets, admin: None, timeout_seconds: None, order, name };
         options
             .split_terminator('&')
             .try_for_each(|option| pulsar.set(option))
@@ -153,7 +169,8 @@ impl fmt::Display for Pulsar {
         let secrets = self.secrets.iter().map(|(name, place)| format!("{name}={place}"));
         let admin = self.admin.iter().map(|url| format!("admin={url}"));
         let order = (self.order == Order::Strict).then(|| "order=strict".to_owned());
-        for (index, option) in secrets.chain(admin).chain(order).enumerate() {
+        let timeout = self.timeout_seconds.map(|seconds| format!("timeout={seconds}"));
+        for (index, option) in secrets.chain(admin).chain(order).chain(timeout).enumerate() {
             write!(f, "{}{option}", if index == 0 { '?' } else { '&' })?;
         }
         self.name.iter().try_for_each(|name| write!(f, "#{name}"))
@@ -201,7 +218,7 @@ mod tests {
             "/data/east",
             "zk://a:2181/ledgers#east",
             "pulsar://a:6650,b:6650",
-            "pulsar+ssl://a?ca=file:/ca&cert=env:C&key=env:K&token=file:/t&admin=https://a:8443&order=strict#east",
+            "pulsar+ssl://a?ca=file:/ca&cert=env:C&key=env:K&token=file:/t&admin=https://a:8443&order=strict&timeout=9#east",
         ] {
             let remote = Remote::read(text.into()).unwrap();
             assert_eq!(matches!(remote, Remote::Pulsar(_)), text.starts_with("pulsar"));
@@ -220,6 +237,7 @@ mod tests {
             ("pulsar://a?order=s3cret", "strict or pipelined"),
             ("pulsar+ssl://a", "TLS needs ?ca="),
             ("pulsar+ssl://a?ca=env:A&key=env:K", "need each other"),
+            ("pulsar://a#east?token=s3cret", "options go before it"),
             ("pulsar://a#", "no name of a cluster"),
         ] {
             let refused = Remote::read(text.into()).unwrap_err().to_string();

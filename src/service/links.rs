@@ -208,7 +208,7 @@ pub(super) async fn stuck(host: &Host, cursor: &ManagedCursor, remote: &str) -> 
 pub(super) fn in_words(why: &Why) -> String {
     match is_full(why) {
         true => format!(
-            "{why}; at the remote, georepl status shows which cursors of its topic have a backlog"
+            "{why}; if the remote is a region, its georepl status shows which cursors of its topic have a backlog"
         ),
         false => why.to_string(),
     }

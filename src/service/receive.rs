@@ -146,7 +146,7 @@ pub(super) async fn run(
                     let said = Said::NotWritable(message.to_string());
                     outbox.word(&said).await.map_err(gone)?;
                 }
-                Some(SessionEvent::OutOfOrder(_)) => unreachable!("a region takes entries by their chain"),
+                Some(SessionEvent::Irregular(_)) => unreachable!("a region takes entries by their chain"),
                 Some(SessionEvent::Lost(message)) => return Err(Failure::failed(message)),
                 None => return Err(Failure::failed("the session ended")),
             },

@@ -250,6 +250,7 @@ impl Carried {
             lane.duplicate += accounting.duplicate;
             lane.filtered += accounting.filtered();
             lane.out_of_order += accounting.out_of_order;
+            lane.unresolved_doubts += accounting.unresolved_doubts;
             lane.sent_again += accounting.sent_again;
             lane.rewinds += accounting.rewinds;
             lane.backlog = why.backlog;
@@ -341,6 +342,7 @@ impl Carried {
         let from = route.host.region.name().clone();
         let mut config = ReplicatorConfig::new(from, route.target.name.as_str(), name);
         config.poison = route.poison;
+        config.limits = route.target.limits();
         config.limits.entries_per_second = route.rate;
         let replicator = Replicator::new(config, cursor.clone(), route.target.remote()).await;
         let replicator = replicator.map_err(Failure::failed)?;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use georepl::replicator::pulsar::PulsarRemote;
 use georepl::replicator::{
-    EmbeddedRemote, OpenError, OpenedSession, Opening, RemoteProducer, SessionEvents,
+    EmbeddedRemote, Limits, OpenError, OpenedSession, Opening, RemoteProducer, SessionEvents,
 };
 use georepl::{Absent, Region};
 use tokio::net::UnixStream;
@@ -81,6 +81,13 @@ impl Target {
         match &self.kind {
             Kind::Region(region) => region.clone(),
             Kind::Pulsar(remote) => remote.clone(),
+        }
+    }
+
+    pub(super) fn limits(&self) -> Limits {
+        match &self.kind {
+            Kind::Region(_) => Limits::default(),
+            Kind::Pulsar(remote) => remote.limits(),
         }
     }
 

@@ -320,6 +320,8 @@ pub(crate) struct Lane {
     #[serde(default)]
     pub(crate) out_of_order: u64,
     #[serde(default)]
+    pub(crate) unresolved_doubts: u64,
+    #[serde(default)]
     pub(crate) sent_again: u64,
     pub(crate) rewinds: u64,
     pub(crate) backlog: u64,
@@ -341,6 +343,7 @@ impl Replicated {
                 lane.duplicate += earlier.duplicate;
                 lane.filtered += earlier.filtered;
                 lane.out_of_order += earlier.out_of_order;
+                lane.unresolved_doubts += earlier.unresolved_doubts;
                 lane.sent_again += earlier.sent_again;
                 lane.rewinds += earlier.rewinds;
             }

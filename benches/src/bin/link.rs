@@ -202,7 +202,7 @@ impl RemoteProducer for Far {
                         link.answered(&receipts);
                         events.receipts(receipts);
                     }
-                    SessionEvent::OutOfOrder(entries) => events.out_of_order(entries),
+                    SessionEvent::Irregular(counts) => events.irregular(counts),
                     SessionEvent::NotWritable(message) => events.not_writable(message),
                     SessionEvent::Lost(message) => events.lost(message),
                 }

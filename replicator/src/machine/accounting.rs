@@ -3,6 +3,7 @@
 use georepl_cursor::Position;
 
 use crate::filter::PassReason;
+use crate::session::Irregularities;
 use crate::window::Settled;
 
 /// Counts over positions, exact at every step, and of what happened on the way.
@@ -34,6 +35,8 @@ pub struct Accounting {
     pub released: u64,
     /// Published behind entries that follow them, because the remote had refused them and taken those.
     pub out_of_order: u64,
+    /// Times that entries were sent again although the remote may hold them, because that could not be found out.
+    pub unresolved_doubts: u64,
     /// Stored bytes of what was published.
     pub published_bytes: u64,
     /// Entries given to the remote, every attempt.
@@ -82,6 +85,11 @@ impl Accounting {
             Settled::Passed(PassReason::AlreadyReplicated) => self.filtered_already_replicated += 1,
             Settled::Passed(PassReason::NotForThisRemote) => self.filtered_not_for_this_remote += 1,
         }
+    }
+
+    pub(super) fn irregular(&mut self, counts: Irregularities) {
+        self.out_of_order += counts.out_of_order;
+        self.unresolved_doubts += counts.unresolved_doubts;
     }
 
     pub(super) fn sent(&mut self, position: Position) {

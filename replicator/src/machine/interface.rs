@@ -9,7 +9,9 @@ use georepl_cursor::{
 use georepl_storage::Time;
 
 use crate::change::{Change, Command, CommandRefused};
-use crate::session::{Incarnation, OpenError, Outgoing, Receipt, Revision, SessionId};
+use crate::session::{
+    Incarnation, Irregularities, OpenError, Outgoing, Receipt, Revision, SessionId,
+};
 use crate::why::Reason;
 use crate::window::Delivered;
 
@@ -162,8 +164,8 @@ pub enum Input<E> {
         /// Why, and what to do about it, for people.
         message: Arc<str>,
     },
-    /// The remote has stored so many entries behind their successors, in whichever session.
-    OutOfOrder(u64),
+    /// Entries came late, or may have come twice, in whichever session.
+    Irregular(Irregularities),
     /// A session ended by itself.
     Lost {
         /// Which session.

@@ -319,7 +319,7 @@ impl EventSink for LinkEnd {
             SessionEvent::NotWritable(message) => {
                 self.tell(|events| events.not_writable(message));
             }
-            SessionEvent::OutOfOrder(entries) => self.tell(|events| events.out_of_order(entries)),
+            SessionEvent::Irregular(counts) => self.tell(|events| events.irregular(counts)),
             SessionEvent::Lost(message) => self.tell(|events| events.lost(message)),
         }
     }

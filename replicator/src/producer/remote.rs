@@ -8,7 +8,8 @@ use bytes::Bytes;
 
 use crate::message::Spliced;
 use crate::session::{
-    Incarnation, OpenError, Outgoing, Receipt, Revision, SessionId, Source, Watermark,
+    Incarnation, Irregularities, OpenError, Outgoing, Receipt, Revision, SessionId, Source,
+    Watermark,
 };
 
 /// A remote cluster.
@@ -212,8 +213,8 @@ pub enum SessionEvent {
     /// What was sent waits, and nothing is wrong with it: why the remote takes no more for now, and
     /// what to do about it. Only for people; it is over with the next receipts.
     NotWritable(Arc<str>),
-    /// So many entries were stored behind entries that follow them in the topic.
-    OutOfOrder(u64),
+    /// Entries came late, or may have come twice.
+    Irregular(Irregularities),
     /// The session is over; the reason is for people. What has no receipt may have landed or not.
     Lost(Arc<str>),
 }
@@ -254,10 +255,10 @@ impl SessionEvents {
         self.sink.session_event(self.session, SessionEvent::NotWritable(message.into()));
     }
 
-    /// So many entries were stored behind entries that follow them in the topic.
-    pub fn out_of_order(&self, entries: u64) {
-        if entries > 0 {
-            self.sink.session_event(self.session, SessionEvent::OutOfOrder(entries));
+    /// Entries came late, or may have come twice.
+    pub fn irregular(&self, counts: Irregularities) {
+        if counts != Irregularities::default() {
+            self.sink.session_event(self.session, SessionEvent::Irregular(counts));
         }
     }
 

@@ -144,7 +144,7 @@ impl Ear {
                 assert_eq!(of, session);
                 match event {
                     SessionEvent::Receipts(receipts) => all.extend(receipts),
-                    SessionEvent::OutOfOrder(_) => panic!("the chain keeps the order"),
+                    SessionEvent::Irregular(_) => panic!("the chain keeps the order"),
                     SessionEvent::NotWritable(message) => panic!("not writable: {message}"),
                     SessionEvent::Lost(message) => panic!("lost: {message}"),
                 }

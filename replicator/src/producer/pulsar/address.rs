@@ -20,12 +20,16 @@ pub(super) struct Schemes([(&'static str, u16); 2]);
 pub(super) const BROKER: Schemes = Schemes([("pulsar", 6650), ("pulsar+ssl", 6651)]);
 pub(super) const ADMIN: Schemes = Schemes([("http", 80), ("https", 443)]);
 
+/// No host has them, and what stands beside them is not repeated.
+const BESIDE_SECRETS: [char; 4] = ['@', '?', '&', '='];
+
 impl Schemes {
     /// The servers of `scheme://host:port,host:port`, at least one.
     pub(super) fn read(&self, url: &str) -> Result<Vec<Address>, PulsarError> {
         let Self([(plain, _), (secure, _)]) = self;
         let read = || {
-            let (scheme, hosts) = url.split_once("://")?;
+            let (scheme, hosts) =
+                url.split_once("://").filter(|_| !url.contains(BESIDE_SECRETS))?;
             let (_, usual) = self.0.iter().find(|(known, _)| *known == scheme)?;
             let address = |text: &str| {
                 let authority: Authority = text.parse().ok()?;
@@ -40,8 +44,11 @@ impl Schemes {
             hosts.trim_end_matches('/').split(',').map(address).collect::<Option<_>>()
         };
         read().ok_or_else(|| {
-            // What stands before an `@` may be a password.
-            let shown = if url.contains('@') { "text with `@`".into() } else { one_line(url) };
+            let shown = if url.contains(BESIDE_SECRETS) {
+                "text with a login or options".into()
+            } else {
+                one_line(url)
+            };
             PulsarError::Config(format!(
                 "{shown} is no address; write {plain}://host:port or {secure}://host:port"
             ))
@@ -95,7 +102,8 @@ mod tests {
         assert!(read.iter().all(|address| address.tls));
         let shown: Vec<_> = read.iter().map(Address::to_string).collect();
         assert_eq!(shown, ["a:6651", "b:7", "[::1]:8"]);
-        let hosts = ["", "a:0", "a:x", "a:70000", "a,", "a/b", ":1", "a:s3cret@a"];
+        let hosts =
+            ["", "a:0", "a:x", "a:70000", "a,", "a/b", ":1", "a:s3cret@a", "a&token=s3cret"];
         for bad in hosts.map(|hosts| format!("pulsar://{hosts}")).into_iter().chain(["a:1".into()])
         {
             let refused = BROKER.read(&bad).unwrap_err().to_string();

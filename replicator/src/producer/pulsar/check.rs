@@ -13,7 +13,7 @@ use super::admin::{Admin, topic_path};
 use super::cluster::{Cluster, shape};
 use super::connection::Connection;
 use super::error::PulsarError;
-use super::producer::{Schemas, probe, require_positions, schema_at, source_schema};
+use super::producer::{Schemas, probe, require_name, require_positions, schema_at, source_schema};
 use super::reader::Reader;
 use super::wire::{MessageId, Schema, ServerError};
 
@@ -147,7 +147,10 @@ impl Check<'_> {
             };
             self.note(Aspect::ReadBack, read_back);
         } else {
-            self.note(Aspect::Produce, warning("not tried, since that would create the topic"));
+            self.note(
+                Aspect::Produce,
+                warning("not tried, nor the cluster's name asked for: that would create the topic"),
+            );
         }
         self.note(Aspect::MessageSize, self.size(&broker, needs, there).await);
         for version in &needs.schema_versions {
@@ -157,12 +160,8 @@ impl Check<'_> {
     }
 
     fn name(&self, name: &str) -> Outcome {
-        match self.cluster.config.cluster.as_deref() {
-            Some(given) if given != name => Err(PulsarError::Unfit(format!(
-                "the cluster is called {name}, not {given}; messages that are meant for {name} alone would be passed over"
-            ))),
-            _ => ok(format!("the cluster is called {name}")),
-        }
+        require_name(name, self.cluster.config.cluster.as_deref().unwrap_or(name))?;
+        ok(format!("the cluster is called {name}"))
     }
 
     async fn size(&self, broker: &Connection, needs: &Needs, there: Option<u32>) -> Outcome {

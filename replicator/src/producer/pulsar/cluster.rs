@@ -1,11 +1,11 @@
 //! The connections to a cluster, one for each broker, and which of them has a topic.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
-use tokio::sync::OnceCell;
+use tokio::sync::{OnceCell, Semaphore};
 
 use super::address::{Address, BROKER, partition_of, root, topic_parts};
 use super::config::PulsarConfig;
@@ -16,6 +16,11 @@ use super::wire::{self, LookupKind, ServerError};
 pub(super) struct Cluster {
     pub(super) config: Arc<PulsarConfig>,
     pub(super) service: Vec<Address>,
+    /// What the cluster has said that it is called.
+    pub(super) own_name: OnceLock<Arc<str>>,
+    /// Thousands of topics come back at once after an outage; a broker that is asked for all would answer none in time.
+    pub(super) openings: Semaphore,
+    pub(super) read_backs: Semaphore,
     /// Which host of a service is tried first.
     turn: AtomicUsize,
     connections: Mutex<HashMap<Route, Attempt>>,
@@ -28,8 +33,17 @@ impl Cluster {
     pub(super) fn new(config: PulsarConfig) -> Result<Self, PulsarError> {
         config.validate()?;
         let service = BROKER.read(&config.service_url)?;
-        let (turn, connections) = Default::default();
-        Ok(Self { config: Arc::new(config), service, turn, connections })
+        let (own_name, turn, connections) = Default::default();
+        let [openings, read_backs] = [OPENINGS_MAX, READ_BACKS_MAX].map(Semaphore::new);
+        Ok(Self {
+            config: Arc::new(config),
+            service,
+            own_name,
+            openings,
+            read_backs,
+            turn,
+            connections,
+        })
     }
 
     pub(super) async fn connection(&self, route: Route) -> Result<Arc<Connection>, PulsarError> {
@@ -151,5 +165,8 @@ pub(super) async fn shape(at: &Connection, topic: &str) -> Result<Option<u32>, P
     }))
 }
 
+const OPENINGS_MAX: usize = 32;
+/// Each may hold some 60 MB.
+const READ_BACKS_MAX: usize = 16;
 /// As many as Pulsar's own clients follow.
 const REDIRECTS_MAX: usize = 20;

@@ -21,7 +21,7 @@ pub struct PulsarConfig {
     pub service_url: String,
     /// `http://host:8080` or `https://host:8443`. Only to create and check topics; replication does without.
     pub admin_url: Option<String>,
-    /// The cluster's name. Default: the cluster is asked.
+    /// The cluster's name; nothing is sent to one that calls itself otherwise. Default: the cluster is asked.
     pub cluster: Option<Arc<str>>,
     /// The token to log in with. Without one, the certificate in [`PulsarConfig::tls`] is the login, if there is one.
     pub token: Option<Secret>,
@@ -92,6 +92,10 @@ impl PulsarConfig {
                 return Err(PulsarError::Config(words.into()));
             }
             _ => {}
+        }
+        if self.token.is_some() && servers[0].tls && servers.iter().any(|server| !server.tls) {
+            let words = "the token would go to the admin API without TLS; write https://";
+            return Err(PulsarError::Config(words.into()));
         }
         let spans = [
             ("request_timeout", self.request_timeout),

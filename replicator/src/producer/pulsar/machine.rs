@@ -31,7 +31,7 @@ use std::sync::Arc;
 use georepl_cursor::Position;
 
 use super::wire::MessageId;
-use crate::session::{Incarnation, Receipt, Refusal, Watermark};
+use crate::session::{Incarnation, Irregularities, Receipt, Refusal, Watermark};
 
 /// What the order of a topic may cost.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -104,6 +104,8 @@ pub(super) struct Found {
     pub(super) copies: BTreeMap<MessageId, (Position, u32)>,
     /// Where the topic ended.
     pub(super) end: Option<MessageId>,
+    /// Whether all was read that was asked for.
+    pub(super) is_whole: bool,
 }
 
 /// Which send a receipt is for.
@@ -116,7 +118,7 @@ pub(super) enum Subject {
 /// What the replicator is to be told.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Report {
-    pub(super) out_of_order: u64,
+    pub(super) irregular: Irregularities,
     pub(super) receipts: Vec<Receipt>,
     pub(super) lost: Option<Arc<str>>,
 }
@@ -130,10 +132,12 @@ pub(super) struct Machine {
     watermark: Option<Watermark>,
     /// Checksums of what is held beyond it. Those that were read back may be of another history of the source.
     held: BTreeMap<Position, u32>,
+    /// They are from a search that was cut short, so that an entry missing among them need not have been refused.
+    has_false_holes: bool,
     /// What is in doubt is stored behind this, if at all.
     anchor: Option<MessageId>,
     in_doubt: bool,
-    /// Attempts in a row to read back that the broker failed, although it was there.
+    /// Attempts in a row to read back that have failed.
     searches_failed: u32,
     /// The lowest entry that was called a duplicate, and under which name.
     denied: Option<(Position, Identity)>,
@@ -186,6 +190,7 @@ impl Machine {
             incarnation,
             watermark: None,
             held: BTreeMap::new(),
+            has_false_holes: false,
             anchor: None,
             in_doubt: true,
             searches_failed: 0,
@@ -211,7 +216,7 @@ impl Machine {
                 Fate::Refused => {}
             }
         }
-        self.report = Report { out_of_order: self.report.out_of_order, ..Report::default() };
+        self.report = Report { irregular: self.report.irregular, ..Report::default() };
         self.watermark
     }
 
@@ -250,18 +255,23 @@ impl Machine {
     }
 
     pub(super) fn read_back(&mut self, found: Found) {
-        let mut copies = Vec::new();
+        let mut copies = BTreeMap::new();
         for (id, (position, checksum)) in found.copies {
             // An earlier incarnation's copies are what this one sends again on purpose. Where its beginning is not known, it
-            // is where positions last went back.
-            let goes_back = copies.last().is_some_and(|(last, _)| *last >= position);
-            if goes_back && self.anchor.is_none() && self.incarnation > FIRST {
+            // is where positions last went back other than into a hole.
+            let begins_anew =
+                copies.contains_key(&position) || copies.keys().next() > Some(&position);
+            if begins_anew && self.anchor.is_none() && self.incarnation > FIRST {
                 copies.clear();
             }
             if Some(id) > self.anchor {
-                copies.push((position, checksum));
+                copies.insert(position, checksum);
             }
         }
+        self.has_false_holes = !found.is_whole && !copies.is_empty();
+        // At a start, with no sign that anything was on its way, there is nothing to warn of.
+        let is_unresolved = self.has_false_holes || !found.is_whole && self.highest_sent.is_some();
+        self.report.irregular.unresolved_doubts += u64::from(is_unresolved);
         self.held.extend(copies);
         self.anchor = found.end.or(self.anchor);
         (self.in_doubt, self.searches_failed) = (false, 0);
@@ -340,7 +350,9 @@ impl Machine {
     fn search(&mut self, confirmed: Option<Position>) -> Search {
         if self.denied.is_some() && self.watermark.is_none() {
             // Nothing of this machine's is known to be stored, so it may be a copy of the one before it that is meant.
+            // The copy of the confirmed entry may be a repair, and lie behind it.
             self.anchor = None;
+            return Search::Behind { anchor: None, confirmed: None };
         }
         let begins = self.incarnation > FIRST && confirmed.is_none() && self.highest_sent.is_none();
         if begins { Search::Nowhere } else { Search::Behind { anchor: self.anchor, confirmed } }
@@ -363,6 +375,7 @@ impl Machine {
             if let Identity::Repair(past) = under {
                 self.repair = past.saturating_add(1);
             }
+            self.report.irregular.unresolved_doubts += u64::from(!is_late);
             // Nothing shows how far the regular name's mark is ahead, so the session keeps away from it.
             if !is_late || self.session.usual != Identity::Regular {
                 self.session.usual = Identity::Repair(self.repair);
@@ -372,7 +385,9 @@ impl Machine {
     }
 
     fn send(&mut self, entry: Entry) -> u64 {
-        if !self.held.is_empty() {
+        if self.held.is_empty() {
+            self.has_false_holes = false;
+        } else if !self.has_false_holes {
             self.late.insert(entry.position);
         }
         // A topic's limit is not told. It lies above what was stored, and is suspected a quarter above that, or right there
@@ -401,7 +416,7 @@ impl Machine {
             if self.late.remove(&position) {
                 self.overtaken += 1;
             } else if fate == Fate::HeldBefore {
-                self.report.out_of_order += mem::take(&mut self.overtaken);
+                self.report.irregular.out_of_order += mem::take(&mut self.overtaken);
             } else {
                 self.overtaken = 0;
             }
@@ -440,7 +455,7 @@ impl Session {
 
 /// The incarnation before which nothing was sent.
 pub(super) const FIRST: Incarnation = Incarnation(1);
-const SEARCHES_MAX: u32 = 5;
+const SEARCHES_MAX: u32 = 8;
 /// Places that a session keeps while nothing is on its way.
 const SENDS_KEPT: usize = 16;
 

@@ -69,6 +69,7 @@ pub use self::schema::{EmbeddedSchemas, SchemaError, SchemaSource};
 use self::session::{Lane, Session};
 pub use self::wire::{MessageId, Schema};
 use super::{OpenedSession, Opening, RemoteProducer, SessionEvents};
+use crate::limits::Limits;
 use crate::session::{OpenError, SessionId, Source};
 
 /// A cluster of Apache Pulsar. One serves any number of topics, on one connection for each broker.
@@ -106,6 +107,14 @@ impl PulsarRemote {
     pub fn new(config: PulsarConfig) -> Result<Self, PulsarError> {
         let name = OnceCell::new_with(config.cluster.clone());
         Ok(Self { cluster: Arc::new(Cluster::new(config)?), name, sources: Mutex::default() })
+    }
+
+    /// The default limits of a replicator, with timeouts that are longer than this remote's own.
+    pub fn limits(&self) -> Limits {
+        let PulsarConfig { request_timeout, read_back_timeout, .. } = *self.cluster.config;
+        let [open_timeout, receipt_timeout] =
+            [request_timeout, read_back_timeout].map(|span| span.saturating_mul(2));
+        Limits { open_timeout, receipt_timeout, ..Limits::default() }
     }
 
     /// The cluster's name. Unless it is configured it is asked for once, by making a producer of `topic`, which a broker may
@@ -182,6 +191,7 @@ impl RemoteProducer for PulsarRemote {
     ) -> Result<OpenedSession, OpenError> {
         let (lane, superseded) = self.supersede(&opening)?;
         let mut lane = lane.lock_owned().await;
+        let _turn = self.cluster.openings.acquire().await;
         let name = self.name(&opening.source.topic).await?;
         lane.hand_to(&self.cluster, opening);
         Ok(Session::open(self.cluster.clone(), &name, lane, superseded, events).await?)

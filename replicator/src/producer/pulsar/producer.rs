@@ -109,6 +109,15 @@ pub(super) fn require_positions(broker: &Connection) -> Result<(), PulsarError> 
     )))
 }
 
+pub(super) fn require_name(name: &str, given: &str) -> Result<(), PulsarError> {
+    if name == given {
+        return Ok(());
+    }
+    Err(PulsarError::Unfit(format!(
+        "the cluster is called {name}, not {given}; messages that are meant for {name} alone would be passed over"
+    )))
+}
+
 /// Makes a producer that sends nothing and closes it. Returns the name of the cluster, with which the name begins that a broker
 /// gives to a producer: `east-0-17`.
 pub(super) async fn probe(

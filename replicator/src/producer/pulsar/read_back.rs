@@ -9,6 +9,7 @@ use bytes::Bytes;
 use georepl_cursor::Position;
 use tokio::time::timeout;
 
+use super::cluster::Cluster;
 use super::connection::Connection;
 use super::error::{PulsarError, Remedy};
 use super::machine::{Found, Search};
@@ -22,14 +23,19 @@ use crate::session::Source;
 /// # Errors
 /// Only what a new session mends: the doubt stays until then.
 pub(super) async fn run(
+    cluster: &Cluster,
     connection: &Arc<Connection>,
     source: &Source,
     search: Search,
 ) -> Result<Found, PulsarError> {
+    let _turn = cluster.read_backs.acquire().await;
     let mut look = Look { connection, source, found: Found::default(), entries: 0 };
     let patience = connection.config().read_back_timeout;
     let why = match timeout(patience, look.search(search)).await {
-        Ok(Ok(())) => return Ok(look.found),
+        Ok(Ok(())) if look.entries < ENTRIES_MAX => {
+            return Ok(Found { is_whole: true, ..look.found });
+        }
+        Ok(Ok(())) => format!("it takes more than {ENTRIES_MAX} entries"),
         Ok(Err(error)) if error.remedy() == Remedy::Reconnect => return Err(error),
         Ok(Err(error)) => error.to_string(),
         Err(_) => format!("it takes more than {:.1} s", patience.as_secs_f64()),
@@ -78,7 +84,9 @@ impl Look<'_> {
         for after in starts(end) {
             self.read(self.reader(after).await?, through).await?;
             let mut copies = self.found.copies.range(after..).map(|(_, (at, _))| Some(*at));
-            if self.entries >= ENTRIES_MAX || copies.any(|at| at == confirmed) {
+            // A repaired entry lies behind its successors, so to have met the confirmed one is not enough.
+            let begins_before = copies.next().is_some_and(|oldest| oldest < confirmed);
+            if self.entries >= ENTRIES_MAX || begins_before && copies.any(|at| at == confirmed) {
                 break;
             }
             through = after;

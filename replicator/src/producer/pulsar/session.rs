@@ -15,7 +15,7 @@ use super::cluster::Cluster;
 use super::connection::{Connection, Heard, Route, Seat};
 use super::error::{PulsarError, Remedy};
 use super::machine::{Entry, Identity, Kind, Machine, Report, Search, Subject, Verdict};
-use super::producer::{Producers, Schemas};
+use super::producer::{Producers, Schemas, probe, require_name};
 use super::read_back;
 use super::wire::{self, Command, PADDING_BYTES};
 use crate::message::{Frame, FrameError, with_schema_version};
@@ -86,6 +86,7 @@ impl Session {
         // Of a migration a producer is told beside the answer, or in its place.
         lane.hear_all(&cluster, &producers);
         let (regular, schemas) = made?;
+        lane.check_name(&cluster, &producers.connection, remote).await?;
         let without_schema = (schemas == Schemas::Optional).then(Default::default);
         let mut session = Self {
             cluster,
@@ -231,8 +232,12 @@ impl Session {
         let Lane { machine, opening, .. } = &mut *self.lane;
         match errand {
             Errand::ReadBack(search) => {
-                let mut look =
-                    pin!(read_back::run(&self.producers.connection, &opening.source, search));
+                let mut look = pin!(read_back::run(
+                    &self.cluster,
+                    &self.producers.connection,
+                    &opening.source,
+                    search
+                ));
                 let found = match tokio::time::timeout(UNSAID_MAX, &mut look).await {
                     Ok(found) => found,
                     Err(_) => {
@@ -242,7 +247,6 @@ impl Session {
                 };
                 match found {
                     Ok(found) => machine.read_back(found),
-                    Err(error) if !self.producers.connection.is_open() => return Err(error),
                     Err(error) => machine.read_back_failed(&error.to_string()),
                 }
             }
@@ -267,8 +271,8 @@ impl Session {
     }
 
     fn report(&mut self) {
-        let Report { out_of_order, receipts, lost } = self.lane.machine.take_report();
-        self.events.out_of_order(out_of_order);
+        let Report { irregular, receipts, lost } = self.lane.machine.take_report();
+        self.events.irregular(irregular);
         self.events.receipts(receipts);
         lost.into_iter().for_each(|why| self.events.lost(why));
     }
@@ -296,6 +300,22 @@ impl Lane {
             Some(assigned) => cluster.connection(assigned).await,
             None => cluster.broker(&self.service, &self.opening.source.topic).await,
         }
+    }
+
+    /// A topic that lets no other producer in does not tell the name, and one that has migrated tells another.
+    async fn check_name(
+        &self,
+        cluster: &Cluster,
+        broker: &Arc<Connection>,
+        given: &str,
+    ) -> Result<(), PulsarError> {
+        if cluster.own_name.get().is_none()
+            && self.service == cluster.service
+            && let Ok((name, _)) = probe(broker, &self.opening.source.topic).await
+        {
+            cluster.own_name.get_or_init(|| name);
+        }
+        cluster.own_name.get().map_or(Ok(()), |name| require_name(name, given))
     }
 
     fn hear_all(&mut self, cluster: &Cluster, producers: &Producers) {

@@ -145,7 +145,7 @@ impl World {
                 let copies = self.log.iter().enumerate().map(|(i, n)| (id(i), (at(*n), 1)));
                 let copies = copies.filter(|(id, _)| Some(*id) > anchor).collect();
                 let end = self.log.len().checked_sub(1).map_or(MessageId::NONE, id);
-                self.machine.read_back(Found { copies, end: Some(end) });
+                self.machine.read_back(Found { copies, end: Some(end), is_whole: true });
             }
             Verdict::ReadBack(_) => self.machine.read_back(Found::default()),
         }
@@ -177,7 +177,7 @@ impl World {
 
     fn hear(&mut self) {
         let report = self.machine.take_report();
-        self.out_of_order = self.out_of_order.map(|count| count + report.out_of_order);
+        self.out_of_order = self.out_of_order.map(|count| count + report.irregular.out_of_order);
         for receipt in report.receipts {
             assert!(!matches!(receipt, Receipt::Gap(_)), "{self:#?}");
             if let Receipt::Published(at) | Receipt::Duplicate(at) = receipt {
@@ -319,11 +319,12 @@ fn copy_of_another_entry_or_of_an_earlier_incarnation_proves_nothing() {
     let verdict = |incarnation, copies: &[(u64, u32)]| {
         let mut machine = Machine::new(Order::Pipelined, Incarnation(incarnation));
         let copies = copies.iter().enumerate().map(|(i, (n, sum))| (id(i), (at(*n), *sum)));
-        machine.read_back(Found { copies: copies.collect(), end: None });
+        machine.read_back(Found { copies: copies.collect(), end: None, is_whole: true });
         machine.offer(Some(at(0)), entry(1))
     };
     assert_eq!(verdict(1, &[(0, 1), (1, 1)]), Verdict::Answered);
     assert_eq!(verdict(1, &[(0, 1), (1, 9)]), Verdict::Send(0));
+    assert_eq!(verdict(2, &[(0, 1), (1, 1), (3, 1), (2, 1)]), Verdict::Answered, "a repair");
     assert_eq!(verdict(2, &[(0, 1), (1, 1), (0, 1)]), Verdict::Send(0));
     assert_eq!(verdict(2, &[(0, 1), (1, 1), (0, 1), (1, 1)]), Verdict::Answered);
 }
