@@ -23,7 +23,9 @@ final class Bench {
         long timed = all;
         long begun = 0;
         for (long backlog = all; backlog > 0; ) {
-            Thread.sleep(40);
+            // Asking costs the broker as much as hundreds of messages, so half of what seems to be left is slept.
+            long left = backlog < timed ? (System.nanoTime() - begun) / 1_000_000 * backlog / (timed - backlog) : 0;
+            Thread.sleep(Math.max(40, Math.min(left / 2, 500)));
             var link = admin.topics().getStats(topic).getReplication().get(remote);
             backlog = link == null ? all : link.getReplicationBacklog();
             if (timed == all) {
