@@ -1,5 +1,7 @@
 //! What consumers see, beside what they see of Pulsar's own replication.
 
+use std::collections::HashSet;
+
 use bytes::Bytes;
 use georepl::Region;
 use georepl::replicator::message::SOURCE_POSITION_PROPERTY;
@@ -69,6 +71,9 @@ async fn both_ways(namespace: &str, name: &str, kinds: &[&str]) -> [String; 2] {
     let theirs = SHARED.topic(namespace, name);
     for kind in kinds {
         SHARED.java(format!("produce west {theirs} --count 3 {kind}"));
+        // Pulsar's replicator rewinds when it meets a new schema, and repeats what is on its way then.
+        let is_drained = |links: &Value| links["east"]["replicationBacklog"] == 0;
+        SHARED.java_until(format!("admin west replication {theirs}"), is_drained);
     }
     let ours = SHARED.topic(&SHARED.namespace("east"), name);
     let west = West::new(&ours, &SHARED.servers.variable("EAST_BROKER")).await;
@@ -93,7 +98,10 @@ async fn every_kind_of_message_is_consumed_as_if_pulsar_had_replicated_it() {
         ("json", &["--schema json --replicate-to none", "--schema json2", "--schema json"], 6),
     ] {
         let [ours, theirs] = both_ways(&namespace, name, kinds).await;
-        assert_eq!(consumed(&ours, messages), consumed(&theirs, messages), "{name}");
+        // Repeats of Pulsar's are not what ours is to be like.
+        let (mut expected, mut seen) = (consumed(&theirs, messages), HashSet::new());
+        expected.as_array_mut().unwrap().retain(|message| seen.insert(message.to_string()));
+        assert_eq!(consumed(&ours, messages), expected, "{name}");
     }
 }
 
