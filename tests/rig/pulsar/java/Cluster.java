@@ -1,5 +1,6 @@
 import java.io.IOException;
 import java.net.InetSocketAddress;
+import java.net.Socket;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.HashMap;
@@ -90,6 +91,9 @@ public final class Cluster {
         NIOServerCnxnFactory sockets = new NIOServerCnxnFactory();
         sockets.configure(new InetSocketAddress(LOOPBACK, Integer.parseInt(ports.get("zookeeper"))), 0);
         sockets.startup(server);
+        // Their holders ended with the last process. Left to expire, the bookie's old registration can outlast the time
+        // that the new bookie waits for it.
+        List.copyOf(server.getZKDatabase().getSessionWithTimeOuts().keySet()).forEach(server::expire);
     }
 
     private void startBookie() throws Exception {
@@ -119,6 +123,8 @@ public final class Cluster {
         conf.setNumReadWorkerThreads(1);
         BookKeeperAdmin.initNewCluster(conf); // leaves one that is there
         Main.buildBookieServer(new BookieConfiguration(conf)).start();
+        // One that has failed to start says so in its log alone, and a broker serves without it.
+        new Socket(LOOPBACK, conf.getBookiePort()).close();
     }
 
     private void startBroker() throws Exception {
