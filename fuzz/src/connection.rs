@@ -5,6 +5,7 @@
 //! stream could bring.
 
 use std::collections::BTreeMap;
+use std::io::IoSlice;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
@@ -15,7 +16,7 @@ use georepl_storage::wire::{
 };
 use georepl_storage::{
     AddKind, BookieError, Digester, Entry, EntryId, Evidence, LedgerId, MasterKey, Password,
-    RequestBody, ResponseBody, Time,
+    RequestBody, RequestId, Response, ResponseBody, Time,
 };
 
 const LEDGER: LedgerId = LedgerId(7);
@@ -66,7 +67,7 @@ enum Way {
 
 struct Run {
     limits: Limits,
-    machine: Machine<u64>,
+    machine: Machine<()>,
     now: Time,
     way: Way,
     /// By token, without an answer.
@@ -76,8 +77,8 @@ struct Run {
     sent: Vec<RequestFrame>,
     /// Those of them that are not answered; only in v2.
     places: Vec<(Operation, Option<EntryId>)>,
-    /// Bytes of entries that were sent and that the socket has not taken.
-    unflushed_bytes: usize,
+    /// What was sent and the socket has not taken.
+    unflushed: Outgoing,
     /// What is being handled.
     heard: Option<ResponseFrame>,
 }
@@ -94,7 +95,7 @@ impl Run {
             ..Limits::default()
         };
         Self {
-            machine: Machine::new(limits.clone()),
+            machine: Machine::new("b".into(), None, limits.clone()),
             limits,
             now: Time::ZERO,
             way: Way::None,
@@ -102,7 +103,7 @@ impl Run {
             next_token: 0,
             sent: Vec::new(),
             places: Vec::new(),
-            unflushed_bytes: 0,
+            unflushed: Outgoing::default(),
             heard: None,
         }
     }
@@ -141,8 +142,8 @@ impl Run {
                 self.handle(Input::Secured);
             }
             (2, Way::Open(_)) => {
-                self.unflushed_bytes = 0;
-                self.handle(Input::Flushed);
+                self.unflushed = Outgoing::default();
+                self.transmit();
             }
             (3, _) => self.handle(Input::Lost(Lost::Closed)),
             _ => {}
@@ -153,7 +154,9 @@ impl Run {
         let token = self.next_token;
         self.next_token += 1;
         self.open.insert(token, body.clone());
-        self.handle(Input::Submit { token, ledger: LEDGER, body });
+        let requests =
+            vec![georepl_storage::Request { id: RequestId(token), ledger: LEDGER, body }];
+        self.handle(Input::Submit { token: (), requests });
     }
 
     fn pass(&mut self, time: Duration) {
@@ -204,19 +207,22 @@ impl Run {
         }
     }
 
-    /// What the driver does when bytes come.
+    /// Hands in one frame at a time, so that it is known which one an answer follows from.
     fn arrive(&mut self, bytes: &[u8]) {
         let Way::Open(incoming) = &mut self.way else { return };
         incoming.buffer().extend_from_slice(bytes);
         while let Way::Open(incoming) = &mut self.way {
-            let decoded = match incoming.next_frame() {
+            let frame = match incoming.next_frame() {
                 Ok(None) => break,
-                Ok(Some(frame)) => {
-                    self.machine.answers_in().decode_response(frame).map_err(Lost::from)
-                }
-                Err(error) => Err(error.into()),
+                Ok(Some(frame)) => frame,
+                Err(error) => return self.handle(Input::Lost(error.into())),
             };
-            self.handle(decoded.map_or_else(Input::Lost, Input::Received));
+            let mut one = Incoming::default();
+            one.buffer().extend_from_slice(&(frame.len() as u32).to_be_bytes());
+            one.buffer().extend_from_slice(&frame);
+            self.heard = self.machine.answers_in().decode_response(frame).ok();
+            self.handle(Input::Received(&mut one));
+            self.heard = None;
         }
         if let Way::Open(incoming) = &mut self.way {
             let kept_bytes = incoming.buffer().capacity();
@@ -224,25 +230,36 @@ impl Run {
         }
     }
 
-    fn handle(&mut self, input: Input<u64>) {
-        let mut next = Some(input);
-        while let Some(input) = next.take() {
-            self.heard = match &input {
-                Input::Received(frame) => Some(frame.clone()),
-                _ => None,
-            };
-            self.machine.handle(self.now, input);
-            while let Some(output) = self.machine.poll_output() {
-                next = self.carry_out(output).or(next);
+    fn transmit(&mut self) {
+        let mut before = self.unflushed.remaining();
+        self.machine.transmit(self.now, &mut self.unflushed);
+        let mut pieces = [IoSlice::new(&[]); 16];
+        let count = self.unflushed.chunks_vectored(&mut pieces);
+        let all = Vec::from_iter(pieces[..count].iter().map(|piece| &piece[..])).concat();
+        let mut new = Bytes::from(all).slice(before..);
+        while new.has_remaining() {
+            assert!(before < self.limits.unflushed_bytes_max, "the socket is behind");
+            let (protocol, bytes) = (self.limits.protocol, new.get_u32() as usize);
+            self.send(protocol, protocol.decode_request(new.split_to(bytes)).expect("a request"));
+            before += bytes;
+        }
+    }
+
+    fn handle(&mut self, input: Input<'_, ()>) {
+        self.machine.handle(self.now, input);
+        while let Some(output) = self.machine.poll_output() {
+            if let Some(outcome) = self.carry_out(output) {
+                self.machine.handle(self.now, outcome);
             }
         }
+        self.transmit();
         let kept_bytes: usize = self.open.values().map(entry_bytes).sum();
         assert!(self.open.len() <= 1 || kept_bytes <= self.limits.pending_bytes_max);
         let is_apart = matches!(self.way, Way::None);
         assert!(!is_apart || self.open.is_empty(), "requests without a connection wait for ever");
     }
 
-    fn carry_out(&mut self, output: Output<u64>) -> Option<Input<u64>> {
+    fn carry_out(&mut self, output: Output<()>) -> Option<Input<'static, ()>> {
         match output {
             Output::Connect => self.way = Way::Opening,
             Output::Secure => {
@@ -253,18 +270,20 @@ impl Run {
                 }
             }
             Output::Challenge(heard) => return Some(proof(heard)),
-            Output::Send(protocol, frame) => self.send(protocol, frame),
-            Output::Answer { token, result } => {
-                let asked = self.open.remove(&token).expect("each request is answered once");
-                if self.limits.protocol == Protocol::V2 {
-                    let place = place_of(&asked);
-                    self.places.retain(|other| *other != place);
+            Output::Greet(protocol, frame) => self.send(protocol, frame),
+            Output::Answers { responses, .. } => {
+                for Response { id, result, .. } in responses {
+                    let asked = self.open.remove(&id.0).expect("each request is answered once");
+                    if self.limits.protocol == Protocol::V2 {
+                        let place = place_of(&asked);
+                        self.places.retain(|other| *other != place);
+                    }
+                    self.check(&asked, result);
                 }
-                self.check(&asked, result);
             }
             Output::Disconnect(_) => {
                 self.way = Way::None;
-                self.unflushed_bytes = 0;
+                self.unflushed = Outgoing::default();
                 (self.sent, self.places) = Default::default();
             }
         }
@@ -273,10 +292,6 @@ impl Run {
 
     fn send(&mut self, protocol: Protocol, frame: RequestFrame) {
         assert!(matches!(self.way, Way::Open(_)), "there is nothing to send it on");
-        assert!(self.unflushed_bytes < self.limits.unflushed_bytes_max, "the socket is behind");
-        if let Request::Add { entry, .. } = &frame.request {
-            self.unflushed_bytes += entry.size_bytes();
-        }
         let place = match &frame.request {
             Request::Add { entry, .. } => Some((Operation::Add, Some(entry.entry()))),
             Request::Read { entry, .. } => Some((Operation::Read, Some(*entry))),
@@ -416,7 +431,7 @@ fn says(request: &Request, body: &RequestBody) -> bool {
 }
 
 /// The plugin's next step, by what it heard.
-fn proof(heard: Option<Bytes>) -> Input<u64> {
+fn proof(heard: Option<Bytes>) -> Input<'static, ()> {
     let said = Bytes::from_static(b"it is me");
     match heard.as_deref().map(|payload| payload.first().map_or(0, |first| first % 4)) {
         None | Some(1) => Input::Proof(AuthStep::Send(said)),

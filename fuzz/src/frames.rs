@@ -25,6 +25,9 @@ fn frames(protocol: Protocol, bytes: &[u8]) {
         let again = content(|out| protocol.encode_request(&frame, out));
         assert_eq!(protocol.decode_request(again), Ok(frame));
     }
+    if let Some(added) = protocol.added(&bytes) {
+        assert_eq!(protocol.decode_response(bytes.clone()), Ok(added.into()));
+    }
     if let Ok(frame) = protocol.decode_response(bytes) {
         let again = content(|out| protocol.encode_response(&frame, out));
         assert_eq!(protocol.decode_response(again), Ok(frame));

@@ -52,12 +52,24 @@ impl<T> Mailbox<T> {
     ///
     /// `items` is iterated under the mailbox's lock and must not use the mailbox.
     pub fn extend(&self, items: impl IntoIterator<Item = T>) {
+        self.fill(|held| held.extend(items));
+    }
+
+    /// As [`extend`](Self::extend), and leaves `items` empty. Into a mailbox that has held nothing yet, nothing is copied.
+    pub fn append(&self, items: &mut Vec<T>) {
+        self.fill(
+            |held| if held.capacity() == 0 { mem::swap(held, items) } else { held.append(items) },
+        );
+        items.clear();
+    }
+
+    fn fill(&self, add: impl FnOnce(&mut Vec<T>)) {
         let mut state = self.state.lock();
         if let Door::Closed = state.door {
             return;
         }
         let was_empty = state.items.is_empty();
-        state.items.extend(items);
+        add(&mut state.items);
         let wake = was_empty && !state.items.is_empty();
         drop(state);
         if wake {

@@ -11,7 +11,7 @@ use crate::mailbox::Mailbox;
 /// A way to reach bookies.
 #[cfg(feature = "io")]
 pub trait BookieTransport: Send + Sync {
-    /// Sends a batch of requests to one bookie and returns at once; `batch` is left empty, with its capacity.
+    /// Sends a batch of requests to one bookie and returns at once; `batch` is left empty.
     ///
     /// Each request gets exactly one response through `sink`, unless the transport loses it: callers have a timeout
     /// of their own. A bookie that cannot be reached is a response too. Requests to one bookie arrive in the order
@@ -29,7 +29,7 @@ pub trait CompletionSink: Send + Sync {
 #[cfg(feature = "io")]
 impl CompletionSink for Mailbox<Response> {
     fn complete(&self, batch: &mut Vec<Response>) {
-        self.extend(batch.drain(..));
+        self.append(batch);
     }
 }
 

@@ -32,6 +32,11 @@ fn recorded_records_are_read_and_written_again_unchanged() {
         assert_eq!(encode(&metadata), bytes, "{name}");
     }
     assert_eq!(index().len(), 24);
+    for file in fs::read_dir(folder().join("other-clusters")).expect("the folder is there") {
+        let path = file.expect("it is listed").path();
+        let bytes = fs::read(&path).expect("the recording is there");
+        assert_eq!(encode(&decode(&bytes).expect("a recorded record")), bytes, "{path:?}");
+    }
 }
 
 #[test]

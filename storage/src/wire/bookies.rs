@@ -114,15 +114,15 @@ impl BookieTransport for TcpBookies {
             bookies.insert(bookie.clone(), self.lanes(bookie, address));
         }
         let lanes = bookies.get(bookie).expect("it was put there if it was not");
-        let asked = |request| (request, sink.clone());
-        match &lanes.side {
-            None => lanes.main.extend(batch.drain(..).map(asked)),
-            Some(side) => {
-                let beside = batch.extract_if(.., |request| needs_v3(&request.body));
-                side.extend(beside.map(asked));
-                lanes.main.extend(batch.drain(..).map(asked));
+        let ask = |lane: &Mailbox<Asked>, requests: Vec<Request>| {
+            if !requests.is_empty() {
+                lane.push((requests, sink.clone()));
             }
+        };
+        if let Some(side) = &lanes.side {
+            ask(side, batch.extract_if(.., |request| needs_v3(&request.body)).collect());
         }
+        ask(&lanes.main, std::mem::take(batch));
     }
 }
 

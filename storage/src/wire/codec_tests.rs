@@ -364,6 +364,37 @@ proptest! {
 }
 
 #[test]
+fn the_short_way_takes_recorded_successes_and_agrees_with_the_decoder_whichever_byte_is_changed() {
+    let mut successes = 0;
+    for Recorded { file, protocol, bytes, .. } in recorded() {
+        let (bytes, is_answer) = (content(&bytes), !file.ends_with("request.bin"));
+        let Some(frame) = protocol.decode_response(bytes.clone()).ok().filter(|_| is_answer) else {
+            continue;
+        };
+        let is_success =
+            (frame.operation, frame.status) == (Operation::Add, Ok(())) && bytes[0] != 1;
+        assert_eq!(protocol.added(&bytes).map(Into::into), is_success.then_some(frame), "{file}");
+        if !is_success {
+            continue;
+        }
+        successes += 1;
+        for (at, byte) in (0..=bytes.len()).flat_map(|at| (0..=255).map(move |byte| (at, byte))) {
+            for rest in [&bytes[at..], bytes.get(at + 1..).unwrap_or_default(), &[]] {
+                let changed = [&bytes[..at], &[byte], rest].concat();
+                if let Some(added) = protocol.added(&changed) {
+                    assert_eq!(
+                        protocol.decode_response(changed.into()),
+                        Ok(added.into()),
+                        "{file}"
+                    );
+                }
+            }
+        }
+    }
+    assert!(successes > 10, "{successes}");
+}
+
+#[test]
 fn what_is_secret_is_not_shown() {
     let key = MasterKey::of(&Password::from("secret"));
     let message = AuthMessage { plugin: "p".into(), payload: Bytes::from_static(b"secret") };

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::io::IoSlice;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 
 /// The longest frame, without its four bytes of length: what bookies take by default. A bookie hangs up on a longer one.
 pub const FRAME_BYTES_MAX: usize = 5 << 20;
@@ -13,9 +13,6 @@ const LENGTH_BYTES: usize = 4;
 /// A payload at least this long is sent from where it is. A shorter one is copied behind the head of its frame: one
 /// more piece in a vectored write costs more than the copy.
 const SHARED_BYTES_MIN: usize = 512;
-
-/// Heads of frames and short payloads are put into buffers of at least this size.
-const TAIL_BYTES: usize = 16 << 10;
 
 /// Bytes that are no frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -39,6 +36,19 @@ impl Incoming {
     #[must_use]
     pub const fn buffer(&mut self) -> &mut BytesMut {
         &mut self.bytes
+    }
+
+    /// Takes whole frames off the front, where they lie, for as long as `take` does.
+    #[inline]
+    pub(super) fn take_while(&mut self, mut take: impl FnMut(&[u8]) -> bool) {
+        let mut left = &self.bytes[..];
+        while let Some((length, rest)) = left.split_first_chunk::<LENGTH_BYTES>()
+            && let Some((frame, rest)) = rest.split_at_checked(u32::from_be_bytes(*length) as usize)
+            && take(frame)
+        {
+            left = rest;
+        }
+        self.bytes.advance(self.bytes.len() - left.len());
     }
 
     /// The next whole frame, without its length. It shares the memory that it arrived in.
@@ -67,72 +77,97 @@ impl Incoming {
 /// Frames on their way out, as pieces for a vectored write. Long payloads are shared with whoever else sends them.
 #[derive(Debug, Default)]
 pub struct Outgoing {
-    pieces: VecDeque<Bytes>,
-    /// Behind the pieces.
-    tail: BytesMut,
-    bytes: usize,
-    /// Kept for the encoders, so that they allocate once per connection.
-    pub(super) scratch: Vec<u8>,
+    /// Heads of frames and short payloads.
+    copied: Vec<u8>,
+    /// How much of that has left.
+    written: usize,
+    /// Long payloads, each with the place in `copied` before which it belongs.
+    shared: VecDeque<(usize, Bytes)>,
+    shared_bytes: usize,
 }
 
 impl Outgoing {
     /// Begins a frame of this length, which must be what is put next.
+    #[inline]
     pub(super) fn begin(&mut self, length: usize) {
         let length = u32::try_from(length).expect("whoever sends keeps to the limit of frames");
         self.put(&length.to_be_bytes());
     }
 
+    #[inline(always)]
     pub(super) fn put(&mut self, bytes: &[u8]) {
-        if self.tail.capacity() - self.tail.len() < bytes.len() {
-            self.tail.reserve(TAIL_BYTES.max(bytes.len()));
-        }
-        self.tail.put_slice(bytes);
-        self.bytes += bytes.len();
+        self.copied.extend_from_slice(bytes);
     }
 
+    /// Puts as many bytes as `write` says it has written.
+    #[inline(always)]
+    pub(super) fn put_within<const N: usize>(&mut self, write: impl FnOnce(&mut [u8; N]) -> usize) {
+        let before = self.copied.len();
+        self.put(&[0; N]);
+        let used = write(self.copied.last_chunk_mut().expect("it was just put"));
+        self.copied.truncate(before + used);
+    }
+
+    #[inline]
     pub(super) fn put_shared(&mut self, payload: &Bytes) {
         if payload.len() < SHARED_BYTES_MIN {
             return self.put(payload);
         }
-        if !self.tail.is_empty() {
-            self.pieces.push_back(self.tail.split().freeze());
-        }
-        self.pieces.push_back(payload.clone());
-        self.bytes += payload.len();
+        self.shared.push_back((self.copied.len(), payload.clone()));
+        self.shared_bytes += payload.len();
     }
 }
 
 impl Buf for Outgoing {
+    #[inline]
     fn remaining(&self) -> usize {
-        self.bytes
+        self.copied.len() - self.written + self.shared_bytes
     }
 
     fn chunk(&self) -> &[u8] {
-        self.pieces.front().map_or(&self.tail, |piece| piece)
+        match self.shared.front() {
+            Some((at, payload)) if *at == self.written => payload,
+            Some((at, _)) => &self.copied[self.written..*at],
+            None => &self.copied[self.written..],
+        }
     }
 
     fn chunks_vectored<'a>(&'a self, out: &mut [IoSlice<'a>]) -> usize {
-        let pieces = self.pieces.iter().map(|piece| &**piece);
-        let tail = (!self.tail.is_empty()).then_some(&*self.tail);
-        let mut filled = 0;
-        for (slot, piece) in out.iter_mut().zip(pieces.chain(tail)) {
-            *slot = IoSlice::new(piece);
-            filled += 1;
+        let (mut from, mut filled) = (self.written, 0);
+        let payloads = self.shared.iter().map(|(at, payload)| (*at, &payload[..]));
+        for (at, payload) in payloads.chain([(self.copied.len(), &[][..])]) {
+            for piece in [&self.copied[from..at], payload] {
+                let Some(slot) = out.get_mut(filled) else { return filled };
+                *slot = IoSlice::new(piece);
+                filled += usize::from(!piece.is_empty());
+            }
+            from = at;
         }
         filled
     }
 
-    fn advance(&mut self, count: usize) {
-        self.bytes -= count;
-        let mut left = count;
-        while let Some(piece) = self.pieces.front_mut() {
-            if left < piece.len() {
-                return piece.advance(left);
+    fn advance(&mut self, mut count: usize) {
+        assert!(count <= self.remaining(), "no more can leave than there is");
+        while let Some((at, payload)) = self.shared.front_mut()
+            && count > *at - self.written
+        {
+            count -= *at - self.written;
+            self.written = *at;
+            let gone = count.min(payload.len());
+            (count, self.shared_bytes) = (count - gone, self.shared_bytes - gone);
+            if gone < payload.len() {
+                payload.advance(gone);
+            } else {
+                self.shared.pop_front();
             }
-            left -= piece.len();
-            self.pieces.pop_front();
         }
-        self.tail.advance(left);
+        self.written += count;
+        // A connection that is kept busy is never empty.
+        if self.written > self.copied.len() / 2 {
+            self.copied.drain(..self.written);
+            self.shared.iter_mut().for_each(|(at, _)| *at -= self.written);
+            self.written = 0;
+        }
     }
 }
 
@@ -204,6 +239,29 @@ mod tests {
                 out.advance(count);
             }
             assert!(written == whole, "in steps of {step}");
+        }
+    }
+
+    #[test]
+    fn a_stream_that_is_never_empty_keeps_its_order_and_does_not_grow() {
+        let mut rng = fastrand::Rng::with_seed(1);
+        let (mut out, mut expected) = (Outgoing::default(), Vec::new());
+        for _ in 0..5_000 {
+            while out.remaining() < 4 * SHARED_BYTES_MIN {
+                let piece: Bytes =
+                    (0..rng.usize(..2 * SHARED_BYTES_MIN)).map(|_| rng.u8(..)).collect();
+                out.put_shared(&piece);
+                expected.extend(piece);
+            }
+            let mut slices = [IoSlice::new(&[]); 3];
+            let count = out.chunks_vectored(&mut slices);
+            let offered: Vec<_> = slices[..count].iter().flat_map(|it| it.to_vec()).collect();
+            assert!(expected.starts_with(&offered) && *slices[0] == *out.chunk());
+            let taken = rng.usize(..=2 * offered.len()).min(offered.len());
+            out.advance(taken);
+            expected.drain(..taken);
+            assert_eq!(out.remaining(), expected.len());
+            assert!(out.copied.len() < 12 * SHARED_BYTES_MIN);
         }
     }
 

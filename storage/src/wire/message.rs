@@ -146,6 +146,24 @@ pub struct ResponseFrame {
     pub body: ResponseBody,
 }
 
+/// The answer that an add has succeeded, which is what a bookie says most.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Added {
+    /// The request's; 0 in v2.
+    pub transaction: u64,
+    /// The ledger.
+    pub ledger: LedgerId,
+    /// The entry.
+    pub entry: EntryId,
+}
+
+impl From<Added> for ResponseFrame {
+    fn from(Added { transaction, ledger, entry }: Added) -> Self {
+        let body = ResponseBody::Add { ledger, entry };
+        Self { transaction, operation: Operation::Add, status: Ok(()), body }
+    }
+}
+
 /// What an answer carries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ResponseBody {

@@ -40,8 +40,8 @@ pub use self::connection::{
 };
 pub use self::frame::{FRAME_BYTES_MAX, FrameError, Incoming, Outgoing};
 pub use self::message::{
-    AuthMessage, DecodeError, Durability, Operation, Priority, Request, RequestFrame, ResponseBody,
-    ResponseFrame,
+    Added, AuthMessage, DecodeError, Durability, Operation, Priority, Request, RequestFrame,
+    ResponseBody, ResponseFrame,
 };
 pub use self::status::Protocol;
 
@@ -79,6 +79,17 @@ impl Protocol {
         match self {
             Self::V2 => v2::encode_response(frame, out),
             Self::V3 => v3::encode_response(frame, out),
+        }
+    }
+
+    /// Recognises the success of an add, if it is written as bookies write it. Then
+    /// [`decode_response`](Self::decode_response) finds the same, at several times the cost.
+    #[must_use]
+    #[inline(always)]
+    pub fn added(self, frame: &[u8]) -> Option<Added> {
+        match self {
+            Self::V2 => v2::added(frame),
+            Self::V3 => v3::added(frame),
         }
     }
 

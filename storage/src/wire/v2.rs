@@ -18,8 +18,9 @@ use prost::Message;
 
 use super::frame::Outgoing;
 use super::message::{
-    AuthMessage, DecodeError, Durability, Operation, Priority, Request, RequestFrame, ResponseBody,
-    ResponseFrame, entry_id, ledger_id, master_key, sent, sent_or_none, some_entry_id, unsigned,
+    Added, AuthMessage, DecodeError, Durability, Operation, Priority, Request, RequestFrame,
+    ResponseBody, ResponseFrame, entry_id, ledger_id, master_key, sent, sent_or_none,
+    some_entry_id, unsigned,
 };
 use super::status::Protocol;
 use super::v3;
@@ -67,19 +68,9 @@ pub const fn can_say(request: &Request) -> bool {
 /// If the request has no form in this protocol; see [`can_say`].
 pub fn encode_request(frame: &RequestFrame, out: &mut Outgoing) {
     assert!(can_say(&frame.request), "{:?} has no form in v2", frame.request.operation());
-    let priority = match frame.priority {
-        Priority::Normal => 0,
-        Priority::High => HIGH_PRIORITY,
-    };
+    let priority = urgency(frame.priority);
     match &frame.request {
-        Request::Add { entry, key, kind, .. } => {
-            let recovery = if *kind == AddKind::Recovery { RECOVERY } else { 0 };
-            out.begin(HEADER_BYTES + KEY_BYTES + entry.size_bytes());
-            header(ADD, priority | recovery, out);
-            out.put(key.as_bytes());
-            out.put(entry.head());
-            out.put_shared(entry.body());
-        }
+        Request::Add { entry, key, kind, .. } => encode_add(frame.priority, entry, key, *kind, out),
         Request::Read { ledger, entry, fence } => {
             read(*ledger, Some(*entry), fence.as_ref(), priority, out);
         }
@@ -96,6 +87,21 @@ pub fn encode_request(frame: &RequestFrame, out: &mut Outgoing) {
         Request::Auth(message) => auth(message, priority, out),
         _ => unreachable!("checked by can_say"),
     }
+}
+
+pub(super) fn encode_add(
+    priority: Priority,
+    entry: &Entry,
+    key: &MasterKey,
+    kind: AddKind,
+    out: &mut Outgoing,
+) {
+    let recovery = if kind == AddKind::Recovery { RECOVERY } else { 0 };
+    out.begin(HEADER_BYTES + KEY_BYTES + entry.size_bytes());
+    header(ADD, urgency(priority) | recovery, out);
+    out.put(key.as_bytes());
+    out.put(entry.head());
+    out.put_shared(entry.body());
 }
 
 /// Puts an answer behind what is in `out`.
@@ -178,6 +184,13 @@ const fn key_bytes(key: Option<&MasterKey>) -> usize {
     if key.is_some() { KEY_BYTES } else { 0 }
 }
 
+const fn urgency(priority: Priority) -> u16 {
+    match priority {
+        Priority::Normal => 0,
+        Priority::High => HIGH_PRIORITY,
+    }
+}
+
 const fn fencing(key: Option<&MasterKey>) -> u16 {
     if key.is_some() { FENCE } else { 0 }
 }
@@ -225,6 +238,16 @@ pub fn decode_request(mut frame: Bytes) -> Result<RequestFrame, DecodeError> {
     };
     let priority = if flags & HIGH_PRIORITY == 0 { Priority::Normal } else { Priority::High };
     Ok(RequestFrame { transaction, priority, request })
+}
+
+/// See [`Protocol::added`].
+#[inline(always)]
+pub(super) fn added(frame: &[u8]) -> Option<Added> {
+    let ([[VERSION, ADD, 0, 0, 0, 0, 0, 0], ledger, entry], []) = frame.as_chunks() else {
+        return None;
+    };
+    let id = |bytes: &[u8; 8]| u64::try_from(i64::from_be_bytes(*bytes)).ok();
+    Some(Added { transaction: 0, ledger: LedgerId(id(ledger)?), entry: EntryId(id(entry)?) })
 }
 
 /// Takes an answer apart.

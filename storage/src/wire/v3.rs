@@ -11,17 +11,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message;
 
-use self::fields::{Head, Nested};
+use self::fields::{Fields, Head, take_varint};
 use self::messages as proto;
 pub(super) use self::messages::AuthMessage as Auth;
 use super::frame::Outgoing;
 use super::message::{
-    AuthMessage, DecodeError, Durability, Operation, Priority, Request, RequestFrame, ResponseBody,
-    ResponseFrame, entry_id, ledger_id, master_key, sent, sent_or_none, some_entry_id, unsigned,
+    Added, AuthMessage, DecodeError, Durability, Operation, Priority, Request, RequestFrame,
+    ResponseBody, ResponseFrame, entry_id, ledger_id, master_key, sent, sent_or_none,
+    some_entry_id, unsigned,
 };
 use super::status::Protocol;
 use crate::entry::{Entry, MasterKey};
-use crate::id::LedgerId;
+use crate::id::{EntryId, LedgerId};
 use crate::transport::AddKind;
 
 const FENCE: i32 = 1;
@@ -47,6 +48,7 @@ const OPERATIONS: [(Operation, u32, u32); 9] = [
 /// The number without a message: batch reads exist in v2 only.
 const BATCH_READ: u32 = 12;
 
+#[inline(always)]
 fn number_and_field(operation: Operation) -> (u32, Option<u32>) {
     match operation {
         Operation::BatchRead => (BATCH_READ, None),
@@ -70,134 +72,161 @@ fn operation(number: u32) -> Operation {
 
 /// Puts a request behind what is in `out`.
 pub fn encode_request(frame: &RequestFrame, out: &mut Outgoing) {
-    let mut nested = Nested::new(std::mem::take(&mut out.scratch));
-    match &frame.request {
+    let head = request_head(frame.request.operation(), frame.transaction, frame.priority);
+    head.put(out, |fields| request_fields(fields, &frame.request));
+}
+
+/// As [`encode_request`], of an entry that stays where it is.
+pub(super) fn encode_add(
+    transaction: u64,
+    priority: Priority,
+    entry: &Entry,
+    key: &MasterKey,
+    kind: AddKind,
+    out: &mut Outgoing,
+) {
+    let head = request_head(Operation::Add, transaction, priority);
+    head.put(
+        out,
+        #[inline(always)]
+        |fields| add(fields, entry, key, kind),
+    );
+}
+
+#[inline(always)]
+fn request_head(operation: Operation, transaction: u64, priority: Priority) -> Head {
+    let (operation, own) = number_and_field(operation);
+    let priority = (priority == Priority::High).then_some(PRIORITY_HIGH);
+    Head { operation, transaction, priority, status: None, own }
+}
+
+fn request_fields(fields: &mut Fields<'_>, request: &Request) {
+    match request {
         Request::Add { entry, key, kind, durability } => {
-            if *kind == AddKind::Recovery {
-                nested.int(100, RECOVERY.into());
-            }
-            nested.int(1, sent(entry.ledger().get()));
-            nested.int(2, sent(entry.entry().get()));
-            nested.bytes(3, key.as_bytes());
-            nested.body(4, entry.head(), entry.body());
+            add(fields, entry, key, *kind);
             if *durability == Durability::Deferred {
-                nested.int(5, DEFERRED_SYNC.into());
+                fields.int(5, DEFERRED_SYNC.into());
             }
         }
         Request::Read { ledger, entry, fence } => {
-            read(&mut nested, *ledger, sent(entry.get()), fence.as_ref());
+            read(fields, *ledger, sent(entry.get()), fence.as_ref());
         }
         Request::ReadLast { ledger, fence } => {
-            read(&mut nested, *ledger, sent_or_none(None), fence.as_ref());
+            read(fields, *ledger, sent_or_none(None), fence.as_ref());
         }
         Request::WaitLac { ledger, beyond, within } => {
-            nested.int(100, WAIT.into());
-            nested.int(1, sent(ledger.get()));
-            nested.int(2, sent_or_none(None));
-            nested.int(4, sent_or_none(*beyond));
-            nested.int(5, i64::try_from(within.as_millis()).unwrap_or(i64::MAX));
+            fields.int(100, WAIT.into());
+            fields.int(1, sent(ledger.get()));
+            fields.int(2, sent_or_none(None));
+            fields.int(4, sent_or_none(*beyond));
+            fields.int(5, i64::try_from(within.as_millis()).unwrap_or(i64::MAX));
         }
         Request::ReadLac { ledger }
         | Request::Force { ledger }
-        | Request::ListEntries { ledger } => nested.int(1, sent(ledger.get())),
+        | Request::ListEntries { ledger } => fields.int(1, sent(ledger.get())),
         Request::WriteLac { ledger, lac, key, body } => {
-            nested.int(1, sent(ledger.get()));
-            nested.int(2, sent(lac.get()));
-            nested.bytes(3, key.as_bytes());
-            nested.bytes(4, body);
+            fields.int(1, sent(ledger.get()));
+            fields.int(2, sent(lac.get()));
+            fields.bytes(3, key.as_bytes());
+            fields.bytes(4, body);
         }
-        Request::BookieInfo => nested.uint(1, ALL_SPACE),
-        Request::Auth(message) => auth(&mut nested, message),
+        Request::BookieInfo => fields.uint(1, ALL_SPACE),
+        Request::Auth(message) => auth(fields, message),
         Request::StartTls | Request::BatchRead { .. } | Request::Other { .. } => {}
     }
-    let (operation, field) = number_and_field(frame.request.operation());
-    let priority = match frame.priority {
-        Priority::Normal => None,
-        Priority::High => Some(PRIORITY_HIGH),
-    };
-    let head = Head { operation, transaction: frame.transaction, priority, status: None };
-    out.scratch = nested.finish(&head, field, out);
 }
 
 /// Puts an answer behind what is in `out`.
 pub fn encode_response(frame: &ResponseFrame, out: &mut Outgoing) {
     let status = Protocol::V3.code(frame.status);
-    let code = i64::from(status);
-    let mut nested = Nested::new(std::mem::take(&mut out.scratch));
-    match &frame.body {
+    let (operation, own) = number_and_field(frame.operation);
+    let own = own.filter(|_| !matches!(frame.body, ResponseBody::None));
+    let transaction = frame.transaction;
+    let head = Head { operation, transaction, priority: None, status: Some(status), own };
+    head.put(out, |fields| response_fields(fields, status.into(), &frame.body));
+}
+
+fn response_fields(fields: &mut Fields<'_>, code: i64, body: &ResponseBody) {
+    match body {
         ResponseBody::None | ResponseBody::BatchRead { .. } | ResponseBody::StartTls => {}
         ResponseBody::Add { ledger, entry } => {
-            nested.int(1, code);
-            nested.int(2, sent(ledger.get()));
-            nested.int(3, sent(entry.get()));
+            fields.int(1, code);
+            fields.int(2, sent(ledger.get()));
+            fields.int(3, sent(entry.get()));
         }
         ResponseBody::Read { ledger, entry, bytes, lac, lac_since_ms } => {
-            nested.int(1, code);
-            nested.int(2, sent(ledger.get()));
-            nested.int(3, sent_or_none(*entry));
+            fields.int(1, code);
+            fields.int(2, sent(ledger.get()));
+            fields.int(3, sent_or_none(*entry));
             if let Some(bytes) = bytes {
-                nested.body(4, &[], bytes);
+                fields.body(4, &[], bytes);
             }
             if let Some(lac) = lac {
-                nested.int(5, sent(lac.get()));
+                fields.int(5, sent(lac.get()));
             }
             if let Some(since) = lac_since_ms {
-                nested.int(6, *since);
+                fields.int(6, *since);
             }
         }
         ResponseBody::ReadLac { ledger, explicit, last } => {
-            nested.int(1, code);
-            nested.int(2, sent(ledger.get()));
+            fields.int(1, code);
+            fields.int(2, sent(ledger.get()));
             if let Some(explicit) = explicit {
-                nested.bytes(3, explicit);
+                fields.bytes(3, explicit);
             }
             if let Some(last) = last {
-                nested.body(4, &[], last);
+                fields.body(4, &[], last);
             }
         }
         ResponseBody::WriteLac { ledger } | ResponseBody::Force { ledger } => {
-            nested.int(1, code);
-            nested.int(2, sent(ledger.get()));
+            fields.int(1, code);
+            fields.int(2, sent(ledger.get()));
         }
         ResponseBody::BookieInfo { total_bytes, free_bytes } => {
-            nested.int(1, code);
+            fields.int(1, code);
             if let Some(total) = total_bytes {
-                nested.int(2, *total);
+                fields.int(2, *total);
             }
             if let Some(free) = free_bytes {
-                nested.int(3, *free);
+                fields.int(3, *free);
             }
         }
         ResponseBody::ListEntries { ledger, availability } => {
-            nested.int(1, code);
-            nested.int(2, sent(ledger.get()));
+            fields.int(1, code);
+            fields.int(2, sent(ledger.get()));
             if let Some(availability) = availability {
-                nested.bytes(3, availability);
+                fields.bytes(3, availability);
             }
         }
-        ResponseBody::Auth(message) => auth(&mut nested, message),
+        ResponseBody::Auth(message) => auth(fields, message),
     }
-    let (operation, field) = number_and_field(frame.operation);
-    let field = if frame.body == ResponseBody::None { None } else { field };
-    let transaction = frame.transaction;
-    let head = Head { operation, transaction, priority: None, status: Some(status) };
-    out.scratch = nested.finish(&head, field, out);
 }
 
-fn read(nested: &mut Nested<'_>, ledger: LedgerId, entry: i64, fence: Option<&MasterKey>) {
+#[inline(always)]
+fn add(fields: &mut Fields<'_>, entry: &Entry, key: &MasterKey, kind: AddKind) {
+    if kind == AddKind::Recovery {
+        fields.int(100, RECOVERY.into());
+    }
+    fields.int(1, sent(entry.ledger().get()));
+    fields.int(2, sent(entry.entry().get()));
+    fields.bytes(3, key.as_bytes());
+    fields.body(4, entry.head(), entry.body());
+}
+
+fn read(fields: &mut Fields<'_>, ledger: LedgerId, entry: i64, fence: Option<&MasterKey>) {
     if fence.is_some() {
-        nested.int(100, FENCE.into());
+        fields.int(100, FENCE.into());
     }
-    nested.int(1, sent(ledger.get()));
-    nested.int(2, entry);
+    fields.int(1, sent(ledger.get()));
+    fields.int(2, entry);
     if let Some(key) = fence {
-        nested.bytes(3, key.as_bytes());
+        fields.bytes(3, key.as_bytes());
     }
 }
 
-fn auth(nested: &mut Nested<'_>, message: &AuthMessage) {
-    nested.bytes(1, message.plugin.as_bytes());
-    nested.bytes(2, &message.payload);
+fn auth(fields: &mut Fields<'_>, message: &AuthMessage) {
+    fields.bytes(1, message.plugin.as_bytes());
+    fields.bytes(2, &message.payload);
 }
 
 /// Takes a request apart.
@@ -276,6 +305,23 @@ fn add_request(add: proto::AddRequest) -> Result<Request, DecodeError> {
             _ => Durability::Synced,
         },
     })
+}
+
+/// See [`Protocol::added`].
+#[inline(always)]
+pub(super) fn added(frame: &[u8]) -> Option<Added> {
+    // 1 header { 1 version = 3, 2 operation = add, 3 transaction }
+    let [0x0a, header_bytes, rest @ ..] = frame else { return None };
+    let (header, rest) = rest.split_at_checked((*header_bytes).into())?;
+    let (transaction, []) = take_varint(header.strip_prefix(&[0x08, 3, 0x10, 2, 0x18])?)? else {
+        return None;
+    };
+    // 2 status = 0, 101 add { 1 status = 0, 2 ledger, 3 entry }
+    let (own_bytes, own) = rest.strip_prefix(&[0x10, 0, 0xaa, 0x06])?.split_first()?;
+    let (ledger, rest) = take_varint(own.strip_prefix(&[0x08, 0, 0x10])?)?;
+    let (entry, rest) = take_varint(rest.strip_prefix(&[0x18])?)?;
+    let is_whole = rest.is_empty() && own.len() == usize::from(*own_bytes);
+    is_whole.then_some(Added { transaction, ledger: LedgerId(ledger), entry: EntryId(entry) })
 }
 
 /// Takes an answer apart. Its status is that of the request as a whole, or, if that was carried out, that of the

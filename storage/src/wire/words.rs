@@ -4,167 +4,164 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use super::frame::Outgoing;
 use super::message::{
-    Durability, Operation, Priority, Request, ResponseBody as Body, ResponseFrame,
+    Priority, Request as Said, RequestFrame, ResponseBody as Body, ResponseFrame,
 };
 use super::status::Protocol;
+use super::{v2, v3};
 use crate::entry::{DIGEST_BYTES_MAX, Digester, Entry};
 use crate::id::{EntryId, LedgerId};
-use crate::transport::{AddKind, BookieError, RequestBody, ResponseBody};
+use crate::transport::{AddKind, BookieError, Request, RequestBody, ResponseBody};
 
-/// What has to be remembered of a request to understand its answer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Question {
+/// What an answer has to name, and all that it is matched by in v2.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Place {
     kind: Kind,
     ledger: LedgerId,
-    /// The entry that the answer has to name; none for the last one and where no entry is named.
-    entry: Option<EntryId>,
+    entry: EntryId,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Kind {
     Add,
     Read,
-    /// Of the last entry, for its header's sake.
-    ReadLast(Digester),
-    ReadLac(Digester),
-    WaitLac,
-    WriteLac,
-}
-
-/// What an answer in v2 is matched by.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Place {
-    operation: Operation,
-    ledger: LedgerId,
-    entry: Option<EntryId>,
+    /// No entry is named.
+    Ledger,
 }
 
 /// An answer that belongs to no request of this kind and place.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct OtherQuestion;
 
-/// Puts a request into the words of a protocol; `lac_wait` is how long a bookie may hold a wait for the LAC. Without an
-/// answer it has no words for it.
-pub(super) fn ask(
-    protocol: Protocol,
-    ledger: LedgerId,
-    body: RequestBody,
-    lac_wait: Duration,
-) -> Option<(Priority, Request, Question)> {
-    let question = |kind, entry| Question { kind, ledger, entry };
-    let said = match body {
-        RequestBody::Add { entry, key, kind } => {
-            let asked = question(Kind::Add, Some(entry.entry()));
-            // A read-only bookie takes only adds of high priority, and recovery must not queue behind writers.
-            let priority = match kind {
-                AddKind::Normal => Priority::Normal,
-                AddKind::Recovery => Priority::High,
-            };
-            let durability = Durability::Synced;
-            (priority, Request::Add { entry, key, kind, durability }, asked)
+impl Place {
+    #[inline]
+    pub(super) fn of(request: &Request) -> Self {
+        match &request.body {
+            RequestBody::Add { entry, .. } => Self::added(request.ledger, entry.entry()),
+            RequestBody::Read { entry, .. } => Self::read(request.ledger, Some(*entry)),
+            _ => Self::read(request.ledger, None),
         }
-        RequestBody::Read { entry, fence } => {
-            let priority = fence.map_or(Priority::Normal, |_| Priority::High);
-            let asked = question(Kind::Read, Some(entry));
-            (priority, Request::Read { ledger, entry, fence }, asked)
+    }
+
+    /// None if it is the answer to nothing that a ledger's client asks.
+    pub(super) const fn named_by(body: &Body) -> Option<Self> {
+        Some(match *body {
+            Body::Add { ledger, entry } => Self::added(ledger, entry),
+            Body::Read { ledger, entry, .. } => Self::read(ledger, entry),
+            Body::ReadLac { ledger, .. } | Body::WriteLac { ledger } => Self::read(ledger, None),
+            _ => return None,
+        })
+    }
+
+    pub(super) const fn added(ledger: LedgerId, entry: EntryId) -> Self {
+        Self { kind: Kind::Add, ledger, entry }
+    }
+
+    pub(super) const fn read(ledger: LedgerId, entry: Option<EntryId>) -> Self {
+        match entry {
+            Some(entry) => Self { kind: Kind::Read, ledger, entry },
+            None => Self { kind: Kind::Ledger, ledger, entry: EntryId::FIRST },
         }
-        RequestBody::ReadLac { fence: None, digester } if protocol == Protocol::V3 => {
-            let asked = question(Kind::ReadLac(digester), None);
-            (Priority::Normal, Request::ReadLac { ledger }, asked)
-        }
-        RequestBody::ReadLac { fence, digester } => {
-            let asked = question(Kind::ReadLast(digester), None);
-            (Priority::Normal, Request::ReadLast { ledger, fence }, asked)
-        }
-        RequestBody::WaitLac { .. } | RequestBody::WriteLac { .. } if protocol == Protocol::V2 => {
-            return None;
-        }
-        RequestBody::WaitLac { beyond, .. } => {
-            let request = Request::WaitLac { ledger, beyond, within: lac_wait };
-            (Priority::Normal, request, question(Kind::WaitLac, None))
-        }
-        RequestBody::WriteLac { lac, key, digester } => {
-            let body = lac_body(ledger, lac, &digester);
-            let request = Request::WriteLac { ledger, lac, key, body };
-            (Priority::Normal, request, question(Kind::WriteLac, None))
-        }
-    };
-    Some(said)
+    }
+
+    /// The first of so many neighbours, and which of them this is.
+    #[inline]
+    pub(super) const fn in_blocks_of(self, places: usize) -> (Self, usize) {
+        let at = self.entry.get() % places as u64;
+        (Self { entry: EntryId(self.entry.get() - at), ..self }, at as usize)
+    }
 }
 
-impl Question {
-    /// Whether the bookie answers in its own time.
-    pub(super) const fn is_wait(&self) -> bool {
-        matches!(self.kind, Kind::WaitLac)
-    }
+/// Whether the protocol has words for a request.
+pub(super) fn can_say(protocol: Protocol, body: &RequestBody) -> bool {
+    protocol == Protocol::V3
+        || !matches!(body, RequestBody::WaitLac { .. } | RequestBody::WriteLac { .. })
+}
 
-    /// The question for an entry once more.
-    pub(super) fn read_again(&self) -> Request {
-        let entry = self.entry.expect("a read of an entry names it");
-        Request::Read { ledger: self.ledger, entry, fence: None }
-    }
+/// Puts a request behind what is in `out`, if [`can_say`]; `lac_wait` is how long a bookie may hold a wait for the LAC.
+pub(super) fn say(
+    protocol: Protocol,
+    transaction: u64,
+    &Request { ledger, ref body, .. }: &Request,
+    lac_wait: Duration,
+    out: &mut Outgoing,
+) {
+    // A read-only bookie takes only adds of high priority, and recovery must not queue behind writers.
+    let priority = match body {
+        RequestBody::Add { kind: AddKind::Recovery, .. }
+        | RequestBody::Read { fence: Some(_), .. } => Priority::High,
+        _ => Priority::Normal,
+    };
+    let request = match *body {
+        RequestBody::Add { ref entry, ref key, kind } => {
+            return match protocol {
+                Protocol::V2 => v2::encode_add(priority, entry, key, kind, out),
+                Protocol::V3 => v3::encode_add(transaction, priority, entry, key, kind, out),
+            };
+        }
+        RequestBody::Read { entry, fence } => Said::Read { ledger, entry, fence },
+        RequestBody::ReadLac { fence: None, .. } if protocol == Protocol::V3 => {
+            Said::ReadLac { ledger }
+        }
+        RequestBody::ReadLac { fence, .. } => Said::ReadLast { ledger, fence },
+        RequestBody::WaitLac { beyond, .. } => Said::WaitLac { ledger, beyond, within: lac_wait },
+        RequestBody::WriteLac { lac, key, digester } => {
+            Said::WriteLac { ledger, lac, key, body: lac_body(ledger, lac, &digester) }
+        }
+    };
+    protocol.encode_request(&RequestFrame { transaction, priority, request }, out);
+}
 
-    /// What the answer in v2 is matched by.
-    pub(super) const fn place(&self) -> Place {
-        let operation = match self.kind {
-            Kind::Add => Operation::Add,
-            Kind::Read | Kind::ReadLast(_) | Kind::WaitLac => Operation::Read,
-            Kind::ReadLac(_) => Operation::ReadLac,
-            Kind::WriteLac => Operation::WriteLac,
-        };
-        Place { operation, ledger: self.ledger, entry: self.entry }
-    }
-
-    /// The answer to this question that a message is.
-    ///
-    /// # Errors
-    /// [`OtherQuestion`] if it is an answer to another one; nothing may be concluded from it.
-    pub(super) fn understand(
-        &self,
-        frame: ResponseFrame,
-    ) -> Result<Result<ResponseBody, BookieError>, OtherQuestion> {
+/// The answer to a request that a message is.
+///
+/// # Errors
+/// [`OtherQuestion`] if it is an answer to another one; nothing may be concluded from it.
+#[inline]
+pub(super) fn understand(
+    protocol: Protocol,
+    request: &Request,
+    ResponseFrame { status, body, .. }: ResponseFrame,
+) -> Result<Result<ResponseBody, BookieError>, OtherQuestion> {
+    let named = match (&request.body, &body, status) {
         // A bookie that did not look at the request sends no body.
-        if let (Body::None, Err(refused)) = (&frame.body, frame.status) {
-            return Ok(Err(match refused {
-                BookieError::Unauthorized => BookieError::NotAuthenticated,
-                other => other,
-            }));
+        (_, Body::None, Err(BookieError::Unauthorized)) => {
+            return Ok(Err(BookieError::NotAuthenticated));
         }
-        let named = match &frame.body {
-            Body::Add { ledger, entry } => (*ledger, Some(*entry)),
-            // A wait for the LAC of an entry that came is answered with that entry.
-            Body::Read { ledger, .. } if self.kind == Kind::WaitLac => (*ledger, None),
-            Body::Read { ledger, entry, .. } => (*ledger, *entry),
-            Body::ReadLac { ledger, .. } | Body::WriteLac { ledger } => (*ledger, None),
-            _ => return Err(OtherQuestion),
-        };
-        if named != (self.ledger, self.entry) {
-            return Err(OtherQuestion);
+        (_, Body::None, Err(refused)) => return Ok(Err(refused)),
+        // A wait for the LAC of an entry that came is answered with that entry.
+        (RequestBody::WaitLac { .. }, Body::Read { ledger, .. }, _) => {
+            Some(Place::read(*ledger, None))
         }
-        match (self.kind, frame.body) {
-            (Kind::Add, Body::Add { .. }) => Ok(frame.status.map(|()| ResponseBody::Added)),
-            (Kind::WriteLac, Body::WriteLac { .. }) => {
-                Ok(frame.status.map(|()| ResponseBody::LacWritten))
-            }
-            (Kind::Read, Body::Read { bytes, .. }) => {
-                Ok(frame.status.and_then(|()| stored(bytes).map(ResponseBody::Entry)))
-            }
-            (Kind::ReadLast(digester), Body::Read { bytes, lac, .. }) => {
-                let last = || last_lac(self.ledger, bytes, &digester);
-                Ok(known_lac(frame.status, || Ok(last()?.max(lac))))
-            }
-            (Kind::WaitLac, Body::Read { lac, .. }) => Ok(known_lac(frame.status, || Ok(lac))),
-            (Kind::ReadLac(digester), Body::ReadLac { explicit, last, .. }) => {
-                Ok(known_lac(frame.status, || {
-                    let explicit = explicit.map(|body| written_lac(self.ledger, &body, &digester));
-                    let last = last.map(|entry| last_lac(self.ledger, Some(entry), &digester));
-                    Ok(explicit.transpose()?.max(last.transpose()?.flatten()))
-                }))
-            }
-            _ => Err(OtherQuestion),
-        }
+        _ => Place::named_by(&body),
+    };
+    if named != Some(Place::of(request)) {
+        return Err(OtherQuestion);
     }
+    let ledger = request.ledger;
+    Ok(match (&request.body, body) {
+        (RequestBody::Add { .. }, Body::Add { .. }) => status.map(|()| ResponseBody::Added),
+        (RequestBody::WriteLac { .. }, Body::WriteLac { .. }) => {
+            status.map(|()| ResponseBody::LacWritten)
+        }
+        (RequestBody::Read { .. }, Body::Read { bytes, .. }) => {
+            status.and_then(|()| stored(bytes).map(ResponseBody::Entry))
+        }
+        (RequestBody::WaitLac { .. }, Body::Read { lac, .. }) => known_lac(status, || Ok(lac)),
+        (RequestBody::ReadLac { fence, digester }, Body::Read { bytes, lac, .. })
+            if fence.is_some() || protocol == Protocol::V2 =>
+        {
+            known_lac(status, || Ok(last_lac(ledger, bytes, digester)?.max(lac)))
+        }
+        (RequestBody::ReadLac { fence: None, digester }, Body::ReadLac { explicit, last, .. }) => {
+            known_lac(status, || {
+                let explicit = explicit.map(|body| written_lac(ledger, &body, digester));
+                let last = last.map(|entry| last_lac(ledger, Some(entry), digester));
+                Ok(explicit.transpose()?.max(last.transpose()?.flatten()))
+            })
+        }
+        _ => return Err(OtherQuestion),
+    })
 }
 
 /// The answer to a question for the LAC. A bookie without an entry of the ledger says "no such entry", which is to know
@@ -182,7 +179,8 @@ fn known_lac(
 }
 
 /// An entry that came as bytes. What cannot be one is a damaged copy.
-fn stored(bytes: Option<Bytes>) -> Result<Entry, BookieError> {
+#[inline(always)]
+pub(super) fn stored(bytes: Option<Bytes>) -> Result<Entry, BookieError> {
     let bytes = bytes.ok_or(BookieError::Io)?;
     Entry::from_bytes(bytes).map_err(|_| BookieError::Io)
 }
@@ -223,29 +221,21 @@ fn written_lac(ledger: LedgerId, body: &[u8], digester: &Digester) -> Result<Ent
     Ok(EntryId(lac.expect("half of a LAC's bytes are its number")))
 }
 
-impl ResponseFrame {
-    /// What the answer in v2 is matched by; none if it is no answer to an add or a read.
-    pub(super) const fn place(&self) -> Option<Place> {
-        let (ledger, entry) = match &self.body {
-            Body::Add { ledger, entry } => (*ledger, Some(*entry)),
-            Body::Read { ledger, entry, .. } => (*ledger, *entry),
-            _ => return None,
-        };
-        Some(Place { operation: self.operation, ledger, entry })
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use bytes::Buf;
+
     use super::*;
     use crate::entry::{DigestType, MasterKey, Password};
+    use crate::transport::RequestId;
+    use crate::wire::Operation;
 
     const LEDGER: LedgerId = LedgerId(7);
     const CRC32C: Digester = Digester::Crc32c;
     const OK: Result<(), BookieError> = Ok(());
 
-    fn question(body: RequestBody) -> Question {
-        ask(Protocol::V3, LEDGER, body, Duration::ZERO).expect("v3 can say everything").2
+    const fn question(body: RequestBody) -> Request {
+        Request { id: RequestId(0), ledger: LEDGER, body }
     }
 
     fn frame(operation: Operation, status: Result<(), BookieError>, body: Body) -> ResponseFrame {
@@ -277,7 +267,7 @@ mod tests {
         let answer = |explicit: Option<u64>, last: Option<u64>| {
             let explicit = explicit.map(|lac| lac_body(LEDGER, EntryId(lac), &CRC32C));
             let body = Body::ReadLac { ledger: LEDGER, explicit, last: last.map(entry) };
-            asked.understand(frame(Operation::ReadLac, OK, body))
+            understand(Protocol::V3, &asked, frame(Operation::ReadLac, OK, body))
         };
         assert_eq!(answer(None, None), Ok(lac(None)));
         assert_eq!(answer(Some(3), None), Ok(lac(Some(3))));
@@ -299,7 +289,7 @@ mod tests {
             (None, Some(Bytes::from_static(b"short"))),
         ] {
             let body = Body::ReadLac { ledger: LEDGER, explicit, last };
-            let answer = asked.understand(frame(Operation::ReadLac, OK, body));
+            let answer = understand(Protocol::V3, &asked, frame(Operation::ReadLac, OK, body));
             assert_eq!(answer, Ok(Err(BookieError::Io)));
         }
         let key = MasterKey::of(&Password::default());
@@ -311,7 +301,7 @@ mod tests {
             lac: None,
             lac_since_ms: None,
         };
-        let answer = asked.understand(frame(Operation::Read, OK, body));
+        let answer = understand(Protocol::V3, &asked, frame(Operation::Read, OK, body));
         assert_eq!(answer, Ok(Err(BookieError::Io)));
     }
 
@@ -356,7 +346,7 @@ mod tests {
             let asked = question(RequestBody::ReadLac { fence: None, digester });
             let told = |last| {
                 let body = Body::ReadLac { ledger: LEDGER, explicit: None, last: Some(last) };
-                asked.understand(frame(Operation::ReadLac, OK, body))
+                understand(Protocol::V3, &asked, frame(Operation::ReadLac, OK, body))
             };
             assert_eq!(told(last.to_bytes()), Ok(lac(Some(8))), "{digest:?}");
             if digest != DigestType::Dummy {
@@ -371,9 +361,9 @@ mod tests {
         let asked = question(RequestBody::ReadLac { fence: None, digester: CRC32C });
         let body = Body::ReadLac { ledger: LEDGER, explicit: None, last: None };
         let none = frame(Operation::ReadLac, Err(BookieError::NoSuchEntry), body.clone());
-        assert_eq!(asked.understand(none), Ok(lac(None)));
+        assert_eq!(understand(Protocol::V3, &asked, none), Ok(lac(None)));
         let ledger = frame(Operation::ReadLac, Err(BookieError::NoSuchLedger), body);
-        assert_eq!(asked.understand(ledger), Ok(Err(BookieError::NoSuchLedger)));
+        assert_eq!(understand(Protocol::V3, &asked, ledger), Ok(Err(BookieError::NoSuchLedger)));
     }
 
     #[test]
@@ -385,20 +375,30 @@ mod tests {
         };
         let asked = question(add);
         let added = |ledger, entry| Body::Add { ledger, entry };
-        let understood = |body| asked.understand(frame(Operation::Add, OK, body));
+        let understood = |body| understand(Protocol::V3, &asked, frame(Operation::Add, OK, body));
         assert_eq!(understood(added(LEDGER, EntryId(4))), Ok(Ok(ResponseBody::Added)));
         assert_eq!(understood(added(LEDGER, EntryId(5))), Err(OtherQuestion));
         assert_eq!(understood(added(LedgerId(8), EntryId(4))), Err(OtherQuestion));
         assert_eq!(understood(Body::WriteLac { ledger: LEDGER }), Err(OtherQuestion));
         assert_eq!(understood(Body::None), Err(OtherQuestion), "success needs its body");
         let refused = frame(Operation::Add, Err(BookieError::Unauthorized), Body::None);
-        assert_eq!(asked.understand(refused), Ok(Err(BookieError::NotAuthenticated)));
+        assert_eq!(
+            understand(Protocol::V3, &asked, refused),
+            Ok(Err(BookieError::NotAuthenticated))
+        );
     }
 
     #[test]
     fn what_fences_or_recovers_goes_first_as_the_java_client_has_it() {
         let key = MasterKey::of(&Password::default());
-        let priority = |body| ask(Protocol::V2, LEDGER, body, Duration::ZERO).map(|said| said.0);
+        let priority = |body| {
+            can_say(Protocol::V2, &body).then(|| {
+                let mut out = Outgoing::default();
+                say(Protocol::V2, 0, &question(body), Duration::ZERO, &mut out);
+                let bytes = out.get_u32() as usize;
+                v2::decode_request(out.copy_to_bytes(bytes)).expect("a request").priority
+            })
+        };
         let entry = Entry::seal(&CRC32C, LEDGER, EntryId(4), None, 0, Bytes::new());
         let add = |kind| RequestBody::Add { entry: entry.clone(), key, kind };
         let read = |fence| RequestBody::Read { entry: EntryId(4), fence };

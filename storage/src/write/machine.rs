@@ -209,9 +209,8 @@ impl Machine {
         match input {
             Input::Append { first, payloads } => self.on_append(now, first, payloads),
             Input::Responses(responses) => {
-                for response in responses.drain(..) {
-                    self.on_response(now, response);
-                }
+                responses.iter().for_each(|response| self.on_response(now, response));
+                responses.clear();
             }
             Input::Record(answer) => self.on_record(now, answer),
             Input::Bookies(bookies) => self.on_bookies(now, bookies),
@@ -317,7 +316,7 @@ impl Machine {
         }
     }
 
-    fn on_response(&mut self, now: Time, response: Response) {
+    fn on_response(&mut self, now: Time, response: &Response) {
         if let State::Ended { .. } = self.state {
             return;
         }
@@ -329,10 +328,10 @@ impl Machine {
             return;
         }
         if response.id == PROBE_ID {
-            return self.on_probed(now, &response);
+            return self.on_probed(now, response);
         }
         // Everything else of a bookie that was replaced, or from before it was started again, says nothing.
-        let Some(answered) = self.adds.answered(&response) else { return };
+        let Some(answered) = self.adds.answered(response) else { return };
         if self.adds.is_other_instance(answered.slot, response.instance) {
             return self.lose(answered.slot, Failure::OtherInstance);
         }
@@ -343,12 +342,12 @@ impl Machine {
             // It will take the entry when it has caught up, or be overdue.
             Err(BookieError::TooManyRequests) => self.adds.hold_back(now, answered),
             Err(BookieError::Unauthorized) => {
-                let (ledger, bookie) = (self.ledger, response.bookie);
+                let (ledger, bookie) = (self.ledger, response.bookie.clone());
                 self.fail(Error::Unauthorized { ledger, bookie });
             }
             // An add makes a ledger that the bookie has never seen: one that is refused so was deleted and dropped there.
             Err(BookieError::NoSuchLedger) => {
-                let (ledger, bookie) = (self.ledger, response.bookie);
+                let (ledger, bookie) = (self.ledger, response.bookie.clone());
                 self.fail(Error::Dropped { ledger, bookie });
             }
             Err(error) => self.lose(answered.slot, error.into()),

@@ -13,13 +13,15 @@ use super::{Input, Limits, Lost, Machine, Output};
 use crate::id::BookieId;
 use crate::mailbox::Mailbox;
 use crate::time::{Clock, Time};
-use crate::transport::{BookieError, CompletionSink, Request, RequestId, Response};
+use crate::transport::{CompletionSink, Request};
 use crate::wire::auth::{AuthExchange, AuthPlugin};
 use crate::wire::resolve::BookieAddress;
 use crate::wire::tls::TlsClient;
 
-/// A request and where its answer goes.
-pub(crate) type Asked = (Request, Arc<dyn CompletionSink>);
+/// Requests and where their answers go.
+pub(crate) type Asked = (Vec<Request>, Token);
+
+type Token = Arc<dyn CompletionSink>;
 
 /// What a connection is made with.
 #[derive(Clone)]
@@ -44,11 +46,6 @@ enum Stage {
     Securing,
 }
 
-struct Token {
-    id: RequestId,
-    sink: Arc<dyn CompletionSink>,
-}
-
 struct Driver {
     bookie: BookieId,
     address: BookieAddress,
@@ -57,9 +54,6 @@ struct Driver {
     way: Way,
     exchange: Option<Box<dyn AuthExchange>>,
     clock: Clock,
-    answers: Vec<(Arc<dyn CompletionSink>, Response)>,
-    /// The answers of one sink, while they are handed over.
-    batch: Vec<Response>,
     alarm: Alarm,
 }
 
@@ -76,7 +70,7 @@ pub(crate) async fn run(
     means: Means,
     mailbox: Arc<Mailbox<Asked>>,
 ) {
-    let machine = Machine::new(means.limits.clone());
+    let machine = Machine::new(bookie.clone(), address.instance, means.limits.clone());
     let alarm = Alarm { sleep: Box::pin(sleep_until(Instant::now())), set_for: None };
     let mut driver = Driver {
         bookie,
@@ -86,32 +80,29 @@ pub(crate) async fn run(
         way: Way::None,
         exchange: None,
         clock: Clock::new(),
-        answers: Vec::new(),
-        batch: Vec::new(),
         alarm,
     };
     let mut asked = Vec::new();
     loop {
+        if let Way::Open(link) = &mut driver.way {
+            driver.machine.transmit(driver.clock.now(), &mut link.outgoing);
+        }
         driver.set_alarm();
         // Each branch keeps its state outside of its future, so that nothing is lost with the ones that are dropped.
         tokio::select! {
             arrived = mailbox.recv_into(&mut asked) => {
                 if arrived.is_err() {
-                    driver.handle(Input::Lost(Lost::Unwanted));
-                    return driver.hand_over();
+                    return driver.handle(Input::Lost(Lost::Unwanted));
                 }
-                let (last, now) = (asked.pop(), driver.clock.now());
-                for (Request { id, ledger, body }, sink) in asked.drain(..) {
-                    driver.machine.queue(now, Token { id, sink }, ledger, body);
-                }
-                if let Some((Request { id, ledger, body }, sink)) = last {
-                    driver.handle(Input::Submit { token: Token { id, sink }, ledger, body });
+                let now = driver.clock.now();
+                for (requests, token) in asked.drain(..) {
+                    driver.machine.handle(now, Input::Submit { token, requests });
+                    driver.follow(now);
                 }
             }
             event = driver.way.event() => driver.on_event(event),
             () = driver.alarm.wait() => driver.handle(Input::Wake),
         }
-        driver.hand_over();
     }
 }
 
@@ -167,7 +158,7 @@ impl Driver {
                     Stage::Securing => Lost::Tls(reason),
                 }));
             }
-            Event::Turned(Ok(Turn::Flushed)) => self.handle(Input::Flushed),
+            Event::Turned(Ok(Turn::Flushed)) => {}
             Event::Turned(Ok(Turn::Received)) => self.on_received(),
             Event::Turned(Ok(Turn::Closed)) => self.handle(Input::Lost(Lost::Closed)),
             Event::Turned(Err(error)) => {
@@ -178,36 +169,29 @@ impl Driver {
 
     fn on_received(&mut self) {
         let now = self.clock.now();
-        // Handling an answer may end the connection or encrypt it.
-        while let Way::Open(link) = &mut self.way {
-            let protocol = self.machine.answers_in();
-            let decoded = match link.incoming.next_frame() {
-                Ok(None) => return,
-                Ok(Some(frame)) => protocol.decode_response(frame).map_err(Lost::from),
-                Err(error) => Err(error.into()),
-            };
-            self.handle_at(now, decoded.map_or_else(Input::Lost, Input::Received));
+        if let Way::Open(link) = &mut self.way {
+            self.machine.handle(now, Input::Received(&mut link.incoming));
         }
+        self.follow(now);
     }
 
-    /// Hands in what has happened and does what follows from it.
-    fn handle(&mut self, input: Input<Token>) {
-        self.handle_at(self.clock.now(), input);
+    fn handle(&mut self, input: Input<'_, Token>) {
+        let now = self.clock.now();
+        self.machine.handle(now, input);
+        self.follow(now);
     }
 
-    /// The same for one of many inputs that came together, and share a look at the clock.
-    fn handle_at(&mut self, now: Time, input: Input<Token>) {
-        let mut next = Some(input);
-        while let Some(input) = next.take() {
-            self.machine.handle(now, input);
-            while let Some(output) = self.machine.poll_output() {
-                next = self.carry_out(output).or(next);
+    /// Does what follows from an input.
+    fn follow(&mut self, now: Time) {
+        while let Some(output) = self.machine.poll_output() {
+            if let Some(outcome) = self.carry_out(output) {
+                self.machine.handle(now, outcome);
             }
         }
     }
 
     /// Does one thing; some have an outcome at once.
-    fn carry_out(&mut self, output: Output<Token>) -> Option<Input<Token>> {
+    fn carry_out(&mut self, output: Output<Token>) -> Option<Input<'static, Token>> {
         match output {
             Output::Connect => {
                 let opening = Box::pin(open(self.address.clone()));
@@ -215,20 +199,12 @@ impl Driver {
             }
             Output::Secure => return self.secure(),
             Output::Challenge(heard) => return Some(self.prove(heard)),
-            Output::Send(protocol, frame) => {
+            Output::Greet(protocol, frame) => {
                 if let Way::Open(link) = &mut self.way {
                     protocol.encode_request(&frame, &mut link.outgoing);
                 }
             }
-            Output::Answer { token: Token { id, sink }, result } => {
-                let instance = match result {
-                    // Nobody has answered.
-                    Err(BookieError::Unreachable | BookieError::Timeout) => None,
-                    _ => self.address.instance,
-                };
-                let bookie = self.bookie.clone();
-                self.answers.push((sink, Response { id, bookie, instance, result }));
-            }
+            Output::Answers { token, mut responses } => token.complete(&mut responses),
             Output::Disconnect(lost) => {
                 self.way = Way::None;
                 self.exchange = None;
@@ -242,7 +218,7 @@ impl Driver {
         None
     }
 
-    fn secure(&mut self) -> Option<Input<Token>> {
+    fn secure(&mut self) -> Option<Input<'static, Token>> {
         let lost = |reason: &str| Some(Input::Lost(Lost::Tls(reason.into())));
         let Some(tls) = self.means.tls.clone() else {
             return lost("it is not configured on this side");
@@ -259,7 +235,7 @@ impl Driver {
         None
     }
 
-    fn prove(&mut self, heard: Option<bytes::Bytes>) -> Input<Token> {
+    fn prove(&mut self, heard: Option<bytes::Bytes>) -> Input<'static, Token> {
         if heard.is_none() {
             self.exchange = self.means.auth.as_ref().map(|plugin| plugin.begin(&self.bookie));
         }
@@ -270,20 +246,6 @@ impl Driver {
         match step {
             Ok(step) => Input::Proof(step),
             Err(reason) => Input::Lost(Lost::Authentication(reason)),
-        }
-    }
-
-    /// Gives the answers to those who wait, in one batch for each.
-    fn hand_over(&mut self) {
-        // Stable, so that each gets its answers in order.
-        self.answers.sort_by_key(|(sink, _)| Arc::as_ptr(sink).cast::<()>());
-        let mut answers = self.answers.drain(..).peekable();
-        while let Some((sink, answer)) = answers.next() {
-            self.batch.push(answer);
-            if answers.peek().is_none_or(|(next, _)| !Arc::ptr_eq(next, &sink)) {
-                sink.complete(&mut self.batch);
-                self.batch.clear();
-            }
         }
     }
 }

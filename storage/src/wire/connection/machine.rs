@@ -20,37 +20,36 @@
 //! 4. In v3 an overdue request is answered by itself. If nothing at all has come since it was sent, the connection is
 //!    given up.
 //!
-//! The driver carries out each output before the next input. After [`Output::Disconnect`] nothing of the old connection
+//! The driver carries out the outputs in order. After [`Output::Disconnect`] nothing of the old connection
 //! is handed in any more.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::pending::{Matching, Next, Number, Pending, Stage, weight};
-use super::{BATCH_BYTES_MAX, ENTRY_BYTES_MAX, Limits, REQUEST_BYTES, Security};
-use crate::id::{EntryId, LedgerId};
+use super::pending::{Asked, Number, Peer, Pending, weight};
+use super::{ENTRY_BYTES_MAX, Limits, REQUEST_BYTES, Security};
+use crate::id::{BookieId, Instance};
 use crate::time::Time;
-use crate::transport::{BookieError, RequestBody, ResponseBody};
+use crate::transport::{self, BookieError, Response, ResponseBody};
 use crate::wire::AUTH_DISABLED;
-use crate::wire::frame::FrameError;
+use crate::wire::frame::{FrameError, Incoming, Outgoing};
 use crate::wire::message::{
-    AuthMessage, DecodeError, Priority, Request, RequestFrame, ResponseBody as Body, ResponseFrame,
+    Added, AuthMessage, DecodeError, Priority, Request, RequestFrame, ResponseBody as Body,
+    ResponseFrame,
 };
 use crate::wire::status::Protocol;
-use crate::wire::words;
+use crate::wire::words::{self, Place};
 
-/// What happens to a connection. `T` is the sender's name for a request.
+/// What happens to a connection. `T` is the name of somebody who asks.
 #[derive(Debug)]
-pub enum Input<T> {
+pub enum Input<'a, T> {
     /// Somebody asks.
     Submit {
-        /// Comes back with the answer.
+        /// Comes back with the answers.
         token: T,
-        /// The ledger concerned.
-        ledger: LedgerId,
-        /// What is asked.
-        body: RequestBody,
+        /// What is asked, in order.
+        requests: Vec<transport::Request>,
     },
     /// The stream is open.
     Connected,
@@ -58,10 +57,8 @@ pub enum Input<T> {
     Secured,
     /// The next step of the proof.
     Proof(AuthStep),
-    /// An answer came.
-    Received(ResponseFrame),
-    /// Everything that was sent has been taken by the socket.
-    Flushed,
+    /// Bytes came. The whole frames among them are taken.
+    Received(&'a mut Incoming),
     /// There is no stream, or it is of no more use.
     Lost(Lost),
     /// The time of [`Machine::wake_at`] has come.
@@ -77,14 +74,14 @@ pub enum Output<T> {
     Secure,
     /// Find the next step of the proof. None to begin it.
     Challenge(Option<Bytes>),
-    /// Send a request, in this protocol.
-    Send(Protocol, RequestFrame),
+    /// Send a step of the greeting, in this protocol.
+    Greet(Protocol, RequestFrame),
     /// Tell who asked.
-    Answer {
+    Answers {
         /// Whom.
         token: T,
         /// What.
-        result: Result<ResponseBody, BookieError>,
+        responses: Vec<Response>,
     },
     /// Close the stream, whatever its state.
     Disconnect(Lost),
@@ -165,15 +162,12 @@ pub enum Lost {
 
 /// The connection to one bookie.
 ///
-/// One input, then all outputs by [`poll_output`](Self::poll_output), then the next input.
+/// One input, then all outputs by [`poll_output`](Self::poll_output), then [`transmit`](Self::transmit) or the next input.
 #[derive(Debug)]
 pub struct Machine<T> {
     limits: Limits,
     state: State,
     pending: Pending<T>,
-    next_number: Number,
-    /// Sent and not yet taken by the socket.
-    unflushed_bytes: usize,
     /// Attempts in a row that brought no answer.
     failures: u32,
     outputs: VecDeque<Output<T>>,
@@ -194,40 +188,45 @@ enum Greeting {
     Proving,
 }
 
-impl<T> Machine<T> {
-    /// A connection that is made once something is asked.
+impl<T: Clone> Machine<T> {
+    /// A connection that is made once something is asked. What is answered over it is ascribed to this life of the bookie.
     #[must_use]
-    pub const fn new(limits: Limits) -> Self {
+    pub fn new(bookie: BookieId, instance: Option<Instance>, limits: Limits) -> Self {
         Self {
             limits,
             state: State::Apart { until: Time::ZERO },
-            pending: Pending::new(),
-            next_number: 1,
-            unflushed_bytes: 0,
+            pending: Pending::new(Peer { bookie, instance }),
             failures: 0,
             outputs: VecDeque::new(),
         }
     }
 
     /// Takes what has happened.
-    pub fn handle(&mut self, now: Time, input: Input<T>) {
+    pub fn handle(&mut self, now: Time, input: Input<'_, T>) {
         match input {
-            Input::Submit { token, ledger, body } => self.on_submit(now, token, ledger, body),
+            Input::Submit { token, requests } => self.on_submit(now, token, requests),
             Input::Connected => self.on_connected(),
             Input::Secured => self.on_secured(),
             Input::Proof(step) => self.on_proof(step),
-            Input::Received(frame) => self.on_received(now, frame),
-            Input::Flushed => self.unflushed_bytes = 0,
+            Input::Received(incoming) => {
+                if let Err(lost) = self.on_received(now, incoming) {
+                    self.lose(now, lost);
+                }
+            }
             Input::Lost(lost) => self.lose(now, lost),
             Input::Wake => self.on_wake(now),
         }
-        self.send(now);
+        self.pending.hand_over(|token, responses| {
+            self.outputs.push_back(Output::Answers { token, responses });
+        });
     }
 
-    /// As [`Input::Submit`], when another request follows at once: nothing is sent before the input after this one, so that
-    /// reads in a row can be sent as one.
-    pub fn queue(&mut self, now: Time, token: T, ledger: LedgerId, body: RequestBody) {
-        self.on_submit(now, token, ledger, body);
+    /// Puts the requests that may be sent behind what waits for the socket. To be called after inputs, and when the socket
+    /// has taken what waited.
+    pub fn transmit(&mut self, now: Time, out: &mut Outgoing) {
+        if let State::Ready { .. } = self.state {
+            self.pending.transmit(now, &self.limits, out);
+        }
     }
 
     /// The next thing to do; none until the next input.
@@ -255,33 +254,35 @@ impl<T> Machine<T> {
         }
     }
 
-    fn on_submit(&mut self, now: Time, token: T, ledger: LedgerId, body: RequestBody) {
-        let Some(said) = words::ask(self.limits.protocol, ledger, body, self.limits.lac_wait)
-        else {
-            return self.answer(token, Err(BookieError::BadVersion));
-        };
-        let bytes = weight(&said.1);
-        if bytes > REQUEST_BYTES + ENTRY_BYTES_MAX {
-            // The bookie would hang up, and take the requests of others with it.
-            return self.answer(token, Err(BookieError::BadRequest));
-        }
-        if let State::Apart { until } = self.state {
-            if now < until {
-                return self.answer(token, Err(BookieError::Unreachable));
-            }
+    fn on_submit(&mut self, now: Time, token: T, mut requests: Vec<transport::Request>) {
+        let is_paused = matches!(self.state, State::Apart { until } if now < until);
+        let (mut held, mut responses) = (self.pending.bytes(), Vec::new());
+        requests.retain(|request| {
+            let bytes = weight(request);
+            let refusal = if !words::can_say(self.limits.protocol, &request.body) {
+                BookieError::BadVersion
+            } else if bytes > REQUEST_BYTES + ENTRY_BYTES_MAX {
+                // The bookie would hang up, and take the requests of others with it.
+                BookieError::BadRequest
+            } else if is_paused {
+                BookieError::Unreachable
+            } else if held > 0 && held + bytes > self.limits.pending_bytes_max {
+                BookieError::TooManyRequests
+            } else {
+                held += bytes;
+                return true;
+            };
+            responses.push(self.pending.peer.response(request.id, Err(refusal)));
+            false
+        });
+        if matches!(self.state, State::Apart { .. }) && !requests.is_empty() {
             self.state = State::Connecting { until: now + self.limits.connect_timeout };
             self.outputs.push_back(Output::Connect);
         }
-        if !self.pending.is_empty() && self.pending.bytes() + bytes > self.limits.pending_bytes_max
-        {
-            return self.answer(token, Err(BookieError::TooManyRequests));
+        self.pending.push(now, &token, requests, &self.limits);
+        if !responses.is_empty() {
+            self.outputs.push_back(Output::Answers { token, responses });
         }
-        let mut due = now + self.limits.request_timeout;
-        if said.2.is_wait() {
-            due = due + self.limits.lac_wait;
-        }
-        let number = self.number();
-        self.pending.push(number, token, said, due);
     }
 
     fn on_connected(&mut self) {
@@ -326,117 +327,133 @@ impl<T> Machine<T> {
         }
     }
 
-    fn on_received(&mut self, now: Time, frame: ResponseFrame) {
-        match (&mut self.state, &frame.body) {
-            (State::Greeting { step, .. }, _) => {
-                let step = *step;
-                self.on_greeted(now, step, frame);
+    fn on_received(&mut self, now: Time, incoming: &mut Incoming) -> Result<(), Lost> {
+        loop {
+            match self.state {
+                State::Ready { .. } => self.take_added(now, incoming),
+                State::Greeting { .. } => {}
+                State::Apart { .. } | State::Connecting { .. } => return Ok(()),
             }
-            // To the last step of the proof, which needs no answer.
-            (State::Ready { .. }, Body::Auth(_)) => {}
-            (State::Ready { heard_at }, _) => {
-                *heard_at = Some(now);
-                self.failures = 0;
-                self.on_answer(now, frame);
+            let Some(frame) = incoming.next_frame()? else { return Ok(()) };
+            let frame = self.answers_in().decode_response(frame)?;
+            match (&self.state, &frame.body) {
+                (&State::Greeting { step, .. }, _) => self.on_greeted(step, frame)?,
+                // To the last step of the proof, which needs no answer.
+                (_, Body::Auth(_)) => {}
+                _ => {
+                    self.hear(now);
+                    self.on_answer(frame)?;
+                }
             }
-            (State::Apart { .. } | State::Connecting { .. }, _) => {}
         }
     }
 
-    fn on_greeted(&mut self, now: Time, step: Greeting, frame: ResponseFrame) {
-        match (step, frame.body) {
-            (Greeting::AskingForTls, Body::StartTls) if frame.status.is_ok() => {
+    /// The short way for adds that have succeeded. It ends before whatever else there is.
+    fn take_added(&mut self, now: Time, incoming: &mut Incoming) {
+        let (protocol, mut is_heard) = (self.limits.protocol, false);
+        incoming.take_while(|frame| {
+            let Some(Added { transaction, ledger, entry }) = protocol.added(frame) else {
+                return false;
+            };
+            let place = Place::added(ledger, entry);
+            let asked = self.asked(transaction, Some(place));
+            let Some(asked) = asked.filter(|asked| Place::of(asked.request()) == place) else {
+                return false;
+            };
+            asked.answer(Ok(ResponseBody::Added));
+            is_heard = true;
+            true
+        });
+        if is_heard {
+            self.hear(now);
+        }
+    }
+
+    const fn hear(&mut self, now: Time) {
+        (self.state, self.failures) = (State::Ready { heard_at: Some(now) }, 0);
+    }
+
+    fn on_greeted(&mut self, step: Greeting, frame: ResponseFrame) -> Result<(), Lost> {
+        match (step, frame.status, frame.body) {
+            (Greeting::AskingForTls, Ok(()), Body::StartTls) => {
                 if let State::Greeting { step, .. } = &mut self.state {
                     *step = Greeting::Securing;
                 }
                 self.outputs.push_back(Output::Secure);
             }
-            (Greeting::AskingForTls, _) => self.lose(now, Lost::TlsRefused),
-            (Greeting::Proving, Body::Auth(message)) => {
+            (Greeting::AskingForTls, ..) => return Err(Lost::TlsRefused),
+            (Greeting::Proving, Err(refused), _) => {
+                return Err(Lost::Authentication(format!("the bookie {refused}")));
+            }
+            (Greeting::Proving, Ok(()), Body::Auth(message)) => {
                 let ours = self.limits.auth_plugin.clone().unwrap_or_default();
-                if let Err(refused) = frame.status {
-                    self.lose(now, Lost::Authentication(format!("the bookie {refused}")));
-                } else if message.plugin == AUTH_DISABLED {
+                if message.plugin == AUTH_DISABLED {
                     self.state = State::Ready { heard_at: None };
                 } else if message.plugin != ours {
-                    self.lose(now, Lost::OtherPlugin { ours, theirs: message.plugin });
+                    return Err(Lost::OtherPlugin { ours, theirs: message.plugin });
                 } else {
                     self.outputs.push_back(Output::Challenge(Some(message.payload)));
                 }
             }
-            (Greeting::Proving, _) => match frame.status {
-                Err(refused) => {
-                    self.lose(now, Lost::Authentication(format!("the bookie {refused}")));
-                }
-                Ok(()) => self.lose(now, Lost::OtherQuestion),
-            },
-            (Greeting::Securing, _) => self.lose(now, Lost::OtherQuestion),
+            (Greeting::Proving | Greeting::Securing, ..) => return Err(Lost::OtherQuestion),
         }
+        Ok(())
     }
 
-    fn on_answer(&mut self, now: Time, frame: ResponseFrame) {
-        if let Body::BatchRead { .. } = frame.body {
-            return self.on_batch(now, frame);
-        }
+    /// The request that an answer is for. None if that was given up, or has its answer: nobody waits for this one.
+    #[inline(always)]
+    fn asked(&mut self, transaction: Number, place: Option<Place>) -> Option<Asked<'_, T>> {
         let number = match self.limits.protocol {
-            Protocol::V3 => Some(frame.transaction),
-            Protocol::V2 => match frame.place() {
-                Some(place) => self.pending.at(&place),
-                None => return self.lose(now, Lost::OtherQuestion),
-            },
+            Protocol::V3 => transaction,
+            Protocol::V2 => self.pending.take_place(place?)?,
         };
-        // An answer to a request that was given up, or a second one: nobody waits for it.
-        let Some((number, asked)) =
-            number.and_then(|number| Some((number, self.pending.sent(number)?)))
-        else {
-            return;
-        };
-        match asked.question.understand(frame) {
-            Err(words::OtherQuestion) => self.lose(now, Lost::OtherQuestion),
-            Ok(result) => {
-                if let Some(asked) = self.pending.remove(number) {
-                    self.answer(asked.token, result);
-                }
-            }
+        self.pending.sent(number)
+    }
+
+    fn on_answer(&mut self, frame: ResponseFrame) -> Result<(), Lost> {
+        if let Body::BatchRead { ledger, first, entries } = frame.body {
+            let told = frame.status.map(|()| entries);
+            return self.on_row(frame.transaction, Place::read(ledger, Some(first)), told);
         }
+        let protocol = self.limits.protocol;
+        if let Some(asked) = self.asked(frame.transaction, Place::named_by(&frame.body)) {
+            let understood = words::understand(protocol, asked.request(), frame);
+            asked.answer(understood.map_err(|words::OtherQuestion| Lost::OtherQuestion)?);
+        }
+        Ok(())
     }
 
     /// The answer to several reads: each entry is the answer to one of them, and a refusal is that to the first.
-    fn on_batch(&mut self, now: Time, frame: ResponseFrame) {
-        let ResponseFrame { transaction, operation, status, body } = frame;
-        let Body::BatchRead { ledger, first, entries } = body else { return };
-        let Some(batch) = self.pending.take_batch(transaction) else {
-            return self.lose(now, Lost::OtherQuestion);
-        };
-        let told: Vec<_> = match status {
-            Ok(()) => entries.into_iter().map(|bytes| (Ok(()), Some(bytes))).collect(),
+    fn on_row(
+        &mut self,
+        number: Number,
+        place: Place,
+        told: Result<Vec<Bytes>, BookieError>,
+    ) -> Result<(), Lost> {
+        let mut row = self.pending.take_row(number).ok_or(Lost::OtherQuestion)?;
+        let first = self.pending.sent(number).filter(|first| Place::of(first.request()) == place);
+        let first = first.ok_or(Lost::OtherQuestion)?;
+        match told {
             // It knows no batches.
-            Err(BookieError::BadRequest) => {
-                self.limits.batch_entries_max = 1;
-                return self.pending.ask_again(&batch);
+            Err(BookieError::BadRequest) => self.limits.batch_entries_max = 1,
+            Err(refused) => {
+                first.answer(Err(refused));
+                row.start += 1;
             }
-            Err(refused) => vec![(Err(refused), None)],
-        };
-        // An answer that tells of nothing would be asked for for ever.
-        if told.is_empty() || told.len() > batch.len() {
-            return self.lose(now, Lost::OtherQuestion);
-        }
-        let (answered, rest) = batch.split_at(told.len());
-        for ((number, entry), (status, bytes)) in answered.iter().zip(first.get()..).zip(told) {
-            let entry = Some(EntryId(entry));
-            let body = Body::Read { ledger, entry, bytes, lac: None, lac_since_ms: None };
-            let frame = ResponseFrame { transaction, operation, status, body };
-            let Some(asked) = self.pending.sent(*number) else { continue };
-            match asked.question.understand(frame) {
-                Err(words::OtherQuestion) => return self.lose(now, Lost::OtherQuestion),
-                Ok(result) => {
-                    if let Some(asked) = self.pending.remove(*number) {
-                        self.answer(asked.token, result);
+            // An answer that tells of nothing would be asked for for ever.
+            Ok(entries) if entries.is_empty() || entries.len() as u64 > row.end - row.start => {
+                return Err(Lost::OtherQuestion);
+            }
+            Ok(entries) => {
+                for (bytes, number) in entries.into_iter().zip(&mut row) {
+                    if let Some(asked) = self.pending.sent(number) {
+                        asked.answer(words::stored(Some(bytes)).map(ResponseBody::Entry));
                     }
                 }
             }
         }
-        self.pending.ask_again(rest);
+        self.pending.ask_again(row);
+        Ok(())
     }
 
     fn on_wake(&mut self, now: Time) {
@@ -447,19 +464,14 @@ impl<T> Machine<T> {
         if is_late {
             return self.lose(now, Lost::TooSlow);
         }
-        let mut lost = None;
-        for asked in self.pending.take_overdue(now) {
-            if let (Stage::Sent { at }, State::Ready { heard_at }) = (&asked.stage, &self.state) {
-                match self.limits.protocol {
-                    Protocol::V2 => lost = Some(Lost::Overdue),
-                    Protocol::V3 if *heard_at < Some(*at) => lost = Some(Lost::Silent),
-                    Protocol::V3 => {}
-                }
+        if let Some(sent_at) = self.pending.time_out(now)
+            && let State::Ready { heard_at } = self.state
+        {
+            match self.limits.protocol {
+                Protocol::V2 => self.lose(now, Lost::Overdue),
+                Protocol::V3 if heard_at < Some(sent_at) => self.lose(now, Lost::Silent),
+                Protocol::V3 => {}
             }
-            self.answer(asked.token, Err(BookieError::Timeout));
-        }
-        if let Some(lost) = lost {
-            self.lose(now, lost);
         }
     }
 
@@ -476,63 +488,13 @@ impl<T> Machine<T> {
             }
         };
         self.state = State::Apart { until: now + pause };
-        self.unflushed_bytes = 0;
         self.outputs.push_back(Output::Disconnect(lost));
-        let unanswered: Vec<_> = self.pending.take_all().collect();
-        for token in unanswered {
-            self.answer(token, Err(BookieError::Unreachable));
-        }
-    }
-
-    /// Sends what may be sent.
-    fn send(&mut self, now: Time) {
-        if !matches!(self.state, State::Ready { .. }) {
-            return;
-        }
-        let protocol = self.limits.protocol;
-        let matching = match protocol {
-            Protocol::V2 => Matching::ByPlace { batch_entries_max: self.limits.batch_entries_max },
-            Protocol::V3 => Matching::ByNumber,
-        };
-        while self.unflushed_bytes < self.limits.unflushed_bytes_max {
-            match self.pending.next_unsent(now, matching) {
-                Next::None | Next::Occupied => return,
-                Next::Batch { number, ledger, first, entries } => {
-                    self.unflushed_bytes += REQUEST_BYTES;
-                    let bytes_max = BATCH_BYTES_MAX;
-                    let request = Request::BatchRead {
-                        ledger,
-                        first,
-                        entries_max: entries,
-                        bytes_max,
-                        fence: None,
-                    };
-                    let priority = Priority::Normal;
-                    let frame = RequestFrame { transaction: number, priority, request };
-                    self.outputs.push_back(Output::Send(protocol, frame));
-                }
-                Next::Request(number, priority, request, bytes) => {
-                    self.unflushed_bytes += bytes;
-                    let frame = RequestFrame { transaction: number, priority, request };
-                    self.outputs.push_back(Output::Send(protocol, frame));
-                }
-            }
-        }
+        self.pending.abandon();
     }
 
     fn greet(&mut self, protocol: Protocol, request: Request) {
-        let transaction = self.number();
+        let transaction = self.pending.spare_number();
         let frame = RequestFrame { transaction, priority: Priority::Normal, request };
-        self.outputs.push_back(Output::Send(protocol, frame));
-    }
-
-    fn answer(&mut self, token: T, result: Result<ResponseBody, BookieError>) {
-        self.outputs.push_back(Output::Answer { token, result });
-    }
-
-    const fn number(&mut self) -> Number {
-        let number = self.next_number;
-        self.next_number += 1;
-        number
+        self.outputs.push_back(Output::Greet(protocol, frame));
     }
 }

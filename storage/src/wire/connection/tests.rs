@@ -1,17 +1,19 @@
+mod batches;
+
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use proptest::prelude::*;
 
 use super::*;
 use crate::entry::{Digester, Entry, MasterKey, Password};
 use crate::id::{EntryId, LedgerId};
 use crate::time::Time;
-use crate::transport::{AddKind, BookieError, RequestBody, ResponseBody};
+use crate::transport::{self, AddKind, BookieError, RequestBody, RequestId, ResponseBody};
 use crate::wire::message::{
     AuthMessage, Operation, Request, RequestFrame, ResponseBody as Body, ResponseFrame,
 };
-use crate::wire::{AUTH_DISABLED, DecodeError};
+use crate::wire::{AUTH_DISABLED, DecodeError, Incoming, Outgoing};
 
 const LEDGER: LedgerId = LedgerId(7);
 
@@ -19,7 +21,9 @@ type Answer = Result<ResponseBody, BookieError>;
 
 /// A machine with a clock, and what it has put out, by kind.
 struct Bench {
-    machine: Machine<u64>,
+    machine: Machine<()>,
+    /// What the socket has not taken.
+    unflushed_bytes: usize,
     now: Time,
     sent: Vec<RequestFrame>,
     answers: Vec<(u64, Answer)>,
@@ -34,7 +38,8 @@ fn limits(protocol: Protocol) -> Limits {
 impl Bench {
     fn new(limits: Limits) -> Self {
         let (sent, answers, done) = Default::default();
-        Self { machine: Machine::new(limits), now: Time::ZERO, sent, answers, done }
+        let machine = Machine::new("b".into(), None, limits);
+        Self { machine, unflushed_bytes: 0, now: Time::ZERO, sent, answers, done }
     }
 
     /// With a connection over which requests can be sent.
@@ -48,36 +53,75 @@ impl Bench {
         bench
     }
 
-    fn handle(&mut self, input: Input<u64>) {
+    fn handle(&mut self, input: Input<'_, ()>) {
         self.machine.handle(self.now, input);
         while let Some(output) = self.machine.poll_output() {
             match output {
-                Output::Send(_, frame) => self.sent.push(frame),
-                Output::Answer { token, result } => self.answers.push((token, result)),
+                Output::Greet(_, frame) => self.sent.push(frame),
+                Output::Answers { responses, .. } => {
+                    self.answers.extend(responses.into_iter().map(|it| (it.id.0, it.result)));
+                }
                 other => self.done.push(format!("{other:?}")),
             }
         }
+        self.transmit();
     }
 
-    fn ask(&mut self, token: u64, body: RequestBody) {
-        self.handle(Input::Submit { token, ledger: LEDGER, body });
-    }
-
-    /// Asks for entries in a row, at once.
-    fn ask_for_row(&mut self, token: u64, entries: std::ops::Range<u64>) {
-        let last = entries.end - 1;
-        for (token, entry) in (token..).zip(entries) {
-            match entry == last {
-                true => self.ask(token, read(entry)),
-                false => self.machine.queue(self.now, token, LEDGER, read(entry)),
-            }
+    fn transmit(&mut self) {
+        let mut out = Outgoing::default();
+        out.put(&vec![0; self.unflushed_bytes]);
+        self.machine.transmit(self.now, &mut out);
+        out.advance(self.unflushed_bytes);
+        self.unflushed_bytes += out.remaining();
+        while out.has_remaining() {
+            let bytes = out.get_u32() as usize;
+            let frame = self.machine.answers_in().decode_request(out.copy_to_bytes(bytes));
+            self.sent.push(frame.expect("requests are sent"));
         }
+    }
+
+    fn flush(&mut self) {
+        self.unflushed_bytes = 0;
+        self.transmit();
+    }
+
+    fn receive(&mut self, frame: ResponseFrame) {
+        self.receive_all([frame]);
+    }
+
+    /// In one read.
+    fn receive_all(&mut self, frames: impl IntoIterator<Item = ResponseFrame>) {
+        let (mut out, mut incoming) = (Outgoing::default(), Incoming::default());
+        for frame in frames {
+            let is_tls = frame.operation == Operation::StartTls;
+            let protocol = if is_tls { Protocol::V3 } else { self.machine.answers_in() };
+            protocol.encode_response(&frame, &mut out);
+        }
+        incoming.buffer().extend_from_slice(&out.copy_to_bytes(out.remaining()));
+        self.handle(Input::Received(&mut incoming));
+    }
+
+    fn ask(&mut self, id: u64, body: RequestBody) {
+        self.ask_all(id, [body]);
+    }
+
+    /// In one batch, with ids from `first` on.
+    fn ask_all(&mut self, first: u64, bodies: impl IntoIterator<Item = RequestBody>) {
+        let request = |(id, body)| transport::Request { id: RequestId(id), ledger: LEDGER, body };
+        self.handle(Input::Submit {
+            token: (),
+            requests: (first..).zip(bodies).map(request).collect(),
+        });
+    }
+
+    fn ask_for_row(&mut self, first: u64, entries: std::ops::Range<u64>) {
+        self.ask_all(first, entries.map(read));
     }
 
     /// Answers the request that was sent at this place.
     fn reply(&mut self, at: usize) {
         let frame = answer_to(&self.sent[at]);
-        self.handle(Input::Received(frame));
+        self.receive(frame);
     }
 
     fn pass(&mut self, time: Duration) {
@@ -85,7 +129,7 @@ impl Bench {
         self.handle(Input::Wake);
     }
 
-    /// The tokens that were answered, and forgets them.
+    /// The ids that were answered, and forgets them.
     fn answered(&mut self) -> Vec<(u64, Answer)> {
         std::mem::take(&mut self.answers)
     }
@@ -150,11 +194,11 @@ fn answer_to(frame: &RequestFrame) -> ResponseFrame {
     ResponseFrame { transaction: frame.transaction, operation, status, body }
 }
 
-fn auth(plugin: &str, payload: &'static str) -> Input<u64> {
+fn auth(plugin: &str, payload: &'static str) -> ResponseFrame {
     let message =
         AuthMessage { plugin: plugin.into(), payload: Bytes::from_static(payload.as_bytes()) };
     let (operation, status) = (Operation::Auth, Ok(()));
-    Input::Received(ResponseFrame { transaction: 0, operation, status, body: Body::Auth(message) })
+    ResponseFrame { transaction: 0, operation, status, body: Body::Auth(message) }
 }
 
 const ADDED: Answer = Ok(ResponseBody::Added);
@@ -292,7 +336,7 @@ fn tls_comes_before_the_proof_and_the_proof_before_requests() {
         assert_eq!(bench.machine.answers_in(), protocol);
         bench.handle(Input::Secured);
         bench.handle(Input::Proof(AuthStep::Send(Bytes::from_static(b"I am"))));
-        bench.handle(auth("p", "prove it"));
+        bench.receive(auth("p", "prove it"));
         bench.handle(Input::Proof(AuthStep::SendLast(Bytes::from_static(b"proof"))));
         let said: Vec<_> = bench.sent.iter().map(|frame| frame.request.operation()).collect();
         let all = [Operation::StartTls, Operation::Auth, Operation::Auth, Operation::Add];
@@ -302,7 +346,7 @@ fn tls_comes_before_the_proof_and_the_proof_before_requests() {
             ["Connect", "Secure", "Challenge(None)", "Challenge(Some(b\"prove it\"))"]
         );
         // As Java bookies answer the last step of a proof that has succeeded.
-        bench.handle(auth(AUTH_DISABLED, ""));
+        bench.receive(auth(AUTH_DISABLED, ""));
         bench.reply(3);
         assert_eq!(bench.answered(), [(1, ADDED)]);
     }
@@ -318,10 +362,10 @@ fn a_bookie_that_wants_no_proof_gets_none_and_one_that_wants_another_is_given_up
         bench
     };
     let mut open = bench();
-    open.handle(auth(AUTH_DISABLED, ""));
+    open.receive(auth(AUTH_DISABLED, ""));
     assert_eq!(open.sent.len(), 2, "the request has left");
     let mut other = bench();
-    other.handle(auth("q", ""));
+    other.receive(auth("q", ""));
     assert_eq!(other.answered(), [(1, UNREACHABLE)]);
     assert!(other.done[2].contains("OtherPlugin"), "{:?}", other.done);
     let mut refusing = bench();
@@ -331,7 +375,7 @@ fn a_bookie_that_wants_no_proof_gets_none_and_one_that_wants_another_is_given_up
         status: Err(BookieError::Unauthorized),
         body: Body::None,
     };
-    refusing.handle(Input::Received(refusal));
+    refusing.receive(refusal);
     assert_eq!(refusing.answered(), [(1, UNREACHABLE)]);
     assert!(refusing.done[2].contains("Authentication"), "{:?}", refusing.done);
 }
@@ -347,7 +391,7 @@ fn a_bookie_without_tls_is_given_up_and_nothing_is_sent_in_the_clear() {
         status: Err(BookieError::BadRequest),
         body: Body::None,
     };
-    bench.handle(Input::Received(refusal));
+    bench.receive(refusal);
     assert_eq!(bench.answered(), [(1, UNREACHABLE)]);
     assert_eq!(bench.done, ["Connect", "Disconnect(TlsRefused)"]);
     assert_eq!(bench.sent.len(), 1, "only START_TLS was");
@@ -360,7 +404,7 @@ fn an_answer_that_names_something_else_ends_the_connection_and_acknowledges_noth
     bench.ask(2, add(1));
     let mut swapped = answer_to(&bench.sent[0]);
     swapped.transaction = bench.sent[1].transaction;
-    bench.handle(Input::Received(swapped));
+    bench.receive(swapped);
     assert_eq!(bench.answered(), [(1, UNREACHABLE), (2, UNREACHABLE)]);
     assert_eq!(bench.done, ["Disconnect(OtherQuestion)"]);
 }
@@ -422,16 +466,16 @@ fn in_v2_reads_in_a_row_are_sent_as_one_and_those_that_are_not_told_of_again() {
         if let Body::BatchRead { entries, .. } = &mut frame.body {
             entries.clear();
         }
-        Input::Received(frame)
+        frame
     };
-    bench.handle(refusal(&bench, 1, BookieError::Io));
+    bench.receive(refusal(&bench, 1, BookieError::Io));
     assert_eq!(bench.answered(), [(4, Err(BookieError::Io))]);
     assert_eq!(rows(&bench.sent[6..]), [(15, 1)]);
 
     // One that knows no batches is asked for none again.
     let mut bench = Bench::ready(batched);
     bench.ask_for_row(0, 0..2);
-    bench.handle(refusal(&bench, 0, BookieError::BadRequest));
+    bench.receive(refusal(&bench, 0, BookieError::BadRequest));
     bench.ask_for_row(2, 2..4);
     assert_eq!(rows(&bench.sent[1..]), [(0, 1), (1, 1), (2, 1), (3, 1)]);
     assert_eq!(bench.answered(), []);
@@ -467,7 +511,7 @@ fn an_answer_to_a_batch_that_cannot_be_one_ends_the_connection() {
         bench.ask_for_row(0, 0..2);
         let mut frame = answer_to(&bench.sent[0]);
         other(&mut frame);
-        bench.handle(Input::Received(frame));
+        bench.receive(frame);
         assert_eq!(bench.answered(), [(0, UNREACHABLE), (1, UNREACHABLE)]);
     }
 }
@@ -557,15 +601,15 @@ fn beyond_its_bytes_requests_are_told_to_slow_down_and_answers_make_room() {
 
 #[test]
 fn what_the_socket_does_not_take_waits_and_leaves_in_order() {
-    let mut bench = Bench::ready(Limits { unflushed_bytes_max: 300, ..limits(Protocol::V3) });
-    bench.handle(Input::Flushed);
+    let mut bench = Bench::ready(Limits { unflushed_bytes_max: 150, ..limits(Protocol::V3) });
+    bench.flush();
     for id in 0..5 {
         bench.ask(id, add(id));
     }
     assert_eq!(bench.sent.len(), 2);
-    bench.handle(Input::Flushed);
+    bench.flush();
     assert_eq!(bench.sent.len(), 4);
-    bench.handle(Input::Flushed);
+    bench.flush();
     let numbers: Vec<_> = bench.sent.iter().map(|frame| frame.transaction).collect();
     assert!(numbers.is_sorted() && numbers.len() == 5, "{numbers:?}");
 }
@@ -576,16 +620,17 @@ fn an_entry_that_fits_into_no_frame_is_refused_and_the_connection_stays() {
     bench.ask(1, add_of(ENTRY_BYTES_MAX - 36));
     bench.ask(2, add_of(ENTRY_BYTES_MAX - 35));
     assert_eq!(bench.answered(), [(2, Err(BookieError::BadRequest))]);
-    let mut out = crate::wire::Outgoing::default();
+    let mut out = Outgoing::default();
     Protocol::V3.encode_request(&bench.sent[0], &mut out);
-    let bytes = bytes::Buf::remaining(&out) - 4;
+    let bytes = out.remaining() - 4;
     assert!(bytes <= FRAME_BYTES_MAX, "{bytes}");
 }
 
 /// What can happen to a connection.
 #[derive(Clone, Debug)]
 enum Event {
-    Ask(u8, u8),
+    /// A batch, by kinds and entries.
+    Ask(Vec<(u8, u64)>),
     /// Reads in a row.
     AskForRow(u8),
     Connected,
@@ -605,7 +650,7 @@ enum Event {
 
 fn events() -> impl Strategy<Value = Vec<Event>> {
     let event = prop_oneof![
-        6 => (0..5_u8, 0..3_u8).prop_map(|(kind, entry)| Event::Ask(kind, entry)),
+        6 => prop::collection::vec((0..5_u8, 0..3_u64), 0..4).prop_map(Event::Ask),
         2 => (1..7_u8).prop_map(Event::AskForRow),
         3 => Just(Event::Connected),
         2 => Just(Event::Secured),
@@ -634,7 +679,7 @@ proptest! {
             security: if tls { Security::StartTls } else { Security::Plain },
             auth_plugin: proves.then(|| "p".into()),
             pending_bytes_max: 1500,
-            unflushed_bytes_max: 400,
+            unflushed_bytes_max: 200,
             batch_entries_max: 4,
             ..limits(protocol)
         };
@@ -644,16 +689,15 @@ proptest! {
         let mut added = Vec::new();
         for event in events {
             match event {
-                Event::Ask(kind, entry) => {
-                    let entry = u64::from(entry);
-                    bench.ask(asked, match kind {
+                Event::Ask(batch) => {
+                    bench.ask_all(asked, batch.iter().map(|&(kind, entry)| match kind {
                         0 => add(entry),
                         1 => read(entry),
                         2 => fencing_read(entry),
                         3 => RequestBody::WaitLac { beyond: None, digester: Digester::Crc32c },
                         _ => RequestBody::ReadLac { fence: Some(key()), digester: Digester::Crc32c },
-                    });
-                    asked += 1;
+                    }));
+                    asked += batch.len() as u64;
                 }
                 Event::AskForRow(count) => {
                     bench.ask_for_row(asked, 0..count.into());
@@ -678,7 +722,7 @@ proptest! {
                     if let Body::Add { entry, .. } = &mut frame.body {
                         *entry = EntryId(99);
                     }
-                    bench.handle(Input::Received(frame));
+                    bench.receive(frame);
                 }
                 Event::Reply(_) | Event::WrongReply(_) => {}
                 Event::Unknown => {
@@ -686,9 +730,9 @@ proptest! {
                     let (operation, status) = (Operation::Add, Ok(()));
                     let transaction = u64::MAX;
                     let frame = ResponseFrame { transaction, operation, status, body };
-                    bench.handle(Input::Received(frame));
+                    bench.receive(frame);
                 }
-                Event::Flushed => bench.handle(Input::Flushed),
+                Event::Flushed => bench.flush(),
                 Event::Lost => bench.handle(Input::Lost(Lost::Closed)),
                 Event::Garbage => {
                     bench.handle(Input::Lost(Lost::Message(DecodeError::Missing("header"))));

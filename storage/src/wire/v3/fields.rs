@@ -1,7 +1,9 @@
 //! Protobuf fields, put together by hand.
+//!
+//! Everything here is inlined, so that keys are constants and a message is written straight to where it leaves from.
 
 use bytes::Bytes;
-use prost::encoding::{encode_varint, encoded_len_varint};
+use prost::encoding::encoded_len_varint;
 
 use crate::wire::frame::Outgoing;
 
@@ -9,18 +11,10 @@ const VERSION: u64 = 3;
 const VARINT: u32 = 0;
 const BYTES: u32 = 2;
 
-/// The fields of an operation's own message. One of them may be long; it is remembered and not copied.
-pub(super) struct Nested<'a> {
-    /// The encoded fields; of the body only its key and length.
-    fields: Vec<u8>,
-    body: Option<Body<'a>>,
-}
-
-struct Body<'a> {
-    /// Where it belongs between the fields.
-    at: usize,
-    head: &'a [u8],
-    payload: &'a Bytes,
+/// Takes the fields of a message. Its length stands before it, so they are told twice: to be counted, and to be put.
+pub(super) struct Fields<'a> {
+    out: Option<&'a mut Outgoing>,
+    bytes: usize,
 }
 
 /// What every message begins with.
@@ -30,109 +24,123 @@ pub(super) struct Head {
     pub(super) priority: Option<u32>,
     /// Of an answer.
     pub(super) status: Option<i32>,
+    /// The field of the operation's own message, if there is one.
+    pub(super) own: Option<u32>,
 }
 
-impl<'a> Nested<'a> {
-    /// No fields yet, in a buffer that [`finish`](Self::finish) gives back.
-    pub(super) fn new(mut buffer: Vec<u8>) -> Self {
-        buffer.clear();
-        Self { fields: buffer, body: None }
+impl Head {
+    /// Puts a frame behind what is in `out`: the head, and the operation's own message.
+    #[inline(always)]
+    pub(super) fn put(&self, out: &mut Outgoing, own: impl Fn(&mut Fields<'_>)) {
+        let (mut header, mut inner, mut outer) = (COUNTED, COUNTED, COUNTED);
+        self.header(&mut header);
+        own(&mut inner);
+        self.start(&mut outer, header.bytes, inner.bytes);
+        out.begin(outer.bytes + self.own.map_or(0, |_| inner.bytes));
+        let mut fields = Fields { out: Some(out), bytes: 0 };
+        self.start(&mut fields, header.bytes, inner.bytes);
+        if self.own.is_some() {
+            own(&mut fields);
+        }
     }
 
+    #[inline(always)]
+    fn start(&self, fields: &mut Fields<'_>, header_bytes: usize, own_bytes: usize) {
+        fields.begin(1, BYTES, header_bytes as u64);
+        self.header(fields);
+        if let Some(status) = self.status {
+            fields.int(2, status.into());
+        }
+        if let Some(tag) = self.own {
+            fields.begin(tag, BYTES, own_bytes as u64);
+        }
+    }
+
+    #[inline(always)]
+    fn header(&self, fields: &mut Fields<'_>) {
+        fields.uint(1, VERSION);
+        fields.uint(2, self.operation.into());
+        fields.uint(3, self.transaction);
+        if let Some(priority) = self.priority {
+            fields.uint(4, priority.into());
+        }
+    }
+}
+
+const COUNTED: Fields<'_> = Fields { out: None, bytes: 0 };
+
+impl Fields<'_> {
+    #[inline(always)]
     pub(super) fn uint(&mut self, tag: u32, value: u64) {
-        encode_varint(key(tag, VARINT), &mut self.fields);
-        encode_varint(value, &mut self.fields);
+        self.begin(tag, VARINT, value);
     }
 
     /// A signed number; a negative one has ten bytes.
+    #[inline(always)]
     pub(super) fn int(&mut self, tag: u32, value: i64) {
         self.uint(tag, value.cast_unsigned());
     }
 
+    #[inline(always)]
     pub(super) fn bytes(&mut self, tag: u32, bytes: &[u8]) {
-        encode_varint(key(tag, BYTES), &mut self.fields);
-        encode_varint(bytes.len() as u64, &mut self.fields);
-        self.fields.extend_from_slice(bytes);
-    }
-
-    /// The field that may be long, in two parts.
-    pub(super) fn body(&mut self, tag: u32, head: &'a [u8], payload: &'a Bytes) {
-        encode_varint(key(tag, BYTES), &mut self.fields);
-        encode_varint((head.len() + payload.len()) as u64, &mut self.fields);
-        self.body = Some(Body { at: self.fields.len(), head, payload });
-    }
-
-    /// Puts the whole message behind what is in `out`: the head and, if it has a number, this message as a field of it.
-    pub(super) fn finish(self, head: &Head, field: Option<u32>, out: &mut Outgoing) -> Vec<u8> {
-        let body_bytes = self.body.as_ref().map_or(0, |body| body.head.len() + body.payload.len());
-        let own_bytes = self.fields.len() + body_bytes;
-        let mut start = Start::new();
-        head.put(&mut start);
-        if let Some(field) = field {
-            start.varint(key(field, BYTES));
-            start.varint(own_bytes as u64);
+        self.begin(tag, BYTES, bytes.len() as u64);
+        match &mut self.out {
+            Some(out) => out.put(bytes),
+            None => self.bytes += bytes.len(),
         }
-        let own_bytes = field.map_or(0, |_| own_bytes);
-        out.begin(start.used + own_bytes);
-        out.put(&start.bytes[..start.used]);
-        if field.is_some() {
-            match self.body {
-                None => out.put(&self.fields),
-                Some(Body { at, head, payload }) => {
-                    out.put(&self.fields[..at]);
-                    out.put(head);
-                    out.put_shared(payload);
-                    out.put(&self.fields[at..]);
-                }
+    }
+
+    /// A field that may be long, in two parts; the second is not copied.
+    #[inline(always)]
+    pub(super) fn body(&mut self, tag: u32, head: &[u8], payload: &Bytes) {
+        self.begin(tag, BYTES, (head.len() + payload.len()) as u64);
+        match &mut self.out {
+            Some(out) => {
+                out.put(head);
+                out.put_shared(payload);
             }
+            None => self.bytes += head.len() + payload.len(),
         }
-        self.fields
     }
-}
 
-impl Head {
-    fn put(&self, start: &mut Start) {
-        let mut fields = Start::new();
-        let priority = self.priority.map(|priority| (4, u64::from(priority)));
-        let always = [(1, VERSION), (2, u64::from(self.operation)), (3, self.transaction)];
-        for (tag, value) in always.into_iter().chain(priority) {
-            fields.varint(key(tag, VARINT));
-            fields.varint(value);
-        }
-        start.varint(key(1, BYTES));
-        start.varint(fields.used as u64);
-        start.put(&fields.bytes[..fields.used]);
-        if let Some(status) = self.status {
-            start.varint(key(2, VARINT));
-            start.varint(i64::from(status).cast_unsigned());
+    /// The key of a field, and its value or length.
+    #[inline(always)]
+    fn begin(&mut self, tag: u32, wire: u32, value: u64) {
+        let key = u64::from(tag << 3 | wire);
+        match &mut self.out {
+            Some(out) => out.put_within(
+                #[inline(always)]
+                |room| {
+                    let used = put_varint(room, 0, key);
+                    put_varint(room, used, value)
+                },
+            ),
+            None => self.bytes += encoded_len_varint(key) + encoded_len_varint(value),
         }
     }
 }
 
-/// The first bytes of a message, on the stack: at most 22 of the header's fields, 13 around them, 12 for the operation's
-/// key and length.
-struct Start {
-    bytes: [u8; 64],
-    used: usize,
+/// Returns where it ends.
+#[inline(always)]
+const fn put_varint(room: &mut [u8; 16], mut at: usize, mut value: u64) -> usize {
+    while value >= 0x80 {
+        room[at] = value as u8 | 0x80;
+        (at, value) = (at + 1, value >> 7);
+    }
+    room[at] = value as u8;
+    at + 1
 }
 
-impl Start {
-    const fn new() -> Self {
-        Self { bytes: [0; 64], used: 0 }
+/// The number below 2^63 that `bytes` begin with, and the rest.
+#[inline(always)]
+pub(super) fn take_varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
+    let mut value = 0;
+    for at in 0..9 {
+        let byte = *bytes.get(at)?;
+        value |= u64::from(byte & 0x7f) << (7 * at);
+        if byte < 0x80 {
+            return Some((value, &bytes[at + 1..]));
+        }
     }
-
-    fn varint(&mut self, value: u64) {
-        let mut rest = &mut self.bytes[self.used..];
-        encode_varint(value, &mut rest);
-        self.used += encoded_len_varint(value);
-    }
-
-    fn put(&mut self, bytes: &[u8]) {
-        self.bytes[self.used..self.used + bytes.len()].copy_from_slice(bytes);
-        self.used += bytes.len();
-    }
-}
-
-const fn key(tag: u32, wire: u32) -> u64 {
-    (tag << 3 | wire) as u64
+    None
 }
