@@ -78,12 +78,8 @@ fn every_recorded_frame_decodes_and_encodes_back() {
     for (recorded, command, message) in frames {
         let mut again = BytesMut::new();
         wire::put(&mut again, command.clone(), &[&message]);
-        let mut recorded = recorded.to_vec();
-        // Java writes the name of the method, field 5, before field 3.
         if let Command::Connect(_) = command {
             assert!(!format!("{command:?}").contains("eyJ"), "a token is shown");
-            again.sort_unstable();
-            recorded.sort_unstable();
         }
         assert_eq!(again, recorded, "{command:?}");
     }
@@ -161,12 +157,13 @@ async fn own_markers_pass_as_in_pulsar_and_those_of_the_remote_go_to_the_hook() 
 }
 
 #[tokio::test]
-async fn neither_markers_nor_ids_of_transactions_leave() {
+async fn of_recorded_transactions_only_committed_messages_leave_and_without_their_ids() {
     let ((west, broker), entries) = (West::with_broker().await, recorded("transaction"));
-    let messages = entries.iter().filter(|entry| metadata(entry).marker_type.is_none()).count();
-    assert!(messages < entries.len());
     let arrived = replicate(&west, &broker, &entries).await;
-    assert_eq!(arrived.len(), messages);
+    // Recorded: one outside, two and a commit, one and an abort, a batch and a commit.
+    let payload = |entry: &Bytes| Frame::parse(entry.clone()).unwrap().payload();
+    let committed = [0, 1, 2, 6].map(|at| payload(&entries[at]));
+    assert_eq!(Vec::from_iter(arrived.iter().map(payload)), committed);
     assert!(
         arrived
             .iter()

@@ -5,6 +5,7 @@
 
 mod commands;
 mod link;
+mod look_ahead;
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -30,8 +31,9 @@ use crate::producer::{EventSink, Prepared, RemoteProducer, RemoteSession, Sessio
 use crate::session::SessionId;
 use crate::stats::{Meters, ReplicatorStats};
 use crate::why::{StopReason, Why};
-use crate::window::{Content, Delivered};
+use crate::window::{Content, Delivered, Window};
 use link::Link;
+use look_ahead::LookAhead;
 
 /// Why a replicator could not be made.
 #[derive(Debug, thiserror::Error)]
@@ -348,15 +350,22 @@ impl Task {
     }
 
     async fn run(mut self) {
-        let mut events = Vec::new();
+        let (mut events, mut ahead) = (Vec::new(), None);
         loop {
             let wake = self.shared.wake();
-            // Both waits are cancel-safe: what was not taken stays in the mailbox.
+            let undecided = self.shared.machine.lock().window().and_then(Window::undecided);
+            ahead = undecided
+                .map(|stretch| LookAhead::over(stretch, ahead, self.shared.cursor.ledger()));
+            // All waits are cancel-safe: what was not taken stays in the mailbox.
             tokio::select! {
                 biased;
                 taken = self.shared.events.recv_into(&mut events) => if taken.is_err() { break },
                 () = sleep(self.shared.clock, wake), if wake.is_some() => {
                     events.push(Event::Input(Input::Tick));
+                }
+                // The others cannot starve it: while it is waited for nothing is sent, and the window fills.
+                found = LookAhead::next(ahead.as_deref_mut(), &self.shared.config.limits) => {
+                    events.push(Event::Input(found));
                 }
             }
             for event in events.drain(..) {
@@ -463,7 +472,14 @@ impl Task {
         }
         Ok(match decide(&facts, remote_cluster) {
             Verdict::Pass(reason) => Content::Pass(reason),
-            Verdict::Send => Content::Send(Prepared::new(self.splicer.splice(&facts, position))),
+            Verdict::Send => {
+                let entry = Prepared::new(self.splicer.splice(&facts, position));
+                if facts.is_in_transaction() {
+                    Content::Undecided(entry)
+                } else {
+                    Content::Send(entry)
+                }
+            }
         })
     }
 

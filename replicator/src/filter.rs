@@ -17,12 +17,18 @@ pub enum PassReason {
     AlreadyReplicated,
     /// Its producer named the clusters it is meant for, and the remote is not among them.
     NotForThisRemote,
+    /// It was published in a transaction that was aborted.
+    AbortedTransaction,
 }
 
 impl PassReason {
     /// All reasons, in order.
-    pub const ALL: [Self; 3] =
-        [Self::TransactionMarker, Self::AlreadyReplicated, Self::NotForThisRemote];
+    pub const ALL: [Self; 4] = [
+        Self::TransactionMarker,
+        Self::AlreadyReplicated,
+        Self::NotForThisRemote,
+        Self::AbortedTransaction,
+    ];
 
     /// The reason's name in stats and metrics.
     pub const fn as_str(self) -> &'static str {
@@ -30,6 +36,7 @@ impl PassReason {
             Self::TransactionMarker => "transaction_marker",
             Self::AlreadyReplicated => "already_replicated",
             Self::NotForThisRemote => "not_for_this_remote",
+            Self::AbortedTransaction => "aborted_transaction",
         }
     }
 }
@@ -37,7 +44,7 @@ impl PassReason {
 /// What is to be done with an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Verdict {
-    /// It is for the remote.
+    /// It is for the remote, unless it belongs to a transaction that is aborted.
     Send,
     /// It is not.
     Pass(PassReason),

@@ -15,6 +15,8 @@ mod change;
 
 mod config;
 
+#[cfg(feature = "io")]
+mod transactions;
 mod window;
 
 mod machine;

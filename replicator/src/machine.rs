@@ -32,7 +32,8 @@
 //! The driver's obligations: pass each input once; then drain [`Machine::poll_output`] until
 //! `None`, carrying each output out in order; answer [`Output::Read`], [`Output::CancelRead`] and
 //! [`Output::Rewind`] with their input before polling again; call [`Machine::handle`] with
-//! [`Input::Tick`] when [`Machine::wake_at`] has passed. [`crate::port::run`] does this.
+//! [`Input::Tick`] when [`Machine::wake_at`] has passed. [`crate::port::run`] does this. While the
+//! window has [`Window::undecided`] entries, find their outcomes and tell them by [`Input::Decided`].
 //!
 //! Invariants, asserted where they could break:
 //!
@@ -136,6 +137,7 @@ impl<E> Machine<E> {
             Input::Command(command) => self.commands.push_back(command),
             Input::Stored(stored) => self.on_stored(now, stored),
             Input::Fetched(fetched) => self.on_fetched(now, fetched),
+            Input::Decided { outcomes, hindrance } => self.on_decided(outcomes, hindrance),
             Input::Tick => {}
             Input::Failed(message) => self.stop(StopReason::Failed(message)),
         }

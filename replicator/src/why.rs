@@ -222,6 +222,13 @@ pub enum Reason {
         /// The first of them.
         first: Position,
     },
+    /// The next entry belongs to a transaction whose end has not been found in the topic.
+    TransactionOpen {
+        /// Which entry.
+        position: Position,
+        /// What may keep the end from being found.
+        hindrance: Option<Arc<str>>,
+    },
     /// The next entry waits for its turn under the limit of the rate.
     RateLimited,
     /// Storage reads.
@@ -251,6 +258,7 @@ impl Reason {
             Self::Releasing { .. } => "releasing",
             Self::ReadFailed { .. } => "read-failed",
             Self::AwaitingReceipts { .. } => "awaiting-receipts",
+            Self::TransactionOpen { .. } => "transaction-open",
             Self::RateLimited => "rate-limited",
             Self::Reading => "reading",
             Self::WaitingForEntries => "waiting-for-entries",
@@ -317,6 +325,10 @@ impl fmt::Display for Reason {
                 let entries = counted(*entries, "entry", "entries");
                 write!(f, "no receipt yet for {entries} from {first} on")
             }
+            Self::TransactionOpen { position, hindrance } => {
+                write!(f, "{position} is of a transaction whose end is not found yet")?;
+                hindrance.iter().try_for_each(|message| write!(f, ": {message}"))
+            }
             Self::RateLimited => write!(f, "it sends as fast as its rate limit allows"),
             Self::Reading => write!(f, "storage is reading"),
             Self::WaitingForEntries => write!(f, "everything was read; it waits for entries"),
@@ -340,6 +352,8 @@ pub enum Wake {
     Read,
     /// The next entry.
     Append,
+    /// The marker that ends a transaction.
+    Transaction,
     /// Nothing: a defect.
     Nothing,
 }
@@ -392,6 +406,9 @@ impl fmt::Display for Why {
             }
             Wake::Read => write!(f, "storage answers within its own timeouts"),
             Wake::Append => write!(f, "the next entry wakes it"),
+            Wake::Transaction => {
+                write!(f, "a commit or an abort wakes it; without one, skip the entry")
+            }
             Wake::Nothing => write!(f, "nothing will wake it"),
         }
     }

@@ -10,17 +10,21 @@
 //! unanswered or of what size is asked of the window and counted nowhere else.
 
 use std::collections::VecDeque;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use georepl_cursor::{Offset, Position};
 
 use crate::filter::PassReason;
+use crate::message::Outcome;
 
 /// What is to be done with an entry that was read.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Content<E> {
     /// Publish it.
     Send(E),
+    /// Publish it if its transaction is committed; until that is known, nothing behind it either.
+    Undecided(E),
     /// It is not for the remote.
     Pass(PassReason),
     /// It cannot be understood, so it can neither be published nor passed over.
@@ -56,6 +60,7 @@ pub enum Settled {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Status<E> {
     Ready(E),
+    Undecided(E),
     Unreadable(Arc<str>),
     Sent,
     Settled(Settled),
@@ -98,6 +103,7 @@ impl<E> Window<E> {
         let status = match (content, settled) {
             (_, Some(how)) => Status::Settled(how),
             (Content::Send(entry), None) => Status::Ready(entry),
+            (Content::Undecided(entry), None) => Status::Undecided(entry),
             (Content::Pass(reason), None) => Status::Settled(Settled::Passed(reason)),
             (Content::Unreadable(message), None) => Status::Unreadable(message),
         };
@@ -114,6 +120,24 @@ impl<E> Window<E> {
         }
         let slot = self.slots.get(self.next)?;
         matches!(slot.status, Status::Ready(_)).then_some(slot.position)
+    }
+
+    /// The transaction of an entry has ended. No effect unless that was waited for.
+    pub fn decide(&mut self, position: Position, outcome: Outcome) {
+        let Some(index) = self.find(position) else { return };
+        let status = &mut self.slots[index].status;
+        let passed = Status::Settled(Settled::Passed(PassReason::AbortedTransaction));
+        match (std::mem::replace(status, passed), outcome) {
+            (Status::Undecided(_), Outcome::Aborted) => {}
+            (Status::Undecided(entry), Outcome::Committed) => *status = Status::Ready(entry),
+            (other, _) => *status = other,
+        }
+    }
+
+    /// If sending has stopped at an entry whose transaction is not known to have ended: from that one to the last.
+    pub fn undecided(&self) -> Option<RangeInclusive<Position>> {
+        let first = self.first_unsent().filter(|it| matches!(it.status, Status::Undecided(_)))?;
+        Some(first.position..=self.slots.back()?.position)
     }
 
     /// Takes what [`Window::next_ready`] named, to be sent.

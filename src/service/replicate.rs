@@ -444,13 +444,15 @@ fn is_stuck(why: &Why) -> bool {
     needs_operator(why) && !starts
 }
 
-/// Whether it tries again and again, without success.
+/// Whether it tries again and again without success, or waits for what may never come.
 fn waits_long(why: &Why) -> bool {
     let tries = match &why.reason {
         Reason::Connecting { failures, .. } => *failures > 0,
         // Its time begins anew with each attempt.
         Reason::Refused { times, .. } => return *times >= NOTED_REFUSALS,
-        Reason::RemoteNotWritable { .. } | Reason::ReadFailed { .. } => true,
+        Reason::RemoteNotWritable { .. }
+        | Reason::ReadFailed { .. }
+        | Reason::TransactionOpen { .. } => true,
         Reason::Storing { failed } => failed.is_some(),
         _ => false,
     };

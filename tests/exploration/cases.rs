@@ -19,6 +19,7 @@ const BOUNDS: Bounds = Bounds {
     stops: 1,
     filtered: [0, 0],
     unreadable: 0,
+    transactional: 0,
     slow_appends: false,
     late_answers: false,
     waits: 0,

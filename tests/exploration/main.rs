@@ -23,6 +23,7 @@ const BOUNDS: Bounds = Bounds {
     stops: 0,
     filtered: [0, 0],
     unreadable: 0,
+    transactional: 0,
     slow_appends: false,
     late_answers: false,
     waits: 0,
@@ -125,6 +126,15 @@ fn appends_that_take_time_or_fail_at_the_remote_are_settled() {
     let slow = Bounds { kinds, slow_appends: true, entries: 3, ..BOUNDS };
     check(slow, mark::LATE_SEND);
     check(Bounds { faults: 1, stops: 1, filtered: [0b010, 0], window: 3, ..slow }, mark::LATE_SEND);
+}
+
+#[test]
+fn messages_of_transactions_arrive_in_their_turn_unless_they_were_aborted() {
+    let kinds = &[Fault::Refuse, Fault::LinkLost, Fault::Crash];
+    let three = Bounds { kinds, entries: 3, window: 3, transactional: 0b011, ..BOUNDS };
+    for aborted in [0b001, 0b010] {
+        check(Bounds { filtered: [aborted; 2], ..three }, mark::DRAINED);
+    }
 }
 
 #[test]

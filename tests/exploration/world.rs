@@ -16,6 +16,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use georepl_cursor::{Generation, Offset, Position, Progress, ReadId, ReadOutcome};
+use georepl_replicator::message::Outcome;
 use georepl_replicator::target::{Answered, Opening, Target, Verdict};
 use georepl_replicator::{
     Backoff, Content, Delivered, Incarnation, Input, Limits, OpenError, PassReason, Reason,
@@ -289,6 +290,8 @@ impl World {
         }
         let content = if !readable {
             Content::Unreadable("damaged".into())
+        } else if self.bounds.transactional >> at & 1 == 1 {
+            Content::Undecided(entry)
         } else if passes {
             Content::Pass(PassReason::NotForThisRemote)
         } else {
@@ -420,6 +423,9 @@ impl World {
 
     fn check_stored(&mut self, incarnation: Incarnation, entry: u8) {
         let at = place(entry);
+        if self.is_aborted(at) {
+            self.breaks(format!("S20: {entry} is stored although its transaction was aborted"));
+        }
         let excused = self.passed | self.skipped | self.stored.kept();
         let lower_missing = (0..at).find(|&lower| !self.holds(lower) && excused >> lower & 1 == 0);
         if let Some(lower) = lower_missing {
@@ -510,6 +516,7 @@ impl World {
             && !self.answers.iter().any(|(of, _)| self.is_current(*of))
             && self.in_progress.is_empty()
             && self.stored.is_settled()
+            && self.replicator.window().is_none_or(|window| window.undecided().is_none())
             && self.retry_is_next() != Some(true)
     }
 
@@ -572,6 +579,10 @@ impl World {
         self.is_quiet() && matches!(why.reason, Reason::Unreadable { .. })
     }
 
+    fn is_aborted(&self, at: u8) -> bool {
+        (self.bounds.transactional & self.bounds.filtered[0]) >> at & 1 == 1
+    }
+
     fn is_rewinding(&self) -> bool {
         self.replicator.awaits_rewind()
     }
@@ -598,6 +609,9 @@ impl explore::World for World {
             Action::ChangeFilter,
         );
         on(self.awaits_operator(), Action::Mend);
+        for at in 0..self.appended() {
+            on(self.bounds.transactional >> at & 1 == 1, Action::EndTransaction(at));
+        }
         for (index, fetch) in self.storage.iter().enumerate() {
             on(true, Action::Read(index));
             let several = fetch.to.since(fetch.id.from) > 1;
@@ -639,6 +653,7 @@ impl explore::World for World {
         match action {
             Action::Start
             | Action::Mend
+            | Action::EndTransaction(_)
             | Action::TakeCompletion
             | Action::Arrive(_)
             | Action::Durable
@@ -683,6 +698,14 @@ impl explore::World for World {
             Action::Mend => {
                 self.unreadable = 0;
                 self.input(Input::Stop(Stop::Now));
+            }
+            Action::EndTransaction(at) => {
+                let outcome =
+                    if self.is_aborted(at) { Outcome::Aborted } else { Outcome::Committed };
+                self.input(Input::Decided {
+                    outcomes: vec![(position(at), outcome)],
+                    hindrance: None,
+                });
             }
             Action::Arrive(index) => self.arrive(index, false),
             Action::Refuse(index) => self.fault().arrive(index, true),

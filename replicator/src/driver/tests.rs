@@ -25,6 +25,7 @@ use crate::why::{Reason, Wake};
 mod changing;
 mod lost;
 mod paced;
+mod transactions;
 
 const TOPIC: &str = "persistent://acme/eu/orders";
 

@@ -21,6 +21,8 @@ pub struct Accounting {
     pub filtered_not_for_this_remote: u64,
     /// Acknowledged because they mark the end of a transaction.
     pub filtered_transaction_marker: u64,
+    /// Acknowledged because their transaction was aborted.
+    pub filtered_aborted_transaction: u64,
     /// Acknowledged and kept in quarantine.
     pub quarantined: u64,
     /// Acknowledged although it was not sent, because an operator had given it up in quarantine.
@@ -70,6 +72,7 @@ impl Accounting {
         self.filtered_already_replicated
             + self.filtered_not_for_this_remote
             + self.filtered_transaction_marker
+            + self.filtered_aborted_transaction
     }
 
     pub(super) fn settled(&mut self, how: Settled, bytes: u64) {
@@ -82,6 +85,9 @@ impl Accounting {
             Settled::Quarantined => self.quarantined += 1,
             Settled::Discarded => self.discarded += 1,
             Settled::Passed(PassReason::TransactionMarker) => self.filtered_transaction_marker += 1,
+            Settled::Passed(PassReason::AbortedTransaction) => {
+                self.filtered_aborted_transaction += 1
+            }
             Settled::Passed(PassReason::AlreadyReplicated) => self.filtered_already_replicated += 1,
             Settled::Passed(PassReason::NotForThisRemote) => self.filtered_not_for_this_remote += 1,
         }

@@ -303,7 +303,8 @@ impl<E> Machine<E> {
         match fetched {
             // Of an earlier flow.
             Ok(delivered) if delivered.position != position => {}
-            Ok(Delivered { content: Content::Send(entry), .. }) => {
+            // What was refused had been committed; of what was unreadable, the operator has decided.
+            Ok(Delivered { content: Content::Send(entry) | Content::Undecided(entry), .. }) => {
                 flow.releasing = Releasing::Ready(position, entry);
             }
             Ok(Delivered { content: Content::Pass(_), .. }) => {

@@ -108,6 +108,8 @@ pub(super) struct Flow<E> {
     session: Session,
     rewinding: Option<Rewinding>,
     pub(super) window: Window<E>,
+    /// What may keep the end of a transaction from being found.
+    pub(super) hindrance: Option<Arc<str>>,
     /// The highest position the remote is known to hold.
     known: Option<Position>,
     /// The position sent last since the rewind; `known` before the first.
@@ -137,6 +139,7 @@ impl<E> Flow<E> {
             session: Session::Closed { open_at: now, failures: 0, last: None },
             rewinding: Some(Rewinding { reasons, drain_until: now }),
             window: Window::new(Offset::ZERO),
+            hindrance: None,
             known: None,
             previous: None,
             reads: VecDeque::new(),

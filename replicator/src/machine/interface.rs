@@ -9,6 +9,7 @@ use georepl_cursor::{
 use georepl_storage::Time;
 
 use crate::change::{Change, Command, CommandRefused};
+use crate::message::Outcome;
 use crate::session::{
     Incarnation, Irregularities, OpenError, Outgoing, Receipt, Revision, SessionId,
 };
@@ -180,6 +181,13 @@ pub enum Input<E> {
     Stored(Result<u64, Arc<str>>),
     /// The answer to [`Output::Fetch`].
     Fetched(Result<Delivered<E>, Arc<str>>),
+    /// The topic was searched on for the ends of transactions; see [`Window::undecided`](crate::Window::undecided).
+    Decided {
+        /// Entries whose transactions have ended. That stays true, whenever it is told.
+        outcomes: Vec<(Position, Outcome)>,
+        /// What may keep the ends of others from being found, for people.
+        hindrance: Option<Arc<str>>,
+    },
     /// Time has passed.
     Tick,
     /// A part outside the machine broke a promise; the replicator ends with this reason.

@@ -32,6 +32,19 @@ pub enum Marker {
     Transaction,
 }
 
+/// Names a transaction in its cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct TransactionId([u64; 2]);
+
+/// How a transaction has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Outcome {
+    /// Consumers see its messages.
+    Committed,
+    /// Nobody does.
+    Aborted,
+}
+
 impl Marker {
     /// By the numbers of Pulsar's `MarkerType`.
     fn of(number: u64) -> Option<Self> {
@@ -40,7 +53,7 @@ impl Marker {
             11 => Some(Self::SnapshotResponse),
             12 => Some(Self::Snapshot),
             13 => Some(Self::SubscriptionUpdate),
-            20..=22 => Some(Self::Transaction),
+            TXN_COMMITTING | TXN_COMMIT | TXN_ABORT => Some(Self::Transaction),
             _ => None,
         }
     }
@@ -60,8 +73,9 @@ impl<'a> Facts<'a> {
             schema_version: &[],
         };
         let mut missing = REQUIRED;
-        for field in Fields(frame.metadata_bytes()) {
-            let field = field?;
+        let mut fields = Fields(frame.metadata_bytes());
+        while !fields.0.is_empty() {
+            let field = fields.read().map_err(bad)?;
             missing &= !(1_u64.checked_shl(field.number).unwrap_or(0));
             facts.take(&field)?;
         }
@@ -132,6 +146,21 @@ impl<'a> Facts<'a> {
         self.in_transaction
     }
 
+    /// That transaction.
+    pub fn transaction(&self) -> Option<TransactionId> {
+        let halves = || [TXNID_MOST_BITS, TXNID_LEAST_BITS].map(|half| self.number(half));
+        self.in_transaction.then(|| TransactionId(halves()))
+    }
+
+    /// How that has ended, if this is the marker that says so.
+    pub fn outcome(&self) -> Option<Outcome> {
+        match self.marker.map(|_| self.number(MARKER_TYPE))? {
+            TXN_COMMIT => Some(Outcome::Committed),
+            TXN_ABORT => Some(Outcome::Aborted),
+            _ => None,
+        }
+    }
+
     /// Which marker it is, if it is one.
     pub fn marker(&self) -> Option<Marker> {
         self.marker
@@ -158,6 +187,14 @@ impl<'a> Facts<'a> {
             .filter(|field| !matches!(field.number, TXNID_LEAST_BITS | TXNID_MOST_BITS))
             .filter(|field| !field.is_source_position())
             .map(|field| field.encoded)
+    }
+
+    /// The value of a field that few entries have; 0 without it.
+    fn number(&self, number: u32) -> u64 {
+        self.fields().fold(0, |before, field| match field.value {
+            Value::Varint(value) if field.number == number => value,
+            _ => before,
+        })
     }
 
     fn fields(&self) -> impl Iterator<Item = Field<'a>> {
@@ -194,12 +231,26 @@ enum Value<'a> {
     Fixed,
 }
 
+/// Small, so that a field is read in registers.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+enum NoField {
+    #[error("a field number is 0 or too high")]
+    Number,
+    #[error("a field has an unknown wire type")]
+    WireType,
+    #[error("a field reaches beyond the end")]
+    Length,
+    #[error("a number does not end")]
+    Varint,
+}
+
 /// The fields of a protobuf message. Ends after the first error.
 struct Fields<'a>(&'a [u8]);
 
 impl<'a> Iterator for Fields<'a> {
-    type Item = Result<Field<'a>, FrameError>;
+    type Item = Result<Field<'a>, NoField>;
 
+    #[inline(always)]
     fn next(&mut self) -> Option<Self::Item> {
         if self.0.is_empty() {
             return None;
@@ -213,13 +264,13 @@ impl<'a> Iterator for Fields<'a> {
 }
 
 impl<'a> Fields<'a> {
-    #[inline]
-    fn read(&mut self) -> Result<Field<'a>, FrameError> {
+    #[inline(always)]
+    fn read(&mut self) -> Result<Field<'a>, NoField> {
         let start = self.0;
-        let tag = u32::try_from(self.varint()?).map_err(|_| bad("a field number is too high"))?;
+        let tag = u32::try_from(self.varint()?).map_err(|_| NoField::Number)?;
         let (number, wire_type) = (tag >> 3, tag & 7);
         if number == 0 {
-            return Err(bad("field number 0 does not exist"));
+            return Err(NoField::Number);
         }
         let value = match wire_type {
             0 => Value::Varint(self.varint()?),
@@ -229,34 +280,27 @@ impl<'a> Fields<'a> {
                 Value::Bytes(self.take(usize::try_from(length).unwrap_or(usize::MAX))?)
             }
             5 => self.take(4).map(|_| Value::Fixed)?,
-            _ => return Err(bad(format!("field {number} has wire type {wire_type}"))),
+            _ => return Err(NoField::WireType),
         };
         Ok(Field { number, value, encoded: &start[..start.len() - self.0.len()] })
     }
 
-    /// Nearly all are of one byte: tags, and the lengths of names.
-    #[inline]
-    fn varint(&mut self) -> Result<u64, FrameError> {
-        match self.0 {
-            [byte @ ..0x80, rest @ ..] => {
-                self.0 = rest;
-                Ok(u64::from(*byte))
-            }
-            _ => self.long_varint(),
+    #[inline(always)]
+    fn varint(&mut self) -> Result<u64, NoField> {
+        // Nearly all are of one byte: tags, and the lengths of names.
+        if let [byte @ ..0x80, rest @ ..] = self.0 {
+            self.0 = rest;
+            return Ok(u64::from(*byte));
         }
-    }
-
-    #[cold]
-    fn long_varint(&mut self) -> Result<u64, FrameError> {
-        prost::encoding::decode_varint(&mut self.0).map_err(|e| bad(e.to_string()))
+        let mut rest = self.0;
+        let value = prost::encoding::decode_varint(&mut rest).map_err(|_| NoField::Varint)?;
+        self.0 = rest;
+        Ok(value)
     }
 
     #[inline]
-    fn take(&mut self, length: usize) -> Result<&'a [u8], FrameError> {
-        let (taken, rest) = self
-            .0
-            .split_at_checked(length)
-            .ok_or_else(|| bad(format!("a field of {length} bytes reaches beyond the end")))?;
+    fn take(&mut self, length: usize) -> Result<&'a [u8], NoField> {
+        let (taken, rest) = self.0.split_at_checked(length).ok_or(NoField::Length)?;
         self.0 = rest;
         Ok(taken)
     }
@@ -266,6 +310,10 @@ impl<'a> Fields<'a> {
 fn bad(reason: impl std::fmt::Display) -> FrameError {
     undecodable("message metadata", reason)
 }
+
+const TXN_COMMITTING: u64 = 20;
+const TXN_COMMIT: u64 = 21;
+const TXN_ABORT: u64 = 22;
 
 const PUBLISH_TIME: u32 = 3;
 pub(super) const PROPERTIES: u32 = 4;

@@ -25,6 +25,8 @@ pub struct Bounds {
     pub filtered: [u8; 2],
     /// Entries (bits) that cannot be understood until an operator has mended them.
     pub unreadable: u8,
+    /// Entries (bits) of transactions; those that are filtered as well are aborted.
+    pub transactional: u8,
     /// Whether appends at the remote take time.
     pub slow_appends: bool,
     /// Whether answers of older sessions are kept and may still arrive.
@@ -109,6 +111,8 @@ pub enum Action {
     ChangeFilter,
     /// An operator mends what could not be understood, and stops the replicator to start it anew.
     Mend,
+    /// The end of this entry's transaction is found, perhaps once more.
+    EndTransaction(u8),
     /// The opening or send in the network arrives at the remote.
     Arrive(usize),
     /// It arrives and the remote refuses it.

@@ -11,7 +11,7 @@ const QUARANTINE: Poison = Poison::Quarantine { after: 3 };
 
 impl Pair {
     /// Damages the copies of an entry, and returns the good ones.
-    fn damage(&self, at: Position) -> Vec<(BookieId, Copy)> {
+    pub(super) fn damage(&self, at: Position) -> Vec<(BookieId, Copy)> {
         let bookies = &self.reads.inner;
         let damaged = |id: BookieId| {
             let good = bookies.corrupt_entry(&id, at.ledger, at.entry)?;

@@ -110,6 +110,10 @@ impl<E> Flow<E> {
         if let Some(first) = self.window.first_unanswered() {
             return Reason::AwaitingReceipts { entries: self.window.unanswered(), first };
         }
+        if let Some(stretch) = self.window.undecided() {
+            let (position, hindrance) = (*stretch.start(), self.hindrance.clone());
+            return Reason::TransactionOpen { position, hindrance };
+        }
         if self.paced_until().is_some() {
             return Reason::RateLimited;
         }
@@ -149,6 +153,7 @@ impl<E> Flow<E> {
                 Wake::Storage(after(self.rewinding.map(|rewinding| rewinding.drain_until)))
             }
             Reason::AwaitingReceipts { .. } => Wake::Remote(after(self.receipts_due())),
+            Reason::TransactionOpen { .. } => Wake::Transaction,
             Reason::RateLimited => Wake::Timer(after(self.paced_until())),
             Reason::Reading => Wake::Storage(after(self.read_due)),
             Reason::Storing { .. } | Reason::Releasing { .. } => Wake::Read,

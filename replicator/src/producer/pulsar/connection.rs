@@ -402,7 +402,7 @@ async fn greet(
     let wire::AuthData { auth_method_name, auth_data } = credentials(config).await?;
     let connect = wire::encoded(wire::Connect {
         client_version: CLIENT_VERSION.into(),
-        auth_method_name,
+        auth_method: auth_method_name.map(wire::AuthMethod::Name),
         auth_data,
         protocol_version: Some(PROTOCOL_VERSION),
         proxy_to_broker_url: behind.as_ref().map(Address::to_string),

@@ -87,12 +87,12 @@ commands! {
 pub struct Connect {
     #[prost(string, required, tag = 1)]
     pub client_version: String,
+    #[prost(oneof = "AuthMethod", tags(2, 5))]
+    pub auth_method: Option<AuthMethod>,
     #[prost(bytes = "bytes", optional, tag = 3)]
     pub auth_data: Option<Bytes>,
     #[prost(int32, optional, tag = 4)]
     pub protocol_version: Option<i32>,
-    #[prost(string, optional, tag = 5)]
-    pub auth_method_name: Option<String>,
     #[prost(string, optional, tag = 6)]
     pub proxy_to_broker_url: Option<String>,
     #[prost(message, optional, tag = 10)]
@@ -101,8 +101,17 @@ pub struct Connect {
 
 impl fmt::Debug for Connect {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Connect").field("method", &self.auth_method_name).finish_non_exhaustive()
+        f.debug_struct("Connect").field("method", &self.auth_method).finish_non_exhaustive()
     }
+}
+
+/// How a client logs in. Either is written before the data, as the Java client does.
+#[derive(Clone, PartialEq, Eq, prost::Oneof)]
+pub enum AuthMethod {
+    #[prost(int32, tag = 2)]
+    Number(i32),
+    #[prost(string, tag = 5)]
+    Name(String),
 }
 
 /// Answers [`Connect`].

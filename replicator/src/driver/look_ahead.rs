@@ -1,0 +1,96 @@
+//! Reads a topic for a [`Search`], while the replicator waits for the end of a transaction.
+
+use std::future::pending;
+use std::ops::RangeInclusive;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use georepl_cursor::{
+    Entry, ManagedCursor, ManagedLedger, Position, ReadEntriesError, ReadFailed, ReadLimits,
+    ReadRefused, StartAt,
+};
+
+use crate::limits::Limits;
+use crate::machine::Input;
+use crate::message::Frame;
+use crate::transactions::Search;
+
+pub(super) struct LookAhead {
+    search: Search,
+    /// None if the topic is closed.
+    reader: Option<Arc<ManagedCursor>>,
+    /// Kept between turns: a read that is dropped rewinds its reader.
+    read: Option<Read>,
+    /// Reads in a row.
+    failures: u32,
+    /// Of the first entry that could not be looked at.
+    blind: Option<Arc<str>>,
+}
+
+type Read = Pin<Box<dyn Future<Output = Result<Vec<Entry>, ReadEntriesError>> + Send>>;
+
+impl LookAhead {
+    /// The one that will tell of the first entry of `stretch`: `current`, or else a new one.
+    pub(super) fn over(
+        stretch: RangeInclusive<Position>,
+        current: Option<Box<Self>>,
+        topic: &ManagedLedger,
+    ) -> Box<Self> {
+        let first = *stretch.start();
+        current.filter(|current| current.search.covers(first)).unwrap_or_else(|| {
+            let reader = ManagedCursor::reader(topic, StartAt::Position(first)).ok();
+            let search = Search::new(stretch);
+            Box::new(Self { search, reader, read: None, failures: 0, blind: None })
+        })
+    }
+
+    /// What the next read brings; never, if nothing is looked for. Cancel-safe.
+    pub(super) async fn next<E>(this: Option<&mut Self>, limits: &Limits) -> Input<E> {
+        let Some(this) = this else { return pending().await };
+        let Some(reader) = this.reader.clone() else { return Input::CursorClosed };
+        let under_way =
+            this.read.get_or_insert_with(|| read(reader.clone(), this.failures, limits));
+        let read = under_way.await;
+        this.read = None;
+        let mut outcomes = Vec::new();
+        match read {
+            Ok(entries) => {
+                for Entry { position, payload, .. } in entries {
+                    let seen = Frame::parse(payload).and_then(|frame| {
+                        frame.facts().map(|facts| this.search.see(position, &facts, &mut outcomes))
+                    });
+                    seen.unwrap_or_else(|_| this.miss(position));
+                }
+            }
+            Err(ReadEntriesError::Failed(ReadFailed { lost: Some(lost), .. })) => {
+                this.miss(lost);
+                reader.seek(StartAt::Position(Position::new(lost.ledger, lost.entry.next())));
+            }
+            Err(ReadEntriesError::Closed | ReadEntriesError::Refused(ReadRefused::Closed)) => {
+                return Input::CursorClosed;
+            }
+            Err(error) => {
+                this.failures = this.failures.saturating_add(1);
+                return Input::Decided { outcomes, hindrance: Some(error.to_string().into()) };
+            }
+        }
+        this.failures = 0;
+        Input::Decided { outcomes, hindrance: this.blind.clone() }
+    }
+
+    fn miss(&mut self, position: Position) {
+        self.blind
+            .get_or_insert_with(|| format!("{position} is not readable, and may be it").into());
+    }
+}
+
+fn read(reader: Arc<ManagedCursor>, failures: u32, limits: &Limits) -> Read {
+    let pause = (failures > 0).then(|| limits.read_backoff.delay(failures));
+    let limits = ReadLimits { entries: limits.read_entries, bytes: limits.read_bytes };
+    Box::pin(async move {
+        if let Some(pause) = pause {
+            tokio::time::sleep(pause).await;
+        }
+        reader.read_entries_or_wait(limits).await
+    })
+}
