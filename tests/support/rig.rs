@@ -114,6 +114,16 @@ impl Servers {
         Running::start(self.command_within(SERVER_SECONDS_MAX, &["tool", "serve"]))
     }
 
+    /// The logs go with the cluster, and why a test has failed may stand in them alone.
+    fn tell_errors(&self) {
+        for log in std::fs::read_dir(self.path("cluster/log")).into_iter().flatten().flatten() {
+            let text = std::fs::read_to_string(log.path()).unwrap_or_default();
+            for line in text.lines().filter(|line| line.contains("ERROR")).take(ERRORS_TOLD_MAX) {
+                eprintln!("{}: {line:.300}", log.file_name().display());
+            }
+        }
+    }
+
     fn command(&self, arguments: &[&str]) -> Command {
         self.command_within(COMMAND_SECONDS_MAX, arguments)
     }
@@ -309,6 +319,9 @@ impl Drop for Running {
 
 impl Drop for Servers {
     fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.tell_errors();
+        }
         // A panic in here would hide the one that a test may be ending with.
         let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| self.run(&["down"])));
         if ended.is_err() {
@@ -338,6 +351,9 @@ fn json(said: &str) -> Value {
 /// The Java client gives a bookie 5 s by itself, and the machine may be busy.
 const PATIENCE: [&str; 4] =
     ["--conf", "addEntryTimeoutSec=120", "--conf", "readEntryTimeoutSec=120"];
+
+/// Of each log.
+const ERRORS_TOLD_MAX: usize = 10;
 
 const STORE_PASSWORD: &str = "changeit";
 
