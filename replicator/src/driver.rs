@@ -31,7 +31,7 @@ use crate::producer::{EventSink, Prepared, RemoteProducer, RemoteSession, Sessio
 use crate::session::SessionId;
 use crate::stats::{Meters, ReplicatorStats};
 use crate::why::{StopReason, Why};
-use crate::window::{Content, Delivered, Window};
+use crate::window::{Content, Delivered};
 use link::Link;
 use look_ahead::LookAhead;
 
@@ -353,7 +353,7 @@ impl Task {
         let (mut events, mut ahead) = (Vec::new(), None);
         loop {
             let wake = self.shared.wake();
-            let undecided = self.shared.machine.lock().window().and_then(Window::undecided);
+            let undecided = self.shared.machine.lock().undecided();
             ahead = undecided
                 .map(|stretch| LookAhead::over(stretch, ahead, self.shared.cursor.ledger()));
             // All waits are cancel-safe: what was not taken stays in the mailbox.

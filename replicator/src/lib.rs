@@ -55,5 +55,5 @@ pub use session::{
 };
 #[cfg(feature = "io")]
 pub use stats::ReplicatorStats;
-pub use why::{Reason, RewindReason, RewindReasons, StopReason, Wake, Why};
+pub use why::{Reason, RewindReason, RewindReasons, StopReason, TransactionEnd, Wake, Why};
 pub use window::{Content, Delivered, Settled, Window};

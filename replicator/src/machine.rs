@@ -32,8 +32,8 @@
 //! The driver's obligations: pass each input once; then drain [`Machine::poll_output`] until
 //! `None`, carrying each output out in order; answer [`Output::Read`], [`Output::CancelRead`] and
 //! [`Output::Rewind`] with their input before polling again; call [`Machine::handle`] with
-//! [`Input::Tick`] when [`Machine::wake_at`] has passed. [`crate::port::run`] does this. While the
-//! window has [`Window::undecided`] entries, find their outcomes and tell them by [`Input::Decided`].
+//! [`Input::Tick`] when [`Machine::wake_at`] has passed. [`crate::port::run`] does this. While
+//! entries are [`Machine::undecided`], find their outcomes and tell them by [`Input::Decided`].
 //!
 //! Invariants, asserted where they could break:
 //!
@@ -50,6 +50,7 @@ mod changes;
 mod events;
 mod flow;
 mod interface;
+mod transactions;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -137,7 +138,9 @@ impl<E> Machine<E> {
             Input::Command(command) => self.commands.push_back(command),
             Input::Stored(stored) => self.on_stored(now, stored),
             Input::Fetched(fetched) => self.on_fetched(now, fetched),
-            Input::Decided { outcomes, hindrance } => self.on_decided(outcomes, hindrance),
+            Input::Decided { outcomes, through, others } => {
+                self.on_decided(outcomes, through, others)
+            }
             Input::Tick => {}
             Input::Failed(message) => self.stop(StopReason::Failed(message)),
         }
@@ -371,6 +374,7 @@ impl<E> Machine<E> {
         let Life::Running(flow) = &mut self.life else {
             return;
         };
+        flow.searched = None;
         self.accounting.rewinds += 1;
         self.accounting.rewound += flow.window.len() as u64;
         flow.rewound(rewound.read_position);

@@ -14,7 +14,8 @@ use crate::message::{Facts, Outcome, TransactionId};
 /// One pass over a topic, for the messages of a stretch. Its memory is bounded by that stretch.
 #[derive(Debug)]
 pub(crate) struct Search {
-    last: Position,
+    /// The end of the stretch.
+    pub(crate) last: Position,
     seen: Position,
     /// Messages that were seen and have no outcome, and the first from the start.
     waiting: BTreeSet<Position>,

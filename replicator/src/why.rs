@@ -226,8 +226,8 @@ pub enum Reason {
     TransactionOpen {
         /// Which entry.
         position: Position,
-        /// What may keep the end from being found.
-        hindrance: Option<Arc<str>>,
+        /// How the search for that end stands.
+        end: TransactionEnd,
     },
     /// The next entry waits for its turn under the limit of the rate.
     RateLimited,
@@ -325,14 +325,45 @@ impl fmt::Display for Reason {
                 let entries = counted(*entries, "entry", "entries");
                 write!(f, "no receipt yet for {entries} from {first} on")
             }
-            Self::TransactionOpen { position, hindrance } => {
-                write!(f, "{position} is of a transaction whose end is not found yet")?;
-                hindrance.iter().try_for_each(|message| write!(f, ": {message}"))
+            Self::TransactionOpen { position, end } => {
+                write!(f, "{position} is of a transaction whose end {end}")
             }
             Self::RateLimited => write!(f, "it sends as fast as its rate limit allows"),
             Self::Reading => write!(f, "storage is reading"),
             Self::WaitingForEntries => write!(f, "everything was read; it waits for entries"),
             Self::Unexplained => write!(f, "no reason is known; this is a defect"),
+        }
+    }
+}
+
+/// Why it is not known how a transaction has ended.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum TransactionEnd {
+    /// The topic is being read for its marker. With why the last read failed, if it did.
+    Sought(Option<Arc<str>>),
+    /// The topic has no marker so far.
+    Awaited,
+    /// The topic has none that can be read, and this entry cannot.
+    Unreadable(Position),
+    /// The topic is terminated without one.
+    Never,
+}
+
+impl fmt::Display for TransactionEnd {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Sought(None) => write!(f, "is being searched for"),
+            Self::Sought(Some(failure)) => write!(f, "is searched for again: {failure}"),
+            Self::Awaited => {
+                write!(f, "is not in the topic yet; if its broker never ends it, skip the entry")
+            }
+            Self::Unreadable(at) => write!(
+                f,
+                "may be {at}, which is not readable; mend that and start anew, or skip the entry"
+            ),
+            Self::Never => {
+                write!(f, "will not come, since the topic is terminated; skip the entry")
+            }
         }
     }
 }
@@ -352,8 +383,6 @@ pub enum Wake {
     Read,
     /// The next entry.
     Append,
-    /// The marker that ends a transaction.
-    Transaction,
     /// Nothing: a defect.
     Nothing,
 }
@@ -406,9 +435,6 @@ impl fmt::Display for Why {
             }
             Wake::Read => write!(f, "storage answers within its own timeouts"),
             Wake::Append => write!(f, "the next entry wakes it"),
-            Wake::Transaction => {
-                write!(f, "a commit or an abort wakes it; without one, skip the entry")
-            }
             Wake::Nothing => write!(f, "nothing will wake it"),
         }
     }

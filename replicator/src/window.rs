@@ -123,7 +123,7 @@ impl<E> Window<E> {
     }
 
     /// The transaction of an entry has ended. No effect unless that was waited for.
-    pub fn decide(&mut self, position: Position, outcome: Outcome) {
+    pub(crate) fn decide(&mut self, position: Position, outcome: Outcome) {
         let Some(index) = self.find(position) else { return };
         let status = &mut self.slots[index].status;
         let passed = Status::Settled(Settled::Passed(PassReason::AbortedTransaction));
@@ -135,7 +135,7 @@ impl<E> Window<E> {
     }
 
     /// If sending has stopped at an entry whose transaction is not known to have ended: from that one to the last.
-    pub fn undecided(&self) -> Option<RangeInclusive<Position>> {
+    pub(crate) fn undecided(&self) -> Option<RangeInclusive<Position>> {
         let first = self.first_unsent().filter(|it| matches!(it.status, Status::Undecided(_)))?;
         Some(first.position..=self.slots.back()?.position)
     }

@@ -20,7 +20,7 @@ use georepl_replicator::message::Outcome;
 use georepl_replicator::target::{Answered, Opening, Target, Verdict};
 use georepl_replicator::{
     Backoff, Content, Delivered, Incarnation, Input, Limits, OpenError, PassReason, Reason,
-    Receipt, Refusal, Revision, SessionId, State, Stop, Watermark, run,
+    Receipt, Refusal, Revision, SessionId, State, Stop, TransactionEnd, Watermark, run,
 };
 use georepl_storage::{EntryId, LedgerId, Time};
 
@@ -516,7 +516,7 @@ impl World {
             && !self.answers.iter().any(|(of, _)| self.is_current(*of))
             && self.in_progress.is_empty()
             && self.stored.is_settled()
-            && self.replicator.window().is_none_or(|window| window.undecided().is_none())
+            && self.replicator.undecided().is_none()
             && self.retry_is_next() != Some(true)
     }
 
@@ -704,7 +704,8 @@ impl explore::World for World {
                     if self.is_aborted(at) { Outcome::Aborted } else { Outcome::Committed };
                 self.input(Input::Decided {
                     outcomes: vec![(position(at), outcome)],
-                    hindrance: None,
+                    through: position(at),
+                    others: TransactionEnd::Sought(None),
                 });
             }
             Action::Arrive(index) => self.arrive(index, false),

@@ -14,6 +14,7 @@ use crate::limits::Limits;
 use crate::machine::Input;
 use crate::message::Frame;
 use crate::transactions::Search;
+use crate::why::TransactionEnd;
 
 pub(super) struct LookAhead {
     search: Search,
@@ -23,8 +24,8 @@ pub(super) struct LookAhead {
     read: Option<Read>,
     /// Reads in a row.
     failures: u32,
-    /// Of the first entry that could not be looked at.
-    blind: Option<Arc<str>>,
+    /// The first entry that could not be looked at.
+    missed: Option<Position>,
 }
 
 type Read = Pin<Box<dyn Future<Output = Result<Vec<Entry>, ReadEntriesError>> + Send>>;
@@ -40,7 +41,7 @@ impl LookAhead {
         current.filter(|current| current.search.covers(first)).unwrap_or_else(|| {
             let reader = ManagedCursor::reader(topic, StartAt::Position(first)).ok();
             let search = Search::new(stretch);
-            Box::new(Self { search, reader, read: None, failures: 0, blind: None })
+            Box::new(Self { search, reader, read: None, failures: 0, missed: None })
         })
     }
 
@@ -52,35 +53,41 @@ impl LookAhead {
             this.read.get_or_insert_with(|| read(reader.clone(), this.failures, limits));
         let read = under_way.await;
         this.read = None;
-        let mut outcomes = Vec::new();
-        match read {
+        let (mut outcomes, through) = (Vec::new(), this.search.last);
+        let failed = match read {
             Ok(entries) => {
                 for Entry { position, payload, .. } in entries {
                     let seen = Frame::parse(payload).and_then(|frame| {
                         frame.facts().map(|facts| this.search.see(position, &facts, &mut outcomes))
                     });
-                    seen.unwrap_or_else(|_| this.miss(position));
+                    if seen.is_err() {
+                        this.missed.get_or_insert(position);
+                    }
                 }
+                None
             }
             Err(ReadEntriesError::Failed(ReadFailed { lost: Some(lost), .. })) => {
-                this.miss(lost);
+                this.missed.get_or_insert(lost);
                 reader.seek(StartAt::Position(Position::new(lost.ledger, lost.entry.next())));
+                None
             }
             Err(ReadEntriesError::Closed | ReadEntriesError::Refused(ReadRefused::Closed)) => {
                 return Input::CursorClosed;
             }
-            Err(error) => {
-                this.failures = this.failures.saturating_add(1);
-                return Input::Decided { outcomes, hindrance: Some(error.to_string().into()) };
-            }
-        }
-        this.failures = 0;
-        Input::Decided { outcomes, hindrance: this.blind.clone() }
-    }
-
-    fn miss(&mut self, position: Position) {
-        self.blind
-            .get_or_insert_with(|| format!("{position} is not readable, and may be it").into());
+            Err(error) => Some(error),
+        };
+        this.failures = if failed.is_some() { this.failures.saturating_add(1) } else { 0 };
+        let unless_missed = |end| this.missed.map_or(end, TransactionEnd::Unreadable);
+        let others = match failed {
+            None if reader.read_position() < reader.ledger().end() => TransactionEnd::Sought(None),
+            None => unless_missed(TransactionEnd::Awaited),
+            Some(
+                ReadEntriesError::Terminated
+                | ReadEntriesError::Refused(ReadRefused::Terminated { .. }),
+            ) => unless_missed(TransactionEnd::Never),
+            Some(error) => TransactionEnd::Sought(Some(error.to_string().into())),
+        };
+        Input::Decided { outcomes, through, others }
     }
 }
 

@@ -23,7 +23,7 @@ pub(super) struct Changing {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum By {
+pub(super) enum By {
     Operator,
     Policy,
 }
@@ -127,7 +127,7 @@ impl<E> Machine<E> {
 impl<E> Machine<E> {
     /// Without a session nothing is sent until it is durable. In what is sent afterwards, the next
     /// opening tells what of the sends that were under way has landed.
-    fn begin_change(&mut self, change: Change, by: By) {
+    pub(super) fn begin_change(&mut self, change: Change, by: By) {
         self.end_flow();
         let then = match &self.life {
             Life::Running(flow) if flow.stop_at.is_none() => Then::Start,
@@ -289,7 +289,10 @@ impl<E> Machine<E> {
                 let send = |sent| Output::Send { session, batch: vec![sent] };
                 self.outputs.extend(sent.map(send));
             }
-            Releasing::Nothing | Releasing::Asked(_) | Releasing::Sent(_) => {}
+            Releasing::Nothing
+            | Releasing::Asked(_)
+            | Releasing::Undecided(..)
+            | Releasing::Sent(_) => {}
         }
     }
 
@@ -303,8 +306,10 @@ impl<E> Machine<E> {
         match fetched {
             // Of an earlier flow.
             Ok(delivered) if delivered.position != position => {}
-            // What was refused had been committed; of what was unreadable, the operator has decided.
-            Ok(Delivered { content: Content::Send(entry) | Content::Undecided(entry), .. }) => {
+            Ok(Delivered { content: Content::Undecided(entry), .. }) => {
+                flow.releasing = Releasing::Undecided(position, entry);
+            }
+            Ok(Delivered { content: Content::Send(entry), .. }) => {
                 flow.releasing = Releasing::Ready(position, entry);
             }
             Ok(Delivered { content: Content::Pass(_), .. }) => {

@@ -2,12 +2,11 @@
 
 use std::sync::Arc;
 
-use georepl_cursor::{Position, ReadId, ReadOutcome, ReadRefused, ReadStart};
+use georepl_cursor::{ReadId, ReadOutcome, ReadRefused, ReadStart};
 use georepl_storage::Time;
 
 use super::interface::note_disagreement;
 use super::{Held, Life, Machine, Output};
-use crate::message::Outcome;
 use crate::session::{OpenError, Receipt, SessionId};
 use crate::why::{Reason, RewindReason, StopReason};
 use crate::window::Delivered;
@@ -194,19 +193,6 @@ impl<E> Machine<E> {
             if reason == RewindReason::Refused {
                 self.pass_over_refused();
             }
-        }
-    }
-
-    pub(super) fn on_decided(
-        &mut self,
-        outcomes: Vec<(Position, Outcome)>,
-        hindrance: Option<Arc<str>>,
-    ) {
-        if let Life::Running(flow) = &mut self.life {
-            outcomes
-                .into_iter()
-                .for_each(|(position, outcome)| flow.window.decide(position, outcome));
-            flow.hindrance = hindrance.filter(|_| flow.window.undecided().is_some());
         }
     }
 

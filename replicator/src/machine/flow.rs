@@ -15,7 +15,7 @@ use self::pace::Pace;
 use super::until;
 use crate::limits::Limits;
 use crate::session::{Receipt, SessionId};
-use crate::why::{Reason, RewindReason, RewindReasons};
+use crate::why::{Reason, RewindReason, RewindReasons, TransactionEnd};
 use crate::window::{Settled, Window};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -79,6 +79,7 @@ pub(super) struct Retry {
 pub(super) enum Releasing<E> {
     Nothing,
     Asked(Position),
+    Undecided(Position, E),
     Ready(Position, E),
     Sent(Position),
 }
@@ -108,8 +109,8 @@ pub(super) struct Flow<E> {
     session: Session,
     rewinding: Option<Rewinding>,
     pub(super) window: Window<E>,
-    /// What may keep the end of a transaction from being found.
-    pub(super) hindrance: Option<Arc<str>>,
+    /// How the search for the ends of transactions stands, for the entries up to here.
+    pub(super) searched: Option<(Position, TransactionEnd)>,
     /// The highest position the remote is known to hold.
     known: Option<Position>,
     /// The position sent last since the rewind; `known` before the first.
@@ -139,7 +140,7 @@ impl<E> Flow<E> {
             session: Session::Closed { open_at: now, failures: 0, last: None },
             rewinding: Some(Rewinding { reasons, drain_until: now }),
             window: Window::new(Offset::ZERO),
-            hindrance: None,
+            searched: None,
             known: None,
             previous: None,
             reads: VecDeque::new(),

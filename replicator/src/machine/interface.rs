@@ -13,7 +13,7 @@ use crate::message::Outcome;
 use crate::session::{
     Incarnation, Irregularities, OpenError, Outgoing, Receipt, Revision, SessionId,
 };
-use crate::why::Reason;
+use crate::why::{Reason, TransactionEnd};
 use crate::window::Delivered;
 
 /// What the world sees.
@@ -181,12 +181,14 @@ pub enum Input<E> {
     Stored(Result<u64, Arc<str>>),
     /// The answer to [`Output::Fetch`].
     Fetched(Result<Delivered<E>, Arc<str>>),
-    /// The topic was searched on for the ends of transactions; see [`Window::undecided`](crate::Window::undecided).
+    /// The topic was searched on for the ends of transactions; see [`Machine::undecided`](crate::Machine::undecided).
     Decided {
         /// Entries whose transactions have ended. That stays true, whenever it is told.
         outcomes: Vec<(Position, Outcome)>,
-        /// What may keep the ends of others from being found, for people.
-        hindrance: Option<Arc<str>>,
+        /// The last entry that was searched for.
+        through: Position,
+        /// How it stands with those up to there that have no outcome.
+        others: TransactionEnd,
     },
     /// Time has passed.
     Tick,

@@ -98,7 +98,7 @@ impl World {
         }
         let named = match why.wake {
             Wake::Timer(after) | Wake::Remote(after) | Wake::Storage(after) => Some(after),
-            Wake::Operator | Wake::Read | Wake::Append | Wake::Transaction | Wake::Nothing => None,
+            Wake::Operator | Wake::Read | Wake::Append | Wake::Nothing => None,
         };
         let armed = self.replicator.wake_at().map(|at| at.saturating_since(self.now));
         if named.is_some_and(|named| armed.is_none_or(|armed| armed > named)) {

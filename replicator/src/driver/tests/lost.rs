@@ -22,7 +22,7 @@ impl Pair {
         copies
     }
 
-    fn restore(&self, copies: Vec<(BookieId, Copy)>) {
+    pub(super) fn restore(&self, copies: Vec<(BookieId, Copy)>) {
         for (bookie, good) in copies {
             self.reads.inner.replace_entry(&bookie, good.ledger(), good);
         }

@@ -1,6 +1,8 @@
 //! Messages of transactions, which count only if a marker further on says so.
 
 use super::*;
+use crate::change::Poison;
+use crate::why::TransactionEnd;
 
 const COMMITTING: i32 = 20;
 const COMMIT: i32 = 21;
@@ -42,7 +44,7 @@ async fn open_transaction_holds_back_what_follows_until_its_end_however_far_that
         tokio::time::timeout(Duration::from_secs(600), pair.replicator.drained())
             .await
             .unwrap_err();
-        let open = Reason::TransactionOpen { position: message, hindrance: None };
+        let open = Reason::TransactionOpen { position: message, end: TransactionEnd::Awaited };
         assert_eq!((pair.replicator.why().reason, pair.replicator.shared().wake()), (open, None));
         assert_eq!(payloads(&pair.east).await, [0, 1]);
         assert_eq!(pair.cursor.mark_delete_offset(), Offset::new(2));
@@ -103,7 +105,8 @@ async fn lost_marker_is_named_decides_nothing_and_hides_no_later_one() {
     pair.damage(lost);
     pair.replicator.start();
     until("the committed one", || pair.cursor.mark_delete_offset() == Offset::new(1)).await;
-    pair.says(&format!("{lost} is not readable, and may be it")).await;
+    pair.says(&format!("may be {lost}, which is not readable")).await;
+    assert_eq!(pair.replicator.why().wake, Wake::Operator);
     assert_eq!(payloads(&pair.east).await, [0]);
 
     pair.replicator.skip(1).await.unwrap();
@@ -118,17 +121,42 @@ async fn search_outlasts_failing_storage_and_ends_with_its_topic() {
     let second = pair.store(1, None, 1).await;
     publish(&pair.west, 2..10).await;
     pair.replicator.start();
-    pair.says("is of a transaction").await;
+    pair.says("is not in the topic yet").await;
     pair.reads.hold(true);
     pair.store(0, Some(COMMIT), 0).await;
     pair.says("did not answer in time").await;
+    assert!(!pair.replicator.why().to_string().contains("skip"));
     pair.reads.release();
     pair.says(&format!("{second} is of a transaction")).await;
     assert_eq!(payloads(&pair.east).await, [0]);
 
     pair.west.ledger().terminate().await.unwrap();
     pair.says("terminated").await;
+    assert_eq!(pair.replicator.why().wake, Wake::Operator);
     pair.west.ledger().close().await.unwrap();
     let ended = pair.within(pair.replicator.drained()).await.unwrap_err();
     assert_eq!(ended.reason, StopReason::CursorClosed);
+}
+
+#[tokio::test(start_paused = true)]
+async fn released_entry_is_sent_after_a_commit_given_up_after_an_abort_and_kept_without_either() {
+    for (marker, arrived, kept) in
+        [(COMMIT, &[1, 0, 2][..], 0), (ABORT, &[1, 2], 0), (COMMITTING, &[1, 2], 1)]
+    {
+        let pair = Pair::new().await.with(Poison::Quarantine { after: 1 }).await;
+        let message = pair.store(0, None, 0).await;
+        pair.store(0, Some(marker), 0).await;
+        publish(&pair.west, 1..2).await;
+        let copies = pair.damage(message);
+        pair.replicator.start();
+        pair.drained().await;
+
+        pair.restore(copies);
+        pair.within(pair.replicator.release(message)).await.unwrap();
+        pair.drained().await;
+        publish(&pair.west, 2..3).await;
+        pair.drained().await;
+        assert_eq!(payloads(&pair.east).await, arrived);
+        assert_eq!(pair.replicator.quarantine().len(), kept);
+    }
 }

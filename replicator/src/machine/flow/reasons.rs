@@ -1,12 +1,13 @@
 //! What it waits for, until when, and how that is said.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use georepl_storage::Time;
 
 use super::{Asking, Flow, RefusedHead, Releasing, Retry, Session};
 use crate::machine::until;
-use crate::why::{Reason, Wake};
+use crate::why::{Reason, TransactionEnd, Wake};
 
 impl<E> Flow<E> {
     pub(in crate::machine) fn open_due(&self) -> Option<Time> {
@@ -110,9 +111,10 @@ impl<E> Flow<E> {
         if let Some(first) = self.window.first_unanswered() {
             return Reason::AwaitingReceipts { entries: self.window.unanswered(), first };
         }
-        if let Some(stretch) = self.window.undecided() {
-            let (position, hindrance) = (*stretch.start(), self.hindrance.clone());
-            return Reason::TransactionOpen { position, hindrance };
+        if let Some((position, _)) = self.undecided().map(RangeInclusive::into_inner) {
+            let searched = self.searched.clone().filter(|(through, _)| position <= *through);
+            let end = searched.map_or(TransactionEnd::Sought(None), |(_, end)| end);
+            return Reason::TransactionOpen { position, end };
         }
         if self.paced_until().is_some() {
             return Reason::RateLimited;
@@ -153,7 +155,11 @@ impl<E> Flow<E> {
                 Wake::Storage(after(self.rewinding.map(|rewinding| rewinding.drain_until)))
             }
             Reason::AwaitingReceipts { .. } => Wake::Remote(after(self.receipts_due())),
-            Reason::TransactionOpen { .. } => Wake::Transaction,
+            Reason::TransactionOpen { end, .. } => match end {
+                TransactionEnd::Sought(_) => Wake::Read,
+                TransactionEnd::Awaited => Wake::Append,
+                TransactionEnd::Unreadable(_) | TransactionEnd::Never => Wake::Operator,
+            },
             Reason::RateLimited => Wake::Timer(after(self.paced_until())),
             Reason::Reading => Wake::Storage(after(self.read_due)),
             Reason::Storing { .. } | Reason::Releasing { .. } => Wake::Read,

@@ -1,5 +1,7 @@
 //! What is sent next, and what holds it back.
 
+use std::ops::RangeInclusive;
+
 use georepl_cursor::Position;
 use georepl_storage::Time;
 
@@ -74,6 +76,13 @@ impl<E> Flow<E> {
     fn is_at_the_end(&self) -> bool {
         let waits = matches!(self.asking, Asking::Waiting | Asking::Ended(_));
         self.window.is_empty() && waits && self.reads_in_storage() == 0
+    }
+
+    pub(in crate::machine) fn undecided(&self) -> Option<RangeInclusive<Position>> {
+        match self.releasing {
+            Releasing::Undecided(position, _) => Some(position..=position),
+            _ => self.window.undecided(),
+        }
     }
 
     /// What the remote is known to hold.
