@@ -279,7 +279,7 @@ impl<T: Clone> Machine<T> {
             self.state = State::Connecting { until: now + self.limits.connect_timeout };
             self.outputs.push_back(Output::Connect);
         }
-        self.pending.push(now, &token, requests, &self.limits);
+        self.pending.push(now, &token, requests, held - self.pending.bytes(), &self.limits);
         if !responses.is_empty() {
             self.outputs.push_back(Output::Answers { token, responses });
         }

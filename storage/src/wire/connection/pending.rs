@@ -1,7 +1,7 @@
 //! The requests of a connection that have no answer yet.
 //!
 //! They stay in the batches that they came in, and are looked at there. Who asked, when it is overdue and what it weighs is
-//! kept for a batch; a request is never moved.
+//! kept for a batch.
 
 use std::collections::VecDeque;
 use std::collections::hash_map::Entry;
@@ -94,26 +94,50 @@ impl<T: Clone> Pending<T> {
         self.last_serial * BATCH_REQUESTS_MAX as u64
     }
 
-    pub(super) fn push(&mut self, now: Time, token: &T, mut all: Vec<Request>, limits: &Limits) {
-        while !all.is_empty() {
-            let rest = all.split_off(all.len().min(BATCH_REQUESTS_MAX));
-            let requests = mem::replace(&mut all, rest);
-            let (first, count) = (self.spare_number(), requests.len());
-            let (mut bytes, mut waits) = (0, 0);
-            for request in &requests {
-                bytes += weight(request);
-                waits += class(request);
-            }
-            let due = now + limits.request_timeout;
-            self.due[0].extend((waits < count).then_some((due, serial(first))));
-            self.due[1].extend((waits > 0).then(|| (due + limits.lac_wait, serial(first))));
-            self.unsent.push_back(first..first + count as u64);
-            self.bytes += bytes;
-            let (token, stages, responses) =
-                (token.clone(), vec![Stage::Unsent; count], Vec::new());
-            let batch = Batch { token, requests, stages, unanswered: count, responses, bytes };
-            self.batches.insert(serial(first), batch);
+    /// Takes requests that weigh so many bytes.
+    pub(super) fn push(
+        &mut self,
+        now: Time,
+        token: &T,
+        all: Vec<Request>,
+        bytes: usize,
+        limits: &Limits,
+    ) {
+        if (1..=BATCH_REQUESTS_MAX).contains(&all.len()) && bytes <= BATCH_WEIGHT_MAX {
+            return self.push_batch(now, token.clone(), all, bytes, limits);
         }
+        let mut left = all.into_iter();
+        while left.len() > 0 {
+            let (mut requests, mut bytes) = (Vec::new(), 0);
+            while requests.len() < BATCH_REQUESTS_MAX
+                && bytes < BATCH_WEIGHT_MAX
+                && let Some(request) = left.next()
+            {
+                bytes += weight(&request);
+                requests.push(request);
+            }
+            self.push_batch(now, token.clone(), requests, bytes, limits);
+        }
+    }
+
+    fn push_batch(
+        &mut self,
+        now: Time,
+        token: T,
+        requests: Vec<Request>,
+        bytes: usize,
+        limits: &Limits,
+    ) {
+        let (first, count) = (self.spare_number(), requests.len());
+        let waits: usize = requests.iter().map(class).sum();
+        let due = now + limits.request_timeout;
+        self.due[0].extend((waits < count).then_some((due, serial(first))));
+        self.due[1].extend((waits > 0).then(|| (due + limits.lac_wait, serial(first))));
+        self.unsent.push_back(first..first + count as u64);
+        self.bytes += bytes;
+        let (stages, responses) = (vec![Stage::Unsent; count], Vec::new());
+        let batch = Batch { token, requests, stages, unanswered: count, responses, bytes };
+        self.batches.insert(serial(first), batch);
     }
 
     /// Puts requests into `out`, in order, until it is full or one has to wait for another at its place.
@@ -369,4 +393,6 @@ const fn index(number: Number) -> usize {
 
 /// More at once become several batches. It leaves numbers for 2^49 of them.
 pub(super) const BATCH_REQUESTS_MAX: usize = 1 << 14;
+/// Likewise, in bytes: one late answer keeps no more than this and an entry from others.
+const BATCH_WEIGHT_MAX: usize = 8 << 20;
 const BLOCK_PLACES: usize = 16;

@@ -67,3 +67,15 @@ fn a_wait_outlasts_the_other_requests_of_its_batch_and_what_is_overdue_is_not_se
     bench.pass(limits.lac_wait);
     assert_eq!(bench.answered(), [(1, TIMEOUT)]);
 }
+
+#[test]
+fn one_late_answer_does_not_keep_the_room_of_all_that_came_with_it() {
+    let mut bench =
+        Bench::ready(Limits { unflushed_bytes_max: usize::MAX, ..limits(Protocol::V3) });
+    let large = |count| std::iter::repeat_n(add_of(1 << 20), count);
+    bench.ask_all(0, large(60));
+    bench.receive_all(Vec::from_iter(bench.sent[1..].iter().map(answer_to)));
+    assert_eq!(bench.answered().len(), 59);
+    bench.ask_all(60, large(10));
+    assert_eq!(bench.answered(), []);
+}
