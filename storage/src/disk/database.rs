@@ -24,6 +24,9 @@ const META: TableDefinition<'_, &str, &str> = TableDefinition::new("meta");
 /// How long a file that could not be opened again is left alone before the next attempt.
 const REOPEN_PAUSE: Duration = Duration::from_secs(1);
 
+/// After this, who waits for the lock looks whether a compaction has it.
+const LOCK_PATIENCE: Duration = Duration::from_millis(10);
+
 /// What a file should be.
 #[derive(Clone, Debug)]
 pub(crate) struct FileSpec {
@@ -59,6 +62,8 @@ pub(crate) struct DatabaseFile {
     spec: FileSpec,
     watch: Arc<Watch>,
     slot: RwLock<Slot>,
+    /// Then it is open, and the slot is locked for long.
+    is_compacting: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -98,7 +103,7 @@ impl DatabaseFile {
         });
         let (database, meta) = open_database(&*disk, &spec, &watch, presence)?;
         let slot = RwLock::new(Slot { access: Access::Open(database), opening: 0, meta });
-        Ok(Self { disk, spec, watch, slot })
+        Ok(Self { disk, spec, watch, slot, is_compacting: AtomicBool::new(false) })
     }
 
     fn failed(&self, reason: impl ToString) -> FileError {
@@ -117,10 +122,15 @@ impl DatabaseFile {
 
     /// Why nothing that is changed in the file may be relied on, as far as is known without trying.
     pub(crate) fn fault(&self) -> Option<FileError> {
-        match &self.slot.read().access {
-            Access::Open(_) => self.in_place().err(),
-            Access::Closed { error, .. } => Some(error.clone()),
+        // Tasks ask this, and must not wait for a compaction.
+        while !self.is_compacting.load(Ordering::Relaxed) {
+            match self.slot.try_read_for(LOCK_PATIENCE).as_ref().map(|slot| &slot.access) {
+                Some(Access::Closed { error, .. }) => return Some(error.clone()),
+                Some(Access::Open(_)) => break,
+                None => {}
+            }
         }
+        self.in_place().err()
     }
 
     /// Whether the file lies where it was opened. Who answers for something that is in it asks this after it was committed
@@ -186,12 +196,18 @@ impl DatabaseFile {
     }
 
     /// Moves what the file holds to its beginning and cuts the rest off. Nothing is read meanwhile. Blocks for as long as it
-    /// takes to go over all that it holds.
+    /// takes to go over all that it holds. One that is damaged stays as it is.
     pub(crate) fn compact(&self) -> Result<(), FileError> {
         let mut slot = self.slot.write();
         let opening = slot.opening;
         let Access::Open(database) = &mut slot.access else { return Ok(()) };
-        let compacted = guarded(|| Ok(database.compact()?));
+        self.is_compacting.store(true, Ordering::Relaxed);
+        let compacted = guarded(|| {
+            // A compaction that is cut short needs a repair, which refuses the whole file for one bit that has flipped.
+            database.check_integrity()?;
+            Ok(database.compact()?)
+        });
+        self.is_compacting.store(false, Ordering::Relaxed);
         drop(slot);
         compacted.map_err(|error| self.on_failure(opening, &error))?;
         // Its commits leave out what lets the file be opened after a crash without a repair.

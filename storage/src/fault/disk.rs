@@ -59,6 +59,7 @@ struct State {
     power: watch::Sender<Power>,
     fault: Option<DiskFault>,
     space_bytes: Option<u64>,
+    free_bytes: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -160,6 +161,11 @@ impl CrashDisk {
         self.state.lock().space_bytes = bytes;
     }
 
+    /// How many bytes it says are free, whatever it takes.
+    pub fn say_free(&self, bytes: u64) {
+        self.state.lock().free_bytes = Some(bytes);
+    }
+
     /// Whether somebody has a file open.
     #[must_use]
     pub fn is_open(&self, name: &str) -> bool {
@@ -201,6 +207,10 @@ impl CrashDisk {
 }
 
 impl Disk for CrashDisk {
+    fn free_bytes(&self) -> Option<u64> {
+        self.state.lock().free_bytes
+    }
+
     fn open(
         &self,
         name: &str,

@@ -7,6 +7,7 @@ use tokio::sync::oneshot;
 
 use super::ANSWER_BYTES_MAX;
 use super::serving::{Ask, Bookie, Standing, Stop};
+use super::space::Freed;
 use super::tables::{Snapshot, Turn};
 use crate::bookie::lac_waits::{LacWait, LacWaits};
 use crate::bookie::rules::Mode;
@@ -59,8 +60,7 @@ struct Writer<'b> {
     bookie: &'b Bookie,
     waits: LacWaits,
     deletions: VecDeque<Deletion>,
-    /// Of entries that were deleted since it last looked whether the file can shrink.
-    freed_bytes: u64,
+    freed: Freed,
 }
 
 impl Drop for Writer<'_> {
@@ -76,7 +76,7 @@ impl Bookie {
     /// Makes changes until the queue is closed and everything that was taken is done, but for deletions.
     pub(super) fn make_changes(&self) {
         let (waits, deletions) = (LacWaits::default(), VecDeque::new());
-        let mut writer = Writer { bookie: self, waits, deletions, freed_bytes: 0 };
+        let mut writer = Writer { bookie: self, waits, deletions, freed: Freed::default() };
         let mut changes = Vec::new();
         loop {
             let idle = writer.deletions.is_empty();
@@ -243,11 +243,11 @@ impl Bookie {
 
     /// Goes on with the oldest deletion, for one commit.
     fn delete_some(&self, writer: &mut Writer<'_>) {
-        let Writer { deletions, waits, freed_bytes, .. } = writer;
+        let Writer { deletions, waits, freed, .. } = writer;
         let Some(mut deletion) = deletions.pop_front() else {
             return;
         };
-        let gone = match self.settle(self.delete(&deletion.doomed, freed_bytes)) {
+        let gone = match self.settle(self.delete(&deletion.doomed, &mut freed.bytes)) {
             Ok(gone) => gone,
             Err(error) => {
                 // Who asked may have lost interest.
@@ -264,7 +264,7 @@ impl Bookie {
             deletions.push_front(deletion);
             return;
         }
-        self.return_space(freed_bytes);
+        self.return_space(freed);
         if *self.standing.lock() == Standing::Serving(Mode::ReadOnly) {
             self.look_for_space();
         }

@@ -8,6 +8,14 @@ use crate::bookie::rules::Mode;
 use crate::disk::FileError;
 use crate::transport::RequestBody;
 
+/// Entries that were deleted since the file was opened or compacted.
+#[derive(Default)]
+pub(super) struct Freed {
+    pub(super) bytes: u64,
+    /// What that was when a compaction was last found not to be worth it.
+    looked_at: u64,
+}
+
 impl Bookie {
     /// The first of the requests, as many as leave the reserve free; at least one.
     pub(super) fn with_room<'a>(&self, asks: &'a [Ask]) -> Result<&'a [Ask], FileError> {
@@ -25,18 +33,22 @@ impl Bookie {
 
     /// Lets the file shrink after deletions, if that is quick or the disk is full. Otherwise the pages stay in the file, and
     /// are used for new entries.
-    pub(super) fn return_space(&self, freed_bytes: &mut u64) {
-        if *freed_bytes < FREED_BYTES_MIN {
-            return;
-        }
-        // No more than was deleted, so that all this costs no more than a share of the deleting.
-        let worth = std::mem::take(freed_bytes).min(MOVED_BYTES_MAX);
-        let is_due = match self.room_bytes() {
-            0 => Ok(true),
-            _ => self.file.read(|transaction| Snapshot::open(transaction)?.holds_less_than(worth)),
+    pub(super) fn return_space(&self, freed: &mut Freed) {
+        let is_due = if self.room_bytes() == 0 {
+            Ok(freed.bytes >= FREED_BYTES_MIN)
+        } else if freed.bytes - freed.looked_at >= FREED_BYTES_MIN {
+            // No more than was deleted, so that all this costs no more than a share of the deleting.
+            let worth = (freed.bytes - freed.looked_at).min(MOVED_BYTES_MAX);
+            freed.looked_at = freed.bytes;
+            self.file.read(|transaction| Snapshot::open(transaction)?.holds_less_than(worth))
+        } else {
+            Ok(false)
         };
-        // A failure is logged, and the deletion stands.
-        let _ = self.settle(is_due.and_then(|due| if due { self.file.compact() } else { Ok(()) }));
+        if !matches!(is_due, Ok(false)) {
+            // A failure is logged, and the deletion stands. It is not tried again before more is deleted.
+            *freed = Freed::default();
+            let _ = self.settle(is_due.and_then(|_| self.file.compact()));
+        }
     }
 
     /// Makes the bookie writable again if it finds that there is space.
