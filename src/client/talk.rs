@@ -173,13 +173,16 @@ impl Talk {
     /// The next answer. When interrupted, it says that no more is wanted, and goes on until the other side is done.
     pub(super) async fn answer(&mut self) -> Result<Answer, Failure> {
         loop {
+            // Also what an earlier call had left when it was dropped.
+            if self.is_interrupted() {
+                let _ = self.outbox.flush().await;
+            }
             tokio::select! {
                 answer = answer(&self.location, &mut self.inbox) => return answer,
                 () = self.interrupt.wait() => {
                     self.interrupted = Interrupted::Yes;
                     // A connection that is broken will be seen as such.
                     let _ = self.outbox.feed(Frame::End).await;
-                    let _ = self.outbox.flush().await;
                 }
             }
         }

@@ -408,8 +408,9 @@ fn until_it_opens(directory: &Path, lacking: usize, missing: &[MissingBookie]) -
     let renew: Vec<_> = missing.iter().map(|missing| missing.bookie.to_string()).collect();
     let bookies = if lacking == 1 { "bookie" } else { "bookies" };
     format!(
-        "1. put back the files that are only away; 2. if the region still does not open, renew {lacking} {bookies} whose \
-         files are lost for good, of {}: georepl bookie renew --region {at} BOOKIE --yes (what only those held is gone \
+        "1. put back the files that are only away, and make room if the disk is full; 2. if the region still does not open, \
+         renew {lacking} {bookies} whose files are lost for good, of {}: \
+         georepl bookie renew --region {at} BOOKIE --yes (what only those held is gone \
          for good); 3. see what has lost copies: georepl ledger check --region {at}; 4. renew the others",
         renew.join(", ")
     )
