@@ -182,11 +182,13 @@ fn process_that_was_killed_leaves_all_that_it_said_was_there() {
     let mut publisher = Process::start(publisher.stdin(Stdio::piped()));
     let mut stdin = publisher.0.stdin.take().expect("it is piped");
     let feeder = std::thread::spawn(move || {
-        for n in 0_u64.. {
+        for n in 0..500_000 {
             if stdin.write_all(format!("message {n}\n").as_bytes()).is_err() {
-                return;
+                break;
             }
         }
+        // It stays open, so that the publisher is there to be killed.
+        stdin
     });
     // Another process of the user asks the one that has it, so what this one reads is there.
     let begun = Instant::now();

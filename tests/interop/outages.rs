@@ -36,7 +36,7 @@ const BOOKIES: usize = 5;
 
 /// How long anything may take, once the fault is over, before it counts as stuck. A session of a dead bookie lasts 10 s,
 /// and a new one comes after it.
-const PATIENCE: Duration = Duration::from_secs(120);
+const PATIENCE: Duration = Duration::from_secs(300);
 
 /// How long a bookie that runs may take to register before it is started anew.
 const REGISTERED_WITHIN: Duration = Duration::from_secs(30);

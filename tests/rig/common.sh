@@ -72,9 +72,9 @@ end() { # name, patience in tenths of a second
   local pid i
   pid=$(pid_of "$1") || { rm -f "$dir/pids/$1"; return 0; }
   kill -CONT "$pid" 2>/dev/null || true
-  kill -TERM "$pid" 2>/dev/null || true
+  [ "$2" = 0 ] || kill -TERM "$pid" 2>/dev/null || true
   for ((i = 0; i < $2; i++)); do pid_of "$1" >/dev/null || break; sleep 0.1; done
-  if pid=$(pid_of "$1"); then kill -KILL "$pid"; fi
+  if pid=$(pid_of "$1"); then kill -KILL "$pid" 2>/dev/null || true; fi
   while pid_of "$1" >/dev/null; do sleep 0.05; done
   rm -f "$dir/pids/$1"
 }

@@ -101,6 +101,7 @@ public final class Cluster {
         ServerConfiguration conf = new ServerConfiguration();
         conf.setProperty("metadataServiceUri", "zk+null://" + LOOPBACK + ":" + ports.get("zookeeper") + "/ledgers");
         conf.setBookiePort(Integer.parseInt(ports.get("bookie")));
+        conf.setZkTimeout(60_000); // a pause stops ZooKeeper too, and nobody would start the bookie again
         conf.setAllowLoopback(true);
         conf.setListeningInterface("lo");
         conf.setAdvertisedAddress(LOOPBACK);
@@ -132,6 +133,7 @@ public final class Cluster {
         set.put("clusterName", name);
         set.put("metadataStoreUrl", "zk:" + LOOPBACK + ":" + ports.get("zookeeper"));
         set.put("configurationMetadataStoreUrl", "zk:" + LOOPBACK + ":" + ports.get("zookeeper"));
+        set.put("metadataStoreSessionTimeoutMillis", "60000");
         set.put("bindAddress", LOOPBACK);
         set.put("advertisedAddress", LOOPBACK);
         set.put("brokerServicePort", ports.get("broker"));
