@@ -29,12 +29,12 @@ pub use ledgers::{Appender, ledger_options, on_disk};
 pub use limits::{BitSet, Work, hops, raw};
 pub use machine::machine_limits;
 #[cfg(feature = "interop")]
-pub use null_bookies::{NullBookies, null_bookies};
+pub use null_bookies::{null_bookies, raw_appends};
 pub use pair::{
     Case, Copies, Mode, Storage, composed, lane_name, publish, region, replicate,
     replicator_config, verify,
 };
 pub use payloads::{at_least_one, entries_of, payloads};
-pub use process::{Switches, cpu_of, resident_bytes};
+pub use process::{Switches, cpu_of, cpu_of_threads, resident_bytes};
 pub use sample::{Sample, Spread, in_turns, measure, percentile, spread};
 pub use show::{Figure, Report, Row, Unit, count, payload, progress};

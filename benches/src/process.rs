@@ -55,7 +55,22 @@ impl Switches {
 /// # Errors
 /// If there is no such process, or `/proc` is not that of Linux.
 pub fn cpu_of(process: u32) -> Result<Duration, Failed> {
-    let stat = fs::read_to_string(format!("/proc/{process}/stat"))?;
+    cpu_in(&fs::read_to_string(format!("/proc/{process}/stat"))?)
+}
+
+/// As [`cpu_of`], of those of its threads whose names begin in one of these ways. Linux keeps 15 bytes of a name.
+///
+/// # Errors
+/// If there is no such process.
+pub fn cpu_of_threads(process: u32, names: &[&str]) -> Result<Duration, Failed> {
+    let threads = fs::read_dir(format!("/proc/{process}/task"))?.flatten();
+    // One may end while it is looked at.
+    let stats = threads.filter_map(|thread| fs::read_to_string(thread.path().join("stat")).ok());
+    let is_named = |stat: &String| names.iter().any(|name| stat.contains(&format!(" ({name}")));
+    stats.filter(is_named).map(|stat| cpu_in(&stat)).sum()
+}
+
+fn cpu_in(stat: &str) -> Result<Duration, Failed> {
     // The name of the program, in brackets, may hold anything.
     let (_, figures) = stat.rsplit_once(") ").ok_or("stat has no name")?;
     let mut figures = figures.split(' ').skip(11);

@@ -14,9 +14,9 @@ use georepl::storage::{
 };
 use georepl_benches::{
     Appender, Failed, Figure, Report, Row, Sample, Unit, at_least_one, count, in_turns,
-    machine_limits, measure, null_bookies, payload, payloads, progress, spread,
+    machine_limits, measure, null_bookies, payload, payloads, progress, raw_appends, spread,
 };
-use georepl_tests::rig::Rig;
+use georepl_tests::rig::{Rig, Running};
 use indicatif::ProgressBar;
 use serde_json::Value;
 
@@ -24,34 +24,35 @@ use serde_json::Value;
 ///
 /// Each entry is on three bookies and acknowledged when two have it, with 5,000 entries or 16 MiB unconfirmed. Appends go
 /// to bookies that keep nothing, a process of this program, and to real ones, which do not sync; reads are in order, 1,000
-/// entries a call. The processor time is that of the client's process. The Java client warms up first; its processes are
-/// started for each turn. A recovery finds entries of 1 KiB on three bookies of which none is known to be confirmed; a turn
-/// is the median of the last 10 of 20. A turn of appends to real bookies ends early at 1 GiB, and so does its warm-up.
+/// entries a call. The processor time is that of the client's process. Each case has a Java process of its own, which warms up
+/// first. RAW writes ready frames to the same bookies and reads the answers without looking at them. A recovery finds entries
+/// of 1 KiB on three bookies of which none is known to be confirmed; a turn is the median of the last 3 of 6. A turn of appends
+/// to real bookies ends early at 1 GiB. A bookie is killed under 100 unconfirmed entries, with a spare.
 #[derive(Debug, Parser)]
 #[command(
     after_help = "Example:\n  TMPDIR=/dev/shm cargo run --release -p georepl-benches --features interop --bin bookkeeper -- --sizes 1024\n\nIt needs a JDK 17, Maven, and 12 GB in TMPDIR."
 )]
 struct Arguments {
     /// What is measured
-    #[arg(long, value_delimiter = ',', default_value = "null,real,read,recovery")]
+    #[arg(long, value_delimiter = ',', default_value = "null,real,read,recovery,failover")]
     only: Vec<Part>,
     /// Sizes of payloads, in bytes
     #[arg(long, value_delimiter = ',', default_values_t = [100, 1024, 65_536])]
     sizes: Vec<usize>,
     /// How often each is measured
-    #[arg(long, default_value_t = 3, value_parser = at_least_one)]
+    #[arg(long, default_value_t = 11, value_parser = at_least_one)]
     rounds: usize,
     /// How long each turn is measured, in seconds
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     seconds: u64,
-    /// How long the Java client warms up before it, in seconds; real bookies do once, three times as long
-    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..))]
+    /// How long the Java client warms up before the turns of a case, in seconds; real bookies do once, as long
+    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..))]
     warm_up: u64,
     /// Entries of the ledger that is read
-    #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, default_value_t = 20_000, value_parser = clap::value_parser!(u64).range(1..))]
     entries: u64,
     /// Unconfirmed entries of the ledgers that are recovered
-    #[arg(long, value_delimiter = ',', default_values_t = [10, 1_000])]
+    #[arg(long, value_delimiter = ',', default_values_t = [1_000])]
     unconfirmed: Vec<u64>,
     /// Print the report as JSON
     #[arg(long)]
@@ -71,6 +72,8 @@ enum Part {
     Read,
     /// Recoveries
     Recovery,
+    /// The longest wait for an acknowledgement when a bookie is killed
+    Failover,
 }
 
 impl Part {
@@ -79,6 +82,7 @@ impl Part {
             Self::Null | Self::Real => PROTOCOLS.len() * arguments.sizes.len(),
             Self::Read => READS.len(),
             Self::Recovery => arguments.unconfirmed.len(),
+            Self::Failover => 1,
         };
         cases * arguments.rounds
     }
@@ -100,7 +104,7 @@ async fn main() -> Result<(), Failed> {
         Report { bench: "bookkeeper", rounds, limits, rows: Vec::new(), figures: Vec::new() };
     let progress = progress(arguments.only.iter().map(|part| part.steps(&arguments)).sum());
     for part in &arguments.only {
-        let cluster = Cluster::up(if *part == Part::Null { Kind::Null } else { Kind::Real })?;
+        let cluster = Cluster::up(*part)?;
         if *part != Part::Null {
             cluster.warm_up(*part, &arguments).await?;
         }
@@ -109,6 +113,9 @@ async fn main() -> Result<(), Failed> {
                 report.rows.extend(appends(&cluster, &arguments, &progress).await?);
             }
             Part::Read => report.rows.extend(reads(&cluster, &arguments, &progress).await?),
+            Part::Failover => {
+                report.figures.extend(failovers(&cluster, &arguments, &progress).await?);
+            }
             Part::Recovery => {
                 report.figures.extend(recoveries(&cluster, &arguments, &progress).await?);
             }
@@ -128,12 +135,15 @@ async fn appends(
     for protocol in PROTOCOLS {
         for &size in &arguments.sizes {
             progress.set_message(format!("append {}", payload(size)));
-            let mut turns = Turns::default();
+            let (mut turns, mut java) = (Turns::default(), cluster.java(protocol, arguments));
             for round in 0..arguments.rounds {
                 let ours = cluster.appended(protocol, size, arguments);
-                let java = async { cluster.java_appended(protocol, size, arguments) };
+                let java = async { java.appended(size, cluster.kind) };
                 let (ours, java) = in_turns(round, Box::pin(ours), java).await;
                 turns.push(ours?, java?);
+                if cluster.kind == Kind::Null {
+                    turns.raw.push(cluster.raw(protocol, size, arguments).await?);
+                }
                 progress.inc(1);
             }
             let what =
@@ -152,10 +162,10 @@ async fn reads(
     let mut rows = Vec::new();
     for (protocol, batch) in READS {
         progress.set_message("read");
-        let mut turns = Turns::default();
+        let (mut turns, mut java) = (Turns::default(), cluster.java(protocol, arguments));
         for round in 0..arguments.rounds {
             let ours = cluster.read(protocol, batch, arguments);
-            let java = async { cluster.java_read(protocol, batch, arguments) };
+            let java = async { java.read(batch) };
             let (ours, java) = in_turns(round, Box::pin(ours), java).await;
             turns.push(ours?, java?);
             progress.inc(1);
@@ -175,8 +185,9 @@ async fn recoveries(
     for &entries in &arguments.unconfirmed {
         progress.set_message(format!("recovery of {}", count(entries)));
         let (mut ours, mut java) = (Vec::new(), Vec::new());
+        let mut client = cluster.java(Protocol::V3, arguments);
         for round in 0..arguments.rounds {
-            let theirs = async { BATCHES.map(|(_, set)| cluster.java_recovery(entries, set)) };
+            let theirs = async { BATCHES.map(|(_, set)| client.recovery(entries, set)) };
             let (own, [single, batched]) =
                 in_turns(round, Box::pin(cluster.recovery(entries)), theirs).await;
             ours.push(own?);
@@ -196,6 +207,28 @@ async fn recoveries(
         }
     }
     Ok(figures)
+}
+
+async fn failovers(
+    cluster: &Cluster,
+    arguments: &Arguments,
+    progress: &ProgressBar,
+) -> Result<Vec<Figure>, Failed> {
+    progress.set_message("a bookie is killed");
+    let (mut java, mut gaps) = (cluster.java(Protocol::V3, arguments), Vec::new());
+    java.appended(SIZE, cluster.kind)?;
+    for round in 0..arguments.rounds {
+        let theirs = cluster.java_failover(&mut java);
+        let (ours, theirs) = in_turns(round, Box::pin(cluster.failover()), Box::pin(theirs)).await;
+        gaps.push([ours?, theirs?]);
+        progress.inc(1);
+    }
+    let figure = |(at, by)| Figure {
+        what: format!("longest wait when a bookie is killed, {by}"),
+        unit: Unit::Nanoseconds,
+        value: spread(gaps.iter().map(|round: &[f64; 2]| round[at])),
+    };
+    Ok(["georepl", "Java"].into_iter().enumerate().map(figure).collect())
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -233,6 +266,7 @@ const fn name(protocol: Protocol) -> &'static str {
 struct Turns {
     ours: Vec<Sample>,
     java: Vec<Sample>,
+    raw: Vec<Sample>,
 }
 
 impl Turns {
@@ -241,11 +275,15 @@ impl Turns {
         self.java.push(java);
     }
 
-    fn rows(&self, what: &str) -> [Row; 2] {
-        [
-            Row::new(format!("{what}, georepl"), &self.ours, &[], &self.java),
+    fn rows(&self, what: &str) -> Vec<Row> {
+        let mut rows = vec![
+            Row::new(format!("{what}, georepl"), &self.ours, &self.raw, &self.java),
             Row::new(format!("{what}, Java"), &self.java, &[], &[]),
-        ]
+        ];
+        if !self.raw.is_empty() {
+            rows.push(Row::new(format!("{what}, RAW"), &self.raw, &[], &self.java));
+        }
+        rows
     }
 }
 
@@ -269,7 +307,8 @@ impl Drop for Process {
 }
 
 impl Cluster {
-    fn up(kind: Kind) -> Result<Self, Failed> {
+    fn up(part: Part) -> Result<Self, Failed> {
+        let kind = if part == Part::Null { Kind::Null } else { Kind::Real };
         let options = ["--fast", "--no-sync", "--no-autorecovery", "--bookies"];
         match kind {
             Kind::Null => {
@@ -290,7 +329,8 @@ impl Cluster {
             }
             Kind::Real => {
                 let settings = SETTINGS.map(|setting| ["--set", setting]);
-                let rig = Rig::up(&[&options[..], &["3"], settings.as_flattened()].concat());
+                let bookies = if part == Part::Failover { "4" } else { "3" };
+                let rig = Rig::up(&[&options[..], &[bookies], settings.as_flattened()].concat());
                 Ok(Self { rig, kind, _bookies: None })
             }
         }
@@ -309,11 +349,13 @@ impl Cluster {
 
     /// Real bookies are Java as well: whoever had the first turn would wait for their compiler.
     async fn warm_up(&self, part: Part, arguments: &Arguments) -> Result<(), Failed> {
-        let end = Instant::now() + Duration::from_secs(3 * arguments.warm_up);
+        let end = Instant::now() + Duration::from_secs(arguments.warm_up);
         while Instant::now() < end {
             for protocol in PROTOCOLS {
                 match part {
-                    Part::Null | Part::Real => _ = self.appended(protocol, SIZE, arguments).await?,
+                    Part::Null | Part::Real | Part::Failover => {
+                        _ = self.appended(protocol, SIZE, arguments).await?
+                    }
                     Part::Read => _ = self.read(protocol, 1, arguments).await?,
                     Part::Recovery => _ = self.recovery(1_000).await?,
                 }
@@ -328,27 +370,50 @@ impl Cluster {
         size: usize,
         arguments: &Arguments,
     ) -> Result<Sample, Failed> {
+        for _ in 0..ATTEMPTS_MAX {
+            match self.try_appends(protocol, size, arguments).await? {
+                Some(sample) => return Ok(sample),
+                None => eprintln!("a bookie fell behind and was given up; the turn is repeated"),
+            }
+        }
+        Err("no turn has written three copies of every entry".into())
+    }
+
+    /// None if it has not done the work that the Java client does, which gives no slow bookie up.
+    async fn try_appends(
+        &self,
+        protocol: Protocol,
+        size: usize,
+        arguments: &Arguments,
+    ) -> Result<Option<Sample>, Failed> {
         let client = self.client(protocol, 1).await?;
         let mut appender = Appender::create(&client).await?;
         let (payloads, most) = (payloads(size), self.kind.entries_max(size));
-        let before = appender.append(&payloads, in_flight(size), during(OWN_WARM_UP, most)).await?;
+        let payloads = &payloads[..payloads.len().min(PAYLOADS)];
+        let before = appender.append(payloads, in_flight(size), during(OWN_WARM_UP, most)).await?;
         let seconds = during(Duration::from_secs(arguments.seconds), before + most);
-        let work = appender.append(&payloads, in_flight(size), seconds);
+        let work = appender.append(payloads, in_flight(size), seconds);
         let (confirmed, sample) = measure(0, work).await;
         appender.writer().close().await?;
         client.delete(appender.writer().id()).await?;
-        Ok(Sample { entries: confirmed? - before, ..sample })
+        if appender.writer().stats().entries_below_write_quorum > 0 {
+            return Ok(None);
+        }
+        Ok(Some(Sample { entries: confirmed? - before, ..sample }))
     }
 
-    fn java_appended(
+    async fn raw(
         &self,
         protocol: Protocol,
         size: usize,
         arguments: &Arguments,
     ) -> Result<Sample, Failed> {
-        let (most, size) = ((2 * self.kind.entries_max(size)).to_string(), size.to_string());
-        let what = ["bench-append", "--delete", "--size", &size, "--max-entries", &most];
-        self.java(protocol, &what, arguments)
+        let listed = self.storage(protocol, 1).await?.registry().bookies().borrow().clone();
+        let bookies = Vec::from_iter(listed.iter().map(|bookie| bookie.id.to_string()));
+        let (payload, time) = (vec![7; size].into(), Duration::from_secs(arguments.seconds));
+        let (entries, sample) =
+            measure(0, async { raw_appends(&bookies, protocol, &payload, time) }).await;
+        Ok(Sample { entries: entries?, ..sample })
     }
 
     async fn read(
@@ -364,19 +429,16 @@ impl Cluster {
         appender.writer().close().await?;
         let ledger = appender.writer().id();
         let reader = client.open(ledger, &Password::default()).await?;
-        let mut expected = payloads.iter().cycle();
+        // Within the time both clients check digests, and no more.
+        let found = reader.read(EntryId::FIRST, EntryId(entries - 1)).await?;
+        let expected = payloads.iter().cycle().take(usize::try_from(entries)?);
+        assert!(found.into_iter().map(|it| it.payload).eq(expected), "every entry is its own");
         let mut next = 0;
         let mut some = async || {
             let last = (next + READ_ENTRIES).min(entries) - 1;
-            let read = reader.read(EntryId(next), EntryId(last)).await?;
-            let right = read.iter().zip(expected.by_ref()).all(|(found, it)| found.payload == *it);
-            assert!(right && read.len() as u64 == last + 1 - next, "every entry is its own");
-            let found = last + 1 - next;
+            let found = reader.read(EntryId(next), EntryId(last)).await?.len();
             next = (last + 1) % entries;
-            if next == 0 {
-                expected = payloads.iter().cycle();
-            }
-            Ok::<_, Failed>(found)
+            Ok::<_, Failed>(found as u64)
         };
         let mut all = async |time| {
             let (mut read, end) = (0, Instant::now() + time);
@@ -389,19 +451,6 @@ impl Cluster {
         let (read, sample) = measure(0, all(Duration::from_secs(arguments.seconds))).await;
         client.delete(ledger).await?;
         Ok(Sample { entries: read?, ..sample })
-    }
-
-    fn java_read(
-        &self,
-        protocol: Protocol,
-        batch: u32,
-        arguments: &Arguments,
-    ) -> Result<Sample, Failed> {
-        let (entries, size) = (arguments.entries.to_string(), SIZE.to_string());
-        let chunk = READ_ENTRIES.to_string();
-        let what = ["bench-read", "--entries", &entries, "--size", &size, "--chunk", &chunk];
-        let how: &[&str] = if batch > 1 { &["--batch"] } else { &[] };
-        self.java(protocol, &[&what[..], how].concat(), arguments)
     }
 
     /// How many nanoseconds a ledger takes to recover whose writer is gone.
@@ -437,35 +486,124 @@ impl Cluster {
         Ok(appender.writer().id())
     }
 
-    fn java_recovery(&self, entries: u64, setting: Option<&str>) -> Result<f64, Failed> {
-        let (entries, runs) = (entries.to_string(), RECOVERIES.to_string());
-        let mut command = vec!["bench-recovery", "--runs", &runs, "--entries", &entries];
-        command.extend(setting.into_iter().flat_map(|setting| ["--conf", setting]));
-        Ok(number(&self.tool(Protocol::V3, &command), "warm_median_ms")? * 1e6)
+    /// The longest time between two acknowledgements, in nanoseconds.
+    async fn failover(&self) -> Result<f64, Failed> {
+        let client = self.client(Protocol::V3, 1).await?;
+        let mut appender = Appender::create(&client).await?;
+        let appending = tokio::spawn(async move {
+            let (payloads, mut more) = (payloads(SIZE), during(FAILOVER, u64::MAX));
+            let (mut asked, mut gap) = (Instant::now(), Duration::ZERO);
+            // It is asked each time that something was acknowledged.
+            let timed = |sent| {
+                gap = gap.max(std::mem::replace(&mut asked, Instant::now()).elapsed());
+                more(sent)
+            };
+            appender.append(&payloads, FAILOVER_IN_FLIGHT, timed).await?;
+            appender.writer().close().await?;
+            assert!(appender.writer().metadata().ensembles().len() > 1, "it has lost a bookie");
+            client.delete(appender.writer().id()).await?;
+            Ok(gap.as_nanos() as f64)
+        });
+        self.with_a_member_killed(async { appending.await? }).await
     }
 
-    /// A turn of the Java client, by what it says of it.
-    fn java(
+    async fn java_failover(&self, java: &mut Java<'_>) -> Result<f64, Failed> {
+        let times = format!("--warmup 0 --seconds {}", FAILOVER.as_secs());
+        java.tell(&format!(
+            "bench-append --delete --size {SIZE} --window {FAILOVER_IN_FLIGHT} {times}"
+        ));
+        self.with_a_member_killed(async {
+            Ok(number(&java.answer()?, "longest_ack_gap_ms")? * 1e6)
+        })
+        .await
+    }
+
+    /// Kills a bookie of the one ledger there is, and starts it again when its writer is done.
+    async fn with_a_member_killed(
         &self,
-        protocol: Protocol,
-        what: &[&str],
-        arguments: &Arguments,
-    ) -> Result<Sample, Failed> {
-        let (warm_up, seconds) = (arguments.warm_up.to_string(), arguments.seconds.to_string());
-        let times = ["--warmup", &warm_up, "--seconds", &seconds];
-        let found = self.tool(protocol, &[what, &times].concat());
-        if ["failed", "wrong"].iter().any(|key| found[key].as_i64().is_some_and(|n| n != 0)) {
-            return Err(format!("the Java client has failed: {found}").into());
-        }
+        writer: impl Future<Output = Result<f64, Failed>>,
+    ) -> Result<f64, Failed> {
+        let storage = self.storage(Protocol::V3, 1).await?;
+        let client = storage.client(ClientConfig::default());
+        tokio::time::sleep(FAILOVER / 3).await;
+        let name = storage.store().children("ledgers").await?.pop();
+        let ledger = name.and_then(|name| LedgerId::of_name(&name)).ok_or("nobody writes")?;
+        let record = client.open(ledger, &Password::default()).await?.metadata();
+        let member = record.last_ensemble().1[0].as_str();
+        let index = self.rig.bookies().iter().position(|id| id == member);
+        let number = (index.ok_or("a member is not of the rig")? + 1).to_string();
+        self.rig.run(&["kill-bookie", &number]);
+        let gap = writer.await;
+        self.rig.run(&["start-bookie", &number]);
+        gap
+    }
+
+    fn java<'a>(&self, protocol: Protocol, arguments: &'a Arguments) -> Java<'a> {
+        Java { process: self.rig.serve(), protocol, arguments, warm_up: arguments.warm_up }
+    }
+}
+
+/// The Java client, for the turns of one case.
+struct Java<'a> {
+    process: Running,
+    protocol: Protocol,
+    arguments: &'a Arguments,
+    /// Seconds before its next turn.
+    warm_up: u64,
+}
+
+impl Java<'_> {
+    fn appended(&mut self, size: usize, bookies: Kind) -> Result<Sample, Failed> {
+        let most = 2 * bookies.entries_max(size);
+        self.turn(&format!("bench-append --delete --size {size} --max-entries {most}"))
+    }
+
+    fn read(&mut self, batch: u32) -> Result<Sample, Failed> {
+        let (entries, how) = (self.arguments.entries, if batch > 1 { " --batch" } else { "" });
+        self.turn(&format!(
+            "bench-read --entries {entries} --size {SIZE} --chunk {READ_ENTRIES}{how}"
+        ))
+    }
+
+    fn recovery(&mut self, entries: u64, setting: &str) -> Result<f64, Failed> {
+        let found =
+            self.warm(&format!("bench-recovery --runs {RECOVERIES} --entries {entries}{setting}"))?;
+        Ok(number(&found, "warm_median_ms")? * 1e6)
+    }
+
+    fn turn(&mut self, what: &str) -> Result<Sample, Failed> {
+        let found =
+            self.warm(&format!("{what} --warmup 1 --seconds {}", self.arguments.seconds))?;
         let entries = number(&found, "entries")?;
         let cpu_ns = number(&found, "client_cpu_ns_per_entry")? * entries;
         let wall = Duration::from_secs_f64(number(&found, "seconds")?);
         Ok(Sample { wall, cpu: Duration::from_nanos(cpu_ns as u64), entries: entries as u64 })
     }
 
-    fn tool(&self, protocol: Protocol, arguments: &[&str]) -> Value {
-        let v2: &[&str] = if protocol == Protocol::V2 { &["--v2"] } else { &[] };
-        self.rig.tool(&[arguments, v2].concat())
+    /// The answer to a command, after it was repeated for as long as the warm-up takes.
+    fn warm(&mut self, command: &str) -> Result<Value, Failed> {
+        let end = Instant::now() + Duration::from_secs(std::mem::take(&mut self.warm_up));
+        while Instant::now() < end {
+            self.tell(command);
+            self.answer()?;
+        }
+        self.tell(command);
+        self.answer()
+    }
+
+    fn tell(&mut self, command: &str) {
+        match self.protocol {
+            Protocol::V2 => self.process.tell(&[command, "--v2"]),
+            Protocol::V3 => self.process.tell(&[command]),
+        }
+    }
+
+    fn answer(&mut self) -> Result<Value, Failed> {
+        let found = self.process.line();
+        if ["failed", "wrong"].iter().any(|key| found[key].as_i64().is_some_and(|n| n != 0)) {
+            return Err(format!("the Java client has failed: {found}").into());
+        }
+        Ok(found)
     }
 }
 
@@ -485,8 +623,8 @@ fn in_flight(size: usize) -> u64 {
 
 const PROTOCOLS: [Protocol; 2] = [Protocol::V3, Protocol::V2];
 /// Java's recoveries: with one read at a time, and with more.
-const BATCHES: [(&str, Option<&str>); 2] =
-    [("Java", None), ("Java with batches of 100", Some("recoveryReadBatchSize=100"))];
+const BATCHES: [(&str, &str); 2] =
+    [("Java", ""), ("Java with batches of 100", " --conf recoveryReadBatchSize=100")];
 /// In which protocol entries are read, and how many a request may ask for.
 const READS: [(Protocol, u32); 3] = [(Protocol::V3, 1), (Protocol::V2, 1), (Protocol::V2, 1_000)];
 /// Real bookies refuse no add, which would end a Java writer, and soon give back the room of deleted ledgers.
@@ -496,11 +634,16 @@ const SETTINGS: [&str; 4] = [
     "flushInterval=2000",
     "logSizeLimit=134217728",
 ];
+/// As many different ones as the Java client appends.
+const PAYLOADS: usize = 256;
+const FAILOVER: Duration = Duration::from_secs(3);
+const FAILOVER_IN_FLIGHT: u64 = 100;
 /// Of one turn.
-const RECOVERIES: usize = 20;
+const RECOVERIES: usize = 6;
+const ATTEMPTS_MAX: usize = 10;
 const BOOKIES: usize = 3;
 /// Of what is read and recovered.
 const SIZE: usize = 1 << 10;
 const READ_ENTRIES: u64 = 1_000;
 /// There is nothing to compile, but connections to make and buffers to grow.
-const OWN_WARM_UP: Duration = Duration::from_secs(1);
+const OWN_WARM_UP: Duration = Duration::from_millis(300);

@@ -17,8 +17,9 @@ use georepl::replicator::message::{Frame, MessageMetadata, compose};
 use georepl::replicator::pulsar::{PulsarConfig, PulsarRemote};
 use georepl::replicator::{EmbeddedTopic, EmbeddedTopics, Replicator};
 use georepl_benches::{
-    Failed, Figure, Report, Row, Sample, Unit, at_least_one, composed, cpu_of, in_turns, lane_name,
-    machine_limits, measure, payload, payloads, progress, publish, replicator_config, spread,
+    Failed, Figure, Report, Row, Sample, Unit, at_least_one, composed, cpu_of, cpu_of_threads,
+    in_turns, lane_name, machine_limits, measure, payload, payloads, progress, publish,
+    replicator_config, spread,
 };
 use georepl_tests::rig::{Running, Servers};
 use parking_lot::Mutex;
@@ -26,8 +27,8 @@ use serde_json::Value;
 
 /// Drains a backlog to a real broker, from a region in memory and from another Pulsar cluster, in turns.
 ///
-/// A rate is of messages, from the first acknowledgement to the last. The processor time is that of the whole source: of this
-/// process with its bookies, or of west's JVM with its broker, bookie and ZooKeeper. The rows "east" have the processor time of
+/// A rate is of messages, from the first acknowledgement to the last. The processor time is that of this process with its
+/// bookies, or of the threads of west's broker: without its bookie, ZooKeeper, collector and compiler. The rows "east" have that of
 /// the receiving JVM while this process sends. The null broker and the long link are in a process of their own. Lag is from
 /// before a message is published until a Java reader in east has it, at 1,000 messages a second.
 #[derive(Debug, Parser)]
@@ -233,9 +234,10 @@ impl Clusters {
     fn theirs(&self, case: Case, remote: &str) -> Result<Sample, Failed> {
         let topic = self.topic("west,east");
         self.produce(&topic, case);
-        let before = self.cpu("WEST_PID")?;
+        let west = self.servers.variable("WEST_PID").parse()?;
+        let before = cpu_of_threads(west, &BROKER_THREADS)?;
         let drained = self.java(format!("drain west {topic} {remote}"));
-        let cpu = self.cpu("WEST_PID")? - before;
+        let cpu = cpu_of_threads(west, &BROKER_THREADS)?.saturating_sub(before);
         let [nanos, timed] = ["nanos", "entries"].map(|name| drained[name].as_u64().unwrap_or(0));
         let whole = Sample { wall: Duration::ZERO, cpu, entries: case.entries * case.batch };
         at_rate(whole, Duration::from_nanos(nanos), timed * case.batch)
@@ -302,5 +304,8 @@ async fn publish_the_time(topic: EmbeddedTopic) -> Result<(), Failed> {
     }
 }
 
+/// Those that read, send and acknowledge.
+const BROKER_THREADS: [&str; 5] =
+    ["pulsar-io", "pulsar-client", "broker-", "BookKeeperClien", "bookkeeper-ml"];
 const NULL: &str = "null";
 const DRAIN_MAX: Duration = Duration::from_secs(120);
