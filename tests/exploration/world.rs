@@ -653,7 +653,6 @@ impl explore::World for World {
         match action {
             Action::Start
             | Action::Mend
-            | Action::EndTransaction(_)
             | Action::TakeCompletion
             | Action::Arrive(_)
             | Action::Durable
@@ -661,6 +660,9 @@ impl explore::World for World {
             | Action::Retry
             | Action::Outside(Outside::Restore)
             | Action::Owner(Owner::Persist | Owner::Fetched) => true,
+            Action::EndTransaction(at) => {
+                self.replicator.undecided().is_some_and(|stretch| *stretch.start() == position(at))
+            }
             Action::Read(index) => !self.storage[index].hangs,
             Action::Timeout | Action::StorageGivesUp(_) => self.is_quiet(),
             _ => false,
