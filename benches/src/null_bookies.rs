@@ -1,4 +1,4 @@
-//! Bookies of the real protocol that keep nothing, and the least that a client of theirs has to do.
+//! Bookies of the real protocol that keep nothing, and a client of theirs that only uses its sockets.
 
 use std::io::{self, Read, Write};
 use std::net::{TcpListener, TcpStream};

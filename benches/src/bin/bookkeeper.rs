@@ -330,21 +330,34 @@ impl Cluster {
             Kind::Real => {
                 let settings = SETTINGS.map(|setting| ["--set", setting]);
                 let bookies = if part == Part::Failover { "4" } else { "3" };
-                let rig = Rig::up(&[&options[..], &[bookies], settings.as_flattened()].concat());
+                let rig = Rig::up(
+                    &[&options[..], &[bookies, "--heap", "2048"], settings.as_flattened()].concat(),
+                );
                 Ok(Self { rig, kind, _bookies: None })
             }
         }
     }
 
     async fn storage(&self, protocol: Protocol, batch_entries_max: u32) -> Result<Storage, Failed> {
-        let limits = Limits { protocol, batch_entries_max, ..Limits::default() };
+        let limits = Limits {
+            protocol,
+            batch_entries_max,
+            request_timeout: PATIENCE,
+            pending_bytes_max: 2 << 30,
+            ..Limits::default()
+        };
         let bookies = TcpConfig { limits, ..TcpConfig::default() };
         let config = BookKeeperConfig { bookies, ..BookKeeperConfig::new(self.rig.uri()) };
         Ok(Storage::bookkeeper(config).await?)
     }
 
     async fn client(&self, protocol: Protocol, batch: u32) -> Result<LedgerClient, Failed> {
-        Ok(self.storage(protocol, batch).await?.client(ClientConfig::default()))
+        let config = ClientConfig {
+            request_timeout: PATIENCE,
+            bookie_backlog_bytes_max: 2 << 30,
+            ..ClientConfig::default()
+        };
+        Ok(self.storage(protocol, batch).await?.client(config))
     }
 
     /// Real bookies are Java as well: whoever had the first turn would wait for their compiler.
@@ -370,22 +383,6 @@ impl Cluster {
         size: usize,
         arguments: &Arguments,
     ) -> Result<Sample, Failed> {
-        for _ in 0..ATTEMPTS_MAX {
-            match self.try_appends(protocol, size, arguments).await? {
-                Some(sample) => return Ok(sample),
-                None => eprintln!("a bookie fell behind and was given up; the turn is repeated"),
-            }
-        }
-        Err("no turn has written three copies of every entry".into())
-    }
-
-    /// None if it has not done the work that the Java client does, which gives no slow bookie up.
-    async fn try_appends(
-        &self,
-        protocol: Protocol,
-        size: usize,
-        arguments: &Arguments,
-    ) -> Result<Option<Sample>, Failed> {
         let client = self.client(protocol, 1).await?;
         let mut appender = Appender::create(&client).await?;
         let (payloads, most) = (payloads(size), self.kind.entries_max(size));
@@ -397,9 +394,11 @@ impl Cluster {
         appender.writer().close().await?;
         client.delete(appender.writer().id()).await?;
         if appender.writer().stats().entries_below_write_quorum > 0 {
-            return Ok(None);
+            return Err(
+                "a bookie was given up, so that fewer copies were written than by Java".into()
+            );
         }
-        Ok(Some(Sample { entries: confirmed? - before, ..sample }))
+        Ok(Sample { entries: confirmed? - before, ..sample })
     }
 
     async fn raw(
@@ -640,7 +639,8 @@ const FAILOVER: Duration = Duration::from_secs(3);
 const FAILOVER_IN_FLIGHT: u64 = 100;
 /// Of one turn.
 const RECOVERIES: usize = 6;
-const ATTEMPTS_MAX: usize = 10;
+/// The rig lets the Java client wait so long for a bookie, and that keeps for it whatever it is behind.
+const PATIENCE: Duration = Duration::from_secs(120);
 const BOOKIES: usize = 3;
 /// Of what is read and recovered.
 const SIZE: usize = 1 << 10;
