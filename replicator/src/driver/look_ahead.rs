@@ -22,7 +22,7 @@ pub(super) struct LookAhead {
     reader: Option<Arc<ManagedCursor>>,
     /// Kept between turns: a read that is dropped rewinds its reader.
     read: Option<Read>,
-    /// Reads in a row.
+    /// Reads in a row that have failed.
     failures: u32,
     /// The first entry that could not be looked at.
     missed: Option<Position>,

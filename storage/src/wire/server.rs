@@ -41,7 +41,7 @@ const DIGESTER: Digester = Digester::Crc32c;
 /// Of how many ledgers it is kept in what their writers told LACs. Those with the lowest ids, the oldest ones, go first.
 const LEDGERS_TOLD_MAX: usize = 10_000;
 
-/// One bookie, served over TCP in both protocols of Apache BookKeeper, for tests and benches.
+/// One bookie, served over TCP in both protocols of Apache BookKeeper, for tests.
 ///
 /// It knows what [`BookieTransport`] can ask: adds, reads, fences, LACs. Everything else, a batch read or a list of entries
 /// among them, is refused as a bad request. It wants no proof of its clients. A LAC is told in what the ledger's writer told

@@ -34,7 +34,8 @@ pub struct Limits {
     /// requests since release 4.17, and close the connection of who sends them one before that, so that it is 1 unless
     /// all bookies are newer. More: fewer requests and answers. An answer has 1 MiB at most, or one entry.
     pub batch_entries_max: u32,
-    /// How many bytes of requests may wait for their answers; a batch counts until all of it is answered. What comes beyond that is answered with
+    /// How many bytes of requests may wait for their answers; a batch counts until all of it is answered.
+    /// What comes beyond that is answered with
     /// [`TooManyRequests`](crate::BookieError::TooManyRequests). More: a slow bookie costs memory. Less: a fast writer
     /// is held back before the network is full.
     pub pending_bytes_max: usize,
