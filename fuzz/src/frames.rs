@@ -28,6 +28,9 @@ fn frames(protocol: Protocol, bytes: &[u8]) {
     if let Some(added) = protocol.added(&bytes) {
         assert_eq!(protocol.decode_response(bytes.clone()), Ok(added.into()));
     }
+    if let Some(found) = protocol.found(&bytes) {
+        assert_eq!(protocol.decode_response(bytes.clone()), Ok(found.into()));
+    }
     if let Ok(frame) = protocol.decode_response(bytes) {
         let again = content(|out| protocol.encode_response(&frame, out));
         assert_eq!(protocol.decode_response(again), Ok(frame));

@@ -371,22 +371,28 @@ fn the_short_way_takes_recorded_successes_and_agrees_with_the_decoder_whichever_
         let Some(frame) = protocol.decode_response(bytes.clone()).ok().filter(|_| is_answer) else {
             continue;
         };
-        let is_success =
-            (frame.operation, frame.status) == (Operation::Add, Ok(())) && bytes[0] != 1;
-        assert_eq!(protocol.added(&bytes).map(Into::into), is_success.then_some(frame), "{file}");
+        let short = |bytes: &Bytes| {
+            protocol
+                .added(bytes)
+                .map(ResponseFrame::from)
+                .or_else(|| protocol.found(bytes).map(Into::into))
+        };
+        let is_usual = matches!(
+            frame.body,
+            ResponseBody::Add { .. }
+                | ResponseBody::Read { entry: Some(_), bytes: Some(_), lac_since_ms: None, .. }
+        );
+        let is_success = is_usual && frame.status.is_ok() && bytes[0] != 1;
+        assert_eq!(short(&bytes), is_success.then_some(frame), "{file}");
         if !is_success {
             continue;
         }
         successes += 1;
         for (at, byte) in (0..=bytes.len()).flat_map(|at| (0..=255).map(move |byte| (at, byte))) {
             for rest in [&bytes[at..], bytes.get(at + 1..).unwrap_or_default(), &[]] {
-                let changed = [&bytes[..at], &[byte], rest].concat();
-                if let Some(added) = protocol.added(&changed) {
-                    assert_eq!(
-                        protocol.decode_response(changed.into()),
-                        Ok(added.into()),
-                        "{file}"
-                    );
+                let changed = Bytes::from([&bytes[..at], &[byte], rest].concat());
+                if let Some(frame) = short(&changed) {
+                    assert_eq!(protocol.decode_response(changed), Ok(frame), "{file}");
                 }
             }
         }

@@ -164,6 +164,29 @@ impl From<Added> for ResponseFrame {
     }
 }
 
+/// The answer that a read has found its entry.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Found {
+    /// The request's; 0 in v2.
+    pub transaction: u64,
+    /// The ledger.
+    pub ledger: LedgerId,
+    /// The entry.
+    pub entry: EntryId,
+    /// The entry as it is stored.
+    pub bytes: Bytes,
+    /// The highest LAC that the bookie has seen, if it tells one.
+    pub lac: Option<EntryId>,
+}
+
+impl From<Found> for ResponseFrame {
+    fn from(Found { transaction, ledger, entry, bytes, lac }: Found) -> Self {
+        let (entry, bytes) = (Some(entry), Some(bytes));
+        let body = ResponseBody::Read { ledger, entry, bytes, lac, lac_since_ms: None };
+        Self { transaction, operation: Operation::Read, status: Ok(()), body }
+    }
+}
+
 /// What an answer carries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ResponseBody {

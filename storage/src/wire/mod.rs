@@ -40,7 +40,7 @@ pub use self::connection::{
 };
 pub use self::frame::{FRAME_BYTES_MAX, FrameError, Incoming, Outgoing};
 pub use self::message::{
-    Added, AuthMessage, DecodeError, Durability, Operation, Priority, Request, RequestFrame,
+    Added, AuthMessage, DecodeError, Durability, Found, Operation, Priority, Request, RequestFrame,
     ResponseBody, ResponseFrame,
 };
 pub use self::status::Protocol;
@@ -90,6 +90,16 @@ impl Protocol {
         match self {
             Self::V2 => v2::added(frame),
             Self::V3 => v3::added(frame),
+        }
+    }
+
+    /// As [`added`](Self::added), for the success of a read.
+    #[must_use]
+    #[inline(always)]
+    pub fn found(self, frame: &bytes::Bytes) -> Option<Found> {
+        match self {
+            Self::V2 => v2::found(frame),
+            Self::V3 => v3::found(frame),
         }
     }
 

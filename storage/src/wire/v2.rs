@@ -18,7 +18,7 @@ use prost::Message;
 
 use super::frame::Outgoing;
 use super::message::{
-    Added, AuthMessage, DecodeError, Durability, Operation, Priority, Request, RequestFrame,
+    Added, AuthMessage, DecodeError, Durability, Found, Operation, Priority, Request, RequestFrame,
     ResponseBody, ResponseFrame, entry_id, ledger_id, master_key, sent, sent_or_none,
     some_entry_id, unsigned,
 };
@@ -243,11 +243,25 @@ pub fn decode_request(mut frame: Bytes) -> Result<RequestFrame, DecodeError> {
 /// See [`Protocol::added`].
 #[inline(always)]
 pub(super) fn added(frame: &[u8]) -> Option<Added> {
-    let ([[VERSION, ADD, 0, 0, 0, 0, 0, 0], ledger, entry], []) = frame.as_chunks() else {
-        return None;
-    };
+    let (ledger, entry, rest) = success(ADD, frame)?;
+    rest.is_empty().then_some(Added { transaction: 0, ledger, entry })
+}
+
+/// See [`Protocol::found`].
+#[inline(always)]
+pub(super) fn found(frame: &Bytes) -> Option<Found> {
+    let (ledger, entry, rest) = success(READ, frame)?;
+    Some(Found { transaction: 0, ledger, entry, bytes: frame.slice_ref(rest), lac: None })
+}
+
+/// The place that the success of an operation names, and what follows.
+#[inline(always)]
+fn success(operation: u8, frame: &[u8]) -> Option<(LedgerId, EntryId, &[u8])> {
+    let rest = frame.strip_prefix(&[VERSION, operation, 0, 0, 0, 0, 0, 0])?;
+    let (ledger, rest) = rest.split_first_chunk()?;
+    let (entry, rest) = rest.split_first_chunk()?;
     let id = |bytes: &[u8; 8]| u64::try_from(i64::from_be_bytes(*bytes)).ok();
-    Some(Added { transaction: 0, ledger: LedgerId(id(ledger)?), entry: EntryId(id(entry)?) })
+    Some((LedgerId(id(ledger)?), EntryId(id(entry)?), rest))
 }
 
 /// Takes an answer apart.

@@ -16,7 +16,7 @@ use self::messages as proto;
 pub(super) use self::messages::AuthMessage as Auth;
 use super::frame::Outgoing;
 use super::message::{
-    Added, AuthMessage, DecodeError, Durability, Operation, Priority, Request, RequestFrame,
+    Added, AuthMessage, DecodeError, Durability, Found, Operation, Priority, Request, RequestFrame,
     ResponseBody, ResponseFrame, entry_id, ledger_id, master_key, sent, sent_or_none,
     some_entry_id, unsigned,
 };
@@ -90,6 +90,15 @@ pub(super) fn encode_add(
         out,
         #[inline(always)]
         |fields| add(fields, entry, key, kind),
+    );
+}
+
+/// As [`encode_request`], of a read without a fence.
+pub(super) fn encode_read(transaction: u64, ledger: LedgerId, entry: EntryId, out: &mut Outgoing) {
+    request_head(Operation::Read, transaction, Priority::Normal).put(
+        out,
+        #[inline(always)]
+        |fields| read(fields, ledger, sent(entry.get()), None),
     );
 }
 
@@ -213,6 +222,7 @@ fn add(fields: &mut Fields<'_>, entry: &Entry, key: &MasterKey, kind: AddKind) {
     fields.body(4, entry.head(), entry.body());
 }
 
+#[inline(always)]
 fn read(fields: &mut Fields<'_>, ledger: LedgerId, entry: i64, fence: Option<&MasterKey>) {
     if fence.is_some() {
         fields.int(100, FENCE.into());
@@ -310,18 +320,45 @@ fn add_request(add: proto::AddRequest) -> Result<Request, DecodeError> {
 /// See [`Protocol::added`].
 #[inline(always)]
 pub(super) fn added(frame: &[u8]) -> Option<Added> {
-    // 1 header { 1 version = 3, 2 operation = add, 3 transaction }
+    let (transaction, ledger, entry, rest) = success(Operation::Add, frame)?;
+    rest.is_empty().then_some(Added { transaction, ledger, entry })
+}
+
+/// See [`Protocol::found`].
+#[inline(always)]
+pub(super) fn found(frame: &Bytes) -> Option<Found> {
+    // 4 body, 5 LAC
+    let (transaction, ledger, entry, rest) = success(Operation::Read, frame)?;
+    let (length, rest) = take_varint(rest.strip_prefix(&[0x22])?)?;
+    let (body, rest) = rest.split_at_checked(usize::try_from(length).ok()?)?;
+    let lac = match rest {
+        [] | [0x28, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 1] => None,
+        [0x28, lac @ ..] => Some(EntryId(whole_varint(lac)?)),
+        _ => return None,
+    };
+    Some(Found { transaction, ledger, entry, bytes: frame.slice_ref(body), lac })
+}
+
+/// What the successes of an add and of a read begin with, and the fields that follow in the operation's own message.
+#[inline(always)]
+fn success(operation: Operation, frame: &[u8]) -> Option<(u64, LedgerId, EntryId, &[u8])> {
+    let (number, field) = number_and_field(operation);
+    // 1 header { 1 version = 3, 2 operation, 3 transaction }
     let [0x0a, header_bytes, rest @ ..] = frame else { return None };
     let (header, rest) = rest.split_at_checked((*header_bytes).into())?;
-    let (transaction, []) = take_varint(header.strip_prefix(&[0x08, 3, 0x10, 2, 0x18])?)? else {
-        return None;
-    };
-    // 2 status = 0, 101 add { 1 status = 0, 2 ledger, 3 entry }
-    let (own_bytes, own) = rest.strip_prefix(&[0x10, 0, 0xaa, 0x06])?.split_first()?;
+    let transaction = whole_varint(header.strip_prefix(&[0x08, 3, 0x10, number as u8, 0x18])?)?;
+    // 2 status = 0, own { 1 status = 0, 2 ledger, 3 entry }
+    let key = field? << 3 | 2;
+    let (own_bytes, own) =
+        take_varint(rest.strip_prefix(&[0x10, 0, key as u8 | 0x80, (key >> 7) as u8])?)?;
     let (ledger, rest) = take_varint(own.strip_prefix(&[0x08, 0, 0x10])?)?;
     let (entry, rest) = take_varint(rest.strip_prefix(&[0x18])?)?;
-    let is_whole = rest.is_empty() && own.len() == usize::from(*own_bytes);
-    is_whole.then_some(Added { transaction, ledger: LedgerId(ledger), entry: EntryId(entry) })
+    (own.len() as u64 == own_bytes).then_some((transaction, LedgerId(ledger), EntryId(entry), rest))
+}
+
+#[inline(always)]
+fn whole_varint(bytes: &[u8]) -> Option<u64> {
+    take_varint(bytes).and_then(|(value, rest)| rest.is_empty().then_some(value))
 }
 
 /// Takes an answer apart. Its status is that of the request as a whole, or, if that was carried out, that of the

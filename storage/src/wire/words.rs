@@ -100,6 +100,9 @@ pub(super) fn say(
                 Protocol::V3 => v3::encode_add(transaction, priority, entry, key, kind, out),
             };
         }
+        RequestBody::Read { entry, fence: None } if protocol == Protocol::V3 => {
+            return v3::encode_read(transaction, ledger, entry, out);
+        }
         RequestBody::Read { entry, fence } => Said::Read { ledger, entry, fence },
         RequestBody::ReadLac { fence: None, .. } if protocol == Protocol::V3 => {
             Said::ReadLac { ledger }

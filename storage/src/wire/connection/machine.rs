@@ -35,7 +35,7 @@ use crate::transport::{self, BookieError, Response, ResponseBody};
 use crate::wire::AUTH_DISABLED;
 use crate::wire::frame::{FrameError, Incoming, Outgoing};
 use crate::wire::message::{
-    Added, AuthMessage, DecodeError, Priority, Request, RequestFrame, ResponseBody as Body,
+    Added, AuthMessage, DecodeError, Found, Priority, Request, RequestFrame, ResponseBody as Body,
     ResponseFrame,
 };
 use crate::wire::status::Protocol;
@@ -335,6 +335,10 @@ impl<T: Clone> Machine<T> {
                 State::Apart { .. } | State::Connecting { .. } => return Ok(()),
             }
             let Some(frame) = incoming.next_frame()? else { return Ok(()) };
+            if self.take_found(&frame) {
+                self.hear(now);
+                continue;
+            }
             let frame = self.answers_in().decode_response(frame)?;
             match (&self.state, &frame.body) {
                 (&State::Greeting { step, .. }, _) => self.on_greeted(step, frame)?,
@@ -355,9 +359,7 @@ impl<T: Clone> Machine<T> {
             let Some(Added { transaction, ledger, entry }) = protocol.added(frame) else {
                 return false;
             };
-            let place = Place::added(ledger, entry);
-            let asked = self.asked(transaction, Some(place));
-            let Some(asked) = asked.filter(|asked| Place::of(asked.request()) == place) else {
+            let Some(asked) = self.asked_at(transaction, Place::added(ledger, entry)) else {
                 return false;
             };
             asked.answer(Ok(ResponseBody::Added));
@@ -367,6 +369,26 @@ impl<T: Clone> Machine<T> {
         if is_heard {
             self.hear(now);
         }
+    }
+
+    /// The short way for a read that has succeeded. Nothing is sent, and so nothing taken, before the connection is ready.
+    fn take_found(&mut self, frame: &Bytes) -> bool {
+        let Some(Found { transaction, ledger, entry, bytes, .. }) =
+            self.limits.protocol.found(frame)
+        else {
+            return false;
+        };
+        let Some(asked) = self.asked_at(transaction, Place::read(ledger, Some(entry))) else {
+            return false;
+        };
+        asked.answer(words::stored(Some(bytes)).map(ResponseBody::Entry));
+        true
+    }
+
+    /// As [`asked`](Self::asked), if the request is for the place that the answer names.
+    #[inline(always)]
+    fn asked_at(&mut self, transaction: Number, place: Place) -> Option<Asked<'_, T>> {
+        self.asked(transaction, Some(place)).filter(|asked| Place::of(asked.request()) == place)
     }
 
     const fn hear(&mut self, now: Time) {
