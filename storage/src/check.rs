@@ -254,9 +254,9 @@ fn copy_state(
     ledger: LedgerId,
     entry: EntryId,
     digester: &Digester,
-    response: Response,
+    mut response: Response,
 ) -> CopyState {
-    match verified(ledger, entry, digester, response.result) {
+    match verified(ledger, entry, digester, &mut response.result) {
         Ok(_) => CopyState::Present,
         Err(ReplicaError::Copy(_) | ReplicaError::Bookie(BookieError::Damaged)) => {
             CopyState::Corrupt

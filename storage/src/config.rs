@@ -16,7 +16,7 @@ pub struct ClientConfig {
     /// How many entries in a row are read from one bookie, where every member of the ensemble has a copy of each, before
     /// the next ones are read from the next bookie. More: bookies that are asked for
     /// [several at once](crate::wire::Limits::batch_entries_max) answer in fewer messages. Less: a short read is spread
-    /// over more bookies.
+    /// over more bookies. No run is shorter than a twelfth of the read.
     pub read_run_entries: u32,
     /// How often a reader that waits for more entries looks whether the ledger was closed or has moved to other
     /// bookies. Longer: it learns of an end later. Shorter: idle ledgers load the metadata store.

@@ -15,6 +15,7 @@ mod digest;
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
+use std::mem;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use sha1::{Digest, Sha1};
@@ -35,10 +36,10 @@ const HEAD_BYTES_MAX: usize = HEADER_BYTES + 8;
 /// are equal if their bytes are.
 #[derive(Clone)]
 pub struct Entry {
-    /// The header and the digest, if that is told from the payload and has room.
+    /// The header and the digest, if it was sealed here and has room.
     head: [u8; HEAD_BYTES_MAX],
     head_bytes: u8,
-    /// Bytes of a digest at the start of the body, if it is told from the payload and has no room in the head.
+    /// Bytes of a digest at the start of the body, if it is told from the payload and is not in the head.
     digest_in_body: u8,
     body: Bytes,
 }
@@ -118,6 +119,7 @@ impl Entry {
     ///
     /// # Errors
     /// [`EntryError::TooShort`] and [`EntryError::Negative`] for bytes that cannot be an entry.
+    #[inline(always)]
     pub fn from_bytes(mut bytes: Bytes) -> Result<Self, EntryError> {
         let Some(header) = bytes.first_chunk::<HEADER_BYTES>() else {
             return Err(EntryError::TooShort { needed: HEADER_BYTES, bytes: bytes.len() });
@@ -172,45 +174,49 @@ impl Entry {
     /// [`EntryError::TooShort`], [`EntryError::Digest`] and [`EntryError::Misplaced`]. Each concerns this copy only,
     /// not the entry.
     pub fn verified(
-        self,
+        mut self,
         digester: &Digester,
         ledger: LedgerId,
         entry: EntryId,
     ) -> Result<Self, EntryError> {
-        let digest = digester.digest();
-        let whole = self.with_digest_of(digest.size_bytes())?;
-        let [found, payload] = whole.digest_and_payload();
-        if !digester.fits(&whole.head[..HEADER_BYTES], payload, found) {
-            return Err(EntryError::Digest(digest));
-        }
-        if (whole.ledger(), whole.entry()) != (ledger, entry) {
-            return Err(EntryError::Misplaced { ledger: whole.ledger(), entry: whole.entry() });
-        }
-        Ok(whole)
+        self.verify(digester, ledger, entry)?;
+        Ok(self)
     }
 
-    /// The same bytes, with this many of them taken for the digest.
-    fn with_digest_of(mut self, bytes: usize) -> Result<Self, EntryError> {
-        let known = self.digest_bytes();
-        if known == bytes {
-            return Ok(self);
+    /// As [`verified`](Self::verified), where it lies.
+    #[inline]
+    pub(crate) fn verify(
+        &mut self,
+        digester: &Digester,
+        ledger: LedgerId,
+        entry: EntryId,
+    ) -> Result<(), EntryError> {
+        let digest = digester.digest();
+        if self.digest_bytes() != digest.size_bytes() {
+            self.take_for_digest(digest.size_bytes())?;
         }
-        if known != 0 {
+        let [found, payload] = self.digest_and_payload();
+        if !digester.fits(&self.head[..HEADER_BYTES], payload, found) {
+            return Err(EntryError::Digest(digest));
+        }
+        if (self.ledger(), self.entry()) != (ledger, entry) {
+            return Err(EntryError::Misplaced { ledger: self.ledger(), entry: self.entry() });
+        }
+        Ok(())
+    }
+
+    /// Takes so many bytes behind the header for the digest.
+    fn take_for_digest(&mut self, bytes: usize) -> Result<(), EntryError> {
+        if self.digest_bytes() != 0 {
             // Sealed here with other digests than it is looked at with, which no ledger is.
-            return Self::from_bytes(self.to_bytes())?.with_digest_of(bytes);
+            *self = Self::from_bytes(self.to_bytes())?;
         }
-        let Some(digest) = self.body.get(..bytes) else {
+        if self.body.len() < bytes {
             let needed = HEADER_BYTES + bytes;
             return Err(EntryError::TooShort { needed, bytes: self.size_bytes() });
-        };
-        if let Some(room) = self.head.get_mut(HEADER_BYTES..HEADER_BYTES + bytes) {
-            room.copy_from_slice(digest);
-            self.body.advance(bytes);
-            self.head_bytes += bytes as u8;
-        } else {
-            self.digest_in_body = bytes as u8;
         }
-        Ok(self)
+        self.digest_in_body = bytes as u8;
+        Ok(())
     }
 
     /// How long the digest is, if it is told from the payload.
@@ -252,8 +258,15 @@ impl Entry {
     /// The payload, as [`payload`](Self::payload) has it, without the rest.
     #[must_use]
     pub fn into_payload(mut self) -> Bytes {
-        self.body.advance(self.digest_in_body.into());
-        self.body
+        self.take_payload()
+    }
+
+    /// As [`into_payload`](Self::into_payload); what stays is no entry of its ledger any more.
+    #[inline]
+    pub(crate) fn take_payload(&mut self) -> Bytes {
+        let mut body = mem::take(&mut self.body);
+        body.advance(mem::take(&mut self.digest_in_body).into());
+        body
     }
 
     /// The size of [`to_bytes`](Self::to_bytes), in bytes.

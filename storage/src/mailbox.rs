@@ -55,11 +55,15 @@ impl<T> Mailbox<T> {
         self.fill(|held| held.extend(items));
     }
 
-    /// As [`extend`](Self::extend), and leaves `items` empty. Into a mailbox that has held nothing yet, nothing is copied.
+    /// As [`extend`](Self::extend), and leaves `items` empty. Into an empty mailbox with no more room than they have, nothing is copied.
     pub fn append(&self, items: &mut Vec<T>) {
-        self.fill(
-            |held| if held.capacity() == 0 { mem::swap(held, items) } else { held.append(items) },
-        );
+        self.fill(|held| {
+            if held.is_empty() && held.capacity() <= items.capacity() {
+                mem::swap(held, items)
+            } else {
+                held.append(items)
+            }
+        });
         items.clear();
     }
 

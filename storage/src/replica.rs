@@ -65,14 +65,16 @@ impl fmt::Display for Answers {
 ///
 /// # Errors
 /// [`ReplicaError`]; it concerns this copy only.
-pub(crate) fn verified(
+#[inline]
+pub(crate) fn verified<'a>(
     ledger: LedgerId,
     entry: EntryId,
     digester: &Digester,
-    result: Result<ResponseBody, BookieError>,
-) -> Result<Entry, ReplicaError> {
-    match result? {
-        ResponseBody::Entry(found) => Ok(found.verified(digester, ledger, entry)?),
-        _ => Err(ReplicaError::Unexpected),
-    }
+    result: &'a mut Result<ResponseBody, BookieError>,
+) -> Result<&'a mut Entry, ReplicaError> {
+    let ResponseBody::Entry(found) = result.as_mut().map_err(|refused| *refused)? else {
+        return Err(ReplicaError::Unexpected);
+    };
+    found.verify(digester, ledger, entry)?;
+    Ok(found)
 }

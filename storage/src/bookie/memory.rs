@@ -393,8 +393,14 @@ impl Entries {
         self.position(id).ok().map(|at| std::mem::replace(&mut self.0[at], copy))
     }
 
+    /// A bookie that is in every write set has no gaps, so that the place is known.
     fn position(&self, id: EntryId) -> Result<usize, usize> {
-        self.0.binary_search_by_key(&id, Entry::entry)
+        let first = self.0.first().map_or(id, Entry::entry);
+        let likely = id.get().wrapping_sub(first.get()) as usize;
+        match self.0.get(likely) {
+            Some(entry) if entry.entry() == id => Ok(likely),
+            _ => self.0.binary_search_by_key(&id, Entry::entry),
+        }
     }
 }
 

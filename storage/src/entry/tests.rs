@@ -259,7 +259,8 @@ proptest! {
     ) {
         let entry = |tail: &[u8]| Entry::from_bytes([&[0; 32][..], tail].concat().into()).expect("an entry");
         let (a, b) = (entry(&a), entry(&b));
-        let recut = b.clone().with_digest_of(4).expect("four bytes more");
+        let mut recut = b.clone();
+        recut.take_for_digest(4).expect("four bytes more");
         prop_assert_eq!(a == recut, a.to_bytes() == b.to_bytes());
         prop_assert_eq!(a == b, a.to_bytes() == b.to_bytes());
     }

@@ -29,6 +29,12 @@ pub(super) struct Patience {
     pub(super) request_timeout: Duration,
 }
 
+impl Patience {
+    fn shortest(self) -> Duration {
+        self.speculative_delay.min(self.request_timeout)
+    }
+}
+
 /// A read of consecutive entries.
 pub(super) struct Range {
     ledger: LedgerId,
@@ -44,6 +50,8 @@ pub(super) struct Range {
     waiting: usize,
     /// The reads to send to their next replica.
     unsent: Vec<usize>,
+    /// No read needs anything before this, unless it is answered.
+    due: Option<Time>,
 }
 
 /// Which time the write sets are gone over.
@@ -99,12 +107,14 @@ impl Range {
             reads,
             waiting: 0,
             unsent,
+            due: None,
         }
     }
 
-    /// Asks for so many entries in a row at one bookie after the other, where each of them has copies of all.
+    /// Asks for so many entries in a row at one bookie after the other, where each of them has copies of all. A long
+    /// read has longer runs: a bookie reads what lies together faster than every third entry.
     pub(super) fn in_runs_of(mut self, entries: u32) -> Self {
-        self.run = u64::from(entries.max(1));
+        self.run = u64::from(entries.max(1)).max(self.reads.len() as u64 / RUNS_OF_A_LONG_READ);
         self
     }
 
@@ -114,6 +124,11 @@ impl Range {
         let metadata = self.metadata.clone();
         let replicas = metadata.sizes().write();
         let unsent = std::mem::take(&mut self.unsent);
+        // Runs begin at each bookie of the ensemble in turn.
+        let share =
+            unsent.len().min(unsent.len() / metadata.sizes().ensemble() + self.run as usize);
+        // The batch that took the last request: within a run it is not looked up by its name again.
+        let mut last: Option<(&BookieId, &mut Vec<Request>)> = None;
         for &index in &unsent {
             let replica = self.reads[index].asked;
             // Two replicas may have failed since with one left to ask.
@@ -136,20 +151,21 @@ impl Range {
             outstanding.insert(Slot::new(replica));
             read.asked += 1;
             read.state = ReadState::Waiting { outstanding, since: now };
-            let request = Request { id, ledger: self.ledger, body };
-            if let Some(batch) = batches.get_mut(bookie) {
-                batch.push(request);
-            } else {
-                // Reads of consecutive entries begin at each bookie of the ensemble in turn.
-                let mut batch = Vec::with_capacity(unsent.len() / metadata.sizes().ensemble() + 1);
-                batch.push(request);
-                batches.insert(bookie.clone(), batch);
-            }
+            let batch = match last {
+                Some((to, batch)) if std::ptr::eq(to, bookie) => batch,
+                _ => batches.entry(bookie.clone()).or_insert_with(|| Vec::with_capacity(share)),
+            };
+            batch.push(Request { id, ledger: self.ledger, body });
+            last = Some((bookie, batch));
+        }
+        if !batches.is_empty() {
+            let due = now + self.patience.shortest();
+            self.due = Some(self.due.map_or(due, |earlier| earlier.min(due)));
         }
         batches
     }
 
-    pub(super) fn on_response(&mut self, response: Response) {
+    pub(super) fn on_response(&mut self, response: &mut Response) {
         let (index, replica) = Self::place(response.id);
         let Some(Read { state: ReadState::Waiting { outstanding, .. }, .. }) =
             self.reads.get(index)
@@ -158,17 +174,17 @@ impl Range {
         };
         // What is no longer waited for was given up, answered before or asked for in the first pass.
         let waited_for = self.request_id(index, replica) == response.id
-            && outstanding.contains(Slot::new(replica))
-            && *self.replica(index, replica) == response.bookie;
+            && outstanding.contains(Slot::new(replica));
         if !waited_for {
             return;
         }
-        match verified(self.ledger, self.entry(index), &self.digester, response.result) {
-            // A good copy is one whichever life of the bookie it comes from.
+        match verified(self.ledger, self.entry(index), &self.digester, &mut response.result) {
+            // A good copy is one whoever it comes from.
             Ok(found) => {
                 self.waiting -= 1;
-                self.reads[index].state = ReadState::Found(found.into_payload());
+                self.reads[index].state = ReadState::Found(found.take_payload());
             }
+            Err(_) if *self.replica(index, replica) != response.bookie => {}
             Err(error) => {
                 // A bookie that was set up anew knows nothing of what it had before.
                 let recorded = self.metadata.instance_of(&response.bookie);
@@ -187,6 +203,7 @@ impl Range {
     /// Asks the next replica where none has answered for a while, and gives up what is overdue.
     pub(super) fn on_time(&mut self, now: Time) {
         let replicas = self.metadata.sizes().write();
+        self.due = None;
         for index in 0..self.reads.len() {
             let read = &self.reads[index];
             let ReadState::Waiting { outstanding, since } = read.state else {
@@ -198,6 +215,15 @@ impl Range {
                 for slot in outstanding.iter() {
                     self.fail(index, slot.index(), BookieError::Timeout.into());
                 }
+            } else {
+                let is_last = read.asked == replicas;
+                let due = since
+                    + if is_last {
+                        self.patience.request_timeout
+                    } else {
+                        self.patience.shortest()
+                    };
+                self.due = Some(self.due.map_or(due, |earlier| earlier.min(due)));
             }
         }
     }
@@ -221,21 +247,9 @@ impl Range {
         }
     }
 
-    /// When something must be done although nothing was answered; none when nothing is waited for.
+    /// When something may have to be done although nothing was answered; none when nothing is waited for.
     pub(super) fn wake_at(&self) -> Option<Time> {
-        if self.waiting == 0 {
-            return None;
-        }
-        let replicas = self.metadata.sizes().write();
-        let Patience { speculative_delay, request_timeout } = self.patience;
-        let patience = |asked| {
-            if asked < replicas { speculative_delay.min(request_timeout) } else { request_timeout }
-        };
-        let next = |read: &Read| match read.state {
-            ReadState::Waiting { since, .. } => Some(since + patience(read.asked)),
-            ReadState::Unsent | ReadState::Found(_) | ReadState::Failed => None,
-        };
-        self.reads.iter().filter_map(next).min()
+        self.due.filter(|_| self.waiting > 0)
     }
 
     pub(super) fn has_failed(&self) -> bool {
@@ -307,6 +321,8 @@ fn replica_of(metadata: &LedgerMetadata, entry: EntryId, replica: usize, run: u6
     &metadata.ensemble_of(entry)[slot.index()]
 }
 
+/// Enough that each bookie of a usual ensemble has its share.
+const RUNS_OF_A_LONG_READ: u64 = 12;
 /// Bits of a request id that hold a place in a write set, below 64.
 const REPLICA_BITS: u32 = 6;
 /// Bits of a request id that hold place and pass.

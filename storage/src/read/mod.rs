@@ -307,7 +307,8 @@ impl LedgerReader {
                     range.on_time(self.core.clock.now());
                 }
             }
-            responses.drain(..).for_each(|response| range.on_response(response));
+            responses.iter_mut().for_each(|response| range.on_response(response));
+            responses.clear();
         }
     }
 

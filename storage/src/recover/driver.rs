@@ -17,7 +17,7 @@ use crate::transport::{CompletionSink, Response};
 
 /// Entries that are looked for or written back at once, when they are known to be small: enough that a round trip within
 /// a data centre brings more than it costs.
-const ENTRIES_IN_FLIGHT_MAX: usize = 128;
+const ENTRIES_IN_FLIGHT_MAX: usize = 256;
 
 type Registry = watch::Receiver<Arc<[RegisteredBookie]>>;
 

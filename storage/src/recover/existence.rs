@@ -37,14 +37,26 @@ pub(super) enum Existence {
     Lost,
     /// Nobody is left to answer, and it may exist or not because of these.
     Doubtful(Answers),
+    /// The one member that was asked gave no good copy. Nothing follows from that but to ask the others.
+    NotAt(Slot),
     /// Somebody may still answer.
     Undecided,
 }
 
-/// The reads of one entry from all members of its write set.
+/// Which members of a write set are asked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Whom {
+    Only(Slot),
+    All,
+}
+
+/// The reads of one entry from the members of its write set.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct EntryRead {
+    question: Question,
     entry: EntryId,
+    fence: Option<MasterKey>,
+    whom: Whom,
     /// By place in the write set.
     replies: Vec<Reply>,
     found: Option<Entry>,
@@ -54,6 +66,7 @@ pub(super) struct EntryRead {
 /// What one member said. Later words count only if they say more, so that the order of answers cannot matter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Reply {
+    Unasked,
     Awaited,
     Unknown(ReplicaError),
     Absent,
@@ -62,21 +75,34 @@ enum Reply {
 }
 
 impl EntryRead {
-    /// Asks the whole write set for an entry, by the ensemble that `record` names for it.
-    pub(super) fn send(
-        turn: &mut Turn<'_>,
+    /// Nobody is asked yet.
+    pub(super) fn new(
         record: &LedgerMetadata,
         question: Question,
         entry: EntryId,
         fence: Option<MasterKey>,
     ) -> Self {
-        let write_set = record.sizes().write_set(entry);
-        let replies = vec![Reply::Awaited; write_set.len()];
-        for slot in write_set {
-            let bookie = &record.ensemble_of(entry)[slot.index()];
-            turn.send(bookie, question, slot, RequestBody::Read { entry, fence });
+        let replies = vec![Reply::Unasked; record.sizes().write()];
+        Self { question, entry, fence, whom: Whom::All, replies, found: None, deadline: Time::ZERO }
+    }
+
+    /// Asks those of them who were not asked before, by the ensemble that `record` names for the entry.
+    pub(super) fn ask(&mut self, turn: &mut Turn<'_>, record: &LedgerMetadata, whom: Whom) {
+        let Self { question, entry, fence, .. } = *self;
+        self.whom = whom;
+        for (slot, reply) in record.sizes().write_set(entry).zip(&mut self.replies) {
+            if *reply == Reply::Unasked && [Whom::All, Whom::Only(slot)].contains(&whom) {
+                let bookie = &record.ensemble_of(entry)[slot.index()];
+                self.deadline =
+                    turn.send(bookie, question, slot, RequestBody::Read { entry, fence });
+                *reply = Reply::Awaited;
+            }
         }
-        Self { entry, replies, found: None, deadline: turn.now + turn.request_timeout }
+    }
+
+    /// Whether this member alone was asked, and has given no good copy so far.
+    pub(super) fn depends_on(&self, slot: Slot) -> bool {
+        self.whom == Whom::Only(slot) && self.found.is_none()
     }
 
     pub(super) const fn entry(&self) -> EntryId {
@@ -89,7 +115,7 @@ impl EntryRead {
         turn: &Turn<'_>,
         record: &LedgerMetadata,
         slot: Slot,
-        response: Response,
+        mut response: Response,
     ) -> Fenced {
         let member = record.ensemble_of(self.entry).get(slot.index());
         let place = record.sizes().write_set(self.entry).position(|member| member == slot);
@@ -98,9 +124,9 @@ impl EntryRead {
         };
         let recorded = record.instance_of(&response.bookie);
         let is_other = turn.is_other_instance(recorded, &response);
-        let reply = match verified(turn.ledger, self.entry, &turn.digester, response.result) {
+        let reply = match verified(turn.ledger, self.entry, &turn.digester, &mut response.result) {
             Ok(found) => {
-                self.found.get_or_insert(found);
+                self.found.get_or_insert_with(|| found.clone());
                 Reply::Present
             }
             Err(_) if is_other => Reply::Unknown(ReplicaError::OtherInstance),
@@ -139,6 +165,9 @@ impl EntryRead {
         if self.replies.contains(&Reply::Awaited) {
             return Existence::Undecided;
         }
+        if let Whom::Only(slot) = self.whom {
+            return Existence::NotAt(slot);
+        }
         let members = record.ensemble_of(self.entry);
         let write_set = record.sizes().write_set(self.entry).map(|slot| &members[slot.index()]);
         let said = write_set.zip(&self.replies);
@@ -158,7 +187,7 @@ impl EntryRead {
         }
         let doubts = said.filter_map(|(bookie, reply)| match reply {
             Reply::Unknown(error) | Reply::Damaged(error) => Some((bookie.clone(), *error)),
-            Reply::Awaited | Reply::Absent | Reply::Present => None,
+            Reply::Unasked | Reply::Awaited | Reply::Absent | Reply::Present => None,
         });
         Existence::Doubtful(Answers(doubts.collect()))
     }
@@ -184,7 +213,7 @@ pub(super) enum Fenced {
 impl Reply {
     const fn says(self) -> u8 {
         match self {
-            Self::Awaited => 0,
+            Self::Unasked | Self::Awaited => 0,
             Self::Unknown(_) => 1,
             Self::Absent => 2,
             Self::Damaged(_) => 3,
@@ -195,7 +224,7 @@ impl Reply {
     /// Whether the member was looked at, so that another answer of it would say nothing else.
     const fn is_definite(&self) -> bool {
         match self {
-            Self::Awaited => false,
+            Self::Unasked | Self::Awaited => false,
             Self::Unknown(error) => error.is_definite(),
             Self::Absent | Self::Damaged(_) | Self::Present => true,
         }

@@ -106,6 +106,10 @@ impl Fencing {
         self.fenced.insert(slot);
     }
 
+    pub(super) fn is_fenced(&self, slot: Slot) -> bool {
+        self.fenced.contains(slot)
+    }
+
     /// Fences once more whom no answer shows to be fenced. Nobody waits for the answers: the end is decided. But a
     /// bookie that forgets a fence that it never answered for must not leave the writer an ack quorum without one.
     pub(super) fn fence_the_others(&self, turn: &mut Turn<'_>, record: &LedgerMetadata) {

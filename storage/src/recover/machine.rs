@@ -30,7 +30,7 @@ use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::existence::{EntryRead, Existence, Fenced};
+use super::existence::{EntryRead, Existence, Fenced, Whom};
 use super::fencing::Fencing;
 use super::request::{Outbox, Question, Turn, question_and_slot};
 use super::write_back::WriteBack;
@@ -41,7 +41,7 @@ use crate::id::{BookieId, EntryId, Instance, LedgerId};
 use crate::metadata::{
     LedgerEnd, LedgerMetadata, LedgerState, LengthIs, RecordAnswer, RecordRequest, Version,
 };
-use crate::quorum::{Coverage, LacQuorum, Slot};
+use crate::quorum::{Coverage, LacQuorum, Slot, SlotSet};
 use crate::registry::RegisteredBookie;
 use crate::time::Time;
 use crate::transport::{Request, Response};
@@ -171,6 +171,8 @@ struct Scanning {
     reads: VecDeque<EntryRead>,
     /// The entry to look for next; none once the end is known.
     next: Option<EntryId>,
+    /// The members that were asked alone for an entry, and gave no good copy.
+    lacking: SlotSet,
     writing: WriteBack,
 }
 
@@ -376,7 +378,8 @@ impl Machine {
             Phase::Measuring(_) => self.with_turn(now, |phase, turn| {
                 if let Phase::Measuring(Measuring { entry, reading, .. }) = phase {
                     let question = Question::Length(*entry);
-                    let read = EntryRead::send(turn, &found.record, question, *entry, None);
+                    let mut read = EntryRead::new(&found.record, question, *entry, None);
+                    read.ask(turn, &found.record, Whom::All);
                     *reading = Some((found, read));
                 }
                 Ok(())
@@ -491,7 +494,8 @@ impl Machine {
         };
         let writing = WriteBack::new(&frozen.record, lac);
         let (reads, next) = (VecDeque::new(), Some(EntryId::following(lac)));
-        self.phase = Phase::Scanning(Scanning { frozen, fencing, reads, next, writing });
+        let lacking = SlotSet::default();
+        self.phase = Phase::Scanning(Scanning { frozen, fencing, reads, next, lacking, writing });
     }
 
     /// The end is known and everything before it is written back.
@@ -657,16 +661,23 @@ impl Scanning {
         }
     }
 
-    /// Decides in order what can be decided, and looks for more entries while there is room.
     fn advance(&mut self, turn: &mut Turn<'_>, entries_max: usize) -> Result<(), Error> {
+        self.writing.settle(turn)?;
+        self.decide(turn, entries_max)?;
+        self.writing.settle(turn)
+    }
+
+    /// Decides in order what can be decided, and looks for more entries while there is room.
+    fn decide(&mut self, turn: &mut Turn<'_>, entries_max: usize) -> Result<(), Error> {
         let (ledger, record) = (turn.ledger, &self.frozen.record);
         loop {
-            self.writing.settle(turn)?;
             while let Some(entry) = self.next
                 && self.reads.len() + self.writing.pending() < self.room(entries_max)
             {
                 let (question, fence) = (Question::Exists(entry), Some(turn.key));
-                self.reads.push_back(EntryRead::send(turn, record, question, entry, fence));
+                let mut read = EntryRead::new(record, question, entry, fence);
+                read.ask(turn, record, self.likely_holder(entry));
+                self.reads.push_back(read);
                 self.next = Some(entry.next());
             }
             let Some(oldest) = self.reads.front() else {
@@ -692,9 +703,24 @@ impl Scanning {
                 Existence::Doubtful(answers) => {
                     return Err(Error::Doubt { ledger, entry: oldest.entry(), answers });
                 }
+                Existence::NotAt(slot) => {
+                    // Who lacks one entry as a rule lacks those behind it, and each would cost a round trip or a timeout.
+                    self.lacking.insert(slot);
+                    for read in self.reads.iter_mut().filter(|read| read.depends_on(slot)) {
+                        read.ask(turn, record, Whom::All);
+                    }
+                }
                 Existence::Undecided => return Ok(()),
             }
         }
+    }
+
+    /// One copy is enough, so what is read ahead is asked of one member, which has answered and has lacked nothing so far.
+    fn likely_holder(&self, entry: EntryId) -> Whom {
+        let mut write_set = self.frozen.record.sizes().write_set(entry);
+        let holder =
+            write_set.find(|slot| self.fencing.is_fenced(*slot) && !self.lacking.contains(*slot));
+        holder.filter(|_| !self.reads.is_empty()).map_or(Whom::All, Whom::Only)
     }
 
     /// How many entries may be under way.

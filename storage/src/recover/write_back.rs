@@ -167,7 +167,9 @@ impl WriteBack {
             let possible = |copy| !matches!(copy, CopyState::Lost(_));
             self.bookies(pending, possible) < self.sizes.ack()
         };
-        match self.pending.iter().find(hopeless) {
+        // While no copy is lost only a bookie that stands twice makes an entry hopeless, and that can wait for its turn.
+        let suspects = if self.failed.is_empty() { 1 } else { self.pending.len() };
+        match self.pending.iter().take(suspects).find(hopeless) {
             None => Ok(()),
             Some(pending) => {
                 let entry = pending.entry.entry();

@@ -73,14 +73,16 @@ fn a_confirmed_last_entry_that_is_lost_lends_its_length_from_the_one_before() {
 fn a_lost_entry_waits_for_the_write_backs_before_it() {
     let mut recovery = Recovery::ahead(3, &three(), &[registered("b4", 1)]);
     recovery.answer_all(Question::Fence, &lac(None));
-    recovery.answer_all(exists(1), &DAMAGED);
+    recovery.answer("b2", exists(1), DAMAGED);
     recovery.answer("b1", exists(0), found(0));
+    recovery.answer_all(exists(1), &DAMAGED);
     recovery.answer("b1", write_back(0), ADDED);
     assert_eq!(recovery.machine.progress().last_entry, None);
     recovery.answer("b2", write_back(0), Err(BookieError::Io));
     recovery.answer_all(exists(2), &NO_ENTRY);
     assert_eq!(recovery.asked, None, "entry 0 has one copy");
     recovery.answer("b4", write_back(0), ADDED);
+    recovery.answer_all(exists(2), &NO_ENTRY);
     let record = recovery.written();
     assert_eq!(record.ensemble_of(EntryId(0)), members("b1 b4 b3"));
     assert_eq!(recovery.closed(), LedgerEnd { last_entry: Some(EntryId(1)), length: 10 });

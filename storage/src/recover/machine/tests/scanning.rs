@@ -85,12 +85,17 @@ fn c3_every_recovery_read_fences() {
     let mut recovery = Recovery::ahead(3, &three(), &[]);
     recovery.answer("b1", Question::Fence, lac(None));
     recovery.answer("b2", Question::Fence, lac(None));
-    for id in 0..3 {
-        for bookie in ["b1", "b2", "b3"] {
-            let read = RequestBody::Read { entry: EntryId(id), fence: Some(key()) };
-            assert_eq!(*recovery.request(bookie, exists(id)), read);
-        }
-    }
+    let fences = |recovery: &Recovery, id, bookies: &[&str]| {
+        assert_eq!(recovery.asked_for(exists(id)), bookies);
+        let read = RequestBody::Read { entry: EntryId(id), fence: Some(key()) };
+        assert!(bookies.iter().all(|bookie| *recovery.request(bookie, exists(id)) == read));
+    };
+    fences(&recovery, 0, &["b1", "b2", "b3"]);
+    fences(&recovery, 1, &["b2"]);
+    fences(&recovery, 2, &["b1"]);
+    recovery.answer("b1", exists(0), found(0));
+    recovery.answer("b2", exists(1), NO_ENTRY);
+    fences(&recovery, 1, &["b1", "b3"]);
 }
 
 /// Rule 10, with every size.
@@ -193,11 +198,10 @@ fn an_answer_that_comes_after_its_time_still_counts_while_the_entry_is_undecided
     recovery.answer("b1", exists(0), found(0));
     recovery.answer("b1", write_back(0), ADDED);
     recovery.answer("b2", write_back(0), ADDED);
-    assert!(recovery.is_sent("b1", exists(2)), "sent later than the read of entry 1");
-    for bookie in ["b1", "b2"] {
-        recovery.answer(bookie, exists(1), Err(BookieError::Io));
-    }
-    recovery.answer("b3", exists(1), found(1));
+    recovery.wake();
+    assert_eq!(recovery.now, at(5), "b2 is overdue with entry 1, and the others are asked");
+    recovery.answer("b1", exists(1), Err(BookieError::Io));
+    recovery.answer("b2", exists(1), found(1));
     assert!(recovery.is_sent("b3", write_back(1)));
 }
 
@@ -218,6 +222,7 @@ fn reads_ahead_are_decided_in_order_and_nothing_behind_the_end_is_written_back()
                 }
             }
         }
+        recovery.answer_all(exists(2), &NO_ENTRY);
         assert!(recovery.asked_for(write_back(3)).is_empty());
         recovery.answer_all(write_back(0), &ADDED);
         assert_eq!(recovery.asked, None, "entry 1 has no ack quorum yet");
@@ -231,10 +236,10 @@ fn no_more_entries_are_in_flight_than_allowed() {
     let mut recovery = Recovery::ahead(2, &three(), &[]);
     recovery.answer_all(Question::Fence, &lac(None));
     recovery.answer("b1", exists(0), found(0));
-    assert!(recovery.is_sent("b1", exists(1)));
+    assert!(recovery.is_sent("b2", exists(1)));
     assert!(recovery.asked_for(exists(2)).is_empty(), "entry 0 is on its way back");
     recovery.answer_all(write_back(0), &ADDED);
-    assert_eq!(recovery.asked_for(exists(2)), ["b1", "b2", "b3"]);
+    assert_eq!(recovery.asked_for(exists(2)), ["b3"]);
 }
 
 /// C9, C10: private replacements never make an entry look absent.
@@ -318,4 +323,60 @@ fn entries_under_way_are_as_many_as_fit_into_memory_by_the_length_of_those_befor
         // Those that are looked for already are not taken back.
         assert_eq!(looked_for(&recovery), under_way.max(31));
     }
+}
+
+/// Recovers 300 entries, 30 at a time, where this is what `b2` says of each. Returns reads, round trips and the time.
+fn long_tail(second: fn(u64) -> Option<Answer>) -> (usize, usize, Time) {
+    let (mut recovery, mut reads, mut rounds) = (Recovery::ahead(30, &three(), &[]), 0, 0);
+    while recovery.asked.is_none() {
+        if recovery.sent.is_empty() {
+            recovery.wake();
+        }
+        let answer = |(bookie, request): (BookieId, Request)| {
+            reads += usize::from(matches!(request.body, RequestBody::Read { fence: Some(_), .. }));
+            let result = match question_and_slot(request.id).0 {
+                Question::Fence => lac(None),
+                Question::Exists(EntryId(300..)) => NO_ENTRY,
+                Question::Exists(EntryId(id)) if bookie.as_str() == "b2" => second(id)?,
+                Question::Exists(EntryId(id)) => found(id),
+                _ => ADDED,
+            };
+            Some(Response { id: request.id, bookie, instance: None, result })
+        };
+        let mut responses = recovery.sent.drain(..).filter_map(answer).collect();
+        recovery.handle(Input::Responses(&mut responses));
+        rounds += 1;
+    }
+    assert_eq!(recovery.closed().last_entry, Some(EntryId(299)));
+    (reads, rounds, recovery.now)
+}
+
+#[test]
+fn long_tail_is_read_once_and_a_member_that_lacks_it_holds_it_up_once() {
+    let (reads, rounds, _) = long_tail(|id| Some(found(id)));
+    assert!(reads < 400 && rounds < 25, "{reads} reads in {rounds} round trips");
+    let lacking: [fn(u64) -> _; 5] = [
+        |_| Some(NO_ENTRY),
+        |_| Some(DAMAGED),
+        |id| Some(corrupt(id)),
+        |_| Some(Err(BookieError::Io)),
+        |_| None,
+    ];
+    for second in lacking {
+        let (reads, longer, ended) = long_tail(second);
+        assert!(reads < 450 && longer <= rounds + 4, "{reads} reads in {longer} round trips");
+        assert_eq!(ended, at(if second(0).is_none() { 5 } else { 0 }));
+    }
+}
+
+/// With AQ = WQ one denial would do, but a copy that another member has is kept, as it is of the first entry.
+#[test]
+fn denial_of_the_one_member_that_was_asked_ends_no_ledger() {
+    let mut recovery = Recovery::ahead(2, &open(2, 2, &[(0, "b1 b2")]), &[]);
+    recovery.answer("b1", Question::Fence, lac(None));
+    assert_eq!(recovery.asked_for(exists(1)), ["b1"], "b2 has not answered anything");
+    recovery.answer("b1", exists(1), NO_ENTRY);
+    recovery.answer("b1", exists(0), found(0));
+    recovery.answer("b2", exists(1), found(1));
+    assert_eq!(recovery.asked_for(write_back(1)), ["b1", "b2"]);
 }
