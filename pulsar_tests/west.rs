@@ -150,9 +150,15 @@ pub(crate) async fn until(replicator: &Replicator, mut condition: impl FnMut() -
     }
 }
 
-/// Waits until `why` has these words.
+/// Waits until `why` has these words, or one of several between `|`, whose cause has just come about. `GEOREPL_WHY_MS`
+/// limits that, on a machine with nothing else to do.
 pub(crate) async fn names(replicator: &Replicator, words: &str) {
     let begun = Instant::now();
-    until(replicator, || replicator.why().to_string().contains(words)).await;
-    println!("why named {words:?} after {} ms", begun.elapsed().as_millis());
+    until(replicator, || words.split('|').any(|one| replicator.why().to_string().contains(one)))
+        .await;
+    let taken = begun.elapsed().as_millis();
+    println!("why named {words:?} after {taken} ms");
+    if let Ok(limit) = std::env::var("GEOREPL_WHY_MS") {
+        assert!(taken <= limit.parse().unwrap(), "{words:?} after {taken} ms");
+    }
 }

@@ -114,6 +114,8 @@ impl Guarded {
         })
         .await;
 
+        // The broker hangs up when it finds that the last token has expired.
+        until(&replicator, || !replicator.stats().connected).await;
         names(&replicator, "AuthenticationError").await;
         west.publish(3, 50).await;
         assert!(!format!("{} {:?}", replicator.why(), west.east).contains("eyJ"));

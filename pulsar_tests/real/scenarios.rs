@@ -168,6 +168,8 @@ async fn quota() {
     for scene in Scene::both(&SHARED).await {
         let replicator = scene.begin(10_000).await;
         scene.admin("quota NAMESPACE 20000");
+        // The broker looks at its quotas in its own time, and closes the producer then.
+        until(&replicator, || replicator.accounting().links_lost > 0).await;
         names(&replicator, "quota").await;
         scene.west.publish(160, 1_000).await;
         scene.stands_at(&replicator, 3, "the remote takes no more for now").await;
@@ -366,7 +368,7 @@ async fn broker_stands_still_and_is_killed() {
         running.push((scene.begin(100).await, scene));
     }
     for (fault, relief, why) in
-        [("pause", "resume", "no receipt yet"), ("kill", "start", "no session")]
+        [("pause", "resume", "no receipt yet|no session"), ("kill", "start", "no session")]
     {
         for (replicator, scene) in &running {
             scene.set_in_motion(replicator, 5_000).await;
@@ -374,12 +376,10 @@ async fn broker_stands_still_and_is_killed() {
         clusters.servers.run(&[fault, "east"]);
         for (replicator, scene) in &running {
             scene.west.publish(100, 100).await;
-            let is_named = || {
-                [why, "no session"].iter().any(|words| replicator.why().to_string().contains(words))
-            };
-            until(replicator, is_named).await;
+            names(replicator, why).await;
         }
-        names(&running[1].0, "no session after").await;
+        let last = &running[1].0;
+        until(last, || last.why().to_string().contains("no session after")).await;
         clusters.servers.run(&[relief, "east"]);
         for (replicator, scene) in &running {
             scene.arrives_over_lost_links(replicator).await;

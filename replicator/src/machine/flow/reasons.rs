@@ -7,7 +7,7 @@ use georepl_storage::Time;
 
 use super::{Asking, Flow, RefusedHead, Releasing, Retry, Session};
 use crate::machine::until;
-use crate::why::{Reason, TransactionEnd, Wake};
+use crate::why::{Reason, RewindReason, TransactionEnd, Wake};
 
 impl<E> Flow<E> {
     pub(in crate::machine) fn open_due(&self) -> Option<Time> {
@@ -61,6 +61,14 @@ impl<E> Flow<E> {
         self.refused.as_ref().filter(|refused| sending && next == Some(refused.position))
     }
 
+    /// The refusal, while a new session is opened for no other reason. Over a long link that outlasts the first backoffs, so
+    /// that the entry is never seen to be held back.
+    fn reopened_for(&self) -> Option<&RefusedHead> {
+        let is_reopened = matches!(self.session, Session::Opening { last: None, .. })
+            && self.rewinding.is_some_and(|it| it.reasons.contains(RewindReason::Refused));
+        self.refused.as_ref().filter(|_| is_reopened)
+    }
+
     pub(in crate::machine) fn reason(&self) -> Reason {
         match (&self.not_writable, self.own_reason()) {
             // All these only lead up to the next attempt to have it taken.
@@ -82,6 +90,11 @@ impl<E> Flow<E> {
         if self.stop_at.is_some() {
             return Reason::Stopping;
         }
+        if let Some(refused) = self.held_back().or_else(|| self.reopened_for()) {
+            let Retry { failures, message, .. } = &refused.retry;
+            let position = refused.position;
+            return Reason::Refused { position, times: *failures, message: message.clone() };
+        }
         match &self.session {
             Session::Closed { failures, last, .. } | Session::Opening { failures, last, .. } => {
                 return Reason::Connecting { failures: *failures, last: last.clone() };
@@ -90,11 +103,6 @@ impl<E> Flow<E> {
         }
         if let Some(rewinding) = self.rewinding {
             return Reason::Rewinding(rewinding.reasons);
-        }
-        if let Some(refused) = self.held_back() {
-            let Retry { failures, message, .. } = &refused.retry;
-            let position = refused.position;
-            return Reason::Refused { position, times: *failures, message: message.clone() };
         }
         if let Releasing::Asked(position) = self.releasing {
             return Reason::Releasing { position };
@@ -143,7 +151,7 @@ impl<E> Flow<E> {
             Reason::RemoteNotWritable { .. } => {
                 self.wake_at().map_or(Wake::Read, |at| Wake::Timer(until(now, at)))
             }
-            Reason::Connecting { .. } if self.open_due().is_some() => {
+            Reason::Connecting { .. } | Reason::Refused { .. } if self.open_due().is_some() => {
                 Wake::Remote(after(self.open_due()))
             }
             // What the machine makes of others.

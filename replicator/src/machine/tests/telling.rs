@@ -121,3 +121,24 @@ fn acknowledgement_names_the_last_published_entry_only_when_that_is_another() {
     assert_eq!(tested.published([0])[0], through(1, Some(position(0))));
     assert_eq!(tested.completed(1, entries(1..2))[0], through(2, None));
 }
+
+#[test]
+fn refusal_is_named_at_once_and_until_the_next_opening_fails() {
+    let mut tested = three_under_way();
+    tested.refuses(0);
+    tested.input(Input::CancelAnswered(true));
+    let refused = Reason::Refused { position: position(0), times: 1, message: "no".into() };
+    for now in [at(0), at(1)] {
+        tested.tick(now);
+        let why = tested.machine.why(now, 3);
+        assert!(why.reason == refused && matches!(why.wake, Wake::Remote(_)), "{why}");
+    }
+    let error = OpenError::Unreachable("cut".into());
+    tested.input(Input::OpenFailed { session: session(2), error });
+    for now in [at(1), at(2)] {
+        tested.tick(now);
+        let connecting =
+            matches!(tested.machine.why(now, 3).reason, Reason::Connecting { last: Some(_), .. });
+        assert!(connecting);
+    }
+}
