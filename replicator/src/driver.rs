@@ -424,11 +424,7 @@ impl Task {
         }
     }
 
-    fn prepare(
-        &mut self,
-        id: ReadId,
-        outcome: ReadOutcome<Entry>,
-    ) -> ReadOutcome<Delivered<Prepared>> {
+    fn prepare(&self, id: ReadId, outcome: ReadOutcome<Entry>) -> ReadOutcome<Delivered<Prepared>> {
         match outcome {
             ReadOutcome::Entries(entries) => {
                 ReadOutcome::Entries(entries.into_iter().map(|entry| self.deliver(entry)).collect())
@@ -448,7 +444,7 @@ impl Task {
     }
 
     /// What cannot be understood is neither published nor passed over; it is named.
-    fn deliver(&mut self, entry: Entry) -> Delivered<Prepared> {
+    fn deliver(&self, entry: Entry) -> Delivered<Prepared> {
         let Entry { position, payload, .. } = entry;
         let bytes = payload.len() as u64;
         let content = self
@@ -458,7 +454,7 @@ impl Task {
     }
 
     fn content(
-        &mut self,
+        &self,
         position: Position,
         stored: bytes::Bytes,
     ) -> Result<Content<Prepared>, FrameError> {

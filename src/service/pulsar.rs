@@ -95,13 +95,13 @@ async fn backlog(host: &Host, remote: Option<&str>, mut needs: Needs) -> Result<
     {
         at = cursor.mark_delete_offset();
     }
-    let (end, mut splicer) = (ledger.end(), Splicer::new(host.region.name()));
+    let (end, splicer) = (ledger.end(), Splicer::new(host.region.name()));
     while at.max(ledger.start()) < end {
         let entries = ledger.read(at.max(ledger.start()), end, READ_BYTES).await;
         for entry in entries.map_err(Failure::failed)? {
             at = entry.offset.plus(1);
             let position = entry.position;
-            add(&mut needs, entry, remote, &mut splicer).map_err(|error| {
+            add(&mut needs, entry, remote, &splicer).map_err(|error| {
                 Failure::failed(format!("{position} of {} is not readable: {error}", needs.topic))
             })?;
         }
@@ -113,7 +113,7 @@ fn add(
     needs: &mut Needs,
     entry: Entry,
     remote: Option<&str>,
-    splicer: &mut Splicer,
+    splicer: &Splicer,
 ) -> Result<(), FrameError> {
     let frame = Frame::parse(entry.payload)?;
     let facts = frame.facts()?;

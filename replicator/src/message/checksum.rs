@@ -5,17 +5,12 @@
 ///
 /// A CRC is linear, so it is `b`'s, and `a`'s as it is when as many zeros have followed it.
 pub(super) fn joined(a: u32, b: u32, b_bytes: usize) -> u32 {
+    assert_eq!(b_bytes >> LENGTH_BITS, 0, "frames are far shorter than 2^{LENGTH_BITS} bytes");
     let (mut behind, mut left) = (a, b_bytes);
-    for zeros in &ZEROS {
-        if left & 1 != 0 {
-            behind = zeros.follow(behind);
-        }
-        left >>= 1;
-        if left == 0 {
-            break;
-        }
+    while left != 0 {
+        behind = ZEROS[left.trailing_zeros() as usize].follow(behind);
+        left &= left - 1;
     }
-    assert_eq!(left, 0, "frames are far shorter than 2^{LENGTH_BITS} bytes");
     behind ^ b
 }
 

@@ -12,7 +12,7 @@ pub struct Facts<'a> {
     messages: u32,
     in_transaction: bool,
     marker: Option<Marker>,
-    names_position: bool,
+    has_properties: bool,
     is_chunk: bool,
     schema_version: &'a [u8],
 }
@@ -60,6 +60,7 @@ impl Marker {
 }
 
 impl<'a> Facts<'a> {
+    #[inline(always)]
     pub(super) fn scan(frame: &'a Frame) -> Result<Self, FrameError> {
         let mut facts = Self {
             frame,
@@ -68,7 +69,7 @@ impl<'a> Facts<'a> {
             messages: 1,
             in_transaction: false,
             marker: None,
-            names_position: false,
+            has_properties: false,
             is_chunk: false,
             schema_version: &[],
         };
@@ -86,10 +87,11 @@ impl<'a> Facts<'a> {
     }
 
     /// Of a field that occurs more than once the last counts, as protobuf has it.
+    #[inline(always)]
     fn take(&mut self, field: &Field<'a>) -> Result<(), FrameError> {
         match (field.number, &field.value) {
             (PUBLISH_TIME, Value::Varint(_)) => {}
-            (PROPERTIES, _) => self.names_position |= field.is_source_position(),
+            (PROPERTIES, _) => self.has_properties = true,
             (MARKER_TYPE, Value::Varint(value)) => self.marker = Marker::of(*value),
             (NUM_CHUNKS_FROM_MSG, Value::Varint(value)) => self.is_chunk = *value > 1,
             (SCHEMA_VERSION, Value::Bytes(value)) => self.schema_version = value,
@@ -178,7 +180,9 @@ impl<'a> Facts<'a> {
 
     /// Whether all of the metadata is sent.
     pub(super) fn travels_whole(&self) -> bool {
-        !self.in_transaction && !self.names_position
+        let names_position =
+            self.has_properties && self.fields().any(|field| field.is_source_position());
+        !self.in_transaction && !names_position
     }
 
     /// The metadata without a transaction's id and a source position, in pieces.

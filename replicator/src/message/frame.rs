@@ -52,6 +52,7 @@ impl Frame {
     ///
     /// # Errors
     /// [`FrameError::Truncated`] when a part reaches beyond the end.
+    #[inline(always)]
     pub fn parse(bytes: Bytes) -> Result<Self, FrameError> {
         let layout = Layout::of(&bytes)?;
         Ok(Self { bytes, layout })
@@ -70,6 +71,7 @@ impl Frame {
     /// # Errors
     /// [`FrameError::Undecodable`] when the metadata is no sequence of protobuf fields or lacks a
     /// required one.
+    #[inline(always)]
     pub fn facts(&self) -> Result<Facts<'_>, FrameError> {
         Facts::scan(self)
     }
@@ -140,23 +142,24 @@ pub fn verify(frame: &[u8]) -> Result<(), FrameError> {
 pub fn compose(metadata: &MessageMetadata, payload: &[u8]) -> Bytes {
     let length = metadata.encoded_len();
     let mut frame = BytesMut::with_capacity(HEADER_BYTES + length + payload.len());
-    begin_message(&mut frame, length);
+    begin_message(&mut frame);
     metadata.encode(&mut frame).expect("a BytesMut grows");
     seal(&mut frame, crc32c::crc32c(payload), payload.len());
     frame.put_slice(payload);
     frame.freeze()
 }
 
-/// Writes what stands before `metadata_bytes` bytes of metadata; [`seal`] fills in the checksum.
-pub(super) fn begin_message(frame: &mut BytesMut, metadata_bytes: usize) {
-    let size = u32::try_from(metadata_bytes).expect("metadata is bounded by LENGTH_MAX");
-    frame.put_u16(CHECKSUM_MAGIC);
-    frame.put_u32(0);
-    frame.put_u32(size);
+/// Writes what stands before the metadata; [`seal`] fills it in.
+#[inline]
+pub(super) fn begin_message(frame: &mut BytesMut) {
+    frame.extend_from_slice(&CHECKSUM_MAGIC.to_be_bytes());
+    frame.extend_from_slice(&[0; HEADER_BYTES - MAGIC_BYTES]);
 }
 
-/// Puts the checksum into `head`, which is all of a frame but its payload, by the payload's own CRC32C.
+/// Puts the metadata's size and the checksum into `head`, which is all of a frame but its payload, by the payload's own CRC32C.
 pub(super) fn seal(head: &mut [u8], payload: u32, payload_bytes: usize) {
+    let size = u32::try_from(head.len() - HEADER_BYTES).expect("metadata is bounded by LENGTH_MAX");
+    head[CHECKSUM_END..HEADER_BYTES].copy_from_slice(&size.to_be_bytes());
     let checksum = joined(crc32c::crc32c(&head[CHECKSUM_END..]), payload, payload_bytes);
     head[CHECKSUM_START..CHECKSUM_END].copy_from_slice(&checksum.to_be_bytes());
 }
@@ -177,6 +180,7 @@ struct Layout {
 }
 
 impl Layout {
+    #[inline(always)]
     fn of(frame: &[u8]) -> Result<Self, FrameError> {
         let mut broker = None;
         let mut message = 0;

@@ -2,15 +2,14 @@
 
 use std::cell::RefCell;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use georepl_cursor::Position;
-use prost::Message;
-use prost::encoding::{self, encoded_len_varint, message, string};
+use prost::encoding::{self, WireType, string};
 
 use super::checksum::joined;
 use super::facts::{Facts, PROPERTIES, REPLICATED_FROM, SCHEMA_VERSION};
 use super::frame::{Frame, HEADER_BYTES, begin_message, seal};
-use super::metadata::{Property, SOURCE_POSITION_PROPERTY};
+use super::metadata::SOURCE_POSITION_PROPERTY;
 
 /// A frame in two pieces; the payload is the stored entry's own.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,8 +37,6 @@ pub struct Spliced {
 pub struct Splicer {
     /// `replicated_from`, encoded.
     origin: Vec<u8>,
-    /// The property of the entry at hand; kept for its memory.
-    property: Property,
 }
 
 thread_local! {
@@ -56,8 +53,7 @@ impl Splicer {
     pub fn new(origin: &str) -> Self {
         let mut encoded = Vec::new();
         string::encode(REPLICATED_FROM, &origin.to_owned(), &mut encoded);
-        let property = Property { key: SOURCE_POSITION_PROPERTY.to_owned(), value: String::new() };
-        Self { origin: encoded, property }
+        Self { origin: encoded }
     }
 
     /// The message to send for the entry at `source`.
@@ -65,63 +61,54 @@ impl Splicer {
     /// # Panics
     /// If the entry was itself replicated from elsewhere. Sending it would hide where it came from,
     /// and it would go round in circles; [`filter::decide`](crate::filter::decide) passes it.
-    pub fn splice(&mut self, facts: &Facts<'_>, source: Position) -> Spliced {
+    pub fn splice(&self, facts: &Facts<'_>, source: Position) -> Spliced {
         assert!(facts.replicated_from().is_none(), "the filter passes entries from elsewhere");
         let payload = facts.frame().payload();
-        self.name_position(source);
-        let property_bytes = self.property.encoded_len();
-        let kept_bytes = if facts.travels_whole() {
-            facts.frame().metadata_bytes().len()
-        } else {
-            facts.travelling().map(<[u8]>::len).sum()
-        };
-        // The key of the property's field is one byte.
-        let metadata_bytes = kept_bytes
-            + (1 + encoded_len_varint(property_bytes as u64) + property_bytes)
-            + self.origin.len();
-
+        let (mut ledger, mut entry) = (itoa::Buffer::new(), itoa::Buffer::new());
+        let (ledger, entry) =
+            (ledger.format(source.ledger.get()), entry.format(source.entry.get()));
         let (checksum, bytes) = (payload_checksum(facts.frame(), &payload), payload.len());
-        let head_bytes = HEADER_BYTES + metadata_bytes;
-        let mut buffer = head_buffer(head_bytes);
-        begin_message(&mut buffer, metadata_bytes);
-        self.put_metadata(facts, &mut buffer);
-        assert_eq!(buffer.len(), head_bytes, "the metadata has the size written before it");
-        seal(&mut buffer, checksum, bytes);
-        let head = carve(buffer);
+        let metadata = facts.frame().metadata_bytes();
+        let room = metadata.len() + POSITION_BYTES_MAX + self.origin.len();
+        let head = carve(room, (checksum, bytes), |head| {
+            if facts.travels_whole() {
+                head.extend_from_slice(metadata);
+            } else {
+                facts.travelling().for_each(|field| head.extend_from_slice(field));
+            }
+            put_position(ledger, entry, head);
+            head.extend_from_slice(&self.origin);
+        });
         let stored_checksum = joined(crc32c::crc32c(facts.frame().head()), checksum, bytes);
         Spliced { head, payload, stored_checksum }
     }
-
-    fn put_metadata(&self, facts: &Facts<'_>, head: &mut BytesMut) {
-        if facts.travels_whole() {
-            head.put_slice(facts.frame().metadata_bytes());
-        } else {
-            facts.travelling().for_each(|field| head.put_slice(field));
-        }
-        message::encode(PROPERTIES, &self.property, head);
-        head.put_slice(&self.origin);
-    }
-
-    /// As it is shown, without the machinery of formatting: every entry has another.
-    fn name_position(&mut self, source: Position) {
-        let name = &mut self.property.value;
-        name.clear();
-        push_number(name, source.ledger.get());
-        name.push(':');
-        push_number(name, source.entry.get());
-    }
 }
+
+/// The property that names the source position. Each key and each length in it is one byte.
+fn put_position(ledger: &str, entry: &str, head: &mut BytesMut) {
+    let key = |field: u32| (field << 3 | WireType::LengthDelimited as u32) as u8;
+    let (name, value) =
+        (SOURCE_POSITION_PROPERTY.len() as u8, (ledger.len() + 1 + entry.len()) as u8);
+    head.extend_from_slice(&[key(PROPERTIES), 2 + name + 2 + value, key(1), name]);
+    head.extend_from_slice(SOURCE_POSITION_PROPERTY.as_bytes());
+    head.extend_from_slice(&[key(2), value]);
+    head.extend_from_slice(ledger.as_bytes());
+    head.extend_from_slice(b":");
+    head.extend_from_slice(entry.as_bytes());
+}
+
+/// Three keys and lengths, the name, and two numbers with a colon.
+const POSITION_BYTES_MAX: usize = 6 + SOURCE_POSITION_PROPERTY.len() + 41;
+const _: () = assert!(POSITION_BYTES_MAX < 128);
 
 /// The head of a spliced message with the version that its schema has at the remote.
 pub fn with_schema_version(head: &Frame, payload: &[u8], version: &Bytes) -> Bytes {
     let metadata = head.metadata_bytes();
-    let metadata_bytes = metadata.len() + encoding::bytes::encoded_len(SCHEMA_VERSION, version);
-    let mut buffer = head_buffer(HEADER_BYTES + metadata_bytes);
-    begin_message(&mut buffer, metadata_bytes);
-    buffer.put_slice(metadata);
-    encoding::bytes::encode(SCHEMA_VERSION, version, &mut buffer);
-    seal(&mut buffer, payload_checksum(head, payload), payload.len());
-    carve(buffer)
+    let room = metadata.len() + encoding::bytes::encoded_len(SCHEMA_VERSION, version);
+    carve(room, (payload_checksum(head, payload), payload.len()), |head| {
+        head.extend_from_slice(metadata);
+        encoding::bytes::encode(SCHEMA_VERSION, version, head);
+    })
 }
 
 /// Taken from the producer's checksum where there is one. Computed from the bytes, it would vouch for whatever has happened
@@ -130,24 +117,22 @@ fn payload_checksum(frame: &Frame, payload: &[u8]) -> u32 {
     frame.sealed_payload_checksum(payload.len()).unwrap_or_else(|| crc32c::crc32c(payload))
 }
 
-/// The thread's buffer. It is taken, so that nothing half-written stays for others after a panic.
-fn head_buffer(head_bytes: usize) -> BytesMut {
-    let buffer = HEADS.take();
-    if buffer.capacity() >= head_bytes {
-        return buffer;
-    }
-    BytesMut::with_capacity(head_bytes.max(Splicer::BUFFER_BYTES))
-}
-
-fn carve(mut buffer: BytesMut) -> Bytes {
-    let head = buffer.split().freeze();
-    HEADS.set(buffer);
-    head
-}
-
-fn push_number(text: &mut String, number: u64) {
-    if number >= 10 {
-        push_number(text, number / 10);
-    }
-    text.push(char::from(b'0' + (number % 10) as u8));
+/// A head off the thread's buffer, with at most `room` bytes of metadata, for a payload of this checksum and size.
+#[inline]
+fn carve(
+    room: usize,
+    (checksum, bytes): (u32, usize),
+    metadata: impl FnOnce(&mut BytesMut),
+) -> Bytes {
+    HEADS.with_borrow_mut(|buffer| {
+        // A panic may have left half a head.
+        buffer.clear();
+        if buffer.capacity() < HEADER_BYTES + room {
+            *buffer = BytesMut::with_capacity((HEADER_BYTES + room).max(Splicer::BUFFER_BYTES));
+        }
+        begin_message(buffer);
+        metadata(buffer);
+        seal(buffer, checksum, bytes);
+        buffer.split().freeze()
+    })
 }

@@ -95,7 +95,7 @@ fn sample() -> MessageMetadata {
 
 fn frame_of(metadata_bytes: &[u8], payload: &[u8]) -> Frame {
     let mut frame = BytesMut::new();
-    frame::begin_message(&mut frame, metadata_bytes.len());
+    frame::begin_message(&mut frame);
     frame.extend_from_slice(metadata_bytes);
     frame::seal(&mut frame, crc32c::crc32c(payload), payload.len());
     frame.extend_from_slice(payload);
@@ -159,7 +159,7 @@ fn a_spliced_entry_is_what_pulsars_replicator_stored_at_its_remote() {
     let mut seen = 0;
     for case in index().keys().filter(|case| case.contains("-source-")) {
         let targets = recorded(&case.replace("-source-", "-target-"));
-        let mut splicer = Splicer::new("west");
+        let splicer = Splicer::new("west");
         for (source, target) in recorded(case).into_iter().zip(targets) {
             let facts = source.frame.facts().unwrap();
             let spliced = splicer.splice(&facts, position(&source.facts));
@@ -301,7 +301,7 @@ fn an_entry_from_elsewhere_is_never_spliced() {
 fn heads_of_a_batch_share_one_buffer() {
     let frame = Frame::parse(compose(&sample(), b"payload")).unwrap();
     let facts = frame.facts().unwrap();
-    let mut splicer = Splicer::new("west");
+    let splicer = Splicer::new("west");
     let heads: Vec<Bytes> = (0..100)
         .map(|entry| splicer.splice(&facts, format!("1:{entry}").parse().unwrap()).head)
         .collect();

@@ -19,7 +19,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 use super::address::Address;
 use super::config::{PulsarConfig, silent};
 use super::error::{PulsarError, one_line};
-use super::wire::{self, Command, MESSAGE_BYTES_DEFAULT, PADDING_BYTES, Packet};
+use super::wire::{self, Command, MESSAGE_BYTES_DEFAULT, PADDING_BYTES, Packet, Packets};
 
 /// The way to a broker.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -54,7 +54,7 @@ pub(super) struct Connection {
 struct Shared {
     config: Arc<PulsarConfig>,
     route: Route,
-    outbox: Mailbox<(Bytes, Option<OwnedSemaphorePermit>)>,
+    outbox: Mailbox<(Packets, Option<OwnedSemaphorePermit>)>,
     /// Commands that may wait to be written because the broker asked for them.
     replies: Arc<Semaphore>,
     waiting: Mutex<Result<Waiting, PulsarError>>,
@@ -141,20 +141,20 @@ impl Connection {
         request: impl FnOnce(u64) -> Q,
     ) -> Result<A, PulsarError> {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
-        self.shared.ask(id, wire::encoded(request(id))).await
+        self.shared.ask(id, Packets::of(request(id))).await
     }
 
     /// Sends a command that has no answer.
     pub(super) fn tell(&self, command: impl Into<Command>) {
-        self.shared.outbox.push((wire::encoded(command), None));
+        self.shared.outbox.push((Packets::of(command), None));
     }
 
     /// Takes `frames` when there is room for them, so that little is left to be written when a session stops sending.
     /// Cancel-safe: until then they stay where they are.
-    pub(super) async fn send(&self, frames: &mut BytesMut) {
+    pub(super) async fn send(&self, frames: &mut Packets) {
         let bytes = frames.len().min(ROOM_BYTES) as u32;
         let room = self.room.clone().acquire_many_owned(bytes).await.ok();
-        self.shared.outbox.push((std::mem::take(frames).freeze(), room));
+        self.shared.outbox.push((std::mem::take(frames), room));
     }
 }
 
@@ -170,7 +170,7 @@ impl Seat {
         &self,
         request: impl Into<Command>,
     ) -> Result<A, PulsarError> {
-        self.connection.shared.ask(self.id, wire::encoded(request)).await
+        self.connection.shared.ask(self.id, Packets::of(request)).await
     }
 
     /// Closes it. A broker answers when it has answered for all that it was sent.
@@ -206,7 +206,7 @@ impl Drop for Asked<'_> {
 }
 
 impl Shared {
-    async fn ask<A: TryFrom<Command>>(&self, id: u64, request: Bytes) -> Result<A, PulsarError> {
+    async fn ask<A: TryFrom<Command>>(&self, id: u64, request: Packets) -> Result<A, PulsarError> {
         let (reply, mut answer) = oneshot::channel();
         self.waiting.lock().as_mut().map_err(|ended| ended.clone())?.requests.insert(id, reply);
         let _asked = Asked(self, id);
@@ -243,7 +243,8 @@ impl Shared {
         let mut ready = Vec::new();
         loop {
             self.outbox.recv_into(&mut ready).await.map_err(std::io::Error::other)?;
-            let mut slices: Vec<_> = ready.iter().map(|(bytes, _)| IoSlice::new(bytes)).collect();
+            let mut slices = Vec::new();
+            ready.iter().for_each(|(packets, _)| packets.gather(&mut slices));
             let mut left = &mut slices[..];
             while !left.is_empty() {
                 match to.write_vectored(left).await? {
@@ -354,7 +355,7 @@ impl Shared {
     /// Not to a broker that asks and does not read.
     fn reply(&self, command: impl Into<Command>) {
         if let Ok(room) = self.replies.clone().try_acquire_owned() {
-            self.outbox.push((wire::encoded(command), Some(room)));
+            self.outbox.push((Packets::of(command), Some(room)));
         }
     }
 

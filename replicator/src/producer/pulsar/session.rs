@@ -1,11 +1,12 @@
 //! Drives the machine through one session: a producer at the broker that has the topic, and one task.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::mem;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use georepl_cursor::Position;
 use georepl_storage::{EntryId, LedgerId, Mailbox};
 use tokio::sync::{OwnedMutexGuard, watch};
@@ -17,7 +18,7 @@ use super::error::{PulsarError, Remedy};
 use super::machine::{Entry, Identity, Kind, Machine, Report, Search, Subject, Verdict};
 use super::producer::{Producers, Schemas, probe, require_name};
 use super::read_back;
-use super::wire::{self, Command, PADDING_BYTES};
+use super::wire::{self, Command, PADDING_BYTES, Packets};
 use crate::message::{Frame, FrameError, with_schema_version};
 use crate::producer::{OpenedSession, Opening, Prepared, RemoteSession, SessionEvents};
 use crate::session::Outgoing;
@@ -43,9 +44,11 @@ pub(super) struct Session {
     repair: Option<Seat>,
     /// The remote's version of a schema, by the source's.
     versions: BTreeMap<Bytes, Bytes>,
+    /// What is left of the batch at hand, and the batches behind it.
     waiting: VecDeque<Outgoing<Prepared>>,
+    later: VecDeque<Vec<Outgoing<Prepared>>>,
     /// Sends that wait for room in the connection.
-    staged: BytesMut,
+    staged: Packets,
 }
 
 /// What has to be done before the next entry can be sent.
@@ -97,7 +100,8 @@ impl Session {
             repair: None,
             versions: without_schema.into_iter().collect(),
             waiting: VecDeque::new(),
-            staged: BytesMut::new(),
+            later: VecDeque::new(),
+            staged: Packets::default(),
         };
         // What came late while the last session was closed.
         session.report();
@@ -146,10 +150,7 @@ impl Session {
                 () = connection.send(&mut self.staged), if !self.staged.is_empty() => {}
                 _ = submitted.recv_into(&mut batches), if self.waiting.is_empty() => {}
             }
-            if self.waiting.is_empty() && !batches.is_empty() {
-                self.waiting = batches.remove(0).into();
-                self.waiting.extend(batches.drain(..).flatten());
-            }
+            self.later.extend(batches.drain(..));
             tokio::task::coop::consume_budget().await;
         }
     }
@@ -158,8 +159,11 @@ impl Session {
     fn stage(&mut self) -> Option<Errand> {
         while self.staged.len() < STAGED_BYTES {
             let Some(outgoing) = self.waiting.front() else {
-                self.waiting = VecDeque::new();
-                break;
+                self.waiting = self.later.pop_front().unwrap_or_default().into();
+                if self.waiting.is_empty() && self.later.is_empty() {
+                    break;
+                }
+                continue;
             };
             let (entry, head, send) = match self.prepare(outgoing) {
                 Ok(prepared) => prepared,
@@ -167,12 +171,14 @@ impl Session {
             };
             match self.lane.machine.offer(outgoing.previous, entry) {
                 Verdict::Send(sequence_id) => {
+                    let (head, payload) =
+                        (head.bytes(), mem::take(&mut self.waiting[0].entry.payload));
                     if self.staged.is_empty() {
-                        let each = entry.bytes + SEND_BYTES_MAX;
-                        self.staged.reserve((each * self.waiting.len()).min(STAGED_BYTES + each));
+                        let count = self.waiting.len().min(1 + STAGED_BYTES / entry.bytes);
+                        self.staged =
+                            Packets::for_sends(count, SEND_BYTES_MAX + head.len(), payload.len());
                     }
-                    let message = [&head.bytes()[..], &outgoing.entry.payload];
-                    wire::put(&mut self.staged, wire::Send { sequence_id, ..send }, &message);
+                    self.staged.put(wire::Send { sequence_id, ..send }, head, payload);
                 }
                 Verdict::Answered => {}
                 Verdict::Wait => break,

@@ -9,6 +9,8 @@
 
 mod commands;
 
+use std::io::IoSlice;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message as _;
 
@@ -76,16 +78,75 @@ impl Packet {
 /// # Panics
 /// If they have 4 GiB or more.
 pub fn put(out: &mut BytesMut, command: impl Into<Command>, message: &[&[u8]]) {
-    let command = command.into();
+    put_command(out, command.into(), message.iter().map(|piece| piece.len()).sum());
+    message.iter().for_each(|piece| out.put_slice(piece));
+}
+
+#[inline]
+fn put_command(out: &mut impl BufMut, command: Command, message_bytes: usize) {
     let envelope = Envelope { kind: command.kind(), command: Some(command) };
     let command_bytes = envelope.encoded_len();
-    let bytes = SIZE_BYTES + command_bytes + message.iter().map(|piece| piece.len()).sum::<usize>();
-    out.reserve(SIZE_BYTES + bytes);
-    for size in [bytes, command_bytes] {
+    for size in [SIZE_BYTES + command_bytes + message_bytes, command_bytes] {
         out.put_u32(u32::try_from(size).expect("no broker's limit lets so much through"));
     }
     envelope.encode_raw(out);
-    message.iter().for_each(|piece| out.put_slice(piece));
+}
+
+/// Packets for one vectored write. Long payloads leave from where they are stored.
+#[derive(Default)]
+pub(super) struct Packets {
+    copied: Vec<u8>,
+    /// Each with the place in `copied` before which it belongs.
+    shared: Vec<(usize, Bytes)>,
+    shared_bytes: usize,
+}
+
+impl Packets {
+    pub(super) fn of(command: impl Into<Command>) -> Self {
+        let mut packets = Self::default();
+        put_command(&mut packets.copied, command.into(), 0);
+        packets
+    }
+
+    /// With room for so many sends, each of which has so many bytes before a payload of this size.
+    pub(super) fn for_sends(count: usize, before: usize, payload: usize) -> Self {
+        let (each, shared) =
+            if payload < SHARED_BYTES_MIN { (before + payload, 0) } else { (before, count) };
+        Self {
+            copied: Vec::with_capacity(count * each),
+            shared: Vec::with_capacity(shared),
+            shared_bytes: 0,
+        }
+    }
+
+    pub(super) fn put(&mut self, send: Send, head: &[u8], payload: Bytes) {
+        put_command(&mut self.copied, send.into(), head.len() + payload.len());
+        self.copied.extend_from_slice(head);
+        if payload.len() < SHARED_BYTES_MIN {
+            return self.copied.extend_from_slice(&payload);
+        }
+        self.shared_bytes += payload.len();
+        self.shared.push((self.copied.len(), payload));
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.copied.len() + self.shared_bytes
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Appends its bytes to `pieces`, in order.
+    pub(super) fn gather<'a>(&'a self, pieces: &mut Vec<IoSlice<'a>>) {
+        let mut from = 0;
+        pieces.reserve(2 * self.shared.len() + 1);
+        for (at, payload) in &self.shared {
+            pieces.extend([&self.copied[from..*at], payload].map(IoSlice::new));
+            from = *at;
+        }
+        pieces.extend((from < self.copied.len()).then(|| IoSlice::new(&self.copied[from..])));
+    }
 }
 
 /// A command without a message, as it is sent.
@@ -101,3 +162,5 @@ fn size(bytes: &[u8]) -> Option<(usize, &[u8])> {
 }
 
 const SIZE_BYTES: usize = 4;
+/// For a shorter payload, two more pieces in a write cost more than the copy.
+const SHARED_BYTES_MIN: usize = 512;
