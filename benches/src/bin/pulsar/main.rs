@@ -3,19 +3,21 @@
 mod long_link;
 mod null_broker;
 
-use std::io::{self, BufRead, BufReader, Read};
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::{Shutdown, TcpStream};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use clap::Parser;
 use georepl::Region;
-use georepl::cursor::{ManagedCursor, StartAt};
-use georepl::replicator::message::{Frame, MessageMetadata, compose};
-use georepl::replicator::pulsar::{PulsarConfig, PulsarRemote};
+use georepl::cursor::{ManagedCursor, Position, StartAt};
+use georepl::replicator::message::{Frame, MessageMetadata, Splicer, compose};
+use georepl::replicator::pulsar::{PulsarConfig, PulsarRemote, wire};
 use georepl::replicator::{EmbeddedTopic, EmbeddedTopics, Replicator};
+use georepl::storage::{EntryId, LedgerId};
 use georepl_benches::{
     Failed, Figure, Report, Row, Sample, Unit, at_least_one, composed, cpu_of, cpu_of_threads,
     in_turns, lane_name, machine_limits, measure, payload, payloads, progress, publish,
@@ -30,7 +32,8 @@ use serde_json::Value;
 /// A rate is of messages, from the first acknowledgement to the last. The processor time is that of this process with its
 /// bookies, or of the threads of west's broker: without its bookie, ZooKeeper, collector and compiler. The rows "east" have that of
 /// the receiving JVM while this process sends. The null broker and the long link are in a process of their own. Lag is from
-/// before a message is published until a Java reader in east has it, at 1,000 messages a second.
+/// before a message is published until a Java reader in east has it, at 1,000 messages a second. RAW makes one checksum of a
+/// backlog of ready packets and writes it to the null broker.
 #[derive(Debug, Parser)]
 #[command(
     after_help = "Example:\n  cargo run --release -p georepl-benches --features interop --bin pulsar -- --rounds 1\n\nIt needs a JDK 17 and Maven, unless --null-only is given."
@@ -66,6 +69,10 @@ const CASES: [Case; 4] = [
     Case { bytes: 100, batch: 100, entries: 10_000 },
 ];
 
+/// Bytes and entries of the backlogs for the null broker. The third is about a batch of 100 times 100 bytes.
+const NULL_CASES: [(usize, u64); 4] =
+    [(100, 500_000), (1 << 10, 500_000), (11 << 10, 40_000), (64 << 10, 8_000)];
+
 #[tokio::main]
 async fn main() -> Result<(), Failed> {
     let Arguments { rounds, null_only, json, serve } = Arguments::parse();
@@ -79,12 +86,19 @@ async fn main() -> Result<(), Failed> {
     let mut report =
         Report { bench: "pulsar", rounds, limits, rows: Vec::new(), figures: Vec::new() };
     let (_null, url) = start_server(NULL)?;
-    for bytes in [100, 1 << 10] {
-        let (frames, mut samples) = (composed(&payloads(bytes)), Vec::new());
-        for _ in 0..rounds {
-            samples.push(Source::new(&url, lane_name(0)).await?.drain(&frames, 500_000).await?);
+    for (bytes, entries) in NULL_CASES {
+        let (frames, mut ours, mut raw) = (composed(&payloads(bytes)), Vec::new(), Vec::new());
+        for round in 0..rounds {
+            let drain =
+                async { Source::new(&url, lane_name(0)).await?.drain(&frames, entries).await };
+            let (own, bare) =
+                in_turns(round, Box::pin(drain), raw_drain(&url, &frames[0], entries)).await;
+            ours.push(own?);
+            raw.push(bare?);
         }
-        report.rows.push(Row::new(format!("{}, null broker", payload(bytes)), &samples, &[], &[]));
+        let what = format!("{}, null broker", payload(bytes));
+        report.rows.push(Row::new(what.clone(), &ours, &raw, &[]));
+        report.rows.push(Row::new(format!("{what}, RAW"), &raw, &[], &[]));
     }
     if !null_only {
         Clusters::up().measure(&mut report).await?;
@@ -99,6 +113,29 @@ fn start_server(to: &str) -> Result<(Child, String), Failed> {
         command.args(["--serve", to]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
     let url = BufReader::new(child.stdout.take().ok_or("it is piped")?).lines().next();
     Ok((child, url.ok_or("the server has ended")??))
+}
+
+/// What the bytes alone cost: a backlog of ready packets is checksummed once and written, and the answers are thrown away.
+async fn raw_drain(url: &str, frame: &Bytes, entries: u64) -> Result<Sample, Failed> {
+    let position = Position::new(LedgerId(1), EntryId(entries));
+    let sent = Splicer::new("west").splice(&Frame::parse(frame.clone())?.facts()?, position);
+    let mut packet = BytesMut::new();
+    wire::put(&mut packet, wire::Send::default(), &[&sent.head, &sent.payload]);
+    let backlog = packet.repeat(usize::try_from(entries)?);
+    let mut to = TcpStream::connect(url.trim_start_matches("pulsar://"))?;
+    let mut from = BufReader::with_capacity(RAW_BYTES, to.try_clone()?);
+    let work = async {
+        let answers = tokio::task::spawn_blocking(move || io::copy(&mut from, &mut io::sink()));
+        for bytes in backlog.chunks(RAW_BYTES) {
+            std::hint::black_box(crc32c::crc32c(bytes));
+            to.write_all(bytes)?;
+        }
+        to.shutdown(Shutdown::Write)?;
+        answers.await?
+    };
+    let (answered, sample) = measure(entries, work).await;
+    assert!(answered? > entries, "the broker has answered");
+    Ok(sample)
 }
 
 /// A topic in memory, and its replicator.
@@ -307,5 +344,6 @@ async fn publish_the_time(topic: EmbeddedTopic) -> Result<(), Failed> {
 /// Those that read, send and acknowledge.
 const BROKER_THREADS: [&str; 5] =
     ["pulsar-io", "pulsar-client", "broker-", "BookKeeperClien", "bookkeeper-ml"];
+const RAW_BYTES: usize = 256 << 10;
 const NULL: &str = "null";
 const DRAIN_MAX: Duration = Duration::from_secs(120);
