@@ -188,7 +188,8 @@ impl BookieTransport for MemoryBookies {
             let mut found = found.lock();
             let mut responses = std::mem::take(&mut found.spare);
             responses.reserve(batch.len());
-            for request in batch.drain(..) {
+            let served = found.serve_plain_reads(batch, &mut responses);
+            for request in batch.drain(..).skip(served) {
                 if let Some(response) = found.serve(request, sink, &mut outgoing) {
                     responses.push(response);
                 }
@@ -231,6 +232,21 @@ impl Bookie {
             lac_waits: LacWaits::default(),
             spare: Vec::new(),
         }
+    }
+
+    /// Answers the reads that `batch` begins with, as long as they are of one ledger, fence nothing and find their entry: no
+    /// rule has anything to decide about these. Returns how many they are.
+    fn serve_plain_reads(&self, batch: &[Request], responses: &mut Vec<Response>) -> usize {
+        let Some(first) = batch.first().filter(|_| self.reach == Reach::Up) else { return 0 };
+        let Some(Ledger { entries, .. }) = self.ledgers.get(&first.ledger) else { return 0 };
+        for (served, request) in batch.iter().enumerate() {
+            let RequestBody::Read { entry, fence: None } = request.body else { return served };
+            let Some(entry) = entries.get(entry).filter(|_| request.ledger == first.ledger) else {
+                return served;
+            };
+            responses.push(self.response(request.id, Ok(ResponseBody::Entry(entry.clone()))));
+        }
+        batch.len()
     }
 
     /// Carries out a request. Without a response it waits for the LAC.

@@ -295,6 +295,21 @@ async fn entries_of_a_run_are_read_from_one_bookie_and_from_the_next_if_that_fai
 }
 
 #[tokio::test(start_paused = true)]
+async fn long_read_goes_in_runs_and_to_all_bookies() {
+    let cluster = Cluster::new();
+    let (_writer, reader) = cluster.written_and_read(1).await;
+    let patience = Patience { speculative_delay: Duration::MAX, request_timeout: Duration::MAX };
+    let entries = (EntryId(0), EntryId(119));
+    let range = Range::new(reader.id(), Digester::Crc32c, entries, reader.metadata(), patience);
+    let batches = range.in_runs_of(1).requests(crate::Time::ZERO);
+    for (member, bookie) in (0..).zip(reader.metadata().last_ensemble().1) {
+        let share = (0..120).filter(|id| id / 10 % 3 == member);
+        let reads = share.map(|id| RequestBody::Read { entry: EntryId(id), fence: None });
+        assert!(batches[bookie].iter().map(|request| request.body.clone()).eq(reads));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_replica_that_was_overtaken_still_counts() {
     let cluster = Cluster::new();
     let (_writer, reader) = cluster.written_and_read(4).await;
