@@ -2,6 +2,7 @@
 
 #[cfg(feature = "io")]
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::entry::{Digester, Entry, MasterKey};
 use crate::id::{BookieId, EntryId, Instance, LedgerId};
@@ -186,6 +187,10 @@ pub enum BookieError {
     #[error("cannot be reached")]
     Unreachable,
 }
+
+/// How long what an overloaded bookie refused is held back. Long enough to let its queue drain, and short beside the
+/// request timeout, within which it must have answered.
+pub(crate) const HELD_BACK_FOR: Duration = Duration::from_millis(20);
 
 /// What a refusal says about the entry that was asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -123,6 +123,15 @@ fn recovery_of_two_entries_cuts_nothing_acknowledged() {
     check(Bounds { entries: 2, ..RECOVERY }, RECOVERED | mark::PENDING_IN_RECOVERY);
 }
 
+/// The second entry is asked of one member first.
+#[test]
+fn recovery_that_reads_ahead_cuts_nothing_among_lost_late_and_wiped() {
+    let ahead = Bounds { entries: 2, bookies: 3, ..RECOVERY };
+    check(Bounds { losses: 1, ..ahead }, RECOVERED);
+    check(Bounds { delays: 1, ..ahead }, RECOVERED);
+    check(Bounds { down: 1, wipes: 1, ..ahead }, RECOVERED);
+}
+
 #[test]
 fn recovery_of_two_entries_takes_what_lies_before_a_change_for_confirmed() {
     check(Bounds { entries: 2, dead: 1, ..RECOVERY }, RECOVERED | mark::CHANGED);

@@ -26,6 +26,9 @@ use crate::replica::{Answers, ReplicaError, verified};
 use crate::time::Time;
 use crate::transport::{BookieError, Evidence, RequestBody, Response};
 
+/// One member is waited for alone for this share of the request timeout, 100 ms by default: a slow one must not set the pace.
+const ALONE_SHARE: u32 = 50;
+
 /// What is known of the existence of an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Existence {
@@ -37,7 +40,7 @@ pub(super) enum Existence {
     Lost,
     /// Nobody is left to answer, and it may exist or not because of these.
     Doubtful(Answers),
-    /// The one member that was asked gave no good copy. Nothing follows from that but to ask the others.
+    /// The one member that was asked gave no good copy soon. Nothing follows from that but to ask the others.
     NotAt(Slot),
     /// Somebody may still answer.
     Undecided,
@@ -57,6 +60,8 @@ pub(super) struct EntryRead {
     entry: EntryId,
     fence: Option<MasterKey>,
     whom: Whom,
+    /// Until when one member is waited for alone.
+    alone_until: Option<Time>,
     /// By place in the write set.
     replies: Vec<Reply>,
     found: Option<Entry>,
@@ -83,21 +88,45 @@ impl EntryRead {
         fence: Option<MasterKey>,
     ) -> Self {
         let replies = vec![Reply::Unasked; record.sizes().write()];
-        Self { question, entry, fence, whom: Whom::All, replies, found: None, deadline: Time::ZERO }
+        Self {
+            question,
+            entry,
+            fence,
+            whom: Whom::All,
+            alone_until: None,
+            replies,
+            found: None,
+            deadline: Time::ZERO,
+        }
     }
 
     /// Asks those of them who were not asked before, by the ensemble that `record` names for the entry.
     pub(super) fn ask(&mut self, turn: &mut Turn<'_>, record: &LedgerMetadata, whom: Whom) {
-        let Self { question, entry, fence, .. } = *self;
         self.whom = whom;
-        for (slot, reply) in record.sizes().write_set(entry).zip(&mut self.replies) {
-            if *reply == Reply::Unasked && [Whom::All, Whom::Only(slot)].contains(&whom) {
-                let bookie = &record.ensemble_of(entry)[slot.index()];
-                self.deadline =
-                    turn.send(bookie, question, slot, RequestBody::Read { entry, fence });
-                *reply = Reply::Awaited;
+        self.alone_until =
+            (whom != Whom::All).then(|| turn.now + turn.request_timeout / ALONE_SHARE);
+        for (place, slot) in record.sizes().write_set(self.entry).enumerate() {
+            if self.replies[place] == Reply::Unasked
+                && [Whom::All, Whom::Only(slot)].contains(&whom)
+            {
+                self.deadline = self.send(turn, record, slot);
+                self.replies[place] = Reply::Awaited;
             }
         }
+    }
+
+    /// Asks a member again that is still waited for.
+    pub(super) fn repeat(&self, turn: &mut Turn<'_>, record: &LedgerMetadata, slot: Slot) {
+        let mut said = record.sizes().write_set(self.entry).zip(&self.replies);
+        if self.found.is_none() && said.any(|said| said == (slot, &Reply::Awaited)) {
+            self.send(turn, record, slot);
+        }
+    }
+
+    fn send(&self, turn: &mut Turn<'_>, record: &LedgerMetadata, slot: Slot) -> Time {
+        let Self { question, entry, fence, .. } = *self;
+        let bookie = &record.ensemble_of(entry)[slot.index()];
+        turn.send(bookie, question, slot, RequestBody::Read { entry, fence })
     }
 
     /// Whether this member alone was asked, and has given no good copy so far.
@@ -148,6 +177,7 @@ impl EntryRead {
 
     /// Members that have not answered by their deadline are no longer waited for.
     pub(super) fn on_time(&mut self, now: Time) {
+        self.alone_until.take_if(|until| *until <= now);
         if self.deadline <= now {
             for reply in &mut self.replies {
                 if let Reply::Awaited = reply {
@@ -162,11 +192,14 @@ impl EntryRead {
         if let Some(found) = &self.found {
             return Existence::Found(found.clone());
         }
-        if self.replies.contains(&Reply::Awaited) {
-            return Existence::Undecided;
-        }
-        if let Whom::Only(slot) = self.whom {
+        let is_awaited = self.replies.contains(&Reply::Awaited);
+        if let Whom::Only(slot) = self.whom
+            && (!is_awaited || self.alone_until.is_none())
+        {
             return Existence::NotAt(slot);
+        }
+        if is_awaited {
+            return Existence::Undecided;
         }
         let members = record.ensemble_of(self.entry);
         let write_set = record.sizes().write_set(self.entry).map(|slot| &members[slot.index()]);
@@ -195,10 +228,11 @@ impl EntryRead {
     /// When somebody's answer is overdue; none if nobody is waited for.
     pub(super) fn wake_at(&self) -> Option<Time> {
         let waits = self.found.is_none() && self.replies.contains(&Reply::Awaited);
-        waits.then_some(self.deadline)
+        waits.then(|| self.alone_until.unwrap_or(self.deadline))
     }
 
     pub(super) fn renumber(&mut self, now: Time) {
+        self.alone_until = self.alone_until.map(|at| Time::ZERO + at.saturating_since(now));
         self.deadline = Time::ZERO + self.deadline.saturating_since(now);
     }
 }

@@ -73,6 +73,12 @@ impl Fencing {
         Ok(())
     }
 
+    pub(super) fn repeat(&self, turn: &mut Turn<'_>, record: &LedgerMetadata, slot: Slot) {
+        if slot.index() < record.sizes().ensemble() && !self.answers.is_settled(slot) {
+            fence(turn, record, slot);
+        }
+    }
+
     pub(super) fn on_time(&mut self, record: &LedgerMetadata, now: Time) {
         if self.deadline <= now {
             for slot in record.sizes().slots() {

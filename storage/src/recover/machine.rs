@@ -25,12 +25,14 @@
 //! Obligations of the driver: answer every `Record` once; submit every `Submit`; feed all responses, however late; call
 //! `handle` with `Wake` at `wake_at`; on `Closed` and `Failed` stop.
 
+mod scanning;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::existence::{EntryRead, Existence, Fenced, Whom};
+use super::existence::{EntryRead, Existence, Whom};
 use super::fencing::Fencing;
 use super::request::{Outbox, Question, Turn, question_and_slot};
 use super::write_back::WriteBack;
@@ -44,7 +46,7 @@ use crate::metadata::{
 use crate::quorum::{Coverage, LacQuorum, Slot, SlotSet};
 use crate::registry::RegisteredBookie;
 use crate::time::Time;
-use crate::transport::{Request, Response};
+use crate::transport::{BookieError, HELD_BACK_FOR, Request, Response};
 
 /// How often the store may be asked again, after no answer or a conflict, before the caller is.
 const RECORD_ATTEMPTS_MAX: u8 = 16;
@@ -59,12 +61,6 @@ const PAUSE_ABSENT: Duration = Duration::from_millis(250);
 /// How often the last confirmed entry, or one shortly before it, is looked for, each time by the newest record, before
 /// its length is given up.
 const LENGTH_ATTEMPTS_MAX: u8 = 3;
-
-/// Bytes of entries that may be looked for or written back at once, as far as the ledger's length so far tells.
-const BYTES_IN_FLIGHT_MAX: u64 = 160 << 20;
-
-/// How large entries are taken to be until one of the ledger's tells: as large as bookies take them by default.
-const ENTRY_BYTES_ASSUMED: u64 = 5 << 20;
 
 /// What a recovery is made of.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -132,6 +128,8 @@ pub struct Machine {
     question: Option<RecordRequest>,
     /// When to read the record again; none while that is not put off.
     read_at: Option<Time>,
+    /// What overloaded bookies have refused, and when they are asked again. It stays as overdue as it was.
+    held_back: Option<(Time, Vec<(Question, Slot)>)>,
     outbox: Outbox,
     last_word: Option<Result<Recovered, Error>>,
 }
@@ -171,7 +169,7 @@ struct Scanning {
     reads: VecDeque<EntryRead>,
     /// The entry to look for next; none once the end is known.
     next: Option<EntryId>,
-    /// The members that were asked alone for an entry, and gave no good copy.
+    /// The members that were asked alone for an entry, and gave no good copy soon.
     lacking: SlotSet,
     writing: WriteBack,
 }
@@ -222,6 +220,7 @@ impl Machine {
             absence: Absence::NotSaid,
             question: Some(RecordRequest::Read),
             read_at: None,
+            held_back: None,
             outbox: Outbox::new(),
             last_word: None,
         }
@@ -276,7 +275,11 @@ impl Machine {
             Phase::Measuring(Measuring { reading: Some((_, read)), .. }) => read.wake_at(),
             Phase::Marking(_) | Phase::Measuring(_) | Phase::Closing(_) | Phase::Ended => None,
         };
-        of_bookies.into_iter().chain(self.read_at).min()
+        of_bookies
+            .into_iter()
+            .chain(self.read_at)
+            .chain(self.held_back.as_ref().map(|(at, _)| *at))
+            .min()
     }
 
     /// How far it has come.
@@ -288,6 +291,7 @@ impl Machine {
     /// Shifts all times so that `now` becomes zero: situations that differ by the time of day alone become equal.
     pub fn renumber(&mut self, now: Time) {
         self.read_at = self.read_at.map(|at| Time::ZERO + at.saturating_since(now));
+        self.held_back.iter_mut().for_each(|(at, _)| *at = Time::ZERO + at.saturating_since(now));
         match &mut self.phase {
             Phase::Fencing(_, fencing) => fencing.renumber(now),
             Phase::Scanning(Scanning { fencing, reads, writing, .. }) => {
@@ -417,6 +421,10 @@ impl Machine {
 
     fn on_response(&mut self, now: Time, response: Response) {
         let (question, slot) = question_and_slot(response.id);
+        if response.result == Err(BookieError::TooManyRequests) && self.phase != Phase::Ended {
+            let (_, held) = self.held_back.get_or_insert_with(|| (now + HELD_BACK_FOR, Vec::new()));
+            return held.push((question, slot));
+        }
         self.with_turn(now, |phase, turn| match phase {
             Phase::Fencing(frozen, fencing) => match question {
                 Question::Fence => fencing.on_response(turn, &frozen.record, slot, response),
@@ -449,6 +457,29 @@ impl Machine {
                 }
                 Phase::Measuring(Measuring { reading: Some((_, read)), .. }) => read.on_time(now),
                 Phase::Marking(_) | Phase::Measuring(_) | Phase::Closing(_) | Phase::Ended => {}
+            }
+            Ok(())
+        });
+        if let Some((_, held)) = self.held_back.take_if(|(at, _)| *at <= now) {
+            held.into_iter().for_each(|(question, slot)| self.repeat(now, question, slot));
+        }
+    }
+
+    /// Sends a request again, if its answer is still waited for.
+    fn repeat(&mut self, now: Time, question: Question, slot: Slot) {
+        self.with_turn(now, |phase, turn| {
+            match (phase, question) {
+                (Phase::Fencing(frozen, fencing), Question::Fence) => {
+                    fencing.repeat(turn, &frozen.record, slot)
+                }
+                (Phase::Scanning(scanning), _) => scanning.repeat(turn, question, slot),
+                (
+                    Phase::Measuring(Measuring { reading: Some((found, read)), .. }),
+                    Question::Length(_),
+                ) => {
+                    read.repeat(turn, &found.record, slot);
+                }
+                _ => {}
             }
             Ok(())
         });
@@ -608,7 +639,7 @@ impl Machine {
     fn end(&mut self, outcome: Result<Recovered, Error>) {
         if !matches!(self.phase, Phase::Ended) {
             self.phase = Phase::Ended;
-            (self.question, self.read_at) = (None, None);
+            (self.question, self.read_at, self.held_back) = (None, None, None);
             self.last_word = Some(outcome);
         }
     }
@@ -632,121 +663,6 @@ impl Machine {
             self.fail(error);
         }
     }
-}
-
-impl Scanning {
-    fn on_response(
-        &mut self,
-        turn: &mut Turn<'_>,
-        (question, slot): (Question, Slot),
-        response: Response,
-    ) {
-        let record = &self.frozen.record;
-        match question {
-            Question::Fence => {
-                // Coverage was reached without it. It only shows who is fenced; a refused key is that bookie's error.
-                let _ = self.fencing.on_response(turn, record, slot, response);
-            }
-            Question::Exists(entry) => {
-                if let Some(read) = at(&mut self.reads, entry)
-                    && read.on_response(turn, record, slot, response) == Fenced::Yes
-                {
-                    self.fencing.insert_fenced(slot);
-                }
-            }
-            Question::WriteBack(entry) => {
-                self.writing.on_response(turn, record, (entry, slot), &response);
-            }
-            Question::Length(_) => {}
-        }
-    }
-
-    fn advance(&mut self, turn: &mut Turn<'_>, entries_max: usize) -> Result<(), Error> {
-        self.writing.settle(turn)?;
-        self.decide(turn, entries_max)?;
-        self.writing.settle(turn)
-    }
-
-    /// Decides in order what can be decided, and looks for more entries while there is room.
-    fn decide(&mut self, turn: &mut Turn<'_>, entries_max: usize) -> Result<(), Error> {
-        let (ledger, record) = (turn.ledger, &self.frozen.record);
-        loop {
-            while let Some(entry) = self.next
-                && self.reads.len() + self.writing.pending() < self.room(entries_max)
-            {
-                let (question, fence) = (Question::Exists(entry), Some(turn.key));
-                let mut read = EntryRead::new(record, question, entry, fence);
-                read.ask(turn, record, self.likely_holder(entry));
-                self.reads.push_back(read);
-                self.next = Some(entry.next());
-            }
-            let Some(oldest) = self.reads.front() else {
-                return Ok(());
-            };
-            match oldest.existence(record) {
-                Existence::Found(entry) => {
-                    self.reads.pop_front();
-                    self.writing.write(turn, entry);
-                }
-                Existence::Lost => {
-                    if self.writing.pending() > 0 {
-                        // It is confirmed in its order.
-                        return Ok(());
-                    }
-                    self.writing.pass_over(oldest.entry());
-                    self.reads.pop_front();
-                }
-                Existence::Absent => {
-                    self.reads.clear();
-                    self.next = None;
-                }
-                Existence::Doubtful(answers) => {
-                    return Err(Error::Doubt { ledger, entry: oldest.entry(), answers });
-                }
-                Existence::NotAt(slot) => {
-                    // Who lacks one entry as a rule lacks those behind it, and each would cost a round trip or a timeout.
-                    self.lacking.insert(slot);
-                    for read in self.reads.iter_mut().filter(|read| read.depends_on(slot)) {
-                        read.ask(turn, record, Whom::All);
-                    }
-                }
-                Existence::Undecided => return Ok(()),
-            }
-        }
-    }
-
-    /// One copy is enough, so what is read ahead is asked of one member, which has answered and has lacked nothing so far.
-    fn likely_holder(&self, entry: EntryId) -> Whom {
-        let mut write_set = self.frozen.record.sizes().write_set(entry);
-        let holder =
-            write_set.find(|slot| self.fencing.is_fenced(*slot) && !self.lacking.contains(*slot));
-        holder.filter(|_| !self.reads.is_empty()).map_or(Whom::All, Whom::Only)
-    }
-
-    /// How many entries may be under way.
-    fn room(&self, entries_max: usize) -> usize {
-        let entry_bytes = self.writing.entry_bytes_on_average().unwrap_or(ENTRY_BYTES_ASSUMED);
-        let by_bytes = BYTES_IN_FLIGHT_MAX / entry_bytes.max(1);
-        entries_max.min(usize::try_from(by_bytes).unwrap_or(usize::MAX)).max(1)
-    }
-
-    fn has_ended(&self) -> bool {
-        self.next.is_none() && self.writing.pending() == 0
-    }
-
-    fn progress(&self) -> Progress {
-        Progress {
-            last_entry: self.writing.confirmed(),
-            entries_written_back: self.writing.entries(),
-            entries_lost: self.writing.entries_lost(),
-        }
-    }
-}
-
-/// The one that looks for this entry, of some that follow each other.
-fn at(reads: &mut VecDeque<EntryRead>, entry: EntryId) -> Option<&mut EntryRead> {
-    let first = reads.front()?.entry().get();
-    reads.get_mut(usize::try_from(entry.get().checked_sub(first)?).ok()?)
 }
 
 #[cfg(test)]

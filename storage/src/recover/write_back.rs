@@ -121,6 +121,14 @@ impl WriteBack {
         }
     }
 
+    /// Sends a copy again that is still waited for.
+    pub(super) fn repeat(&mut self, turn: &mut Turn<'_>, entry: EntryId, slot: Slot) {
+        if let Some(CopyState::Sent { .. }) = self.copy_mut(entry, slot) {
+            let index = entry.get() - EntryId::following(self.confirmed()).get();
+            self.send(turn, slot, &self.pending[index as usize].entry);
+        }
+    }
+
     /// Bookies that are overdue have failed.
     pub(super) fn on_time(&mut self, turn: &mut Turn<'_>, record: &LedgerMetadata) {
         let mut late = BTreeSet::new();

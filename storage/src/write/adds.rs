@@ -11,7 +11,6 @@
 //! "sent", and needs no memory per entry.
 
 use std::collections::VecDeque;
-use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -21,13 +20,9 @@ use crate::metadata::{LedgerEnd, LedgerMetadata};
 use crate::quorum::{AckSet, Coverage, QuorumSizes, Slot, SlotSet};
 use crate::shortfall::Shortfall;
 use crate::time::Time;
-use crate::transport::{AddKind, Request, RequestBody, RequestId, Response};
+use crate::transport::{AddKind, HELD_BACK_FOR, Request, RequestBody, RequestId, Response};
 
 use super::{Failure, Limits};
-
-/// How long what an overloaded bookie refused is held back. Long enough to let its queue drain, and short beside the
-/// request timeout, within which it must have taken the entry.
-const HELD_BACK_FOR: Duration = Duration::from_millis(20);
 
 /// The entries under way and the members that hold them.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -108,7 +108,7 @@ fn absence_takes_so_many_negatives_that_no_ack_quorum_is_left() {
                 let record = open(write, ack, &[(0, &names[..write].join(" "))]);
                 let mut recovery = Recovery::fenced(&record, &[], None);
                 for (at, bookie) in names[..write].iter().enumerate() {
-                    let unknown = Err(BookieError::TooManyRequests);
+                    let unknown = Err(BookieError::Io);
                     let answer = if at < negatives { NO_ENTRY } else { unknown };
                     recovery.answer(bookie, exists(0), answer);
                 }
@@ -198,8 +198,9 @@ fn an_answer_that_comes_after_its_time_still_counts_while_the_entry_is_undecided
     recovery.answer("b1", exists(0), found(0));
     recovery.answer("b1", write_back(0), ADDED);
     recovery.answer("b2", write_back(0), ADDED);
-    recovery.wake();
-    assert_eq!(recovery.now, at(5), "b2 is overdue with entry 1, and the others are asked");
+    recovery.now = at(5);
+    recovery.handle(Input::Wake);
+    assert_eq!(recovery.asked_for(exists(1)), ["b1", "b2", "b3"], "b2 is overdue");
     recovery.answer("b1", exists(1), Err(BookieError::Io));
     recovery.answer("b2", exists(1), found(1));
     assert!(recovery.is_sent("b3", write_back(1)));
@@ -307,13 +308,13 @@ fn recoveries_that_differ_by_the_time_of_day_alone_are_equal_after_renumbering()
 /// Entries may be as large as a bookie takes them, until the first of a ledger shows how large its own are.
 #[test]
 fn entries_under_way_are_as_many_as_fit_into_memory_by_the_length_of_those_before_them() {
-    for (length, under_way) in [(10, 128), (20 << 20, 8), (1 << 40, 1)] {
+    for (length, under_way) in [(10, 128), (2 << 20, 20), (1 << 40, 1)] {
         let mut recovery = Recovery::ahead(128, &three(), &[]);
         recovery.answer_all(Question::Fence, &lac(None));
         let looked_for = |recovery: &Recovery| {
             (0..256).filter(|id| !recovery.asked_for(exists(*id)).is_empty()).count()
         };
-        assert_eq!(looked_for(&recovery), 32, "of 5 MiB each");
+        assert_eq!(looked_for(&recovery), 8, "of 5 MiB each");
         let digester = Digester::Crc32c;
         let first = Entry::seal(&digester, LEDGER, EntryId(0), None, length, Bytes::new());
         recovery.answer("b1", exists(0), Ok(ResponseBody::Entry(first)));
@@ -321,7 +322,7 @@ fn entries_under_way_are_as_many_as_fit_into_memory_by_the_length_of_those_befor
         // Nobody needs their answers any more.
         recovery.sent.retain(|(_, request)| question_and_slot(request.id).0 != exists(0));
         // Those that are looked for already are not taken back.
-        assert_eq!(looked_for(&recovery), under_way.max(31));
+        assert_eq!(looked_for(&recovery), under_way.max(7));
     }
 }
 
@@ -331,11 +332,15 @@ fn long_tail(second: fn(u64) -> Option<Answer>) -> (usize, usize, Time) {
     while recovery.asked.is_none() {
         if recovery.sent.is_empty() {
             recovery.wake();
+            continue;
         }
         let answer = |(bookie, request): (BookieId, Request)| {
             reads += usize::from(matches!(request.body, RequestBody::Read { fence: Some(_), .. }));
             let result = match question_and_slot(request.id).0 {
                 Question::Fence => lac(None),
+                Question::Exists(EntryId(id @ 300..)) if bookie.as_str() == "b2" => {
+                    second(id).and(Some(NO_ENTRY))?
+                }
                 Question::Exists(EntryId(300..)) => NO_ENTRY,
                 Question::Exists(EntryId(id)) if bookie.as_str() == "b2" => second(id)?,
                 Question::Exists(EntryId(id)) => found(id),
@@ -365,7 +370,9 @@ fn long_tail_is_read_once_and_a_member_that_lacks_it_holds_it_up_once() {
     for second in lacking {
         let (reads, longer, ended) = long_tail(second);
         assert!(reads < 450 && longer <= rounds + 4, "{reads} reads in {longer} round trips");
-        assert_eq!(ended, at(if second(0).is_none() { 5 } else { 0 }));
+        // Only at the end is a silent member waited for until it is overdue.
+        let waited = Duration::from_millis(if second(0).is_none() { 5_100 } else { 0 });
+        assert_eq!(ended, at(0) + waited);
     }
 }
 
@@ -379,4 +386,43 @@ fn denial_of_the_one_member_that_was_asked_ends_no_ledger() {
     recovery.answer("b1", exists(0), found(0));
     recovery.answer("b2", exists(1), found(1));
     assert_eq!(recovery.asked_for(write_back(1)), ["b1", "b2"]);
+}
+
+#[test]
+fn overloaded_bookies_are_asked_again_and_not_replaced() {
+    let overloaded = |mut recovery: Recovery, steps: &[(Question, Answer)]| {
+        for (question, answer) in steps {
+            for _ in 0..3 {
+                recovery.answer_all(*question, &Err(BookieError::TooManyRequests));
+                assert!(recovery.asked_for(*question).is_empty(), "not at once");
+                recovery.wake();
+                assert_eq!(recovery.asked_for(*question), ["b1", "b2", "b3"], "{question:?}");
+            }
+            recovery.answer_all(*question, answer);
+        }
+        assert_eq!(recovery.written().ensembles(), three().ensembles());
+        assert_eq!(recovery.closed(), LedgerEnd { last_entry: Some(EntryId(0)), length: 10 });
+    };
+    let steps = [
+        (Question::Fence, lac(None)),
+        (exists(0), found(0)),
+        (write_back(0), ADDED),
+        (exists(1), NO_ENTRY),
+    ];
+    overloaded(Recovery::of(&three(), &[registered("b4", 1)]), &steps);
+
+    let mut measuring = Recovery::fenced(&three(), &[], Some(0));
+    measuring.answer_all(exists(1), &NO_ENTRY);
+    measuring.find(&three().in_recovery().expect("open"), VERSION);
+    overloaded(measuring, &[(length_of(0), found(0))]);
+}
+
+#[test]
+fn bookies_that_stay_overloaded_are_overdue_and_deny_nothing() {
+    let mut recovery = Recovery::fenced(&three(), &[], None);
+    while recovery.outcome.is_none() && recovery.now < at(6) {
+        recovery.answer_all(exists(0), &Err(BookieError::TooManyRequests));
+        recovery.wake();
+    }
+    assert!(matches!(recovery.error(), Error::Doubt { .. }) && recovery.now == at(5));
 }
