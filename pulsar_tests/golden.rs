@@ -72,6 +72,20 @@ async fn replicate(west: &West, broker: &Broker, entries: &[Bytes]) -> Vec<Bytes
 }
 
 #[test]
+fn recorded_receipts_of_stored_messages_take_the_short_way() {
+    let mut taken = 0;
+    for (bytes, command, _) in frames() {
+        let stored = wire::SendReceipt::try_from(command).ok().filter(|receipt| {
+            receipt.message_id.is_some_and(wire::MessageId::is_entry)
+                && receipt.highest_sequence_id() < wire::SendReceipt::OF_MARKER
+        });
+        taken += usize::from(stored.is_some());
+        assert_eq!(wire::SendReceipt::leading(&bytes).map(|(receipt, _)| receipt), stored);
+    }
+    assert!(taken > 0);
+}
+
+#[test]
 fn every_recorded_frame_decodes_and_encodes_back() {
     let frames = frames();
     assert_eq!(frames.len(), 642);

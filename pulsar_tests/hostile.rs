@@ -178,6 +178,9 @@ fn arbitrary_frames_decode_alike_however_they_are_cut_and_encode_to_the_same() {
             TestRunner::new_with_rng(config, seeds.new_rng()).run(&streams, |(frames, piece)| {
                 let whole = decoded(&frames.concat(), usize::MAX);
                 prop_assert_eq!(&decoded(&frames.concat(), piece), &whole);
+                if let Some((receipt, _)) = SendReceipt::leading(&frames.concat()) {
+                    prop_assert_eq!(&whole.0[0].command, &Some(receipt.into()));
+                }
                 for packet in whole.0 {
                     let (Some(command), mut again) = (packet.command.clone(), BytesMut::new())
                     else {

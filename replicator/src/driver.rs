@@ -444,6 +444,7 @@ impl Task {
     }
 
     /// What cannot be understood is neither published nor passed over; it is named.
+    #[inline(always)]
     fn deliver(&self, entry: Entry) -> Delivered<Prepared> {
         let Entry { position, payload, .. } = entry;
         let bytes = payload.len() as u64;
@@ -453,6 +454,7 @@ impl Task {
         Delivered { position, bytes, content }
     }
 
+    #[inline(always)]
     fn content(
         &self,
         position: Position,

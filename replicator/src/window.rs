@@ -95,6 +95,7 @@ impl<E> Window<E> {
     }
 
     /// Adds the entry that follows; one that is settled already is not sent.
+    #[inline(always)]
     pub fn push(&mut self, entry: Delivered<E>, settled: Option<Settled>) {
         let Delivered { position, bytes, content } = entry;
         if let Some(last) = self.slots.back() {
@@ -141,6 +142,7 @@ impl<E> Window<E> {
     }
 
     /// Takes what [`Window::next_ready`] named, to be sent.
+    #[inline(always)]
     pub fn send_next(&mut self) -> E {
         let slot = &mut self.slots[self.next];
         let Status::Ready(entry) = std::mem::replace(&mut slot.status, Status::Sent) else {
@@ -185,6 +187,7 @@ impl<E> Window<E> {
     }
 
     /// Takes the first entry if it is settled.
+    #[inline(always)]
     pub fn pop_settled(&mut self) -> Option<(Position, u64, Settled)> {
         let Status::Settled(how) = self.slots.front()?.status else {
             return None;
@@ -267,10 +270,10 @@ impl<E> Window<E> {
         self.first_unsent().is_some()
     }
 
-    /// Where the entry is. As a rule the window lies in one ledger and has all its entries, so that the place is known.
+    /// Where the entry is. As a rule answers come in order, so that it is the first of the unanswered ones before `next`.
+    #[inline]
     fn find(&self, position: Position) -> Option<usize> {
-        let first = self.slots.front()?.position.entry;
-        let likely = position.entry.get().wrapping_sub(first.get()) as usize;
+        let likely = self.next.saturating_sub(self.unanswered);
         match self.slots.get(likely) {
             Some(slot) if slot.position == position => Some(likely),
             _ => self.slots.binary_search_by_key(&position, |slot| slot.position).ok(),

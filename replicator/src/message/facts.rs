@@ -1,6 +1,6 @@
 //! A look at the metadata's fields without decoding them into a record.
 
-use super::frame::{Frame, FrameError, undecodable};
+use super::frame::{Frame, FrameError, checksum_and_metadata, undecodable};
 use super::metadata::SOURCE_POSITION_PROPERTY;
 
 /// What filtering, publishing and counting need of a frame's metadata. Made without allocation.
@@ -9,12 +9,57 @@ pub struct Facts<'a> {
     frame: &'a Frame,
     replicated_from: Option<&'a str>,
     has_replicate_to: bool,
-    messages: u32,
     in_transaction: bool,
-    marker: Option<Marker>,
     has_properties: bool,
-    is_chunk: bool,
-    schema_version: &'a [u8],
+    outline: Outline<'a>,
+}
+
+/// What a producer says of a message beside it, or has to settle before.
+#[derive(Clone, Copy, Debug)]
+pub struct Outline<'a> {
+    /// The frame's checksum, if it has one.
+    pub checksum: Option<u32>,
+    /// The messages in it, at least 1.
+    pub messages: u32,
+    /// Which marker it is, if it is one.
+    pub marker: Option<Marker>,
+    /// Whether it is one of several parts of a message.
+    pub is_chunk: bool,
+    /// The version of its schema in the cluster that stores it; empty if it has no schema.
+    pub schema_version: &'a [u8],
+}
+
+impl<'a> Outline<'a> {
+    /// Of a frame or its head. Other fields are passed over unchecked.
+    ///
+    /// # Errors
+    /// [`FrameError`], if the metadata is cut off or is no sequence of protobuf fields.
+    #[inline(always)]
+    pub fn of(head: &'a [u8]) -> Result<Self, FrameError> {
+        let (checksum, metadata) = checksum_and_metadata(head)?;
+        let (mut outline, mut fields) = (Self::plain(checksum), Fields(metadata));
+        while !fields.0.is_empty() {
+            outline.take(&fields.read().map_err(bad)?);
+        }
+        Ok(outline)
+    }
+
+    fn plain(checksum: Option<u32>) -> Self {
+        Self { checksum, messages: 1, marker: None, is_chunk: false, schema_version: &[] }
+    }
+
+    #[inline(always)]
+    fn take(&mut self, field: &Field<'a>) {
+        match (field.number, &field.value) {
+            (MARKER_TYPE, Value::Varint(value)) => self.marker = Marker::of(*value),
+            (NUM_CHUNKS_FROM_MSG, Value::Varint(value)) => self.is_chunk = *value > 1,
+            (SCHEMA_VERSION, Value::Bytes(value)) => self.schema_version = value,
+            (NUM_MESSAGES_IN_BATCH, Value::Varint(value)) => {
+                self.messages = u32::try_from(*value).unwrap_or(1).max(1);
+            }
+            _ => {}
+        }
+    }
 }
 
 /// An entry that a broker wrote for brokers, and that no consumer is given.
@@ -66,12 +111,9 @@ impl<'a> Facts<'a> {
             frame,
             replicated_from: None,
             has_replicate_to: false,
-            messages: 1,
             in_transaction: false,
-            marker: None,
             has_properties: false,
-            is_chunk: false,
-            schema_version: &[],
+            outline: Outline::plain(frame.checksum()),
         };
         let mut missing = REQUIRED;
         let mut fields = Fields(frame.metadata_bytes());
@@ -92,17 +134,13 @@ impl<'a> Facts<'a> {
         match (field.number, &field.value) {
             (PUBLISH_TIME, Value::Varint(_)) => {}
             (PROPERTIES, _) => self.has_properties = true,
-            (MARKER_TYPE, Value::Varint(value)) => self.marker = Marker::of(*value),
-            (NUM_CHUNKS_FROM_MSG, Value::Varint(value)) => self.is_chunk = *value > 1,
-            (SCHEMA_VERSION, Value::Bytes(value)) => self.schema_version = value,
+            (MARKER_TYPE | NUM_MESSAGES_IN_BATCH, Value::Varint(_))
+            | (NUM_CHUNKS_FROM_MSG | SCHEMA_VERSION, _) => self.outline.take(field),
             (REPLICATED_FROM, Value::Bytes(value)) => {
                 let cluster = std::str::from_utf8(value);
                 self.replicated_from = Some(cluster.map_err(|e| bad(e.to_string()))?);
             }
             (REPLICATE_TO, Value::Bytes(_)) => self.has_replicate_to = true,
-            (NUM_MESSAGES_IN_BATCH, Value::Varint(value)) => {
-                self.messages = u32::try_from(*value).unwrap_or(1).max(1);
-            }
             (TXNID_LEAST_BITS | TXNID_MOST_BITS, Value::Varint(_)) => self.in_transaction = true,
             (
                 PUBLISH_TIME
@@ -140,7 +178,7 @@ impl<'a> Facts<'a> {
 
     /// The messages in it, at least 1.
     pub fn messages(&self) -> u32 {
-        self.messages
+        self.outline.messages
     }
 
     /// Whether it belongs to a transaction of its cluster.
@@ -156,7 +194,7 @@ impl<'a> Facts<'a> {
 
     /// How that has ended, if this is the marker that says so.
     pub fn outcome(&self) -> Option<Outcome> {
-        match self.marker.map(|_| self.number(MARKER_TYPE))? {
+        match self.outline.marker.map(|_| self.number(MARKER_TYPE))? {
             TXN_COMMIT => Some(Outcome::Committed),
             TXN_ABORT => Some(Outcome::Aborted),
             _ => None,
@@ -165,17 +203,17 @@ impl<'a> Facts<'a> {
 
     /// Which marker it is, if it is one.
     pub fn marker(&self) -> Option<Marker> {
-        self.marker
+        self.outline.marker
     }
 
     /// Whether it is one of several parts of a message.
     pub fn is_chunk(&self) -> bool {
-        self.is_chunk
+        self.outline.is_chunk
     }
 
     /// The version of its schema in the cluster that stores it; empty if it has no schema.
     pub fn schema_version(&self) -> &'a [u8] {
-        self.schema_version
+        self.outline.schema_version
     }
 
     /// Whether all of the metadata is sent.

@@ -138,6 +138,11 @@ pub fn verify(frame: &[u8]) -> Result<(), FrameError> {
     Layout::of(frame)?.verify(frame)
 }
 
+#[inline(always)]
+pub(super) fn checksum_and_metadata(frame: &[u8]) -> Result<(Option<u32>, &[u8]), FrameError> {
+    Layout::of(frame).map(|layout| (layout.checksum, &frame[layout.metadata..layout.payload]))
+}
+
 /// The frame of a new message: checksum, metadata, payload.
 pub fn compose(metadata: &MessageMetadata, payload: &[u8]) -> Bytes {
     let length = metadata.encoded_len();

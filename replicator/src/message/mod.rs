@@ -22,7 +22,7 @@ mod stamp;
 #[cfg(test)]
 mod tests;
 
-pub use facts::{Facts, Marker, Outcome, TransactionId};
+pub use facts::{Facts, Marker, Outcome, Outline, TransactionId};
 pub use frame::{Frame, FrameError, compose, verify};
 pub use metadata::{
     BrokerEntryMetadata, Compression, EncryptionKey, MessageMetadata, Origin, Property,

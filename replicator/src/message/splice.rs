@@ -61,6 +61,7 @@ impl Splicer {
     /// # Panics
     /// If the entry was itself replicated from elsewhere. Sending it would hide where it came from,
     /// and it would go round in circles; [`filter::decide`](crate::filter::decide) passes it.
+    #[inline(always)]
     pub fn splice(&self, facts: &Facts<'_>, source: Position) -> Spliced {
         assert!(facts.replicated_from().is_none(), "the filter passes entries from elsewhere");
         let payload = facts.frame().payload();

@@ -243,7 +243,7 @@ impl World {
         let ended = self.replicator.ended();
         [
             (explore::World::is_goal(self) && ended.is_none(), mark::DRAINED),
-            (matches!(why, Reason::Refused { .. }), mark::REFUSED),
+            (matches!(why, Reason::Refused { .. }) && self.replicator.connected(), mark::REFUSED),
             (matches!(why, Reason::Stopped(StopReason::Requested)), mark::STOPPED),
             (stale, mark::STALE_READ),
             (self.sent.iter().any(|(of, _)| Some(*of) != session), mark::LATE_SEND),

@@ -9,7 +9,7 @@ use std::io::IoSlice;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use georepl_storage::Mailbox;
 use georepl_storage::wire::Stream;
 use parking_lot::Mutex;
@@ -279,8 +279,17 @@ impl Shared {
         bytes_max: usize,
         news: &mut Vec<(u64, Heard)>,
     ) -> Result<(), PulsarError> {
-        while let Some(Packet { command, message }) = take(buffer, bytes_max, &self.route.address)?
-        {
+        loop {
+            let mut left = &buffer[..];
+            while let Some((receipt, rest)) = wire::SendReceipt::leading(left) {
+                news.push((receipt.producer_id, Heard::Receipt(receipt)));
+                left = rest;
+            }
+            buffer.advance(buffer.len() - left.len());
+            let Some(Packet { command, message }) = take(buffer, bytes_max, &self.route.address)?
+            else {
+                return Ok(());
+            };
             let Some(command) = command else { continue };
             match command {
                 Command::SendReceipt(receipt) => {
@@ -311,7 +320,6 @@ impl Shared {
                 }
             }
         }
-        Ok(())
     }
 
     fn deliver(&self, news: &mut Vec<(u64, Heard)>) {

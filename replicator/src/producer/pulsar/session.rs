@@ -19,7 +19,7 @@ use super::machine::{Entry, Identity, Kind, Machine, Report, Search, Subject, Ve
 use super::producer::{Producers, Schemas, probe, require_name};
 use super::read_back;
 use super::wire::{self, Command, PADDING_BYTES, Packets};
-use crate::message::{Frame, FrameError, with_schema_version};
+use crate::message::{Frame, FrameError, Outline, with_schema_version};
 use crate::producer::{OpenedSession, Opening, Prepared, RemoteSession, SessionEvents};
 use crate::session::Outgoing;
 
@@ -42,6 +42,7 @@ pub(super) struct Session {
     /// It stays while entries are repaired: its name keeps other processes out.
     regular: Seat,
     repair: Option<Seat>,
+    schemas: Schemas,
     /// The remote's version of a schema, by the source's.
     versions: BTreeMap<Bytes, Bytes>,
     /// What is left of the batch at hand, and the batches behind it.
@@ -90,7 +91,6 @@ impl Session {
         lane.hear_all(&cluster, &producers);
         let (regular, schemas) = made?;
         lane.check_name(&cluster, &producers.connection, remote).await?;
-        let without_schema = (schemas == Schemas::Optional).then(Default::default);
         let mut session = Self {
             cluster,
             lane,
@@ -98,7 +98,8 @@ impl Session {
             producers,
             regular,
             repair: None,
-            versions: without_schema.into_iter().collect(),
+            schemas,
+            versions: BTreeMap::new(),
             waiting: VecDeque::new(),
             later: VecDeque::new(),
             staged: Packets::default(),
@@ -171,14 +172,14 @@ impl Session {
             };
             match self.lane.machine.offer(outgoing.previous, entry) {
                 Verdict::Send(sequence_id) => {
-                    let (head, payload) =
-                        (head.bytes(), mem::take(&mut self.waiting[0].entry.payload));
+                    let payload = mem::take(&mut self.waiting[0].entry.payload);
+                    let head = head.as_ref().unwrap_or(&self.waiting[0].entry.head);
                     if self.staged.is_empty() {
                         let count = self.waiting.len().min(1 + STAGED_BYTES / entry.bytes);
                         self.staged =
                             Packets::for_sends(count, SEND_BYTES_MAX + head.len(), payload.len());
                     }
-                    self.staged.put(wire::Send { sequence_id, ..send }, head, payload);
+                    self.staged.put(&wire::Send { sequence_id, ..send }, head, payload);
                 }
                 Verdict::Answered => {}
                 Verdict::Wait => break,
@@ -190,46 +191,50 @@ impl Session {
         None
     }
 
-    /// An entry as the machine sees it, the head of its frame for this remote, and its command.
-    fn prepare(&self, outgoing: &Outgoing<Prepared>) -> Result<(Entry, Frame, wire::Send), Errand> {
+    /// An entry as the machine sees it, the head of its frame if this remote needs another one, and its command.
+    #[inline(always)]
+    fn prepare(
+        &self,
+        outgoing: &Outgoing<Prepared>,
+    ) -> Result<(Entry, Option<Bytes>, wire::Send), Errand> {
         let &Outgoing { position, entry: Prepared { ref head, ref payload, checksum }, .. } =
             outgoing;
         let unreadable = |error: FrameError| Errand::HoldBack(position, error.to_string());
-        let mut head = Frame::parse(head.clone()).map_err(unreadable)?;
-        let facts = head.facts().map_err(unreadable)?;
-        let kind = match facts.marker() {
+        let Outline { checksum: mut sealed, messages, marker, is_chunk, schema_version: ours } =
+            Outline::of(head).map_err(unreadable)?;
+        let kind = match marker {
             Some(_) => Kind::Marker,
-            None if facts.is_chunk() => Kind::Chunk,
+            None if is_chunk => Kind::Chunk,
             None => Kind::Message,
         };
         let send = wire::Send {
             producer_id: self.repair.as_ref().unwrap_or(&self.regular).id,
-            num_messages: i32::try_from(facts.messages()).ok().filter(|messages| *messages > 1),
+            num_messages: i32::try_from(messages).ok().filter(|messages| *messages > 1),
             is_chunk: (kind == Kind::Chunk).then_some(true),
             marker: (kind == Kind::Marker).then_some(true),
             ..Default::default()
         };
-        let ours = facts.schema_version();
-        match self.versions.get(ours) {
-            _ if kind == Kind::Marker => {}
-            Some(theirs) if theirs == ours => {}
-            Some(theirs) => {
-                head = Frame::parse(with_schema_version(&head, payload, theirs))
-                    .map_err(unreadable)?;
+        let mut other_head = None;
+        if kind != Kind::Marker && (!ours.is_empty() || self.schemas == Schemas::Enforced) {
+            let unknown = || Errand::RegisterSchema(position, Bytes::copy_from_slice(ours));
+            let theirs = self.versions.get(ours).ok_or_else(unknown)?;
+            if theirs != ours {
+                let head = Frame::parse(head.clone()).map_err(unreadable)?;
+                let head = other_head.insert(with_schema_version(&head, payload, theirs));
+                sealed = Outline::of(head).map_err(unreadable)?.checksum;
             }
-            None => return Err(Errand::RegisterSchema(position, Bytes::copy_from_slice(ours))),
         }
-        let bytes = head.bytes().len() + payload.len();
+        let bytes = other_head.as_ref().unwrap_or(head).len() + payload.len();
         let limit = self.producers.connection.message_bytes_max;
         // A broker does not refuse what is too long for it: it closes the connection, with all producers on it.
         if payload.len() > limit || bytes + SEND_BYTES_MAX > limit + PADDING_BYTES {
             let words = format!("it has {bytes} bytes, and the broker's maxMessageSize is {limit}");
             return Err(Errand::HoldBack(position, words));
         }
-        let sealed = head.checksum().unwrap_or(checksum);
+        let sealed = sealed.unwrap_or(checksum);
         Ok((
             Entry { position, checksum: sealed, source_checksum: checksum, bytes, kind },
-            head,
+            other_head,
             send,
         ))
     }

@@ -8,6 +8,7 @@
 //! ```
 
 mod commands;
+mod frequent;
 
 use std::io::IoSlice;
 
@@ -82,7 +83,6 @@ pub fn put(out: &mut BytesMut, command: impl Into<Command>, message: &[&[u8]]) {
     message.iter().for_each(|piece| out.put_slice(piece));
 }
 
-#[inline]
 fn put_command(out: &mut impl BufMut, command: Command, message_bytes: usize) {
     let envelope = Envelope { kind: command.kind(), command: Some(command) };
     let command_bytes = envelope.encoded_len();
@@ -119,8 +119,9 @@ impl Packets {
         }
     }
 
-    pub(super) fn put(&mut self, send: Send, head: &[u8], payload: Bytes) {
-        put_command(&mut self.copied, send.into(), head.len() + payload.len());
+    #[inline(always)]
+    pub(super) fn put(&mut self, send: &Send, head: &[u8], payload: Bytes) {
+        send.put(head.len() + payload.len(), &mut self.copied);
         self.copied.extend_from_slice(head);
         if payload.len() < SHARED_BYTES_MIN {
             return self.copied.extend_from_slice(&payload);
