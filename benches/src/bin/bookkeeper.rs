@@ -10,7 +10,8 @@ use clap::{Parser, ValueEnum};
 use georepl::storage::fault::{Fault, FaultTransport};
 use georepl::storage::wire::{Limits, Protocol, TcpConfig};
 use georepl::storage::{
-    BookKeeperConfig, ClientConfig, EntryId, LedgerClient, LedgerId, Password, Storage,
+    BookKeeperConfig, ClientConfig, EntryId, LedgerClient, LedgerId, LedgerReader, Password,
+    Storage,
 };
 use georepl_benches::{
     Appender, Failed, Figure, Report, Row, Sample, Unit, at_least_one, count, in_turns,
@@ -432,22 +433,11 @@ impl Cluster {
         let found = reader.read(EntryId::FIRST, EntryId(entries - 1)).await?;
         let expected = payloads.iter().cycle().take(usize::try_from(entries)?);
         assert!(found.into_iter().map(|it| it.payload).eq(expected), "every entry is its own");
-        let mut next = 0;
-        let mut some = async || {
-            let last = (next + READ_ENTRIES).min(entries) - 1;
-            let found = reader.read(EntryId(next), EntryId(last)).await?.len();
-            next = (last + 1) % entries;
-            Ok::<_, Failed>(found as u64)
-        };
-        let mut all = async |time| {
-            let (mut read, end) = (0, Instant::now() + time);
-            while Instant::now() < end {
-                read += some().await?;
-            }
-            Ok::<u64, Failed>(read)
-        };
-        all(OWN_WARM_UP).await?;
-        let (read, sample) = measure(0, all(Duration::from_secs(arguments.seconds))).await;
+        let reader = Arc::new(reader);
+        let all = |time| tokio::spawn(read_for(reader.clone(), entries, time));
+        all(OWN_WARM_UP).await??;
+        let (read, sample) =
+            measure(0, async { all(Duration::from_secs(arguments.seconds)).await? }).await;
         client.delete(ledger).await?;
         Ok(Sample { entries: read?, ..sample })
     }
@@ -604,6 +594,17 @@ impl Java<'_> {
         }
         Ok(found)
     }
+}
+
+/// Reads a ledger of so many entries over and over, and returns how many were read. In a task, as a cursor does.
+async fn read_for(reader: Arc<LedgerReader>, entries: u64, time: Duration) -> Result<u64, Failed> {
+    let (mut read, end) = (0, Instant::now() + time);
+    while Instant::now() < end {
+        let first = read % entries;
+        let last = (first + READ_ENTRIES).min(entries) - 1;
+        read += reader.read(EntryId(first), EntryId(last)).await?.len() as u64;
+    }
+    Ok(read)
 }
 
 fn number(found: &Value, key: &str) -> Result<f64, Failed> {
