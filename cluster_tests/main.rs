@@ -3,6 +3,7 @@
 mod above_lac;
 mod access;
 mod flapping;
+mod pulsar;
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Command, Output, Stdio};
