@@ -20,7 +20,7 @@ final class Admin {
             case "namespace" -> admin.namespaces().createNamespace(at, Set.of(to.split(",")));
             case "deduplicate" -> admin.namespaces().setDeduplicationStatus(at, true);
             case "grant" -> admin.namespaces().grantPermissionOnNamespace(at, to,
-                    Set.of(AuthAction.valueOf(words.get(3))));
+                    Set.copyOf(words.stream().skip(3).map(AuthAction::valueOf).toList()));
             // With a subscription that keeps its ledgers.
             case "topic" -> {
                 admin.topics().createNonPartitionedTopic(at);
