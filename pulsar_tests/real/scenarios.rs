@@ -4,7 +4,7 @@ use std::num::NonZeroU32;
 use std::time::{Duration, Instant};
 
 use georepl::replicator::pulsar::Order;
-use georepl::replicator::{Replicator, StopReason};
+use georepl::replicator::{Backoff, Replicator, StopReason};
 use georepl::{OpenRegionError, Region};
 use georepl_tests::rig::text;
 use serde_json::Value;
@@ -13,17 +13,17 @@ use super::{Clusters, SHARED};
 use crate::west::{PATIENCE, West, drained, message, names, schema, until};
 
 /// A topic on its way to east, through a link that can be made to fail.
-struct Scene<'a> {
+pub(super) struct Scene<'a> {
     clusters: &'a Clusters,
     namespace: String,
     topic: String,
     link: Value,
-    west: West,
+    pub(super) west: West,
 }
 
 impl<'a> Scene<'a> {
     /// One without deduplication, and one with.
-    async fn both(clusters: &'a Clusters) -> [Self; 2] {
+    pub(super) async fn both(clusters: &'a Clusters) -> [Self; 2] {
         let namespaces = [(); 2].map(|()| clusters.namespace("east"));
         clusters.java(format!("admin east deduplicate {}", namespaces[1]));
         let [off, on] = namespaces.map(async |namespace| {
@@ -38,18 +38,18 @@ impl<'a> Scene<'a> {
     }
 
     /// A replicator that has brought three messages of this size over.
-    async fn begin(&self, bytes: usize) -> Replicator {
+    pub(super) async fn begin(&self, bytes: usize) -> Replicator {
         self.west.publish(3, bytes).await;
         let replicator = self.west.start().await;
         drained(&replicator).await;
         replicator
     }
 
-    fn link(&self, command: &str) -> Value {
+    pub(super) fn link(&self, command: &str) -> Value {
         self.clusters.java(format!("proxy {} {command}", self.link["id"]))
     }
 
-    fn admin(&self, command: &str) {
+    pub(super) fn admin(&self, command: &str) {
         let command = command.replace("TOPIC", &self.topic).replace("NAMESPACE", &self.namespace);
         self.clusters.java(format!("admin east {command}"));
     }
@@ -92,7 +92,7 @@ impl<'a> Scene<'a> {
     }
 
     /// Without deduplication, what the broker was still writing when its topic was read back comes twice.
-    async fn arrives_over_lost_links(&self, replicator: &Replicator) {
+    pub(super) async fn arrives_over_lost_links(&self, replicator: &Replicator) {
         let repeated = self.arrives(replicator, 0).await;
         let internals = self.clusters.java(format!("admin east internals {}", self.topic));
         let deduplicates = internals["cursors"]["pulsar.dedup"].is_object();
@@ -100,7 +100,7 @@ impl<'a> Scene<'a> {
     }
 
     /// Publishes, and waits until the first of that is acknowledged.
-    async fn set_in_motion(&self, replicator: &Replicator, count: u64) {
+    pub(super) async fn set_in_motion(&self, replicator: &Replicator, count: u64) {
         let before = self.west.topic.ledger().end().get();
         self.west.publish(count, 100).await;
         until(replicator, || self.west.acknowledged() > before).await;
@@ -265,6 +265,60 @@ async fn east_unloads() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn strict_order_is_kept_under_cuts_and_unloads() {
+    let mut rng = fastrand::Rng::with_seed(georepl_tests::seed());
+    for mut scene in Scene::both(&SHARED).await {
+        scene.west.east.order = Order::Strict;
+        let replicator = scene.begin(100).await;
+        for _ in 0..3 {
+            scene.link(&format!("cut-at {}", rng.u32(2..30)));
+            scene.west.publish(60, 100).await;
+            drained(&replicator).await;
+            scene.set_in_motion(&replicator, 100).await;
+            scene.admin("unload TOPIC");
+            drained(&replicator).await;
+        }
+        scene.arrives_over_lost_links(&replicator).await;
+        // With one entry in flight, the end of a session costs one send at most.
+        let (sends, accounting) =
+            (scene.link("seen")["SEND"].as_u64().unwrap(), replicator.accounting());
+        assert!(accounting.links_lost >= 3, "{accounting:?}");
+        assert!(sends < scene.west.all().end + accounting.sessions, "{sends}: {accounting:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn why_names_a_spoiled_entry_a_cut_an_unload_and_the_rate() {
+    // The next attempt would end these causes before anybody has looked.
+    let never = Backoff { first: 10 * PATIENCE, longest: 10 * PATIENCE };
+    for mut scene in Scene::both(&SHARED).await {
+        scene.west.config.limits.refused_backoff = never;
+        let replicator = scene.begin(50).await;
+        scene.link("spoil 1");
+        scene.west.publish(1, 50).await;
+        names(&replicator, "ChecksumError").await;
+    }
+    let cut: fn(&Scene<'_>) = |scene| drop(scene.link("cut"));
+    for (fault, why) in [
+        (cut, "closed the connection|Connection reset"),
+        (|scene| scene.admin("unload TOPIC"), "closed the producer"),
+    ] {
+        for mut scene in Scene::both(&SHARED).await {
+            scene.west.config.limits.open_backoff = never;
+            let replicator = scene.begin(50).await;
+            fault(&scene);
+            names(&replicator, why).await;
+        }
+    }
+    for mut scene in Scene::both(&SHARED).await {
+        scene.west.config.limits.entries_per_second = NonZeroU32::new(5);
+        let replicator = scene.begin(50).await;
+        scene.west.publish(10 * PATIENCE.as_secs(), 50).await;
+        names(&replicator, "rate limit").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn west_unloads() {
     for mut scene in Scene::both(&SHARED).await {
         let directory = tempfile::tempdir().unwrap();
@@ -359,17 +413,26 @@ async fn second_process_waits_for_the_first_and_a_terminated_topic_ends_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn broker_stands_still_and_is_killed() {
-    let clusters = Clusters::up("--only east");
+async fn broker_stands_still_is_killed_and_comes_back_with_a_higher_limit() {
+    let clusters = Clusters::up("--only east --conf maxMessageSize=100000");
+    // That limit is raised by a restart alone.
+    let mut held = Vec::new();
+    for scene in Scene::both(&clusters).await {
+        let replicator = scene.begin(50).await;
+        scene.west.publish_sizes(&[200_000, 50, 50], None).await;
+        scene.stands_at(&replicator, 3, "maxMessageSize is 100000").await;
+        held.push((replicator, scene));
+    }
     let mut running = Vec::new();
     for mut scene in Scene::both(&clusters).await {
         scene.west.config.limits.receipt_timeout = Duration::from_secs(5);
         scene.west.config.limits.open_timeout = Duration::from_secs(10);
         running.push((scene.begin(100).await, scene));
     }
-    for (fault, relief, why) in
-        [("pause", "resume", "no receipt yet|no session"), ("kill", "start", "no session")]
-    {
+    for (fault, relief, why) in [
+        ("pause", &["resume", "east"][..], "no receipt yet|no session"),
+        ("kill", &["start", "east", "maxMessageSize=300000"], "no session"),
+    ] {
         for (replicator, scene) in &running {
             scene.set_in_motion(replicator, 5_000).await;
         }
@@ -380,9 +443,12 @@ async fn broker_stands_still_and_is_killed() {
         }
         let last = &running[1].0;
         until(last, || last.why().to_string().contains("no session after")).await;
-        clusters.servers.run(&[relief, "east"]);
+        clusters.servers.run(relief);
         for (replicator, scene) in &running {
             scene.arrives_over_lost_links(replicator).await;
         }
+    }
+    for (replicator, scene) in &held {
+        scene.arrives_once(replicator, 0).await;
     }
 }
