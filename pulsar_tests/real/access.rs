@@ -8,6 +8,7 @@ use georepl_tests::rig::text;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 
 use super::Clusters;
+use super::scenarios::Scene;
 use crate::commands::Shell;
 use crate::west::{West, drained, names, until};
 
@@ -98,48 +99,91 @@ impl Guarded {
         assert_eq!(self.shell.check(&right, 0, "warning"), ["read-back"]);
     }
 
-    async fn token_is_refreshed_expires_and_is_renewed(&self) {
-        let (topic, link) =
-            (self.clusters.topic(&self.namespace, "token"), self.clusters.java("proxy open east"));
-        let mut west = West::new(&topic, &text(&link["broker"])).await;
-        west.east.token = Some(self.file("token"));
-        self.hand_out_token("replicator 3");
-        let replicator = west.start().await;
-        // A broker asks a connection for the second time only if it has taken the first answer.
-        let seen =
-            |what: &str| self.clusters.java(format!("proxy {} seen", link["id"]))[what].as_u64();
-        until(&replicator, || {
-            self.hand_out_token("replicator 3");
-            seen("AUTH_CHALLENGE") > seen("CONNECTED")
-        })
-        .await;
+    /// In which the role may read back as well.
+    async fn scenes(&self) -> [Scene<'_>; 2] {
+        let scenes = Scene::both(&self.clusters).await;
+        scenes.iter().for_each(|scene| scene.admin("grant NAMESPACE replicator produce consume"));
+        scenes
+    }
 
-        // The broker hangs up when it finds that the last token has expired.
-        until(&replicator, || !replicator.stats().connected).await;
-        names(&replicator, "AuthenticationError").await;
-        west.publish(3, 50).await;
-        assert!(!format!("{} {:?}", replicator.why(), west.east).contains("eyJ"));
-        self.hand_out_token("replicator");
-        drained(&replicator).await;
-        assert_eq!(self.clusters.numbers("east", &topic), [0, 1, 2]);
+    async fn token_is_refreshed_expires_and_is_renewed(&self) {
+        for mut scene in self.scenes().await {
+            scene.west.east.token = Some(self.file("token"));
+            self.hand_out_token("replicator 3");
+            scene.west.publish(3, 50).await;
+            let replicator = scene.west.start().await;
+            let seen = |what: &str| scene.link("seen")[what].as_u64();
+            let refreshed_until = async |condition: &dyn Fn() -> bool| {
+                until(&replicator, || {
+                    self.hand_out_token("replicator 3");
+                    condition()
+                })
+                .await;
+            };
+            refreshed_until(&|| scene.west.acknowledged() == 3).await;
+            // A broker asks a connection for the second time only if it has taken the first answer.
+            refreshed_until(&|| seen("AUTH_CHALLENGE") > seen("CONNECTED")).await;
+
+            // So that entries are stored, and still in flight, whenever the token expires.
+            scene.link("swallow 30");
+            let receipts = seen("SEND_RECEIPT");
+            scene.west.publish(30, 50).await;
+            refreshed_until(&|| seen("SEND_RECEIPT") > receipts || scene.west.acknowledged() > 3)
+                .await;
+
+            // The broker hangs up when it finds that the last token has expired.
+            until(&replicator, || !replicator.stats().connected).await;
+            names(&replicator, "AuthenticationError").await;
+            println!("at the expiry: {}", replicator.why());
+            scene.link("swallow 0");
+            scene.west.publish(3, 50).await;
+            assert!(!format!("{} {:?}", replicator.why(), scene.west.east).contains("eyJ"));
+            self.hand_out_token("replicator");
+            scene.arrives_over_lost_links(&replicator).await;
+        }
     }
 
     async fn certificates_are_rotated(&self) {
+        let url = self.clusters.servers.variable("EAST_BROKER_TLS");
+        let in_tls = async |topic: &str| {
+            let mut west = West::new(topic, &url).await;
+            let identity = Some((self.file("replicator.pem"), self.file("replicator.key")));
+            west.east.tls = Some(Tls { authorities: self.file("ca.pem"), identity });
+            west
+        };
+        // With nothing in flight, the permission to produce is enough.
         let topic = self.clusters.topic(&self.namespace, "certificate");
-        let mut west = West::new(&topic, &self.clusters.servers.variable("EAST_BROKER_TLS")).await;
-        let identity = Some((self.file("replicator.pem"), self.file("replicator.key")));
-        west.east.tls = Some(Tls { authorities: self.file("ca.pem"), identity });
+        let west = in_tls(&topic).await;
         west.publish(3, 50).await;
-        let replicator = west.start().await;
-        drained(&replicator).await;
+        let idle = west.start().await;
+        drained(&idle).await;
+        let mut busy = Vec::new();
+        for mut scene in self.scenes().await {
+            scene.west = in_tls(&scene.west.config.topic).await;
+            busy.push((scene.begin(100).await, scene));
+        }
+        for (replicator, scene) in &busy {
+            scene.set_in_motion(replicator, 2_000).await;
+        }
+        // So that entries are in flight however quick the broker is.
+        self.clusters.servers.run(&["pause", "east"]);
+        for (replicator, scene) in &busy {
+            scene.west.publish(100, 100).await;
+            names(replicator, "no receipt yet|no session").await;
+        }
 
         self.clusters.servers.run(&["kill", "east"]);
         issue(&self.shell.0.path().join("broker"), "second");
         self.clusters.servers.run(&["start", "east"]);
         west.publish(3, 50).await;
-        names(&replicator, "invalid peer certificate").await;
+        for replicator in [&idle, &busy[0].0, &busy[1].0] {
+            names(replicator, "invalid peer certificate").await;
+        }
         self.hand_out_certificates();
-        drained(&replicator).await;
+        drained(&idle).await;
         assert_eq!(self.clusters.numbers("east", &topic), [0, 1, 2, 3, 4, 5]);
+        for (replicator, scene) in &busy {
+            scene.arrives_over_lost_links(replicator).await;
+        }
     }
 }
