@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use georepl_storage::wire::{ENTRY_BYTES_MAX, Protocol};
 use georepl_storage::{
-    BookKeeperConfig, BookieId, DigestType, EntryId, LedgerClient, LedgerEnd, LedgerId,
-    LedgerOptions, LedgerReader, LedgerState, LedgerWriter, OpenError, QuorumSizes, Storage, Tail,
-    write,
+    BookKeeperConfig, BookieId, ClientConfig, DigestType, EntryId, Expected, LedgerClient,
+    LedgerEnd, LedgerId, LedgerOptions, LedgerReader, LedgerState, LedgerWriter, OpenError,
+    QuorumSizes, Storage, Tail, decode_metadata, encode_metadata, ledger_key, write,
 };
 use georepl_tests::rig::{Rig, Running};
 use parking_lot::Mutex;
@@ -30,16 +30,20 @@ const ENTRY_BYTES: usize = 700;
 /// What Java's client calls a wrong password.
 const UNAUTHORIZED: i64 = -102;
 
+/// What it calls a wrong digest.
+const DIGEST_MISMATCH: i64 = -5;
+
 /// The bytes before a payload that have the same length in all entries.
 const HEADER_BYTES: usize = 32;
 
 /// Bookies and metadata of a rig, and clients of it: ours of both protocols and two of Java, which speak either.
 struct Cluster {
-    rig: Rig,
-    v2: LedgerClient,
-    v3: LedgerClient,
+    v2: (Storage, LedgerClient),
+    v3: (Storage, LedgerClient),
     java: Mutex<Running>,
     java_writer: Mutex<Running>,
+    /// Dropped last, or Java clients that are still closing would complain of its end.
+    rig: Rig,
 }
 
 impl Cluster {
@@ -52,7 +56,8 @@ impl Cluster {
             let bookies = patient_bookies(protocol);
             let config = BookKeeperConfig { bookies, ..BookKeeperConfig::new(rig.uri()) };
             let storage = Storage::bookkeeper(config).await.expect("the cluster is there");
-            storage.client(patient_client())
+            let client = storage.client(patient_client());
+            (storage, client)
         };
         let (v2, v3) = (client(Protocol::V2).await, client(Protocol::V3).await);
         let (java, java_writer) = (Mutex::new(rig.serve()), Mutex::new(rig.serve()));
@@ -61,8 +66,15 @@ impl Cluster {
 
     const fn client(&self, protocol: Protocol) -> &LedgerClient {
         match protocol {
-            Protocol::V2 => &self.v2,
-            Protocol::V3 => &self.v3,
+            Protocol::V2 => &self.v2.1,
+            Protocol::V3 => &self.v3.1,
+        }
+    }
+
+    const fn storage(&self, protocol: Protocol) -> &Storage {
+        match protocol {
+            Protocol::V2 => &self.v2.0,
+            Protocol::V3 => &self.v3.0,
         }
     }
 
@@ -315,7 +327,6 @@ async fn empty_ledgers_are_read_and_recovered_by_the_others(cluster: &Cluster, c
     assert_eq!((&read["entries"], &read["closed"]), (&0.into(), &true.into()), "{case:?}");
 }
 
-/// A wrong digest is none on either side: what the record says holds.
 async fn wrong_password_is_refused_by_both(cluster: &Cluster, case: Case) {
     let (writer, _) = cluster.written(case, payloads(7, 0..2, 10)).await;
     writer.close().await.expect("all bookies are well");
@@ -326,10 +337,36 @@ async fn wrong_password_is_refused_by_both(cluster: &Cluster, case: Case) {
     let read = ["read", "--ledger", &ledger, "--password", "wrong"];
     let refused = cluster.java.lock().ask(&case.command(&read));
     assert_eq!(refused["code"], UNAUTHORIZED, "{case:?}: {refused}");
-    for digest in ["crc32", "mac"] {
-        let read = cluster.java(case, &["read", "--ledger", &ledger, "--digest", digest]);
-        assert_eq!(read["entries"], 2, "{case:?}: {read}");
-    }
+}
+
+/// Both go by the record, whatever digest their user expects; Java's client refuses instead only if it is set to. Where the
+/// record itself is wrong, both refuse the entries.
+async fn wrong_digest_is_treated_alike_by_both(cluster: &Cluster, case: Case) {
+    let entries = payloads(7, 0..2, ENTRY_BYTES);
+    let (writer, _) = cluster.written(case, entries.clone()).await;
+    writer.close().await.expect("all bookies are well");
+    let digest =
+        if case.digest == DigestType::Crc32 { DigestType::Hmac } else { DigestType::Crc32 };
+    let (storage, ledger) = (cluster.storage(case.protocol), writer.id().to_string());
+    let client = storage.client(ClientConfig { unrecorded_digest: digest, ..patient_client() });
+    let open = async || client.open(writer.id(), &password()).await.expect("it is closed");
+    let read = ["read", "--ledger", &ledger, "--digest", Case { digest, ..case }.java_digest()];
+    assert!(all(&open().await).await == entries, "{case:?}");
+    assert_eq!(cluster.java(case, &read)["entries"], 2, "{case:?}");
+    let insisting = [&read[..], &["--conf", "enableDigestTypeAutodetection=false"]].concat();
+    assert_eq!(cluster.java(case, &insisting)["code"], DIGEST_MISMATCH, "{case:?}");
+
+    let (store, key) = (storage.store(), ledger_key(writer.id()));
+    let record = store.get(&key).await.expect("it answers").expect("the ledger exists");
+    let wrong =
+        encode_metadata(&decode_metadata(&record.value).expect("a record").with_digest(digest));
+    store
+        .put(&key, wrong, Expected::Version(record.version))
+        .await
+        .expect("nobody else changes it");
+    let refused = open().await.read(EntryId::FIRST, EntryId(1)).await.expect_err("no copy fits");
+    assert!(refused.to_string().contains("does not match the content"), "{case:?}: {refused}");
+    assert_eq!(cluster.java(case, &read)["code"], DIGEST_MISMATCH, "{case:?}");
 }
 
 async fn matrix(release: &str) {
@@ -352,13 +389,14 @@ async fn every_digest_in_every_protocol_is_read_tailed_and_recovered_by_the_othe
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn ledgers_at_the_bounds_are_read_by_the_others_and_wrong_passwords_refused() {
-    for (release, cases) in RELEASES.into_iter().zip([0..2, 2..4]) {
+async fn ledgers_at_the_bounds_are_read_by_the_others_and_wrong_passwords_and_digests_refused() {
+    for release in RELEASES {
         let cluster = Cluster::up(release, "3").await;
-        for case in Case::some().skip(cases.start).take(cases.len()) {
+        for case in Case::all() {
             shortest_and_longest_entries_are_read_by_the_others(&cluster, case).await;
             empty_ledgers_are_read_and_recovered_by_the_others(&cluster, case).await;
             wrong_password_is_refused_by_both(&cluster, case).await;
+            wrong_digest_is_treated_alike_by_both(&cluster, case).await;
         }
     }
 }
@@ -400,50 +438,62 @@ fn members(reader: &LedgerReader) -> Vec<String> {
 }
 
 /// Kills the first member of a ledger's last ensemble.
-fn kill_member(cluster: &Cluster, members: &[String]) -> String {
+fn kill_member(cluster: &Cluster, members: &[String]) {
     let lost = cluster.rig.bookies().iter().position(|id| *id == members[0]);
     let lost = (1 + lost.expect("it is one of the rig's")).to_string();
     cluster.rig.run(&["kill-bookie", &lost]);
-    lost
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn ledgers_of_several_ensembles_are_read_and_recovered_by_the_others() {
-    let cluster = Cluster::up(RELEASES[0], "4").await;
-    // Ours, recovered by Java.
-    let case = Case { digest: DigestType::Hmac, protocol: Protocol::V3 };
-    let (writer, mut told) = cluster.written(case, payloads(7, 0..ENTRIES, ENTRY_BYTES)).await;
-    let before = members(&writer.reader());
-    let lost = kill_member(&cluster, &before);
-    writer.append(payloads(7, ENTRIES..2 * ENTRIES, ENTRY_BYTES)).expect("it is open");
-    confirmed(&mut told, 2 * ENTRIES - 1).await;
-    replaced(&writer, &before[0]).await;
-    let ledger = writer.id().to_string();
-    let opened = cluster.java(case, &["open-recovery", "--ledger", &ledger]);
-    assert_eq!(opened["lac"], 2 * ENTRIES - 1, "{opened}");
-    let read = cluster.java(case, &["read", "--ledger", &ledger, "--verify-seed", "7"]);
-    assert_eq!((&read["entries"], &read["wrong"]), (&(2 * ENTRIES).into(), &0.into()), "{read}");
-    let check = cluster.java(case, &["check", "--ledger", &ledger]);
-    assert!(
-        check["lacking_fragments"].as_u64() > Some(0),
-        "that of the bookie that was killed: {check}"
-    );
-    cluster.rig.run(&["start-bookie", &lost]);
+    // The spare bookie comes later, so that all ledgers have the one that is killed.
+    let cluster = Cluster::up(RELEASES[0], "3").await;
+    let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+    for case in Case::all() {
+        ours.push((case, cluster.written(case, payloads(7, 0..ENTRIES, ENTRY_BYTES)).await));
+        // With an ack quorum of 2 it may have its last entry confirmed, and end, before it has replaced anybody.
+        let options = ["--entries", "20", "--size", "700", "--ack-quorum", "3", "--aside"];
+        theirs.push((case, cluster.begun_by_java(case, &options)));
+    }
+    cluster.rig.run(&["add-bookie"]);
+    for protocol in BOTH {
+        let mut known = cluster.storage(protocol).registry().bookies();
+        let all_four = known.wait_for(|bookies| bookies.len() == 4);
+        let all_four = tokio::time::timeout(super::ANSWERED_WITHIN, all_four).await;
+        all_four.expect("it registers").expect("the registry is there");
+    }
+    cluster.rig.run(&["kill-bookie", "1"]);
 
-    // Java's, recovered by us.
-    let case = Case { digest: DigestType::Crc32, protocol: Protocol::V2 };
-    // With an ack quorum of 2 it may have its last entry confirmed, and end, before it has replaced anybody.
-    let begun =
-        cluster.begun_by_java(case, &["--entries", "20", "--size", "700", "--ack-quorum", "3"]);
-    let client = cluster.client(case.protocol);
-    let reader = client.open(begun.ledger, &password()).await.expect("the bookies tell the LAC");
-    kill_member(&cluster, &members(&reader));
-    cluster.more_by_java(&begun);
-    cluster.written_more_by_java();
-    cluster.left_by_java(&begun);
-    let recovered = client.recover(begun.ledger, &password()).await.expect("enough answer");
-    assert_eq!(recovered.metadata().ensembles().len(), 2);
-    assert!(all(&recovered).await == payloads(5, 0..=ENTRIES, ENTRY_BYTES));
+    for (case, (writer, mut told)) in ours {
+        writer.append(payloads(7, [ENTRIES], ENTRY_BYTES)).expect("it is open");
+        replaced(&writer, &cluster.rig.bookies()[0]).await;
+        writer.append(payloads(7, ENTRIES + 1..2 * ENTRIES, ENTRY_BYTES)).expect("it is open");
+        confirmed(&mut told, 2 * ENTRIES - 1).await;
+        assert_eq!(writer.metadata().ensembles().len(), 2, "{case:?}");
+        let ledger = writer.id().to_string();
+        let opened = cluster.java(case, &["open-recovery", "--ledger", &ledger]);
+        assert_eq!(opened["lac"], 2 * ENTRIES - 1, "{case:?}: {opened}");
+        let read = cluster.java(case, &["read", "--ledger", &ledger, "--verify-seed", "7"]);
+        assert_eq!(
+            (&read["entries"], &read["wrong"]),
+            (&(2 * ENTRIES).into(), &0.into()),
+            "{case:?}: {read}"
+        );
+        let check = cluster.java(case, &["check", "--ledger", &ledger]);
+        assert!(
+            check["lacking_fragments"].as_u64() > Some(0),
+            "{case:?}: that of the bookie that was killed: {check}"
+        );
+    }
+    for (case, begun) in theirs {
+        cluster.more_by_java(&begun);
+        cluster.written_more_by_java();
+        cluster.left_by_java(&begun);
+        let recovered = cluster.client(case.protocol).recover(begun.ledger, &password()).await;
+        let recovered = recovered.expect("enough answer");
+        assert_eq!(recovered.metadata().ensembles().len(), 2, "{case:?}");
+        assert!(all(&recovered).await == payloads(5, 0..=ENTRIES, ENTRY_BYTES), "{case:?}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
