@@ -1,4 +1,4 @@
-//! A cluster whose bookies speak TLS, with records for one user alone.
+//! A cluster whose bookies speak mutual TLS, with records for one user alone.
 
 use georepl_tests::rig::{BookieTls, Rig};
 use serde_json::Value;
@@ -7,7 +7,8 @@ use super::{User, assert_refused, lines};
 
 #[test]
 fn login_and_certificates_in_the_address_are_what_a_cluster_asks_for() {
-    let (user, tls, other) = (User::new(), BookieTls::new(), BookieTls::new());
+    let (user, mut tls, other) = (User::new(), BookieTls::new(), BookieTls::new());
+    let [cert, key] = tls.admit_one_client();
     let mut options = vec!["--no-autorecovery", "--bookies", "3"];
     options.extend(tls.options());
     let rig = Rig::up(&options);
@@ -17,8 +18,10 @@ fn login_and_certificates_in_the_address_are_what_a_cluster_asks_for() {
         format!("file:{path}")
     };
     let (login, ca) = (written("login", "west:s3cret\n"), written("ca.pem", tls.ca()));
+    let (cert, key) = (written("cert.pem", &cert), written("key.pem", &key));
+    let identity = format!("bookie-cert={cert}&bookie-key={key}");
     let uri = rig.uri();
-    let real = format!("{uri}?login={login}&bookie-ca={ca}#real");
+    let real = format!("{uri}?login={login}&bookie-ca={ca}&{identity}#real");
     user.publish(&real, "orders", &lines(0, 100));
     assert_eq!(user.consumed(&real, "orders"), lines(0, 100));
     let replicated = ["replicate", "--from", &real, "--to", &user.directory("east"), "orders"];
@@ -32,7 +35,7 @@ fn login_and_certificates_in_the_address_are_what_a_cluster_asks_for() {
 
     // Bookies that nobody vouches for are not spoken to.
     let unknown = written("other.pem", other.ca());
-    let unknown = format!("{uri}?login={login}&bookie-ca={unknown}");
+    let unknown = format!("{uri}?login={login}&bookie-ca={unknown}&{identity}");
     let ledgers = user.report(&["ledger", "list", "--metadata", &real]);
     let ledger = ledgers[0]["ledger"].to_string();
     let check = user.run(&["ledger", "check", &ledger, "--metadata", &unknown, "--json"]);

@@ -203,7 +203,7 @@ impl Rig {
 /// A key and a certificate for the bookies of a rig, which are all at 127.0.0.1.
 pub struct BookieTls {
     /// Where they are.
-    _dir: TempDir,
+    dir: TempDir,
     ca: String,
     settings: Vec<String>,
 }
@@ -243,7 +243,24 @@ impl BookieTls {
             format!("tlsKeyStore={}", store.display()),
             format!("tlsKeyStorePasswordPath={}", password.display()),
         ];
-        Self { _dir: dir, ca, settings }
+        Self { dir, ca, settings }
+    }
+
+    /// Has the bookies ask for a client's certificate. Returns the only one that they take, and its key, in PEM.
+    ///
+    /// # Panics
+    /// If there is no room for it.
+    pub fn admit_one_client(&mut self) -> [String; 2] {
+        let client =
+            rcgen::generate_simple_self_signed(["client".to_owned()]).expect("a plain name");
+        let trusted = self.dir.path().join("clients.pem");
+        std::fs::write(&trusted, client.cert.pem()).expect("there is room for temporary files");
+        self.settings.extend([
+            "tlsClientAuthentication=true".to_owned(),
+            "tlsTrustStoreType=PEM".to_owned(),
+            format!("tlsTrustStore={}", trusted.display()),
+        ]);
+        [client.cert.pem(), client.signing_key.serialize_pem()]
     }
 
     /// The options of `rig up` by which bookies use them.
