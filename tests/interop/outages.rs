@@ -9,6 +9,7 @@
 mod faults;
 mod writers;
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
@@ -28,8 +29,11 @@ use self::faults::{Fault, LONGEST_SESSION};
 use self::writers::{End, Follower, Progress, Writer, Written, size_of};
 use super::{BOTH, password, payload};
 
-/// Faults begin for so long. `GEOREPL_OUTAGE_SECONDS` sets another time.
+/// Faults begin for so long, and then until each kind was made. `GEOREPL_OUTAGE_SECONDS` sets another time.
 const SECONDS: u64 = 180;
+
+/// How often a kind of fault may find its bookie gone before it was made once.
+const MISSES_MAX: usize = 5;
 
 /// One more than a ledger needs, so that one can be done without.
 const BOOKIES: usize = 5;
@@ -52,6 +56,8 @@ struct Site {
     rig: Rig,
     proxy: Proxy,
     storages: Vec<Storage>,
+    /// Whether a bookie had ended before it could be harmed.
+    missed: Cell<bool>,
 }
 
 /// Those who write and read, as long as they run.
@@ -75,7 +81,7 @@ impl Site {
             let config = BookKeeperConfig { bookies, ..BookKeeperConfig::new(uri) };
             storages.push(Storage::bookkeeper(config).await.expect("the cluster is there"));
         }
-        Self { rig, proxy, storages }
+        Self { rig, proxy, storages, missed: Cell::new(false) }
     }
 
     fn client(&self, protocol: Protocol) -> LedgerClient {
@@ -93,6 +99,9 @@ impl Site {
             let has_ended =
                 |bookie: usize| self.rig.environment()["bookies"][bookie - 1]["pid"] == 0;
             assert!(command != "start-bookie" && bookie.is_some_and(has_ended), "{complaint}");
+            if matches!(command, "kill-bookie" | "pause-bookie" | "fail-disk") {
+                self.missed.set(true);
+            }
         });
     }
 
@@ -233,14 +242,24 @@ async fn what_was_acknowledged_is_there_once_and_in_order_whatever_befalls_booki
 
     let begun = Instant::now();
     let (mut deck, mut faults) = (Vec::new(), 0);
-    while begun.elapsed() < Duration::from_secs(seconds) {
+    let (mut unmade, mut misses) = (Fault::ALL.to_vec(), 0);
+    while begun.elapsed() < Duration::from_secs(seconds) || !unmade.is_empty() {
         if deck.is_empty() {
             deck.extend(Fault::ALL);
             rng.shuffle(&mut deck);
         }
         let fault = deck.pop().expect("it was filled");
         eprintln!("{:3} s: {fault:?}", begun.elapsed().as_secs());
+        site.missed.set(false);
         fault.befall(&site, &mut crew, &mut rng).await;
+        if site.missed.get() && unmade.contains(&fault) {
+            misses += 1;
+            assert!(misses <= MISSES_MAX, "{fault:?} was never made");
+            deck.push(fault);
+        } else {
+            misses = 0;
+            unmade.retain(|kind| *kind != fault);
+        }
         site.mend().await;
         crew.gets_on(&site, None, &format!("after {fault:?}")).await;
         faults += 1;
@@ -271,7 +290,7 @@ async fn what_was_acknowledged_is_there_once_and_in_order_whatever_befalls_booki
         audit.recovered[1],
         told.len(),
     );
-    assert!(faults > 0 && !told.is_empty(), "there was something to see");
+    assert!(!told.is_empty(), "there was something to see");
     assert!(audit.recovered[0] > 0 && audit.recovered[1] > 0, "both have recovered ledgers");
 }
 
