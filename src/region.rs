@@ -44,7 +44,7 @@ pub use error::{
 };
 use garbage::{Attendance, Watched};
 pub use owners::TopicHeld;
-use owners::{Claimed, Owners};
+use owners::{ClaimError, Claimed, Owners};
 use topics::Topics;
 
 /// A region. Its topics are made when they are first asked for, and kept. A topic whose log failed is opened again when
@@ -418,11 +418,16 @@ impl EmbeddedTopics for Region {
             None => None,
             Some(topic) => match topic.ledger().refusal() {
                 // The claim may have ended with its session. Whoever has one now is fencing this owner off.
-                None | Some(Refusal::Terminated { .. }) => match self.tenure.claim(name).await? {
-                    Claimed::Before => return Ok(topic.clone()),
-                    // Somebody may have had the topic meanwhile, and what this handle knows of it is old.
-                    Claimed::Anew => Some(topic.clone()),
-                },
+                None | Some(Refusal::Terminated { .. }) => {
+                    match self.tenure.has_kept(name).await? {
+                        true => return Ok(topic.clone()),
+                        // Somebody may have had the topic meanwhile, and what this handle knows of it is old.
+                        false => place.take(),
+                    }
+                }
+                Some(Refusal::Fenced { .. }) if matches!(self.tenure, Tenure::Claims(_)) => {
+                    place.take()
+                }
                 Some(refusal) if !self.tenure.opens_again(&refusal) => return Err(words(refusal)),
                 Some(_) => Some(topic.clone()),
             },
@@ -437,6 +442,10 @@ impl EmbeddedTopics for Region {
                 match failed.ledger().close().await {
                     // Its end is what the recovery found.
                     Ok(()) | Err(CloseError::Fenced { .. }) => {}
+                    // Given up for a later owner, who may have deleted the ledgers that it would close.
+                    Err(error) if place.is_none() => {
+                        tracing::debug!(topic = name, "is given up without its end: {error}");
+                    }
                     Err(error) => return Err(words(error)),
                 }
             }
@@ -483,6 +492,16 @@ impl Tenure {
         match self {
             Self::Memory | Self::Directory(_) => Ok(Claimed::Before),
             Self::Claims(owners) => owners.claim(topic).await.map_err(words),
+        }
+    }
+
+    /// Whether nobody else can have had the topic since it was claimed. One that is free is claimed again.
+    async fn has_kept(&self, topic: &str) -> Result<bool, Arc<str>> {
+        let Self::Claims(owners) = self else { return Ok(true) };
+        match owners.claim(topic).await {
+            Ok(Claimed::Before) => Ok(true),
+            Ok(Claimed::Anew) | Err(ClaimError::Held(_)) => Ok(false),
+            Err(error) => Err(words(error)),
         }
     }
 

@@ -404,6 +404,24 @@ async fn topic_that_another_opening_had_meanwhile_is_opened_anew_when_it_is_next
 }
 
 #[tokio::test]
+async fn handle_whose_topic_is_found_to_be_anothers_is_closed_and_the_topic_opened_when_free() {
+    let (memory, store) = (in_memory(4), Arc::new(MemoryMetadataStore::new()));
+    let [first, second] = [(); 2].map(|()| opened_beside_others(&memory, &store));
+    let stale = first.topic(TOPIC).await.unwrap();
+    stale.publish(message(0)).await.unwrap();
+    end_session(&store).await;
+    // So that the old handle finds nothing left to close.
+    second.delete_topic(&second.topic(TOPIC).await.unwrap()).await.unwrap();
+    let topic = second.topic(TOPIC).await.unwrap();
+    let refused = first.topic(TOPIC).await.unwrap_err();
+    assert!(refused.contains("is held by process"), "{refused}");
+    assert!(stale.ledger().refusal().is_some());
+    topic.publish(message(1)).await.unwrap();
+    second.close().await.unwrap();
+    assert_eq!(payloads(&first.topic(TOPIC).await.unwrap()).await, [payload(1)]);
+}
+
+#[tokio::test]
 async fn topic_has_one_place_by_whichever_of_its_names_it_is_asked_for() {
     let names = [TOPIC, "acme/eu/persistent/orders"];
     let (memory, store) = (in_memory(4), Arc::new(MemoryMetadataStore::new()));
