@@ -271,7 +271,9 @@ async fn strict_order_is_kept_under_cuts_and_unloads() {
         scene.west.east.order = Order::Strict;
         let replicator = scene.begin(100).await;
         for _ in 0..3 {
-            scene.link(&format!("cut-at {}", rng.u32(2..30)));
+            // Successors in flight would overtake this one.
+            scene.link("spoil 3");
+            scene.link(&format!("cut-at {}", rng.u32(10..50)));
             scene.west.publish(60, 100).await;
             drained(&replicator).await;
             scene.set_in_motion(&replicator, 100).await;
