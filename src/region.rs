@@ -48,7 +48,8 @@ use owners::{ClaimError, Claimed, Owners};
 use topics::Topics;
 
 /// A region. Its topics are made when they are first asked for, and kept. A topic whose log failed is opened again when
-/// it is next asked for; its cursors must be opened again too.
+/// it is next asked for; its cursors must be opened again too. On a cluster, a topic that another process has had while
+/// this one was without a session is closed within some 5 s, which ends its cursors' waits.
 ///
 /// What is acknowledged in a region on disk survives the process and a loss of power. Dropping the region without
 /// [`Region::close`] is safe, but the next opening has to recover the last ledger of each topic; the drop may block for
@@ -188,6 +189,9 @@ impl Region {
         let topics = Arc::<Topics>::default();
         let aging = Aging::default();
         tasks.spawn(trim_from_time_to_time(Arc::downgrade(&topics), aging.clone()));
+        if let Tenure::Claims(owners) = &tenure {
+            tasks.spawn(owners.clone().keep(Arc::downgrade(&topics)));
+        }
         Self {
             name,
             settings,
@@ -419,11 +423,11 @@ impl EmbeddedTopics for Region {
             Some(topic) => match topic.ledger().refusal() {
                 // The claim may have ended with its session. Whoever has one now is fencing this owner off.
                 None | Some(Refusal::Terminated { .. }) => {
-                    match self.tenure.has_kept(name).await? {
-                        true => return Ok(topic.clone()),
-                        // Somebody may have had the topic meanwhile, and what this handle knows of it is old.
-                        false => place.take(),
+                    if self.tenure.has_kept(name).await? {
+                        return Ok(topic.clone());
                     }
+                    // Somebody may have had the topic meanwhile, and what this handle knows of it is old.
+                    place.take()
                 }
                 Some(Refusal::Fenced { .. }) if matches!(self.tenure, Tenure::Claims(_)) => {
                     place.take()

@@ -4,7 +4,9 @@
 //! knowing, and then it is the topic's record and its fenced ledger that refuse what the owner still does.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 use georepl_cursor::{InvalidName, key_name};
@@ -12,13 +14,24 @@ use georepl_storage::{MetadataError, MetadataStore, Version};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use super::topics::Topics;
+
 /// The claims of one opening of a region.
 pub(super) struct Owners {
     store: Arc<dyn MetadataStore>,
     /// What its claims say.
     own: Bytes,
-    /// By their keys, the versions of the claims that it has made and knows of.
-    made: Mutex<BTreeMap<String, Version>>,
+    /// By their keys, the claims that it has made and knows of.
+    made: Mutex<BTreeMap<String, Claim>>,
+    next_number: AtomicU64,
+}
+
+#[derive(Clone)]
+struct Claim {
+    topic: String,
+    version: Version,
+    /// In the order in which they were made.
+    number: u64,
 }
 
 /// Since when a topic is claimed.
@@ -71,7 +84,7 @@ impl Owners {
     pub(super) fn new(store: Arc<dyn MetadataStore>) -> Self {
         let owner = Owner { process: std::process::id(), host: host(), opening: fastrand::u64(..) };
         let own = serde_json::to_vec(&owner).expect("an owner is made of text and numbers");
-        Self { store, own: own.into(), made: Mutex::default() }
+        Self { store, own: own.into(), made: Mutex::default(), next_number: AtomicU64::new(0) }
     }
 
     /// Claims a topic, unless it is claimed here already. If the future is dropped, it may be claimed or not.
@@ -80,26 +93,72 @@ impl Owners {
         for _ in 0..ATTEMPTS_MAX {
             match self.store.get(&key).await? {
                 Some(found) if found.value == self.own => {
-                    let known = self.made.lock().insert(key, found.version);
-                    return Ok(match known == Some(found.version) {
-                        true => Claimed::Before,
-                        false => Claimed::Anew,
-                    });
+                    return Ok(self.note(key, topic, found.version));
                 }
                 Some(found) => return Err(held(topic, &key, &found.value)),
                 None => {}
             }
             match self.store.create_ephemeral(&key, self.own.clone()).await {
-                Ok(version) => {
-                    self.made.lock().insert(key, version);
-                    return Ok(Claimed::Anew);
-                }
+                Ok(version) => return Ok(self.note(key, topic, version)),
                 // Who was first may be gone by the time that is looked at.
                 Err(MetadataError::VersionConflict { .. }) => {}
                 Err(error) => return Err(error.into()),
             }
         }
         Err(MetadataError::VersionConflict { key }.into())
+    }
+
+    fn note(&self, key: String, topic: &str, version: Version) -> Claimed {
+        let mut made = self.made.lock();
+        if made.get(&key).is_some_and(|known| known.version == version) {
+            return Claimed::Before;
+        }
+        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
+        made.insert(key, Claim { topic: topic.to_owned(), version, number });
+        Claimed::Anew
+    }
+
+    /// Makes claims again that have ended with their session, and closes the topics that others have had meanwhile: whoever
+    /// only waits for entries there would never learn of it.
+    pub(super) async fn keep(self: Arc<Self>, topics: Weak<Topics>) {
+        loop {
+            tokio::time::sleep(LOOKED_AT_EVERY).await;
+            let Some(topics) = topics.upgrade() else { return };
+            if let Err(error) = self.renew_ended(&topics).await {
+                tracing::debug!("claims are looked at later: {error}");
+            }
+        }
+    }
+
+    async fn renew_ended(&self, topics: &Arc<Topics>) -> Result<(), ClaimError> {
+        while let Some(name) = self.oldest_if_ended().await? {
+            let mut place = topics.hold(&name).await?;
+            if let Some(topic) = &*place {
+                let why = match self.claim(&name).await {
+                    Ok(_) => {
+                        topic.ledger().still_owned().await.err().map(|error| error.to_string())
+                    }
+                    Err(error @ ClaimError::Metadata(_)) => return Err(error),
+                    Err(error) => Some(error.to_string()),
+                };
+                let Some(why) = why else { continue };
+                tracing::warn!(topic = name, "is closed, since its claim had ended: {why}");
+                if let Err(error) = topic.ledger().close().await {
+                    tracing::debug!(topic = name, "is given up without its end: {error}");
+                }
+            }
+            *place = None;
+            self.release(&name).await;
+        }
+        Ok(())
+    }
+
+    /// Sessions follow each other, so while the oldest claim lasts all do.
+    async fn oldest_if_ended(&self) -> Result<Option<String>, ClaimError> {
+        let oldest = self.made.lock().values().min_by_key(|claim| claim.number).cloned();
+        let Some(Claim { topic, version, .. }) = oldest else { return Ok(None) };
+        let found = self.store.get(&key(&topic)?).await?;
+        Ok(found.is_none_or(|found| found.version != version).then_some(topic))
     }
 
     /// Gives a topic back. A claim that stays ends with the session.
@@ -142,6 +201,8 @@ fn host() -> String {
     told.map_or_else(|| "an unknown host".to_owned(), |name| name.trim().to_owned())
 }
 
+/// Half a session with ZooKeeper. It costs one read, however many topics are open.
+const LOOKED_AT_EVERY: Duration = Duration::from_secs(5);
 /// How often a claim is made anew that somebody else made first and had let go when it was looked at.
 const ATTEMPTS_MAX: usize = 8;
 

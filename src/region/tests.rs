@@ -421,6 +421,25 @@ async fn handle_whose_topic_is_found_to_be_anothers_is_closed_and_the_topic_open
     assert_eq!(payloads(&first.topic(TOPIC).await.unwrap()).await, [payload(1)]);
 }
 
+#[tokio::test(start_paused = true)]
+async fn idle_topics_are_claimed_again_after_a_session_or_closed_if_another_had_them() {
+    let (memory, store) = (in_memory(4), Arc::new(MemoryMetadataStore::new()));
+    let [first, second, third] = [(); 3].map(|()| opened_beside_others(&memory, &store));
+    let opened = ["a/untouched", "a/held", "a/visited"].map(|name| first.topic(name));
+    let topics = futures::future::try_join_all(opened).await.unwrap();
+    end_session(&store).await;
+    first.topic("a/of-the-next-session").await.unwrap();
+    second.topic("a/held").await.unwrap();
+    third.topic("a/visited").await.unwrap().publish(message(0)).await.unwrap();
+    third.close().await.unwrap();
+
+    tokio::time::sleep(Duration::from_secs(6)).await;
+    assert!(topics.iter().map(|topic| topic.ledger().refusal().is_some()).eq([false, true, true]));
+    assert!(second.topic("a/untouched").await.is_err() && first.topic("a/held").await.is_err());
+    assert!(first.topic("a/untouched").await.unwrap().ledger().is_same(topics[0].ledger()));
+    assert_eq!(payloads(&first.topic("a/visited").await.unwrap()).await, [payload(0)]);
+}
+
 #[tokio::test]
 async fn topic_has_one_place_by_whichever_of_its_names_it_is_asked_for() {
     let names = [TOPIC, "acme/eu/persistent/orders"];

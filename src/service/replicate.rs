@@ -309,7 +309,6 @@ impl Carried {
         let outcome = tokio::select! {
             outcome = end(&replicator, route.until) => outcome,
             outcome = look(route, &topic, &replicator, signal.clone()) => outcome,
-            never = Box::pin(keep_claim(route.host, topic.ledger().name())) => match never {},
             () = told_to_stop(signal) => match replicator.why() {
                 why if is_stuck(&why) => Outcome::Failed(why.to_string()),
                 _ => Outcome::Done,
@@ -361,19 +360,6 @@ impl Carried {
         past.why.clone_from(&reason);
         past.failed = Some(reason);
     }
-}
-
-/// On a cluster a claim ends with its session, and a replicator that waits for entries would never learn of those that
-/// another owner appends. Asking for the topic closes a handle whose claim has ended, and the cursor with it.
-async fn keep_claim(host: &Host, topic: &str) -> Infallible {
-    // Who holds a directory has all its topics.
-    while host.region.socket().is_none() {
-        tokio::time::sleep(CLAIMED_EVERY).await;
-        if let Err(failure) = host.topic(topic).await {
-            tracing::debug!(topic, "is not claimed: {}", failure.message);
-        }
-    }
-    std::future::pending().await
 }
 
 /// Waits until everything is there.
@@ -480,8 +466,6 @@ const SHUTDOWN: Duration = Duration::from_secs(10);
 const NOTED_AFTER: Duration = Duration::from_secs(5);
 /// They take some three seconds.
 const NOTED_REFUSALS: u32 = 5;
-/// Half a session with ZooKeeper. Each time costs two reads there for each topic.
-const CLAIMED_EVERY: Duration = Duration::from_secs(5);
 /// Before the next replicator of a topic whose last one ended.
 const AGAIN: Duration = Duration::from_secs(1);
 

@@ -110,7 +110,11 @@ impl ManagedLedger {
     }
 
     /// Whether this is the topic's owner still, as far as the store can tell: only then may its cursors be touched.
-    pub(crate) async fn still_owned(&self) -> Result<(), ChangeError> {
+    /// One read there. Cancel-safe.
+    ///
+    /// # Errors
+    /// [`ChangeError`]: another has written the topic's record, the topic is closed, or the store does not answer.
+    pub async fn still_owned(&self) -> Result<(), ChangeError> {
         let inner = &self.0;
         {
             let state = inner.state.lock();
