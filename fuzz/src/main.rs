@@ -90,6 +90,8 @@ fn look(target: Target, time: Duration, target_dir: &Path) -> Result<String, Loo
         fs::write(&file, &seed).map_err(|cause| LookError::Folder { folder: file, cause })?;
     }
     let mut running = Command::new("cargo")
+        // It would only make the build longer.
+        .env("CARGO_PROFILE_RELEASE_LTO", "false")
         .args(["fuzz", "run", "--sanitizer", "none", "--features", "libfuzzer"])
         .args(["--fuzz-dir", env!("CARGO_MANIFEST_DIR"), "--target-dir"])
         .arg(target_dir)

@@ -109,6 +109,7 @@ impl Copy {
             cargo.arg("--config").arg(format!("{profile}.opt-level={}", mutant.opt_level));
             // Cargo tells packages in one place of their workspaces apart by their profiles alone: with one of the
             // workspace's own, a mutant would be taken there for what it was made from.
+            cargo.arg("--config").arg(format!("{profile}.codegen-units=255"));
             cargo.arg("--config").arg(format!("{profile}.debug=\"none\""));
         }
         cargo
