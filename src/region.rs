@@ -446,6 +446,10 @@ impl EmbeddedTopics for Region {
                 match failed.ledger().close().await {
                     // Its end is what the recovery found.
                     Ok(()) | Err(CloseError::Fenced { .. }) => {}
+                    Err(error @ CloseError::Lost { .. }) => {
+                        *place = Some(failed.clone());
+                        return Err(words(error));
+                    }
                     // Given up for a later owner, who may have deleted the ledgers that it would close.
                     Err(error) if place.is_none() => {
                         tracing::debug!(topic = name, "is given up without its end: {error}");

@@ -4,12 +4,12 @@
 //! knowing, and then it is the topic's record and its fenced ledger that refuse what the owner still does.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use georepl_cursor::{InvalidName, key_name};
+use futures::StreamExt;
+use georepl_cursor::{ChangeError, CloseError, InvalidName, key_name};
 use georepl_storage::{MetadataError, MetadataStore, Version};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -23,15 +23,12 @@ pub(super) struct Owners {
     own: Bytes,
     /// By their keys, the claims that it has made and knows of.
     made: Mutex<BTreeMap<String, Claim>>,
-    next_number: AtomicU64,
 }
 
 #[derive(Clone)]
 struct Claim {
     topic: String,
     version: Version,
-    /// In the order in which they were made.
-    number: u64,
 }
 
 /// Since when a topic is claimed.
@@ -84,7 +81,7 @@ impl Owners {
     pub(super) fn new(store: Arc<dyn MetadataStore>) -> Self {
         let owner = Owner { process: std::process::id(), host: host(), opening: fastrand::u64(..) };
         let own = serde_json::to_vec(&owner).expect("an owner is made of text and numbers");
-        Self { store, own: own.into(), made: Mutex::default(), next_number: AtomicU64::new(0) }
+        Self { store, own: own.into(), made: Mutex::default() }
     }
 
     /// Claims a topic, unless it is claimed here already. If the future is dropped, it may be claimed or not.
@@ -109,13 +106,12 @@ impl Owners {
     }
 
     fn note(&self, key: String, topic: &str, version: Version) -> Claimed {
-        let mut made = self.made.lock();
-        if made.get(&key).is_some_and(|known| known.version == version) {
-            return Claimed::Before;
+        let known = self.made.lock().insert(key, Claim { topic: topic.to_owned(), version });
+        if known.is_some_and(|known| known.version == version) {
+            Claimed::Before
+        } else {
+            Claimed::Anew
         }
-        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
-        made.insert(key, Claim { topic: topic.to_owned(), version, number });
-        Claimed::Anew
     }
 
     /// Makes claims again that have ended with their session, and closes the topics that others have had meanwhile: whoever
@@ -124,41 +120,50 @@ impl Owners {
         loop {
             tokio::time::sleep(LOOKED_AT_EVERY).await;
             let Some(topics) = topics.upgrade() else { return };
-            if let Err(error) = self.renew_ended(&topics).await {
-                tracing::debug!("claims are looked at later: {error}");
+            if self.has_oldest_ended().await != Ok(true) {
+                continue;
             }
-        }
-    }
-
-    async fn renew_ended(&self, topics: &Arc<Topics>) -> Result<(), ClaimError> {
-        while let Some(name) = self.oldest_if_ended().await? {
-            let mut place = topics.hold(&name).await?;
-            if let Some(topic) = &*place {
-                let why = match self.claim(&name).await {
-                    Ok(_) => {
-                        topic.ledger().still_owned().await.err().map(|error| error.to_string())
-                    }
-                    Err(error @ ClaimError::Metadata(_)) => return Err(error),
-                    Err(error) => Some(error.to_string()),
-                };
-                let Some(why) = why else { continue };
-                tracing::warn!(topic = name, "is closed, since its claim had ended: {why}");
-                if let Err(error) = topic.ledger().close().await {
-                    tracing::debug!(topic = name, "is given up without its end: {error}");
+            let claims = Vec::from_iter(self.made.lock().values().cloned());
+            let renew = async |Claim { topic, .. }| {
+                if let Err(error) = self.renew(&topics, &topic).await {
+                    tracing::debug!(topic, "its claim is looked at later: {error}");
                 }
-            }
-            *place = None;
-            self.release(&name).await;
+            };
+            futures::stream::iter(claims).for_each_concurrent(RENEWED_AT_ONCE, &renew).await;
         }
-        Ok(())
     }
 
-    /// Sessions follow each other, so while the oldest claim lasts all do.
-    async fn oldest_if_ended(&self) -> Result<Option<String>, ClaimError> {
-        let oldest = self.made.lock().values().min_by_key(|claim| claim.number).cloned();
-        let Some(Claim { topic, version, .. }) = oldest else { return Ok(None) };
-        let found = self.store.get(&key(&topic)?).await?;
-        Ok(found.is_none_or(|found| found.version != version).then_some(topic))
+    /// Sessions follow each other, and ZooKeeper's versions grow over all keys: while the lowest claim lasts all do.
+    async fn has_oldest_ended(&self) -> Result<bool, ClaimError> {
+        let oldest = self.made.lock().values().min_by_key(|claim| claim.version).cloned();
+        let Some(Claim { topic, version }) = oldest else { return Ok(false) };
+        Ok(self.store.get(&key(&topic)?).await?.is_none_or(|found| found.version != version))
+    }
+
+    async fn renew(&self, topics: &Arc<Topics>, name: &str) -> Result<(), ClaimError> {
+        let mut place = topics.hold(name).await?;
+        if let Some(topic) = &*place {
+            let why = match self.claim(name).await {
+                Ok(Claimed::Before) => return Ok(()),
+                Ok(Claimed::Anew) => match topic.ledger().still_owned().await {
+                    Ok(()) => return Ok(()),
+                    Err(ChangeError::Metadata(error)) if error.leaves_doubt() => {
+                        self.note(key(name)?, name, UNCHECKED);
+                        return Err(error.into());
+                    }
+                    Err(error) => error.to_string(),
+                },
+                Err(error @ ClaimError::Metadata(_)) => return Err(error),
+                Err(error) => error.to_string(),
+            };
+            tracing::warn!(topic = name, "is closed, since its claim had ended: {why}");
+            // One that has lost entries stays, and refuses whoever asks for it.
+            if !matches!(topic.ledger().close().await, Err(CloseError::Lost { .. })) {
+                *place = None;
+            }
+        }
+        self.release(name).await;
+        Ok(())
     }
 
     /// Gives a topic back. A claim that stays ends with the session.
@@ -203,6 +208,10 @@ fn host() -> String {
 
 /// Half a session with ZooKeeper. It costs one read, however many topics are open.
 const LOOKED_AT_EVERY: Duration = Duration::from_secs(5);
+/// A topic whose bookies are away takes long to close, and must not hold up the others.
+const RENEWED_AT_ONCE: usize = 64;
+/// No claim has this version, so that one which is noted with it counts as ended.
+const UNCHECKED: Version = Version(0);
 /// How often a claim is made anew that somebody else made first and had let go when it was looked at.
 const ATTEMPTS_MAX: usize = 8;
 

@@ -1,3 +1,5 @@
+mod claims;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -11,7 +13,8 @@ use georepl_storage::bookie_rules::Mode;
 use georepl_storage::fault::{CrashDisk, Fault, ReleaseOrder};
 use georepl_storage::{
     Advice, AppendSink, BookieId, DigestType, DurableConfig, EntryId, Expected, LedgerOptions,
-    LedgerWriter, MemoryMetadataStore, Password, QuorumSizes, ledger_key, write,
+    LedgerWriter, MemoryMetadataStore, Password, QuorumSizes, decode_metadata, encode_metadata,
+    ledger_key, write,
 };
 
 use super::*;
@@ -303,7 +306,7 @@ fn in_memory(bookies: usize) -> Memory {
 }
 
 /// An opening of the region whose bookies and metadata these are, one of several.
-fn opened_beside_others(memory: &Memory, store: &Arc<MemoryMetadataStore>) -> Region {
+fn opened_beside_others(memory: &Memory, store: &Arc<impl MetadataStore + 'static>) -> Region {
     let registry: Arc<dyn BookieRegistry> = memory.registry.clone();
     let transport = Arc::new(FaultTransport::new(memory.bookies.clone()));
     let store: Arc<dyn MetadataStore> = store.clone();
@@ -333,111 +336,6 @@ async fn topic_of_a_shared_region_is_one_openings_until_that_closes_it() {
     let third = opened_beside_others(&memory, &store);
     assert!(third.existing_topic(TOPIC).await.unwrap().is_none());
     third.topic(TOPIC).await.expect("who has deleted it has let it go");
-}
-
-/// As ZooKeeper ends a session of which it hears nothing.
-async fn end_session(store: &MemoryMetadataStore) {
-    for claim in store.children("owners").await.unwrap() {
-        let key = format!("owners/{claim}");
-        let claim = store.get(&key).await.unwrap().unwrap();
-        store.delete(&key, claim.version).await.unwrap();
-    }
-}
-
-#[tokio::test]
-async fn opening_whose_claim_ended_unnoticed_is_fenced_and_refused_by_the_name_of_the_next() {
-    let (memory, store) = (in_memory(4), Arc::new(MemoryMetadataStore::new()));
-    let first = opened_beside_others(&memory, &store);
-    let second = opened_beside_others(&memory, &store);
-    first.topic(TOPIC).await.unwrap().publish(message(0)).await.unwrap();
-    end_session(&store).await;
-
-    let stale = first.topics.places()[0].lock().await.clone().unwrap();
-    let topic = second.topic(TOPIC).await.unwrap();
-    stale.publish(message(1)).await.expect_err("it is fenced");
-    let refused = first.topic(TOPIC).await.unwrap_err();
-    assert!(refused.contains("is held by process"), "{refused}");
-    topic.publish(message(2)).await.unwrap();
-    assert_eq!(payloads(&topic).await, [payload(0), payload(2)]);
-    // And when that one lets go, it is opened anew.
-    second.close().await.unwrap();
-    let again = first.topic(TOPIC).await.unwrap();
-    again.publish(message(3)).await.unwrap();
-    assert_eq!(payloads(&again).await, [payload(0), payload(2), payload(3)]);
-    first.close().await.unwrap();
-}
-
-#[tokio::test]
-async fn topic_that_another_opening_had_meanwhile_is_opened_anew_when_it_is_next_asked_for() {
-    // The other one writes to it, or writes nothing, or is not there at all.
-    for others in [Some(2), Some(0), None] {
-        for terminated in [false, true] {
-            let (memory, store) = (in_memory(4), Arc::new(MemoryMetadataStore::new()));
-            let first = opened_beside_others(&memory, &store);
-            let topic = first.topic(TOPIC).await.unwrap();
-            topic.publish(message(0)).await.unwrap();
-            if terminated {
-                topic.ledger().terminate().await.unwrap();
-            }
-            let mut held = vec![payload(0)];
-            assert!(first.topic(TOPIC).await.unwrap().ledger().is_same(topic.ledger()));
-            end_session(&store).await;
-            if let Some(messages) = others {
-                let second = opened_beside_others(&memory, &store);
-                let topic = second.topic(TOPIC).await.unwrap();
-                for n in 1..=messages {
-                    let published = topic.publish(message(n)).await.is_ok();
-                    assert_eq!(published, !terminated);
-                    held.extend(published.then(|| payload(n)));
-                }
-                second.close().await.unwrap();
-            }
-            let again = first.topic(TOPIC).await.unwrap();
-            assert_eq!(payloads(&again).await, held, "{others:?}");
-            if !terminated {
-                again.publish(message(9)).await.unwrap();
-            }
-            assert!(first.topic(TOPIC).await.unwrap().ledger().is_same(again.ledger()));
-            first.close().await.unwrap();
-        }
-    }
-}
-
-#[tokio::test]
-async fn handle_whose_topic_is_found_to_be_anothers_is_closed_and_the_topic_opened_when_free() {
-    let (memory, store) = (in_memory(4), Arc::new(MemoryMetadataStore::new()));
-    let [first, second] = [(); 2].map(|()| opened_beside_others(&memory, &store));
-    let stale = first.topic(TOPIC).await.unwrap();
-    stale.publish(message(0)).await.unwrap();
-    end_session(&store).await;
-    // So that the old handle finds nothing left to close.
-    second.delete_topic(&second.topic(TOPIC).await.unwrap()).await.unwrap();
-    let topic = second.topic(TOPIC).await.unwrap();
-    let refused = first.topic(TOPIC).await.unwrap_err();
-    assert!(refused.contains("is held by process"), "{refused}");
-    assert!(stale.ledger().refusal().is_some());
-    topic.publish(message(1)).await.unwrap();
-    second.close().await.unwrap();
-    assert_eq!(payloads(&first.topic(TOPIC).await.unwrap()).await, [payload(1)]);
-}
-
-#[tokio::test(start_paused = true)]
-async fn idle_topics_are_claimed_again_after_a_session_or_closed_if_another_had_them() {
-    let (memory, store) = (in_memory(4), Arc::new(MemoryMetadataStore::new()));
-    let [first, second, third] = [(); 3].map(|()| opened_beside_others(&memory, &store));
-    let opened = ["a/untouched", "a/held", "a/visited"].map(|name| first.topic(name));
-    let topics = futures::future::try_join_all(opened).await.unwrap();
-    end_session(&store).await;
-    first.topic("a/of-the-next-session").await.unwrap();
-    second.topic("a/held").await.unwrap();
-    third.topic("a/visited").await.unwrap().publish(message(0)).await.unwrap();
-    third.close().await.unwrap();
-
-    tokio::time::sleep(Duration::from_secs(6)).await;
-    assert!(topics.iter().map(|topic| topic.ledger().refusal().is_some()).eq([false, true, true]));
-    assert!(second.topic("a/untouched").await.is_err() && first.topic("a/held").await.is_err());
-    assert!(first.topic("a/untouched").await.unwrap().ledger().is_same(topics[0].ledger()));
-    assert_eq!(payloads(&first.topic("a/visited").await.unwrap()).await, [payload(0)]);
 }
 
 #[tokio::test]
