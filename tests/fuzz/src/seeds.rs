@@ -129,7 +129,7 @@ pub(crate) fn connections() -> Vec<Vec<u8>> {
 
 /// The files of a folder of recordings, and of those in it, whose names end so, but for those that are too long.
 fn recorded(folder: &str, end: &str) -> Vec<Vec<u8>> {
-    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fixtures/bookkeeper");
+    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fixtures/bookkeeper");
     let mut found = Vec::new();
     collect(&fixtures.join(folder), end, &mut found);
     found.sort();

@@ -3,7 +3,7 @@
 mod access;
 mod commands;
 mod kinds;
-#[path = "../../benches/src/bin/pulsar/null_broker.rs"]
+#[path = "../../../benches/src/bin/pulsar/null_broker.rs"]
 mod null_broker;
 mod scenarios;
 
