@@ -121,6 +121,7 @@ enum Event {
     Input(Input<Prepared>),
     Read { id: ReadId, outcome: ReadOutcome<Entry> },
     Opened { id: SessionId, held: Held, session: Box<dyn RemoteSession> },
+    RemoteProgress(SessionId),
     Stored(Result<(), MarkDeleteError>),
     Fetched(Result<Entry, ReadError>),
     Command { command: Command, reply: oneshot::Sender<Result<u64, CommandRefused>> },
@@ -287,6 +288,10 @@ impl EventSink for Shared {
             SessionEvent::Lost(message) => Input::Lost { session, message },
         }));
     }
+
+    fn session_progress(&self, session: SessionId) {
+        self.events.push(Event::RemoteProgress(session));
+    }
 }
 
 /// An entry whose bytes nobody has any more.
@@ -390,6 +395,10 @@ impl Task {
                     return;
                 }
                 Input::Opened { session: id, held }
+            }
+            Event::RemoteProgress(session) => {
+                let now = self.shared.clock.now();
+                return self.shared.machine.lock().remote_progressed(now, session);
             }
             Event::Stored(stored) => self.stored(stored),
             Event::Fetched(Ok(entry)) => Input::Fetched(Ok(self.deliver(entry))),

@@ -8,6 +8,9 @@ use georepl_storage::Advice;
 use crate::backoff::Backoff;
 
 /// Bounds and timeouts of one replicator. The defaults suit a link of up to 200 ms round trip.
+///
+/// The window is an upper bound. Within it, the replicator keeps in flight what the remote confirms
+/// in one round trip plus one second.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Limits {
     /// Entries that may be read and not yet acknowledged. More hides a longer link and costs
@@ -30,9 +33,11 @@ pub struct Limits {
     /// is rewound. Longer than storage's own timeouts. Default 30 s.
     pub read_timeout: Duration,
     /// How long the remote may leave the first unanswered entry so, whatever it answers for later
-    /// ones, before the session is given up. Default 30 s.
+    /// ones, before the session is given up. A progress report of the remote restarts it. Each
+    /// consecutive expiry doubles it, up to four times this value. Default 30 s.
     pub receipt_timeout: Duration,
-    /// How long the opening of a session may take. Default 10 s.
+    /// How long the opening of a session may take. Restarts and doubles like `receipt_timeout`.
+    /// Default 10 s.
     pub open_timeout: Duration,
     /// Between attempts to open a session. Default 100 ms to 60 s.
     pub open_backoff: Backoff,

@@ -417,8 +417,9 @@ impl<E> Machine<E> {
             return;
         };
         if flow.stop_at.is_none() && flow.may_open(now) {
+            let timeout = flow.open_expiries.scale(self.limits.open_timeout);
             let session = self.next_session();
-            let until = now + self.limits.open_timeout;
+            let until = now + timeout;
             if let Life::Running(flow) = &mut self.life {
                 flow.opening(session, until);
             }

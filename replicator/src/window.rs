@@ -82,6 +82,7 @@ pub struct Window<E> {
     next: usize,
     bytes: u64,
     unanswered: usize,
+    unanswered_bytes: u64,
 }
 
 /// Places for entries that an empty window keeps. With more it begins anew, so that a replicator does not hold for ever
@@ -91,7 +92,7 @@ const KEPT_SLOTS: usize = 16;
 impl<E> Window<E> {
     /// An empty window that begins at `head`.
     pub fn new(head: Offset) -> Self {
-        Self { head, slots: VecDeque::new(), next: 0, bytes: 0, unanswered: 0 }
+        Self { head, slots: VecDeque::new(), next: 0, bytes: 0, unanswered: 0, unanswered_bytes: 0 }
     }
 
     /// Adds the entry that follows; one that is settled already is not sent.
@@ -150,6 +151,7 @@ impl<E> Window<E> {
         };
         self.next += 1;
         self.unanswered += 1;
+        self.unanswered_bytes += slot.bytes;
         entry
     }
 
@@ -163,6 +165,7 @@ impl<E> Window<E> {
         if open {
             slot.status = Status::Settled(how);
             self.unanswered -= 1;
+            self.unanswered_bytes -= slot.bytes;
         }
         open
     }
@@ -176,10 +179,12 @@ impl<E> Window<E> {
                 Status::Sent if held => {
                     slot.status = Status::Settled(Settled::Published);
                     self.unanswered -= 1;
+                    self.unanswered_bytes -= slot.bytes;
                 }
                 Status::Settled(Settled::Published | Settled::Duplicate) if !held => {
                     slot.status = Status::Sent;
                     self.unanswered += 1;
+                    self.unanswered_bytes += slot.bytes;
                 }
                 _ => {}
             }
@@ -237,6 +242,11 @@ impl<E> Window<E> {
         self.unanswered
     }
 
+    /// Stored bytes of the entries in flight.
+    pub(crate) fn unanswered_bytes(&self) -> u64 {
+        self.unanswered_bytes
+    }
+
     /// Whether the entry at `position` was sent and has no answer yet.
     pub(crate) fn is_unanswered(&self, position: Position) -> bool {
         let found = self.find(position);
@@ -245,6 +255,9 @@ impl<E> Window<E> {
 
     /// The first unanswered entry, from which the remote's answer is awaited.
     pub fn first_unanswered(&self) -> Option<Position> {
+        if self.unanswered == 0 {
+            return None;
+        }
         let sent = |slot: &&Slot<E>| matches!(slot.status, Status::Sent);
         self.slots.iter().find(sent).map(|slot| slot.position)
     }

@@ -322,7 +322,7 @@ fn stalled(lane: &Lane, what: &'static str) -> Stalled {
 }
 
 /// Enough to be out of order, and few enough for the window even at the largest message.
-const LATE_RECEIPTS: u64 = 10;
+const LATE_RECEIPTS: u64 = 2;
 /// Nothing that is waited for takes longer without progress, unless it is broken.
 const STALL: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(1);

@@ -3,7 +3,7 @@
 //! | direction | frame | what it is |
 //! |---|---|---|
 //! | to the remote | data | one send: previous position, position, checksum, head, payload |
-//! | from the remote | word | [`Opened`], first; then lists of [`Answer`] |
+//! | from the remote | word | [`Opened`], first; then lists of [`Answer`]; an empty list reports progress |
 //!
 //! A connection that breaks is a session that is lost. A session that its source drops is closed by the end of what it
 //! sends, and what was sent before may still land.
@@ -178,6 +178,10 @@ impl EventSink for Events {
         // A connection that is gone wants no answers.
         let _ = self.0.send(event);
     }
+
+    fn session_progress(&self, session: SessionId) {
+        self.session_event(session, SessionEvent::Receipts(Vec::new()));
+    }
 }
 
 /// Opens a session with the process at the other end.
@@ -281,6 +285,7 @@ async fn carry(
         loop {
             match inbox.next().await {
                 Ok(Some(Frame::Word(word))) => match line::parse(&word) {
+                    Ok(Said::Answers(answers)) if answers.is_empty() => events.progress(),
                     Ok(Said::Answers(answers)) => {
                         events.receipts(answers.into_iter().map(Receipt::from).collect());
                     }

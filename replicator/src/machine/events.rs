@@ -111,6 +111,7 @@ impl<E> Machine<E> {
         if !flow.is_opening(session) {
             return;
         }
+        flow.open_expiries = Default::default();
         let checked = held.checked(&self.progress);
         held.note(&mut self.progress);
         match checked {
@@ -228,6 +229,7 @@ impl<E> Machine<E> {
         let due = |at: Option<Time>| at.is_some_and(|at| at <= now);
         let session = flow.any_session();
         if due(flow.open_due()) {
+            flow.open_expiries.count();
             // A rewind is awaited already: there is no opening without one.
             let message = "the remote did not answer the opening in time".into();
             flow.retry_open(now, message, &self.limits);

@@ -3,7 +3,9 @@
 mod pace;
 mod reading;
 mod reasons;
+mod send_limit;
 mod sending;
+mod timeouts;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,6 +14,8 @@ use georepl_cursor::{Generation, Offset, Position, ReadId, ReadLimits};
 use georepl_storage::Time;
 
 use self::pace::Pace;
+use self::send_limit::SendLimit;
+use self::timeouts::Expiries;
 use super::until;
 use crate::limits::Limits;
 use crate::session::{Receipt, SessionId};
@@ -123,6 +127,9 @@ pub(super) struct Flow<E> {
     /// Failed reads since the last that brought entries.
     read_failures: u32,
     pace: Pace,
+    send_limit: SendLimit,
+    pub(super) open_expiries: Expiries,
+    receipt_expiries: Expiries,
     refused: Option<RefusedHead>,
     pub(super) releasing: Releasing<E>,
     awaited: Option<Awaited>,
@@ -149,6 +156,9 @@ impl<E> Flow<E> {
             read_retry: None,
             read_failures: 0,
             pace: Pace::default(),
+            send_limit: SendLimit::default(),
+            open_expiries: Expiries::default(),
+            receipt_expiries: Expiries::default(),
             refused: None,
             releasing: Releasing::Nothing,
             awaited: None,
@@ -193,6 +203,8 @@ impl<E> Flow<E> {
         session: &dyn Fn(SessionId) -> SessionId,
         generation: &dyn Fn(Generation) -> Generation,
     ) {
+        // Measurements only delay steps, so they do not distinguish states.
+        (self.send_limit, self.open_expiries, self.receipt_expiries) = Default::default();
         let shift = |at: &mut Time| *at = Time::ZERO + until(now, *at);
         let once = |failures: &mut u32| *failures = (*failures).min(1);
         match &mut self.session {
@@ -252,6 +264,7 @@ impl<E> Flow<E> {
     }
 
     pub(super) fn opening(&mut self, id: SessionId, until: Time) {
+        self.send_limit.cancel_sample();
         let failures = self.failures();
         let last = match &mut self.session {
             Session::Closed { last, .. } => last.take(),
@@ -290,6 +303,7 @@ impl<E> Flow<E> {
     /// The remote left an entry without a receipt. If it said why, that is still the reason; the
     /// session is given up all the same, since the link may have died meanwhile.
     pub(super) fn receipts_overdue(&mut self, now: Time, limits: &Limits) {
+        self.receipt_expiries.count();
         let said = self.not_writable.take();
         let message = said.clone();
         let silent = || "the remote left an entry without a receipt".into();
@@ -328,6 +342,8 @@ impl<E> Flow<E> {
             // Behind a failure the remote fails others only in its wake.
             failed.get_or_insert(failure);
         }
+        self.send_limit.on_receipts(now, &self.window);
+        self.receipt_expiries = Expiries::default();
         self.await_receipts(now, limits);
         match failed? {
             Failure::Gap => {
@@ -360,7 +376,7 @@ impl<E> Flow<E> {
     fn await_receipts(&mut self, now: Time, limits: &Limits) {
         let first = self.first_unanswered();
         if self.awaited.map(|awaited| awaited.position) != first {
-            let until = now + limits.receipt_timeout;
+            let until = now + self.receipt_expiries.scale(limits.receipt_timeout);
             self.awaited = first.map(|position| Awaited { position, until });
         }
     }

@@ -137,28 +137,6 @@ fn assert_moved(tested: &mut Tested, outputs: &[Output<u64>]) {
 }
 
 #[test]
-fn default_bounds_fill_a_long_link_with_small_entries_too() {
-    // On its way at 1 Gb/s in a round trip of 150 ms.
-    const LINK_BYTES: u64 = 18_750_000;
-    for bytes in [150, 1_100, 65_600, 5 << 20] {
-        let mut tested = Tested::started(reads(1));
-        tested.dispatched(0);
-        let (mut outputs, mut sent) = (tested.completed(0, sized(0..1, bytes)), 1);
-        while let Some(Output::Read(limits)) =
-            outputs.iter().find(|output| matches!(output, Output::Read(_)))
-        {
-            let read = u64::from(limits.entries).min(limits.bytes / bytes).max(1);
-            tested.dispatched(sent);
-            outputs = tested.completed(sent, sized(sent..sent + read, bytes));
-            sent += read;
-        }
-        // And no more than the bytes that may be in the window, but for the last entry.
-        let most = Limits::default().window_bytes + bytes;
-        assert!((LINK_BYTES..most).contains(&(sent * bytes)), "{sent} entries of {bytes} bytes");
-    }
-}
-
-#[test]
 fn read_from_beyond_the_window_rewinds() {
     // Another read was outstanding when it was asked for, so that only its completion shows it.
     let mut skipped = Tested::started(reads(2));
@@ -789,5 +767,6 @@ fn remote_topic_that_is_terminated_is_not_tried_again_until_somebody_seeks() {
     assert_eq!(tested.input(Input::Start), [opens(2, 2, 0)]);
 }
 
+mod backpressure;
 mod losses;
 mod telling;

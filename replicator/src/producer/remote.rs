@@ -223,6 +223,9 @@ pub enum SessionEvent {
 pub trait EventSink: Send + Sync {
     /// Takes an event. It must only enqueue: it is called from the remote's tasks.
     fn session_event(&self, session: SessionId, event: SessionEvent);
+
+    /// Takes a report of [`SessionEvents::progress`]. Must not block. Ignores it by default.
+    fn session_progress(&self, _session: SessionId) {}
 }
 
 /// Where the events of one session go.
@@ -248,6 +251,12 @@ impl SessionEvents {
         if !receipts.is_empty() {
             self.sink.session_event(self.session, SessionEvent::Receipts(receipts));
         }
+    }
+
+    /// Reports that the remote is slow but has completed work that this session waits for.
+    /// The replicator restarts its open or receipt timeout. One report per second is enough.
+    pub fn progress(&self) {
+        self.sink.session_progress(self.session);
     }
 
     /// What was sent waits until the remote takes more.

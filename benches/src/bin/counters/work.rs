@@ -136,7 +136,11 @@ async fn live(entries: u64) -> Result<u64, Failed> {
 /// Each time the first message of a window is refused, and all behind it with it.
 async fn bursts(bursts: u64) -> Result<u64, Failed> {
     let (pair, window) = (Pair::new(Limits::Hasty).await?, u64::from(WINDOW_ENTRIES));
+    // Receipts raise the send limit to the whole window.
+    let warm_up = 4 * window;
+    publish(&pair.source, warm_up).await?;
     pair.replicator.start();
+    pair.replicator.drained().await?;
     for burst in 1..=bursts {
         pair.faults.refuse_next(1);
         pair.faults.hold_receipts();
@@ -145,7 +149,7 @@ async fn bursts(bursts: u64) -> Result<u64, Failed> {
         pair.faults.release_receipts(ReleaseOrder::Given);
         pair.replicator.drained().await?;
     }
-    pair.replicated(bursts * window).await
+    pair.replicated(warm_up + bursts * window).await
 }
 
 /// Two regions and a replicator between them.

@@ -34,7 +34,7 @@ impl<E> Flow<E> {
             && self.open_session().is_some()
             && self.reads.len() < self.reads_max(limits)
             && self.read_retry.is_none();
-        if !idle {
+        if !idle || self.send_limit.pauses_reads(&self.window) {
             return None;
         }
         let reserved: u64 = self.reads.iter().map(|read| u64::from(read.limits.entries)).sum();

@@ -53,7 +53,7 @@ impl<E> Flow<E> {
 
     /// The refusal, while its entry is the next to be sent.
     fn held_back(&self) -> Option<&RefusedHead> {
-        let sending = self.may_send().is_some();
+        let sending = self.may_send().is_some() && self.send_limit.admits(&self.window);
         let next = match self.releasing {
             Releasing::Ready(position, _) => Some(position),
             _ => self.window.first_ready(),

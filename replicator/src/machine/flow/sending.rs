@@ -24,7 +24,9 @@ impl<E> Flow<E> {
         accounting: &mut Accounting,
     ) -> Vec<Outgoing<E>> {
         let mut batch = Vec::new();
-        while let Some(position) = self.window.next_ready() {
+        while let Some(position) = self.window.next_ready()
+            && self.send_limit.admits(&self.window)
+        {
             if self.holds_back(position, now) || !self.pace.admit(now, limits.entries_per_second) {
                 break;
             }
@@ -32,11 +34,13 @@ impl<E> Flow<E> {
             let previous = self.previous.replace(position);
             accounting.sent(position);
             if batch.is_empty() {
-                batch.reserve(self.window.len() - self.window.unanswered());
+                let unsent = self.window.len() - self.window.unanswered();
+                batch.reserve(1 + unsent.min(self.send_limit.free_entries(&self.window)));
             }
             batch.push(Outgoing { previous, position, entry });
         }
-        if !batch.is_empty() {
+        if let Some(last) = batch.last() {
+            self.send_limit.on_sent(now, last.position, &self.window);
             self.await_receipts(now, limits);
         }
         batch
