@@ -4,6 +4,7 @@ mod above_lac;
 mod access;
 mod flapping;
 mod pulsar;
+mod released;
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Command, Output, Stdio};

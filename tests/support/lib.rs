@@ -9,6 +9,8 @@ pub mod explore;
 #[cfg(feature = "interop")]
 pub mod proxy;
 
+pub mod released;
+
 #[cfg(feature = "interop")]
 pub mod rig;
 

@@ -8,7 +8,7 @@ use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use georepl_storage::MetadataServiceUri;
 use serde_json::Value;
 use tempfile::TempDir;
-use zookeeper_client as zk;
+pub use zookeeper_client as zk;
 
 /// What one of the rigs in `tests/rig` has started. It ends when this is dropped, or else with the process.
 pub struct Servers {

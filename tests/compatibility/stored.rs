@@ -1,0 +1,31 @@
+//! Region directories that the released build wrote.
+
+use super::Regions;
+
+#[test]
+fn backlog_and_quarantined_entry_are_replicated_exactly_once() {
+    let regions = Regions::new();
+    let source = regions.stdout("consume --region west orders");
+    assert_eq!(source, "one\ntwo\nquarantined entry\nfour\nfive\nsix\nseven\n");
+    regions.stdout("replicate --from west --to east orders");
+    regions.stdout("quarantine release --region west orders --remote east 0:2");
+    regions.stdout("publish --region west orders");
+    regions.stdout("replicate --from west --to east orders");
+    let target = regions.stdout("consume --region east orders");
+    assert_eq!(target, "one\ntwo\nfour\nfive\nsix\nseven\nquarantined entry\nx\ny\n");
+}
+
+#[test]
+fn topic_of_a_killed_writer_is_recovered_and_takes_appends() {
+    let regions = Regions::new();
+    regions.stdout("publish --region west killed");
+    assert_eq!(regions.stdout("consume --region west killed"), "a\nb\nc\nx\ny\n");
+}
+
+#[test]
+fn topic_with_a_name_that_zookeeper_forbids_still_works_in_directories() {
+    let regions = Regions::new();
+    regions.stdout("publish --region west .");
+    regions.stdout("replicate --from west --to east .");
+    assert_eq!(regions.stdout("consume --region east ."), "dot\nx\ny\n");
+}
