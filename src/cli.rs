@@ -7,6 +7,7 @@ mod topic;
 
 use std::path::PathBuf;
 
+use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 pub(crate) use ledger::{EntryForm, LedgerCommand};
@@ -16,7 +17,7 @@ pub(crate) use region::{
 };
 pub(crate) use topic::{OneTopic, TopicCommand};
 
-use crate::location::{Cluster, Location, Pulsar, Remote};
+use crate::location::{Cluster, Location, Pulsar, Remote, directory};
 
 /// Geo-replication for message brokers.
 #[derive(Parser)]
@@ -80,7 +81,7 @@ pub(crate) struct DemoArgs {
     pub(crate) no_faults: bool,
     /// Keep embedded regions in DIR/west and DIR/east instead of in memory. A bookie that is killed is
     /// only cut off then, and keeps what it holds
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = OsStringValueParser::new().try_map(directory))]
     pub(crate) data: Option<PathBuf>,
     /// Where the region is that messages are published to: embedded, or the address of a cluster of
     /// Apache BookKeeper. Faults of its bookies are yours then; all others are injected

@@ -72,8 +72,7 @@ impl Cluster {
     }
 
     pub(crate) async fn connect(&self) -> Result<Storage, Failure> {
-        let config = self.access.config(self.uri.clone())?;
-        Storage::bookkeeper(config).await.map_err(Failure::failed)
+        self.access.connector(self.uri.clone())?.connect().await.map_err(Failure::failed)
     }
 
     /// One directory for each cluster, however it is accessed, in one that is this user's alone.
@@ -107,7 +106,15 @@ impl TryFrom<PathBuf> for Location {
             return Err(Malformed(words.into()));
         }
         let text = path.to_str().filter(|text| has_scheme(text, "zk"));
-        let Some(text) = text else { return Ok(Self::Directory(path)) };
+        let Some(text) = text else {
+            return match scheme(&path.to_string_lossy()) {
+                None => Ok(Self::Directory(path.clone())),
+                Some(scheme) => Err(Malformed(format!(
+                    "unknown scheme {scheme:?}; use a directory path, zk://host:2181/ledgers or, \
+                     as a target, pulsar://host:6650 (prefix ./ for a directory of this name)"
+                ))),
+            };
+        };
         let (uri, name) = match text.split_once('#') {
             Some((uri, name)) => (uri, Some(name.to_owned())),
             None => (text, None),
@@ -121,10 +128,22 @@ impl TryFrom<PathBuf> for Location {
     }
 }
 
+/// The text before `://`, unless that is part of a longer path.
+fn scheme(text: &str) -> Option<&str> {
+    text.split_once("://").map(|(scheme, _)| scheme).filter(|scheme| !scheme.contains('/'))
+}
+
+/// Parses an argument that can only be a directory.
+pub(crate) fn directory(text: OsString) -> Result<PathBuf, Malformed> {
+    if let Some(scheme) = scheme(&text.to_string_lossy()) {
+        return Err(Malformed(format!("expected a directory, not the scheme {scheme:?}")));
+    }
+    Ok(text.into())
+}
+
 /// Whether it is meant as an address of this kind, well formed or not.
 fn has_scheme(text: &str, kind: &str) -> bool {
-    let scheme = text.split_once("://").map(|(scheme, _)| scheme);
-    scheme.is_some_and(|scheme| scheme.split('+').next() == Some(kind))
+    scheme(text).is_some_and(|scheme| scheme.split('+').next() == Some(kind))
 }
 
 impl From<Location> for PathBuf {

@@ -10,7 +10,7 @@ use crate::exit::{Exit, Failure};
 /// A place, written `file:PATH` or `env:NAME`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Reference {
-    /// A file; the new line at its end is not meant.
+    /// A UTF-8 file. Its byte order mark and its final LF or CRLF are not part of the value.
     File(PathBuf),
     /// A variable of the environment.
     Environment(String),
@@ -19,6 +19,16 @@ pub(crate) enum Reference {
 impl Reference {
     /// What is there; `what` says what it is wanted for.
     pub(crate) fn fetch(&self, what: &str) -> Result<String, Failure> {
+        let text = self.fetch_verbatim(what)?;
+        Ok(match self {
+            Self::File(_) => strip_bom_and_cr(&text).to_owned(),
+            Self::Environment(_) => text,
+        })
+    }
+
+    /// Keeps a file's byte order mark and final `\r`. Version 0.1.0 did so, and they are part of
+    /// the ACLs and ledger passwords that it stored.
+    pub(crate) fn fetch_verbatim(&self, what: &str) -> Result<String, Failure> {
         let text = match self {
             Self::File(path) => fs::read_to_string(path)
                 .map(|text| text.strip_suffix('\n').unwrap_or(&text).to_owned())
@@ -37,6 +47,12 @@ impl Reference {
             Self::Environment(_) => self,
         }
     }
+}
+
+/// Removes what Windows editors add to a one-line file.
+pub(crate) fn strip_bom_and_cr(text: &str) -> &str {
+    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+    text.strip_suffix('\r').unwrap_or(text)
 }
 
 impl FromStr for Reference {

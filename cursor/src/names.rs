@@ -57,7 +57,7 @@ pub(crate) fn persistence_path(name: &str) -> Result<String, InvalidName> {
             format!("{tenant}/{namespace}/persistent/{}", encoded(topic))
         }
     };
-    if name.contains(char::is_control) || path.contains(':') || path.split('/').any(str::is_empty) {
+    if name.contains(char::is_control) || path.split('/').any(str::is_empty) {
         return Err(invalid());
     }
     Ok(path)

@@ -69,6 +69,9 @@ Examples:
         /// A file with one entry a line, `-` for standard input
         #[arg(long, value_name = "FILE", default_value = "-")]
         input: PathBuf,
+        /// Strip a UTF-8 byte order mark and the \r of CRLF line endings [default: keep them]
+        #[arg(long)]
+        text: bool,
         /// Ensemble size, write quorum and ack quorum [default: as for topics]
         #[arg(long, value_name = "E,WQ,AQ", value_parser = quorums)]
         quorums: Option<Quorums>,
@@ -102,6 +105,10 @@ Examples:
         place: LedgerPlace,
         /// The ledger
         ledger: u64,
+        /// Bookies that kept all their data although their ZooKeeper cookie was recreated. Naming
+        /// a wiped bookie can lose acknowledged entries. Needs --yes
+        #[arg(long, value_name = "BOOKIE,...", value_delimiter = ',')]
+        assume_intact: Vec<String>,
         /// Do it although a writer that still runs would be fenced
         #[arg(long)]
         yes: bool,
@@ -157,7 +164,12 @@ pub(crate) enum EntryForm {
 }
 
 impl PasswordOption {
-    /// Fetches the password.
+    /// Fetches the password of an existing ledger, whose metadata decides on the stripping.
+    pub(crate) fn fetch_verbatim(self) -> Result<Option<Secret>, Failure> {
+        self.password.map(|place| place.fetch_verbatim("password").map(Secret)).transpose()
+    }
+
+    /// Fetches the password for a new ledger.
     pub(crate) fn fetch(self) -> Result<Option<Secret>, Failure> {
         self.password.map(|place| place.fetch("password").map(Secret)).transpose()
     }

@@ -32,6 +32,9 @@ Examples:
         /// A file with one message a line, `-` for standard input
         #[arg(long, value_name = "FILE", default_value = "-")]
         input: PathBuf,
+        /// Strip a UTF-8 byte order mark and the \r of CRLF line endings [default: keep them]
+        #[arg(long)]
+        text: bool,
         #[command(flatten)]
         output: Output,
     },

@@ -125,7 +125,7 @@ pub(super) fn topic(text: &str) -> Result<String, String> {
         _ if text.starts_with("persistent://") && parts.len() >= 5 => text.to_owned(),
         [name] if !name.is_empty() => format!("persistent://public/default/{name}"),
         [tenant, namespace, name]
-            if !tenant.contains(':') && parts.iter().all(|part| !part.is_empty()) =>
+            if !tenant.ends_with(':') && parts.iter().all(|part| !part.is_empty()) =>
         {
             format!("persistent://{tenant}/{namespace}/{name}")
         }
@@ -163,16 +163,18 @@ mod tests {
         assert_eq!(topic("orders").unwrap(), "persistent://public/default/orders");
         assert_eq!(topic("acme/eu/orders").unwrap(), "persistent://acme/eu/orders");
         assert_eq!(topic("persistent://acme/eu/a/b").unwrap(), "persistent://acme/eu/a/b");
+        for colon in ["a:b/c:d/t", "persistent://a:b/c:d/t"] {
+            assert_eq!(topic(colon).unwrap(), "persistent://a:b/c:d/t");
+        }
         for bad in [
             "",
             "a/b",
             "/a/b",
-            "a:b/c/d",
+            "persistent:/c/d",
             "one\ntwo",
             "persistent://acme",
             "persistent://acme/eu/",
             "persistent:///eu/orders",
-            "persistent://a:b/eu/orders",
             "non-persistent://a/b/c",
         ] {
             assert!(topic(bad).is_err(), "{bad}");

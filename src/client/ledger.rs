@@ -3,10 +3,11 @@
 use georepl::Absent;
 use serde::Deserialize;
 
+use super::input::Input;
 use super::talk::{Talk, ask};
 use super::{Found, consume, publish, show, shown, tell};
 use crate::cli::{LedgerCommand, Output, consent};
-use crate::exit::{Failure, say};
+use crate::exit::{Exit, Failure, say};
 use crate::interrupt::Interrupt;
 use crate::location::Location;
 use crate::service::PATIENCE;
@@ -23,22 +24,34 @@ pub(super) async fn run(command: LedgerCommand, interrupt: Interrupt) -> Result<
             tell(&place.region, command, &output, interrupt, show::ledger).await
         }
         LedgerCommand::Read { place, ledger, first, last, form, password, output } => {
-            let password = password.fetch()?;
+            let password = password.fetch_verbatim()?;
             let command = OnLedgers::Entries { ledger, first, last, password };
             let command = Command::Ledger(command);
             consume::run_stored(&place.region, command, form, &output, interrupt).await
         }
-        LedgerCommand::Write { place, input, quorums, digest, password, output } => {
+        LedgerCommand::Write { place, input, text, quorums, digest, password, output } => {
             let command = OnLedgers::Write { quorums, digest, password: password.fetch()? };
             let command = Command::Ledger(command);
-            publish::run_once(&place.region, command, &input, &output, interrupt).await
+            publish::run_once(
+                &place.region,
+                command,
+                Input::open(&input, text)?,
+                &output,
+                interrupt,
+            )
+            .await
         }
         LedgerCommand::Check { place, ledgers, output } => {
             check(&place.region, ledgers, &output, interrupt).await
         }
-        LedgerCommand::Recover { place, ledger, yes, password, output } => {
-            let (password, consent) = (password.fetch()?, consent(yes));
-            let command = Command::Ledger(OnLedgers::Recover { ledger, password, consent });
+        LedgerCommand::Recover { place, ledger, assume_intact: intact, yes, password, output } => {
+            if !intact.is_empty() && matches!(place.region, Location::Directory(_)) {
+                let message = "--assume-intact applies only to BookKeeper clusters; \
+                               a renewed bookie in a directory is always empty";
+                return Err(Failure::new(Exit::Usage, message));
+            }
+            let (password, consent) = (password.fetch_verbatim()?, consent(yes));
+            let command = Command::Ledger(OnLedgers::Recover { ledger, password, intact, consent });
             tell(&place.region, command, &output, interrupt, show::recovered).await
         }
         LedgerCommand::Delete { place, ledger, yes, output } => {

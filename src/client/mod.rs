@@ -2,6 +2,7 @@
 
 mod check;
 mod consume;
+mod input;
 mod ledger;
 mod publish;
 mod renew;
@@ -26,6 +27,7 @@ use crate::interrupt::Interrupt;
 use crate::location::{Location, Remote};
 use crate::service::words::{self, Command, Move, Replicated, Replication, Settle, Until};
 use crate::service::{ENDING, PATIENCE};
+use input::Input;
 use talk::{Talk, ask};
 
 /// How a command went that did what it was asked to.
@@ -41,8 +43,8 @@ pub(crate) enum Found {
 pub(crate) async fn run(command: RegionCommand, interrupt: Interrupt) -> Result<Found, Failure> {
     use RegionCommand as On;
     match command {
-        On::Publish { place, topic, input, output } => {
-            publish::run(&place.region, topic, &input, &output, interrupt).await
+        On::Publish { place, topic, input, text, output } => {
+            publish::run(&place.region, topic, Input::open(&input, text)?, &output, interrupt).await
         }
         On::Consume { place, topic, from, follow, count, output } => {
             let command = Command::Consume { topic, from, count, until: until(follow) };

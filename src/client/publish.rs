@@ -1,9 +1,6 @@
 //! Lines on their way to a topic.
 
 use std::collections::VecDeque;
-use std::fs::File;
-use std::io::{self, BufRead, BufReader, Read};
-use std::path::Path;
 
 use bytes::Bytes;
 use georepl::Absent;
@@ -12,6 +9,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use tokio::sync::mpsc;
 
+use super::input::{Cut, Input};
 use super::talk::{Answer, Progress, Talk, answer, ask};
 use super::{Found, show, shown};
 use crate::cli::Output;
@@ -20,16 +18,16 @@ use crate::interrupt::Interrupt;
 use crate::location::Location;
 use crate::service::line::{Broken, Frame, Inbox, Outbox};
 use crate::service::words::{Command, Published, Rest};
-use crate::service::{ENDING, LINE_BYTES_MAX, PATIENCE, too_long};
+use crate::service::{ENDING, PATIENCE};
 
 pub(super) async fn run(
     location: &Location,
     topic: String,
-    input: &Path,
+    input: Input,
     output: &Output,
     interrupt: Interrupt,
 ) -> Result<Found, Failure> {
-    let mut lines = Lines::new(read(input)?);
+    let mut lines = Lines::new(input.spawn());
     // As far as the other side has told, for when it tells no more.
     let mut known = Published { topic, ..Published::default() };
     let (mut absent, mut patience) = (Absent::Create, PATIENCE);
@@ -62,11 +60,11 @@ pub(super) async fn run(
 pub(super) async fn run_once(
     location: &Location,
     command: Command,
-    input: &Path,
+    input: Input,
     output: &Output,
     interrupt: Interrupt,
 ) -> Result<Found, Failure> {
-    let mut lines = Lines::new(read(input)?);
+    let mut lines = Lines::new(input.spawn());
     let mut known = Published::default();
     let publish = async |talk: &mut Talk| published(talk, &mut known, &mut lines).await;
     let asked = ask(location, Absent::Refuse, PATIENCE, command, interrupt, publish);
@@ -91,12 +89,6 @@ fn report(
         message: format!("{failure}; {}", known.durable()),
         ..failure
     })
-}
-
-/// Why there are no more lines although the last one was not read.
-struct Cut {
-    failure: Failure,
-    rest: Rest,
 }
 
 /// Lines that are not known to be durable, and those that are still to be read.
@@ -215,53 +207,3 @@ async fn learn(
         }
     }
 }
-
-/// The lines of a file or of standard input, by a thread of their own that waits while nobody takes them. It is left
-/// behind when the process ends, because a read of a terminal cannot be cut short.
-fn read(input: &Path) -> Result<mpsc::Receiver<Result<Bytes, Cut>>, Failure> {
-    let (name, mut reader): (_, Box<dyn BufRead + Send>) = if input == Path::new("-") {
-        ("standard input".to_owned(), Box::new(BufReader::new(io::stdin())))
-    } else {
-        let name = input.display().to_string();
-        let opened = File::open(input);
-        let file =
-            opened.map_err(|error| Failure::failed(format!("cannot read {name}: {error}")))?;
-        (name, Box::new(BufReader::new(file)))
-    };
-    let (sender, receiver) = mpsc::channel(LINES_MAX);
-    std::thread::spawn(move || {
-        for number in 1_u64.. {
-            let Some(line) = next_line(&mut *reader, &name, number).transpose() else { return };
-            let spoilt = line.is_err();
-            if sender.blocking_send(line).is_err() || spoilt {
-                return;
-            }
-        }
-    });
-    Ok(receiver)
-}
-
-fn next_line(reader: &mut dyn BufRead, name: &str, number: u64) -> Result<Option<Bytes>, Cut> {
-    let mut line = Vec::new();
-    // Never more than a line that fits and its end, whatever comes.
-    let read = reader.take(LINE_BYTES_MAX as u64 + 1).read_until(b'\n', &mut line);
-    match read {
-        Ok(0) => return Ok(None),
-        Ok(_) => {}
-        Err(error) => {
-            let failure = Failure::failed(format!("cannot read {name}: {error}"));
-            return Err(Cut { failure, rest: Rest::NotWritten });
-        }
-    }
-    if line.last() == Some(&b'\n') {
-        line.pop();
-    }
-    if line.len() > LINE_BYTES_MAX {
-        let failure = Failure::failed(too_long(number, name));
-        return Err(Cut { failure, rest: Rest::TooLong(number) });
-    }
-    Ok(Some(line.into()))
-}
-
-/// Lines that are read ahead.
-const LINES_MAX: usize = 64;

@@ -1,146 +1,182 @@
-//! What a cluster wants to know of those who use it: what stands behind the `?` of its address.
+//! The options after the `?` in a cluster's address.
 
+use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::RangeInclusive;
 
-use georepl::storage::wire::{TcpConfig, TlsClient, TlsError, TlsIdentity};
-use georepl::storage::{BookKeeperConfig, DigestAuth, MetadataServiceUri};
+use georepl::storage::wire::{TlsClient, TlsError, TlsIdentity};
+use georepl::storage::{BookKeeperConfig, BookKeeperConnector, DigestAuth, MetadataServiceUri};
 
 use crate::exit::{Exit, Failure};
 use crate::reference::Reference;
 
-/// Where logins, certificates and keys are. They themselves are fetched when the cluster is connected to, by whichever
-/// process does that.
+const LOGIN: &str = "login";
+const SASL: &str = "sasl";
+/// CA certificates, client certificate and client key.
+const ZOOKEEPER_TLS: [&str; 3] = ["zk-ca", "zk-cert", "zk-key"];
+const BOOKIE_TLS: [&str; 3] = ["bookie-ca", "bookie-cert", "bookie-key"];
+const BOOKIE_NAME: &str = "bookie-name";
+const FRAME_SIZE: &str = "bookie-frame-size";
+
+/// The upper bound keeps an entry within one message on the control socket.
+const FRAME_SIZES: RangeInclusive<usize> = 1 << 10..=120 << 20;
+
+/// The options whose values are secret references.
+fn secret_options() -> impl Iterator<Item = &'static str> {
+    [LOGIN, SASL].into_iter().chain(ZOOKEEPER_TLS).chain(BOOKIE_TLS)
+}
+
+/// How to connect to a cluster. The process that connects reads the secrets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Access {
-    /// `user:password`, for ZooKeeper.
-    login: Option<Reference>,
-    /// Those who vouch for the bookies, in PEM. With it, bookies are spoken to in TLS.
-    bookie_ca: Option<Reference>,
-    /// Who this client is to the bookies, in PEM.
-    bookie_cert: Option<Reference>,
-    bookie_key: Option<Reference>,
-    /// The name in the certificate of every bookie, where it is not the host's.
+    secrets: BTreeMap<&'static str, Reference>,
+    /// The name in every bookie's certificate, if it is not the host name.
     bookie_name: Option<String>,
+    frame_bytes_max: Option<usize>,
 }
 
 impl Access {
-    /// Reads `name=value&name=value`. An error has no value in it, which may be a secret.
+    /// Reads `name=value&name=value`. Errors omit the value, which may be a secret.
     pub(super) fn read(text: &str) -> Result<Self, String> {
         let mut access = Self::default();
-        for option in text.split('&') {
-            let (name, value) = option.split_once('=').unwrap_or((option, ""));
-            if name == BOOKIE_NAME && !value.is_empty() {
-                access.bookie_name = Some(value.to_owned());
-                continue;
-            }
-            let place = match name {
-                LOGIN => &mut access.login,
-                BOOKIE_CA => &mut access.bookie_ca,
-                BOOKIE_CERT => &mut access.bookie_cert,
-                BOOKIE_KEY => &mut access.bookie_key,
-                BOOKIE_NAME => return Err(format!("{BOOKIE_NAME} in the address has no name")),
-                _ => {
-                    return Err(format!(
-                        "an address has no option of this name behind its `?`; write {LOGIN}, {BOOKIE_CA}, \
-                         {BOOKIE_CERT}, {BOOKIE_KEY} or {BOOKIE_NAME}"
-                    ));
-                }
-            };
-            let reference = value.parse().map_err(|why| format!("{name} in the address: {why}"))?;
-            if place.replace(reference).is_some() {
-                return Err(format!("{name} is twice in the address"));
-            }
-        }
+        text.split('&').try_for_each(|option| access.set(option))?;
         access.check().map(|()| access)
     }
 
-    fn check(&self) -> Result<(), String> {
-        if self.bookie_cert.is_some() != self.bookie_key.is_some() {
-            return Err(format!("{BOOKIE_CERT} and {BOOKIE_KEY} in the address need each other"));
-        }
-        let more = self.bookie_cert.is_some() || self.bookie_name.is_some();
-        if more && self.bookie_ca.is_none() {
-            return Err(format!(
-                "the address has no {BOOKIE_CA}, by which bookies are known, and without it no TLS"
-            ));
+    fn set(&mut self, option: &str) -> Result<(), String> {
+        match option.split_once('=').unwrap_or((option, "")) {
+            (BOOKIE_NAME, "") => return Err(format!("{BOOKIE_NAME} in the address has no name")),
+            (BOOKIE_NAME, name) => self.bookie_name = Some(name.to_owned()),
+            (FRAME_SIZE, bytes) => {
+                let Some(bytes) = bytes.parse().ok().filter(|n| FRAME_SIZES.contains(n)) else {
+                    let (min, max) = FRAME_SIZES.into_inner();
+                    return Err(format!("{FRAME_SIZE} must be a number of bytes, {min} to {max}"));
+                };
+                self.frame_bytes_max = Some(bytes);
+            }
+            (name, value) => {
+                let Some(name) = secret_options().find(|known| *known == name) else {
+                    return Err(format!(
+                        "the address has no option of this name; use {}, {BOOKIE_NAME} or {FRAME_SIZE}",
+                        secret_options().collect::<Vec<_>>().join(", ")
+                    ));
+                };
+                let value = value.parse().map_err(|why| format!("{name} in the address: {why}"))?;
+                if self.secrets.insert(name, value).is_some() {
+                    return Err(format!("{name} is twice in the address"));
+                }
+            }
         }
         Ok(())
     }
 
-    /// How to reach the cluster of these metadata.
-    pub(super) fn config(&self, uri: MetadataServiceUri) -> Result<BookKeeperConfig, Failure> {
-        let mut config = BookKeeperConfig::new(uri);
-        if let Some(place) = &self.login {
-            let login = place.fetch("login")?;
-            let (user, password) = login.split_once(':').ok_or_else(|| {
-                Failure::new(Exit::Usage, format!("the login in {place} is not user:password"))
-            })?;
-            let auth = DigestAuth { user: user.to_owned(), password: password.to_owned() };
-            config.metadata.digest_auth = Some(auth);
+    fn check(&self) -> Result<(), String> {
+        let has = |name| self.secrets.contains_key(name);
+        for ([ca, cert, key], name) in [(ZOOKEEPER_TLS, &None), (BOOKIE_TLS, &self.bookie_name)] {
+            if has(cert) != has(key) {
+                return Err(format!("{cert} and {key} in the address need each other"));
+            }
+            if (has(cert) || name.is_some()) && !has(ca) {
+                return Err(format!("the address has no {ca}; TLS needs the CA certificates"));
+            }
         }
-        config.bookies = TcpConfig { tls: self.tls()?, ..config.bookies };
+        Ok(())
+    }
+
+    /// Reads the secrets and applies all options.
+    pub(super) fn connector(
+        &self,
+        uri: MetadataServiceUri,
+    ) -> Result<BookKeeperConnector, Failure> {
+        let config = self.config(uri)?;
+        // Existing ACLs may name the login with its file's byte order mark and `\r`.
+        let verbatim = self.login(LOGIN, Reference::fetch_verbatim)?;
+        let verbatim = verbatim.filter(|login| Some(login) != config.metadata.digest_auth.as_ref());
+        let mut connector = BookKeeperConnector::new(config);
+        if let Some(login) = verbatim {
+            connector = connector.digest_auth(login);
+        }
+        if let Some(login) = self.login(SASL, Reference::fetch)? {
+            connector = connector.sasl_digest(login);
+        }
+        if let Some(pem) = self.pem(ZOOKEEPER_TLS)? {
+            connector =
+                connector.zookeeper_tls(pem.ca.as_bytes(), pem.identity()).map_err(usage)?;
+        }
+        if let Some(bytes) = self.frame_bytes_max {
+            connector = connector.frame_bytes_max(bytes);
+        }
+        Ok(connector)
+    }
+
+    fn config(&self, uri: MetadataServiceUri) -> Result<BookKeeperConfig, Failure> {
+        let mut config = BookKeeperConfig::new(uri);
+        config.metadata.digest_auth = self.login(LOGIN, Reference::fetch)?;
+        if let Some(pem) = self.pem(BOOKIE_TLS)? {
+            let client = TlsClient::new(pem.ca.as_bytes(), pem.identity()).map_err(usage)?;
+            config.bookies.tls = Some(match &self.bookie_name {
+                Some(name) => client.with_server_name(name).map_err(usage)?,
+                None => client,
+            });
+        }
         Ok(config)
     }
 
-    fn tls(&self) -> Result<Option<TlsClient>, Failure> {
-        let Some(ca) = &self.bookie_ca else { return Ok(None) };
-        let ca = ca.fetch("list of authorities of bookies")?;
-        let identity = match (&self.bookie_cert, &self.bookie_key) {
-            (Some(chain), Some(key)) => {
-                Some((chain.fetch("certificate for bookies")?, key.fetch("key for bookies")?))
-            }
-            _ => None,
-        };
-        let identity = identity.as_ref().map(|(chain, key)| TlsIdentity {
-            chain_pem: chain.as_bytes(),
-            key_pem: key.as_bytes(),
-        });
-        let unusable = |error: TlsError| Failure::new(Exit::Usage, error);
-        let client = TlsClient::new(ca.as_bytes(), identity).map_err(unusable)?;
-        match &self.bookie_name {
-            Some(name) => client.with_server_name(name).map_err(unusable).map(Some),
-            None => Ok(Some(client)),
-        }
+    fn login(
+        &self,
+        option: &str,
+        fetch: fn(&Reference, &str) -> Result<String, Failure>,
+    ) -> Result<Option<DigestAuth>, Failure> {
+        let Some(reference) = self.secrets.get(option) else { return Ok(None) };
+        let login = fetch(reference, "login")?;
+        let (user, password) = login.split_once(':').ok_or_else(|| {
+            Failure::new(Exit::Usage, format!("the login in {reference} is not user:password"))
+        })?;
+        Ok(Some(DigestAuth { user: user.to_owned(), password: password.to_owned() }))
     }
 
-    /// The same places for people who are elsewhere.
+    fn pem(&self, [ca, cert, key]: [&str; 3]) -> Result<Option<Pem>, Failure> {
+        let fetch = |name| self.secrets.get(name).map(|secret| secret.fetch(name)).transpose();
+        let Some(ca) = fetch(ca)? else { return Ok(None) };
+        Ok(Some(Pem { ca, identity: fetch(cert)?.zip(fetch(key)?) }))
+    }
+
+    /// Makes file paths absolute, for a process with another working directory.
     pub(super) fn absolute(self) -> Self {
-        let absolute = |place: Option<Reference>| place.map(Reference::absolute);
-        Self {
-            login: absolute(self.login),
-            bookie_ca: absolute(self.bookie_ca),
-            bookie_cert: absolute(self.bookie_cert),
-            bookie_key: absolute(self.bookie_key),
-            bookie_name: self.bookie_name,
-        }
+        let secrets = self.secrets.into_iter().map(|(name, secret)| (name, secret.absolute()));
+        Self { secrets: secrets.collect(), ..self }
     }
 }
 
 impl fmt::Display for Access {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { login, bookie_ca, bookie_cert, bookie_key, bookie_name } = self;
-        let places = [
-            (LOGIN, login),
-            (BOOKIE_CA, bookie_ca),
-            (BOOKIE_CERT, bookie_cert),
-            (BOOKIE_KEY, bookie_key),
-        ];
-        let places = places
-            .into_iter()
-            .filter_map(|(name, place)| place.as_ref().map(|place| format!("{name}={place}")));
-        let name = bookie_name.iter().map(|name| format!("{BOOKIE_NAME}={name}"));
-        for (index, option) in places.chain(name).enumerate() {
+        let options = secret_options()
+            .filter_map(|name| Some(format!("{name}={}", self.secrets.get(name)?)))
+            .chain(self.bookie_name.iter().map(|name| format!("{BOOKIE_NAME}={name}")))
+            .chain(self.frame_bytes_max.map(|bytes| format!("{FRAME_SIZE}={bytes}")));
+        for (index, option) in options.enumerate() {
             write!(f, "{}{option}", if index == 0 { '?' } else { '&' })?;
         }
         Ok(())
     }
 }
 
-const LOGIN: &str = "login";
-const BOOKIE_CA: &str = "bookie-ca";
-const BOOKIE_CERT: &str = "bookie-cert";
-const BOOKIE_KEY: &str = "bookie-key";
-const BOOKIE_NAME: &str = "bookie-name";
+/// The contents of one set of TLS files.
+struct Pem {
+    ca: String,
+    identity: Option<(String, String)>,
+}
+
+impl Pem {
+    fn identity(&self) -> Option<TlsIdentity<'_>> {
+        let (chain, key) = self.identity.as_ref()?;
+        Some(TlsIdentity { chain_pem: chain.as_bytes(), key_pem: key.as_bytes() })
+    }
+}
+
+fn usage(error: TlsError) -> Failure {
+    Failure::new(Exit::Usage, error)
+}
 
 #[cfg(test)]
 mod tests {
@@ -150,6 +186,7 @@ mod tests {
     fn options_are_shown_as_they_are_read() {
         for text in [
             "login=env:LOGIN",
+            "sasl=env:S&zk-ca=env:A&zk-cert=env:C&zk-key=env:K&bookie-frame-size=8388608",
             "bookie-ca=file:/a/ca.pem",
             "login=file:/l&bookie-ca=env:CA&bookie-cert=file:/c&bookie-key=file:/k&bookie-name=bk",
         ] {
@@ -168,6 +205,11 @@ mod tests {
             ("login=env:A&login=env:B", "twice"),
             ("bookie-ca=env:A&bookie-key=env:K", "need each other"),
             ("bookie-cert=env:A&bookie-key=env:K", "no bookie-ca"),
+            ("sasl=bk:s3cret", "sasl in the address: write file:PATH or env:NAME"),
+            ("zk-ca=env:A&zk-cert=env:C", "need each other"),
+            ("zk-cert=env:C&zk-key=env:K", "no zk-ca"),
+            ("bookie-frame-size=8", "number of bytes, 1024 to 125829120"),
+            ("bookie-frame-size=8MB", "number of bytes"),
             ("bookie-name=bk", "no bookie-ca"),
             ("bookie-ca=env:A&bookie-name=", "has no name"),
         ] {

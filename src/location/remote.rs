@@ -11,7 +11,7 @@ use std::time::Duration;
 use georepl::replicator::pulsar::{Order, PulsarConfig, PulsarError, Secret, Tls};
 use serde::{Deserialize, Serialize};
 
-use super::{Location, Malformed, has_scheme};
+use super::{Location, Malformed, has_scheme, scheme};
 use crate::exit::{Exit, Failure};
 use crate::reference::Reference;
 
@@ -126,8 +126,11 @@ impl Pulsar {
 
     fn check(&self) -> Result<(), String> {
         let has = |name| self.secrets.contains_key(name);
-        if !has_scheme(&self.url, "pulsar") {
-            return Err("write pulsar://host:6650 or pulsar+ssl://host:6651".into());
+        let forms = "write pulsar://host:6650 or pulsar+ssl://host:6651";
+        match scheme(&self.url) {
+            Some("pulsar" | "pulsar+ssl") => {}
+            Some(other) => return Err(format!("unknown scheme {other:?} for Pulsar; {forms}")),
+            None => return Err(forms.into()),
         }
         if has(CERT) != has(KEY) {
             return Err(format!("{CERT} and {KEY} in the address need each other"));

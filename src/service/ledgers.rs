@@ -26,6 +26,7 @@ use super::words::{
 };
 use crate::exit::{Exit, Failure};
 use crate::location::Cluster;
+use crate::reference::strip_bom_and_cr;
 
 /// Ledgers, whether or not there is a region above them.
 pub(crate) struct Ledgers {
@@ -88,8 +89,8 @@ impl Ledgers {
                 told(self.write(quorums, digest.into(), password, inbox, outbox).await?)
             }
             OnLedgers::Check { ledgers } => told(self.check(ledgers, inbox, outbox).await?),
-            OnLedgers::Recover { ledger, password, consent } => {
-                told(self.recover(LedgerId(ledger), password, consent, outbox).await?)
+            OnLedgers::Recover { ledger, password, intact, consent } => {
+                told(self.recover(LedgerId(ledger), password, intact, consent, outbox).await?)
             }
             OnLedgers::Delete { ledger, consent } => {
                 told(self.delete(LedgerId(ledger), consent).await?)
@@ -164,21 +165,32 @@ impl Ledgers {
         &self,
         ledger: LedgerId,
         password: Option<Secret>,
+        intact: Vec<String>,
         consent: Consent,
         outbox: &mut Outbox,
     ) -> Result<LedgerEnd, Failure> {
-        if self.existing(ledger).await?.state() == LedgerState::Open {
+        let metadata = self.existing(ledger).await?;
+        if !intact.is_empty() {
+            guard(consent, || {
+                format!(
+                    "ledger {ledger} would be fenced, and can lose acknowledged entries if {} lost data",
+                    intact.join(" or ")
+                )
+            })?;
+        }
+        if metadata.state() == LedgerState::Open {
             guard(consent, || {
                 format!("ledger {ledger} is open, and whoever writes it would be fenced")
             })?;
         }
-        let password = self.password(password);
+        let password = self.password_for(&metadata, password);
+        let intact = intact.into_iter().map(Into::into).collect();
         let (sender, progress) = watch::channel(recover::Progress::default());
         let how_far = |progress: &recover::Progress| {
             let found = EntryId::following(progress.last_entry).get();
             json!({ "found": found, "written_back": progress.entries_written_back })
         };
-        let recovery = self.client.recover_reporting(ledger, &password, &sender);
+        let recovery = self.client.recover_assuming_intact(ledger, &password, intact, &sender);
         let reader = telling(outbox, progress, how_far, recovery).await.map_err(Failure::failed)?;
         Ok(LedgerEnd {
             ledger: ledger.get(),
@@ -221,8 +233,18 @@ impl Ledgers {
         ledger: LedgerId,
         password: Option<Secret>,
     ) -> Result<LedgerReader, Failure> {
-        self.existing(ledger).await?;
-        self.client.open(ledger, &self.password(password)).await.map_err(Failure::failed)
+        let password = self.password_for(&self.existing(ledger).await?, password);
+        self.client.open(ledger, &password).await.map_err(Failure::failed)
+    }
+
+    /// Keeps a password file's byte order mark and `\r` only if the ledger was created with them.
+    fn password_for(&self, metadata: &LedgerMetadata, given: Option<Secret>) -> Password {
+        match given {
+            Some(Secret(text)) if !metadata.admits(&text.as_str().into()) => {
+                strip_bom_and_cr(&text).into()
+            }
+            given => self.password(given),
+        }
     }
 
     fn password(&self, given: Option<Secret>) -> Password {

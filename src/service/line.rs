@@ -8,7 +8,7 @@
 //!   └────────┴──────┴───────────┘
 //! ```
 //!
-//! A word that is larger than a frame goes in pieces. Lines, frames and words have a bound; what is beyond it, or is not
+//! A word or an entry that is larger than a frame goes in pieces. Lines, frames and words have a bound; what is beyond it, or is not
 //! understood, ends the connection with an error.
 
 use std::time::Duration;
@@ -139,7 +139,11 @@ impl Inbox {
                     self.add(&body)?;
                     return Ok(Some(Frame::Word(std::mem::take(&mut self.pieces).freeze())));
                 }
-                DATA => return Ok(Some(Frame::Data(body.freeze()))),
+                DATA if self.pieces.is_empty() => return Ok(Some(Frame::Data(body.freeze()))),
+                DATA => {
+                    self.add(&body)?;
+                    return Ok(Some(Frame::Data(std::mem::take(&mut self.pieces).freeze())));
+                }
                 END => return Ok(Some(Frame::End)),
                 other => return Err(Broken::Garbage(format!("a frame of kind {other}"))),
             }
@@ -179,7 +183,12 @@ impl Outbox {
                 }
                 self.put(WORD, rest).await
             }
-            Frame::Data(body) => self.put(DATA, body).await,
+            Frame::Data(mut rest) => {
+                while rest.len() >= FRAME_BYTES_MAX {
+                    self.put(PIECE, rest.split_to(PIECE_BYTES)).await?;
+                }
+                self.put(DATA, rest).await
+            }
             Frame::End => self.put(END, Bytes::new()).await,
         }
     }
@@ -217,7 +226,7 @@ fn bounded(what: &'static str, bytes: usize, bytes_max: usize) -> Result<(), Bro
 }
 
 const WORD: u8 = b'W';
-/// Of a word whose end is in a later frame.
+/// Of a word or an entry whose end is in a later frame.
 const PIECE: u8 = b'P';
 const DATA: u8 = b'D';
 const END: u8 = b'E';
@@ -237,6 +246,7 @@ mod tests {
         let frames = [
             Frame::Word("{}".into()),
             Frame::Data(Bytes::from(vec![7; 300])),
+            Frame::Data(Bytes::from(vec![8; FRAME_BYTES_MAX])),
             word(PIECE_BYTES),
             word(PIECE_BYTES + 1),
             word(2 * PIECE_BYTES),

@@ -160,6 +160,9 @@ pub(crate) enum OnLedgers {
     Recover {
         ledger: u64,
         password: Option<Secret>,
+        /// Bookies that kept their data although their cookie is new.
+        #[serde(default)]
+        intact: Vec<String>,
         consent: Consent,
     },
     Delete {

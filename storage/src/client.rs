@@ -13,7 +13,7 @@ use crate::check::{self, CheckError, CheckReport};
 use crate::config::ClientConfig;
 use crate::entry::{DigestType, Password};
 use crate::error::Advice;
-use crate::id::{EntryId, LedgerId};
+use crate::id::{BookieId, EntryId, LedgerId};
 use crate::marks;
 use crate::metadata::{
     Expected, InvalidMetadata, LedgerMetadata, MetadataError, MetadataStore, Version, encode,
@@ -227,9 +227,24 @@ impl LedgerClient {
         password: &Password,
         progress: &watch::Sender<recover::Progress>,
     ) -> Result<LedgerReader, recover::Error> {
+        self.recover_assuming_intact(ledger, password, Vec::new(), progress).await
+    }
+
+    /// Like [`recover_reporting`](Self::recover_reporting), for bookies that kept their data but got
+    /// a new cookie. If a bookie in `intact` was wiped, acknowledged entries can be lost.
+    ///
+    /// # Errors
+    /// As [`recover`](Self::recover).
+    pub async fn recover_assuming_intact(
+        &self,
+        ledger: LedgerId,
+        password: &Password,
+        intact: Vec<BookieId>,
+        progress: &watch::Sender<recover::Progress>,
+    ) -> Result<LedgerReader, recover::Error> {
         let registry = self.registry.bookies();
         let recovered =
-            recover::run(&self.core, registry, ledger, password.clone(), progress).await?;
+            recover::run(&self.core, registry, ledger, password.clone(), intact, progress).await?;
         let record = (Arc::unwrap_or_clone(recovered.record), recovered.version);
         let reader = LedgerReader::open(self.core.clone(), ledger, password, record).await;
         Ok(reader.expect("a closed ledger is opened without asking a bookie"))

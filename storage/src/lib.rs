@@ -122,5 +122,5 @@ pub use crate::{
         UnsupportedLayout, ZooKeeperConfig, ZooKeeperMetadata,
     },
     registry::{ZooKeeperRegistry, registered_address},
-    storage::BookKeeperConfig,
+    storage::{BookKeeperConfig, BookKeeperConnector},
 };

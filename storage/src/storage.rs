@@ -8,7 +8,7 @@ use std::fmt;
 use std::sync::Arc;
 
 #[cfg(feature = "zookeeper")]
-pub use self::bookkeeper::BookKeeperConfig;
+pub use self::bookkeeper::{BookKeeperConfig, BookKeeperConnector};
 pub use self::embedded::EmbeddedError;
 use crate::client::LedgerClient;
 use crate::config::ClientConfig;

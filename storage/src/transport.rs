@@ -148,8 +148,10 @@ pub enum BookieError {
     /// It has never acknowledged the entry.
     #[error("has no such entry")]
     NoSuchEntry,
-    /// It did not understand the request.
-    #[error("refused the request as malformed")]
+    /// The entry exceeds the client's frame size limit, or the bookie did not understand the request.
+    #[error(
+        "cannot transfer an entry above the frame size limit (set bookie-frame-size to its nettyMaxFrameSizeBytes), or got a malformed request"
+    )]
     BadRequest,
     /// Its disk failed.
     #[error("had an I/O error")]

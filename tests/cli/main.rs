@@ -2,6 +2,7 @@
 
 mod ends;
 mod holders;
+mod input;
 mod keeping;
 mod lost;
 mod places;

@@ -2,7 +2,9 @@
 
 mod above_lac;
 mod access;
+mod cookies;
 mod flapping;
+mod large_entries;
 mod pulsar;
 mod released;
 

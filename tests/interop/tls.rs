@@ -36,7 +36,7 @@ async fn a_real_bookie_that_asks_for_a_certificate_serves_only_the_client_that_i
         for (client, expected) in
             [(Some(&trusted), ADDED), (Some(&stranger), REFUSED), (None, REFUSED)]
         {
-            let identity = client.map(|[chain, key]| TlsIdentity {
+            let identity = client.map(|[chain, _, key]| TlsIdentity {
                 chain_pem: chain.as_bytes(),
                 key_pem: key.as_bytes(),
             });

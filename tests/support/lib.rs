@@ -2,6 +2,8 @@
 
 pub mod broker;
 
+pub mod certificates;
+
 pub mod conformance;
 
 pub mod explore;

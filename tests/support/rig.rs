@@ -246,21 +246,24 @@ impl BookieTls {
         Self { dir, ca, settings }
     }
 
-    /// Has the bookies ask for a client's certificate. Returns the only one that they take, and its key, in PEM.
+    /// Has the bookies ask for a client's certificate. Returns one that they take, the same as X.509 version 1, and
+    /// the key, all in PEM.
     ///
     /// # Panics
     /// If there is no room for it.
-    pub fn admit_one_client(&mut self) -> [String; 2] {
+    pub fn admit_one_client(&mut self) -> [String; 3] {
         let client =
             rcgen::generate_simple_self_signed(["client".to_owned()]).expect("a plain name");
         let trusted = self.dir.path().join("clients.pem");
-        std::fs::write(&trusted, client.cert.pem()).expect("there is room for temporary files");
+        let version_1 = crate::certificates::version_1(&client.cert, &client.signing_key);
+        std::fs::write(&trusted, client.cert.pem() + &version_1)
+            .expect("there is room for temporary files");
         self.settings.extend([
             "tlsClientAuthentication=true".to_owned(),
             "tlsTrustStoreType=PEM".to_owned(),
             format!("tlsTrustStore={}", trusted.display()),
         ]);
-        [client.cert.pem(), client.signing_key.serialize_pem()]
+        [client.cert.pem(), version_1, client.signing_key.serialize_pem()]
     }
 
     /// The options of `rig up` by which bookies use them.

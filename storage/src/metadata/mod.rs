@@ -33,6 +33,6 @@ pub use service_uri::{InvalidMetadataServiceUri, MetadataServiceUri};
 #[cfg(feature = "io")]
 pub use store::{Expected, MetadataError, MetadataStore, Versioned, ledger_key};
 #[cfg(feature = "zookeeper")]
-pub(crate) use zookeeper::Session;
-#[cfg(feature = "zookeeper")]
 pub use zookeeper::{ConnectError, DigestAuth, ZooKeeperConfig, ZooKeeperMetadata};
+#[cfg(feature = "zookeeper")]
+pub(crate) use zookeeper::{Security, Session};

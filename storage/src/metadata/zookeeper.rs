@@ -6,7 +6,9 @@
 //! - After a lost answer the znode is looked at. A change that stands there is this store's own if its bytes are, and
 //!   if it is the one that followed what was replaced.
 
+mod acl;
 mod ids;
+mod security;
 mod session;
 
 use std::fmt;
@@ -19,6 +21,7 @@ use futures::stream::FuturesUnordered;
 use zookeeper_client as zk;
 
 use self::ids::Ids;
+pub(crate) use self::security::Security;
 pub(crate) use self::session::Session;
 pub use self::session::{DigestAuth, ZooKeeperConfig};
 use self::session::{is_lost, unavailable};
@@ -88,17 +91,25 @@ impl ZooKeeperMetadata {
     /// # Errors
     /// [`ConnectError`], after the operation timeout at the latest.
     pub async fn connect(config: ZooKeeperConfig) -> Result<Self, ConnectError> {
+        Self::connect_with(config, Security::default()).await
+    }
+
+    pub(crate) async fn connect_with(
+        config: ZooKeeperConfig,
+        security: Security,
+    ) -> Result<Self, ConnectError> {
         let uri = config.uri.clone();
-        let session = Arc::new(Session::new(config));
+        let session = Arc::new(Session::new(config, security));
         let path = format!("{}/LAYOUT", uri.root());
         let found = session.in_time(&path, get(&session, &path, &path)).await;
         let found = found.map_err(|error| {
             let uri = uri.clone();
             match error {
                 MetadataError::NotAuthorized { .. } => ConnectError::NotAuthorized { uri },
-                MetadataError::Unavailable { reason, .. } => {
-                    ConnectError::Unreachable { uri, reason }
-                }
+                MetadataError::Unavailable { reason, .. } => ConnectError::Unreachable {
+                    uri,
+                    reason: reason + session.security.timeout_hint(),
+                },
                 other => ConnectError::Unreachable { uri, reason: other.to_string() },
             }
         })?;
@@ -135,19 +146,11 @@ impl ZooKeeperMetadata {
         mode: zk::CreateMode,
     ) -> Result<Version, MetadataError> {
         let (path, session) = (self.tree.path(key), &*self.session);
-        let options = mode.with_acls(session.acls());
         let mut may_have_landed = false;
         loop {
             let client = session.client(key).await?;
-            let error = match client.create(&path, value, &options).await {
+            let error = match session.create(&client, &path, value, mode).await {
                 Ok((stat, _)) => return Ok(version(&stat)),
-                Err(zk::Error::NoNode) => {
-                    let (folder, _) = path.rsplit_once('/').expect("a path begins with a slash");
-                    match session.make_folder(&client, folder).await {
-                        Ok(()) => continue,
-                        Err(error) => error,
-                    }
-                }
                 Err(zk::Error::NodeExists) => match client.get_data(&path).await {
                     Ok((_, stat)) if is_folder(&stat) && mode == zk::CreateMode::Persistent => {
                         match client.set_data(&path, value, Some(stat.version)).await {

@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use super::{ClosedBy, Config, Error, Input, Machine, Output, Progress, Recovered};
 use crate::entry::Password;
 use crate::exchange::RecordExchange;
-use crate::id::LedgerId;
+use crate::id::{BookieId, LedgerId};
 use crate::mailbox::Mailbox;
 use crate::metadata::LengthIs;
 use crate::read::Core;
@@ -27,6 +27,7 @@ pub(crate) async fn run(
     mut registry: Registry,
     ledger: LedgerId,
     password: Password,
+    intact: Vec<BookieId>,
     progress: &watch::Sender<Progress>,
 ) -> Result<Recovered, Error> {
     let mut rng = Rng::new();
@@ -38,7 +39,7 @@ pub(crate) async fn run(
         entries_in_flight_max: ENTRIES_IN_FLIGHT_MAX,
         start: core.config.recovery_start,
     };
-    let mut machine = Machine::new(config, shuffled(&mut registry, &mut rng));
+    let mut machine = Machine::new(config, shuffled(&mut registry, &mut rng)).assume_intact(intact);
     let mailbox = Arc::new(Mailbox::<Response>::new());
     let sink: Arc<dyn CompletionSink> = mailbox.clone();
     let mut exchange = RecordExchange::new(core.clone(), ledger);

@@ -121,6 +121,8 @@ pub struct Machine {
     /// As the record says, once it is known.
     digester: Digester,
     registry: Arc<[RegisteredBookie]>,
+    /// Bookies whose responses count although their instance has changed.
+    intact: Vec<BookieId>,
     phase: Phase,
     progress: Progress,
     attempts_left: u8,
@@ -214,6 +216,7 @@ impl Machine {
             digester: Digester::default(),
             config,
             registry,
+            intact: Vec::new(),
             phase: Phase::Marking(None),
             progress: Progress::default(),
             attempts_left: RECORD_ATTEMPTS_MAX,
@@ -224,6 +227,13 @@ impl Machine {
             outbox: Outbox::new(),
             last_word: None,
         }
+    }
+
+    /// Assumes that these bookies have all their data, even if their instance has changed. If one of
+    /// them was wiped, the recovery can close the ledger before an acknowledged entry.
+    #[must_use]
+    pub fn assume_intact(self, bookies: Vec<BookieId>) -> Self {
+        Self { intact: bookies, ..self }
     }
 
     /// Takes one input. Drain [`poll_output`](Self::poll_output) before the next one.
@@ -657,6 +667,7 @@ impl Machine {
             digester: self.digester,
             request_timeout: self.config.request_timeout,
             registry: &self.registry,
+            intact: &self.intact,
             outbox: &mut self.outbox,
         };
         if let Err(error) = step(&mut self.phase, &mut turn) {

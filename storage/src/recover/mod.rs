@@ -13,7 +13,7 @@ use std::sync::Arc;
 use crate::error::Advice;
 use crate::id::{BookieId, EntryId, LedgerId};
 use crate::metadata::{LedgerMetadata, LengthIs, Version};
-use crate::replica::Answers;
+use crate::replica::{Answers, ReplicaError};
 
 #[cfg(feature = "io")]
 pub(crate) use driver::run;
@@ -91,7 +91,8 @@ pub enum Error {
     },
     /// So few bookies could be fenced that the writer might go on without them.
     #[error(
-        "too few bookies of ledger {ledger} could be fenced: {answers}; recover it again when they are back"
+        "too few bookies of ledger {ledger} could be fenced: {answers}; {}",
+        remedy(*ledger, answers, "recover it again when they are back")
     )]
     Fencing {
         /// The ledger.
@@ -101,7 +102,8 @@ pub enum Error {
     },
     /// An entry may exist on bookies that cannot tell. The ledger is not cut on doubt.
     #[error(
-        "entry {entry} of ledger {ledger} may exist or not: {answers}; recover it again when they are back"
+        "entry {entry} of ledger {ledger} may exist or not: {answers}; {}",
+        remedy(*ledger, answers, "recover it again when they are back")
     )]
     Doubt {
         /// The ledger.
@@ -113,7 +115,8 @@ pub enum Error {
     },
     /// An entry was found, but too few bookies took it back.
     #[error(
-        "entry {entry} of ledger {ledger} was found but cannot be written back to its ack quorum: {answers}; start more bookies and recover it again"
+        "entry {entry} of ledger {ledger} was found but cannot be written back to its ack quorum: {answers}; {}",
+        remedy(*ledger, answers, "start more bookies and recover it again")
     )]
     WriteBack {
         /// The ledger.
@@ -161,4 +164,19 @@ impl Error {
             | Self::Tampered { .. } => Advice::GiveUp,
         }
     }
+}
+
+/// Adds the remedy for bookies whose instance has changed, because waiting does not help there.
+fn remedy(ledger: LedgerId, answers: &Answers, usual: &str) -> String {
+    let changed = answers.0.iter().filter(|(_, error)| *error == ReplicaError::OtherInstance);
+    let changed: Vec<_> = changed.map(|(bookie, _)| bookie.to_string()).collect();
+    if changed.is_empty() {
+        return usual.to_owned();
+    }
+    format!(
+        "if only their ZooKeeper cookies were recreated and they kept their data, run \
+         georepl ledger recover {ledger} --assume-intact {} --yes with the cluster's --metadata; \
+         otherwise {usual}",
+        changed.join(",")
+    )
 }

@@ -34,6 +34,7 @@ pub(super) struct Turn<'a> {
     pub(super) digester: Digester,
     pub(super) request_timeout: Duration,
     pub(super) registry: &'a [RegisteredBookie],
+    pub(super) intact: &'a [BookieId],
     pub(super) outbox: &'a mut Outbox,
 }
 
@@ -58,6 +59,9 @@ impl Turn<'_> {
         recorded: Option<Instance>,
         response: &Response,
     ) -> bool {
+        if self.intact.contains(&response.bookie) {
+            return false;
+        }
         let registered = || self.registry.iter().find(|bookie| bookie.id == response.bookie);
         let answering = response.instance.or_else(|| registered().map(|bookie| bookie.instance));
         recorded.is_some_and(|recorded| answering.is_some_and(|answering| answering != recorded))

@@ -1,11 +1,14 @@
 //! Storage on a cluster of Apache BookKeeper.
 
+use std::fmt;
 use std::sync::Arc;
 
 use super::{Kind, Storage};
-use crate::metadata::{ConnectError, MetadataServiceUri, ZooKeeperConfig, ZooKeeperMetadata};
+use crate::metadata::{
+    ConnectError, DigestAuth, MetadataServiceUri, Security, ZooKeeperConfig, ZooKeeperMetadata,
+};
 use crate::registry::ZooKeeperRegistry;
-use crate::wire::{TcpBookies, TcpConfig};
+use crate::wire::{FRAME_BYTES_MAX, TcpBookies, TcpConfig, TlsError, TlsIdentity};
 
 /// How to reach a cluster of Apache BookKeeper.
 #[derive(Clone, Debug)]
@@ -45,10 +48,72 @@ impl Storage {
     /// # Errors
     /// [`ConnectError`] if its metadata cannot be used.
     pub async fn bookkeeper(config: BookKeeperConfig) -> Result<Self, ConnectError> {
-        let store = ZooKeeperMetadata::connect(config.metadata).await?;
+        BookKeeperConnector::new(config).connect().await
+    }
+}
+
+/// Connects to a cluster that needs SASL, TLS to ZooKeeper or a different frame size.
+#[derive(Clone)]
+#[must_use]
+pub struct BookKeeperConnector {
+    config: BookKeeperConfig,
+    security: Security,
+    frame_bytes_max: usize,
+}
+
+impl BookKeeperConnector {
+    /// Starts with the settings that [`Storage::bookkeeper`] uses.
+    pub fn new(config: BookKeeperConfig) -> Self {
+        Self { config, security: Security::default(), frame_bytes_max: FRAME_BYTES_MAX }
+    }
+
+    /// Adds a ZooKeeper login in the `digest` scheme. A session can have several.
+    pub fn digest_auth(mut self, login: DigestAuth) -> Self {
+        self.security.digests.push(login);
+        self
+    }
+
+    /// Logs in to ZooKeeper with SASL DIGEST-MD5, like a Java client with `DigestLoginModule`.
+    pub fn sasl_digest(mut self, login: DigestAuth) -> Self {
+        self.security.sasl = Some(login);
+        self
+    }
+
+    /// Uses TLS to ZooKeeper. Installs `ring` as the default rustls provider if the process has none.
+    ///
+    /// # Errors
+    /// [`TlsError`] if a certificate or key is unusable, or the feature `zookeeper-tls` is off.
+    pub fn zookeeper_tls(
+        self,
+        roots_pem: &[u8],
+        identity: Option<TlsIdentity<'_>>,
+    ) -> Result<Self, TlsError> {
+        Ok(Self { security: self.security.with_tls(roots_pem, identity)?, ..self })
+    }
+
+    /// See [`TcpBookies::with_frame_bytes_max`].
+    pub const fn frame_bytes_max(mut self, bytes: usize) -> Self {
+        self.frame_bytes_max = bytes;
+        self
+    }
+
+    /// Connects like [`Storage::bookkeeper`]. Cancel-safe.
+    ///
+    /// # Errors
+    /// [`ConnectError`] if the cluster's metadata cannot be used.
+    pub async fn connect(self) -> Result<Storage, ConnectError> {
+        let Self { config, security, frame_bytes_max } = self;
+        let store = ZooKeeperMetadata::connect_with(config.metadata, security).await?;
         let registry = Arc::new(ZooKeeperRegistry::follow(&store).await);
         let kind = Kind::BookKeeper { read_run_entries: config.bookies.limits.batch_entries_max };
-        let transport = Arc::new(TcpBookies::new(registry.clone(), config.bookies));
-        Ok(Self { transport, store: Arc::new(store), registry, kind })
+        let bookies = TcpBookies::new(registry.clone(), config.bookies);
+        let transport = Arc::new(bookies.with_frame_bytes_max(frame_bytes_max));
+        Ok(Storage { transport, store: Arc::new(store), registry, kind })
+    }
+}
+
+impl fmt::Debug for BookKeeperConnector {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("BookKeeperConnector").field("config", &self.config).finish_non_exhaustive()
     }
 }

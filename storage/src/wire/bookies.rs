@@ -10,6 +10,7 @@ use tokio::runtime::Handle;
 use super::auth::AuthPlugin;
 use super::connection::driver::{self, Asked, Means};
 use super::connection::{Limits, Security};
+use super::frame::FRAME_BYTES_MAX;
 use super::resolve::{BookieAddress, BookieResolver};
 use super::status::Protocol;
 use super::tls::TlsClient;
@@ -74,8 +75,18 @@ impl TcpBookies {
         let TcpConfig { mut limits, tls, auth } = config;
         limits.security = if tls.is_some() { Security::StartTls } else { Security::Plain };
         limits.auth_plugin = auth.as_ref().map(|plugin| plugin.name().to_owned());
-        let means = Means { limits, tls, auth };
+        let means = Means { limits, frame_bytes_max: FRAME_BYTES_MAX, tls, auth };
         Self { resolver, means, runtime: Handle::current(), bookies: Mutex::default() }
+    }
+
+    /// Sets the frame size limit of new connections to the bookies' `nettyMaxFrameSizeBytes`.
+    ///
+    /// The default is BookKeeper's 5 MiB. Reads and recovery accept at least Pulsar's 5 MiB + 10 KiB.
+    /// A larger entry fails with [`BookieError::BadRequest`] and does not affect other requests.
+    #[must_use]
+    pub const fn with_frame_bytes_max(mut self, bytes: usize) -> Self {
+        self.means.frame_bytes_max = bytes;
+        self
     }
 
     fn lanes(&self, bookie: &BookieId, address: BookieAddress) -> Lanes {

@@ -18,7 +18,7 @@ const SHARED_BYTES_MIN: usize = 512;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     /// Longer than allowed, or not a frame at all.
-    #[error("a frame of {bytes} bytes was announced, the limit is {FRAME_BYTES_MAX}")]
+    #[error("a frame of {bytes} bytes was announced, which exceeds the frame size limit")]
     TooLong {
         /// How long it says it is.
         bytes: usize,
@@ -29,6 +29,8 @@ pub enum FrameError {
 #[derive(Debug, Default)]
 pub struct Incoming {
     bytes: BytesMut,
+    /// Bytes of a skipped frame that have not arrived yet.
+    skipping: usize,
 }
 
 impl Incoming {
@@ -56,11 +58,35 @@ impl Incoming {
     /// # Errors
     /// [`FrameError`]; nothing that follows can be made sense of.
     pub fn next_frame(&mut self) -> Result<Option<Bytes>, FrameError> {
+        self.next_frame_within(FRAME_BYTES_MAX)
+    }
+
+    /// The first bytes of the next frame, once they have arrived.
+    pub(super) fn peek(&self, bytes: usize) -> Option<&[u8]> {
+        self.bytes.get(LENGTH_BYTES..LENGTH_BYTES + bytes)
+    }
+
+    /// Starts to discard the next frame, which has this length.
+    pub(super) fn skip_frame(&mut self, length: usize) {
+        self.skipping = LENGTH_BYTES + length;
+        self.discard_skipped();
+    }
+
+    /// Discards what has arrived of a skipped frame. Returns whether there was anything.
+    pub(super) fn discard_skipped(&mut self) -> bool {
+        let bytes = self.skipping.min(self.bytes.len());
+        self.bytes.advance(bytes);
+        self.skipping -= bytes;
+        bytes > 0
+    }
+
+    #[inline]
+    pub(super) fn next_frame_within(&mut self, limit: usize) -> Result<Option<Bytes>, FrameError> {
         let Some(length) = self.bytes.first_chunk::<LENGTH_BYTES>() else {
             return Ok(None);
         };
         let length = u32::from_be_bytes(*length) as usize;
-        if length > FRAME_BYTES_MAX {
+        if length > limit {
             return Err(FrameError::TooLong { bytes: length });
         }
         let whole = LENGTH_BYTES + length;

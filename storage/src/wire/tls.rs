@@ -9,6 +9,7 @@ use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
+use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
@@ -45,6 +46,32 @@ pub struct TlsIdentity<'a> {
     pub key_pem: &'a [u8],
 }
 
+impl TlsIdentity<'_> {
+    /// Pairs certificate and key without parsing the certificate. rustls parses only X.509 version
+    /// 3, but `openssl x509 -req` can write version 1, which Java servers accept.
+    fn certified_key(self) -> Result<CertifiedKey, TlsError> {
+        let (chain, key) = take_identity(self)?;
+        let key = provider().key_provider.load_private_key(key).map_err(unusable)?;
+        if let Some(public) = key.public_key()
+            && !chain[0].windows(public.len()).any(|bytes| bytes == &*public)
+        {
+            return Err(unusable("the private key does not belong to the client certificate"));
+        }
+        Ok(CertifiedKey::new(chain, key))
+    }
+
+    /// The ZooKeeper client library does parse the certificate.
+    #[cfg(feature = "zookeeper-tls")]
+    pub(crate) fn require_version_3(self) -> Result<(), TlsError> {
+        self.certified_key()?.keys_match().map_err(|_| {
+            unusable(
+                "the client certificate for ZooKeeper must be X.509 version 3; sign it with an \
+                 extension such as extendedKeyUsage=clientAuth (openssl x509 -extfile)",
+            )
+        })
+    }
+}
+
 impl fmt::Debug for TlsIdentity<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("TlsIdentity(..)")
@@ -75,8 +102,8 @@ impl TlsClient {
         let config = match identity {
             None => builder.with_no_client_auth(),
             Some(identity) => {
-                let (chain, key) = take_identity(identity)?;
-                builder.with_client_auth_cert(chain, key).map_err(unusable)?
+                let resolver = SingleCertAndKey::from(identity.certified_key()?);
+                builder.with_client_cert_resolver(Arc::new(resolver))
             }
         };
         Ok(Self { connector: TlsConnector::from(Arc::new(config)), server_name: None })

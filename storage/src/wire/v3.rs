@@ -361,6 +361,13 @@ fn whole_varint(bytes: &[u8]) -> Option<u64> {
     take_varint(bytes).and_then(|(value, rest)| rest.is_empty().then_some(value))
 }
 
+/// Decodes the header at the start of a response. Status and body are not read.
+pub(super) fn decode_response_header(head: &[u8]) -> Option<ResponseFrame> {
+    let header = proto::Header::decode_length_delimited(head.strip_prefix(&[0x0a])?).ok()?;
+    let (transaction, operation) = (header.transaction, operation(header.operation));
+    Some(ResponseFrame { transaction, operation, status: Ok(()), body: ResponseBody::None })
+}
+
 /// Takes an answer apart. Its status is that of the request as a whole, or, if that was carried out, that of the
 /// operation.
 ///

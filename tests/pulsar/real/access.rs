@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use georepl::replicator::pulsar::{Secret, Tls};
+use georepl_tests::certificates::version_1;
 use georepl_tests::rig::text;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 
@@ -28,6 +29,9 @@ fn issue(directory: &Path, authority: &str) {
         let key = KeyPair::generate().unwrap();
         let certificate = named(name).signed_by(&key, &issuer).unwrap();
         fs::write(directory.join(format!("{name}.pem")), certificate.pem()).unwrap();
+        // With a byte order mark, as a Windows editor saves it.
+        let old = format!("\u{feff}{}", version_1(&certificate, issuer.key()));
+        fs::write(directory.join(format!("{name}-v1.pem")), old).unwrap();
         fs::write(directory.join(format!("{name}.key")), key.serialize_pem()).unwrap();
     }
 }
@@ -96,6 +100,8 @@ impl Guarded {
             );
         }
         let right = format!("--to {tls}?ca=file:ca.pem&{identity}&timeout=60 {topic}");
+        let version_1 = right.replace("replicator.pem", "broker/replicator-v1.pem");
+        assert!(self.shell.check(&version_1, 0, "failed").is_empty());
         assert_eq!(self.shell.check(&right, 0, "warning"), ["read-back"]);
     }
 

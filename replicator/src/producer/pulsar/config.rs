@@ -166,9 +166,12 @@ impl Secret {
     async fn read(&self, what: &str) -> Result<String, PulsarError> {
         match self {
             Self::Text(text) => Ok(text.to_string()),
-            Self::File(path) => tokio::fs::read_to_string(path).await.map_err(|error| {
-                PulsarError::Config(format!("the {what} in {}: {error}", path.display()))
-            }),
+            Self::File(path) => tokio::fs::read_to_string(path)
+                .await
+                .map(|text| text.trim_start_matches('\u{feff}').to_owned())
+                .map_err(|error| {
+                    PulsarError::Config(format!("the {what} in {}: {error}", path.display()))
+                }),
         }
     }
 }

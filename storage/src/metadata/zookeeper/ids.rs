@@ -116,17 +116,8 @@ async fn sequence(
     client: &zk::Client,
     prefix: &str,
 ) -> Result<Option<u64>, zk::Error> {
-    let options = zk::CreateMode::EphemeralSequential.with_acls(session.acls());
-    let number = loop {
-        match client.create(prefix, &[], &options).await {
-            Ok((_, number)) => break number,
-            Err(zk::Error::NoNode) => {
-                let (folder, _) = prefix.rsplit_once('/').expect("a prefix is below the root");
-                session.make_folder(client, folder).await?;
-            }
-            Err(error) => return Err(error),
-        }
-    };
+    let (_, number) =
+        session.create(client, prefix, &[], zk::CreateMode::EphemeralSequential).await?;
     // Sent before this returns; nobody waits for the answer, since the node ends with the session in any case.
     drop(client.delete(&format!("{prefix}{number}"), None));
     Ok(u64::try_from(number.into_i64()).ok().filter(|number| *number < SHORT_IDS_END))

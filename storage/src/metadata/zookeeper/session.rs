@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use zookeeper_client as zk;
 
+use super::security::Security;
 use crate::metadata::service_uri::MetadataServiceUri;
 use crate::metadata::store::MetadataError;
 
@@ -20,8 +21,8 @@ pub struct ZooKeeperConfig {
     /// How long one operation may take, repetitions after lost connections included. Somewhat shorter than
     /// [`ClientConfig::metadata_timeout`](crate::ClientConfig::metadata_timeout), so that the reason is told.
     pub operation_timeout: Duration,
-    /// What the session is known by; what it makes is then for the same user alone. None where everybody may do
-    /// everything, which is what clusters do unless they are told otherwise.
+    /// A login in the `digest` scheme. With it, only this user has access to new region, topic and
+    /// cursor records. Znodes below the ledgers root always take their parent's ACL.
     pub digest_auth: Option<DigestAuth>,
 }
 
@@ -38,7 +39,7 @@ impl ZooKeeperConfig {
     }
 }
 
-/// A user and a password, for ZooKeeper's scheme `digest`. The password is never shown.
+/// A user and a password, for ZooKeeper's `digest` scheme or for SASL. The password is never shown.
 #[derive(Clone, PartialEq, Eq)]
 pub struct DigestAuth {
     /// The user.
@@ -56,12 +57,14 @@ impl fmt::Debug for DigestAuth {
 /// Whoever needs a session at all gets one from here; there is one at a time.
 pub(crate) struct Session {
     config: ZooKeeperConfig,
+    pub(super) security: Security,
     current: Mutex<Option<zk::Client>>,
 }
 
 impl Session {
-    pub(crate) fn new(config: ZooKeeperConfig) -> Self {
-        Self { config, current: Mutex::new(None) }
+    pub(crate) fn new(config: ZooKeeperConfig, mut security: Security) -> Self {
+        security.digests.extend(config.digest_auth.clone());
+        Self { config, security, current: Mutex::new(None) }
     }
 
     pub(crate) const fn config(&self) -> &ZooKeeperConfig {
@@ -74,12 +77,8 @@ impl Session {
         if let Some(client) = current.as_ref().filter(|client| !client.state().is_terminated()) {
             return Ok(client.clone());
         }
-        let mut connector =
-            zk::Client::connector().with_session_timeout(self.config.session_timeout);
-        if let Some(DigestAuth { user, password }) = &self.config.digest_auth {
-            connector = connector.with_auth("digest", format!("{user}:{password}").as_bytes());
-        }
-        let client = connector.connect(&self.config.uri.servers().join(",")).await?;
+        let connector = zk::Client::connector().with_session_timeout(self.config.session_timeout);
+        let client = self.security.connect(connector, &self.config.uri.servers().join(",")).await?;
         if current.is_some() {
             tracing::warn!(session = %client.session_id(), "the session with ZooKeeper had ended; here is another");
         }
@@ -121,24 +120,6 @@ impl Session {
         tokio::time::timeout(timeout, operation).await.unwrap_or_else(|_| {
             Err(unavailable(key, format!("ZooKeeper did not answer within {timeout:?}")))
         })
-    }
-
-    /// Who may do what with what this session makes.
-    pub(super) const fn acls(&self) -> zk::Acls<'static> {
-        match self.config.digest_auth {
-            Some(_) => zk::Acls::creator_all(),
-            None => zk::Acls::anyone_all(),
-        }
-    }
-
-    /// Makes a folder and all above it.
-    pub(super) async fn make_folder(
-        &self,
-        client: &zk::Client,
-        path: &str,
-    ) -> Result<(), zk::Error> {
-        let options = zk::CreateMode::Persistent.with_acls(self.acls());
-        client.mkdir(path, &options).await
     }
 
     /// Ends the session, and with it what is ephemeral, if ZooKeeper can be told so in time.

@@ -1,6 +1,7 @@
 //! The suite of all bookies, over TCP, and what only a wire can suffer.
 
 mod auth;
+mod frame_limit;
 mod hostile;
 mod tls;
 

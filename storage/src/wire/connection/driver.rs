@@ -27,6 +27,7 @@ type Token = Arc<dyn CompletionSink>;
 #[derive(Clone)]
 pub(crate) struct Means {
     pub(crate) limits: Limits,
+    pub(crate) frame_bytes_max: usize,
     pub(crate) tls: Option<TlsClient>,
     pub(crate) auth: Option<Arc<dyn AuthPlugin>>,
 }
@@ -70,7 +71,8 @@ pub(crate) async fn run(
     means: Means,
     mailbox: Arc<Mailbox<Asked>>,
 ) {
-    let machine = Machine::new(bookie.clone(), address.instance, means.limits.clone());
+    let machine = Machine::new(bookie.clone(), address.instance, means.limits.clone())
+        .with_frame_bytes_max(means.frame_bytes_max);
     let alarm = Alarm { sleep: Box::pin(sleep_until(Instant::now())), set_for: None };
     let mut driver = Driver {
         bookie,

@@ -27,13 +27,14 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
+use super::frame_limit::{FrameLimit, skip_response};
 use super::pending::{Asked, Number, Peer, Pending, weight};
-use super::{ENTRY_BYTES_MAX, Limits, REQUEST_BYTES, Security};
+use super::{Limits, Security};
 use crate::id::{BookieId, Instance};
 use crate::time::Time;
 use crate::transport::{self, BookieError, Response, ResponseBody};
 use crate::wire::AUTH_DISABLED;
-use crate::wire::frame::{FrameError, Incoming, Outgoing};
+use crate::wire::frame::{FRAME_BYTES_MAX, FrameError, Incoming, Outgoing};
 use crate::wire::message::{
     Added, AuthMessage, DecodeError, Found, Priority, Request, RequestFrame, ResponseBody as Body,
     ResponseFrame,
@@ -166,6 +167,7 @@ pub enum Lost {
 #[derive(Debug)]
 pub struct Machine<T> {
     limits: Limits,
+    frame_limit: FrameLimit,
     state: State,
     pending: Pending<T>,
     /// Attempts in a row that brought no answer.
@@ -194,11 +196,19 @@ impl<T: Clone> Machine<T> {
     pub fn new(bookie: BookieId, instance: Option<Instance>, limits: Limits) -> Self {
         Self {
             limits,
+            frame_limit: FrameLimit(FRAME_BYTES_MAX),
             state: State::Apart { until: Time::ZERO },
             pending: Pending::new(Peer { bookie, instance }),
             failures: 0,
             outputs: VecDeque::new(),
         }
+    }
+
+    /// Sets the frame size limit to the bookie's `nettyMaxFrameSizeBytes`.
+    #[must_use]
+    pub const fn with_frame_bytes_max(mut self, bytes: usize) -> Self {
+        self.frame_limit = FrameLimit(bytes);
+        self
     }
 
     /// Takes what has happened.
@@ -261,7 +271,7 @@ impl<T: Clone> Machine<T> {
             let bytes = weight(request);
             let refusal = if !words::can_say(self.limits.protocol, &request.body) {
                 BookieError::BadVersion
-            } else if bytes > REQUEST_BYTES + ENTRY_BYTES_MAX {
+            } else if !self.frame_limit.admits(&request.body, bytes) {
                 // The bookie would hang up, and take the requests of others with it.
                 BookieError::BadRequest
             } else if is_paused {
@@ -328,13 +338,26 @@ impl<T: Clone> Machine<T> {
     }
 
     fn on_received(&mut self, now: Time, incoming: &mut Incoming) -> Result<(), Lost> {
+        if matches!(self.state, State::Ready { .. }) && incoming.discard_skipped() {
+            self.hear(now);
+        }
         loop {
             match self.state {
                 State::Ready { .. } => self.take_added(now, incoming),
                 State::Greeting { .. } => {}
                 State::Apart { .. } | State::Connecting { .. } => return Ok(()),
             }
-            let Some(frame) = incoming.next_frame()? else { return Ok(()) };
+            let frame = match incoming.next_frame_within(self.frame_limit.response_bytes()) {
+                Err(error) if matches!(self.state, State::Ready { .. }) => {
+                    let failed = skip_response(self.limits.protocol, incoming, error)?;
+                    let Some(failed) = failed else { return Ok(()) };
+                    self.hear(now);
+                    self.on_answer(failed)?;
+                    continue;
+                }
+                frame => frame?,
+            };
+            let Some(frame) = frame else { return Ok(()) };
             if self.take_found(&frame) {
                 self.hear(now);
                 continue;
@@ -456,7 +479,7 @@ impl<T: Clone> Machine<T> {
         let first = self.pending.sent(number).filter(|first| Place::of(first.request()) == place);
         let first = first.ok_or(Lost::OtherQuestion)?;
         match told {
-            // It knows no batches.
+            // The bookie has no batch reads, or the response was oversized. Read entry by entry.
             Err(BookieError::BadRequest) => self.limits.batch_entries_max = 1,
             Err(refused) => {
                 first.answer(Err(refused));

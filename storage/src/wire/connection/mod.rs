@@ -2,6 +2,7 @@
 
 #[cfg(feature = "io")]
 pub(super) mod driver;
+mod frame_limit;
 #[cfg(feature = "io")]
 pub(super) mod link;
 mod machine;

@@ -1,0 +1,78 @@
+//! Authentication and TLS for ZooKeeper sessions.
+
+use zookeeper_client as zk;
+
+use super::session::DigestAuth;
+use crate::wire::{TlsError, TlsIdentity};
+
+/// The credentials of a session.
+#[derive(Clone, Default)]
+pub(crate) struct Security {
+    /// Identities in the `digest` scheme.
+    pub(crate) digests: Vec<DigestAuth>,
+    /// The login for SASL DIGEST-MD5.
+    pub(crate) sasl: Option<DigestAuth>,
+    #[cfg(feature = "zookeeper-tls")]
+    tls: Option<zk::TlsOptions>,
+}
+
+impl Security {
+    pub(super) const fn has_login(&self) -> bool {
+        !self.digests.is_empty() || self.sasl.is_some()
+    }
+
+    pub(super) async fn connect(
+        &self,
+        mut connector: zk::Connector,
+        servers: &str,
+    ) -> Result<zk::Client, zk::Error> {
+        for DigestAuth { user, password } in &self.digests {
+            connector = connector.with_auth("digest", format!("{user}:{password}").as_bytes());
+        }
+        if let Some(DigestAuth { user, password }) = self.sasl.clone() {
+            connector = connector.with_sasl(zk::SaslOptions::digest_md5(user, password));
+        }
+        #[cfg(feature = "zookeeper-tls")]
+        if let Some(tls) = self.tls.clone() {
+            return Box::pin(connector.with_tls(tls).secure_connect(servers)).await;
+        }
+        Box::pin(connector.connect(servers)).await
+    }
+
+    /// The client library retries a failed handshake, so the caller sees only a timeout.
+    pub(super) const fn timeout_hint(&self) -> &'static str {
+        #[cfg(feature = "zookeeper-tls")]
+        if self.tls.is_some() {
+            return "; if it is running, check that this is its TLS port and that each side \
+                    trusts the other's certificate";
+        }
+        ""
+    }
+
+    #[cfg(feature = "zookeeper-tls")]
+    pub(crate) fn with_tls(
+        self,
+        roots_pem: &[u8],
+        identity: Option<TlsIdentity<'_>>,
+    ) -> Result<Self, TlsError> {
+        // The client library would report unusable certificates only on each connection attempt.
+        crate::wire::TlsClient::new(roots_pem, identity)?;
+        let text = String::from_utf8_lossy;
+        let mut tls = zk::TlsOptions::new().with_pem_ca(&text(roots_pem));
+        if let Some(identity) = identity {
+            identity.require_version_3()?;
+            let (chain, key) = (text(identity.chain_pem), text(identity.key_pem));
+            tls = tls.and_then(|tls| tls.with_pem_identity(&chain, &key));
+        }
+        let tls = tls.map_err(|error| TlsError::Unusable(error.to_string()))?;
+        // The client library panics without a default provider. An error means that there is one.
+        let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
+        Ok(Self { tls: Some(tls), ..self })
+    }
+
+    #[cfg(not(feature = "zookeeper-tls"))]
+    pub(crate) fn with_tls(self, _: &[u8], _: Option<TlsIdentity<'_>>) -> Result<Self, TlsError> {
+        let reason = "this build has no TLS for ZooKeeper; rebuild with --features zookeeper-tls";
+        Err(TlsError::Unusable(reason.into()))
+    }
+}
