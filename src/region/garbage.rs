@@ -16,7 +16,7 @@ use bytes::Bytes;
 use futures::{StreamExt, stream};
 use georepl_storage::{
     DeleteLedgersError, Expected, LedgerId, MetadataError, MetadataStore, Version, Versioned,
-    ledger_key,
+    WriterLeases, ledger_key,
 };
 use tokio::sync::Notify;
 
@@ -129,6 +129,10 @@ impl Watched {
 
 #[async_trait]
 impl MetadataStore for Watched {
+    fn writer_leases(&self) -> WriterLeases {
+        self.store.writer_leases()
+    }
+
     async fn get(&self, key: &str) -> Result<Option<Versioned>, MetadataError> {
         self.store.get(key).await
     }

@@ -1,5 +1,6 @@
 //! The front door: create, open and delete ledgers.
 
+mod delete;
 mod writer;
 
 use std::collections::BTreeMap;
@@ -16,24 +17,21 @@ use crate::error::Advice;
 use crate::id::{BookieId, EntryId, LedgerId};
 use crate::marks;
 use crate::metadata::{
-    Expected, InvalidMetadata, LedgerMetadata, MetadataError, MetadataStore, Version, encode,
-    ledger_key,
+    Expected, Grant, InvalidMetadata, LedgerMetadata, MetadataError, MetadataStore, Version,
+    encode, ledger_key,
 };
 use crate::placement::{self, NotEnoughBookies};
 use crate::quorum::QuorumSizes;
-use crate::read::{Core, LacUnknown, LedgerReader, READ_AGAIN_AFTER, RecordError};
+use crate::read::{Core, LacUnknown, LedgerReader, RecordError};
 use crate::recover;
 use crate::registry::BookieRegistry;
 use crate::time::Clock;
 use crate::transport::BookieTransport;
-use crate::write::{self, AppendSink};
+use crate::write::{self, AppendSink, LeaseGuard};
 
 /// How often one compare-and-set is tried before the caller is asked. Each attempt but the first follows a change by
 /// somebody else or a lost answer, both rare.
 const ATTEMPTS_MAX: usize = 16;
-
-/// What a record has that was not read. A store that has one at this version may well delete that.
-const UNSEEN: Version = Version(0);
 
 /// Creates, opens and deletes ledgers. A clone is the same client.
 #[derive(Clone)]
@@ -129,7 +127,8 @@ impl LedgerClient {
         registry: Arc<dyn BookieRegistry>,
         config: ClientConfig,
     ) -> Self {
-        let core = Core { transport, store, config, clock: Clock::new() };
+        let leases = store.writer_leases();
+        let core = Core { transport, store, config, clock: Clock::new(), leases };
         Self { core: Arc::new(core), registry }
     }
 
@@ -165,7 +164,14 @@ impl LedgerClient {
         let metadata = LedgerMetadata::created(sizes, password, ensemble, token, custom)?
             .with_digest(digest)
             .with_instances(instances);
-        let (ledger, version) = self.store_new(&metadata).await?;
+        let metadata = match self.core.leases.duration() {
+            Some(duration) => metadata.with_lease(duration, self.core.leases.holder()),
+            None => metadata,
+        };
+        let requested = self.core.clock.now();
+        let (grant, version) = self.store_new(&metadata).await?;
+        let ledger = grant.ledger();
+        let lease = LeaseGuard::new(self.core.clone(), grant, requested);
         let ClientConfig { request_timeout, add_quorum_timeout, .. } = self.core.config;
         let limits = write::Limits {
             request_timeout,
@@ -175,7 +181,7 @@ impl LedgerClient {
             explicit_lac_interval: self.core.config.explicit_lac_interval,
         };
         let config = write::Config { ledger, record: Arc::new(metadata), version, limits };
-        let writing = write::start(config, self.core.clone(), &*self.registry, sink);
+        let writing = write::start(config, self.core.clone(), &*self.registry, lease, sink);
         Ok(LedgerWriter { core: self.core.clone(), ledger, writing })
     }
 
@@ -274,56 +280,35 @@ impl LedgerClient {
         marks::all(&self.core).await
     }
 
-    /// Deletes the record of a ledger and its mark, whatever its state: nobody can open it any more. The bookies drop its
-    /// entries later. A ledger that is not there is a success; that it is not is believed of a change alone, since what is
-    /// read may be older. If the future is dropped, call it again.
+    /// Reads a ledger's metadata without contacting a bookie. Cancel-safe.
     ///
     /// # Errors
-    /// [`MetadataError`]; whether the ledger is deleted is then unknown, and the call may be repeated.
-    pub async fn delete(&self, ledger: LedgerId) -> Result<(), MetadataError> {
-        let key = ledger_key(ledger);
-        let mut attempts = 1..=ATTEMPTS_MAX;
-        loop {
-            let found = self.core.metadata(&key, self.core.store.get(&key)).await?;
-            let version = found.as_ref().map_or(UNSEEN, |found| found.version);
-            match self.core.metadata(&key, self.core.store.delete(&key, version)).await {
-                Ok(()) | Err(MetadataError::NotFound { .. }) => break,
-                Err(error) if attempts.next().is_none() => return Err(error),
-                // The store lags.
-                Err(MetadataError::VersionConflict { .. }) if found.is_none() => {
-                    tokio::time::sleep(READ_AGAIN_AFTER).await;
-                }
-                Err(error @ MetadataError::NotAuthorized { .. }) => return Err(error),
-                Err(MetadataError::VersionConflict { .. } | MetadataError::Unavailable { .. }) => {}
-            }
-        }
-        // Second, so that a ledger which is there never loses its mark.
-        marks::remove(&self.core, ledger).await
+    /// [`RecordError`].
+    pub async fn metadata(&self, ledger: LedgerId) -> Result<LedgerMetadata, RecordError> {
+        Ok(self.core.known_record(ledger).await?.0)
     }
 
     /// Stores a new record under a new id.
-    async fn store_new(
-        &self,
-        metadata: &LedgerMetadata,
-    ) -> Result<(LedgerId, Version), CreateError> {
+    async fn store_new(&self, metadata: &LedgerMetadata) -> Result<(Grant, Version), CreateError> {
         let store = &*self.core.store;
         let value = encode(metadata);
         let mut ledger = self.core.metadata("a ledger id", store.allocate_ledger_id()).await?;
         let mut attempts = 1..=ATTEMPTS_MAX;
         loop {
             let key = ledger_key(ledger);
+            let grant = self.core.leases.grant(ledger);
             let error = match self
                 .core
                 .metadata(&key, store.put(&key, value.clone(), Expected::Absent))
                 .await
             {
-                Ok(version) => return Ok((ledger, version)),
+                Ok(version) => return Ok((grant, version)),
                 Err(error) => error,
             };
             // The answer may have been lost, of this attempt or of the one before: see whose record is there.
             match self.core.record(ledger).await {
                 Ok((found, version)) if found.creation_token() == metadata.creation_token() => {
-                    return Ok((ledger, version));
+                    return Ok((grant, version));
                 }
                 Ok(_) | Err(RecordError::Format { .. }) => {
                     attempts.next().ok_or(CreateError::IdInUse { ledger })?;

@@ -23,6 +23,8 @@ mod disk;
 
 mod metadata;
 
+pub mod lease;
+
 mod transport;
 
 mod replica;
@@ -105,8 +107,8 @@ pub use crate::{
     mailbox::{Mailbox, MailboxClosed},
     marks::Mark,
     metadata::{
-        Expected, LocalMetadataStore, MemoryMetadataStore, MetadataError, MetadataStore, Versioned,
-        ledger_key,
+        ClusterIdentity, Expected, LocalMetadataStore, MemoryMetadataStore, MetadataError,
+        MetadataStore, Versioned, WriterLeases, ledger_key,
     },
     read::{LacError, LacUnknown, LedgerEntry, LedgerReader, ReadError, RecordError, Tail},
     registry::{BookieRegistry, MemoryBookieRegistry},

@@ -194,9 +194,9 @@ async fn where_there_is_no_cluster_or_another_one_is_said() {
 async fn a_value_that_zookeeper_would_not_take_is_refused_and_the_session_goes_on() {
     let uri = root(shared(), "large", "Hierarchical").await;
     let store = connected(&uri).await;
-    let largest = vec![7; 1_000_000];
+    let largest = vec![7; 1_040_000];
     store.put("topics/a", largest.clone().into(), Expected::Absent).await.expect("it fits");
-    let larger = store.put("topics/b", vec![7; 1_000_001].into(), Expected::Absent).await;
+    let larger = store.put("topics/b", vec![7; 1_040_001].into(), Expected::Absent).await;
     let Err(MetadataError::Unavailable { reason, .. }) = larger else { panic!("{larger:?}") };
     assert!(reason.contains("1000001"), "{reason}");
     let found = store.get("topics/a").await.expect("ZooKeeper is there").expect("a key");

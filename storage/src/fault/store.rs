@@ -9,7 +9,9 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::id::LedgerId;
-use crate::metadata::{Expected, MetadataError, MetadataStore, Version, Versioned};
+use crate::metadata::{
+    ClusterIdentity, Expected, MetadataError, MetadataStore, Version, Versioned, WriterLeases,
+};
 
 /// What is wrong with one operation of a metadata store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -196,6 +198,23 @@ fn unknown(key: &str, reason: &str) -> MetadataError {
 
 #[async_trait]
 impl MetadataStore for FaultStore {
+    fn writer_leases(&self) -> WriterLeases {
+        self.inner.writer_leases()
+    }
+
+    fn value_bytes_max(&self) -> Option<usize> {
+        self.inner.value_bytes_max()
+    }
+
+    async fn cluster_identity(&self) -> Result<Option<ClusterIdentity>, MetadataError> {
+        self.inner.cluster_identity().await
+    }
+
+    async fn get_latest(&self, key: &str) -> Result<Option<Versioned>, MetadataError> {
+        self.meet(key, Operation::Read).await?;
+        self.inner.get_latest(key).await
+    }
+
     async fn get(&self, key: &str) -> Result<Option<Versioned>, MetadataError> {
         if let Some(StoreFault::StaleRead) = self.meet(key, Operation::Read).await?
             && let Some(before) = self.state.lock().before.get(key)

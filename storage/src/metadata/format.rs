@@ -38,7 +38,7 @@ pub enum FormatError {
     #[error("ledger metadata of format version {0} is not supported; 1 to 3 are")]
     UnsupportedVersion(String),
     /// The message cannot be decoded.
-    #[error("the ledger metadata message is damaged: {0}")]
+    #[error("unexpected ledger metadata: {0}")]
     Malformed(String),
     /// A digest that is not known.
     #[error("ledgers with digest type {0} are not supported; 1 to 4 are")]

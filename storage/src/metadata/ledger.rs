@@ -10,6 +10,7 @@
 
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -173,6 +174,16 @@ pub(super) struct Parts {
     pub(super) custom: BTreeMap<String, Vec<u8>>,
     pub(super) custom_order: ListedOrder,
     pub(super) unknown_fields: Bytes,
+}
+
+/// The custom metadata key of the writer's lease. Its value is the duration in milliseconds, a space, and the holder.
+const LEASE_KEY: &str = "georepl/lease";
+
+/// The lease that a ledger's writer may still hold.
+#[derive(Clone, Copy)]
+pub(crate) struct LeaseTerms {
+    pub(crate) duration: Duration,
+    pub(crate) holder: u64,
 }
 
 impl LedgerMetadata {
@@ -369,6 +380,24 @@ impl LedgerMetadata {
             Some(said) if said == LOWER_BOUND => LengthIs::LowerBound,
             _ => LengthIs::Exact,
         }
+    }
+
+    /// Records that the writer, in the process identified by `holder`, holds a [lease](crate::lease).
+    #[must_use]
+    pub fn with_lease(mut self, duration: Duration, holder: u64) -> Self {
+        self.custom.insert(LEASE_KEY.into(), format!("{} {holder}", duration.as_millis()).into());
+        self
+    }
+
+    pub(crate) fn without_lease(mut self) -> Self {
+        self.custom.remove(LEASE_KEY);
+        self
+    }
+
+    pub(crate) fn lease(&self) -> Option<LeaseTerms> {
+        let (millis, holder) = str::from_utf8(self.custom.get(LEASE_KEY)?).ok()?.split_once(' ')?;
+        let duration = Duration::from_millis(millis.parse().ok()?);
+        Some(LeaseTerms { duration, holder: holder.parse().ok()? })
     }
 
     /// The form it was stored in and will be stored in.

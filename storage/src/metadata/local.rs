@@ -26,6 +26,7 @@ use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 
 use super::exchange::Version;
+use super::leases::WriterLeases;
 use super::store::{Expected, MetadataError, MetadataStore, Versioned};
 use crate::disk::{
     Changed, DatabaseFile, Disk, Door, FileError, FileSpec, OpenFileError, Patience, Presence,
@@ -56,6 +57,7 @@ pub struct LocalMetadataStore {
     file: PathBuf,
     operations: Arc<WorkQueue<Box<dyn Operation>>>,
     thread: Option<JoinHandle<()>>,
+    leases: WriterLeases,
 }
 
 /// What the thread is asked for. One that is dropped untold says with it that the outcome is unknown.
@@ -165,7 +167,12 @@ impl LocalMetadataStore {
         let thread = thread.spawn(move || serve(&file, &queue)).map_err(|error| {
             OpenFileError::NoThread { file: located.clone(), reason: error.to_string() }
         })?;
-        Ok(Self { file: located, operations, thread: Some(thread) })
+        Ok(Self {
+            file: located,
+            operations,
+            thread: Some(thread),
+            leases: WriterLeases::exclusive(),
+        })
     }
 
     async fn ask<R: Send + 'static>(
@@ -198,6 +205,10 @@ impl LocalMetadataStore {
 
 #[async_trait]
 impl MetadataStore for LocalMetadataStore {
+    fn writer_leases(&self) -> WriterLeases {
+        self.leases.clone()
+    }
+
     async fn get(&self, key: &str) -> Result<Option<Versioned>, MetadataError> {
         let wanted = key.to_owned();
         self.ask(key, OPERATION_BYTES, move |tables| tables.get(&wanted)).await

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::exchange::Version;
+use super::leases::WriterLeases;
 use super::store::{Expected, MetadataError, MetadataStore, Versioned};
 use crate::id::LedgerId;
 
@@ -29,6 +30,8 @@ struct State {
     last_version: u64,
     next_ledger: u64,
     last_session: SessionId,
+    /// Shared by all sessions, since they are in one process.
+    leases: Option<WriterLeases>,
 }
 
 #[derive(Debug)]
@@ -82,6 +85,10 @@ impl State {
 
 #[async_trait]
 impl MetadataStore for MemoryMetadataStore {
+    fn writer_leases(&self) -> WriterLeases {
+        self.state.lock().leases.get_or_insert_with(WriterLeases::exclusive).clone()
+    }
+
     async fn get(&self, key: &str) -> Result<Option<Versioned>, MetadataError> {
         Ok(self.state.lock().values.get(key).map(|stored| stored.found.clone()))
     }

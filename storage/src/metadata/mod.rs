@@ -4,6 +4,8 @@ mod exchange;
 mod format;
 #[cfg(feature = "zookeeper")]
 mod layout;
+#[cfg(feature = "io")]
+mod leases;
 mod ledger;
 #[cfg(feature = "io")]
 mod local;
@@ -20,6 +22,11 @@ pub use exchange::{RecordAnswer, RecordRequest, Version};
 pub use format::{FormatError, decode, encode};
 #[cfg(feature = "zookeeper")]
 pub use layout::{LedgerLayout, UnsupportedLayout};
+#[cfg(feature = "io")]
+pub(crate) use leases::Grant;
+#[cfg(feature = "io")]
+pub use leases::WriterLeases;
+pub(crate) use ledger::LeaseTerms;
 pub use ledger::{
     FormatVersion, InvalidMetadata, InvalidTransition, LedgerEnd, LedgerMetadata, LedgerState,
     LengthIs,
@@ -31,7 +38,7 @@ pub use memory::MemoryMetadataStore;
 #[cfg(feature = "zookeeper")]
 pub use service_uri::{InvalidMetadataServiceUri, MetadataServiceUri};
 #[cfg(feature = "io")]
-pub use store::{Expected, MetadataError, MetadataStore, Versioned, ledger_key};
+pub use store::{ClusterIdentity, Expected, MetadataError, MetadataStore, Versioned, ledger_key};
 #[cfg(feature = "zookeeper")]
 pub use zookeeper::{ConnectError, DigestAuth, ZooKeeperConfig, ZooKeeperMetadata};
 #[cfg(feature = "zookeeper")]

@@ -4,6 +4,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 
 use super::exchange::Version;
+use super::leases::WriterLeases;
 use crate::error::Advice;
 use crate::id::LedgerId;
 
@@ -13,6 +14,8 @@ use crate::id::LedgerId;
 /// future may be dropped, after which the outcome of a change is unknown.
 ///
 /// A handle on a store is a session with it. Keys stay when the session ends that made them, but for ephemeral ones.
+///
+/// A store that wraps another one must forward the provided methods too.
 #[async_trait]
 pub trait MetadataStore: Send + Sync {
     /// The value under `key`, none if there is none. The answer may be older than the newest value.
@@ -62,6 +65,45 @@ pub trait MetadataStore: Send + Sync {
     /// # Errors
     /// [`MetadataError::Unavailable`].
     async fn allocate_ledger_id(&self) -> Result<LedgerId, MetadataError>;
+
+    /// A linearizable [`get`](Self::get): it sees every change that completed before the call. A store whose reads can
+    /// be stale must override it, because [writer leases](crate::lease) depend on it.
+    ///
+    /// # Errors
+    /// [`MetadataError::Unavailable`].
+    async fn get_latest(&self, key: &str) -> Result<Option<Versioned>, MetadataError> {
+        self.get(key).await
+    }
+
+    /// The leases for a new client's writers. The default treats every client as a separate process.
+    fn writer_leases(&self) -> WriterLeases {
+        WriterLeases::shared(WriterLeases::DURATION)
+    }
+
+    /// The size of the largest value that the store accepts, if it has a limit.
+    fn value_bytes_max(&self) -> Option<usize> {
+        None
+    }
+
+    /// The BookKeeper cluster whose ledgers this store lists. `None` if no other cluster can share the store's keys.
+    ///
+    /// # Errors
+    /// [`MetadataError`].
+    async fn cluster_identity(&self) -> Result<Option<ClusterIdentity>, MetadataError> {
+        Ok(None)
+    }
+}
+
+/// Identifies a BookKeeper cluster. Every cluster counts ledger IDs from 0, so an ID alone identifies no ledger.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ClusterIdentity {
+    /// The last path element of the ledgers root, such as `ledgers`.
+    pub root: String,
+    /// The cluster's `INSTANCEID`. Clusters that were set up by hand may have none.
+    pub instance_id: Option<String>,
+    /// The roots of other clusters under the same parent znode.
+    pub sibling_roots: Vec<String>,
 }
 
 /// A value and its version.

@@ -27,8 +27,11 @@ pub use self::session::{DigestAuth, ZooKeeperConfig};
 use self::session::{is_lost, unavailable};
 use super::exchange::Version;
 use super::layout::{LedgerLayout, Listed, Tree, UnsupportedLayout, join};
+use super::leases::WriterLeases;
 use super::service_uri::MetadataServiceUri;
-use super::store::{Expected, MetadataError, MetadataStore, Versioned, ledger_key};
+use super::store::{
+    ClusterIdentity, Expected, MetadataError, MetadataStore, Versioned, ledger_key,
+};
 use crate::id::LedgerId;
 
 /// A [`MetadataStore`] in ZooKeeper. Its session is renewed when it has expired; what is ephemeral ends with the session
@@ -37,6 +40,7 @@ pub struct ZooKeeperMetadata {
     session: Arc<Session>,
     tree: Tree,
     ids: Ids,
+    leases: WriterLeases,
 }
 
 /// Why the metadata of a cluster cannot be used.
@@ -119,7 +123,12 @@ impl ZooKeeperMetadata {
         if uri.layout().is_some_and(|wanted| wanted != layout) {
             return Err(ConnectError::OtherLayout { uri, found: layout });
         }
-        Ok(Self { session, tree: Tree::new(uri.root(), layout), ids: Ids::default() })
+        Ok(Self {
+            session,
+            tree: Tree::new(uri.root(), layout),
+            ids: Ids::default(),
+            leases: WriterLeases::shared(WriterLeases::DURATION),
+        })
     }
 
     /// How the cluster keeps its ledgers.
@@ -359,6 +368,48 @@ impl MetadataStore for ZooKeeperMetadata {
         let id = self.ids.next(&self.session, &self.tree);
         self.session.in_time("a ledger id", id).await
     }
+
+    fn writer_leases(&self) -> WriterLeases {
+        self.leases.clone()
+    }
+
+    fn value_bytes_max(&self) -> Option<usize> {
+        Some(VALUE_BYTES_MAX)
+    }
+
+    async fn get_latest(&self, key: &str) -> Result<Option<Versioned>, MetadataError> {
+        let (path, session) = (self.tree.path(key), &*self.session);
+        let latest = async {
+            while let Err(error) = session.client(key).await?.sync(&path).await {
+                session.after(key, &error).await?;
+            }
+            get(session, key, &path).await
+        };
+        session.in_time(key, latest).await
+    }
+
+    async fn cluster_identity(&self) -> Result<Option<ClusterIdentity>, MetadataError> {
+        let session = &*self.session;
+        let read = async |path: String| session.in_time(&path, get(session, &path, &path)).await;
+        let (parent, root) = self.tree.root().rsplit_once('/').expect("a root begins with a slash");
+        let instance_id = read(format!("{parent}/{root}/INSTANCEID")).await?;
+        let instance_id = instance_id.map(|id| String::from_utf8_lossy(&id.value).into_owned());
+        let folder = if parent.is_empty() { "/" } else { parent };
+        // A client that may not read a sibling cannot have created a region through it.
+        let names = match session.in_time(folder, children(session, folder, folder)).await {
+            Err(MetadataError::NotAuthorized { .. }) => Vec::new(),
+            names => names?,
+        };
+        let mut sibling_roots = Vec::new();
+        for name in names {
+            match read(format!("{parent}/{name}/LAYOUT")).await {
+                Ok(Some(_)) if name != root => sibling_roots.push(name),
+                Ok(_) | Err(MetadataError::NotAuthorized { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(Some(ClusterIdentity { root: root.to_owned(), instance_id, sibling_roots }))
+    }
 }
 
 impl fmt::Debug for ZooKeeperMetadata {
@@ -478,7 +529,7 @@ const OLDER: &str = "ZooKeeper answered with an older one than it had told befor
 
 /// What ZooKeeper takes in one request with its default settings is 1,048,575 bytes; the rest is for what is around the
 /// value. It closes the connection on who sends more.
-const VALUE_BYTES_MAX: usize = 1_000_000;
+const VALUE_BYTES_MAX: usize = 1_040_000;
 
 /// How many folders are asked for at once. One at a time, a tree of a million ledgers takes minutes.
 const WALK_REQUESTS_MAX: usize = 64;

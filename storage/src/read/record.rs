@@ -7,7 +7,8 @@ use crate::config::ClientConfig;
 use crate::error::Advice;
 use crate::id::LedgerId;
 use crate::metadata::{
-    self, FormatError, LedgerMetadata, MetadataError, MetadataStore, Version, Versioned, ledger_key,
+    self, FormatError, LedgerMetadata, MetadataError, MetadataStore, Version, Versioned,
+    WriterLeases, ledger_key,
 };
 use crate::time::Clock;
 use crate::transport::BookieTransport;
@@ -22,6 +23,7 @@ pub(crate) struct Core {
     pub(crate) store: Arc<dyn MetadataStore>,
     pub(crate) config: ClientConfig,
     pub(crate) clock: Clock,
+    pub(crate) leases: WriterLeases,
 }
 
 impl Core {

@@ -12,7 +12,7 @@ use crate::bookie::{DurableBookies, DurableConfig, OpenBookieError};
 use crate::disk::{DirectoryDisk, Disk, OpenFileError, Presence};
 use crate::id::{BookieId, LedgerId};
 use crate::metadata::{
-    Expected, LocalMetadataStore, MetadataError, MetadataStore, Version, Versioned,
+    Expected, LocalMetadataStore, MetadataError, MetadataStore, Version, Versioned, WriterLeases,
 };
 
 /// Why the storage in a directory could not be opened.
@@ -112,6 +112,10 @@ struct Collecting {
 
 #[async_trait]
 impl MetadataStore for Collecting {
+    fn writer_leases(&self) -> WriterLeases {
+        self.store.writer_leases()
+    }
+
     async fn get(&self, key: &str) -> Result<Option<Versioned>, MetadataError> {
         self.store.get(key).await
     }

@@ -92,7 +92,7 @@ impl Machine {
             LedgerState::Open => {
                 let LedgerEnd { last_entry, length } = confirmed;
                 match self.record.newest().closed(last_entry, length) {
-                    Ok(closed) => self.record.write(closed),
+                    Ok(closed) => self.record.write(closed.without_lease()),
                     Err(reason) => self.finish_close(Err(CloseError::Refused { ledger, reason })),
                 }
             }

@@ -15,7 +15,7 @@ use fastrand::Rng;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
-use super::{CloseError, Config, Error, Input, Machine, Output, WriterStats};
+use super::{CloseError, Config, Error, Input, LeaseGuard, Machine, Output, WriterStats};
 use crate::exchange::RecordExchange;
 use crate::id::{BookieId, EntryId, LedgerId};
 use crate::lac::SharedLac;
@@ -99,6 +99,7 @@ pub(crate) fn start(
     config: Config,
     core: Arc<Core>,
     registry: &dyn BookieRegistry,
+    lease: LeaseGuard,
     sink: Arc<dyn AppendSink>,
 ) -> Writing {
     let state = InboxState {
@@ -118,6 +119,7 @@ pub(crate) fn start(
         ledger,
         machine,
         core,
+        lease,
         bookies: Some(registry.bookies()),
         bookies_due: true,
         rng: Rng::new(),
@@ -251,6 +253,7 @@ struct Driver {
     ledger: LedgerId,
     machine: Machine,
     core: Arc<Core>,
+    lease: LeaseGuard,
     /// None when the registry is gone and its list changes no more.
     bookies: Option<watch::Receiver<Arc<[RegisteredBookie]>>>,
     /// The machine has yet to be told what it lists.
@@ -298,7 +301,12 @@ impl Driver {
                 }
             };
             let idle = appends.is_empty() && responses.is_empty();
-            let now = self.core.clock.now();
+            let mut now = self.core.clock.now();
+            if !idle && !self.lease.covers(now) {
+                let receive = |all: &mut Vec<_>| all.append(&mut self.inbox.state.lock().responses);
+                self.lease.admit(&mut responses, receive).await;
+                now = self.core.clock.now();
+            }
             // Responses first, so that the headers of what is sent now carry the newest LAC.
             self.machine.handle(now, Input::Responses(&mut responses));
             let appended = appends.len() as u64;

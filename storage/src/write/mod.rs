@@ -7,6 +7,8 @@ mod close;
 #[cfg(feature = "io")]
 mod driver;
 mod error;
+#[cfg(feature = "io")]
+mod lease;
 mod machine;
 mod record;
 #[cfg(test)]
@@ -19,6 +21,8 @@ pub use driver::AppendSink;
 #[cfg(feature = "io")]
 pub(crate) use driver::{Writing, start};
 pub use error::{CloseError, ClosedElsewhere, Error, Failure};
+#[cfg(feature = "io")]
+pub(crate) use lease::LeaseGuard;
 pub use machine::{Config, Input, Machine, Output};
 
 /// What a writer waits for and puts up with.

@@ -22,11 +22,7 @@ async fn c6_a_ledger_that_a_bookie_has_dropped_ends_its_writer() {
     let member = writer.metadata().last_ensemble().1[2].clone();
     cluster.transport.inject(&member, Fault::Answer(BookieError::NoSuchLedger));
     writer.append(payloads(1)).expect("nobody knows yet");
-    let mut last = told.recv().await;
-    if let Some(Told::Confirmed(1)) = last {
-        // By the two that have not dropped it yet.
-        last = told.recv().await;
-    }
+    let last = told.recv().await;
     let dropped = write::Error::Dropped { ledger, bookie: member };
     assert_eq!(last, Some(Told::Failed(dropped.clone())));
     assert_eq!(writer.append(payloads(1)), Err(dropped));
