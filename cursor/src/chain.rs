@@ -186,6 +186,14 @@ impl Chain {
         }
     }
 
+    /// Removes the closed ledgers that have no entries, and returns them. Offsets do not change.
+    #[cfg(feature = "io")]
+    pub(crate) fn remove_empty(&mut self) -> Vec<LedgerId> {
+        let is_empty =
+            |link: &mut Link| link.info.entries == 0 && link.info.state == LedgerState::Closed;
+        self.links.extract_if(.., is_empty).map(|link| link.info.ledger).collect()
+    }
+
     /// The place behind the last confirmed entry: the number of entries.
     pub fn end(&self) -> Offset {
         self.links.last().map_or(self.trimmed, Link::end)

@@ -1,10 +1,15 @@
 //! Whether a ledger still belongs to a topic or a cursor: a process that ended between the creation of a ledger and the
 //! record that was to name it, or between a cursor's removal and that of its ledger, leaves one that nobody names.
 
-use georepl_storage::{LedgerId, LedgerMetadata, MetadataError, MetadataStore};
+use futures::{StreamExt, TryStreamExt, stream};
+use georepl_storage::{
+    LedgerId, LedgerMetadata, MetadataError, MetadataStore, decode_metadata, ledger_key,
+};
 
+use crate::listing::topics;
 use crate::managed_ledger::has_in_record;
-use crate::names::{FOR_CURSOR, FOR_TOPIC, cursor_key, name_of, topic_key};
+use crate::names::{FOR_CURSOR, FOR_TOPIC, cursor_key, name_of, persistence_path, topic_key};
+use crate::owned_ledgers::check_owner;
 use crate::records::{CursorRecord, TopicRecord};
 use crate::snapshots::names_in_record;
 
@@ -73,4 +78,49 @@ pub async fn claim(
         }
         _ => Ok(Claim::Kept),
     }
+}
+
+/// What a store holds under the ledger IDs that its topics list.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LedgerSample {
+    /// Ledgers that were created for the topic that lists them.
+    pub owned: usize,
+    /// Ledgers that have another owner.
+    pub foreign: usize,
+    /// IDs without a ledger.
+    pub missing: usize,
+}
+
+/// Checks the first and last ledger of every topic, to find out whether the topics belong to this store's cluster.
+/// Empty and open ledgers count only if no topic lists entries: version 0.1.0 created them on any cluster that it was
+/// pointed at. Writes nothing. Cancel-safe.
+///
+/// # Errors
+/// [`MetadataError`].
+pub async fn sample_ledgers(store: &dyn MetadataStore) -> Result<LedgerSample, MetadataError> {
+    let (mut with_entries, mut others) = (Vec::new(), Vec::new());
+    for name in topics(store).await? {
+        let Ok(path) = persistence_path(&name) else { continue };
+        let Some(stored) = store.get(&topic_key(&path)).await? else { continue };
+        let Ok(record) = TopicRecord::decode(&stored.value) else { continue };
+        let mut full = record.ledgers.iter().filter(|l| l.end.is_some_and(|end| end.entries > 0));
+        let ends = [full.next(), full.next_back()];
+        with_entries.extend(ends.into_iter().flatten().map(|l| (path.clone(), l.ledger)));
+        others.extend(record.ledgers.first().map(|listed| (path, listed.ledger)));
+    }
+    let listed = if with_entries.is_empty() { others } else { with_entries };
+    let read = |(path, ledger): (String, LedgerId)| async move {
+        store.get(&ledger_key(ledger)).await.map(|stored| (path, stored))
+    };
+    let mut reads = stream::iter(listed).map(read).buffer_unordered(32);
+    let mut sample = LedgerSample::default();
+    while let Some((path, stored)) = reads.try_next().await? {
+        match stored.map(|stored| decode_metadata(&stored.value)) {
+            Some(Ok(metadata)) if check_owner(&metadata, &path, None).is_ok() => sample.owned += 1,
+            Some(_) => sample.foreign += 1,
+            None => sample.missing += 1,
+        }
+    }
+    Ok(sample)
 }

@@ -5,6 +5,7 @@
 //! one at a time and in order, by whichever call comes first; a sink may call the cursor.
 
 mod deleting;
+mod inspect;
 mod keeping;
 mod moving;
 mod reading;

@@ -24,7 +24,7 @@ mod store;
 mod own_record;
 
 #[cfg(feature = "io")]
-mod deletion;
+mod owned_ledgers;
 
 mod stats;
 
@@ -47,7 +47,7 @@ mod claim;
 mod cursor;
 
 #[cfg(feature = "io")]
-pub use claim::{Claim, Owner, claim};
+pub use claim::{Claim, LedgerSample, Owner, claim, sample_ledgers};
 #[cfg(feature = "io")]
 pub use cursor::{
     ACKED_RANGES_MAX, DeleteError, ManagedCursor, MarkDeleteError, OpenCursorError,
@@ -59,7 +59,7 @@ pub use listing::{topic_exists, topics};
 pub use managed_ledger::{
     AppendBatch, AppendError, AppendPermit, BacklogFull, BacklogQuota, BeyondQuota, ChangeError,
     CloseError, Entry, Expired, Lost, ManagedLedger, ManagedLedgerConfig, OpenError, ROLLOVER_AGE,
-    ReadError, Refusal, Retention,
+    ReadError, Refusal, Retention, StoredTopic,
 };
 #[cfg(feature = "io")]
 pub use names::{InvalidName, NAME_BYTES_MAX, OWN_CURSORS, check_topic_name, key_name};

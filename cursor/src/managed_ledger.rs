@@ -15,16 +15,20 @@
 //!    somebody else owns the topic: it is fenced, for ever.
 //! 3. A ledger gets entries only after the one before it is closed at a known end, so that
 //!    acknowledged entries have no gap before them.
-//! 4. After an append failed, none succeeds until the topic is opened again.
+//! 4. A failed append fails all appends queued after it. The topic resumes only after their callers have received
+//!    the errors, and refuses permits that were reserved before the failure.
 //!
 //! A ledger that fails, other than by a fence, is no failure of an append yet: it is closed, by a recovery if its writer
 //! cannot, and what it ends without goes to the next ledger, in order.
 
 mod append;
+mod capacity;
 mod config;
 mod error;
+mod open;
 mod read;
 mod register;
+mod resume;
 mod rollover;
 mod trimming;
 
@@ -37,7 +41,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use georepl_storage::{
     AppendSink, ClosedElsewhere, EntryId, LedgerClient, LedgerEnd, LedgerId, LedgerReader,
-    LedgerWriter, MetadataError, MetadataStore, write,
+    LedgerWriter, QuorumSizes, write,
 };
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -49,6 +53,8 @@ pub use config::ManagedLedgerConfig;
 pub use error::{
     AppendError, BacklogFull, ChangeError, CloseError, Lost, OpenError, ReadError, Refusal,
 };
+pub(crate) use open::Purpose;
+pub use open::StoredTopic;
 pub use read::Entry;
 pub(crate) use register::Registered;
 pub use rollover::ROLLOVER_AGE;
@@ -56,15 +62,16 @@ pub(crate) use trimming::has_in_record;
 pub use trimming::{BacklogQuota, BeyondQuota, Expired, Retention};
 
 use crate::chain::{Chain, LedgerState};
-use crate::names::{InvalidName, cursor_key, persistence_path, topic_key};
-use crate::own_record::OwnRecord;
+use crate::names::{InvalidName, cursor_key};
+use crate::owned_ledgers::OwnedLedgers;
 use crate::position::{Offset, Place, Position};
-use crate::records::{ListedEnd, ListedLedger, TopicRecord};
+use crate::records::{ListedEnd, ListedLedger};
 use crate::stats::{LedgerInternalStats, ManagedLedgerInternalStats, timestamp};
 use crate::store::Store;
-use append::{Queue, Replies};
+use append::{Queue, Replies, Reply};
 use read::Handles;
 use register::Registration;
+use resume::Outage;
 use trimming::Recorded;
 
 /// A topic that is open here. A clone is the same topic.
@@ -107,11 +114,19 @@ struct Inner {
     client: LedgerClient,
     store: Store,
     config: ManagedLedgerConfig,
+    /// The store's limit for the topic's metadata.
+    metadata_bytes_max: Option<usize>,
     runtime: Handle,
     /// Entries confirmed before this owner opened the topic.
     opened_at: Offset,
     /// The chain's end, for cursors, who ask at every read and every wake-up.
     end: AtomicU64,
+    /// See [`ManagedLedger::write_epoch`]. Odd while appends have failed. Changed under the state's lock.
+    epoch: AtomicU64,
+    /// The stored cursors of a read-only view, by name. `None` for the topic's owner.
+    view: Option<BTreeMap<String, Bytes>>,
+    /// The topic started to close, or an attempt to resume appends ended.
+    lifecycle: Notify,
     budget: Arc<Semaphore>,
     state: Mutex<State>,
     record: tokio::sync::Mutex<Recorded>,
@@ -135,6 +150,9 @@ struct State {
     /// When each closed ledger of the chain was closed.
     closed_at_ms: BTreeMap<LedgerId, u64>,
     retention: Retention,
+    /// Of the next ledger.
+    sizes: QuorumSizes,
+    outage: Outage,
     queue: Queue,
     intake: Intake,
     door: Door,
@@ -142,15 +160,6 @@ struct State {
     failed_in_row: u32,
     /// None once the last ledger is closed for good.
     current: Option<Current>,
-}
-
-/// What a topic is taken over for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Purpose {
-    /// To be appended to and read: its end is found out.
-    Use,
-    /// To be deleted: all that it holds is noted as such and looked at by nobody.
-    Deletion,
 }
 
 /// Whether appends are taken.
@@ -173,6 +182,7 @@ struct Current {
     entries_sent: u64,
     bytes_sent: u64,
     created_at_ms: u64,
+    created: tokio::time::Instant,
     progress: Progress,
     ending: Ending,
     /// Why it takes no more entries, if it failed.
@@ -203,115 +213,31 @@ enum Ending {
 struct Confirmations(Weak<Inner>);
 
 impl ManagedLedger {
-    /// Opens the topic `name`, or creates it, and becomes its owner. Whoever owned it before is
-    /// fenced: its appends fail from now on, and it cannot begin another ledger.
-    ///
-    /// A ledger that the last owner did not close is recovered. Then entries whose append failed or
-    /// was never answered may be part of the topic, behind all that was acknowledged. If the future
-    /// is dropped, an empty ledger may be left, listed or not.
-    ///
-    /// # Errors
-    /// [`OpenError`].
-    ///
-    /// # Panics
-    /// Outside a tokio runtime.
-    pub async fn open(
-        name: &str,
-        client: LedgerClient,
-        store: Arc<dyn MetadataStore>,
-        config: ManagedLedgerConfig,
-    ) -> Result<Self, OpenError> {
-        Self::take_over(name, client, store, config, Purpose::Use).await
-    }
-
-    /// Becomes the owner of the topic `name`, and fences whoever owned it before.
-    pub(crate) async fn take_over(
-        name: &str,
-        client: LedgerClient,
-        store: Arc<dyn MetadataStore>,
-        config: ManagedLedgerConfig,
-        purpose: Purpose,
-    ) -> Result<Self, OpenError> {
-        let topic: Arc<str> = name.into();
-        let store = Store::new(store, client.config().metadata_timeout);
-        let path = persistence_path(name)?;
-        let key = topic_key(&path);
-        let stored = store.get(&key).await?;
-        // No record at all is read as an empty one.
-        let value = stored.as_ref().map_or(&[][..], |stored| &stored.value);
-        let record = TopicRecord::decode(value)
-            .map_err(|error| OpenError::Record { topic: topic.clone(), error })?;
-        let own = OwnRecord::new(key.clone(), stored.map(|stored| stored.version));
-        let mut recorded = Recorded::new(own, &record);
-        let (mut chain, mut closed_at_ms) = (Chain::new(), BTreeMap::new());
-        let out_of_order = |error| OpenError::OutOfOrder { topic: topic.clone(), error };
-        for listed in record.ledgers {
-            let end = match purpose {
-                Purpose::Use => rollover::end_of(&client, &config, listed, record.terminated)
-                    .await
-                    .map_err(|error| OpenError::of_last_ledger(&topic, error))?,
-                Purpose::Deletion => ListedEnd::default(),
-            };
-            if end.entries == 0 {
-                recorded.noted.deleting.push(listed.ledger);
-                continue;
-            }
-            chain.push_closed(listed.ledger, end.entries, end.bytes).map_err(out_of_order)?;
-            closed_at_ms.insert(listed.ledger, end.closed_at_ms);
-        }
-        let opened_at = chain.end();
-        let intake = Intake::of(&topic, record.terminated, purpose);
-        let state = State {
-            chain,
-            closed_at_ms,
-            retention: recorded.noted.retention(config.retention),
-            queue: Queue::default(),
-            intake,
-            door: Door::Open,
-            failed_in_row: 0,
-            current: None,
-        };
-        let inner = Arc::new(Inner {
-            budget: Arc::new(Semaphore::new(config.append_bytes_in_flight_max as usize)),
-            topic: topic.clone(),
-            path,
-            client,
-            store,
-            config,
-            runtime: Handle::current(),
-            opened_at,
-            end: AtomicU64::new(opened_at.get()),
-            state: Mutex::new(state),
-            record: tokio::sync::Mutex::new(recorded),
-            handles: Handles::default(),
-            cursors: Mutex::default(),
-            floor_moved: Notify::new(),
-            trimming: AtomicBool::new(false),
-            opening: tokio::sync::Mutex::default(),
-            deletion: tokio::sync::Mutex::default(),
-            deletions: Mutex::default(),
-        });
-        inner.begin(&key).await?;
-        Ok(Self(inner))
-    }
-
     /// Takes `bytes` of payload from the topic's budget, and waits while it is used up. A request
     /// above the whole budget is admitted alone. Served in the order of the calls.
     ///
     /// Cancel-safe: dropping the future gives up the place in the order, and nothing else.
     ///
     /// A topic that is at its backlog quota makes it wait too, or refuses.
+    /// After a storage failure it waits for the next attempt to [resume](Self::resumed).
     ///
     /// # Errors
     /// [`AppendError::Refused`] when the topic takes no appends, also while waiting;
     /// [`AppendError::BacklogFull`].
     pub async fn reserve(&self, bytes: u64) -> Result<AppendPermit, AppendError> {
+        let mut epoch = self.write_epoch();
+        if epoch % 2 == 1 {
+            epoch = Box::pin(self.resumed()).await?;
+        }
         self.0.within_quota().await?;
         // An empty entry is charged too, or their number would have no bound.
         let budget = u64::from(self.0.config.append_bytes_in_flight_max);
         let charged = bytes.clamp(1, budget.max(1)) as u32;
         match self.0.budget.clone().acquire_many_owned(charged).await {
-            Ok(held) => Ok(AppendPermit { bytes, _held: held }),
+            Ok(_) if self.write_epoch() != epoch => {
+                Err(self.refusal().unwrap_or_else(|| self.0.stale_permit()).into())
+            }
+            Ok(held) => Ok(AppendPermit { bytes, epoch, _held: held }),
             Err(_) => Err(self.refusal().expect("the budget is closed after the intake").into()),
         }
     }
@@ -329,6 +255,7 @@ impl ManagedLedger {
         let mut state = self.0.state.lock();
         let first_offset = state.chain.end().plus(state.queue.len() as u64);
         let refused = checked.and_then(|()| match &state.intake {
+            Intake::Open if permit.epoch != self.write_epoch() => Err(self.0.stale_permit().into()),
             Intake::Open => Ok(()),
             Intake::Refused(refusal) => Err(refusal.clone().into()),
         });
@@ -338,7 +265,9 @@ impl ManagedLedger {
                 self.0.send_unsent(&mut state);
             }
             other => {
-                let _ = reply.send(other.map(|()| Vec::new()));
+                let unseen = matches!(other, Err(AppendError::Refused(_)))
+                    .then(|| state.outage.error_token());
+                let _ = reply.send(Reply { outcome: other.map(|()| Vec::new()), _unseen: unseen });
             }
         }
         drop(state);
@@ -422,14 +351,24 @@ impl ManagedLedger {
             last_ledger_created_timestamp: state
                 .current
                 .as_ref()
-                .map(|current| timestamp(current.created_at_ms)),
+                .map(|current| current.created_at_ms)
+                // The creation time is not stored. The close time is its nearest upper bound.
+                .or_else(|| state.closed_at_ms.values().next_back().copied())
+                .map(timestamp),
             waiting_cursors_count: cursors.values().filter(|cursor| cursor.waiting_read_op).count(),
             pending_add_entries_count: state.queue.len(),
             last_confirmed_entry: state.place_before(state.chain.end()),
-            state: state.word().into(),
+            state: match state.word() {
+                "WriteFailed" if self.is_read_only() => "LedgerOpened".into(),
+                word => word.into(),
+            },
             ledgers: state.chain.ledgers().map(ledger_stats).collect(),
             cursors,
         }
+    }
+
+    pub(crate) fn opened_at(&self) -> Offset {
+        self.0.opened_at
     }
 
     pub(crate) fn runtime(&self) -> &Handle {
@@ -446,17 +385,18 @@ impl ManagedLedger {
         &self.0.store
     }
 
-    pub(crate) fn client(&self) -> &LedgerClient {
-        &self.0.client
+    pub(crate) fn cursor_ledgers<'a>(&'a self, cursor: &'a str) -> OwnedLedgers<'a> {
+        OwnedLedgers { cursor: Some(cursor), ..self.0.ledgers() }
     }
 
-    pub(crate) fn config(&self) -> &ManagedLedgerConfig {
-        &self.0.config
+    /// The ensemble size and quorums of the next data or cursor ledger.
+    pub fn quorums(&self) -> QuorumSizes {
+        self.0.state.lock().sizes
     }
 
-    /// The name under which its records are kept.
-    pub(crate) fn path(&self) -> &str {
-        &self.0.path
+    /// Changes the quorums of ledgers created from now on, until the topic is closed.
+    pub fn set_quorums(&self, sizes: QuorumSizes) {
+        self.0.state.lock().sizes = sizes;
     }
 
     /// The place of the first entry that was not deleted.
@@ -495,39 +435,9 @@ impl fmt::Debug for ManagedLedger {
 }
 
 impl Inner {
-    /// Takes the topic over, by writing its record: with a first ledger, if it takes appends.
-    async fn begin(self: &Arc<Self>, key: &str) -> Result<(), OpenError> {
-        let mut record = self.record.lock().await;
-        let takes_appends = matches!(self.state.lock().intake, Intake::Open);
-        let writer = if takes_appends { Some(self.create_ledger().await?) } else { None };
-        let listed = {
-            let mut state = self.state.lock();
-            if let Some(writer) = &writer {
-                let pushed = state.chain.push_open(writer.id());
-                pushed
-                    .map_err(|error| OpenError::OutOfOrder { topic: self.topic.clone(), error })?;
-            }
-            state.listed()
-        };
-        if let Err(error) = record.put(&self.store, listed).await {
-            if let Some(writer) = &writer {
-                self.discard_unlisted(writer, &error).await;
-            }
-            return Err(match error {
-                MetadataError::VersionConflict { .. } => {
-                    OpenError::Fenced { topic: self.topic.clone() }
-                }
-                other => other.into(),
-            });
-        }
-        self.state.lock().current = writer.map(Current::new);
-        drop(record);
-        // Only now: an earlier owner can create no cursor any more.
-        let chain = self.state.lock().chain.clone();
-        let cursors = register::listed(&self.store, key, &chain).await?;
-        *self.cursors.lock() = cursors;
-        self.start_deleting();
-        Ok(())
+    fn ledgers(&self) -> OwnedLedgers<'_> {
+        let (client, password) = (&self.client, &self.config.password);
+        OwnedLedgers { client, password, path: &self.path, cursor: None }
     }
 
     fn end(&self) -> Offset {
@@ -559,9 +469,11 @@ impl Inner {
         if current.progress != Progress::Writing {
             return Sent::All;
         }
-        let (entries_max, bytes_max) =
-            (self.config.ledger_entries_max.max(1), self.config.ledger_bytes_max.max(1));
-        let room = (entries_max - current.entries_sent, bytes_max - current.bytes_sent);
+        let (entries_max, bytes_max) = self.ledger_limits(current, state.chain.ledgers().len());
+        let room = (
+            entries_max.saturating_sub(current.entries_sent).max(1),
+            bytes_max.saturating_sub(current.bytes_sent).max(1),
+        );
         let (payloads, bytes) = state.queue.take_unsent(room.0, room.1);
         let count = payloads.len() as u64;
         if count == 0 {
@@ -603,8 +515,8 @@ impl Inner {
         self.end.store(state.chain.end().get(), Ordering::Release);
     }
 
-    /// Refuses appends from now on and fails those under way. The gravest reason stays, and of those alike the first.
-    fn fail(&self, refusal: Refusal) {
+    /// Refuses appends and fails those in flight. The gravest reason stays, and of those alike the first.
+    fn fail(self: &Arc<Self>, refusal: Refusal) {
         match &refusal {
             Refusal::Lost { .. } => tracing::error!(topic = &*self.topic, "{refusal}"),
             _ => tracing::warn!(topic = &*self.topic, "{refusal}"),
@@ -617,9 +529,16 @@ impl Inner {
         if state.intake.gravity() < refusal.gravity() {
             state.intake = Intake::Refused(refusal.clone());
         }
-        state.queue.fail_all(&refusal, &mut replies);
+        let unseen = state.outage.error_token();
+        state.queue.fail_all(&refusal, &unseen, &mut replies);
+        let is_new = self.epoch.fetch_or(1, Ordering::AcqRel).is_multiple_of(2);
+        let resumes = state.is_resuming();
         drop(state);
-        self.stop_waiting();
+        match resumes {
+            true if is_new => self.start_resuming(),
+            true => {}
+            false => self.stop_waiting(),
+        }
         replies.send();
     }
 
@@ -706,6 +625,7 @@ impl Current {
             entries_sent: 0,
             bytes_sent: 0,
             created_at_ms: now_ms(),
+            created: tokio::time::Instant::now(),
             progress: Progress::Writing,
             ending: Ending::Writer,
             failure: None,

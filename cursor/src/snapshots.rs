@@ -12,21 +12,19 @@
 //!    is none when the cursor was removed: a crash right after that leaves its ledgers to whoever finds that nobody
 //!    names them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use georepl_storage::{
-    Advice, Answers, AppendSink, BookieError, CreateError, DigestType, EntryId, Evidence,
-    LedgerClient, LedgerId, LedgerOptions, LedgerReader, LedgerState, LedgerWriter, MetadataError,
-    OpenError, ReadError, ReplicaError, Version, recover, write,
+    Advice, Answers, AppendSink, BookieError, CreateError, EntryId, Evidence, LedgerId,
+    LedgerReader, LedgerState, LedgerWriter, MetadataError, OpenError, ReadError, ReplicaError,
+    Version, recover, write,
 };
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::deletion::deleted;
 use crate::managed_ledger::ManagedLedger;
-use crate::names::{FOR_CURSOR, FOR_TOPIC};
 use crate::own_record::OwnRecord;
 use crate::progress::{InvalidProperty, KEPT_MAX};
 use crate::records::{CursorRecord, RecordError, Snapshot};
@@ -173,6 +171,21 @@ impl Snapshots {
         Ok((snapshots, found))
     }
 
+    /// Reads a cursor's state. A view uses the metadata it was opened with, which names no live writer's ledger.
+    pub(crate) async fn inspect(
+        topic: &ManagedLedger,
+        cursor: Arc<str>,
+        key: String,
+    ) -> Result<Found, LoadError> {
+        let stored = match topic.is_read_only() {
+            true => topic.viewed_cursor(&cursor).cloned(),
+            false => topic.store().get(&key).await?.map(|stored| stored.value),
+        };
+        let Some(stored) = stored else { return Err(MetadataError::NotFound { key }.into()) };
+        let record = CursorRecord::decode(&stored)?;
+        Self::of(topic, cursor, OwnRecord::new(key, None), Some(record)).newest().await
+    }
+
     /// What is stored of a cursor, whether or not it can be understood: to be deleted.
     pub(crate) async fn found(
         topic: &ManagedLedger,
@@ -206,7 +219,7 @@ impl Snapshots {
         let Some(ledger) = self.record.cursor_ledger else {
             return Ok(Found { state, notes });
         };
-        let reader = match self.client().recover(ledger, &self.topic.config().password).await {
+        let reader = match self.topic.cursor_ledgers(&self.cursor).recover(ledger).await {
             Ok(reader) => reader,
             Err(recover::Error::NoSuchLedger { .. }) => {
                 notes.push(format!("ledger {ledger}, which had its state, does not exist"));
@@ -287,7 +300,9 @@ impl Snapshots {
         self.own.delete(self.topic.store()).await?;
         self.log = None;
         self.left.lock().extend(self.record.cursor_ledger.take());
-        self.discard(self.left.lock().clone());
+        // No metadata lists them any more, so no later owner would finish this.
+        let left = std::mem::take(&mut *self.left.lock()).into_iter().collect();
+        self.topic.cursor_ledgers(&self.cursor).delete(left, std::future::pending()).await;
         Ok(())
     }
 
@@ -296,7 +311,7 @@ impl Snapshots {
         let log = match self.begun(&state).await {
             Ok(log) => log,
             Err(reason) if state.acked.len() <= RECORD_RANGES_MAX => {
-                tracing::warn!(cursor = &*self.cursor, "no ledger took its state: {reason}");
+                tracing::debug!(cursor = &*self.cursor, "saved in the metadata store: {reason}");
                 return self.change_record(None, state).await;
             }
             Err(reason) => return Err(self.unavailable(reason)),
@@ -331,21 +346,12 @@ impl Snapshots {
     }
 
     async fn create(&self) -> Result<Log, CreateError> {
-        let custom = [
-            ("application", "pulsar"),
-            ("component", "managed-ledger"),
-            (FOR_TOPIC, self.topic.path()),
-            (FOR_CURSOR, &self.cursor),
-        ];
-        let custom = custom.map(|(key, value)| (key.to_owned(), value.as_bytes().to_vec()));
-        let options = LedgerOptions {
-            sizes: self.topic.config().sizes,
-            password: self.topic.config().password.clone(),
-            digest: DigestType::default(),
-            custom: BTreeMap::from(custom),
-        };
         let (progress, watched) = watch::channel(Confirmed::default());
-        let writer = self.client().create(options, Arc::new(Confirmations(progress))).await?;
+        let writer = self
+            .topic
+            .cursor_ledgers(&self.cursor)
+            .create(self.topic.quorums(), Arc::new(Confirmations(progress)))
+            .await?;
         Ok(Log { writer, watched })
     }
 
@@ -392,15 +398,14 @@ impl Snapshots {
         if ledgers.is_empty() {
             return;
         }
-        let (left, client) = (self.left.clone(), self.client().clone());
+        let (left, topic, cursor) = (self.left.clone(), self.topic.clone(), self.cursor.clone());
         self.topic.delete_in_task(async move {
-            let gone = deleted(&client, ledgers).await;
+            let gone = topic
+                .cursor_ledgers(&cursor)
+                .delete(Vec::from_iter(ledgers), topic.closing())
+                .await;
             left.lock().retain(|left| !gone.contains(left));
         });
-    }
-
-    fn client(&self) -> &LedgerClient {
-        self.topic.client()
     }
 
     fn unavailable(&self, reason: impl ToString) -> PersistError {

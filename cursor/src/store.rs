@@ -11,11 +11,25 @@ use georepl_storage::{Expected, MetadataError, MetadataStore, Version, Versioned
 pub(crate) struct Store {
     store: Arc<dyn MetadataStore>,
     timeout: Duration,
+    read_only: bool,
 }
 
 impl Store {
     pub(crate) fn new(store: Arc<dyn MetadataStore>, timeout: Duration) -> Self {
-        Self { store, timeout }
+        Self { store, timeout, read_only: false }
+    }
+
+    /// Rejects every write, so that no code path of an inspection can change metadata.
+    pub(crate) fn read_only(self) -> Self {
+        Self { read_only: true, ..self }
+    }
+
+    pub(crate) fn value_bytes_max(&self) -> Option<usize> {
+        self.store.value_bytes_max()
+    }
+
+    fn check_writable(&self, key: &str) -> Result<(), MetadataError> {
+        if self.read_only { Err(MetadataError::NotAuthorized { key: key.into() }) } else { Ok(()) }
     }
 
     pub(crate) async fn get(&self, key: &str) -> Result<Option<Versioned>, MetadataError> {
@@ -28,10 +42,12 @@ impl Store {
         value: Bytes,
         expected: Expected,
     ) -> Result<Version, MetadataError> {
+        self.check_writable(key)?;
         self.in_time(key, self.store.put(key, value, expected)).await
     }
 
     pub(crate) async fn delete(&self, key: &str, version: Version) -> Result<(), MetadataError> {
+        self.check_writable(key)?;
         self.in_time(key, self.store.delete(key, version)).await
     }
 

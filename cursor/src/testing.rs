@@ -77,6 +77,7 @@ pub(crate) struct SilentStore {
     refused: Mutex<Option<String>>,
     held: Mutex<Option<String>>,
     released: Notify,
+    pub(crate) bytes_max: Mutex<Option<usize>>,
 }
 
 /// What becomes of a change that is not answered.
@@ -151,6 +152,10 @@ impl SilentStore {
 
 #[async_trait]
 impl MetadataStore for SilentStore {
+    fn value_bytes_max(&self) -> Option<usize> {
+        *self.bytes_max.lock()
+    }
+
     async fn get(&self, key: &str) -> Result<Option<Versioned>, MetadataError> {
         self.inner.get(key).await
     }
@@ -161,6 +166,7 @@ impl MetadataStore for SilentStore {
         value: Bytes,
         expected: Expected,
     ) -> Result<Version, MetadataError> {
+        assert!(self.value_bytes_max().is_none_or(|max| value.len() <= max), "{key} is too large");
         if self.refused.lock().as_deref() == Some(key) {
             let reason = "told to refuse".into();
             return Err(MetadataError::Unavailable { key: key.into(), reason });

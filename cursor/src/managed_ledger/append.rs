@@ -17,6 +17,7 @@ use crate::position::{Offset, Position};
 #[derive(Debug)]
 pub struct AppendPermit {
     pub(super) bytes: u64,
+    pub(super) epoch: u64,
     pub(super) _held: OwnedSemaphorePermit,
 }
 
@@ -24,6 +25,11 @@ impl AppendPermit {
     /// Bytes of payload it was reserved for.
     pub fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    /// The [write epoch](super::ManagedLedger::write_epoch) in which it is valid.
+    pub fn epoch(&self) -> u64 {
+        self.epoch
     }
 }
 
@@ -38,7 +44,12 @@ pub struct AppendBatch {
     pub(super) reply: oneshot::Receiver<Reply>,
 }
 
-pub(super) type Reply = Result<Vec<Position>, AppendError>;
+#[derive(Debug)]
+pub(super) struct Reply {
+    pub(super) outcome: Result<Vec<Position>, AppendError>,
+    /// Keeps a failed topic from resuming until the caller has received or dropped this error.
+    pub(super) _unseen: Option<Arc<()>>,
+}
 
 impl AppendBatch {
     /// The offset that the first entry has if the batch succeeds; the others follow it.
@@ -48,13 +59,13 @@ impl AppendBatch {
 }
 
 impl Future for AppendBatch {
-    type Output = Reply;
+    type Output = Result<Vec<Position>, AppendError>;
 
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Reply> {
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         Pin::new(&mut self.reply).poll(cx).map(|reply| {
             // Every handle of the topic was dropped without closing it.
             let refusal = || Refusal::Closed { topic: self.topic.clone() };
-            reply.unwrap_or_else(|_| Err(AppendError::OutcomeUnknown(refusal())))
+            reply.map_err(|_| AppendError::OutcomeUnknown(refusal()))?.outcome
         })
     }
 }
@@ -157,14 +168,16 @@ impl Queue {
             batch.positions.push(Position::new(ledger, EntryId(entry)));
             if batch.positions.len() == batch.entries {
                 let batch = self.batches.pop_front().expect("the front was just seen");
-                replies.0.push((batch.reply, Ok(batch.positions)));
+                replies
+                    .0
+                    .push((batch.reply, Reply { outcome: Ok(batch.positions), _unseen: None }));
             }
         }
         self.sent.drain(..count).map(|payload| payload.len() as u64).sum()
     }
 
     /// Fails every batch, in order: the outcome is unknown for those with a sent entry.
-    pub(super) fn fail_all(&mut self, refusal: &Refusal, replies: &mut Replies) {
+    pub(super) fn fail_all(&mut self, refusal: &Refusal, unseen: &Arc<()>, replies: &mut Replies) {
         let mut sent = self.sent.len();
         for batch in self.batches.drain(..) {
             let error = if sent > 0 || !batch.positions.is_empty() {
@@ -173,7 +186,9 @@ impl Queue {
                 AppendError::Refused(refusal.clone())
             };
             sent = sent.saturating_sub(batch.entries - batch.positions.len());
-            replies.0.push((batch.reply, Err(error)));
+            replies
+                .0
+                .push((batch.reply, Reply { outcome: Err(error), _unseen: Some(unseen.clone()) }));
         }
         self.sent.clear();
         self.unsent.clear();

@@ -4,7 +4,9 @@ use georepl_storage::{Password, QuorumSizes};
 
 use super::trimming::{BacklogQuota, Retention};
 
-/// Settings of a topic. The defaults are those of Apache Pulsar, but for three copies.
+pub(super) const LEDGER_ENTRIES_DEFAULT: u64 = 50_000;
+
+/// Settings of a topic.
 #[derive(Clone, Debug)]
 pub struct ManagedLedgerConfig {
     /// Ensemble, write quorum and ack quorum of new ledgers. Default 3, 3, 2: an append is
@@ -14,6 +16,9 @@ pub struct ManagedLedgerConfig {
     pub password: Password,
     /// Entries after which the next ledger is begun, at least 1; exact. More: fewer records in
     /// the metadata store. Fewer: space is given back in smaller pieces. Default 50,000.
+    ///
+    /// On a store with a size limit, such as ZooKeeper, the default applies only to a ledger that is 10 minutes old, or
+    /// that has 128 MiB while the topic lists at most 1,000 ledgers.
     pub ledger_entries_max: u64,
     /// Bytes of payload after which the next ledger is begun; the entry that reaches it still
     /// belongs to the ledger. Default 2 GiB.
@@ -38,7 +43,7 @@ impl Default for ManagedLedgerConfig {
         Self {
             sizes: QuorumSizes::new(3, 3, 2).expect("3, 3, 2 are valid sizes"),
             password: Password::default(),
-            ledger_entries_max: 50_000,
+            ledger_entries_max: LEDGER_ENTRIES_DEFAULT,
             ledger_bytes_max: 2 << 30,
             append_bytes_in_flight_max: 64 << 20,
             entry_bytes_max: (5 << 20) - (16 << 10),

@@ -110,8 +110,8 @@ pub enum Refusal {
         /// The ledger, where it ends and where it should have ended.
         elsewhere: storage::ClosedElsewhere,
     },
-    /// Ledgers failed, or the next could not be created or listed.
-    #[error("topic {topic} takes no appends since a write failed: {reason}; close and reopen it")]
+    /// Ledgers failed, or the next could not be created or listed. The topic retries by itself; reopening it works too.
+    #[error("topic {topic} takes no appends for now: {reason}")]
     WriteFailed {
         /// The topic.
         topic: Arc<str>,

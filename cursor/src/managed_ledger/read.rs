@@ -162,7 +162,7 @@ impl Handles {
     async fn get(&self, inner: &Inner, ledger: LedgerId) -> Result<Arc<LedgerReader>, ReadError> {
         let cell = self.cell(ledger, OnceCell::new);
         let opened = cell.get_or_try_init(async || {
-            let reader = inner.client.open(ledger, &inner.config.password).await?;
+            let reader = inner.ledgers().open(ledger).await?;
             Ok::<_, ReadError>(Arc::new(reader))
         });
         Ok(opened.await?.clone())

@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use bytes::Bytes;
 use georepl_storage::MetadataError;
 
 use super::error::ChangeError;
@@ -67,22 +68,30 @@ impl Registered for Nobody {
     }
 }
 
-/// The cursors that the store lists. One whose state is all in its record holds back what that says. The newest state of
-/// any other is unknown until it is opened: it holds back everything.
-pub(super) async fn listed(
+/// Reads the metadata of a topic's cursors, by name.
+pub(super) async fn stored(
     store: &Store,
     topic_key: &str,
-    chain: &Chain,
-) -> Result<BTreeMap<String, Registration>, MetadataError> {
+) -> Result<BTreeMap<String, Bytes>, MetadataError> {
     let mut cursors = BTreeMap::new();
     for child in store.children(topic_key).await? {
         let stored = store.get(&format!("{topic_key}/{child}")).await?;
-        let floor = stored.and_then(|stored| floor_of(&child, &stored.value, chain));
-        let cursor: Weak<dyn Registered> = Weak::<Nobody>::new();
-        let floor = Some(floor.unwrap_or_else(|| chain.start()));
-        cursors.insert(decoded(&child), Registration { cursor, floor });
+        cursors.insert(decoded(&child), stored.map(|stored| stored.value).unwrap_or_default());
     }
     Ok(cursors)
+}
+
+/// The cursors that the store lists. One whose state is all in its record holds back what that says. The newest state of
+/// any other is unknown until it is opened: it holds back everything.
+pub(super) fn listed(
+    stored: &BTreeMap<String, Bytes>,
+    chain: &Chain,
+) -> BTreeMap<String, Registration> {
+    let register = |(name, record): (&String, &Bytes)| {
+        let floor = Some(floor_of(name, record, chain).unwrap_or_else(|| chain.start()));
+        (name.clone(), Registration { cursor: Weak::<Nobody>::new(), floor })
+    };
+    stored.iter().map(register).collect()
 }
 
 /// What must stay for a cursor by its record; none when that does not tell.
@@ -124,6 +133,9 @@ impl ManagedLedger {
                     | Refusal::Lost { .. }
                     | Refusal::Closed { .. }),
                 ) => return Err(refusal.clone().into()),
+                Intake::Refused(refusal) if self.is_read_only() => {
+                    return Err(refusal.clone().into());
+                }
                 Intake::Open
                 | Intake::Refused(Refusal::WriteFailed { .. } | Refusal::Terminated { .. }) => {}
             }

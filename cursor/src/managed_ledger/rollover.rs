@@ -1,25 +1,23 @@
 //! From one ledger to the next, and the end of the last.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use georepl_storage::{
-    CloseError as LedgerCloseError, CreateError, DigestType, EntryId, LedgerClient, LedgerEnd,
-    LedgerId, LedgerOptions, LedgerState, LedgerWriter, MetadataError, recover,
+    CloseError as LedgerCloseError, CreateError, EntryId, LedgerEnd, LedgerId, LedgerWriter,
+    MetadataError, recover,
 };
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::append::Replies;
 use super::error::{CloseError, Refusal};
+use super::open::known_end;
 use super::trimming::Recorded;
 use super::{
-    Confirmations, Current, Door, Ending, Inner, Intake, ManagedLedger, ManagedLedgerConfig,
-    Progress, Purpose, State, now_ms,
+    Confirmations, Current, Door, Ending, Inner, Intake, ManagedLedger, Progress, State, now_ms,
 };
-use crate::names::FOR_TOPIC;
-use crate::position::{Offset, Place};
+use crate::position::Offset;
 use crate::records::{ListedEnd, ListedLedger};
 
 /// How many ledgers in a row may fail with nothing confirmed before the topic takes no more appends. The first may have
@@ -41,6 +39,7 @@ impl ManagedLedger {
         let inner = &self.0;
         {
             let mut state = inner.state.lock();
+            (state.outage.may_resume, state.outage.closing) = (false, true);
             if let Intake::Open = state.intake {
                 let topic = inner.topic.clone();
                 state.intake = Intake::Refused(Refusal::Closed { topic });
@@ -49,7 +48,8 @@ impl ManagedLedger {
         inner.stop_waiting();
         // Or a topic that is opened often and for a moment would leave a ledger behind each time.
         let patience_until = Instant::now() + DELETION_PATIENCE;
-        let _ = tokio::time::timeout_at(patience_until, inner.delete_ledgers()).await;
+        let _ =
+            tokio::time::timeout_at(patience_until, inner.delete_ledgers(inner.closing())).await;
         let closed = inner.close_current().await;
         // Under the register's lock, so that no cursor is registered behind the closed door.
         {
@@ -105,19 +105,6 @@ impl State {
 pub const ROLLOVER_AGE: Duration = Duration::from_secs(600);
 
 impl Intake {
-    /// That of a topic that is just taken over, given where it was terminated.
-    pub(super) fn of(topic: &Arc<str>, terminated: Option<Place>, purpose: Purpose) -> Self {
-        let topic = topic.clone();
-        match (terminated, purpose) {
-            (None, Purpose::Use) => Self::Open,
-            (Some(_), _) => Self::Refused(Refusal::Terminated { topic }),
-            (None, Purpose::Deletion) => {
-                let reason = "it is there to be deleted".into();
-                Self::Refused(Refusal::WriteFailed { topic, reason })
-            }
-        }
-    }
-
     /// How grave the reason is for which appends are refused.
     pub(super) const fn gravity(&self) -> u8 {
         match self {
@@ -145,16 +132,8 @@ impl Intake {
 
 impl Inner {
     pub(super) async fn create_ledger(self: &Arc<Self>) -> Result<LedgerWriter, CreateError> {
-        let custom =
-            [("application", "pulsar"), ("component", "managed-ledger"), (FOR_TOPIC, &self.path)];
-        let custom = custom.map(|(key, value)| (key.to_owned(), value.as_bytes().to_vec()));
-        let options = LedgerOptions {
-            sizes: self.config.sizes,
-            password: self.config.password.clone(),
-            digest: DigestType::default(),
-            custom: BTreeMap::from(custom),
-        };
-        self.client.create(options, Arc::new(Confirmations(Arc::downgrade(self)))).await
+        let sizes = self.state.lock().sizes;
+        self.ledgers().create(sizes, Arc::new(Confirmations(Arc::downgrade(self)))).await
     }
 
     /// Starts a task that closes full ledgers and begins the next until one has room for all that
@@ -179,27 +158,38 @@ impl Inner {
     async fn begin_next(self: &Arc<Self>, record: &mut Recorded) -> Result<(), Refusal> {
         let Some(old) = self.writer() else { return Ok(()) };
         // The close waits for the last entries, the creation does not: both run at once.
-        let (end, created) = tokio::join!(self.end_ledger(&old), self.create_ledger());
+        let create = async {
+            self.check_capacity(record)?;
+            self.create_ledger().await.map_err(|error| self.write_failed(error))
+        };
+        let (end, created) = tokio::join!(self.end_ledger(&old), create);
         let (end, next) = match (end, created) {
             (Ok(end), Ok(next)) => (end, next),
             // That it is somebody else's, or what was lost, is the reason that counts.
             (Err(refusal), created) => {
                 if let Ok(next) = created {
-                    self.discard(&next).await;
+                    self.discard(next.id()).await;
                 }
                 return Err(refusal);
             }
-            (Ok(_), Err(error)) => return Err(self.write_failed(error)),
+            (Ok(_), Err(refusal)) => return Err(refusal),
         };
         let listed = match self.chain_next(&old, end, &next) {
             Ok(listed) => listed,
             Err(refusal) => {
-                self.discard(&next).await;
+                self.discard(next.id()).await;
                 return Err(refusal);
             }
         };
         if let Err(error) = record.put(&self.store, listed).await {
-            self.discard_unlisted(&next, &error).await;
+            match error.leaves_doubt() {
+                // The write may still land, so the ledger stays. It is closed when the topic resumes or closes.
+                true => {
+                    let next = Current { progress: Progress::Failed, ..Current::new(next) };
+                    self.state.lock().current = Some(next);
+                }
+                false => self.discard(next.id()).await,
+            }
             return Err(self.refusal_for(&error));
         }
         let mut state = self.state.lock();
@@ -214,8 +204,11 @@ impl Inner {
     }
 
     /// Closes the last ledger; by a recovery, if its writer cannot tell whether or where it did.
-    async fn end_ledger(&self, writer: &LedgerWriter) -> Result<LedgerEnd, Refusal> {
+    pub(super) async fn end_ledger(&self, writer: &LedgerWriter) -> Result<LedgerEnd, Refusal> {
         let ledger = writer.id();
+        if self.state.lock().current.as_ref().is_some_and(|last| last.ending == Ending::Recovery) {
+            return self.recovered_end(ledger).await.map_err(|error| self.unrecovered(error));
+        }
         match writer.close().await {
             Ok(end) => Ok(end),
             Err(LedgerCloseError::Fenced { .. }) => Err(self.fenced()),
@@ -233,8 +226,7 @@ impl Inner {
                 if let Some(current) = &mut self.state.lock().current {
                     current.ending = Ending::Recovery;
                 }
-                let end = recovered_end(&self.client, &self.config, ledger).await;
-                end.map_err(|error| self.write_failed(error))
+                self.recovered_end(ledger).await.map_err(|error| self.unrecovered(error))
             }
         }
     }
@@ -267,7 +259,10 @@ impl Inner {
             state.queue.take_back();
             state.chain.close_last();
             state.closed_at_ms.insert(old.id(), now_ms());
-            state.chain.push_open(next.id()).map_err(|error| self.write_failed(error))?;
+            if let Err(error) = state.chain.push_open(next.id()) {
+                state.current = None;
+                return Err(self.write_failed(error));
+            }
             state.listed()
         };
         replies.send();
@@ -289,7 +284,7 @@ impl Inner {
         }
     }
 
-    fn refusal_for(&self, error: &MetadataError) -> Refusal {
+    pub(super) fn refusal_for(&self, error: &MetadataError) -> Refusal {
         match error {
             // A record that is gone was deleted by somebody who owns the topic.
             MetadataError::VersionConflict { .. } | MetadataError::NotFound { .. } => self.fenced(),
@@ -299,19 +294,10 @@ impl Inner {
         }
     }
 
-    /// Discards a ledger that the record does not list because of `error`; not when that leaves
-    /// open whether it does, or will. A topic whose record lists a ledger that is gone cannot be
-    /// opened.
-    pub(super) async fn discard_unlisted(&self, ledger: &LedgerWriter, error: &MetadataError) {
-        if !error.leaves_doubt() {
-            self.discard(ledger).await;
-        }
-    }
-
     /// Deletes a ledger that was created and not listed. If that fails it is left, empty.
-    async fn discard(&self, ledger: &LedgerWriter) {
-        if let Err(error) = self.client.delete(ledger.id()).await {
-            tracing::warn!(topic = &*self.topic, ledger = %ledger.id(), "left an empty ledger: {error}");
+    pub(super) async fn discard(&self, ledger: LedgerId) {
+        if let Err(error) = self.client.delete(ledger).await {
+            tracing::warn!(topic = &*self.topic, %ledger, "left an empty ledger: {error}");
         }
     }
 
@@ -329,7 +315,7 @@ impl Inner {
             if rolled.is_ok() && self.is_rolling_over() {
                 continue;
             }
-            return self.list_end(record, &writer, closed).await;
+            return self.list_end(record, closed).await;
         }
     }
 
@@ -339,7 +325,7 @@ impl Inner {
         let Some(Ending::Recovery) = ending else {
             return Ok(writer.close().await?);
         };
-        let end = recovered_end(&self.client, &self.config, writer.id()).await?;
+        let end = self.recovered_end(writer.id()).await?;
         let more = self.state.lock().beyond_confirmed(writer.id(), end);
         more.map_err(LedgerCloseError::from)?;
         Ok(end)
@@ -347,9 +333,8 @@ impl Inner {
 
     /// Writes the end of the last ledger into the record, unless it is for somebody else to do so.
     async fn list_end(
-        &self,
+        self: &Arc<Self>,
         mut record: tokio::sync::MutexGuard<'_, Recorded>,
-        writer: &LedgerWriter,
         closed: Result<LedgerEnd, CloseError>,
     ) -> Result<(), CloseError> {
         let topic = || self.topic.clone();
@@ -369,8 +354,6 @@ impl Inner {
             bytes: end.length,
             closed_at_ms: now_ms(),
         };
-        // After a failed rollover the chain may end with a ledger that was never listed.
-        listed.retain(|listed| listed.ledger <= writer.id());
         if let Some(last) = listed.last_mut() {
             last.end = Some(closed);
         }
@@ -394,41 +377,20 @@ impl Inner {
         Ok(())
     }
 
-    fn writer(&self) -> Option<Arc<LedgerWriter>> {
-        self.state.lock().current.as_ref().map(|current| current.writer.clone())
+    /// Recovers a ledger that this owner created.
+    async fn recovered_end(&self, ledger: LedgerId) -> Result<LedgerEnd, recover::Error> {
+        Ok(known_end(&self.client.recover(ledger, &self.config.password).await?))
     }
-}
 
-/// Where a listed ledger ends. One that the record lists as open is recovered, which fences whoever still writes to
-/// it. All that is found is part of the topic, also what was never acknowledged: its readers may have seen it.
-pub(super) async fn end_of(
-    client: &LedgerClient,
-    config: &ManagedLedgerConfig,
-    listed: ListedLedger,
-    terminated: Option<Place>,
-) -> Result<ListedEnd, recover::Error> {
-    if let Some(end) = listed.end {
-        return Ok(end);
-    }
-    let end = recovered_end(client, config, listed.ledger).await?;
-    let found = EntryId::following(end.last_entry).get();
-    // Where a topic was terminated its last ledger may be listed as open, and may hold more.
-    let terminated = terminated.filter(|place| place.ledger == listed.ledger);
-    let entries = terminated.map_or(found, |place| place.entries.min(found));
-    Ok(ListedEnd { entries, bytes: end.length, closed_at_ms: now_ms() })
-}
-
-/// Recovers a ledger, and returns where it ends.
-async fn recovered_end(
-    client: &LedgerClient,
-    config: &ManagedLedgerConfig,
-    ledger: LedgerId,
-) -> Result<LedgerEnd, recover::Error> {
-    let reader = client.recover(ledger, &config.password).await?;
-    match reader.metadata().state() {
-        LedgerState::Closed(end) => Ok(end),
-        LedgerState::Open | LedgerState::InRecovery => {
-            unreachable!("a ledger that was recovered is closed")
+    fn unrecovered(&self, error: recover::Error) -> Refusal {
+        match error {
+            // A later owner or an operator deleted it.
+            recover::Error::NoSuchLedger { .. } => self.fenced(),
+            other => self.write_failed(other),
         }
+    }
+
+    pub(super) fn writer(&self) -> Option<Arc<LedgerWriter>> {
+        self.state.lock().current.as_ref().map(|current| current.writer.clone())
     }
 }

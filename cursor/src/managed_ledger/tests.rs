@@ -2,15 +2,19 @@ use std::time::Duration;
 
 use georepl_storage::fault::{Fault, ReleaseOrder, StoreFault};
 use georepl_storage::{
-    Advice, BookieError, Expected, Instance, Password, RegisteredBookie, bookie_rules::Mode,
-    decode_metadata, encode_metadata, ledger_key,
+    Advice, BookieError, Expected, Instance, MetadataStore, Password, RegisteredBookie,
+    bookie_rules::Mode, decode_metadata, encode_metadata, ledger_key,
 };
 
 use super::*;
+use crate::names::{persistence_path, topic_key};
+use crate::records::TopicRecord;
 use crate::testing::{NAME, Region, Silence, append, payloads};
 
 mod deleting;
 mod failing;
+mod outages;
+mod ownership;
 
 async fn stored_record(region: &Region) -> TopicRecord {
     let key = "managed-ledgers/acme/eu/persistent/orders";
@@ -60,7 +64,7 @@ async fn fenced_topic_refuses_by_name() {
     assert_eq!(topic.close().await, Err(CloseError::Fenced { topic: NAME.into() }));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn failed_ledger_fails_appends_in_order_and_refuses_later_ones() {
     let region = Region::new();
     let topic = region.topic().await;
@@ -68,6 +72,7 @@ async fn failed_ledger_fails_appends_in_order_and_refuses_later_ones() {
     for bookie in &region.bookies[1..] {
         region.faults.inject(bookie, Fault::Answer(BookieError::Io));
     }
+    let later = topic.reserve(100).await.unwrap();
     let mut batches = Vec::new();
     for _ in 0..3 {
         let permit = topic.reserve(100).await.unwrap();
@@ -79,7 +84,7 @@ async fn failed_ledger_fails_appends_in_order_and_refuses_later_ones() {
     }
     // No ledger had room for more than four entries: the last batch was never sent.
     assert_eq!(outcomes, [false, false, true]);
-    let refused = topic.append("x".into()).await.unwrap_err();
+    let refused = topic.append_batch(later, payloads(1)).await.unwrap_err();
     assert!(matches!(refused, AppendError::Refused(Refusal::WriteFailed { .. })), "{refused}");
     assert_eq!(topic.end(), Offset::new(1));
     let listed = stored_record(&region).await.ledgers.len();

@@ -4,17 +4,17 @@
 //! retention has let them go. First the record stops listing them and notes that they are to be deleted, in one
 //! compare-and-set; a crash in between leaves them to the next owner.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use georepl_storage::{LedgerId, MetadataError};
 use tokio::time::Instant;
 
 use super::error::{AppendError, BacklogFull, ChangeError, CloseError, Refusal};
 use super::{Inner, Intake, ManagedLedger, State, now_ms};
 use crate::chain::LedgerState;
-use crate::deletion::deleted;
 use crate::own_record::OwnRecord;
 use crate::position::{Offset, Place, Position};
 use crate::records::{ListedLedger, TopicRecord};
@@ -159,8 +159,18 @@ impl Recorded {
         &mut self,
         store: &Store,
         ledgers: Vec<ListedLedger>,
-        noted: Noted,
+        mut noted: Noted,
     ) -> Result<(), MetadataError> {
+        // An ID that was marked for deletion through another cluster may name a listed ledger of this one.
+        noted.deleting.retain(|id| ledgers.binary_search_by_key(id, |l| l.ledger).is_err());
+        self.own.put(store, self.encode(ledgers, &noted)).await?;
+        self.noted = noted;
+        // Nothing that was put earlier can land any more.
+        self.deletion = Deletion::Decided;
+        Ok(())
+    }
+
+    pub(super) fn encode(&self, ledgers: Vec<ListedLedger>, noted: &Noted) -> Bytes {
         let mut properties = noted.properties.clone();
         properties.insert(OWNER.into(), self.token.clone());
         if !noted.deleting.is_empty() {
@@ -171,27 +181,19 @@ impl Recorded {
         if let Some(retention) = &noted.retention {
             properties.insert(RETENTION.into(), retention.clone());
         }
-        let record = TopicRecord { ledgers, terminated: noted.terminated, properties };
-        self.own.put(store, record.encode()).await?;
-        self.noted = noted;
-        // Nothing that was put earlier can land any more.
-        self.deletion = Deletion::Decided;
-        Ok(())
+        TopicRecord { ledgers, terminated: noted.terminated, properties }.encode()
     }
 
     /// Lists these ledgers, and notes that those which are listed no more are to be deleted.
-    async fn put_deleting(
+    pub(super) async fn put_deleting(
         &mut self,
         store: &Store,
         kept: Vec<ListedLedger>,
         deleted: impl IntoIterator<Item = LedgerId>,
     ) -> Result<(), MetadataError> {
         let mut noted = self.noted.clone();
-        for ledger in deleted {
-            if !noted.deleting.contains(&ledger) {
-                noted.deleting.push(ledger);
-            }
-        }
+        let all: BTreeSet<_> = noted.deleting.into_iter().chain(deleted).collect();
+        noted.deleting = all.into_iter().collect();
         // Before the put, which may be dropped, or not be answered.
         self.deletion = Deletion::InDoubt;
         self.put_noting(store, kept, noted).await
@@ -239,11 +241,15 @@ impl ManagedLedger {
         let mut record = inner.record.lock().await;
         let listed = inner.listed_if_open()?;
         let mut noted = record.noted.clone();
+        let grows = changes.iter().any(|(_, value)| value.is_some());
         for (name, value) in changes {
             match value {
                 Some(value) => noted.properties.insert(name, value),
                 None => noted.properties.remove(&name),
             };
+        }
+        if grows {
+            inner.check_properties(&record, &noted)?;
         }
         let put = record.put_noting(&inner.store, listed, noted).await;
         inner.changed(put)
@@ -278,7 +284,11 @@ impl ManagedLedger {
     pub fn expired(&self, retention: &Retention) -> Expired {
         let floor = self.0.floor();
         let state = self.0.state.lock();
-        let ledgers = state.expired(floor, retention, now_ms());
+        // An owner would first create a ledger after the last one of a view.
+        let last_stays = !self.is_read_only()
+            || matches!(state.intake, Intake::Refused(Refusal::Terminated { .. }))
+            || state.chain.ledgers().next_back().is_some_and(|last| last.entries == 0);
+        let ledgers = state.expired_but(usize::from(last_stays), floor, retention, now_ms());
         let entries = state.chain.ledgers().take(ledgers).map(|info| info.entries).sum();
         Expired { ledgers: ledgers as u64, entries }
     }
@@ -292,7 +302,14 @@ impl ManagedLedger {
     /// [`ChangeError`]; nothing is lost that a cursor needs.
     pub async fn trim(&self) -> Result<u64, ChangeError> {
         let inner = self.0.clone();
-        let trimming = self.0.runtime.spawn(async move { inner.trim().await });
+        let trimming = self.0.runtime.spawn(async move {
+            let trimmed = inner.trim().await?;
+            if trimmed == 0 {
+                // Earlier owners may have left deletions unfinished.
+                inner.delete_ledgers(inner.closing()).await;
+            }
+            Ok(trimmed)
+        });
         trimming
             .await
             .unwrap_or_else(|_| Err(self.0.write_failed("its runtime was shut down").into()))
@@ -320,7 +337,7 @@ impl ManagedLedger {
             tracing::debug!(topic = &*inner.topic, "is deleted without its end: {error}");
         }
         inner.give_up_record().await?;
-        inner.delete_ledgers().await;
+        inner.delete_ledgers(std::future::pending()).await;
         let mut record = inner.record.lock().await;
         if let Some(ledger) = record.noted.deleting.first() {
             let reason = "its bookkeeping is kept until it is deleted".into();
@@ -344,6 +361,7 @@ impl ManagedLedger {
                 Intake::Open => {
                     let topic = inner.topic.clone();
                     state.intake = Intake::Refused(Refusal::Terminated { topic });
+                    state.outage.may_resume = false;
                 }
                 Intake::Refused(Refusal::Terminated { .. }) => {}
                 Intake::Refused(refusal) => return Err(CloseError::Refused(refusal.clone())),
@@ -374,7 +392,7 @@ impl ManagedLedger {
 impl Inner {
     /// Lists no ledger any more, so that it is an empty topic for whoever opens it, and notes that all are to be deleted.
     /// Whatever a handle of this topic is asked later is refused: it would write the record again.
-    async fn give_up_record(&self) -> Result<(), ChangeError> {
+    async fn give_up_record(self: &Arc<Self>) -> Result<(), ChangeError> {
         // A cursor that is being opened has its record before it is known here.
         let _opening = self.opening.lock().await;
         let mut record = self.record.lock().await;
@@ -404,6 +422,7 @@ impl Inner {
     /// Wakes publishers that wait, so that they see why they must not.
     pub(super) fn stop_waiting(&self) {
         self.budget.close();
+        self.lifecycle.notify_waiters();
         self.floor_moved.notify_waiters();
     }
 
@@ -439,14 +458,14 @@ impl Inner {
         for listed in &deleted {
             self.handles.remove(listed.ledger);
         }
-        self.delete_ledgers().await;
+        self.delete_ledgers(self.closing()).await;
         Ok(deleted.len() as u64)
     }
 
     /// Deletes, in a task, what the record lists no more.
     pub(super) fn start_deleting(self: &Arc<Self>) {
         let inner = self.clone();
-        self.delete_in_task(async move { inner.delete_ledgers().await });
+        self.delete_in_task(async move { inner.delete_ledgers(inner.closing()).await });
     }
 
     pub(super) fn delete_in_task(&self, deletion: impl Future<Output = ()> + Send + 'static) {
@@ -465,10 +484,10 @@ impl Inner {
     }
 
     /// Deletes what the record lists no more, without holding it up. What is not deleted stays noted.
-    pub(super) async fn delete_ledgers(&self) {
+    pub(super) async fn delete_ledgers(&self, stop: impl Future<Output = ()>) {
         let _deletion = self.deletion.lock().await;
         let deleting = self.record.lock().await.noted.deleting.clone();
-        let deleted = deleted(&self.client, deleting).await;
+        let deleted = self.ledgers().delete(deleting, stop).await;
         self.record.lock().await.noted.deleting.retain(|ledger| !deleted.contains(ledger));
     }
 
@@ -477,6 +496,7 @@ impl Inner {
         let state = self.state.lock();
         let may_change =
             matches!(state.intake, Intake::Open | Intake::Refused(Refusal::Terminated { .. }));
+        let may_change = self.view.is_none() && (may_change || state.is_resuming());
         may_change && state.expired(floor, &state.retention, now_ms()) > 0
     }
 
@@ -485,12 +505,16 @@ impl Inner {
         let state = self.state.lock();
         match &state.intake {
             Intake::Open | Intake::Refused(Refusal::Terminated { .. }) => Ok(state.listed()),
+            Intake::Refused(_) if state.is_resuming() => Ok(state.listed()),
             Intake::Refused(refusal) => Err(refusal.clone().into()),
         }
     }
 
     /// Judges a change of the record.
-    pub(super) fn changed(&self, put: Result<(), MetadataError>) -> Result<(), ChangeError> {
+    pub(super) fn changed(
+        self: &Arc<Self>,
+        put: Result<(), MetadataError>,
+    ) -> Result<(), ChangeError> {
         match put {
             Ok(()) => Ok(()),
             Err(error) if error.leaves_doubt() => Err(error.into()),
@@ -531,10 +555,15 @@ impl State {
     /// How many of the oldest ledgers nobody needs: every cursor has acknowledged them, and they are too old, or what
     /// follows them is enough.
     fn expired(&self, floor: Offset, retention: &Retention, now_ms: u64) -> usize {
+        self.expired_but(1, floor, retention, now_ms)
+    }
+
+    /// The same, if the newest `kept` ledgers must stay.
+    fn expired_but(&self, kept: usize, floor: Offset, retention: &Retention, now_ms: u64) -> usize {
         let mut bytes_left = self.chain.bytes();
         let mut end = self.chain.start();
         let ledgers = self.chain.ledgers();
-        let removable = ledgers.len().saturating_sub(1);
+        let removable = ledgers.len().saturating_sub(kept);
         let mut expired = 0;
         for info in ledgers.take(removable) {
             end = end.plus(info.entries);

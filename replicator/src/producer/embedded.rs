@@ -5,8 +5,8 @@
 //! ledger, so that the order of the decisions is the order of the log.
 //!
 //! What is known of the sources outlives the topic: each entry carries its origin in its stamp, and
-//! a cursor of the topic keeps the rest (see [`keeping`]). A log that has failed takes nothing any
-//! more; its owner opens it again, and [`EmbeddedTopic::open`] goes on in it.
+//! a cursor of the topic keeps the rest (see [`keeping`]). A failed append ends every session. When
+//! the log resumes, the topic reads its end again to learn which entries were stored.
 
 mod keeping;
 mod opening;
@@ -121,6 +121,8 @@ struct State {
     unkept: (u64, u64),
     /// The ledger takes no appends any more. The first reason stays.
     failed: Option<OpenError>,
+    /// The log's write epoch that the index and the watermarks are valid for. Sessions of earlier epochs are over.
+    epoch: u64,
 }
 
 /// What comes in from one source.
@@ -183,8 +185,15 @@ impl EmbeddedTopic {
         }
         // Safe to drop while waiting: nothing was promised to anybody yet.
         let permit = inner.ledger.reserve(bytes as u64).await?;
+        let epoch = permit.epoch();
+        if inner.state.lock().epoch < epoch {
+            Box::pin(inner.catch_up(epoch)).await.map_err(AppendError::Refused)?;
+        }
         let append = {
             let mut state = inner.state.lock();
+            if state.epoch != epoch {
+                return Err(AppendError::Refused(inner.interrupted()).into());
+            }
             let broker_timestamp = inner.timestamp_ms();
             let stamp = |checked: Checked| state.stamp(checked, broker_timestamp, None);
             let entries = checked.into_iter().map(stamp).collect();
@@ -192,7 +201,7 @@ impl EmbeddedTopic {
         };
         self.checkpoint_if_due();
         append.await.map_err(|error| {
-            inner.append_failed(&error);
+            inner.append_failed(epoch, &error);
             error.into()
         })
     }
@@ -206,9 +215,12 @@ impl EmbeddedTopic {
         let Opening { source, session, incarnation, revision } = opening;
         let unreachable =
             |error: &dyn fmt::Display| OpenError::Unreachable(error.to_string().into());
-        if let Some(refusal) = self.0.ledger.refusal() {
-            self.0.fail(&refusal);
-        }
+        let known = self.0.state.lock().epoch;
+        let epoch = self.0.ledger.resumed().await.map_err(|refusal| {
+            self.0.append_failed(known, &refusal.clone().into());
+            open_error(&refusal)
+        })?;
+        self.0.catch_up(epoch).await.map_err(|refusal| open_error(&refusal))?;
         self.0.begin_keeping().await.map_err(|error| unreachable(&error))?;
         let answer = self.0.state.lock().ask(&source.cluster, session, incarnation, revision)?;
         // A lower id, and an earlier incarnation, are refused from the answer on, also after a
@@ -219,7 +231,7 @@ impl EmbeddedTopic {
             Asked::Answered(watermark) => watermark,
             Asked::Waits(receiver) => receiver.await.expect("every waiting opening is answered")?,
         };
-        let session = serving::start(self, source.cluster, incarnation, events);
+        let session = serving::start(self, source.cluster, incarnation, epoch, events);
         Ok(OpenedSession { watermark, session })
     }
 
@@ -261,10 +273,18 @@ impl Inner {
         u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
     }
 
-    fn append_failed(&self, error: &AppendError) {
+    fn interrupted(&self) -> Refusal {
+        let reason = "an earlier append failed".into();
+        Refusal::WriteFailed { topic: self.ledger.name().into(), reason }
+    }
+
+    fn append_failed(&self, epoch: u64, error: &AppendError) {
         match error {
             AppendError::Refused(refusal) | AppendError::OutcomeUnknown(refusal) => {
-                self.fail(refusal);
+                let mut state = self.state.lock();
+                if state.epoch == epoch {
+                    state.fail(open_error(refusal));
+                }
             }
             // The log is well, and takes more when its cursors have moved on.
             AppendError::BacklogFull(_) => {}
@@ -273,23 +293,13 @@ impl Inner {
             }
         }
     }
+}
 
-    /// The log takes no more, so no session can go on; whether what was under way is stored is
-    /// known only to whoever opens the log again.
-    fn fail(&self, refusal: &Refusal) {
-        let message: Arc<str> = refusal.to_string().into();
-        let error = match refusal {
-            Refusal::Terminated { .. } => OpenError::Terminated(message),
-            _ => OpenError::Unreachable(message),
-        };
-        let mut state = self.state.lock();
-        for inbound in state.sources.values_mut() {
-            inbound.target.failed();
-            if let Some((_, waiting)) = inbound.waiting.take() {
-                let _ = waiting.send(Err(error.clone()));
-            }
-        }
-        state.failed.get_or_insert(error);
+fn open_error(refusal: &Refusal) -> OpenError {
+    let message: Arc<str> = refusal.to_string().into();
+    match refusal {
+        Refusal::Terminated { .. } => OpenError::Terminated(message),
+        _ => OpenError::Unreachable(message),
     }
 }
 
@@ -297,6 +307,17 @@ impl Inner {
 const SPLICE_BYTES_MAX: usize = 1 << 10;
 
 impl State {
+    /// Ends every session. Only the log can tell which appends in flight were stored.
+    fn fail(&mut self, error: OpenError) {
+        for inbound in self.sources.values_mut() {
+            inbound.target.failed();
+            if let Some((_, waiting)) = inbound.waiting.take() {
+                let _ = waiting.send(Err(error.clone()));
+            }
+        }
+        self.failed.get_or_insert(error);
+    }
+
     /// A source asks for a session.
     fn ask(
         &mut self,

@@ -139,13 +139,13 @@ impl State {
 
     /// Entries before it are in the targets' watermarks. The last entry of the log is never among
     /// them: it tells the next index.
-    fn kept_up_to(&self, end: Offset) -> Offset {
+    pub(super) fn kept_up_to(&self, end: Offset) -> Offset {
         let last = Offset::new(end.get().saturating_sub(1));
         let in_doubt = self.sources.values().filter_map(|inbound| inbound.in_doubt.front());
         in_doubt.copied().chain([last]).min().unwrap_or(last)
     }
 
-    fn known(&self) -> BTreeMap<Arc<str>, Known> {
+    pub(super) fn known(&self) -> BTreeMap<Arc<str>, Known> {
         let known = |inbound: &Inbound| Known {
             session: inbound.target.newest(),
             incarnation: inbound.target.incarnation(),

@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use georepl_cursor::{Entry, Lost, ManagedLedger, Offset, OpenCursorError, Position, ReadError};
+use georepl_cursor::{
+    Entry, Lost, ManagedLedger, Offset, OpenCursorError, Position, ReadError, Refusal,
+};
 use georepl_storage::{Advice, EntryId, LedgerId};
 use parking_lot::Mutex;
 
 use super::keeping::{InvalidSource, KEEPER, Keeper, Known};
-use super::{EmbeddedTopic, EmbeddedTopicConfig, Inner, State};
+use super::{EmbeddedTopic, EmbeddedTopicConfig, Inner, State, open_error};
 use crate::message::{Frame, Origin};
 use crate::session::{Incarnation, Watermark};
 
@@ -71,6 +73,7 @@ impl EmbeddedTopic {
             let topic = ledger.name().to_owned();
             return Err(OpenTopicError::FramesTooLarge { topic, frame_bytes_max, entry_bytes_max });
         }
+        let epoch = ledger.write_epoch();
         let end = ledger.end();
         let last = end.get().checked_sub(1).map(Offset::new).filter(|last| *last >= ledger.start());
         let mut from = last.unwrap_or(end);
@@ -81,26 +84,62 @@ impl EmbeddedTopic {
             from = from.min(cursor.mark_delete_offset());
             keeper = Keeper::with(cursor);
         }
-        let mut found = Found { unkept: from, index: None, sources: known };
-        let earliest = ledger.start().max(Offset::new(from.get().saturating_sub(LOOKED_BACK_MAX)));
-        while from < end {
-            match ledger.read(from, end, READ_BYTES).await {
-                Ok(entries) => {
-                    from = from.plus(entries.len() as u64);
-                    entries.into_iter().for_each(|entry| found.look_at(entry));
-                }
-                Err(error) => {
-                    let Some(lost) = error.lost() else { return Err(error.into()) };
-                    tracing::warn!(topic = ledger.name(), "the topic goes on without: {error}");
-                    from = found.without(lost, from, earliest);
-                }
-            }
-        }
-        let index = found.index.unwrap_or_else(|| end.get());
-        let mut state = State { index, ..State::default() };
-        state.adopt(found.sources);
+        let state = State { epoch, ..replay(&ledger, from, end, known).await? };
         Ok(Self(Arc::new(Inner { ledger, config, state: Mutex::new(state), keeper })))
     }
+}
+
+impl Inner {
+    /// Brings the index and the watermarks up to the log's contents, after the log has resumed in `epoch`. Cancel-safe.
+    pub(super) async fn catch_up(&self, epoch: u64) -> Result<(), Refusal> {
+        let ledger = &self.ledger;
+        let (from, end, known, before) = {
+            let mut state = self.state.lock();
+            if state.epoch >= epoch {
+                return Ok(());
+            }
+            // No append and no handshake changes the state until it is replaced.
+            state.fail(open_error(&self.interrupted()));
+            let end = ledger.end();
+            (state.kept_up_to(end).max(ledger.start()), end, state.known(), state.epoch)
+        };
+        let replayed = replay(ledger, from, end, known).await.map_err(|error| {
+            Refusal::WriteFailed { topic: ledger.name().into(), reason: error.to_string().into() }
+        })?;
+        let mut state = self.state.lock();
+        if state.epoch == before {
+            *state = State { epoch, unkept: state.unkept, ..replayed };
+        }
+        Ok(())
+    }
+}
+
+/// Applies the entries `from..end` to what is known of the sources.
+async fn replay(
+    ledger: &ManagedLedger,
+    mut from: Offset,
+    end: Offset,
+    known: BTreeMap<Arc<str>, Known>,
+) -> Result<State, ReadError> {
+    let mut found = Found { unkept: from, index: None, sources: known };
+    let earliest = ledger.start().max(Offset::new(from.get().saturating_sub(LOOKED_BACK_MAX)));
+    while from < end {
+        match ledger.read(from, end, READ_BYTES).await {
+            Ok(entries) => {
+                from = from.plus(entries.len() as u64);
+                entries.into_iter().for_each(|entry| found.look_at(entry));
+            }
+            Err(error) => {
+                let Some(lost) = error.lost() else { return Err(error) };
+                tracing::warn!(topic = ledger.name(), "the topic goes on without: {error}");
+                from = found.without(lost, from, earliest);
+            }
+        }
+    }
+    let index = found.index.unwrap_or_else(|| end.get());
+    let mut state = State { index, ..State::default() };
+    state.adopt(found.sources);
+    Ok(state)
 }
 
 /// Entries that are looked back for the index, one after the other, when the last ones are lost.

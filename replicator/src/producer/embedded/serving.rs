@@ -21,11 +21,12 @@ pub(super) fn start(
     topic: &EmbeddedTopic,
     cluster: Arc<str>,
     incarnation: Incarnation,
+    epoch: u64,
     events: SessionEvents,
 ) -> Box<dyn RemoteSession> {
     let inbox = Arc::new(Mailbox::new());
     let topic = topic.clone();
-    let serving = Serving { topic, cluster, incarnation, events, inbox: inbox.clone() };
+    let serving = Serving { topic, cluster, incarnation, epoch, events, inbox: inbox.clone() };
     tokio::spawn(serving.run());
     Box::new(EmbeddedSession { inbox })
 }
@@ -53,6 +54,8 @@ struct Serving {
     topic: EmbeddedTopic,
     cluster: Arc<str>,
     incarnation: Incarnation,
+    /// The log's write epoch. The session ends with it.
+    epoch: u64,
     events: SessionEvents,
     inbox: Arc<Mailbox<Outgoing<Prepared>>>,
 }
@@ -102,7 +105,7 @@ impl Serving {
                     }
                     Err(Over::Dropped) => return,
                     Err(Over::Failed(error)) => {
-                        self.topic.0.append_failed(&error);
+                        self.topic.0.append_failed(self.epoch, &error);
                         return self.events.lost(error.to_string());
                     }
                 }
@@ -157,6 +160,10 @@ impl Serving {
         let mut receipts = Vec::with_capacity(checked.len());
         let mut entries = Vec::with_capacity(checked.len());
         let mut state = inner.state.lock();
+        // An earlier append of this session may have failed. The watermark must not skip its entries.
+        if permit.epoch() != self.epoch || state.epoch != self.epoch {
+            return Err(Over::Failed(inner.interrupted().into()));
+        }
         let broker_timestamp = inner.timestamp_ms();
         for Outgoing { previous, position, entry } in checked {
             let (checksum, entry) = match entry {
@@ -235,7 +242,7 @@ impl Serving {
                 match append.await {
                     Ok(_) => self.durable(taken),
                     Err(error) => {
-                        self.topic.0.append_failed(&error);
+                        self.topic.0.append_failed(self.epoch, &error);
                         return self.events.lost(error.to_string());
                     }
                 }
@@ -248,7 +255,7 @@ impl Serving {
         let mut state = self.topic.0.state.lock();
         // After a failure the target counts no appends any more: what is stored is read from the
         // log when it is opened again.
-        if state.failed.is_some() {
+        if state.failed.is_some() || state.epoch != self.epoch {
             return;
         }
         let inbound = state.sources.get_mut(&self.cluster).expect("a source stays known");
