@@ -12,7 +12,7 @@ pub use georepl_storage as storage;
 
 pub use region::{
     Absent, CloseRegionError, ClusterError, FailedBookie, Memory, Misplaced, MissingBookie,
-    OpenRegionError, Region, RegionBuilder, RenewRegionBookieError, TopicHeld,
+    OpenRegionError, Region, RegionBuilder, RenewRegionBookieError, SetQuorumsError, TopicHeld,
 };
 
 /// The readme's example is compiled and run with the tests.

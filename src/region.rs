@@ -1,14 +1,17 @@
 //! A whole region in this process: its topics, and what they are stored in, which is bookies and metadata in memory or
 //! in a directory, or a cluster of Apache BookKeeper.
 
+mod binding;
 mod builder;
 mod cluster;
 mod directory;
 mod error;
 mod garbage;
 mod identity;
+mod inspect;
 mod orphans;
 mod owners;
+mod quorums;
 mod renewal;
 mod space;
 mod topics;
@@ -30,7 +33,7 @@ use georepl_storage::fault::FaultTransport;
 use georepl_storage::{
     BookieId, BookieRegistry, BookieTransport, ClientConfig, DeleteLedgersError, DurableBookies,
     LedgerClient, LedgerId, MemoryBookieRegistry, MemoryBookies, MetadataError, MetadataStore,
-    RegisteredBookie,
+    QuorumSizes, RegisteredBookie,
 };
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
@@ -45,10 +48,11 @@ pub use error::{
 use garbage::{Attendance, Watched};
 pub use owners::TopicHeld;
 use owners::{ClaimError, Claimed, Owners};
+pub use quorums::SetQuorumsError;
 use topics::Topics;
 
-/// A region. Its topics are made when they are first asked for, and kept. A topic whose log failed is opened again when
-/// it is next asked for; its cursors must be opened again too. On a cluster, a topic that another process has had while
+/// A region. Its topics are made when they are first asked for, and kept. After a storage outage a topic
+/// resumes by itself, and its handles and cursors stay valid. On a cluster, a topic that another process has had while
 /// this one was without a session is closed within some 5 s, which ends its cursors' waits.
 ///
 /// What is acknowledged in a region on disk survives the process and a loss of power. Dropping the region without
@@ -85,6 +89,10 @@ pub struct Region {
     topics: Arc<Topics>,
     missing: Vec<MissingBookie>,
     aging: Aging,
+    quorums: parking_lot::Mutex<QuorumSizes>,
+    /// The binding of a region that names no cluster yet. It is stored before the first write.
+    unsaved_binding: tokio::sync::Mutex<Option<binding::Binding>>,
+    topic_opened: Notify,
     tasks: parking_lot::Mutex<JoinSet<()>>,
     tenure: Tenure,
 }
@@ -104,6 +112,8 @@ enum Tenure {
 struct Own {
     bookies: Arc<Bookies>,
     store: Arc<Watched>,
+    /// Starts the cleanup after earlier processes.
+    cleanup: Arc<Notify>,
 }
 
 /// What a region is made of.
@@ -125,6 +135,7 @@ struct Settings {
     client: ClientConfig,
     ledgers: ManagedLedgerConfig,
     topics: EmbeddedTopicConfig,
+    defer_cleanup: bool,
 }
 
 /// The bookies of a region in memory, for audits, planted damage and faults.
@@ -165,8 +176,10 @@ impl Region {
         tenure: Tenure,
     ) -> Self {
         let deleted = Arc::new(Notify::new());
-        // What an earlier process has deleted.
-        deleted.notify_one();
+        let cleanup = Arc::new(Notify::new());
+        if !settings.defer_cleanup {
+            cleanup.notify_one();
+        }
         let store = Arc::new(Watched::new(store, deleted.clone()));
         let attendance = Attendance::without(&missing);
         let bookies = Arc::new(bookies);
@@ -175,10 +188,15 @@ impl Region {
         let config = settings.client.clone();
         let client =
             LedgerClient::new(transport.clone(), store.clone(), registry.clone(), config.clone());
-        let own = Arc::new(Own { bookies, store: store.clone() });
+        let own = Arc::new(Own { bookies, store: store.clone(), cleanup: cleanup.clone() });
         let mut tasks = JoinSet::new();
-        tasks.spawn(collect_garbage(Arc::downgrade(&own), attendance, deleted));
-        tasks.spawn(delete_orphans(Arc::downgrade(&own), config));
+        tasks.spawn(collect_garbage(Arc::downgrade(&own), attendance, deleted.clone()));
+        let orphans = delete_orphans(Arc::downgrade(&own), config);
+        tasks.spawn(async move {
+            cleanup.notified().await;
+            deleted.notify_one();
+            orphans.await;
+        });
         tasks.spawn(space::look_for_it(Arc::downgrade(&own)));
         let ground = Ground { own: Some(own), registry, transport, store, client, tenure };
         Self { missing, ..Self::start(name, settings, ground, tasks) }
@@ -194,6 +212,9 @@ impl Region {
         }
         Self {
             name,
+            quorums: settings.ledgers.sizes.into(),
+            unsaved_binding: None.into(),
+            topic_opened: Notify::new(),
             settings,
             own,
             registry,
@@ -206,6 +227,19 @@ impl Region {
             tasks: parking_lot::Mutex::new(tasks),
             tenure,
         }
+    }
+
+    /// Does the writes that the opening left out for the sake of inspections.
+    async fn before_write(&self) -> Result<(), Arc<str>> {
+        if let Some(own) = &self.own {
+            own.cleanup.notify_one();
+        }
+        let mut unsaved = self.unsaved_binding.lock().await;
+        if let Some(binding) = &*unsaved {
+            cluster::bind(&*self.store, binding).await.map_err(words)?;
+            *unsaved = None;
+        }
+        Ok(())
     }
 
     /// The region's name, which is its cluster's.
@@ -282,7 +316,7 @@ impl Region {
         self.store.clone()
     }
 
-    /// The settings of every topic's ledgers.
+    /// The settings of every topic's ledgers when the region was opened. [`Region::quorums`] has the current quorums.
     pub fn ledgers(&self) -> &ManagedLedgerConfig {
         &self.settings.ledgers
     }
@@ -344,6 +378,7 @@ impl Region {
     /// What is wrong, for people; delete it again.
     pub async fn delete_unopened_topic(&self, name: &str) -> Result<(), Arc<str>> {
         let mut place = self.topics.hold(name).await.map_err(words)?;
+        self.before_write().await?;
         let (client, store, config) =
             (self.client.clone(), self.store(), self.settings.ledgers.clone());
         let (tenure, name) = (self.tenure.clone(), name.to_owned());
@@ -420,7 +455,7 @@ impl EmbeddedTopics for Region {
         let mut place = self.topics.hold(name).await.map_err(words)?;
         let failed = match &*place {
             None => None,
-            Some(topic) => match topic.ledger().refusal() {
+            Some(topic) => match topic.ledger().lasting_refusal() {
                 // The claim may have ended with its session. Whoever has one now is fencing this owner off.
                 None | Some(Refusal::Terminated { .. }) => {
                     if self.tenure.has_kept(name).await? {
@@ -436,7 +471,12 @@ impl EmbeddedTopics for Region {
                 Some(_) => Some(topic.clone()),
             },
         };
-        let (client, store, settings) = (self.client.clone(), self.store(), self.settings.clone());
+        self.before_write().await?;
+        // Followers then wait for the place, which is held until the topic is open.
+        self.topic_opened.notify_waiters();
+        let (client, store, mut settings) =
+            (self.client.clone(), self.store(), self.settings.clone());
+        settings.ledgers.sizes = self.quorums();
         let (aging, tenure) = (self.aging.clone(), self.tenure.clone());
         let name = name.to_owned();
         // A task of its own, so that a caller who goes leaves no log behind that is open and not
@@ -639,7 +679,7 @@ const GARBAGE_PAUSE: Duration = Duration::from_secs(2);
 async fn delete_orphans(own: Weak<Own>, config: ClientConfig) {
     tokio::time::sleep(ORPHANS_AFTER).await;
     let Some(own) = own.upgrade() else { return };
-    let Own { bookies, store } = &*own;
+    let Own { bookies, store, .. } = &*own;
     let held = bookies.ledgers().await;
     let client = LedgerClient::new(bookies.transport(), store.clone(), bookies.registry(), config);
     match orphans::delete(store, &held, &client).await {

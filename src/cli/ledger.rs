@@ -175,7 +175,7 @@ impl PasswordOption {
     }
 }
 
-fn quorums(text: &str) -> Result<Quorums, &'static str> {
+pub(super) fn quorums(text: &str) -> Result<Quorums, &'static str> {
     let numbers: Result<Vec<_>, _> = text.split(',').map(str::parse).collect();
     match numbers.as_deref() {
         Ok(&[ensemble, write, ack]) => Ok(Quorums { ensemble, write, ack }),

@@ -6,11 +6,11 @@ use std::path::PathBuf;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Args, Subcommand};
 
-use super::ledger::LedgerCommand;
+use super::ledger::{LedgerCommand, quorums};
 use super::quarantine::QuarantineCommand;
 use super::topic::{TopicCommand, topic};
 use crate::location::{Location, Pulsar, Remote};
-use crate::service::words::{Consent, Run, Start, Until};
+use crate::service::words::{Consent, Quorums, Run, Start, Until};
 
 /// A command on a region.
 #[derive(Subcommand)]
@@ -106,6 +106,24 @@ Behind `?` in the address, with `&` between them; a PLACE is file:PATH or env:NA
   timeout=SECONDS        for each request, 5 by default
 Behind `#` the cluster's name; without it the cluster is asked.")]
     Check(CheckArgs),
+    /// Show or set the ensemble size and quorums of a region's new ledgers.
+    ///
+    /// The default is 3,3,2. --set stores them with the region, and creates the region if needed.
+    /// Existing ledgers keep their quorums. With an ack quorum of 1, losing one bookie can lose
+    /// acknowledged messages.
+    #[command(after_help = "\
+Examples:
+  georepl quorums --region data/west
+  georepl quorums --region zk://zk1:2181/ledgers#west --set 2,2,2")]
+    Quorums {
+        #[command(flatten)]
+        place: Place,
+        /// Ensemble size, write quorum and ack quorum
+        #[arg(long, value_name = "E,WQ,AQ", value_parser = quorums)]
+        set: Option<Quorums>,
+        #[command(flatten)]
+        output: Output,
+    },
     /// Shows bookies, topics and cursors; exit status 1 if something is missing or has failed.
     #[command(after_help = "\
 Examples:

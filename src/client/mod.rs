@@ -56,6 +56,13 @@ pub(crate) async fn run(command: RegionCommand, interrupt: Interrupt) -> Result<
         On::Status { place, topics, output } => {
             status(&place.region, topics, &output, interrupt).await
         }
+        On::Quorums { place, set, output } => {
+            let absent = if set.is_some() { Absent::Create } else { Absent::Refuse };
+            let talk = async |talk: &mut Talk| talk.report().await;
+            let command = Command::Quorums { set };
+            let report = ask(&place.region, absent, PATIENCE, command, interrupt, talk).await?;
+            shown(&report, &output, show::quorums)
+        }
         On::Why { place, topics, output } => {
             tell(&place.region, Command::Why { topics }, &output, interrupt, show::why).await
         }

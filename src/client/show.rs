@@ -102,7 +102,8 @@ pub(super) fn findings(out: &mut dyn Write, findings: &[Finding]) -> Shown {
 }
 
 pub(super) fn status(out: &mut dyn Write, report: &Status) -> Shown {
-    let Status { region, process, healthy, bookies, under_replicated_ledgers, topics } = report;
+    let Status { region, process, healthy, bookies, under_replicated_ledgers, topics, warnings } =
+        report;
     match process {
         Some(process) => writeln!(out, "region {region}, held by process {process}")?,
         None => writeln!(out, "region {region}, held by no other process")?,
@@ -156,7 +157,15 @@ pub(super) fn status(out: &mut dyn Write, report: &Status) -> Shown {
         }
     }
     writeln!(out, "{shown}")?;
+    for warning in warnings {
+        writeln!(out, "warning: {warning}")?;
+    }
     Ok(if *healthy { Found::Healthy } else { Found::Unhealthy })
+}
+
+pub(super) fn quorums(out: &mut dyn Write, Quorums { ensemble, write, ack }: &Quorums) -> Shown {
+    writeln!(out, "ensemble size {ensemble}, write quorum {write}, ack quorum {ack}")?;
+    Ok(Found::Healthy)
 }
 
 pub(super) fn why(out: &mut dyn Write, links: &Vec<Link>) -> Shown {

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use georepl_cursor::ManagedLedgerConfig;
 use georepl_replicator::EmbeddedTopicConfig;
@@ -13,8 +14,8 @@ use tokio::task::spawn_blocking;
 
 use super::directory::{Absent, Directory, HeldDisk, Manifest, Wanted, bookie_file};
 use super::error::{MissingBookie, OpenRegionError};
-use super::identity;
 use super::{Bookies, Memory, Region, Settings, Tenure};
+use super::{identity, quorums};
 
 /// Settings of a [`Region`] that is to be opened.
 #[derive(Clone, Debug)]
@@ -90,6 +91,14 @@ impl RegionBuilder {
         self
     }
 
+    /// Starts garbage collection only when the first topic is opened for writing or a ledger is deleted. A process that
+    /// only [inspects](Region::inspect_topic) the region then deletes nothing. By default it starts at once.
+    #[must_use]
+    pub fn defer_cleanup(mut self) -> Self {
+        self.settings.defer_cleanup = true;
+        self
+    }
+
     /// An empty region that is gone with its last handle.
     ///
     /// # Panics
@@ -112,7 +121,8 @@ impl RegionBuilder {
     /// Opens the region in a directory, or begins one there. It is held until the last handle to the region, to its
     /// topics and to their ledgers is dropped; meanwhile nobody else can open it.
     ///
-    /// Bookies whose files cannot be opened are done without if enough are left for the ensemble of a ledger:
+    /// Bookies whose files cannot be opened are done without if enough are left for the ensemble of a ledger,
+    /// or if fewer than an ack quorum are missing, so that every entry has a replica:
     /// [`Region::missing`] names them.
     ///
     /// If the future is dropped, a new directory may be there, and be a region.
@@ -122,7 +132,7 @@ impl RegionBuilder {
     ///
     /// # Panics
     /// Outside a tokio runtime, and if threads cannot be started.
-    pub async fn open(self, directory: impl Into<PathBuf>) -> Result<Region, OpenRegionError> {
+    pub async fn open(mut self, directory: impl Into<PathBuf>) -> Result<Region, OpenRegionError> {
         let path = directory.into();
         let wanted = Wanted { name: self.name, bookies: self.bookies, absent: self.absent };
         let Held { name, ids, disk, store } = hold(&path, wanted).await?;
@@ -136,8 +146,10 @@ impl RegionBuilder {
         }) {
             return Err(in_use(&path));
         }
-        let (opened, needed) = (bookies.ids().count(), self.settings.ledgers.sizes.ensemble());
-        if opened < needed {
+        let sizes = quorums::stored(&*store, self.settings.ledgers.sizes).await?;
+        self.settings.ledgers.sizes = sizes;
+        let (opened, needed) = (bookies.ids().count(), sizes.ensemble());
+        if opened < needed && !(1..sizes.ack()).contains(&missing.len()) {
             return Err(OpenRegionError::TooFewBookies { region: name, opened, needed, missing });
         }
         let bookies = Bookies::Disk(Arc::new(bookies));
@@ -158,7 +170,7 @@ pub(super) struct Held {
 pub(super) async fn hold(path: &Path, wanted: Wanted) -> Result<Held, OpenRegionError> {
     let held = {
         let path = path.to_owned();
-        let opening = spawn_blocking(move || Directory::open(&path, &wanted));
+        let opening = spawn_blocking(move || lock_directory(&path, &wanted));
         opening.await.expect("opening a directory does not panic")?
     };
     let manifest = held.manifest.clone();
@@ -181,6 +193,24 @@ pub(super) async fn hold(path: &Path, wanted: Wanted) -> Result<Held, OpenRegion
     })?;
     identity::settle(&store, &manifest, disk.directory()).await?;
     Ok(Held { name: manifest.name.as_str().into(), ids: ids(&manifest), disk, store })
+}
+
+/// How long an opening waits for a lock that this process holds.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The tasks of a region that was just dropped keep its files open until the runtime next polls them.
+fn lock_directory(path: &Path, wanted: &Wanted) -> Result<Directory, OpenRegionError> {
+    let started = Instant::now();
+    loop {
+        match Directory::open(path, wanted) {
+            Err(OpenRegionError::InUse { pid: Some(pid), .. })
+                if pid == std::process::id() && started.elapsed() < RELEASE_TIMEOUT =>
+            {
+                std::thread::sleep(Duration::from_millis(5));
+            }
+            opened => return opened,
+        }
+    }
 }
 
 fn in_use(directory: &Path) -> OpenRegionError {

@@ -1,19 +1,21 @@
 //! A region whose storage is a cluster of Apache BookKeeper.
 //!
-//! What the region says of itself is a record beside the ledgers, written once. Others may use the cluster as well, so
+//! What the region says of itself is a record beside the ledgers. Others may use the cluster as well, so
 //! nothing is deleted there that this region has not made: the bookies drop deleted ledgers by themselves, and a ledger
 //! that a process left which ended while it created it stays.
 
 use std::sync::Arc;
 
+use georepl_cursor::sample_ledgers;
 use georepl_storage::fault::FaultTransport;
 use georepl_storage::{Advice, Expected, MetadataError, MetadataStore, Storage};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
+use super::binding::{self, Binding};
 use super::directory::{Absent, is_name};
 use super::owners::Owners;
-use super::{Ground, Region, RegionBuilder, Tenure};
+use super::{Ground, Region, RegionBuilder, Tenure, quorums};
 
 /// Why a region on a cluster could not be opened. Nothing of it was changed, unless its record was on its way there.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -48,8 +50,8 @@ pub enum ClusterError {
         /// What they are registered as.
         brokers: Vec<String>,
     },
-    /// What it says of itself cannot be understood.
-    #[error("the record of the region on this cluster cannot be read: {reason}")]
+    /// What it says of itself cannot be understood, or it belongs to another BookKeeper cluster.
+    #[error("the region at this address cannot be used: {reason}")]
     Record {
         /// What is wrong.
         reason: String,
@@ -84,10 +86,13 @@ impl ClusterError {
 }
 
 /// What a region on a cluster says of itself.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
 struct Record {
     format: u64,
     name: String,
+    /// Version 0.1.0 neither writes nor reads it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    cluster: Option<Binding>,
 }
 
 /// What every version of the record has.
@@ -136,15 +141,19 @@ impl RegionBuilder {
     ///
     /// # Panics
     /// Outside a tokio runtime.
-    pub async fn on(self, storage: &Storage) -> Result<Region, ClusterError> {
+    pub async fn on(mut self, storage: &Storage) -> Result<Region, ClusterError> {
         refuse_brokers(&**storage.store()).await?;
-        let name = recorded_name(&**storage.store(), self.name, self.absent).await?;
+        let (name, unsaved) = open_record(&**storage.store(), self.name, self.absent).await?;
+        let sizes = &mut self.settings.ledgers.sizes;
+        *sizes = quorums::stored(&**storage.store(), *sizes).await?;
         let transport = Arc::new(FaultTransport::new(storage.transport().clone()));
         let client = storage.client_through(transport.clone(), self.settings.client.clone());
         let (store, registry) = (storage.store().clone(), storage.registry().clone());
         let tenure = Tenure::Claims(Arc::new(Owners::new(store.clone())));
         let ground = Ground { own: None, registry, transport, store, client, tenure };
-        Ok(Region::start(name.into(), self.settings, ground, JoinSet::new()))
+        let region = Region::start(name.into(), self.settings, ground, JoinSet::new());
+        *region.unsaved_binding.lock().await = unsaved;
+        Ok(region)
     }
 }
 
@@ -153,12 +162,12 @@ async fn refuse_brokers(store: &dyn MetadataStore) -> Result<(), ClusterError> {
     if brokers.is_empty() { Ok(()) } else { Err(ClusterError::Brokers { brokers }) }
 }
 
-/// The name in the region's record, which is made if there is none.
-async fn recorded_name(
+/// Reads or creates the region's record, and checks its cluster. Returns its name, and the binding to store if it has none.
+async fn open_record(
     store: &dyn MetadataStore,
     wanted: Option<String>,
     absent: Absent,
-) -> Result<String, ClusterError> {
+) -> Result<(String, Option<Binding>), ClusterError> {
     if let Some(name) = wanted.as_deref().filter(|name| !is_name(name)) {
         return Err(ClusterError::InvalidName { name: name.to_owned() });
     }
@@ -167,18 +176,50 @@ async fn recorded_name(
         (None, Absent::Refuse) => return Err(ClusterError::NotThere),
         (None, Absent::Create) => begin(store, wanted.clone().ok_or(ClusterError::NoName)?).await?,
     };
+    let unsaved = check_cluster(store, found.cluster.as_ref()).await?;
     match wanted {
-        Some(expected) if expected != found => Err(ClusterError::OtherName { found, expected }),
-        Some(_) | None => Ok(found),
+        Some(expected) if expected != found.name => {
+            Err(ClusterError::OtherName { found: found.name, expected })
+        }
+        Some(_) | None => Ok((found.name, unsaved)),
+    }
+}
+
+/// Refuses a cluster that is not the region's. Returns the binding that an unbound region should get.
+async fn check_cluster(
+    store: &dyn MetadataStore,
+    bound: Option<&Binding>,
+) -> Result<Option<Binding>, ClusterError> {
+    let Some(cluster) = store.cluster_identity().await? else { return Ok(None) };
+    let checked = match bound {
+        Some(bound) => bound.check(&cluster).map(|()| None),
+        None => binding::migrate(&cluster, sample_ledgers(store).await?),
+    };
+    checked.map_err(|reason| ClusterError::Record { reason })
+}
+
+/// Adds the binding to the region's record, unless another process was first.
+pub(super) async fn bind(store: &dyn MetadataStore, binding: &Binding) -> Result<(), ClusterError> {
+    loop {
+        let stored = store.get_latest(KEY).await?.ok_or(ClusterError::NotThere)?;
+        let record = read(&stored.value)?;
+        if record.cluster.is_some() {
+            return check_cluster(store, record.cluster.as_ref()).await.map(drop);
+        }
+        let record = Record { cluster: Some(binding.clone()), ..record };
+        match store.put(KEY, encode(&record), Expected::Version(stored.version)).await {
+            Err(MetadataError::VersionConflict { .. }) => {}
+            put => return Ok(put.map(drop)?),
+        }
     }
 }
 
 /// Makes the record. Somebody else may be first: then theirs counts.
-async fn begin(store: &dyn MetadataStore, name: String) -> Result<String, ClusterError> {
-    let record = Record { format: FORMAT, name };
-    let value = serde_json::to_vec(&record).expect("a record is made of text and numbers");
-    let Err(error) = store.put(KEY, value.into(), Expected::Absent).await else {
-        return Ok(record.name);
+async fn begin(store: &dyn MetadataStore, name: String) -> Result<Record, ClusterError> {
+    // Topics that Pulsar wrote may exist before the region does.
+    let record = Record { format: FORMAT, name, cluster: check_cluster(store, None).await? };
+    let Err(error) = store.put(KEY, encode(&record), Expected::Absent).await else {
+        return Ok(record);
     };
     match store.get(KEY).await? {
         Some(stored) => read(&stored.value),
@@ -186,16 +227,22 @@ async fn begin(store: &dyn MetadataStore, name: String) -> Result<String, Cluste
     }
 }
 
-fn read(record: &[u8]) -> Result<String, ClusterError> {
-    let unreadable = |error: serde_json::Error| ClusterError::Record { reason: error.to_string() };
+fn encode(record: &Record) -> bytes::Bytes {
+    serde_json::to_vec(record).expect("a record is made of text and numbers").into()
+}
+
+fn read(record: &[u8]) -> Result<Record, ClusterError> {
+    let unreadable = |error: serde_json::Error| ClusterError::Record {
+        reason: format!("its record cannot be read: {error}"),
+    };
     let Versioned { format: found } = serde_json::from_slice(record).map_err(unreadable)?;
     if found != FORMAT {
         return Err(ClusterError::OtherFormat { found });
     }
-    let Record { name, .. } = serde_json::from_slice(record).map_err(unreadable)?;
-    match is_name(&name) {
-        true => Ok(name),
-        false => Err(ClusterError::InvalidName { name }),
+    let record: Record = serde_json::from_slice(record).map_err(unreadable)?;
+    match is_name(&record.name) {
+        true => Ok(record),
+        false => Err(ClusterError::InvalidName { name: record.name }),
     }
 }
 
@@ -209,7 +256,7 @@ mod tests {
     async fn region_keeps_the_name_that_it_was_begun_with() {
         let store = MemoryMetadataStore::new();
         let name = async |wanted: Option<&str>, absent| {
-            recorded_name(&store, wanted.map(str::to_owned), absent).await
+            open_record(&store, wanted.map(str::to_owned), absent).await.map(|(name, _)| name)
         };
         assert_eq!(name(Some("west"), Absent::Refuse).await, Err(ClusterError::NotThere));
         assert_eq!(name(None, Absent::Create).await, Err(ClusterError::NoName));
@@ -232,6 +279,13 @@ mod tests {
         assert!(refused.contains("would be fenced: broker-1:8080"), "{refused}");
         store.delete(&key, version).await.unwrap();
         assert_eq!(refuse_brokers(&store).await, Ok(()));
+    }
+
+    #[test]
+    fn stored_form_of_a_bound_region_is_stable() {
+        let stored =
+            br#"{"format":1,"name":"west","cluster":{"root":"ledgers","instance_id":"7f"}}"#;
+        assert_eq!(encode(&read(stored).unwrap()), &stored[..]);
     }
 
     #[test]

@@ -105,6 +105,15 @@ impl Owners {
         Err(MetadataError::VersionConflict { key }.into())
     }
 
+    /// Checks that no other process owns the topic. Writes nothing.
+    pub(super) async fn check_free(&self, topic: &str) -> Result<(), ClaimError> {
+        let key = key(topic)?;
+        match self.store.get_latest(&key).await? {
+            Some(found) if found.value != self.own => Err(held(topic, &key, &found.value)),
+            Some(_) | None => Ok(()),
+        }
+    }
+
     fn note(&self, key: String, topic: &str, version: Version) -> Claimed {
         let known = self.made.lock().insert(key, Claim { topic: topic.to_owned(), version });
         if known.is_some_and(|known| known.version == version) {

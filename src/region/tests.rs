@@ -1,4 +1,5 @@
 mod claims;
+mod ownership;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -88,11 +89,9 @@ async fn replication_goes_on_after_the_log_of_the_remote_failed() {
     tokio::time::timeout(Duration::from_secs(60), replicator.drained()).await.unwrap().unwrap();
 
     let topic = east.topic(TOPIC).await.unwrap();
-    assert!(failed.ledger().refusal().is_some() && topic.ledger().refusal().is_none());
+    assert!(failed.ledger().is_same(topic.ledger()), "it resumed without being reopened");
     assert_eq!(payloads(&topic).await, (0..6).map(payload).collect::<Vec<_>>());
-    let error = failed.publish(message(9)).await.unwrap_err();
-    assert_eq!(error.advice(), Advice::Reopen);
-    topic.publish(message(9)).await.unwrap();
+    failed.publish(message(9)).await.unwrap();
 }
 
 #[tokio::test]
@@ -286,7 +285,7 @@ async fn bookies_keep_a_ledger_whose_record_is_gone_without_a_deletion() {
         let topic = region.topic(TOPIC).await.unwrap();
         topic.publish(message(0)).await.unwrap();
         let key = ledger_key(topic.ledger().last_confirmed().unwrap().ledger);
-        let Own { bookies, store } = own(&region);
+        let Own { bookies, store, .. } = own(&region);
         let before = bookies.ledgers().await;
         // Below what notes deletions.
         let record = store.store.get(&key).await.unwrap().unwrap();

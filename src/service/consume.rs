@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use georepl::cursor::{Entry, ManagedCursor, Position, ReadEntriesError, ReadFailed, ReadLimits};
+use georepl::cursor::{
+    Entry, ManagedCursor, Offset, Position, ReadEntriesError, ReadFailed, ReadLimits,
+};
 use georepl::replicator::message::Frame as Message;
 
 use super::Host;
@@ -34,21 +36,20 @@ pub(super) async fn run(
     inbox: &mut Inbox,
     outbox: &mut Outbox,
 ) -> Result<Consumed, Failure> {
-    let topic = host.topic(&what.topic).await?;
-    let ledger = topic.ledger();
-    let end = ledger.end();
+    let mut ledger = host.inspect(&what.topic).await?;
+    let mut end = ledger.end();
     // What was seen before may be deleted; what is named now must be there.
     if let Start::Position { ledger: id, entry } = what.from {
-        offset_of(ledger, position(id, entry))?;
+        offset_of(&ledger, position(id, entry))?;
     }
-    let from = match what.from {
+    let mut from = match what.from {
         Start::Latest => ledger.last_confirmed().map_or(Start::Earliest, |last| Start::Behind {
             ledger: last.ledger.get(),
             entry: last.entry.get(),
         }),
         from => from,
     };
-    let cursor = ManagedCursor::reader(ledger, from.at()).map_err(Failure::failed)?;
+    let mut cursor = ManagedCursor::reader(&ledger, from.at()).map_err(Failure::failed)?;
     let mut consumed = Consumed { topic: what.topic, entries: 0, last: None, left: 0 };
     let gone = |error: Broken| Failure::new(Exit::Unreachable, error);
     // So that whoever goes on elsewhere knows where today begins and ends.
@@ -57,6 +58,7 @@ pub(super) async fn run(
     let how_far = serde_json::json!({ "from": from, "wanted": wanted });
     outbox.word(&Reply::Progress(how_far)).await.map_err(gone)?;
     let ending = || host.ending("run the command again");
+    let (mut outdated, mut retried_at) = (false, None);
     loop {
         let left = what.count.map_or(u64::MAX, |count| count - consumed.entries);
         let behind = end.since(cursor.read_position());
@@ -69,6 +71,7 @@ pub(super) async fn run(
         }
         let entries = u32::try_from(wanted).unwrap_or(u32::MAX).min(READ_ENTRIES);
         let limits = ReadLimits { entries, bytes: READ_BYTES };
+        let exhausted = behind == 0 && ledger.is_read_only() && !ledger.is_terminated();
         let read = tokio::select! {
             biased;
             // What was sent is not sent again by whoever goes on.
@@ -78,11 +81,30 @@ pub(super) async fn run(
                 consumed.left = if what.until == Until::End { wanted } else { 0 };
                 return Ok(consumed);
             }
-            read = cursor.read_entries_or_wait(limits) => read,
+            newer = host.region.follow_topic(&consumed.topic), if exhausted || outdated => {
+                let last = ledger.position_of(Offset::new(end.get().saturating_sub(1)));
+                let newer = newer.map_err(Failure::failed)?;
+                ledger = newer.ok_or_else(|| host.has_no_topic(&consumed.topic))?;
+                cursor = ManagedCursor::reader(&ledger, from.at()).map_err(Failure::failed)?;
+                end = match what.until {
+                    Until::End => last.and_then(|at| ledger.offset_of(at)).map_or(Offset::ZERO, |at| at.plus(1)),
+                    Until::Told => ledger.end(),
+                };
+                outdated = false;
+                continue;
+            }
+            read = cursor.read_entries_or_wait(limits), if !outdated => read,
         };
         let entries = match read {
             Ok(entries) => entries,
             Err(ReadEntriesError::Terminated) => return Ok(consumed),
+            // An owner may have trimmed the topic since the view was opened.
+            Err(ReadEntriesError::Failed(ReadFailed { lost: Some(at), .. }))
+                if ledger.is_read_only() && retried_at != Some(at) =>
+            {
+                (outdated, retried_at) = (true, Some(at));
+                continue;
+            }
             Err(ReadEntriesError::Failed(ReadFailed { message, lost: Some(at) })) => {
                 // With its ledger, all that are in it.
                 let lost = ledger.read_at(at).await.err().and_then(|error| error.lost());
@@ -95,6 +117,10 @@ pub(super) async fn run(
         };
         for entry in entries {
             consumed.entries += 1;
+            from = Start::Behind {
+                ledger: entry.position.ledger.get(),
+                entry: entry.position.entry.get(),
+            };
             consumed.last = Some(entry.position.to_string());
             outbox.feed(Frame::Data(encode(&entry))).await.map_err(gone)?;
         }

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use georepl::cursor::ManagedLedger;
 use georepl::replicator::{EmbeddedTopic, EmbeddedTopics};
 use georepl::{Absent, ClusterError, Misplaced, MissingBookie, OpenRegionError, Region};
 use parking_lot::Mutex;
@@ -18,7 +19,7 @@ use super::lanes::Lanes;
 use super::ledgers::Ledgers;
 use super::line::{self, Broken, Duplex, Frame, Inbox, Outbox};
 use super::seat::Seat;
-use super::words::{Command, Holder, Purpose, Reply, Request, VERSION};
+use super::words::{Command, Holder, Purpose, Reply, Request, Run, VERSION};
 use super::{
     consume, links, publish, pulsar, quarantine, receive, replicate, socket, topics, words,
 };
@@ -119,7 +120,9 @@ impl Host {
     ) -> Result<Arc<Self>, Held> {
         let socket = socket::of(&location.seat()).map_err(Held::Not)?;
         let (region, seat) = match location {
-            Location::Directory(directory) => (in_directory(directory, absent).await?, None),
+            Location::Directory(directory) => {
+                (in_directory(directory, absent, purpose).await?, None)
+            }
             Location::Cluster(cluster) => {
                 let seat = Seat::take(&location.seat()).map_err(Held::Not)?;
                 let elsewhere = || {
@@ -260,6 +263,20 @@ impl Host {
         }
     }
 
+    /// An existing topic, for reading only.
+    pub(super) async fn inspect(&self, name: &str) -> Result<ManagedLedger, Failure> {
+        let view = self.region.inspect_topic(name).await.map_err(Failure::failed)?;
+        view.ok_or_else(|| self.has_no_topic(name))
+    }
+
+    /// An existing topic. A dry run does not take ownership of it.
+    pub(super) async fn ledger(&self, name: &str, run: Run) -> Result<ManagedLedger, Failure> {
+        match run {
+            Run::Real => Ok(self.topic(name).await?.ledger().clone()),
+            Run::Dry => self.inspect(name).await,
+        }
+    }
+
     pub(super) fn has_no_topic(&self, name: &str) -> Failure {
         let region = self.region.name();
         Failure::failed(format!(
@@ -332,6 +349,7 @@ impl Host {
             Command::Move { topic, remote, how, run, consent } => {
                 told(links::moved(self, topic, remote, how, run, consent).await?)
             }
+            Command::Quorums { set } => told(topics::quorums(self, set).await?),
             Command::Topics => told(self.region.topics().await.map_err(Failure::failed)?),
             Command::TrimTopic { topic } => told(topics::trim(self, topic).await?),
             Command::Retention { topic, seconds, bytes, run, consent } => {
@@ -372,8 +390,12 @@ async fn accept(listener: UnixListener, host: std::sync::Weak<Host>) {
     }
 }
 
-async fn in_directory(directory: &Path, absent: Absent) -> Result<Region, Held> {
-    let region = Region::builder().absent(absent).open(directory).await;
+async fn in_directory(directory: &Path, absent: Absent, purpose: Purpose) -> Result<Region, Held> {
+    let builder = match purpose {
+        Purpose::Serve => Region::builder(),
+        Purpose::Command => Region::builder().defer_cleanup(),
+    };
+    let region = builder.absent(absent).open(directory).await;
     region.map_err(|error| match error {
         error @ OpenRegionError::InUse { .. } => Held::Elsewhere(error.to_string()),
         OpenRegionError::TooFewBookies { opened, needed, ref missing, .. } => {

@@ -42,7 +42,7 @@ impl Ledgers {
     /// Those of a region.
     pub(super) fn of(region: &Region) -> Self {
         let (client, config) = (region.client().clone(), region.ledgers());
-        let (password, sizes) = (config.password.clone(), config.sizes);
+        let (password, sizes) = (config.password.clone(), region.quorums());
         Self { client, store: region.store(), password, sizes }
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures::{FutureExt, StreamExt, stream};
 use georepl::cursor::{ManagedCursor, ManagedLedger, Offset, Position, Progress, StartAt};
-use georepl::replicator::{Change, EmbeddedTopic, Reason, Replicator, StopReason, Wake, Why};
+use georepl::replicator::{Change, Reason, Replicator, StopReason, Wake, Why};
 use georepl::storage::EntryId;
 use serde_json::json;
 
@@ -42,14 +42,14 @@ pub(super) async fn why(
 }
 
 async fn links(host: &Host, name: String) -> Vec<Link> {
-    let topic = match host.topic(&name).await {
+    let topic = match host.inspect(&name).await {
         Ok(topic) => topic,
         Err(failure) => return vec![unknown(name, None, failure)],
     };
     let mut links = Vec::new();
-    let cursors = topic.ledger().cursors();
+    let cursors = topic.cursors();
     // One that was never reached has no cursor yet.
-    let noted = Stop::remotes(topic.ledger()).await;
+    let noted = Stop::remotes(&topic).await;
     let remotes = cursors.iter().filter_map(|cursor| remote_of(cursor));
     for remote in remotes.chain(noted.iter().map(String::as_str)).collect::<BTreeSet<_>>() {
         let link = match cursors.contains(&cursor_name(remote)) {
@@ -108,10 +108,10 @@ pub(super) async fn of_each<F: Future>(
 /// Topics that are asked at once.
 const AT_ONCE: usize = 32;
 
-async fn link(host: &Host, topic: &EmbeddedTopic, remote: &str) -> Result<Link, Failure> {
-    let name = topic.ledger().name().to_owned();
+async fn link(host: &Host, topic: &ManagedLedger, remote: &str) -> Result<Link, Failure> {
+    let name = topic.name().to_owned();
     let running = host.lanes.running(&name, remote);
-    let cursor = open_cursor(topic.ledger(), remote).await?;
+    let cursor = inspect_cursor(topic, remote).await?;
     let lost = lost(&cursor);
     let Some(replicator) = running else {
         let link = not_running(host, topic, remote, cursor.backlog(), lost).await;
@@ -143,8 +143,8 @@ fn with_lost(said: String, lost: Option<String>) -> String {
 }
 
 /// A remote that did not open when the topic was to be replicated to it, and has no cursor.
-async fn never_reached(host: &Host, topic: &EmbeddedTopic, remote: &str) -> Link {
-    let (ledger, name) = (topic.ledger(), topic.ledger().name());
+async fn never_reached(host: &Host, topic: &ManagedLedger, remote: &str) -> Link {
+    let (ledger, name) = (topic, topic.name());
     let backlog = ledger.end().since(ledger.start());
     let link = not_running(host, topic, remote, backlog, None).await;
     let from = host.location();
@@ -154,13 +154,13 @@ async fn never_reached(host: &Host, topic: &EmbeddedTopic, remote: &str) -> Link
 
 async fn not_running(
     host: &Host,
-    topic: &EmbeddedTopic,
+    topic: &ManagedLedger,
     remote: &str,
     backlog: u64,
     lost: Option<String>,
 ) -> Link {
-    let name = topic.ledger().name().to_owned();
-    let stop = Stop::last(topic.ledger(), remote).await;
+    let name = topic.name().to_owned();
+    let stop = Stop::last(topic, remote).await;
     let ago = stop.as_ref().map(Stop::ago).unwrap_or_default();
     let last = stop.as_ref().map_or_else(String::new, |Stop { why, .. }| {
         format!("; the last one stopped {} ago and said: {why}", stops::in_words(ago))
@@ -236,18 +236,29 @@ pub(super) async fn open_cursor(
     cursor.map_err(Failure::failed)
 }
 
+async fn inspect_cursor(
+    ledger: &ManagedLedger,
+    remote: &str,
+) -> Result<Arc<ManagedCursor>, Failure> {
+    ManagedCursor::inspect(ledger, &cursor_name(remote)).await.map_err(Failure::failed)
+}
+
 /// The cursor of a topic for a remote that it was replicated to before.
 pub(super) async fn existing_cursor(
     host: &Host,
     topic: &str,
     remote: &str,
+    run: Run,
 ) -> Result<Arc<ManagedCursor>, Failure> {
-    let log = host.topic(topic).await?;
-    if !log.ledger().cursors().contains(&cursor_name(remote)) {
+    let log = host.ledger(topic, run).await?;
+    if !log.cursors().contains(&cursor_name(remote)) {
         let message = format!("{topic} was never replicated to {remote}; see georepl status");
         return Err(Failure::failed(message));
     }
-    open_cursor(log.ledger(), remote).await
+    match run {
+        Run::Real => open_cursor(&log, remote).await,
+        Run::Dry => inspect_cursor(&log, remote).await,
+    }
 }
 
 /// Moves the cursor of a remote, or says what that would do.
@@ -261,7 +272,7 @@ pub(super) async fn moved(
 ) -> Result<Moved, Failure> {
     // Before the cursor is opened, so that it is not one that is just being closed.
     let claimed = host.lanes.claim(&name, &remote)?;
-    let cursor = match existing_cursor(host, &name, &remote).await {
+    let cursor = match existing_cursor(host, &name, &remote, run).await {
         Err(failure) if how == Move::Clear => {
             let forgotten = forget(host, &name, &remote, run, consent).await?;
             return forgotten.map(|report| Moved { topic: name, remote, ..report }).ok_or(failure);
@@ -308,8 +319,7 @@ async fn forget(
     run: Run,
     consent: Consent,
 ) -> Result<Option<Moved>, Failure> {
-    let topic = host.topic(name).await?;
-    let ledger = topic.ledger();
+    let ledger = &host.ledger(name, run).await?;
     let has_cursor = ledger.cursors().contains(&cursor_name(remote));
     if has_cursor || Stop::last(ledger, remote).await.is_none() {
         return Ok(None);

@@ -13,7 +13,7 @@ use georepl::replicator::pulsar::{
 use super::conversation::HowFar;
 use super::host::Host;
 use super::links::{chosen, existing_cursor, of_each};
-use super::words::{Replication, Until};
+use super::words::{Replication, Run, Until};
 use crate::exit::Failure;
 use crate::location::Pulsar;
 
@@ -87,11 +87,10 @@ fn partition_counts(topics: &[String]) -> BTreeMap<&str, u32> {
 
 /// Adds what the backlog needs; without the remote's name, what the whole topic does.
 async fn backlog(host: &Host, remote: Option<&str>, mut needs: Needs) -> Result<Needs, Failure> {
-    let topic = host.topic(&needs.topic).await?;
-    let ledger = topic.ledger();
+    let ledger = host.inspect(&needs.topic).await?;
     let mut at = Offset::ZERO;
     if let Some(remote) = remote
-        && let Ok(cursor) = existing_cursor(host, &needs.topic, remote).await
+        && let Ok(cursor) = existing_cursor(host, &needs.topic, remote, Run::Dry).await
     {
         at = cursor.mark_delete_offset();
     }

@@ -21,7 +21,7 @@ pub(super) async fn list(
     topic: String,
     remote: String,
 ) -> Result<Vec<KeptEntry>, Failure> {
-    let cursor = existing_cursor(host, &topic, &remote).await?;
+    let cursor = existing_cursor(host, &topic, &remote, Run::Dry).await?;
     let kept = cursor.progress().kept.into_iter().map(async |(position, kept)| KeptEntry {
         position: position.to_string(),
         state: match kept {
@@ -81,7 +81,7 @@ pub(super) async fn settle(
     let What { topic, remote, position, how } = what;
     // Before the cursor is opened, so that it is not one that is just being closed.
     let claimed = host.lanes.claim(&topic, &remote)?;
-    let cursor = existing_cursor(host, &topic, &remote).await?;
+    let cursor = existing_cursor(host, &topic, &remote, run).await?;
     if !cursor.progress().kept.contains_key(&position) {
         return Err(Failure::failed(format!(
             "{position} of {topic} does not lie in quarantine for {remote}; see georepl quarantine list"

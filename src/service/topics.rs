@@ -5,17 +5,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use georepl::FailedBookie;
-use georepl::cursor::{Expired, ManagedCursor, StartAt};
-use georepl::storage::LedgerId;
+use georepl::cursor::{Expired, ManagedCursor};
 use georepl::storage::bookie_rules::Mode;
+use georepl::storage::{LedgerId, QuorumSizes};
 
 use super::Host;
 use super::conversation::HowFar;
 use super::links::{chosen, of_each, remote_of, stuck};
 use super::quarantine;
 use super::words::{
-    BookieStatus, Bound, Changed, Consent, CursorStatus, Internal, InternalOrError, Retained, Run,
-    Status, TopicStatus,
+    BookieStatus, Bound, Changed, Consent, CursorStatus, Internal, InternalOrError, Quorums,
+    Retained, Run, Status, TopicStatus,
 };
 use crate::exit::{Exit, Failure};
 
@@ -54,9 +54,20 @@ pub(super) async fn status(
     bookies.sort_by(|a, b| a.bookie.cmp(&b.bookie));
     let topics = chosen(host, topics).await?;
     let statuses = of_each(topics, how_far, |name| topic_status(host, name)).await;
+    let (statuses, warnings): (Vec<_>, Vec<_>) = statuses.into_iter().unzip();
+    let mut warnings: Vec<_> = warnings.into_iter().flatten().collect();
+    let writable = bookies.iter().filter(|bookie| bookie.state == "writable").count();
+    let ensemble = region.quorums().ensemble();
+    if writable < ensemble {
+        warnings.push(format!(
+            "a new ledger needs {ensemble} writable bookies and the region has {writable}; restore bookies, free disk \
+             space, or lower the ensemble size with georepl quorums"
+        ));
+    }
     let marked = region.client().marked().await.map_err(Failure::failed)?;
     let healthy = bookies.iter().all(|bookie| bookie.state == "writable")
         && marked.is_empty()
+        && warnings.is_empty()
         && statuses.iter().all(|topic| HEALTHY.contains(&topic.state.as_str()))
         && statuses.iter().flat_map(|topic| &topic.cursors).all(|cursor| cursor.reason.is_none());
     Ok(Status {
@@ -66,16 +77,17 @@ pub(super) async fn status(
         bookies,
         under_replicated_ledgers: marked.into_iter().map(LedgerId::get).collect(),
         topics: statuses,
+        warnings,
     })
 }
 
 const HEALTHY: [&str; 3] = ["LedgerOpened", "ClosingLedger", "Terminated"];
 
-async fn topic_status(host: &Host, name: String) -> TopicStatus {
-    let topic = match host.topic(&name).await {
+async fn topic_status(host: &Host, name: String) -> (TopicStatus, Option<String>) {
+    let topic = match host.inspect(&name).await {
         Ok(topic) => topic,
         Err(failure) => {
-            return TopicStatus {
+            let status = TopicStatus {
                 topic: name,
                 state: "Unopened".to_owned(),
                 reason: Some(failure.message),
@@ -83,13 +95,14 @@ async fn topic_status(host: &Host, name: String) -> TopicStatus {
                 bytes: 0,
                 cursors: Vec::new(),
             };
+            return (status, None);
         }
     };
     let mut cursors = Vec::new();
-    for cursor in topic.ledger().cursors() {
+    for cursor in topic.cursors() {
         let remote = remote_of(&cursor);
         let replicating = remote.is_some_and(|remote| host.lanes.running(&name, remote).is_some());
-        let opened = ManagedCursor::open(topic.ledger(), &cursor, StartAt::Earliest).await;
+        let opened = ManagedCursor::inspect(&topic, &cursor).await;
         let quarantine = opened.as_ref().ok().zip(remote).and_then(|(opened, remote)| {
             quarantine::summary(host, &name, remote, &opened.progress().kept)
         });
@@ -113,29 +126,31 @@ async fn topic_status(host: &Host, name: String) -> TopicStatus {
             quarantine,
         });
     }
-    let stats = topic.ledger().internal_stats();
-    TopicStatus {
+    let stats = topic.internal_stats();
+    let warning = topic.metadata_warning().await.map(|warning| format!("topic {name}: {warning}"));
+    let refusal = topic.refusal().filter(|_| !topic.is_read_only() || topic.is_terminated());
+    let status = TopicStatus {
         topic: name,
         state: stats.state,
-        reason: topic.ledger().refusal().map(|refusal| refusal.to_string()),
+        reason: refusal.map(|refusal| refusal.to_string()),
         entries: stats.number_of_entries,
         bytes: stats.total_size,
         cursors,
-    }
+    };
+    (status, warning)
 }
 
 /// The state of a topic, in Pulsar's words.
 pub(super) async fn internal(host: &Arc<Host>, name: String) -> Result<Internal, Failure> {
-    let topic = host.topic(&name).await?;
-    // Those that are open are among the stats.
-    let (mut opened, mut unopened_cursors) = (Vec::new(), BTreeMap::new());
-    for cursor in topic.ledger().cursors() {
-        match ManagedCursor::open(topic.ledger(), &cursor, StartAt::Earliest).await {
-            Ok(cursor) => opened.push(cursor),
+    let topic = host.inspect(&name).await?;
+    let (mut stats, mut unopened_cursors) = (topic.internal_stats(), BTreeMap::new());
+    for cursor in topic.cursors() {
+        match ManagedCursor::inspect(&topic, &cursor).await {
+            Ok(found) => drop(stats.cursors.insert(cursor, found.internal_stats())),
             Err(error) => drop(unopened_cursors.insert(cursor, error.to_string())),
         }
     }
-    Ok(Internal { topic: topic.ledger().internal_stats(), unopened_cursors })
+    Ok(Internal { topic: stats, unopened_cursors })
 }
 
 /// The state of all topics.
@@ -173,20 +188,21 @@ pub(super) async fn retain(
     run: Run,
     consent: Consent,
 ) -> Result<Retained, Failure> {
-    let topic = host.topic(&name).await?;
-    let mut retention = topic.ledger().retention();
+    let done = run == Run::Real && (seconds.is_some() || bytes.is_some());
+    let ledger = host.ledger(&name, if done { Run::Real } else { Run::Dry }).await?;
+    let mut retention = ledger.retention();
     if let Some(seconds) = seconds {
         retention.time = seconds.limit().map(Duration::from_secs);
     }
     if let Some(bytes) = bytes {
         retention.bytes = bytes.limit();
     }
-    let Expired { ledgers, entries } = topic.ledger().expired(&retention);
-    let done = run == Run::Real && (seconds.is_some() || bytes.is_some());
+    let Expired { ledgers, entries } = ledger.expired(&retention);
     if done {
         if entries > 0 {
             guard(consent, || format!("{entries} entries of {name} would be deleted"))?;
         }
+        let topic = host.topic(&name).await?;
         host.region.set_retention(&topic, retention).await.map_err(Failure::failed)?;
         host.region.return_space().await;
     }
@@ -198,6 +214,17 @@ pub(super) async fn retain(
         deleted_ledgers: ledgers,
         deleted_entries: entries,
     })
+}
+
+/// Returns the region's quorums, after changing them if `set` is given.
+pub(super) async fn quorums(host: &Host, set: Option<Quorums>) -> Result<Quorums, Failure> {
+    if let Some(Quorums { ensemble, write, ack }) = set {
+        let sizes = QuorumSizes::new(ensemble, write, ack);
+        let sizes = sizes.map_err(|error| Failure::new(Exit::Usage, error))?;
+        host.region.set_quorums(sizes).await.map_err(Failure::failed)?;
+    }
+    let sizes = host.region.quorums();
+    Ok(Quorums { ensemble: sizes.ensemble(), write: sizes.write(), ack: sizes.ack() })
 }
 
 /// Ends a topic for ever.

@@ -96,6 +96,9 @@ pub(crate) enum Command {
         consent: Consent,
     },
     Topics,
+    Quorums {
+        set: Option<Quorums>,
+    },
     TrimTopic {
         topic: String,
     },
@@ -365,6 +368,9 @@ pub(crate) struct Status {
     #[serde(default)]
     pub(crate) under_replicated_ledgers: Vec<u64>,
     pub(crate) topics: Vec<TopicStatus>,
+    /// Conditions that stop appends now or soon.
+    #[serde(default)]
+    pub(crate) warnings: Vec<String>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

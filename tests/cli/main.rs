@@ -3,6 +3,7 @@
 mod ends;
 mod holders;
 mod input;
+mod inspection;
 mod keeping;
 mod lost;
 mod places;

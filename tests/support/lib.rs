@@ -24,3 +24,6 @@ mod topics;
 
 pub use seed::seed;
 pub use topics::entries;
+
+mod metadata_dump;
+pub use metadata_dump::dump_metadata;

@@ -1,0 +1,98 @@
+//! Reads topics without becoming their owner.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use georepl_cursor::{ManagedLedger, Refusal, StoredTopic};
+
+use super::owners::ClaimError;
+use super::{Region, Tenure, words};
+
+/// How often a follower looks for entries that another process has appended.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// What to do with a topic that another process owns.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OwnedElsewhere {
+    Fail,
+    Tail,
+}
+
+impl Region {
+    /// Returns a topic for reading: the live handle if the region has it open, and otherwise a
+    /// [read-only view](StoredTopic::inspect). Creates and deletes nothing, and needs no writable bookie. `None` if the
+    /// topic does not exist. Cancel-safe.
+    ///
+    /// # Errors
+    /// A message with the cause, also if another process owns the topic.
+    pub async fn inspect_topic(&self, name: &str) -> Result<Option<ManagedLedger>, Arc<str>> {
+        self.view(name, OwnedElsewhere::Fail).await
+    }
+
+    /// Waits until a read-only view of the topic may be out of date, and returns a current handle. A topic that another
+    /// process owns is read up to its LAC. Cancel-safe.
+    ///
+    /// # Errors
+    /// A message with the cause.
+    pub async fn follow_topic(&self, name: &str) -> Result<Option<ManagedLedger>, Arc<str>> {
+        let opened = self.topic_opened.notified();
+        if self
+            .topics
+            .hold(name)
+            .await
+            .map_err(words)?
+            .as_ref()
+            .is_none_or(|topic| !is_live(topic.ledger()))
+        {
+            tokio::select! {
+                () = opened => {}
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
+            }
+        }
+        match self.view(name, OwnedElsewhere::Tail).await {
+            // A new owner may have replaced the last ledger between two reads.
+            Err(_) => self.view(name, OwnedElsewhere::Tail).await,
+            view => view,
+        }
+    }
+
+    async fn view(
+        &self,
+        name: &str,
+        elsewhere: OwnedElsewhere,
+    ) -> Result<Option<ManagedLedger>, Arc<str>> {
+        // Held to the end, so that this process does not open the topic meanwhile.
+        let place = self.topics.hold(name).await.map_err(words)?;
+        if let Some(ledger) = place.as_ref().map(|topic| topic.ledger()) {
+            if let Some(lost @ Refusal::Lost { .. }) = ledger.refusal() {
+                return Err(words(lost));
+            }
+            if matches!(self.tenure, Tenure::Claims(_)) {
+                // It marks a superseded handle as fenced.
+                let _ = ledger.still_owned().await;
+            }
+            if is_live(ledger) {
+                return Ok(Some(ledger.clone()));
+            }
+        }
+        let stored = StoredTopic::read(name, self.client.clone(), self.store()).await;
+        let Some(stored) = stored.map_err(words)? else { return Ok(None) };
+        let unowned = match &self.tenure {
+            Tenure::Claims(owners) => owners.check_free(name).await,
+            Tenure::Memory | Tenure::Directory(_) => Ok(()),
+        };
+        let config = self.settings.ledgers.clone();
+        let view = match unowned {
+            Ok(()) => stored.inspect(config).await,
+            Err(ClaimError::Held(_)) if elsewhere == OwnedElsewhere::Tail => {
+                stored.tail(config).await
+            }
+            Err(error) => return Err(words(error)),
+        };
+        view.map(Some).map_err(words)
+    }
+}
+
+fn is_live(ledger: &ManagedLedger) -> bool {
+    !matches!(ledger.refusal(), Some(Refusal::Fenced { .. } | Refusal::Closed { .. }))
+}
