@@ -8,6 +8,7 @@ use std::fmt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use georepl::cursor::ManagedLedgerConfig;
 use georepl::storage::{MetadataServiceUri, Storage};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -15,6 +16,11 @@ use sha2::{Digest, Sha256};
 use self::access::Access;
 pub(crate) use self::remote::{Pulsar, Remote};
 use crate::exit::Failure;
+
+/// The largest entry that a region stores. A topic's append budget holds four of them.
+const ENTRY_BYTES_MAX: usize = 16 << 20;
+/// Room in a bookie's frame for the request header, the entry header and the digest.
+const FRAME_OVERHEAD_BYTES: usize = 256;
 
 /// The place of a region, as people write it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,6 +49,12 @@ impl Location {
         PathBuf::from(text).try_into()
     }
 
+    /// Topic settings for a directory. Its bookies have no frame size limit, so it can receive the
+    /// large entries that Pulsar writes.
+    pub(crate) fn directory_ledger_config() -> ManagedLedgerConfig {
+        ManagedLedgerConfig { entry_bytes_max: ENTRY_BYTES_MAX, ..ManagedLedgerConfig::default() }
+    }
+
     /// Where the process on this machine that holds the region has its lock and its socket.
     pub(crate) fn seat(&self) -> PathBuf {
         match self {
@@ -69,6 +81,14 @@ impl Cluster {
     /// What the region there is to be called; none if it is called as it is.
     pub(crate) fn name(&self) -> Option<&str> {
         self.name.as_deref()
+    }
+
+    /// Topic settings whose entry size limit follows `bookie-frame-size`.
+    pub(crate) fn ledger_config(&self) -> ManagedLedgerConfig {
+        let default = ManagedLedgerConfig::default();
+        let fitting = self.access.frame_bytes_max.map_or(0, |bytes| bytes - FRAME_OVERHEAD_BYTES);
+        let entry_bytes_max = fitting.clamp(default.entry_bytes_max, ENTRY_BYTES_MAX);
+        ManagedLedgerConfig { entry_bytes_max, ..default }
     }
 
     pub(crate) async fn connect(&self) -> Result<Storage, Failure> {

@@ -32,7 +32,7 @@ pub(super) struct Access {
     secrets: BTreeMap<&'static str, Reference>,
     /// The name in every bookie's certificate, if it is not the host name.
     bookie_name: Option<String>,
-    frame_bytes_max: Option<usize>,
+    pub(super) frame_bytes_max: Option<usize>,
 }
 
 impl Access {

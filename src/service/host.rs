@@ -395,6 +395,7 @@ async fn in_directory(directory: &Path, absent: Absent, purpose: Purpose) -> Res
         Purpose::Serve => Region::builder(),
         Purpose::Command => Region::builder().defer_cleanup(),
     };
+    let builder = builder.ledgers(Location::directory_ledger_config());
     let region = builder.absent(absent).open(directory).await;
     region.map_err(|error| match error {
         error @ OpenRegionError::InUse { .. } => Held::Elsewhere(error.to_string()),
@@ -408,7 +409,7 @@ async fn in_directory(directory: &Path, absent: Absent, purpose: Purpose) -> Res
 
 async fn on_cluster(cluster: &Cluster, absent: Absent) -> Result<Region, Failure> {
     let storage = cluster.connect().await?;
-    let builder = Region::builder().absent(absent);
+    let builder = Region::builder().ledgers(cluster.ledger_config()).absent(absent);
     let builder = match cluster.name() {
         Some(name) => builder.name(name),
         None => builder,

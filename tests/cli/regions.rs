@@ -369,7 +369,7 @@ fn every_report_is_shown_to_people_and_as_json() {
     assert_eq!(same["cursors"]["pulsar.repl.east"]["markDeletePosition"], "0:0");
     assert_refused(&site.on_west(&["stats-internal", "nothing"]), 1, "no topic");
     assert_refused(&site.on_west(&["consume", "orders", "--from", "there"]), 2, "17:42");
-    for bad in ["a/b", "a:b/c/d", "persistent://a/b/", "persistent:///a/b", "one\ntwo"] {
+    for bad in ["a/b", "persistent:/c/d", "persistent://a/b/", "persistent:///a/b", "one\ntwo"] {
         assert_refused(&site.on_west(&["consume", bad]), 2, "tenant/namespace/");
     }
 }
