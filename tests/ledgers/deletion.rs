@@ -153,8 +153,8 @@ impl World for Takeover {
         }
     }
 
-    fn is_free(&self, _: Action) -> bool {
-        true
+    fn is_free(&self, action: Action) -> bool {
+        matches!(action, Action::Add(_))
     }
 
     fn is_goal(&self) -> bool {
