@@ -1,16 +1,16 @@
 //! The binary as its user meets it: exit status, standard output and standard error.
 
-mod ends;
-mod holders;
+mod failed_commands;
 mod input;
 mod inspection;
-mod keeping;
-mod lost;
-mod places;
+mod interrupts;
+mod lost_entries;
+mod owner_handover;
+mod region_paths;
 mod regions;
+mod retention_quarantine;
 mod site;
-mod stops;
-mod troubles;
+mod stop_reasons;
 
 use std::io::Write;
 use std::path::PathBuf;

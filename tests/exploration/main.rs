@@ -62,6 +62,7 @@ fn fail(bounds: &Bounds, violation: &Violation) -> ! {
 }
 
 #[test]
+#[ignore = "large: .ci/full models"]
 fn two_faults_and_a_stop_at_any_step_are_survived() {
     let kinds = &[
         Fault::Refuse,
@@ -97,6 +98,7 @@ fn one_fault_of_each_kind_is_survived_by_two_entries() {
 }
 
 #[test]
+#[ignore = "large: .ci/full models"]
 fn two_reads_in_flight_are_delivered_in_order_whatever_fails() {
     let kinds = &[
         Fault::Refuse,
@@ -111,6 +113,7 @@ fn two_reads_in_flight_are_delivered_in_order_whatever_fails() {
 }
 
 #[test]
+#[ignore = "large: .ci/full models"]
 fn filter_decisions_that_change_between_attempts_skip_nothing() {
     let kinds = &[Fault::Refuse, Fault::LinkLost, Fault::EarlyTimeout];
     // Only with three entries in the window can one that was sent stand behind one that was passed.
@@ -121,6 +124,7 @@ fn filter_decisions_that_change_between_attempts_skip_nothing() {
 }
 
 #[test]
+#[ignore = "large: .ci/full models"]
 fn appends_that_take_time_or_fail_at_the_remote_are_settled() {
     let kinds = &[Fault::AppendFailed, Fault::LinkLost, Fault::Refuse];
     let slow = Bounds { kinds, slow_appends: true, entries: 3, ..BOUNDS };
@@ -129,6 +133,7 @@ fn appends_that_take_time_or_fail_at_the_remote_are_settled() {
 }
 
 #[test]
+#[ignore = "large: .ci/full models"]
 fn messages_of_transactions_arrive_in_their_turn_unless_they_were_aborted() {
     let kinds = &[Fault::Refuse, Fault::LinkLost, Fault::Crash];
     let three = Bounds { kinds, entries: 3, window: 3, transactional: 0b011, ..BOUNDS };
@@ -138,6 +143,7 @@ fn messages_of_transactions_arrive_in_their_turn_unless_they_were_aborted() {
 }
 
 #[test]
+#[ignore = "large: .ci/full models"]
 fn entry_that_cannot_be_understood_is_named_and_holds_back_what_follows() {
     let kinds = &[Fault::Refuse, Fault::LinkLost, Fault::ReadError];
     for unreadable in [0b0001, 0b0010, 0b0110] {
@@ -146,12 +152,14 @@ fn entry_that_cannot_be_understood_is_named_and_holds_back_what_follows() {
 }
 
 #[test]
+#[ignore = "large: .ci/full models"]
 fn half_open_links_and_early_timeouts_are_survived() {
     let kinds = &[Fault::HalfOpen, Fault::EarlyTimeout, Fault::LinkLost, Fault::ShortRead];
     check(Bounds { kinds, stops: 1, ..BOUNDS }, mark::DRAINED | mark::LATE_SEND);
 }
 
 #[test]
+#[ignore = "large: .ci/full models"]
 fn answers_of_older_sessions_change_nothing() {
     let kinds = &[Fault::Refuse, Fault::LinkLost, Fault::HalfOpen];
     let late = Bounds { kinds, late_answers: true, entries: 3, ..BOUNDS };
@@ -159,6 +167,7 @@ fn answers_of_older_sessions_change_nothing() {
 }
 
 #[test]
+#[ignore = "large: .ci/full models"]
 fn remote_that_lost_data_or_holds_other_data_blocks_until_an_operator_acts() {
     let kinds = &[Fault::LoseLog, Fault::Foreign, Fault::OpenFails, Fault::LinkLost];
     let reached = mark::DRAINED | mark::BEHIND | mark::AHEAD | mark::OPEN_FAILED | mark::STOPPED;
@@ -166,6 +175,7 @@ fn remote_that_lost_data_or_holds_other_data_blocks_until_an_operator_acts() {
 }
 
 #[test]
+#[ignore = "large: .ci/full models"]
 fn replicator_ends_for_good_only_for_a_cause_and_never_with_a_backlog_as_drained() {
     let kinds =
         &[Fault::Terminate, Fault::Close, Fault::ShortRead, Fault::ReadError, Fault::LinkLost];
@@ -179,6 +189,7 @@ fn replicator_ends_for_good_only_for_a_cause_and_never_with_a_backlog_as_drained
 }
 
 #[test]
+#[ignore = "large: .ci/full models"]
 fn cursor_that_others_move_loses_and_repeats_nothing() {
     let kinds = &[Fault::Skip, Fault::OthersRewind, Fault::OthersRead, Fault::Refuse];
     let reads = Bounds { kinds, reads_in_flight: 2, read_entries: 1, entries: 3, ..BOUNDS };
@@ -187,6 +198,7 @@ fn cursor_that_others_move_loses_and_repeats_nothing() {
 }
 
 #[test]
+#[ignore = "large: .ci/full models"]
 fn first_entry_without_a_receipt_has_one_timeout_whatever_else_is_answered() {
     let kinds = &[Fault::DuplicateReceipt, Fault::Refuse];
     let waits = Bounds { kinds, faults: 1, waits: 3, entries: 3, window: 3, ..BOUNDS };
@@ -194,6 +206,7 @@ fn first_entry_without_a_receipt_has_one_timeout_whatever_else_is_answered() {
 }
 
 #[test]
+#[ignore = "large: .ci/full models"]
 fn window_holds_no_more_bytes_than_its_bound_and_one_entry() {
     let kinds = &[Fault::Refuse, Fault::LinkLost, Fault::ReadError];
     let bytes = Bounds { kinds, window: 4, window_bytes: 3, reads_in_flight: 2, ..BOUNDS };
@@ -212,6 +225,7 @@ const KEPT: Bounds = Bounds {
 };
 
 #[test]
+#[ignore = "large: .ci/full models"]
 fn what_is_passed_over_is_noted_first_and_comes_once_when_it_is_released() {
     let commands = &[Order::Release, Order::Discard];
     let kinds = &[Fault::Refuse, Fault::Crash, Fault::PersistFails];
@@ -228,6 +242,7 @@ fn what_is_passed_over_is_noted_first_and_comes_once_when_it_is_released() {
 }
 
 #[test]
+#[ignore = "large: .ci/full models"]
 fn skips_and_seeks_while_entries_are_sent_and_released_lose_nothing_else() {
     let commands = &[Order::Skip, Order::SeekBack, Order::SeekForward, Order::Release];
     let kinds = &[Fault::Refuse, Fault::Crash, Fault::LinkLost];
@@ -241,6 +256,7 @@ fn skips_and_seeks_while_entries_are_sent_and_released_lose_nothing_else() {
 }
 
 #[test]
+#[ignore = "large: .ci/full models"]
 fn restored_copies_of_either_side_block_or_lose_nothing() {
     // Also when nothing was published since a seek or a release.
     let commands = &[Order::SeekBack, Order::SeekForward];
@@ -257,6 +273,7 @@ fn restored_copies_of_either_side_block_or_lose_nothing() {
 }
 
 #[test]
+#[ignore = "large: .ci/full models"]
 fn source_that_is_put_back_from_a_copy_blocks_by_name_or_loses_nothing() {
     let reached = mark::DRAINED | mark::AHEAD | mark::SET_BACK | mark::LATE_SEND;
     let kinds = &[Fault::PutBack, Fault::LinkLost, Fault::Refuse];
@@ -276,6 +293,7 @@ fn cursor_that_is_put_back_to_before_it_passed_over_an_entry_blocks_by_name() {
 }
 
 #[test]
+#[ignore = "large: .ci/full models"]
 fn acknowledgements_that_a_crash_forgets_are_made_again() {
     let kinds = &[Fault::Crash, Fault::LinkLost, Fault::Refuse];
     let later = Bounds { persistence: Persistence::Later, entries: 3, ..BOUNDS };

@@ -66,12 +66,14 @@ const WRITTEN: u32 = mark::CHANGED | mark::ACKNOWLEDGED;
 const RECOVERED: u32 = mark::CLOSED_FULL | mark::CLOSED_SHORT | mark::ACKNOWLEDGED;
 
 #[test]
+#[ignore = "large: .ci/full models"]
 fn writer_acknowledges_nothing_of_bookies_that_the_record_does_not_name() {
     check(Bounds { entries: 2, down: 1, delays: 1, ..BOUNDS }, WRITTEN);
     check(Bounds { entries: 2, dead: 1, losses: 1, ..BOUNDS }, WRITTEN);
 }
 
 #[test]
+#[ignore = "large: .ci/full models"]
 fn change_that_lands_after_its_timeout_loses_nothing() {
     check(Bounds { down: 2, record_faults: 2, ..BOUNDS }, WRITTEN | mark::LATE_WRITE);
 }
@@ -82,6 +84,7 @@ fn bookie_that_comes_back_as_it_was_is_used_again() {
 }
 
 #[test]
+#[ignore = "large: .ci/full models"]
 fn bookie_that_comes_back_empty_counts_no_more() {
     check(Bounds { down: 2, wipes: 1, ..BOUNDS }, WRITTEN);
     check(Bounds { entries: 2, bookies: 3, down: 1, wipes: 1, ..BOUNDS }, mark::ACKNOWLEDGED);
@@ -99,6 +102,7 @@ fn writer_without_spares_stops_where_a_recovery_could_not_follow() {
 }
 
 #[test]
+#[ignore = "large: .ci/full models"]
 fn entries_that_do_not_use_the_replaced_slot_wait_for_those_that_do() {
     let spread = Bounds { sizes: (4, 2, 2), bookies: 5, entries: 2, dead: 1, ..BOUNDS };
     check(spread, mark::ACKNOWLEDGED);
@@ -106,6 +110,7 @@ fn entries_that_do_not_use_the_replaced_slot_wait_for_those_that_do() {
 }
 
 #[test]
+#[ignore = "large: .ci/full models"]
 fn recovery_among_any_one_fault_cuts_nothing_acknowledged() {
     check(Bounds { record_faults: 1, ..RECOVERY }, RECOVERED);
     check(Bounds { delays: 1, ..RECOVERY }, RECOVERED);
@@ -115,6 +120,7 @@ fn recovery_among_any_one_fault_cuts_nothing_acknowledged() {
 }
 
 #[test]
+#[ignore = "large: .ci/full models"]
 fn recovery_while_a_bookie_comes_and_goes_cuts_nothing_acknowledged() {
     check(Bounds { down: 1, ..RECOVERY }, RECOVERED | mark::CHANGED);
 }
@@ -126,6 +132,7 @@ fn recovery_of_two_entries_cuts_nothing_acknowledged() {
 
 /// The second entry is asked of one member first.
 #[test]
+#[ignore = "large: .ci/full models"]
 fn recovery_that_reads_ahead_cuts_nothing_among_lost_late_and_wiped() {
     let ahead = Bounds { entries: 2, bookies: 3, ..RECOVERY };
     check(Bounds { losses: 1, ..ahead }, RECOVERED);
@@ -134,32 +141,38 @@ fn recovery_that_reads_ahead_cuts_nothing_among_lost_late_and_wiped() {
 }
 
 #[test]
+#[ignore = "large: .ci/full models"]
 fn recovery_of_two_entries_takes_what_lies_before_a_change_for_confirmed() {
     check(Bounds { entries: 2, dead: 1, ..RECOVERY }, RECOVERED | mark::CHANGED);
 }
 
 #[test]
+#[ignore = "large: .ci/full models"]
 fn answer_from_before_a_wipe_counts_no_more() {
     check(Bounds { bookies: 3, down: 1, wipes: 1, delays: 1, ..BOUNDS }, mark::ACKNOWLEDGED);
     check(Bounds { bookies: 3, down: 1, wipes: 1, delays: 1, ..RECOVERY }, RECOVERED);
 }
 
 #[test]
+#[ignore = "large: .ci/full models"]
 fn two_recoveries_agree() {
     check(COMPETING, RECOVERED);
 }
 
 #[test]
+#[ignore = "large: .ci/full models"]
 fn two_recoveries_agree_when_a_bookie_dies() {
     check(Bounds { dead: 1, ..COMPETING }, RECOVERED);
 }
 
 #[test]
+#[ignore = "large: .ci/full models"]
 fn two_recoveries_agree_when_a_bookie_dies_and_a_message_is_lost() {
     check(Bounds { dead: 1, losses: 1, bookies: 3, ..COMPETING }, RECOVERED);
 }
 
 #[test]
+#[ignore = "large: .ci/full models"]
 fn recovery_after_one_that_crashed_cuts_nothing_acknowledged() {
     let dead = Bounds { recoverers: 1, restarts: 1, entries: 2, ..COMPETING };
     check(Bounds { dead: 1, ..dead }, RECOVERED);
@@ -167,6 +180,7 @@ fn recovery_after_one_that_crashed_cuts_nothing_acknowledged() {
 
 /// Of what has no end in reasonable time, what comes first.
 #[test]
+#[ignore = "large: .ci/full models"]
 fn two_recoveries_agree_when_a_bookie_is_replaced_and_a_message_is_lost() {
     let replaced = Bounds { dead: 1, losses: 1, ..COMPETING };
     check_within(16, replaced, RECOVERED | mark::REPLACED_IN_RECOVERY);
@@ -174,11 +188,13 @@ fn two_recoveries_agree_when_a_bookie_is_replaced_and_a_message_is_lost() {
 
 /// Of what has no end in reasonable time, what comes first.
 #[test]
+#[ignore = "large: .ci/full models"]
 fn two_recoveries_of_two_entries_agree() {
     check_within(23, Bounds { entries: 2, bookies: 3, ..COMPETING }, RECOVERED);
 }
 
 #[test]
+#[ignore = "large: .ci/full models"]
 fn writer_keeps_what_autorecovery_has_moved() {
     let moved = WRITTEN | mark::MOVED;
     check(Bounds { dead: 2, bookies: 5, repairs: 2, ..REPAIRED }, moved | mark::MOVED_AMID_WRITE);
@@ -190,6 +206,7 @@ fn writer_keeps_what_autorecovery_has_moved() {
 }
 
 #[test]
+#[ignore = "large: .ci/full models"]
 fn recovery_keeps_what_autorecovery_has_moved() {
     let one = Bounds { entries: 1, recoverers: 1, writer: Writer::MayCrash, ..REPAIRED };
     let moved = RECOVERED | mark::MOVED | mark::MOVED_AMID_RECOVERY;

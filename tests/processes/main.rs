@@ -1,10 +1,10 @@
 //! Regions in the hands of the system: processes that are killed, disks that are full or forbidden, files that are
 //! damaged, directories that are put back from copies.
 
-mod bad_days;
+mod backup_restore;
 mod damage;
+mod disk_errors;
 mod kills;
-mod restored;
 
 use std::fs;
 use std::io::Write;
