@@ -60,6 +60,7 @@ async fn entry_above_the_lac_is_read_without_recovery_and_its_fragment_is_closed
 
 /// The last release that takes the fragment for open, and waits for ever.
 #[tokio::test]
+#[ignore = "slow: .ci/full servers"]
 async fn entry_above_the_lac_is_read_and_its_fragment_closed_on_the_release_that_does_not() {
     is_read_and_closed("4.14.7").await;
 }

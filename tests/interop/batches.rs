@@ -58,6 +58,7 @@ async fn entries_are_read_in_batches_where_each_bookie_has_all_of_them() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: .ci/full servers"]
 async fn bookies_before_4_17_are_read_from_as_long_as_no_batches_are_asked_for() {
     let rig = Rig::up(&["--version", "4.14.7", "--no-autorecovery", "--bookies", "3"]);
     let ledger = written(&rig, "2", "100");

@@ -7,6 +7,7 @@ mod batches;
 mod matrix;
 mod outages;
 mod tls;
+mod zookeeper;
 
 use std::collections::BTreeMap;
 use std::fmt::Write;

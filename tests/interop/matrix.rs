@@ -384,11 +384,13 @@ async fn every_digest_in_every_protocol_is_read_tailed_and_recovered_by_the_othe
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: .ci/full servers"]
 async fn every_digest_in_every_protocol_is_read_tailed_and_recovered_by_the_others_4_14_7() {
     matrix(RELEASES[1]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: .ci/full servers"]
 async fn ledgers_at_the_bounds_are_read_by_the_others_and_wrong_passwords_and_digests_refused() {
     for release in RELEASES {
         let cluster = Cluster::up(release, "3").await;

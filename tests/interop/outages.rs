@@ -231,6 +231,7 @@ impl Crew {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: .ci/full servers"]
 async fn what_was_acknowledged_is_there_once_and_in_order_whatever_befalls_bookies_and_zookeeper() {
     let seconds = std::env::var("GEOREPL_OUTAGE_SECONDS");
     let seconds = seconds

@@ -110,7 +110,6 @@ fn entries_that_do_not_use_the_replaced_slot_wait_for_those_that_do() {
 }
 
 #[test]
-#[ignore = "large: .ci/full models"]
 fn recovery_among_any_one_fault_cuts_nothing_acknowledged() {
     check(Bounds { record_faults: 1, ..RECOVERY }, RECOVERED);
     check(Bounds { delays: 1, ..RECOVERY }, RECOVERED);

@@ -32,7 +32,7 @@ use tempfile::TempDir;
 /// other region, and makes two checksums of them.
 #[derive(Debug, Parser)]
 #[command(
-    after_help = "Example:\n  cargo run --release -p georepl-benches --bin nats -- --sizes 1024 --rounds 3\n\nThe server is Debian's package nats-server."
+    after_help = "Example:\n  cargo run --profile dist -p georepl-benches --bin nats -- --sizes 1024 --rounds 3\n\nThe server is Debian's package nats-server."
 )]
 struct Arguments {
     /// Sizes of payloads, in bytes

@@ -33,7 +33,7 @@ type Failed = Box<dyn Error + Send + Sync>;
 /// than 2 % above its baseline is a regression. One that is as far below it, has no baseline, or is no longer counted asks
 /// for new baselines. The exit status says so of each of them.
 #[derive(Debug, Parser)]
-#[command(after_help = "Example:\n  cargo run --release -p georepl-benches --bin counters")]
+#[command(after_help = "Example:\n  cargo run --profile dist -p georepl-benches --bin counters")]
 struct Arguments {
     /// Make what was counted the baselines
     #[arg(long)]

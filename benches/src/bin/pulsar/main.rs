@@ -36,7 +36,7 @@ use serde_json::Value;
 /// backlog of ready packets and writes it to the null broker.
 #[derive(Debug, Parser)]
 #[command(
-    after_help = "Example:\n  cargo run --release -p georepl-benches --features interop --bin pulsar -- --rounds 1\n\nIt needs a JDK 17 and Maven, unless --null-only is given."
+    after_help = "Example:\n  cargo run --profile dist -p georepl-benches --features interop --bin pulsar -- --rounds 1\n\nIt needs a JDK 17 and Maven, unless --null-only is given."
 )]
 struct Arguments {
     /// How often each is measured

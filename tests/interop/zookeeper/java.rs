@@ -10,7 +10,7 @@ use georepl_storage::{
 use georepl_tests::rig::text;
 use serde_json::Value;
 
-use crate::roots::{connected, shared};
+use super::roots::{connected, shared};
 
 /// What the Java client answers.
 pub(crate) fn java(arguments: &[&str]) -> Value {

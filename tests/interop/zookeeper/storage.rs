@@ -11,8 +11,8 @@ use georepl_storage::{
 };
 use tokio::sync::mpsc;
 
-use crate::java::java;
-use crate::roots::shared;
+use super::java::java;
+use super::roots::shared;
 
 async fn storage() -> Storage {
     Storage::bookkeeper(BookKeeperConfig::new(shared().uri())).await.expect("it is there")

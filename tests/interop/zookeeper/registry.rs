@@ -15,7 +15,7 @@ use georepl_tests::rig::{Rig, text};
 use tokio::sync::watch;
 use zookeeper_client as zk;
 
-use crate::roots::{by_way_of, connected, connected_in_haste, impatient, root, shared};
+use super::roots::{by_way_of, connected, connected_in_haste, impatient, root, shared};
 
 type List = watch::Receiver<Arc<[RegisteredBookie]>>;
 

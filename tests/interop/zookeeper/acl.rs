@@ -5,7 +5,7 @@ use georepl_storage::{
 };
 use zookeeper_client::{Acl, AuthId, Permission};
 
-use crate::roots::{root, shared};
+use super::roots::{root, shared};
 
 #[tokio::test]
 async fn znodes_below_the_ledgers_root_take_their_parents_acl() {

@@ -376,7 +376,7 @@ impl Drop for Trial {
         let Self { test, side, sync } = self;
         if std::thread::panicking() {
             eprintln!(
-                "side {side} lost power at sync {sync}; play it again: GEOREPL_FIRST_SYNC={sync} cargo test -p georepl-tests --test durability {test}"
+                "side {side} lost power at sync {sync}; play it again: GEOREPL_FIRST_SYNC={sync} cargo test -p georepl-tests --test integration {test}"
             );
         }
     }

@@ -9,7 +9,7 @@ use georepl_storage::{
 use georepl_tests::conformance::metadata::Kind;
 use zookeeper_client as zk;
 
-use crate::roots::{connected, root, shared};
+use super::roots::{connected, root, shared};
 
 mod conforms {
     use super::Fresh;

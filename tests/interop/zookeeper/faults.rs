@@ -10,7 +10,7 @@ use georepl_tests::proxy::{Proxy, Request};
 use georepl_tests::rig::Rig;
 use zookeeper_client as zk;
 
-use crate::roots::{by_way_of, connected, connected_in_haste, impatient, root, shared};
+use super::roots::{by_way_of, connected, connected_in_haste, impatient, root, shared};
 
 const KEY: &str = "topics/a";
 

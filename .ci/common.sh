@@ -1,0 +1,25 @@
+# shellcheck shell=bash
+# Shared by .ci/run and .ci/full.
+
+step() {
+    printf '\n== %s (at %d s)\n' "$*" "$SECONDS"
+    "$@"
+}
+
+# Installs Debian packages if the program is missing.
+require() {
+    local program=$1
+    shift
+    command -v "$program" >/dev/null && return
+    apt-get update -qq && apt-get install -qq -y "$@" >/dev/null && return
+    echo "$program is missing; install $*" >&2
+    return 1
+}
+
+# Downloads BookKeeper and Pulsar, so that no test waits for the network.
+fetch_servers() {
+    require javac openjdk-17-jdk-headless
+    require mvn maven
+    tests/rig/bookkeeper/rig fetch
+    tests/rig/pulsar/rig fetch
+}
