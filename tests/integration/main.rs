@@ -1,5 +1,5 @@
 //! The library crates together, on embedded storage.
 
-mod clock_changes;
+mod clocks_and_disk_limits;
 mod conformance;
 mod durability;
