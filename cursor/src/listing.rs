@@ -3,7 +3,7 @@
 use georepl_storage::{MetadataError, MetadataStore};
 
 use crate::managed_ledger::OpenError;
-use crate::names::{name_of, persistence_path, topic_key};
+use crate::names::{check_key, name_of, persistence_path, topic_key};
 
 /// The full names of all topics, sorted.
 ///
@@ -34,6 +34,7 @@ pub async fn topics(store: &dyn MetadataStore) -> Result<Vec<String>, MetadataEr
 /// [`OpenError::Name`] and [`OpenError::Metadata`].
 pub async fn topic_exists(store: &dyn MetadataStore, name: &str) -> Result<bool, OpenError> {
     let key = topic_key(&persistence_path(name)?);
+    check_key(store, name, &key)?;
     Ok(store.get(&key).await?.is_some())
 }
 

@@ -410,7 +410,8 @@ impl ManagedLedger {
     }
 
     pub(crate) fn cursor_key(&self, cursor: &str) -> Result<String, InvalidName> {
-        cursor_key(&self.0.path, cursor)
+        let key = cursor_key(&self.0.path, cursor)?;
+        self.store().check_key(cursor, &key).map(|()| key)
     }
 
     /// The place before `offset`, in Pulsar's words: the entry there, or entry -1.

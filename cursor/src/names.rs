@@ -2,13 +2,17 @@
 
 use std::fmt::Write;
 
+use georepl_storage::MetadataStore;
+
 /// A name that no record can be kept under.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidName {
     /// It is none.
     #[error(
         "{0:?} names no topic and no cursor: write persistent://tenant/namespace/topic, \
-         or names joined by `/`, none of them empty and without control characters"
+         or names joined by `/`, none of them empty and without control characters; on ZooKeeper, \
+         no part may be `.` or `..`, and tenants and namespaces may not contain emoji or other \
+         characters from U+E000 to U+F8FF or above U+FFEF"
     )]
     Malformed(String),
     /// It is longer than [`NAME_BYTES_MAX`].
@@ -90,6 +94,15 @@ pub(crate) const FOR_TOPIC: &str = "pulsar/managed-ledger";
 
 /// And under this one: the cursor, if it was created for one.
 pub(crate) const FOR_CURSOR: &str = "pulsar/cursor";
+
+/// Refuses the topic or cursor `name` if the store cannot hold its key.
+pub(crate) fn check_key(
+    store: &dyn MetadataStore,
+    name: &str,
+    key: &str,
+) -> Result<(), InvalidName> {
+    if store.accepts_key(key) { Ok(()) } else { Err(InvalidName::Malformed(name.to_owned())) }
+}
 
 /// The key of a topic's record.
 pub(crate) fn topic_key(path: &str) -> String {

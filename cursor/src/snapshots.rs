@@ -12,6 +12,8 @@
 //!    is none when the cursor was removed: a crash right after that leaves its ledgers to whoever finds that nobody
 //!    names them.
 
+mod batch_acks;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -24,6 +26,7 @@ use georepl_storage::{
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use self::batch_acks::BatchAcks;
 use crate::managed_ledger::ManagedLedger;
 use crate::own_record::OwnRecord;
 use crate::progress::{InvalidProperty, KEPT_MAX};
@@ -48,6 +51,7 @@ pub(crate) struct Snapshots {
     own: OwnRecord,
     /// What was written last.
     record: CursorRecord,
+    batch_acks: BatchAcks,
     log: Option<Log>,
     /// Ledgers that the record names no more, or may come to name if a change lands late.
     left: Arc<Mutex<BTreeSet<LedgerId>>>,
@@ -162,13 +166,12 @@ impl Snapshots {
         let stored = topic.store().get(&key).await?;
         let record =
             stored.as_ref().map(|stored| CursorRecord::decode(&stored.value)).transpose()?;
-        let version = stored.map(|stored| stored.version);
-        let snapshots = Self::of(topic, cursor, OwnRecord::new(key, version), record);
-        let found = match version {
-            Some(_) => Some(snapshots.newest().await?),
-            None => None,
-        };
-        Ok((snapshots, found))
+        let version = stored.as_ref().map(|stored| stored.version);
+        let mut snapshots = Self::of(topic, cursor, OwnRecord::new(key, version), record);
+        let Some(stored) = stored else { return Ok((snapshots, None)) };
+        snapshots.batch_acks = BatchAcks::of_record(&stored.value);
+        let found = snapshots.newest().await?;
+        Ok((snapshots, Some(found)))
     }
 
     /// Reads a cursor's state. A view uses the metadata it was opened with, which names no live writer's ledger.
@@ -209,12 +212,20 @@ impl Snapshots {
         // Nobody else's bytes are ever the same.
         record.properties.insert(OWNER.into(), format!("{:016x}", fastrand::u64(..)));
         let left = Arc::new(Mutex::new(left));
-        Self { topic: topic.clone(), cursor, own, record, log: None, left }
+        Self {
+            topic: topic.clone(),
+            cursor,
+            own,
+            record,
+            batch_acks: BatchAcks::default(),
+            log: None,
+            left,
+        }
     }
 
     /// The newest snapshot that can be read. One that is damaged on all bookies is passed over; one that cannot be read
     /// just now is not.
-    async fn newest(&self) -> Result<Found, LoadError> {
+    async fn newest(&mut self) -> Result<Found, LoadError> {
         let (mut notes, state) = (Vec::new(), self.record.state.clone());
         let Some(ledger) = self.record.cursor_ledger else {
             return Ok(Found { state, notes });
@@ -229,7 +240,7 @@ impl Snapshots {
         };
         let mut next = reader.last_add_confirmed();
         while let Some(entry) = next {
-            match Self::read(&reader, entry).await {
+            match self.read(&reader, entry).await {
                 Ok(state) => return Ok(Found { state, notes }),
                 Err(SnapshotLost::Damaged(reason)) => {
                     notes.push(format!("its snapshot {ledger}:{entry} was passed over: {reason}"));
@@ -243,7 +254,11 @@ impl Snapshots {
         Ok(Found { state, notes })
     }
 
-    async fn read(reader: &LedgerReader, entry: EntryId) -> Result<Snapshot, SnapshotLost> {
+    async fn read(
+        &mut self,
+        reader: &LedgerReader,
+        entry: EntryId,
+    ) -> Result<Snapshot, SnapshotLost> {
         let read = reader.read(entry, entry).await.map_err(|error| match error {
             ReadError::NoSuchEntry { .. } => SnapshotLost::Damaged(error.to_string()),
             ReadError::Unreadable { ref answers, .. } if no_copy_is_whole(answers) => {
@@ -252,6 +267,7 @@ impl Snapshots {
             other => SnapshotLost::Unread(other),
         })?;
         let payload = &read.first().expect("a read of one entry returns it").payload;
+        self.batch_acks = BatchAcks::of_snapshot(payload);
         Snapshot::decode(payload).map_err(|error| match error {
             unsupported @ RecordError::Unsupported { .. } => SnapshotLost::Unsupported(unsupported),
             damaged => SnapshotLost::Damaged(damaged.to_string()),
@@ -260,10 +276,11 @@ impl Snapshots {
 
     /// Stores the state durably, in the cursor's ledger if that takes it.
     pub(crate) async fn write(&mut self, state: Snapshot) -> Result<(), PersistError> {
+        self.batch_acks.update(&state);
         if let Some(log) = &self.log {
             if log.writer.metadata().state() == LedgerState::Open
                 && log.entries() < SNAPSHOTS_PER_LEDGER_MAX
-                && log.append(state.encode()).await.is_ok()
+                && log.append(self.batch_acks.encode_snapshot(&state)).await.is_ok()
             {
                 return Ok(());
             }
@@ -276,7 +293,8 @@ impl Snapshots {
     /// Stores the state in the record alone if it is small, else in a ledger. For the moments after which nothing may
     /// follow for long: opening and closing.
     pub(crate) async fn fold(&mut self, state: Snapshot) -> Result<(), PersistError> {
-        if state.acked.len() > RECORD_RANGES_MAX {
+        self.batch_acks.update(&state);
+        if state.acked.len() > RECORD_RANGES_MAX || !self.batch_acks.fit_in_record() {
             self.write(state).await?;
             if let Some(log) = self.log.take()
                 && let Err(error) = log.writer.close().await
@@ -333,7 +351,7 @@ impl Snapshots {
     /// A new ledger whose first entry is the state.
     async fn begun(&self, state: &Snapshot) -> Result<Log, String> {
         let log = self.create().await.map_err(|error| error.to_string())?;
-        match log.append(state.encode()).await {
+        match log.append(self.batch_acks.encode_snapshot(state)).await {
             Ok(()) => Ok(log),
             Err(reason) => {
                 // No record names it, nor will: as long as bookies take nothing, each attempt leaves one.
@@ -384,7 +402,8 @@ impl Snapshots {
             true => record.properties.remove(LEFT),
             false => record.properties.insert(LEFT.into(), noted),
         };
-        let version = self.own.put(self.topic.store(), record.encode()).await?;
+        let version =
+            self.own.put(self.topic.store(), self.batch_acks.encode_record(&record)).await?;
         self.record = record;
         let mut left = self.left.lock();
         left.extend(before);

@@ -6,6 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use georepl_storage::{Expected, MetadataError, MetadataStore, Version, Versioned};
 
+use crate::names::{InvalidName, check_key};
+
 /// A metadata store whose operations end in time: what was not answered by then is reported as
 /// unavailable, with an unknown outcome.
 pub(crate) struct Store {
@@ -22,6 +24,11 @@ impl Store {
     /// Rejects every write, so that no code path of an inspection can change metadata.
     pub(crate) fn read_only(self) -> Self {
         Self { read_only: true, ..self }
+    }
+
+    /// Refuses the topic or cursor `name` if the store cannot hold its key.
+    pub(crate) fn check_key(&self, name: &str, key: &str) -> Result<(), InvalidName> {
+        check_key(&*self.store, name, key)
     }
 
     pub(crate) fn value_bytes_max(&self) -> Option<usize> {

@@ -82,7 +82,11 @@ fn assert_cluster_stays_usable(rig: &Rig, user: &User, region: &str) {
 #[test]
 fn digest_login_does_not_lock_out_java_clients_or_autorecovery() {
     let (user, rig) = (User::new(), Rig::up(&["--bookies", "4", "--set", "gcWaitTime=1000"]));
-    let login = secret(&user, "login", "west:s3cret\n");
+    // Version 0.1.0 took a file's `\r` as part of the password. Its regions must still open.
+    let verbatim = format!("{}?login=env:LOGIN#west", rig.uri());
+    let mut create = user.georepl(&["quorums", "--region", &verbatim, "--set", "3,3,2"]);
+    assert!(create.env("LOGIN", "west:s3cret\r").output().unwrap().status.success());
+    let login = secret(&user, "login", "west:s3cret\r\n");
     assert_cluster_stays_usable(&rig, &user, &format!("{}?login={login}#west", rig.uri()));
 }
 
@@ -134,6 +138,7 @@ fn zookeeper_tls_verifies_both_sides() {
     // The port also accepts plain text, which the bookies use.
     let java = format!(
         "-Dzookeeper.serverCnxnFactory=org.apache.zookeeper.server.NettyServerCnxnFactory \
+         -Dzookeeper.authProvider.x509=org.apache.zookeeper.server.auth.X509AuthenticationProvider \
          -Dzookeeper.client.portUnification=true \
          -Dzookeeper.ssl.keyStore.location={} -Dzookeeper.ssl.trustStore.location={}",
         user.directory("server.pem"),

@@ -5,6 +5,7 @@ mod access;
 mod cookies;
 mod flapping;
 mod large_entries;
+mod names;
 mod ownership;
 mod pulsar;
 mod released;

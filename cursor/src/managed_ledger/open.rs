@@ -95,6 +95,7 @@ impl StoredTopic {
     ) -> Result<Self, OpenError> {
         let store = Store::new(store, client.config().metadata_timeout);
         let path = persistence_path(name)?;
+        store.check_key(name, &topic_key(&path))?;
         let stored = store.get(&topic_key(&path)).await?;
         let value = stored.as_ref().map_or(&[][..], |stored| &stored.value);
         let record = TopicRecord::decode(value)

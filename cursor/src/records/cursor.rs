@@ -2,6 +2,8 @@
 //!
 //! The record names the ledger whose last entry is the newest snapshot, or holds the state itself. Beside a ledger the
 //! state in the record is an older one, from when that ledger was begun.
+//!
+//! A batch of which only some messages are acknowledged is decoded as not acknowledged.
 
 use std::collections::BTreeMap;
 
@@ -46,7 +48,6 @@ impl CursorRecord {
             mark_delete_entry: Some(state.entry),
             ranges: state.ranges,
             properties: state.properties,
-            batch_indexes: Vec::new(),
             checkpoint: None,
             cursor_properties: StringProperty::list(&self.properties),
         };
@@ -69,7 +70,6 @@ impl CursorRecord {
             entry: record.mark_delete_entry.unwrap_or(-1),
             ranges: record.ranges,
             properties: record.properties,
-            batch_indexes: record.batch_indexes,
             ..StoredPosition::default()
         };
         let properties = record.cursor_properties.into_iter().map(|p| (p.name, p.value)).collect();
@@ -115,7 +115,6 @@ impl From<&Snapshot> for StoredPosition {
 
 impl StoredPosition {
     fn snapshot(self) -> Result<Snapshot, RecordError> {
-        refuse(!self.batch_indexes.is_empty(), "batch index acknowledgements")?;
         refuse(self.chunk.is_some(), "snapshots in several parts")?;
         // Entries that only refer to others have it; read as a snapshot they would invent acknowledgements.
         let kind = self.properties.iter().any(|property| property.name == "entry-type");
@@ -177,8 +176,6 @@ struct StoredCursor {
     ranges: Vec<MessageRange>,
     #[prost(message, repeated, tag = "5")]
     properties: Vec<LongProperty>,
-    #[prost(message, repeated, tag = "7")]
-    batch_indexes: Vec<Present>,
     #[prost(message, repeated, tag = "8")]
     cursor_properties: Vec<StringProperty>,
     /// A place where a newer kind of snapshot begins.
@@ -196,8 +193,6 @@ struct StoredPosition {
     ranges: Vec<MessageRange>,
     #[prost(message, repeated, tag = "4")]
     properties: Vec<LongProperty>,
-    #[prost(message, repeated, tag = "5")]
-    batch_indexes: Vec<Present>,
     #[prost(message, repeated, tag = "6")]
     words: Vec<LongListMap>,
     #[prost(message, optional, tag = "7")]
@@ -316,7 +311,6 @@ mod tests {
         let kind = LongProperty { name: "entry-type".into(), value: 2 };
         let plain = StoredPosition::default;
         let unsupported = [
-            (StoredPosition { batch_indexes: vec![Present {}], ..plain() }, "batch index"),
             (StoredPosition { chunk: Some(Present {}), ..plain() }, "several parts"),
             (StoredPosition { words: vec![bitmap], ..plain() }, "compressed bitmap"),
             (StoredPosition { properties: vec![kind], ..plain() }, "refer to others"),

@@ -131,3 +131,39 @@ async fn run_others() {
         tokio::task::yield_now().await;
     }
 }
+
+#[tokio::test]
+async fn partly_acknowledged_batch_is_unacknowledged_and_kept_until_it_is_obsolete() {
+    // batchedEntryDeletionIndexInfo { position { ledgerId: 0, entryId: 3 }, deleteSet: 28 }
+    const BATCH: &[u8] = &[58, 8, 10, 4, 8, 0, 16, 3, 16, 28];
+    let range = |from, to| {
+        let place = |entries| Place { ledger: LedgerId(0), entries };
+        Snapshot { acked: vec![(place(from), place(to))], ..acknowledged(1) }
+    };
+    for (next, is_kept) in [
+        (acknowledged(3), true),
+        (range(2, 3), true),
+        (range(4, 5), true),
+        (range(3, 4), false),
+        (acknowledged(4), false),
+        (acknowledged(0), false),
+    ] {
+        let region = Region::new();
+        let topic = region.topic().await;
+        let key = topic.cursor_key("c").unwrap();
+        let record = CursorRecord { state: acknowledged(1), ..CursorRecord::default() };
+        let record = [&record.encode(), BATCH].concat().into();
+        topic.store().put(&key, record, georepl_storage::Expected::Absent).await.unwrap();
+
+        // The first owner reads the record and writes a ledger. The second does the reverse.
+        let (mut first, found) = load(&topic).await;
+        assert_eq!(found.unwrap().state, acknowledged(1));
+        first.write(acknowledged(1)).await.unwrap();
+        first.write(next.clone()).await.unwrap();
+        let (mut second, found) = load(&topic).await;
+        assert_eq!(found.unwrap().state, next);
+        second.fold(next.clone()).await.unwrap();
+        let stored = topic.store().get(&key).await.unwrap().unwrap();
+        assert_eq!(stored.value.ends_with(BATCH), is_kept, "{next:?}");
+    }
+}

@@ -202,6 +202,10 @@ impl MetadataStore for FaultStore {
         self.inner.writer_leases()
     }
 
+    fn accepts_key(&self, key: &str) -> bool {
+        self.inner.accepts_key(key)
+    }
+
     fn value_bytes_max(&self) -> Option<usize> {
         self.inner.value_bytes_max()
     }

@@ -85,6 +85,11 @@ pub trait MetadataStore: Send + Sync {
         None
     }
 
+    /// Whether the store can hold a key of this name.
+    fn accepts_key(&self, _key: &str) -> bool {
+        true
+    }
+
     /// The BookKeeper cluster whose ledgers this store lists. `None` if no other cluster can share the store's keys.
     ///
     /// # Errors

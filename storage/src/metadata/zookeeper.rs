@@ -373,6 +373,13 @@ impl MetadataStore for ZooKeeperMetadata {
         self.leases.clone()
     }
 
+    fn accepts_key(&self, key: &str) -> bool {
+        // The server forbids UTF-16 surrogates, and so every character above U+FFFF.
+        let forbidden =
+            |c: char| c.is_control() || matches!(c, '\u{e000}'..='\u{f8ff}' | '\u{fff0}'..);
+        !key.contains(forbidden) && key.split('/').all(|name| !matches!(name, "" | "." | ".."))
+    }
+
     fn value_bytes_max(&self) -> Option<usize> {
         Some(VALUE_BYTES_MAX)
     }
