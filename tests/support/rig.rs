@@ -145,7 +145,7 @@ impl Deref for Rig {
 }
 
 impl Rig {
-    /// Starts a cluster with these options of `rig up`, which are listed in `tests/rig/bookkeeper/README.md`.
+    /// Starts a cluster with these options of `rig up`, which `rig help` lists.
     ///
     /// # Panics
     /// If the servers cannot be started.
