@@ -23,11 +23,11 @@ use tokio::sync::{Notify, oneshot, watch};
 
 use crate::change::{Change, Command, CommandRefused};
 use crate::config::{ConfigError, ReplicatorConfig};
-use crate::filter::{Verdict, decide, marker_from};
+use crate::filter::{PassReason, Verdict, decide, marker_from};
 use crate::machine::{Accounting, Held, Input, Machine, State, Stop};
 use crate::message::{Frame, FrameError, Splicer};
 use crate::port::{CursorPort, run};
-use crate::producer::{EventSink, Prepared, RemoteProducer, RemoteSession, SessionEvent};
+use crate::producer::{EventSink, Prepared, RemoteProducer, RemoteSession, Routing, SessionEvent};
 use crate::session::SessionId;
 use crate::stats::{Meters, ReplicatorStats};
 use crate::why::{StopReason, Why};
@@ -103,6 +103,7 @@ impl Drop for Handle {
 }
 
 struct Shared {
+    routing: Arc<Routing>,
     config: ReplicatorConfig,
     cursor: Arc<ManagedCursor>,
     /// The version with which this replicator has taken the cursor.
@@ -152,6 +153,7 @@ impl Replicator {
         let owner = progress.sessions_after + taken;
         let machine = Machine::new(config.limits.clone(), config.poison, owner, &progress);
         let shared = Arc::new(Shared {
+            routing: Arc::new(Routing::new(config.remote_cluster.clone())),
             meters: Mutex::new(meters(&config)),
             clock: Clock::new(),
             machine: Mutex::new(machine),
@@ -477,9 +479,16 @@ impl Task {
         {
             hook.marker(position, marker, frame.payload());
         }
-        Ok(match decide(&facts, remote_cluster) {
-            Verdict::Pass(reason) => Content::Pass(reason),
-            Verdict::Send => {
+        let routing = &self.shared.routing;
+        Ok(match decide(&facts, &routing.remote) {
+            Verdict::Pass(reason)
+                if reason != PassReason::NotForThisRemote || routing.may_skip() =>
+            {
+                // No remote will check this entry, and damaged metadata may be why it is skipped.
+                frame.verify()?;
+                Content::Pass(reason)
+            }
+            Verdict::Send | Verdict::Pass(_) => {
                 let entry = Prepared::new(self.splicer.splice(&facts, position));
                 if facts.is_in_transaction() {
                     Content::Undecided(entry)

@@ -69,7 +69,7 @@ impl fmt::Display for StopReason {
             Self::RemoteTerminated(message) => {
                 write!(
                     f,
-                    "at the remote, {message}; delete it there and seek, or replicate it no more"
+                    "at the remote, {message}; if the topic is terminated, delete it there and seek, or replicate it no more"
                 )
             }
             Self::Failed(message) => write!(f, "it failed: {message}"),

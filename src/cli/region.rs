@@ -104,6 +104,11 @@ Behind `?` in the address, with `&` between them; a PLACE is file:PATH or env:NA
   admin=URL              the admin API, to check policies and to create topics
   order=strict           one entry at a time, so that a refused one is never overtaken
   timeout=SECONDS        for each request, 5 by default
+  listener=NAME          which of the brokers' advertised listeners to use
+  replicator-prefix=P    the brokers' replicatorPrefix, pulsar.repl by default
+  subscription-prefix=P  start of read-back subscription names, the role by default
+  trust-name=true        accept the name after `#` when the cluster cannot confirm it
+  connections=N          the most producer connections to one broker, 64 by default
 Behind `#` the cluster's name; without it the cluster is asked.")]
     Check(CheckArgs),
     /// Show or set the ensemble size and quorums of a region's new ledgers.

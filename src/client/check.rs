@@ -1,7 +1,7 @@
 //! `check`: what would fail at a cluster of Apache Pulsar.
 
 use georepl::Absent;
-use georepl::replicator::pulsar::{Aspect, Finding, Grade, Needs, PulsarRemote};
+use georepl::replicator::pulsar::{Aspect, Finding, Grade, Needs};
 use serde::Deserialize;
 
 use super::talk::{Talk, ask};
@@ -22,7 +22,7 @@ pub(super) async fn run(args: CheckArgs, mut interrupt: Interrupt) -> Result<Fou
             ask(&from, Absent::Refuse, PATIENCE, command, interrupt, talk).await?
         }
         None => {
-            let remote = PulsarRemote::new(to.config()?)?;
+            let remote = to.remote(None)?;
             let needs: Vec<_> =
                 topics.into_iter().map(|topic| Needs { topic, ..Needs::default() }).collect();
             tokio::select! {

@@ -69,10 +69,10 @@ pub(super) fn replicated(out: &mut dyn Write, report: &Replicated) -> Shown {
     writeln!(out, "{table}")?;
     let mut found = Found::Healthy;
     for lane in topics {
-        if lane.unresolved_doubts > 0 {
-            let words =
-                "entries may have arrived twice, since what was in doubt could not be read back";
-            writeln!(out, "{}: {words}; see georepl check", lane.topic)?;
+        if lane.repeats_possible || lane.unresolved_doubts > 0 {
+            let words = "repeats are possible: entries may have arrived twice, because read-back was incomplete";
+            let cause = lane.read_back_problem.as_deref().unwrap_or("see georepl check");
+            writeln!(out, "{}: {words}: {cause}", lane.topic)?;
         }
         if lane.out_of_order > 0 {
             let words = "entries that were refused at first and arrived out of order";

@@ -18,7 +18,8 @@ pub(crate) enum East {
 
 impl East {
     pub(super) async fn pulsar(address: &Pulsar, topic: &str) -> Result<Self, Error> {
-        let remote = PulsarRemote::connect(address.config()?).await.map_err(Failure::from)?;
+        let remote = address.remote(None)?;
+        remote.log_in().await.map_err(Failure::from)?;
         let name = remote.name(topic).await.map_err(Failure::from)?;
         Ok(Self::Pulsar { name, remote: Arc::new(remote) })
     }

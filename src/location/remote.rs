@@ -6,9 +6,12 @@ use std::fmt;
 use std::num::NonZeroU16;
 use std::path::PathBuf;
 use std::str::FromStr;
+use std::sync::Arc;
 use std::time::Duration;
 
-use georepl::replicator::pulsar::{Order, PulsarConfig, PulsarError, Secret, Tls};
+use georepl::replicator::pulsar::{
+    Order, PulsarConfig, PulsarError, PulsarOptions, PulsarRemote, SchemaSource, Secret, Tls,
+};
 use serde::{Deserialize, Serialize};
 
 use super::{Location, Malformed, has_scheme, scheme};
@@ -33,6 +36,7 @@ pub(crate) struct Pulsar {
     admin: Option<String>,
     order: Order,
     timeout_seconds: Option<NonZeroU16>,
+    options: Box<PulsarOptions>,
     name: Option<String>,
 }
 
@@ -72,7 +76,16 @@ impl Pulsar {
         Self { secrets: secrets.collect(), ..self }
     }
 
-    pub(crate) fn config(&self) -> Result<PulsarConfig, Failure> {
+    /// A client for this address. It connects on first use.
+    pub(crate) fn remote(
+        &self,
+        schemas: Option<Arc<dyn SchemaSource>>,
+    ) -> Result<PulsarRemote, Failure> {
+        let config = PulsarConfig { schemas, ..self.config()? };
+        Ok(PulsarRemote::with_options(config, (*self.options).clone())?)
+    }
+
+    fn config(&self) -> Result<PulsarConfig, Failure> {
         let secret = |name: &str| {
             let Some(place) = self.secrets.get(name) else { return Ok(None) };
             let text = place.fetch(name)?;
@@ -94,7 +107,6 @@ impl Pulsar {
             config.request_timeout = Duration::from_secs(seconds.get().into());
             config.read_back_timeout = 3 * config.request_timeout;
         }
-        config.validate()?;
         Ok(config)
     }
 
@@ -110,10 +122,24 @@ impl Pulsar {
                     seconds.parse().map_err(|_| "timeout in the address is 1 to 65535 seconds")?;
                 self.timeout_seconds = Some(seconds);
             }
+            ("replicator-prefix", prefix) => self.options.replicator_prefix = prefix.into(),
+            ("subscription-prefix", prefix) => {
+                self.options.subscription_prefix = Some(prefix.into())
+            }
+            ("listener", name) => self.options.listener = Some(name.into()),
+            ("trust-name", value) => {
+                self.options.trust_name =
+                    value.parse().map_err(|_| "trust-name in the address is true or false")?;
+            }
+            ("connections", count) => {
+                self.options.connections =
+                    count.parse().map_err(|_| "connections in the address is 1 to 65535")?;
+            }
             (name, place) => {
                 let name = SECRETS.into_iter().find(|known| *known == name).ok_or(
                     "an address of Pulsar has no option of this name behind its `?`; \
-                     write token, ca, cert, key, admin, order or timeout",
+                     write token, ca, cert, key, admin, order, timeout, listener, replicator-prefix, \
+                     subscription-prefix, trust-name or connections",
                 )?;
                 let place = place.parse().map_err(|why| format!("{name} in the address: {why}"))?;
                 if self.secrets.insert(name, place).is_some() {
@@ -155,8 +181,15 @@ impl FromStr for Pulsar {
         let (text, name) = text.split_once('#').map_or((text, None), |(a, b)| (a, Some(b.into())));
         let (url, options) = text.split_once('?').unwrap_or((text, ""));
         let (secrets, order) = Default::default();
-        let mut pulsar =
-            Self { url: url.to_owned(), secrets, admin: None, timeout_seconds: None, order, name };
+        let mut pulsar = Self {
+            url: url.to_owned(),
+            secrets,
+            admin: None,
+            timeout_seconds: None,
+            options: Box::default(),
+            order,
+            name,
+        };
         options
             .split_terminator('&')
             .try_for_each(|option| pulsar.set(option))
@@ -173,7 +206,23 @@ impl fmt::Display for Pulsar {
         let admin = self.admin.iter().map(|url| format!("admin={url}"));
         let order = (self.order == Order::Strict).then(|| "order=strict".to_owned());
         let timeout = self.timeout_seconds.map(|seconds| format!("timeout={seconds}"));
-        for (index, option) in secrets.chain(admin).chain(order).chain(timeout).enumerate() {
+        let (options, default) = (&self.options, PulsarOptions::default());
+        let others = [
+            order,
+            timeout,
+            options.listener.as_ref().map(|name| format!("listener={name}")),
+            (options.replicator_prefix != default.replicator_prefix)
+                .then(|| format!("replicator-prefix={}", options.replicator_prefix)),
+            options
+                .subscription_prefix
+                .as_ref()
+                .map(|prefix| format!("subscription-prefix={prefix}")),
+            options.trust_name.then(|| "trust-name=true".to_owned()),
+            (options.connections != default.connections)
+                .then(|| format!("connections={}", options.connections)),
+        ];
+        for (index, option) in secrets.chain(admin).chain(others.into_iter().flatten()).enumerate()
+        {
             write!(f, "{}{option}", if index == 0 { '?' } else { '&' })?;
         }
         self.name.iter().try_for_each(|name| write!(f, "#{name}"))
@@ -221,6 +270,7 @@ mod tests {
             "/data/east",
             "zk://a:2181/ledgers#east",
             "pulsar://a:6650,b:6650",
+            "pulsar://a?listener=l&replicator-prefix=r&subscription-prefix=s&trust-name=true&connections=2#east",
             "pulsar+ssl://a?ca=file:/ca&cert=env:C&key=env:K&token=file:/t&admin=https://a:8443&order=strict&timeout=9#east",
         ] {
             let remote = Remote::read(text.into()).unwrap();
@@ -241,6 +291,8 @@ mod tests {
             ("pulsar+ssl://a", "TLS needs ?ca="),
             ("pulsar+ssl://a?ca=env:A&key=env:K", "need each other"),
             ("pulsar://a#east?token=s3cret", "options go before it"),
+            ("pulsar://a?trust-name=s3cret", "true or false"),
+            ("pulsar://a?connections=0", "1 to 65535"),
             ("pulsar://a#", "no name of a cluster"),
         ] {
             let refused = Remote::read(text.into()).unwrap_err().to_string();

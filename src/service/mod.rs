@@ -18,6 +18,7 @@ mod receive;
 mod replicate;
 mod seat;
 mod socket;
+mod startup;
 mod stops;
 mod target;
 mod topics;

@@ -3,53 +3,108 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use async_trait::async_trait;
+use georepl::Region;
 use georepl::cursor::{Entry, Offset};
 use georepl::replicator::filter::{Verdict, decide};
 use georepl::replicator::message::{Frame, FrameError, Splicer};
 use georepl::replicator::pulsar::{
-    EmbeddedSchemas, Finding, Needs, PulsarConfig, PulsarRemote, partition_of,
+    Aspect, EmbeddedSchemas, Finding, Grade, Needs, PulsarError, PulsarRemote, Remedy, partition_of,
 };
+use georepl::replicator::{OpenError, OpenedSession, Opening, RemoteProducer, SessionEvents};
 
 use super::conversation::HowFar;
 use super::host::Host;
 use super::links::{chosen, existing_cursor, of_each};
+use super::startup::{NotReady, first_success};
 use super::words::{Replication, Run, Until};
 use crate::exit::Failure;
 use crate::location::Pulsar;
 
-/// The cluster and its name, with the topics created there if that was asked for.
-pub(super) async fn reach(
-    host: &Host,
-    to: &Pulsar,
-    asked: &Replication,
-) -> Result<(String, PulsarRemote), Failure> {
-    let remote = match asked.until {
-        Until::End => PulsarRemote::connect(config(host, to)?).await?,
-        // Who follows waits for a cluster that is down.
-        Until::Told => PulsarRemote::new(config(host, to)?)?,
-    };
-    let here = host.region.topics().await.map_err(Failure::failed)?;
-    // What is not here is not made there, neither on purpose nor by asking for the name.
-    let topics: Vec<_> = asked.topics.iter().filter(|topic| here.contains(topic)).collect();
-    if asked.create_topics {
-        let counts = partition_counts(&here);
-        for topic in &topics {
-            match partition_of(topic) {
-                Some((root, _)) => remote.create_topic(root, counts[root]).await?,
-                None => remote.create_topic(topic, 0).await?,
+/// A Pulsar cluster at which each topic is prepared on its own.
+pub(super) struct PulsarTarget {
+    pub(super) remote: PulsarRemote,
+    source: Arc<Region>,
+    /// The command's topics, if it is to create those that are missing.
+    to_create: Option<Vec<String>>,
+}
+
+impl PulsarTarget {
+    /// The cluster and its name. Any one topic is enough to learn the name.
+    pub(super) async fn reach(
+        host: &Host,
+        to: &Pulsar,
+        asked: &Replication,
+    ) -> Result<(String, Self), NotReady> {
+        let remote = remote(host, to).map_err(NotReady::Fatal)?;
+        let hinted = |error: PulsarError| {
+            let mut failure = Failure::from(error);
+            if to.name().is_none() {
+                failure.message +=
+                    &format!("; with the cluster's name, as in {}#east, --follow waits", to.url());
             }
+            NotReady::Fatal(failure)
+        };
+        if asked.until == Until::End || to.name().is_none() {
+            remote.log_in().await.map_err(hinted)?;
+        }
+        let to_create = asked.create_topics.then(|| asked.topics.clone());
+        let target = Self { remote, source: host.region.clone(), to_create };
+        if let Some(name) = to.name() {
+            return Ok((name.to_owned(), target));
+        }
+        let name_through = async |topic: String| {
+            // Asking may create the topic, so it has to exist at the source.
+            host.topic(&topic).await?;
+            target.create(&topic).await?;
+            Ok(target.remote.name(&topic).await?)
+        };
+        let name = first_success(&asked.topics, name_through).await?;
+        Ok((name.to_string(), target))
+    }
+
+    /// Fails if the topic cannot be replicated until the cluster is changed. The replicator retries transient errors.
+    pub(super) async fn preflight(&self, topic: &str) -> Result<(), Failure> {
+        let ready = async {
+            self.create(topic).await?;
+            self.remote.look_up(topic).await
+        };
+        match ready.await {
+            Err(error) if error.remedy() != Remedy::Reconnect => Err(error.into()),
+            _ => Ok(()),
         }
     }
-    let name = remote.name(topics.first().copied().unwrap_or(&asked.topics[0])).await;
-    let name = name.map_err(|error| {
-        let Failure { exit, message } = error.into();
-        let url = to.url();
-        Failure::new(
-            exit,
-            format!("{message}; with the cluster's name, as in {url}#east, --follow waits"),
-        )
-    })?;
-    Ok((name.to_string(), remote))
+
+    async fn create(&self, topic: &str) -> Result<(), PulsarError> {
+        let Some(named) = &self.to_create else { return Ok(()) };
+        let Some((root, _)) = partition_of(topic) else {
+            return self.remote.create_topic(topic, 0).await;
+        };
+        if self.remote.look_up(topic).await == Ok(true) {
+            return Ok(());
+        }
+        let unlisted =
+            |error| PulsarError::Unfit(format!("cannot count the source's partitions: {error}"));
+        let mut topics = self.source.topics().await.map_err(unlisted)?;
+        topics.extend_from_slice(named);
+        self.remote.create_topic(root, partition_counts(&topics)[root]).await
+    }
+}
+
+#[async_trait]
+impl RemoteProducer for PulsarTarget {
+    async fn open(
+        &self,
+        opening: Opening,
+        events: SessionEvents,
+    ) -> Result<OpenedSession, OpenError> {
+        self.create(&opening.source.topic).await?;
+        self.remote.open(opening, events).await
+    }
+
+    fn keeps_watermark(&self) -> bool {
+        self.remote.keeps_watermark()
+    }
 }
 
 /// What would fail if the topics were replicated as they are now; all topics, if none is named.
@@ -59,20 +114,31 @@ pub(super) async fn check(
     topics: Vec<String>,
     how_far: &HowFar,
 ) -> Result<Vec<Finding>, Failure> {
-    let remote = PulsarRemote::new(config(host, to)?)?;
+    let remote = remote(host, to)?;
     let here = host.region.topics().await.map_err(Failure::failed)?;
     let counts = partition_counts(&here);
     let of_topic = async |topic: String| {
         let partitions = partition_of(&topic).and_then(|(root, _)| counts.get(root).copied());
-        backlog(host, to.name(), Needs { topic, partitions, ..Needs::default() }).await
+        let needs = Needs { topic: topic.clone(), partitions, ..Needs::default() };
+        backlog(host, to.name(), needs).await.map_err(|failure| Finding {
+            topic: Some(topic),
+            aspect: Aspect::Produce,
+            grade: Grade::Failed,
+            detail: failure.message,
+        })
     };
-    let needs = of_each(chosen(host, topics).await?, how_far, of_topic).await;
-    Ok(remote.check(&needs.into_iter().collect::<Result<Vec<_>, _>>()?).await)
+    let (mut needs, mut unreadable) = (Vec::new(), Vec::new());
+    for result in of_each(chosen(host, topics).await?, how_far, of_topic).await {
+        match result {
+            Ok(topic) => needs.push(topic),
+            Err(finding) => unreadable.push(finding),
+        }
+    }
+    Ok([remote.check(&needs).await, unreadable].concat())
 }
 
-fn config(host: &Host, to: &Pulsar) -> Result<PulsarConfig, Failure> {
-    let schemas = Arc::new(EmbeddedSchemas::new(host.region.store()));
-    Ok(PulsarConfig { schemas: Some(schemas), ..to.config()? })
+fn remote(host: &Host, to: &Pulsar) -> Result<PulsarRemote, Failure> {
+    to.remote(Some(Arc::new(EmbeddedSchemas::new(host.region.store()))))
 }
 
 /// A region knows partitions by their names alone: a topic has as many as the highest of them says.

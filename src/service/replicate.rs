@@ -1,5 +1,6 @@
 //! Replicating topics to another region, each on its own: what fails for one keeps no other from its end.
 
+use std::collections::HashSet;
 use std::convert::Infallible;
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use georepl::replicator::{
     EmbeddedTopic, Ended, Poison, Reason, Replicator, ReplicatorConfig, State, StopReason, Why,
 };
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 
 use super::conversation::{HowFar, PROGRESS};
 use super::gone::told;
@@ -19,6 +20,7 @@ use super::host::Host;
 use super::lanes::{Claim, Claimed};
 use super::line::{Broken, Inbox, Outbox};
 use super::links::{in_words, needs_operator, of_each, open_cursor};
+use super::startup::{CONCURRENT_TOPICS, NotReady, first_success};
 use super::stops;
 use super::target::{Target, likely_name};
 use super::words::{Lane, Replicated, Replication, Reply, Until};
@@ -27,20 +29,18 @@ use crate::exit::{Exit, Failure};
 /// Runs the replicators of topics until everything is replicated, or until told to stop.
 pub(super) async fn run(
     host: &Arc<Host>,
-    asked: Replication,
+    mut asked: Replication,
     inbox: &mut Inbox,
     outbox: &mut Outbox,
 ) -> Result<Replicated, Failure> {
-    // Everything that may be refused comes before the other region is touched.
-    let ready = async {
-        begins(host, &asked.topics).await?;
-        reach(host, &asked).await
-    };
+    let mut seen = HashSet::new();
+    asked.topics.retain(|topic| seen.insert(topic.clone()));
     let target = tokio::select! {
-        target = Box::pin(ready) => target?,
+        target = Box::pin(reach(host, &asked, outbox)) => target?,
         () = inbox.end() => return Err(Failure::failed(NOT_BEGUN)),
         () = host.closing() => return Err(host.ending("run the command again")),
     };
+    let likely = likely_name(&asked.to);
     let Replication { topics, until, quarantine_after, rate, .. } = asked;
     let poison = quarantine_after.map_or(Poison::Block, |after| Poison::Quarantine { after });
     let alone = topics.len() == 1;
@@ -50,7 +50,9 @@ pub(super) async fn run(
         Until::Told if alone => StoppedByWhy::Yes,
         Until::Told => StoppedByWhy::No,
     };
-    let route = Route { host, target: &target, until, stopped_by_why, poison, rate };
+    let starts = Semaphore::new(CONCURRENT_TOPICS);
+    let route =
+        Route { host, target: &target, until, stopped_by_why, poison, rate, starts, likely };
     let outcome = route.replicate(topics, inbox, outbox).await;
     let closed = target.close().await;
     let lanes = outcome?;
@@ -61,37 +63,65 @@ pub(super) async fn run(
     Ok(route.report(lanes))
 }
 
-/// Refuses what cannot begin. A topic that is not there, or cannot be opened, is no reason not to replicate the others.
-async fn begins(host: &Host, topics: &[String]) -> Result<(), Failure> {
+/// Succeeds as soon as one topic opens. The remote is not touched before that.
+async fn open_any(host: &Host, topics: &[String]) -> Result<(), NotReady> {
     let open = async |name: String| host.topic(&name).await;
-    let opened = of_each(topics.to_vec(), &HowFar::default(), open).await;
-    let failed: Vec<_> = opened.into_iter().filter_map(Result::err).collect();
-    if failed.is_empty() || failed.len() < topics.len() {
-        return Ok(());
+    let Err(failure) = first_success(topics, open).await else { return Ok(()) };
+    match host.region.topics().await {
+        Ok(here) if !topics.iter().any(|topic| here.contains(topic)) => {
+            Err(NotReady::Fatal(failure))
+        }
+        _ => Err(failure.into()),
     }
-    let messages: Vec<_> = failed.into_iter().map(|failure| failure.message).collect();
-    Err(Failure::failed(messages.join("; ")))
 }
 
-/// Finds the remote. If it does not open, that is noted with the topics, as why they are not replicated; with none
-/// left of an earlier time when it does.
-async fn reach(host: &Host, asked: &Replication) -> Result<Target, Failure> {
+/// Finds the remote, with retries under `--follow`. A failure is reported as progress, and recorded for `why`.
+async fn reach(host: &Host, asked: &Replication, outbox: &mut Outbox) -> Result<Target, Failure> {
     let likely = likely_name(&asked.to);
-    let reached = Target::reach(host, asked).await;
-    let why = match &reached {
-        // It is noted when the replicators end.
-        Ok(target) if target.name == likely => return reached,
-        Ok(_) => None,
-        // It was not asked for rightly.
-        Err(Failure { exit: Exit::Usage, .. }) => return reached,
-        Err(failure) => Some(failure.message.as_str()),
-    };
-    for topic in &asked.topics {
-        if let Ok(topic) = host.topic(topic).await {
-            stops::note(topic.ledger(), &likely, why).await;
-        }
+    loop {
+        let not_ready = match open_any(host, &asked.topics).await {
+            Ok(()) => match Target::reach(host, asked).await {
+                Ok(target) => return Ok(target),
+                Err(not_ready) => {
+                    record(host, &asked.topics, &likely, &not_ready).await;
+                    not_ready
+                }
+            },
+            Err(not_ready) => not_ready,
+        };
+        let why = match not_ready {
+            NotReady::Retry(failure) if asked.until == Until::Told => failure.message,
+            NotReady::Retry(failure) | NotReady::Fatal(failure) => return Err(failure),
+        };
+        let lane = |topic: &String| Lane {
+            topic: topic.clone(),
+            why: why.clone(),
+            retrying: true,
+            ..Lane::default()
+        };
+        let (from, topics) =
+            (host.region.name().to_string(), asked.topics.iter().map(lane).collect());
+        let told = progress(Replicated { from, to: likely.clone(), topics }, outbox).await;
+        told.map_err(|error| Failure::new(Exit::Unreachable, error))?;
+        tokio::time::sleep(AGAIN).await;
     }
-    reached
+}
+
+async fn record(host: &Host, topics: &[String], remote: &str, not_ready: &NotReady) {
+    let (NotReady::Retry(failure) | NotReady::Fatal(failure)) = not_ready;
+    let note = async |name: String| {
+        if let Ok(topic) = host.topic(&name).await {
+            stops::note_retry(topic.ledger(), remote, &failure.message).await;
+        }
+    };
+    if failure.exit != Exit::Usage {
+        of_each(topics.to_vec(), &HowFar::default(), note).await;
+    }
+}
+
+async fn progress(report: Replicated, outbox: &mut Outbox) -> Result<(), Broken> {
+    let report = serde_json::to_value(report).expect("a report of text and numbers");
+    outbox.word(&Reply::Progress(report)).await
 }
 
 const NOT_BEGUN: &str = "interrupted before anything was replicated; run the command again";
@@ -104,6 +134,9 @@ struct Route<'a> {
     stopped_by_why: StoppedByWhy,
     poison: Poison,
     rate: Option<NonZeroU32>,
+    starts: Semaphore,
+    /// The name under which a failure to reach the remote was recorded.
+    likely: String,
 }
 
 /// Whether a topic that waits for an operator has come to its end.
@@ -120,9 +153,12 @@ impl Route<'_> {
         inbox: &mut Inbox,
         outbox: &mut Outbox,
     ) -> Result<Vec<Lane>, Failure> {
-        // All of them before the first is started: a refusal has touched nothing.
-        let claims = topics.iter().map(|topic| self.claim(topic));
-        let claims = claims.collect::<Result<Vec<_>, _>>()?;
+        let claims: Vec<_> = topics.iter().map(|topic| self.claim(topic)).collect();
+        if let Some(Err(refused)) = claims.first()
+            && claims.iter().all(Result::is_err)
+        {
+            return Err(refused.clone());
+        }
         let carried: Vec<_> = topics.into_iter().map(Carried::new).collect();
         let signal = watch::Sender::new(Signal::Look);
         let lanes = carried.iter().zip(claims);
@@ -177,11 +213,14 @@ impl Route<'_> {
     }
 
     async fn tell_lanes(&self, lanes: Vec<Lane>, outbox: &mut Outbox) -> Result<(), Broken> {
-        let progress = serde_json::to_value(self.report(lanes));
-        outbox.word(&Reply::Progress(progress.expect("a report of text and numbers"))).await
+        progress(self.report(lanes), outbox).await
     }
 
-    fn report(&self, topics: Vec<Lane>) -> Replicated {
+    fn report(&self, mut topics: Vec<Lane>) -> Replicated {
+        for lane in &mut topics {
+            lane.repeats_possible = lane.unresolved_doubts > 0;
+            lane.read_back_problem = self.target.read_back_problem(&lane.topic);
+        }
         let (from, to) = (self.host.region.name().to_string(), self.target.name.clone());
         Replicated { from, to, topics }
     }
@@ -264,11 +303,15 @@ impl Carried {
     async fn run(
         &self,
         route: &Route<'_>,
-        claim: Claim,
+        mut claim: Result<Claim, Failure>,
         mut signal: watch::Receiver<Signal>,
     ) -> Lane {
         loop {
-            let outcome = self.carry(route, &claim, &mut signal).await;
+            claim = claim.or_else(|_| route.claim(&self.lane().topic));
+            let outcome = match &claim {
+                Ok(claim) => self.carry(route, claim, &mut signal).await,
+                Err(refused) => Outcome::Ended(refused.message.clone()),
+            };
             let failed = match outcome {
                 Outcome::Done => None,
                 Outcome::Failed(reason) => Some(reason),
@@ -337,7 +380,17 @@ impl Carried {
 
     async fn start(&self, route: &Route<'_>, claim: &Claim) -> Result<Started, Failure> {
         let name = self.lane().topic;
+        let _turn = route.starts.acquire().await;
         let topic = route.host.topic(&name).await?;
+        if route.likely != route.target.name {
+            stops::note(topic.ledger(), &route.likely, None).await;
+        }
+        if route.until == Until::End
+            && let Err(failure) = route.target.preflight(&name).await
+        {
+            stops::note(topic.ledger(), &route.target.name, Some(&failure.message)).await;
+            return Err(failure);
+        }
         let cursor = open_cursor(topic.ledger(), &route.target.name).await?;
         let from = route.host.region.name().clone();
         let mut config = ReplicatorConfig::new(from, route.target.name.as_str(), name);

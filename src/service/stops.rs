@@ -58,6 +58,14 @@ pub(super) async fn note(ledger: &ManagedLedger, remote: &str, why: Option<&str>
     }
 }
 
+/// As [`note`], for a failure that recurs with every retry. An unchanged reason is written once a minute.
+pub(super) async fn note_retry(ledger: &ManagedLedger, remote: &str, why: &str) {
+    let last = Stop::last(ledger, remote).await;
+    if last.is_none_or(|last| last.why != cut(why) || last.ago() > Duration::from_secs(60)) {
+        note(ledger, remote, Some(why)).await;
+    }
+}
+
 /// A time for people: its largest unit is enough.
 pub(super) fn in_words(time: Duration) -> String {
     let seconds = time.as_secs();

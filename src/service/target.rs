@@ -8,7 +8,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use georepl::replicator::pulsar::PulsarRemote;
 use georepl::replicator::{
     EmbeddedRemote, Limits, OpenError, OpenedSession, Opening, RemoteProducer, SessionEvents,
 };
@@ -17,8 +16,10 @@ use tokio::net::UnixStream;
 use tokio::sync::Mutex;
 
 use super::host::{Attached, Host, PATIENCE, PAUSE, attach, holder};
+use super::pulsar::PulsarTarget;
+use super::receive;
+use super::startup::NotReady;
 use super::words::{Purpose, Replication};
-use super::{pulsar, receive};
 use crate::exit::{Exit, Failure};
 use crate::location::{Location, Remote};
 
@@ -31,10 +32,11 @@ pub(super) struct Target {
 
 enum Kind {
     Region(Arc<OtherRegion>),
-    Pulsar(Arc<PulsarRemote>),
+    Pulsar(Arc<PulsarTarget>),
 }
 
 struct OtherRegion {
+    name: String,
     location: Location,
     hold: Arc<Mutex<Hold>>,
 }
@@ -54,25 +56,25 @@ enum Way {
 }
 
 impl Target {
-    pub(super) async fn reach(host: &Host, asked: &Replication) -> Result<Self, Failure> {
+    pub(super) async fn reach(host: &Host, asked: &Replication) -> Result<Self, NotReady> {
         let from = &**host.region.name();
         let target = match &asked.to {
             Remote::Region(location) => {
                 // It is not begun to be refused.
                 if is_to_be_called(location, from) {
-                    return Err(same_name(from));
+                    return Err(same_name(from).into());
                 }
                 let (name, region) = OtherRegion::reach(location.clone()).await?;
                 Self { name, kind: Kind::Region(Arc::new(region)) }
             }
             Remote::Pulsar(address) => {
-                let (name, remote) = pulsar::reach(host, address, asked).await?;
+                let (name, remote) = PulsarTarget::reach(host, address, asked).await?;
                 Self { name, kind: Kind::Pulsar(Arc::new(remote)) }
             }
         };
         if target.name == from {
             target.close().await?;
-            return Err(same_name(from));
+            return Err(same_name(from).into());
         }
         Ok(target)
     }
@@ -87,7 +89,22 @@ impl Target {
     pub(super) fn limits(&self) -> Limits {
         match &self.kind {
             Kind::Region(_) => Limits::default(),
-            Kind::Pulsar(remote) => remote.limits(),
+            Kind::Pulsar(target) => target.remote.limits(),
+        }
+    }
+
+    /// Fails for a topic that the remote cannot take as it is configured.
+    pub(super) async fn preflight(&self, topic: &str) -> Result<(), Failure> {
+        match &self.kind {
+            Kind::Region(_) => Ok(()),
+            Kind::Pulsar(target) => target.preflight(topic).await,
+        }
+    }
+
+    pub(super) fn read_back_problem(&self, topic: &str) -> Option<String> {
+        match &self.kind {
+            Kind::Region(_) => None,
+            Kind::Pulsar(target) => target.remote.read_back_problem(topic),
         }
     }
 
@@ -118,7 +135,7 @@ impl OtherRegion {
                 }
             }
         };
-        Ok((name, Self { location, hold: Arc::new(Mutex::new(hold)) }))
+        Ok((name.clone(), Self { name, location, hold: Arc::new(Mutex::new(hold)) }))
     }
 
     /// Lets go of the region, if this process holds it. No session is opened any more.
@@ -127,6 +144,24 @@ impl OtherRegion {
             Hold::Here(host) => Box::pin(host.close()).await,
             Hold::Elsewhere | Hold::Closed => Ok(()),
         }
+    }
+
+    /// Another region may have replaced this one, and the cursor and the `replicate_to` filter go by the name.
+    async fn verified_way(&self) -> Result<Way, Failure> {
+        let Self { name, location, .. } = self;
+        let found = match self.way().await? {
+            Way::Here(region) => region.name().to_string(),
+            Way::There(stream) => {
+                let exiting = || Failure::failed(format!("the owner of {location} is exiting"));
+                holder(location, stream).await?.ok_or_else(exiting)?.region
+            }
+        };
+        if found != *name {
+            return Err(Failure::failed(format!(
+                "the region at {location} is now {found}, not {name}; run the command again with the right location"
+            )));
+        }
+        self.way().await
     }
 
     async fn way(&self) -> Result<Way, Failure> {
@@ -161,7 +196,7 @@ impl RemoteProducer for OtherRegion {
         events: SessionEvents,
     ) -> Result<OpenedSession, OpenError> {
         let unreachable = |failure: Failure| OpenError::Unreachable(failure.message.into());
-        match self.way().await.map_err(unreachable)? {
+        match self.verified_way().await.map_err(unreachable)? {
             Way::Here(region) => EmbeddedRemote::new(region).open(opening, events).await,
             Way::There(stream) => receive::open(stream, opening, events).await,
         }
@@ -201,6 +236,23 @@ fn is_empty(directory: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn region_that_replaces_the_remote_gets_no_session() {
+        let temporary = tempfile::tempdir().unwrap();
+        let location = Location::Directory(temporary.path().join("north"));
+        let (_, owner) = OtherRegion::reach(location.clone()).await.unwrap();
+        let east = OtherRegion {
+            name: "east".into(),
+            location,
+            hold: Arc::new(Mutex::new(Hold::Elsewhere)),
+        };
+        for closing in [&owner, &east] {
+            let refused = east.verified_way().await.err().unwrap();
+            assert!(refused.message.contains("is now north, not east"), "{refused}");
+            closing.close().await.unwrap();
+        }
+    }
 
     #[tokio::test]
     async fn closed_target_opens_no_region_again() {

@@ -327,6 +327,12 @@ pub(crate) struct Lane {
     pub(crate) out_of_order: u64,
     #[serde(default)]
     pub(crate) unresolved_doubts: u64,
+    /// Whether the remote may have stored some entries twice.
+    #[serde(default)]
+    pub(crate) repeats_possible: bool,
+    /// Why read-back was incomplete or unavailable.
+    #[serde(default)]
+    pub(crate) read_back_problem: Option<String>,
     #[serde(default)]
     pub(crate) sent_again: u64,
     pub(crate) rewinds: u64,
@@ -350,6 +356,10 @@ impl Replicated {
                 lane.filtered += earlier.filtered;
                 lane.out_of_order += earlier.out_of_order;
                 lane.unresolved_doubts += earlier.unresolved_doubts;
+                lane.repeats_possible |= earlier.repeats_possible;
+                if lane.read_back_problem.is_none() {
+                    lane.read_back_problem.clone_from(&earlier.read_back_problem);
+                }
                 lane.sent_again += earlier.sent_again;
                 lane.rewinds += earlier.rewinds;
             }

@@ -10,10 +10,33 @@ use tempfile::TempDir;
 
 use crate::hostile::unearned;
 use crate::protocol::refuse;
-use crate::west::stored;
+use crate::west::{PATIENCE, stored};
 
 /// A directory in which commands are run, with a file of five lines.
 pub(crate) struct Shell(pub(crate) TempDir);
+
+pub(crate) struct Background(std::process::Child);
+
+impl Background {
+    pub(crate) fn says(&mut self, words: &str) {
+        let mut lines = BufReader::new(self.0.stderr.as_mut().unwrap()).lines();
+        assert!(lines.any(|line| line.unwrap().contains(words)), "it exited without {words:?}");
+    }
+
+    pub(crate) fn until(&mut self, condition: impl Fn() -> bool) {
+        let begun = std::time::Instant::now();
+        while !condition() {
+            assert!(begun.elapsed() < PATIENCE && self.0.try_wait().unwrap().is_none());
+            std::thread::sleep(std::time::Duration::from_millis(20));
+        }
+    }
+}
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        let _ = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
 
 impl Shell {
     pub(crate) fn new() -> Self {
@@ -27,6 +50,13 @@ impl Shell {
         command.args(["300", env!("CARGO_BIN_EXE_georepl")]).args(line.split(' '));
         command.current_dir(self.0.path());
         command
+    }
+
+    /// Starts a command that runs until the result is dropped.
+    pub(crate) fn spawn(&self, line: &str) -> Background {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_georepl"));
+        command.args(line.split(' ')).current_dir(self.0.path());
+        Background(command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap())
     }
 
     /// What a command prints and what it complains of, which has to end with this status.
@@ -82,8 +112,9 @@ async fn demo_audits_what_the_broker_holds() {
     let demo = format!("demo --east {} --messages 500", broker.url());
     assert_eq!(shell.json(&demo, 0)["topics"][0]["audit"]["entries"], 500);
 
-    broker.misbehave(|command, message, honest| match command {
-        wire::Command::Send(send) if send.sequence_id == 7 => {
+    let mut sends = 0..;
+    broker.misbehave(move |command, message, honest| match command {
+        wire::Command::Send(send) if sends.next() == Some(7) => {
             vec![say(unearned(send, message))]
         }
         _ => honest(),

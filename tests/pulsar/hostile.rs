@@ -78,10 +78,14 @@ async fn entry_that_is_not_stored_is_not_acknowledged_whatever_is_said_of_it() {
 #[tokio::test]
 async fn receipts_that_come_twice_and_in_reverse_cost_nothing() {
     let ((west, broker), mut held) = (West::with_broker().await, Vec::new());
-    broker.misbehave(move |command, _, honest| {
-        let Command::Send(send) = command else { return honest() };
+    broker.misbehave(move |command, message, honest| {
+        let Command::Send(_) = command else { return honest() };
         held.extend(honest());
-        let due = if send.sequence_id % 5 == 0 { std::mem::take(&mut held) } else { Vec::new() };
+        let due = if metadata(message).sequence_id.is_multiple_of(5) {
+            std::mem::take(&mut held)
+        } else {
+            Vec::new()
+        };
         due.iter().rev().chain(&due).cloned().collect()
     });
     west.publish(21, 50).await;

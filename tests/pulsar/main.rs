@@ -6,7 +6,9 @@
 mod commands;
 mod golden;
 mod hostile;
+mod isolation;
 mod protocol;
 #[cfg(feature = "interop")]
 mod real;
+mod unverified;
 mod west;

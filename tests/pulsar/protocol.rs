@@ -1,22 +1,20 @@
 //! What a cluster of one broker cannot be made to do at a chosen moment.
 
 use std::ops::Range;
-use std::sync::Arc;
 use std::time::Duration;
 
 use georepl::cursor::StartAt;
-use georepl::replicator::pulsar::PulsarRemote;
 use georepl::replicator::pulsar::wire::{self, Command, LookupKind, ServerError};
 use georepl::replicator::{Poison, Reason, StopReason};
 use georepl_tests::broker::{Broker, Deed, refusal, say};
 
 use crate::west::{PATIENCE, TOPIC, West, drained, metadata, names, schema, stored, until};
 
-fn heard<T: TryFrom<Command>>(broker: &Broker) -> Vec<T> {
+pub(crate) fn heard<T: TryFrom<Command>>(broker: &Broker) -> Vec<T> {
     broker.state().heard.iter().filter_map(|command| command.clone().try_into().ok()).collect()
 }
 
-fn failure(request_id: u64, error: ServerError) -> Vec<Deed> {
+pub(crate) fn failure(request_id: u64, error: ServerError) -> Vec<Deed> {
     vec![say(wire::Error { request_id, error: error as i32, message: "no".into() })]
 }
 
@@ -199,8 +197,8 @@ async fn producer_goes_where_it_is_assigned_or_its_topic_has_migrated() {
     for (farewell, lookups) in [(assigned, 0), (migrated, 1)] {
         let ((west, old), new) = (West::with_broker().await, Broker::start().await);
         let url = new.url().to_owned();
-        old.misbehave(move |command, _, honest| match command {
-            Command::Send(send) if send.sequence_id > 1 => {
+        old.misbehave(move |command, message, honest| match command {
+            Command::Send(send) if metadata(message).sequence_id > 1 => {
                 vec![farewell(send.producer_id, Some(url.clone()))]
             }
             _ => honest(),
@@ -242,9 +240,10 @@ async fn every_error_at_an_opening_is_named_and_only_a_termination_is_for_ever()
 }
 
 #[tokio::test]
-async fn topics_share_one_connection() {
-    let (first, broker) = West::with_broker().await;
-    let remote = Arc::new(PulsarRemote::new(first.east.clone()).unwrap());
+async fn topics_share_the_allowed_connections_and_lookups_have_their_own() {
+    let (mut first, broker) = West::with_broker().await;
+    first.options.connections = std::num::NonZeroU16::MIN;
+    let remote = first.remote();
     let topics = (0..50).map(async |number| {
         let west = West::new(&format!("{TOPIC}-{number}"), broker.url()).await;
         west.publish(20, 50).await;
@@ -252,7 +251,7 @@ async fn topics_share_one_connection() {
         assert_eq!(broker.state().topics[&*west.config.topic].len(), 20);
     });
     futures::future::join_all(topics).await;
-    assert_eq!(heard::<wire::Connect>(&broker).len(), 1);
+    assert_eq!(heard::<wire::Connect>(&broker).len(), 2);
 }
 
 #[tokio::test]

@@ -9,7 +9,9 @@ use futures::future::OptionFuture;
 use georepl::Region;
 use georepl::cursor::{ManagedCursor, StartAt};
 use georepl::replicator::message::{Frame, MessageMetadata, compose};
-use georepl::replicator::pulsar::{EmbeddedSchemas, PulsarConfig, PulsarRemote, Schema};
+use georepl::replicator::pulsar::{
+    EmbeddedSchemas, PulsarConfig, PulsarOptions, PulsarRemote, Schema,
+};
 use georepl::replicator::{
     Backoff, EmbeddedTopic, EmbeddedTopics, Reason, Replicator, ReplicatorConfig,
 };
@@ -25,6 +27,7 @@ pub(crate) struct West {
     pub(crate) cursor: Arc<ManagedCursor>,
     pub(crate) config: ReplicatorConfig,
     pub(crate) east: PulsarConfig,
+    pub(crate) options: PulsarOptions,
     pub(crate) published: AtomicU64,
 }
 
@@ -55,12 +58,24 @@ impl West {
             read_back_timeout: PATIENCE,
             ..PulsarConfig::new(url)
         };
-        Self { region, topic, cursor, config, east, published: AtomicU64::new(0) }
+        Self {
+            region,
+            topic,
+            cursor,
+            config,
+            east,
+            options: PulsarOptions::default(),
+            published: AtomicU64::new(0),
+        }
     }
 
     /// A running replicator that knows nothing but the cursor, as in a new process.
     pub(crate) async fn start(&self) -> Replicator {
-        self.start_to(Arc::new(PulsarRemote::new(self.east.clone()).unwrap())).await
+        self.start_to(self.remote()).await
+    }
+
+    pub(crate) fn remote(&self) -> Arc<PulsarRemote> {
+        Arc::new(PulsarRemote::with_options(self.east.clone(), self.options.clone()).unwrap())
     }
 
     pub(crate) async fn start_to(&self, remote: Arc<PulsarRemote>) -> Replicator {
@@ -109,6 +124,15 @@ impl West {
     pub(crate) fn acknowledged(&self) -> u64 {
         self.cursor.mark_delete_offset().get()
     }
+}
+
+/// A message for one cluster only.
+pub(crate) fn restricted(number: u64, cluster: &str) -> Bytes {
+    let replicate_to = vec![cluster.into()];
+    compose(
+        &MessageMetadata { replicate_to, ..metadata(&message(number, 50, None)) },
+        format!("m-{number}-").as_bytes(),
+    )
 }
 
 pub(crate) fn message(number: u64, bytes: usize, schema_version: Option<Bytes>) -> Bytes {

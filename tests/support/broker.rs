@@ -33,6 +33,8 @@ pub struct State {
     pub heard: Vec<Command>,
     /// Of all topics together; the place is the version.
     pub schemas: Vec<wire::Schema>,
+    /// Its `replicatorPrefix`, if that is not the default.
+    pub replicator_prefix: Option<&'static str>,
     /// The highest source position that is stored, by topic and producer.
     marks: HashMap<(String, String), Position>,
     mischief: Option<Box<Mischief>>,
@@ -50,6 +52,8 @@ pub enum Deed {
     Write(Bytes),
     /// It closes the connection.
     HangUp,
+    /// It stops reading the connection for this long, as for a publish rate.
+    Pause(std::time::Duration),
 }
 
 /// The deed of saying something.
@@ -132,6 +136,7 @@ impl Client {
                         Deed::Say(command) => stream.write_all(&wire::encoded(*command)).await?,
                         Deed::Write(bytes) => stream.write_all(&bytes).await?,
                         Deed::HangUp => return Ok(()),
+                        Deed::Pause(span) => tokio::time::sleep(span).await,
                     }
                 }
             }
@@ -161,6 +166,10 @@ impl Client {
             Command::Send(send) => {
                 let producer = self.producers.get(&send.producer_id);
                 return vec![producer.map_or(Deed::HangUp, |of| state.store(of, send, message))];
+            }
+            Command::Subscribe(reader) if state.is_replicator(&reader.subscription) => {
+                let message = "Subscription with reserved subscription name attempted".into();
+                return vec![say(wire::Error { request_id: reader.request_id, error: 0, message })];
             }
             Command::Subscribe(reader) => {
                 state.topics.entry(reader.topic.clone()).or_default();
@@ -193,6 +202,10 @@ impl Client {
 }
 
 impl State {
+    fn is_replicator(&self, name: &str) -> bool {
+        name.starts_with(self.replicator_prefix.unwrap_or("pulsar.repl"))
+    }
+
     fn store(&mut self, producer: &(String, String), send: &wire::Send, message: &Bytes) -> Deed {
         let Ok(frame) = Frame::parse(message.clone()) else { return Deed::HangUp };
         let (Ok(()), Ok(metadata)) = (frame.verify(), frame.metadata()) else {
@@ -200,6 +213,7 @@ impl State {
         };
         let property = metadata.properties.iter().find(|p| p.key == SOURCE_POSITION_PROPERTY);
         let position = property.and_then(|p| p.value.parse().ok()).filter(|_| !send.marker());
+        let position = position.filter(|_| self.is_replicator(&producer.1));
         if let Some(position) = position {
             if self.marks.get(producer) >= Some(&position) {
                 return say(receipt(send, Some(position), MessageId::NONE));
@@ -228,7 +242,7 @@ pub fn receipt(send: &wire::Send, source: Option<Position>, id: MessageId) -> wi
     let (sequence_id, highest_sequence_id) = match source {
         _ if send.marker() => (send.sequence_id, Some(wire::SendReceipt::OF_MARKER)),
         Some(source) => (source.ledger.get(), Some(source.entry.get())),
-        None => (send.sequence_id, send.highest_sequence_id),
+        None => (send.sequence_id, Some(send.highest_sequence_id())),
     };
     wire::SendReceipt {
         producer_id: send.producer_id,

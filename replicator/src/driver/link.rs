@@ -133,7 +133,9 @@ async fn opened(shared: &Arc<Shared>, remote: &dyn RemoteProducer, opening: Open
     let (id, incarnation) = (opening.session, opening.incarnation);
     let sink: Arc<dyn EventSink> = shared.clone();
     let failed = |error| Event::Input(Input::OpenFailed { session: id, error });
-    match remote.open(opening, SessionEvents::new(id, sink)).await {
+    let mut events = SessionEvents::new(id, sink);
+    events.routing = Some(shared.routing.clone());
+    match remote.open(opening, events).await {
         Ok(OpenedSession { watermark, session }) => {
             match check(&shared.cursor, incarnation, watermark).await {
                 Ok(mut held) => {

@@ -58,7 +58,13 @@ impl LookAhead {
             Ok(entries) => {
                 for Entry { position, payload, .. } in entries {
                     let seen = Frame::parse(payload).and_then(|frame| {
-                        frame.facts().map(|facts| this.search.see(position, &facts, &mut outcomes))
+                        let facts = frame.facts()?;
+                        // A damaged commit marker may read as an abort.
+                        if facts.outcome().is_some() {
+                            frame.verify()?;
+                        }
+                        this.search.see(position, &facts, &mut outcomes);
+                        Ok(())
                     });
                     if seen.is_err() {
                         this.missed.get_or_insert(position);

@@ -14,6 +14,8 @@ pub mod target;
 mod tests;
 
 #[cfg(feature = "io")]
+pub(crate) use self::remote::Routing;
+#[cfg(feature = "io")]
 pub use embedded::{
     CHECKPOINT_BYTES, CHECKPOINT_ENTRIES, EmbeddedRemote, EmbeddedTopic, EmbeddedTopicConfig,
     EmbeddedTopics, InvalidSource, KEEPER, OpenTopicError, PublishError, WallClock,

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -233,12 +234,36 @@ pub trait EventSink: Send + Sync {
 pub struct SessionEvents {
     session: SessionId,
     sink: Arc<dyn EventSink>,
+    /// None unless the sink is a replicator.
+    pub(crate) routing: Option<Arc<Routing>>,
+}
+
+/// The name that a replicator looks for in `replicate_to`, shared with a remote that can verify it.
+pub(crate) struct Routing {
+    pub(crate) remote: Arc<str>,
+    may_skip: AtomicBool,
+}
+
+impl Routing {
+    pub(crate) fn new(remote: Arc<str>) -> Self {
+        Self { remote, may_skip: AtomicBool::new(true) }
+    }
+
+    /// Set during a handshake. If false, the replicator submits entries for other clusters, and the session stops at the first.
+    #[cfg(feature = "pulsar")]
+    pub(crate) fn allow_skipping(&self, allowed: bool) {
+        self.may_skip.store(allowed, Ordering::Release);
+    }
+
+    pub(crate) fn may_skip(&self) -> bool {
+        self.may_skip.load(Ordering::Acquire)
+    }
 }
 
 impl SessionEvents {
     /// The events of `session` go to `sink`.
     pub fn new(session: SessionId, sink: Arc<dyn EventSink>) -> Self {
-        Self { session, sink }
+        Self { session, sink, routing: None }
     }
 
     /// Which session it is.
@@ -257,6 +282,12 @@ impl SessionEvents {
     /// The replicator restarts its open or receipt timeout. One report per second is enough.
     pub fn progress(&self) {
         self.sink.session_progress(self.session);
+    }
+
+    /// Withdraws [`SessionEvents::not_writable`].
+    #[cfg(feature = "pulsar")]
+    pub(crate) fn writable(&self) {
+        self.sink.session_event(self.session, SessionEvent::Receipts(Vec::new()));
     }
 
     /// What was sent waits until the remote takes more.

@@ -56,6 +56,7 @@ async fn logins_are_checked_and_tokens_and_certificates_are_rotated() {
     let guarded = Guarded { clusters, shell, namespace };
     guarded.hand_out_certificates();
     guarded.check_names_what_is_wrong();
+    guarded.subscriptions_start_with_the_role().await;
     guarded.token_is_refreshed_expires_and_is_renewed().await;
     guarded.certificates_are_rotated().await;
 }
@@ -110,6 +111,26 @@ impl Guarded {
         let scenes = Scene::both(&self.clusters).await;
         scenes.iter().for_each(|scene| scene.admin("grant NAMESPACE replicator produce consume"));
         scenes
+    }
+
+    async fn subscriptions_start_with_the_role(&self) {
+        let [_, mut scene] = self.scenes().await;
+        scene.admin("role-prefix NAMESPACE");
+        self.hand_out_token("replicator");
+        scene.west.east.token = Some(self.file("token"));
+        let replicator = scene.begin(50).await;
+        scene.lose_receipts(&replicator).await;
+        scene.link("cut");
+        scene.arrives_once(&replicator, 0).await;
+
+        let (tls, topic) =
+            (self.clusters.servers.variable("EAST_BROKER_TLS"), &scene.west.config.topic);
+        let by_certificate = format!(
+            "{topic} --to {tls}?ca=file:ca.pem&cert=file:replicator.pem&key=file:replicator.key&timeout=60"
+        );
+        assert_eq!(self.shell.check(&by_certificate, 0, "warning"), [""; 0]);
+        let overridden = format!("{by_certificate}&subscription-prefix=other");
+        assert_eq!(self.shell.check(&overridden, 0, "warning"), ["read-back"]);
     }
 
     async fn token_is_refreshed_expires_and_is_renewed(&self) {

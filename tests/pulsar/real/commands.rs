@@ -6,7 +6,7 @@ use super::SHARED;
 use crate::commands::Shell;
 use crate::west::{PATIENCE, West, drained, schema};
 
-fn east() -> String {
+pub(super) fn east() -> String {
     let [broker, admin] = ["EAST_BROKER", "EAST_ADMIN"].map(|name| SHARED.servers.variable(name));
     format!("{broker}?admin={admin}&timeout=60")
 }
@@ -71,4 +71,27 @@ async fn check_names_what_would_fail() {
     assert_eq!(shell.check(&route, 1, "failed"), ["message-size"]);
     assert_eq!(shell.check(&route, 1, "warning"), [""; 0]);
     assert_eq!(SHARED.java(format!("admin east schemas-of {topic}")).as_array().unwrap().len(), 1);
+}
+
+#[test]
+fn each_topic_is_created_when_it_and_its_namespace_exist() {
+    let (shell, namespace) = (Shell::new(), SHARED.namespace("east"));
+    let [orphan, early, late] = ["-later/t", "/early", "/late"]
+        .map(|name| format!("persistent://{namespace}{name}-partition-0"));
+    let has_arrived = |topic: &str| {
+        SHARED.java_until(format!("admin east internals {topic}"), |stats| {
+            stats["entriesAddedCounter"] == 5
+        })
+    };
+    shell.publish(&orphan);
+    shell.publish(&early);
+    let replicate =
+        format!("replicate --from west --to {} --create-topics {orphan} {early} {late}", east());
+    assert_eq!(shell.json(&replicate, 1)["topics"][1]["published"], 5);
+    let mut following = shell.spawn(&format!("{replicate} --follow"));
+    following.says(&orphan);
+    shell.publish(&late);
+    SHARED.java(format!("admin east namespace {namespace}-later east"));
+    has_arrived(&late);
+    has_arrived(&orphan);
 }

@@ -5,6 +5,7 @@ mod commands;
 mod kinds;
 #[path = "../../../benches/src/bin/pulsar/null_broker.rs"]
 mod null_broker;
+mod policies;
 mod scenarios;
 
 use std::sync::LazyLock;

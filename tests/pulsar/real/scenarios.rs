@@ -87,7 +87,7 @@ impl<'a> Scene<'a> {
         repeated
     }
 
-    async fn arrives_once(&self, replicator: &Replicator, late: u64) {
+    pub(super) async fn arrives_once(&self, replicator: &Replicator, late: u64) {
         assert_eq!(self.arrives(replicator, late).await, 0);
     }
 
@@ -97,6 +97,15 @@ impl<'a> Scene<'a> {
         let internals = self.clusters.java(format!("admin east internals {}", self.topic));
         let deduplicates = internals["cursors"]["pulsar.dedup"].is_object();
         assert!(repeated <= if deduplicates { 0 } else { replicator.accounting().sent_again });
+    }
+
+    /// Publishes 20 messages, which the broker stores and whose receipts are lost.
+    pub(super) async fn lose_receipts(&self, replicator: &Replicator) {
+        let receipts = || self.link("seen")["SEND_RECEIPT"].as_u64().unwrap();
+        let before = receipts();
+        self.link("swallow 20");
+        self.west.publish(20, 50).await;
+        until(replicator, || receipts() == before + 20).await;
     }
 
     /// Publishes, and waits until the first of that is acknowledged.

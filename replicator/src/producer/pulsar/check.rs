@@ -13,9 +13,11 @@ use super::admin::{Admin, topic_path};
 use super::cluster::{Cluster, shape};
 use super::connection::Connection;
 use super::error::PulsarError;
-use super::producer::{Schemas, probe, require_name, require_positions, schema_at, source_schema};
-use super::reader::Reader;
-use super::wire::{MessageId, Schema, ServerError};
+use super::name::Name;
+use super::producer::{Schemas, require_positions, schema_at, source_schema, try_replicator};
+use super::read_back;
+use super::subscription::Subscriber;
+use super::wire::{Schema, ServerError};
 
 /// What is to be sent to a topic, as far as that is known.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -134,22 +136,25 @@ impl Check<'_> {
         self.note(Aspect::Partitions, partitions(needs.partitions, there));
         let mut schemas = Schemas::Optional;
         if there.is_some() {
-            let name;
-            (name, schemas) =
-                probe(&broker, topic).await.map_err(|error| (Aspect::Produce, error))?;
-            self.note(Aspect::Name, self.name(&name));
-            self.note(Aspect::Produce, ok("a producer is let in"));
-            let read_back = match Reader::open(&broker, topic, MessageId::LATEST).await {
-                Ok(_) => ok("a reader is let in"),
-                Err(error) => {
-                    warning(format!("entries may arrive twice after a lost link: {error}"))
-                }
+            let prefix = &self.cluster.options.replicator_prefix;
+            schemas = try_replicator(&broker, prefix, topic)
+                .await
+                .map_err(|error| (Aspect::Produce, error))?;
+            self.note(Aspect::Name, self.name(&broker, topic).await);
+            self.note(Aspect::Produce, self.prefix(&broker, topic).await);
+            let read_back = match read_back::rehearse(self.cluster, &broker, topic).await {
+                Ok(()) => ok("the topic can be read to its end"),
+                Err(error) => warning(format!(
+                    "repeats are possible after a lost connection or a crash: {error}"
+                )),
             };
             self.note(Aspect::ReadBack, read_back);
         } else {
             self.note(
                 Aspect::Produce,
-                warning("not tried, nor the cluster's name asked for: that would create the topic"),
+                warning(
+                    "not tried, nor the cluster's name or read-back: that would create the topic",
+                ),
             );
         }
         self.note(Aspect::MessageSize, self.size(&broker, needs, there).await);
@@ -159,9 +164,27 @@ impl Check<'_> {
         Ok(())
     }
 
-    fn name(&self, name: &str) -> Outcome {
-        require_name(name, self.cluster.config.cluster.as_deref().unwrap_or(name))?;
-        ok(format!("the cluster is called {name}"))
+    async fn name(&self, broker: &Arc<Connection>, topic: &str) -> Outcome {
+        match Name::verify(self.cluster, broker, topic).await? {
+            Name::Known(name) if self.cluster.own_name.get().is_none() => {
+                ok(format!("{name} is trusted without verification"))
+            }
+            Name::Known(name) => ok(format!("the cluster is called {name}")),
+            Name::Unverified(why) => warning(why),
+        }
+    }
+
+    async fn prefix(&self, broker: &Arc<Connection>, topic: &str) -> Outcome {
+        let prefix = &self.cluster.options.replicator_prefix;
+        match Subscriber::new(self.cluster, broker, topic).await?.probe_reserved(prefix).await {
+            Ok(true) => ok("a replicator is accepted"),
+            Ok(false) => Err(PulsarError::Unfit(format!(
+                "the brokers' replicatorPrefix is not {prefix}; set replicator-prefix to theirs"
+            ))),
+            Err(_) => ok(
+                "a producer is accepted; only the first receipt can verify replicatorPrefix here",
+            ),
+        }
     }
 
     async fn size(&self, broker: &Connection, needs: &Needs, there: Option<u32>) -> Outcome {
@@ -258,7 +281,9 @@ impl Check<'_> {
 
 fn partitions(here: Option<u32>, there: Option<u32>) -> Outcome {
     match (here, there) {
-        (_, None) => warning("the topic is not there; the broker creates it if its settings allow"),
+        (_, None) => warning(
+            "the topic is not there; if the broker creates it automatically it has no partitions, whatever the namespace's default",
+        ),
         (_, Some(0)) => ok("none"),
         (Some(here), Some(there)) if here != there => {
             warning(format!("{here} here and {there} there: a key has another partition there"))

@@ -1,4 +1,4 @@
-//! The connections to a cluster, one for each broker, and which of them has a topic.
+//! The connections to a cluster, and topic lookup. Lookups never share a connection with entries.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -11,10 +11,15 @@ use super::address::{Address, BROKER, partition_of, root, topic_parts};
 use super::config::PulsarConfig;
 use super::connection::{Connection, Route};
 use super::error::PulsarError;
-use super::wire::{self, LookupKind, ServerError};
+use super::options::PulsarOptions;
+use super::pool::Pool;
+use super::wire::{self, LookupKind, Packets, ServerError};
 
 pub(super) struct Cluster {
     pub(super) config: Arc<PulsarConfig>,
+    pub(super) options: PulsarOptions,
+    /// Why the latest incomplete read-back of each topic was incomplete.
+    pub(super) read_back_problems: Mutex<HashMap<Arc<str>, String>>,
     pub(super) service: Vec<Address>,
     /// What the cluster has said that it is called.
     pub(super) own_name: OnceLock<Arc<str>>,
@@ -23,20 +28,32 @@ pub(super) struct Cluster {
     pub(super) read_backs: Semaphore,
     /// Which host of a service is tried first.
     turn: AtomicUsize,
-    connections: Mutex<HashMap<Route, Attempt>>,
+    connections: Mutex<HashMap<(Route, Purpose), Attempt>>,
+    pools: Mutex<HashMap<Route, Pool>>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum Purpose {
+    Lookups,
+    /// By slot in the broker's [`Pool`].
+    Entries(usize),
 }
 
 /// All who ask while a connection is being made share it, or its failure.
 type Attempt = Arc<OnceCell<Result<Arc<Connection>, PulsarError>>>;
 
 impl Cluster {
-    pub(super) fn new(config: PulsarConfig) -> Result<Self, PulsarError> {
+    pub(super) fn new(config: PulsarConfig, options: PulsarOptions) -> Result<Self, PulsarError> {
         config.validate()?;
+        options.validate()?;
         let service = BROKER.read(&config.service_url)?;
         let (own_name, turn, connections) = Default::default();
         let [openings, read_backs] = [OPENINGS_MAX, READ_BACKS_MAX].map(Semaphore::new);
         Ok(Self {
             config: Arc::new(config),
+            options,
+            read_back_problems: Mutex::default(),
+            pools: Mutex::default(),
             service,
             own_name,
             openings,
@@ -46,14 +63,34 @@ impl Cluster {
         })
     }
 
-    pub(super) async fn connection(&self, route: Route) -> Result<Arc<Connection>, PulsarError> {
+    /// The connection for the producers and readers of `topic`.
+    pub(super) async fn topic_connection(
+        &self,
+        route: Route,
+        topic: &str,
+    ) -> Result<Arc<Connection>, PulsarError> {
+        let new = || Pool::new(self.options.connections);
+        let slot = self.pools.lock().entry(route.clone()).or_insert_with(new).slot(topic);
+        self.connection(route, Purpose::Entries(slot)).await
+    }
+
+    /// See [`Pool::isolate`].
+    pub(super) fn isolate(&self, route: &Route, topic: &str) -> bool {
+        self.pools.lock().get_mut(route).is_some_and(|pool| pool.isolate(topic))
+    }
+
+    async fn connection(
+        &self,
+        route: Route,
+        purpose: Purpose,
+    ) -> Result<Arc<Connection>, PulsarError> {
         let attempt = {
             let mut connections = self.connections.lock();
             connections.retain(|_, attempt| match attempt.get() {
                 Some(made) => made.as_ref().is_ok_and(|connection| connection.is_open()),
                 None => Arc::strong_count(attempt) > 1,
             });
-            connections.entry(route.clone()).or_default().clone()
+            connections.entry((route.clone(), purpose)).or_default().clone()
         };
         let open = async || Connection::open(self.config.clone(), route).await.map(Arc::new);
         attempt.get_or_init(open).await.clone()
@@ -68,7 +105,7 @@ impl Cluster {
         let mut turn = first;
         loop {
             let address = service[turn % service.len()].clone();
-            let made = self.connection(Route { address, behind: None }).await;
+            let made = self.connection(Route { address, behind: None }, Purpose::Lookups).await;
             turn += 1;
             if made.is_ok() || turn == first + service.len() {
                 return made;
@@ -98,9 +135,11 @@ impl Cluster {
         let (mut asked, mut authoritative) = (entrance.clone(), Some(false));
         let door = &entrance.route().address;
         for _ in 0..REDIRECTS_MAX {
-            let lookup =
-                |request_id| wire::Lookup { topic: topic.into(), request_id, authoritative };
-            let found: wire::LookupResponse = asked.ask(lookup).await?;
+            let lookup = |request_id| {
+                let lookup = wire::Lookup { topic: topic.into(), request_id, authoritative };
+                Packets::lookup(&lookup, self.options.listener.as_ref())
+            };
+            let found: wire::LookupResponse = asked.request(lookup).await?.0;
             let urls = [&found.broker_service_url, &found.broker_service_url_tls];
             let broker = self.named(urls)?.swap_remove(0);
             let route = if found.proxy_through_service_url() {
@@ -108,10 +147,10 @@ impl Cluster {
             } else {
                 Route { address: broker, behind: None }
             };
-            asked = self.connection(route).await?;
             if found.response() == LookupKind::Connect as i32 {
-                return Ok(asked);
+                return self.topic_connection(route, topic).await;
             }
+            asked = self.connection(route, Purpose::Lookups).await?;
             authoritative = found.authoritative;
         }
         Err(PulsarError::link(

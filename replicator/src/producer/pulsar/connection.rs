@@ -1,4 +1,4 @@
-//! One connection to a broker, shared by all producers and readers there.
+//! One connection to a broker, for lookups or for the producers and readers of some topics.
 //!
 //! It decides nothing about entries. It matches answers to requests, hands what is for a producer or a reader to that one's
 //! mailbox, and writes everything that is ready in one write. When it ends everybody hears why, and it is never used again.
@@ -6,8 +6,10 @@
 use std::collections::HashMap;
 use std::convert::Infallible;
 use std::io::IoSlice;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::Poll;
 
 use bytes::{Buf, Bytes, BytesMut};
 use georepl_storage::Mailbox;
@@ -58,14 +60,20 @@ struct Shared {
     /// Commands that may wait to be written because the broker asked for them.
     replies: Arc<Semaphore>,
     waiting: Mutex<Result<Waiting, PulsarError>>,
-    /// Reads so far: whether it has grown says whether the broker lives.
-    reads: AtomicU64,
+    bytes_read: AtomicU64,
+    /// Writes that completed after waiting for the socket. Unlike other writes, they show that the peer receives data.
+    uploads: AtomicU64,
+    pings: AtomicU64,
+    pongs: AtomicU64,
     ended: Notify,
 }
 
+/// A response, with the reader's mark-delete position if it carries one.
+pub(super) type Response<A> = (A, Option<wire::MessageId>);
+
 #[derive(Default)]
 struct Waiting {
-    requests: HashMap<u64, oneshot::Sender<Result<Command, PulsarError>>>,
+    requests: HashMap<u64, oneshot::Sender<Result<Response<Command>, PulsarError>>>,
     listeners: HashMap<u64, Arc<Mailbox<Heard>>>,
 }
 
@@ -98,7 +106,10 @@ impl Connection {
             outbox: Mailbox::new(),
             replies: Arc::new(Semaphore::new(REPLIES_MAX)),
             waiting: Mutex::new(Ok(Waiting::default())),
-            reads: AtomicU64::new(0),
+            bytes_read: AtomicU64::new(0),
+            uploads: AtomicU64::new(0),
+            pings: AtomicU64::new(0),
+            pongs: AtomicU64::new(0),
             ended: Notify::new(),
         });
         // What is read back may be older than the limit.
@@ -140,8 +151,34 @@ impl Connection {
         &self,
         request: impl FnOnce(u64) -> Q,
     ) -> Result<A, PulsarError> {
+        Ok(self.request(|id| Packets::of(request(id))).await?.0)
+    }
+
+    /// As [`Connection::ask`], for commands with fields that their structs lack.
+    pub(super) async fn request<A: TryFrom<Command>>(
+        &self,
+        request: impl FnOnce(u64) -> Packets,
+    ) -> Result<Response<A>, PulsarError> {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
-        self.shared.ask(id, Packets::of(request(id))).await
+        self.shared.ask(id, request(id)).await
+    }
+
+    /// Sends a ping, and returns the value of [`Connection::pongs`] at which it is answered.
+    pub(super) fn ping(&self) -> u64 {
+        self.shared.ping()
+    }
+
+    pub(super) fn pongs(&self) -> u64 {
+        self.shared.pongs.load(Ordering::Relaxed)
+    }
+
+    /// A number that grows while the peer sends or receives data.
+    pub(super) fn traffic(&self) -> u64 {
+        self.shared.traffic()
+    }
+
+    pub(super) fn bytes_read(&self) -> u64 {
+        self.shared.bytes_read.load(Ordering::Relaxed)
     }
 
     /// Sends a command that has no answer.
@@ -170,11 +207,16 @@ impl Seat {
         &self,
         request: impl Into<Command>,
     ) -> Result<A, PulsarError> {
-        self.connection.shared.ask(self.id, Packets::of(request)).await
+        Ok(self.connection.shared.ask(self.id, Packets::of(request)).await?.0)
     }
 
     /// Closes it. A broker answers when it has answered for all that it was sent.
     pub(super) async fn leave(self) -> Result<(), PulsarError> {
+        self.close().await
+    }
+
+    /// As [`Seat::leave`], for a seat that is about to be replaced.
+    pub(super) async fn close(&self) -> Result<(), PulsarError> {
         let wire::Success { .. } = self.connection.ask(|id| (self.close)(self.id, id)).await?;
         self.forget();
         Ok(())
@@ -206,26 +248,63 @@ impl Drop for Asked<'_> {
 }
 
 impl Shared {
-    async fn ask<A: TryFrom<Command>>(&self, id: u64, request: Packets) -> Result<A, PulsarError> {
-        let (reply, mut answer) = oneshot::channel();
+    async fn ask<A: TryFrom<Command>>(
+        &self,
+        id: u64,
+        request: Packets,
+    ) -> Result<Response<A>, PulsarError> {
+        let (reply, answer) = oneshot::channel();
         self.waiting.lock().as_mut().map_err(|ended| ended.clone())?.requests.insert(id, reply);
         let _asked = Asked(self, id);
-        let (reads, patience) = (self.reads.load(Ordering::Relaxed), self.config.request_timeout);
         self.outbox.push((request, None));
-        let mut answered = tokio::time::timeout(patience / 2, &mut answer).await;
-        if answered.is_err() {
-            // A slow topic must not cost the others their connection, and a dead link must not be kept.
-            self.reply(wire::Ping {});
-            answered = tokio::time::timeout(patience / 2, answer).await;
-        }
-        let Ok(Ok(answer)) = answered else {
-            let error = silent(&self.route.address, patience);
-            if self.reads.load(Ordering::Relaxed) == reads {
-                self.end(error.clone());
-            }
-            return Err(error);
+        let (answer, mark_delete) = tokio::select! {
+            biased;
+            Ok(answer) = answer => answer?,
+            error = self.request_timeout() => return Err(error),
         };
-        answer?.try_into().map_err(|_| self.failure("it answers something else than it was asked"))
+        let unexpected = |_| self.failure("it answers something else than it was asked");
+        Ok((answer.try_into().map_err(unexpected)?, mark_delete))
+    }
+
+    /// Completes when the request that was just queued has timed out.
+    ///
+    /// The request may wait behind entries. A ping follows it, and until the pong arrives any traffic extends the timeout. A
+    /// connection without any traffic is closed; one that only leaves this request unanswered is kept for its other users.
+    async fn request_timeout(&self) -> PulsarError {
+        let half = self.config.request_timeout / 2;
+        let error = || silent(&self.route.address, self.config.request_timeout);
+        let mut was_silent = self.is_silent_for(half).await;
+        let (ping, mut was_queued) = (self.ping(), false);
+        loop {
+            let is_silent = self.is_silent_for(half).await;
+            if self.pongs.load(Ordering::Relaxed) >= ping {
+                break;
+            }
+            if was_silent && is_silent {
+                self.end(error());
+                return error();
+            }
+            (was_silent, was_queued) = (is_silent, true);
+        }
+        if was_queued {
+            tokio::time::sleep(self.config.request_timeout).await;
+        }
+        error()
+    }
+
+    async fn is_silent_for(&self, span: std::time::Duration) -> bool {
+        let before = self.traffic();
+        tokio::time::sleep(span).await;
+        self.traffic() == before
+    }
+
+    fn traffic(&self) -> u64 {
+        self.bytes_read.load(Ordering::Relaxed) + self.uploads.load(Ordering::Relaxed)
+    }
+
+    fn ping(&self) -> u64 {
+        self.outbox.push((Packets::of(wire::Ping {}), None));
+        self.pings.fetch_add(1, Ordering::Relaxed) + 1
     }
 
     async fn run(self: Arc<Self>, stream: Box<dyn Stream>, buffer: BytesMut, bytes_max: usize) {
@@ -247,7 +326,7 @@ impl Shared {
             ready.iter().for_each(|(packets, _)| packets.gather(&mut slices));
             let mut left = &mut slices[..];
             while !left.is_empty() {
-                match to.write_vectored(left).await? {
+                match self.upload(to.write_vectored(left)).await? {
                     0 => return Err(std::io::ErrorKind::WriteZero.into()),
                     written => IoSlice::advance_slices(&mut left, written),
                 }
@@ -255,6 +334,18 @@ impl Shared {
             to.flush().await?;
             ready.clear();
         }
+    }
+
+    async fn upload<T>(&self, write: impl Future<Output = T>) -> T {
+        let mut write = pin!(write);
+        // A task that yields to the scheduler has not waited for the socket.
+        let first = std::future::poll_fn(|context| Poll::Ready(write.as_mut().poll(context)));
+        if let Poll::Ready(written) = tokio::task::coop::unconstrained(first).await {
+            return written;
+        }
+        let written = write.await;
+        self.uploads.fetch_add(1, Ordering::Relaxed);
+        written
     }
 
     async fn read(
@@ -268,8 +359,9 @@ impl Shared {
             let taken = self.take_all(&mut buffer, bytes_max, &mut news).await;
             self.deliver(&mut news);
             taken?;
+            let before = buffer.len();
             fill(&mut from, &mut buffer, &self.route.address).await?;
-            self.reads.fetch_add(1, Ordering::Relaxed);
+            self.bytes_read.fetch_add((buffer.len() - before) as u64, Ordering::Relaxed);
         }
     }
 
@@ -286,6 +378,7 @@ impl Shared {
                 left = rest;
             }
             buffer.advance(buffer.len() - left.len());
+            let mark_delete = wire::leading_mark_delete(buffer);
             let Some(Packet { command, message }) = take(buffer, bytes_max, &self.route.address)?
             else {
                 return Ok(());
@@ -305,6 +398,9 @@ impl Shared {
                     news.push((id, Heard::Other(Box::new(command))));
                 }
                 Command::Ping(_) => self.reply(wire::Pong {}),
+                Command::Pong(_) => {
+                    self.pongs.fetch_add(1, Ordering::Relaxed);
+                }
                 Command::AuthChallenge(_) => self.reply(wire::AuthResponse {
                     client_version: Some(CLIENT_VERSION.into()),
                     response: Some(credentials(&self.config).await?),
@@ -316,7 +412,7 @@ impl Shared {
                 answer => {
                     // Whoever hears that its producer is closed has all of its receipts by then.
                     self.deliver(news);
-                    self.answer(answer);
+                    self.answer(answer, mark_delete);
                 }
             }
         }
@@ -334,7 +430,7 @@ impl Shared {
         }
     }
 
-    fn answer(&self, answer: Command) {
+    fn answer(&self, answer: Command, mark_delete: Option<wire::MessageId>) {
         let (id, error, message) = match &answer {
             Command::Error(e) => (e.request_id, Some(e.error), &*e.message),
             Command::LookupResponse(a) => (a.request_id, a.error, a.message()),
@@ -350,7 +446,7 @@ impl Shared {
         let Ok(waiting) = &mut *self.waiting.lock() else { return };
         match (waiting.requests.remove(&id), answer) {
             // Whoever has just given up closes its seat behind this answer.
-            (Some(reply), answer) => drop(reply.send(error.map_or(Ok(answer), Err))),
+            (Some(reply), answer) => drop(reply.send(error.map_or(Ok((answer, mark_delete)), Err))),
             _ if id == UNASKED || waiting.listeners.contains_key(&id) => {}
             // The closing of a seat that was given up may have overtaken its making. A producer that nobody has would keep its
             // name for as long as the connection lasts.
@@ -369,15 +465,10 @@ impl Shared {
 
     async fn keep_alive(&self) -> Result<Infallible, PulsarError> {
         let span = self.config.keep_alive;
-        let is_silent = async || {
-            let reads = self.reads.load(Ordering::Relaxed);
-            tokio::time::sleep(span).await;
-            self.reads.load(Ordering::Relaxed) == reads
-        };
         loop {
-            if is_silent().await {
-                self.reply(wire::Ping {});
-                if is_silent().await {
+            if self.is_silent_for(span).await {
+                self.ping();
+                if self.is_silent_for(span).await {
                     return Err(silent(&self.route.address, span));
                 }
             }

@@ -269,21 +269,22 @@ impl Machine {
             }
         }
         self.has_false_holes = !found.is_whole && !copies.is_empty();
-        // At a start, with no sign that anything was on its way, there is nothing to warn of.
-        let is_unresolved = self.has_false_holes || !found.is_whole && self.highest_sent.is_some();
-        self.report.irregular.unresolved_doubts += u64::from(is_unresolved);
+        // At a start too: a process that was killed leaves no record of what it had in flight.
+        self.report.irregular.unresolved_doubts += u64::from(!found.is_whole);
         self.held.extend(copies);
         self.anchor = found.end.or(self.anchor);
         (self.in_doubt, self.searches_failed) = (false, 0);
     }
 
     /// It is tried again in the next session, but not for ever: a topic that cannot be read may still be written.
-    pub(super) fn read_back_failed(&mut self, why: &str) {
+    /// Returns whether the search is abandoned.
+    pub(super) fn read_back_failed(&mut self, why: &str) -> bool {
         self.searches_failed += 1;
         if self.searches_failed >= SEARCHES_MAX {
             self.read_back(Found::default());
         }
         self.lose(format!("the topic was not read back: {why}").into());
+        !self.in_doubt
     }
 
     /// A receipt: where the entry is stored, or none if it is called a duplicate. One for nothing that waits is passed over.
@@ -341,6 +342,12 @@ impl Machine {
     /// Whether everything that was offered in this session is held.
     pub(super) fn is_quiet(&self) -> bool {
         self.session.sends.is_empty()
+    }
+
+    /// The sequence ids from the first unconfirmed send to the last send.
+    pub(super) fn in_flight(&self) -> std::ops::Range<u64> {
+        let first = self.session.first_sequence;
+        first..first + self.session.sends.len() as u64
     }
 
     pub(super) fn has_failed(&self) -> bool {

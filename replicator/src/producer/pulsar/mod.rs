@@ -32,6 +32,8 @@ mod error;
 
 mod address;
 mod machine;
+mod options;
+mod pool;
 mod schema;
 
 mod config;
@@ -40,12 +42,16 @@ mod admin;
 mod connection;
 
 mod cluster;
+mod name;
 mod producer;
+mod progress;
 mod reader;
+mod subscription;
 
 mod check;
 mod read_back;
 
+mod lane;
 mod session;
 
 use std::collections::HashMap;
@@ -54,30 +60,32 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
-use tokio::sync::{OnceCell, watch};
+use tokio::sync::watch;
 
 pub use self::address::partition_of;
 use self::admin::Admin;
 pub use self::check::{Aspect, Finding, Grade, Needs};
-use self::cluster::{Cluster, partitions};
+use self::cluster::{Cluster, partitions, shape};
 pub use self::config::{PulsarConfig, Secret, Tls};
 use self::connection::Connection;
 pub use self::error::{PulsarError, Remedy};
+use self::lane::Lane;
 pub use self::machine::Order;
+pub use self::options::PulsarOptions;
 pub use self::reader::Reader;
 pub use self::schema::{EmbeddedSchemas, SchemaError, SchemaSource};
-use self::session::{Lane, Session};
+use self::session::Session;
+use self::subscription::Subscriber;
 pub use self::wire::{MessageId, Schema};
 use super::{OpenedSession, Opening, RemoteProducer, SessionEvents};
 use crate::limits::Limits;
 use crate::session::{OpenError, SessionId, Source};
 
-/// A cluster of Apache Pulsar. One serves any number of topics, on one connection for each broker.
+/// A cluster of Apache Pulsar. One serves any number of topics, on a bounded number of connections to each broker.
 ///
 /// All its calls are cancel-safe, and need a runtime with I/O and time.
 pub struct PulsarRemote {
     cluster: Arc<Cluster>,
-    name: OnceCell<Arc<str>>,
     /// One for each topic that was ever replicated.
     sources: Mutex<HashMap<Source, Sessions>>,
 }
@@ -96,7 +104,7 @@ impl PulsarRemote {
     /// [`PulsarError`].
     pub async fn connect(config: PulsarConfig) -> Result<Self, PulsarError> {
         let remote = Self::new(config)?;
-        remote.entrance().await?;
+        remote.log_in().await?;
         Ok(remote)
     }
 
@@ -105,8 +113,38 @@ impl PulsarRemote {
     /// # Errors
     /// [`PulsarError::Config`].
     pub fn new(config: PulsarConfig) -> Result<Self, PulsarError> {
-        let name = OnceCell::new_with(config.cluster.clone());
-        Ok(Self { cluster: Arc::new(Cluster::new(config)?), name, sources: Mutex::default() })
+        Self::with_options(config, PulsarOptions::default())
+    }
+
+    /// As [`PulsarRemote::new`], with further settings.
+    ///
+    /// # Errors
+    /// [`PulsarError::Config`].
+    pub fn with_options(config: PulsarConfig, options: PulsarOptions) -> Result<Self, PulsarError> {
+        Ok(Self { cluster: Arc::new(Cluster::new(config, options)?), sources: Mutex::default() })
+    }
+
+    /// Connects and logs in now, instead of on first use.
+    ///
+    /// # Errors
+    /// [`PulsarError`].
+    pub async fn log_in(&self) -> Result<(), PulsarError> {
+        self.entrance().await.map(drop)
+    }
+
+    /// Looks a topic up without creating it. Returns whether it exists.
+    ///
+    /// # Errors
+    /// [`PulsarError`], also if its namespace is missing or its partitions do not fit its name.
+    pub async fn look_up(&self, topic: &str) -> Result<bool, PulsarError> {
+        let entrance = self.entrance().await?;
+        let exists = shape(&entrance, topic).await?.is_some();
+        self.cluster.owner(&entrance, topic).await.map(|_| exists)
+    }
+
+    /// The cause of the topic's latest incomplete read-back, if there was one. Entries may then have arrived twice.
+    pub fn read_back_problem(&self, topic: &str) -> Option<String> {
+        self.cluster.read_back_problems.lock().get(topic).cloned()
     }
 
     /// The default limits of a replicator, with timeouts that are longer than this remote's own.
@@ -123,8 +161,13 @@ impl PulsarRemote {
     /// # Errors
     /// [`PulsarError`].
     pub async fn name(&self, topic: &str) -> Result<Arc<str>, PulsarError> {
-        let ask = async || Ok(producer::probe(&self.broker(topic).await?, topic).await?.0);
-        self.name.get_or_try_init(|| Box::pin(ask())).await.cloned()
+        let Cluster { config, own_name, .. } = &*self.cluster;
+        if let Some(name) = config.cluster.as_ref().or_else(|| own_name.get()) {
+            return Ok(name.clone());
+        }
+        let name =
+            Box::pin(async { producer::probe(&self.broker(topic).await?, topic).await }).await?;
+        Ok(own_name.get_or_init(|| name).clone())
     }
 
     /// Creates a topic with so many partitions, 0 for none, through the admin API; unless it is there, with however many.
@@ -151,7 +194,9 @@ impl PulsarRemote {
     /// # Errors
     /// [`PulsarError`].
     pub async fn reader(&self, topic: &str) -> Result<Reader, PulsarError> {
-        Reader::open(&self.broker(topic).await?, topic, MessageId::NONE).await
+        let broker = self.broker(topic).await?;
+        Reader::open(&mut Subscriber::new(&self.cluster, &broker, topic).await?, MessageId::NONE)
+            .await
     }
 
     async fn entrance(&self) -> Result<Arc<Connection>, PulsarError> {
@@ -191,7 +236,10 @@ impl RemoteProducer for PulsarRemote {
     ) -> Result<OpenedSession, OpenError> {
         let (lane, superseded) = self.supersede(&opening)?;
         let mut lane = lane.lock_owned().await;
-        let _turn = self.cluster.openings.acquire().await;
+        if let Some(why) = lane.fatal.take() {
+            return Err(OpenError::Terminated(why));
+        }
+        let _turn = progress::behind_topics(&events, self.cluster.openings.acquire()).await;
         let name = self.name(&opening.source.topic).await?;
         lane.hand_to(&self.cluster, opening);
         Ok(Session::open(self.cluster.clone(), &name, lane, superseded, events).await?)

@@ -31,11 +31,16 @@ pub(super) enum Schemas {
 }
 
 impl Producers {
-    pub(super) fn new(connection: Arc<Connection>, remote: &str, opening: &Opening) -> Self {
+    pub(super) fn new(
+        connection: Arc<Connection>,
+        prefix: &str,
+        remote: &str,
+        opening: &Opening,
+    ) -> Self {
         let Opening { source, session, incarnation, .. } = opening;
         // By the prefix a broker knows a replicator, and by what stands before the arrow its cluster. Deduplication is by the
         // whole name, so what is sent again on purpose needs another one.
-        let mut name = format!("pulsar.repl.{}-->{remote}", source.cluster);
+        let mut name = format!("{prefix}.{}-->{remote}", source.cluster);
         if *incarnation > FIRST {
             write!(name, ".{}", incarnation.0).expect("a string takes any text");
         }
@@ -44,7 +49,6 @@ impl Producers {
     }
 
     pub(super) async fn make(&self, identity: Identity) -> Result<(Seat, Schemas), PulsarError> {
-        require_positions(&self.connection)?;
         let name = match identity {
             Identity::Regular => self.name.clone(),
             Identity::Repair(number) => format!("{}.repair-{number}", self.name),
@@ -109,25 +113,25 @@ pub(super) fn require_positions(broker: &Connection) -> Result<(), PulsarError> 
     )))
 }
 
-pub(super) fn require_name(name: &str, given: &str) -> Result<(), PulsarError> {
-    if name == given {
-        return Ok(());
-    }
-    Err(PulsarError::Unfit(format!(
-        "the cluster is called {name}, not {given}; messages that are meant for {name} alone would be passed over"
-    )))
+/// Creates and closes a producer that the broker treats as a replicator. Its name is unique, so a running one is not disturbed.
+pub(super) async fn try_replicator(
+    broker: &Arc<Connection>,
+    prefix: &str,
+    topic: &str,
+) -> Result<Schemas, PulsarError> {
+    let name = format!("{prefix}.georepl-check-->{:016x}", fastrand::u64(..));
+    let (seat, _, schemas) = make(broker, &Arc::default(), request(topic, Some(name), 0)).await?;
+    seat.leave().await?;
+    Ok(schemas)
 }
 
 /// Makes a producer that sends nothing and closes it. Returns the name of the cluster, with which the name begins that a broker
 /// gives to a producer: `east-0-17`.
-pub(super) async fn probe(
-    broker: &Arc<Connection>,
-    topic: &str,
-) -> Result<(Arc<str>, Schemas), PulsarError> {
-    let (seat, name, schemas) = make(broker, &Arc::default(), request(topic, None, 0)).await?;
+pub(super) async fn probe(broker: &Arc<Connection>, topic: &str) -> Result<Arc<str>, PulsarError> {
+    let (seat, name, _) = make(broker, &Arc::default(), request(topic, None, 0)).await?;
     seat.leave().await?;
     let unnamed = || PulsarError::Unfit("the cluster does not tell its name; configure it".into());
-    Ok((name.rsplitn(3, '-').nth(2).ok_or_else(unnamed)?.into(), schemas))
+    Ok(name.rsplitn(3, '-').nth(2).ok_or_else(unnamed)?.into())
 }
 
 /// A schema of the topic; without a version the newest.
@@ -162,6 +166,8 @@ async fn make(
     mailbox: &Arc<Mailbox<Heard>>,
     mut request: wire::Producer,
 ) -> Result<(Seat, String, Schemas), PulsarError> {
+    // Before any request: a producer creates its topic.
+    require_positions(broker)?;
     let mut schemas = Schemas::Optional;
     loop {
         let seat = broker.seat(mailbox.clone(), PRODUCER);

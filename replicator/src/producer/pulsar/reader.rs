@@ -6,9 +6,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use georepl_storage::Mailbox;
 
-use super::connection::{Connection, Heard, READER, Seat};
+use super::config::silent;
+use super::connection::{Heard, Seat};
 use super::error::PulsarError;
-use super::wire::{self, MessageId};
+use super::subscription::Subscriber;
+use super::wire::{self, MessageId, Packets};
 use crate::message::Frame;
 
 /// The entries of a topic up to where it ended when the reader was made, as they are stored. Markers are not among them.
@@ -18,6 +20,9 @@ pub struct Reader {
     /// The last entry that was returned.
     at: MessageId,
     end: MessageId,
+    mark_delete: Option<MessageId>,
+    /// The first entry that the broker delivered.
+    first: Option<MessageId>,
     /// Messages that the broker may still send. A batch may have more than that.
     permits: i64,
     /// How many are asked for next. Few at first, for who wants few.
@@ -27,30 +32,46 @@ pub struct Reader {
 impl Reader {
     /// Begins behind `after`.
     pub(super) async fn open(
-        connection: &Arc<Connection>,
-        topic: &str,
+        subscriber: &mut Subscriber<'_>,
         after: MessageId,
     ) -> Result<Self, PulsarError> {
         let mailbox = Arc::new(Mailbox::new());
-        let seat = connection.seat(mailbox.clone(), READER);
-        let consumer_id = seat.id;
-        let subscribe = wire::Subscribe {
-            topic: topic.into(),
-            subscription: format!("georepl-reader-{:016x}", fastrand::u64(..)),
-            sub_type: EXCLUSIVE,
-            consumer_id,
-            request_id: seat.id,
-            durable: Some(false),
-            start_message_id: Some(after),
-            force_topic_creation: Some(false),
-        };
-        let wire::Success { .. } = seat.take(subscribe).await?;
-        let wire::GetLastMessageIdResponse { last_message_id: end, .. } =
-            connection.ask(|request_id| wire::GetLastMessageId { consumer_id, request_id }).await?;
-        Ok(Self { seat, mailbox, at: after, end, permits: 0, ahead: AHEAD_FIRST })
+        let seat = subscriber.subscribe(&mailbox, after).await?;
+        let (end, mark_delete) = positions(&seat).await?;
+        Ok(Self {
+            seat,
+            mailbox,
+            at: after,
+            end,
+            mark_delete,
+            first: None,
+            permits: 0,
+            ahead: AHEAD_FIRST,
+        })
     }
 
-    /// The topic's last entry, or a place before all that will come.
+    /// Lets the broker dispatch, and updates [`Reader::end`] and [`Reader::mark_delete`].
+    pub(super) async fn refresh(&mut self) -> Result<(), PulsarError> {
+        self.ask_for_more();
+        (self.end, self.mark_delete) = positions(&self.seat).await?;
+        Ok(())
+    }
+
+    /// Waits until the broker has closed the consumer. The topic may have room for only one.
+    pub(super) async fn close(self) -> Result<(), PulsarError> {
+        self.seat.leave().await
+    }
+
+    /// The subscription's mark-delete position, if the broker reports it.
+    pub(super) fn mark_delete(&self) -> Option<MessageId> {
+        self.mark_delete
+    }
+
+    pub(super) fn first(&self) -> Option<MessageId> {
+        self.first
+    }
+
+    /// The last entry that consumers can receive, or a position before all future entries.
     pub(super) fn end(&self) -> MessageId {
         self.end
     }
@@ -65,8 +86,12 @@ impl Reader {
         let address = &connection.route().address;
         while entries.is_empty() && self.end.is_entry() && self.at < self.end {
             self.ask_for_more();
-            let heard = async { Ok(self.mailbox.recv_into(&mut news).await) };
-            connection.config().in_time(address, heard).await?.expect("nobody closes it");
+            let (before, span) = (connection.bytes_read(), connection.config().request_timeout);
+            let heard = tokio::time::timeout(span, self.mailbox.recv_into(&mut news)).await;
+            // On a slow link a large entry takes longer than a request.
+            if heard.is_err() && connection.bytes_read() - before < PROGRESS_BYTES {
+                return Err(silent(address, span));
+            }
             for heard in news.drain(..) {
                 match heard {
                     Heard::Message(id, entry) => entries.extend(self.take(id, entry)),
@@ -84,6 +109,7 @@ impl Reader {
         let messages = Frame::parse(entry.clone()).and_then(|frame| Ok(frame.facts()?.messages()));
         let messages = i64::from(messages.unwrap_or(1));
         self.permits -= messages;
+        self.first.get_or_insert(id);
         let is_wanted = self.at < id && id <= self.end;
         self.at = self.at.max(id);
         // So that what waits in the mailbox is bounded in bytes too.
@@ -109,8 +135,16 @@ impl fmt::Debug for Reader {
     }
 }
 
-/// The one kind of subscription that is given delayed messages at once, and all in their order.
-const EXCLUSIVE: i32 = 0;
+async fn positions(seat: &Seat) -> Result<(MessageId, Option<MessageId>), PulsarError> {
+    let request =
+        |request_id| Packets::of(wire::GetLastMessageId { consumer_id: seat.id, request_id });
+    let (wire::GetLastMessageIdResponse { last_message_id, .. }, mark_delete) =
+        seat.connection.request(request).await?;
+    Ok((last_message_id, mark_delete))
+}
+
+/// More than pings account for.
+const PROGRESS_BYTES: u64 = 1 << 10;
 const AHEAD_FIRST: i64 = 16;
 const AHEAD_MAX: i64 = 100_000;
 const AHEAD_BYTES: i64 = 16 << 20;

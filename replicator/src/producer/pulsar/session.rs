@@ -8,31 +8,22 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use georepl_cursor::Position;
-use georepl_storage::{EntryId, LedgerId, Mailbox};
+use georepl_storage::Mailbox;
 use tokio::sync::{OwnedMutexGuard, watch};
+use tokio::time::{Instant, sleep};
 
-use super::address::Address;
 use super::cluster::Cluster;
-use super::connection::{Connection, Heard, Route, Seat};
-use super::error::{PulsarError, Remedy};
-use super::machine::{Entry, Identity, Kind, Machine, Report, Search, Subject, Verdict};
-use super::producer::{Producers, Schemas, probe, require_name};
+use super::connection::Seat;
+use super::error::PulsarError;
+use super::lane::{Lane, SEQUENCE_BASE};
+use super::machine::{Entry, Identity, Kind, Report, Search, Verdict};
+use super::producer::{Producers, Schemas};
+use super::progress::{INTERVAL, QueueMark, behind_entries};
 use super::read_back;
-use super::wire::{self, Command, PADDING_BYTES, Packets};
+use super::wire::{self, PADDING_BYTES, Packets};
 use crate::message::{Frame, FrameError, Outline, with_schema_version};
-use crate::producer::{OpenedSession, Opening, Prepared, RemoteSession, SessionEvents};
+use crate::producer::{OpenedSession, Prepared, RemoteSession, SessionEvents};
 use crate::session::Outgoing;
-
-/// What the sessions of a source hand on to each other. Whoever has it is the only one that sends.
-pub(super) struct Lane {
-    machine: Machine,
-    /// The opening of the session that had it last.
-    opening: Opening,
-    /// Where the topic is looked up; another cluster after a migration.
-    service: Vec<Address>,
-    /// Where the broker that gave the topic up has sent its producers.
-    assigned: Option<Route>,
-}
 
 pub(super) struct Session {
     cluster: Arc<Cluster>,
@@ -50,6 +41,14 @@ pub(super) struct Session {
     later: VecDeque<Vec<Outgoing<Prepared>>>,
     /// Sends that wait for room in the connection.
     staged: Packets,
+    /// The replicator's name for the cluster, if unverified. The replicator then submits entries instead of skipping them.
+    unverified: Option<Arc<str>>,
+    /// The topic has been assigned another connection, and moves when nothing is in flight.
+    is_moving: bool,
+    /// The next sequence id at the previous tick.
+    sent_before_tick: u64,
+    /// The sequence id whose receipt is late, and a mark after it.
+    late: Option<(u64, QueueMark)>,
 }
 
 /// What has to be done before the next entry can be sent.
@@ -58,6 +57,8 @@ enum Errand {
     Become(Identity),
     RegisterSchema(Position, Bytes),
     HoldBack(Position, String),
+    VerifyName(Position),
+    ChangeConnection,
 }
 
 type Submitted = Mailbox<Vec<Outgoing<Prepared>>>;
@@ -85,12 +86,14 @@ impl Session {
     ) -> Result<OpenedSession, PulsarError> {
         let watermark = lane.machine.begin();
         let connection = lane.broker(&cluster).await?;
-        let producers = Producers::new(connection, remote, &lane.opening);
-        let made = producers.make(Identity::Regular).await;
+        let producers =
+            Producers::new(connection, &cluster.options.replicator_prefix, remote, &lane.opening);
+        let making = Box::pin(producers.make(Identity::Regular));
+        let made = behind_entries(&producers.connection, &events, making).await;
         // Of a migration a producer is told beside the answer, or in its place.
         lane.hear_all(&cluster, &producers);
         let (regular, schemas) = made?;
-        lane.check_name(&cluster, &producers.connection, remote).await?;
+        let unverified = lane.check_name(&cluster, &producers.connection, remote, &events).await?;
         let mut session = Self {
             cluster,
             lane,
@@ -103,6 +106,10 @@ impl Session {
             waiting: VecDeque::new(),
             later: VecDeque::new(),
             staged: Packets::default(),
+            unverified,
+            is_moving: false,
+            sent_before_tick: 0,
+            late: None,
         };
         // What came late while the last session was closed.
         session.report();
@@ -132,6 +139,7 @@ impl Session {
 
     async fn serve(&mut self, submitted: &Submitted) {
         let (mut news, mut batches) = (Vec::new(), Vec::new());
+        let mut tick = pin!(sleep(INTERVAL));
         while !self.lane.machine.has_failed() {
             let errand = self.stage();
             self.report();
@@ -148,6 +156,10 @@ impl Session {
                 _ = mailbox.recv_into(&mut news) => for heard in news.drain(..) {
                     self.lane.hear(&self.cluster, connection, heard);
                 },
+                () = &mut tick, if !self.lane.machine.is_quiet() => {
+                    tick.as_mut().reset(Instant::now() + INTERVAL);
+                    self.on_tick();
+                }
                 () = connection.send(&mut self.staged), if !self.staged.is_empty() => {}
                 _ = submitted.recv_into(&mut batches), if self.waiting.is_empty() => {}
             }
@@ -156,8 +168,26 @@ impl Session {
         }
     }
 
+    /// Handles a receipt that is late: the topic leaves a shared connection, and an upload counts as progress.
+    fn on_tick(&mut self) {
+        let (in_flight, connection) = (self.lane.machine.in_flight(), &self.producers.connection);
+        if in_flight.start >= mem::replace(&mut self.sent_before_tick, in_flight.end) {
+            return;
+        }
+        self.is_moving |= self.cluster.isolate(connection.route(), &self.lane.opening.source.topic);
+        self.late.take_if(|(sequence, _)| *sequence != in_flight.start);
+        let (_, mark) =
+            self.late.get_or_insert_with(|| (in_flight.start, QueueMark::new(connection)));
+        if mark.has_advanced(connection) {
+            self.events.progress();
+        }
+    }
+
     /// Turns waiting entries into sends, as far as the machine lets it.
     fn stage(&mut self) -> Option<Errand> {
+        if self.is_moving && self.repair.is_none() {
+            return Some(Errand::ChangeConnection);
+        }
         while self.staged.len() < STAGED_BYTES {
             let Some(outgoing) = self.waiting.front() else {
                 self.waiting = self.later.pop_front().unwrap_or_default().into();
@@ -171,7 +201,8 @@ impl Session {
                 Err(errand) => return Some(errand),
             };
             match self.lane.machine.offer(outgoing.previous, entry) {
-                Verdict::Send(sequence_id) => {
+                Verdict::Send(sequence) => {
+                    let sequence_id = SEQUENCE_BASE + sequence;
                     let payload = mem::take(&mut self.waiting[0].entry.payload);
                     let head = head.as_ref().unwrap_or(&self.waiting[0].entry.head);
                     if self.staged.is_empty() {
@@ -202,6 +233,12 @@ impl Session {
         let unreadable = |error: FrameError| Errand::HoldBack(position, error.to_string());
         let Outline { checksum: mut sealed, messages, marker, is_chunk, schema_version: ours } =
             Outline::of(head).map_err(unreadable)?;
+        if let Some(name) = &self.unverified {
+            let frame = Frame::parse(head.clone()).map_err(unreadable)?;
+            if !frame.facts().map_err(unreadable)?.is_meant_for(name) {
+                return Err(Errand::VerifyName(position));
+            }
+        }
         let kind = match marker {
             Some(_) => Kind::Marker,
             None if is_chunk => Kind::Chunk,
@@ -240,15 +277,12 @@ impl Session {
     }
 
     async fn carry_out(&mut self, errand: Errand) -> Result<(), PulsarError> {
-        let Lane { machine, opening, .. } = &mut *self.lane;
+        let Lane { machine, opening, needs_name, .. } = &mut *self.lane;
         match errand {
             Errand::ReadBack(search) => {
-                let mut look = pin!(read_back::run(
-                    &self.cluster,
-                    &self.producers.connection,
-                    &opening.source,
-                    search
-                ));
+                let (connection, source) = (&self.producers.connection, &opening.source);
+                let mut look =
+                    pin!(read_back::run(&self.cluster, connection, source, search, &self.events));
                 let found = match tokio::time::timeout(UNSAID_MAX, &mut look).await {
                     Ok(found) => found,
                     Err(_) => {
@@ -256,9 +290,14 @@ impl Session {
                         look.await
                     }
                 };
+                self.events.writable();
                 match found {
                     Ok(found) => machine.read_back(found),
-                    Err(error) => machine.read_back_failed(&error.to_string()),
+                    Err(error) => {
+                        if machine.read_back_failed(&error.to_string()) {
+                            read_back::record_problem(&self.cluster, source, error.to_string());
+                        }
+                    }
                 }
             }
             Errand::Become(identity) => {
@@ -277,6 +316,19 @@ impl Session {
                 Err(error) => return Err(error),
             },
             Errand::HoldBack(position, why) => machine.hold_back(position, why.into()),
+            Errand::VerifyName(position) => {
+                *needs_name = true;
+                machine.lose(format!("skipping {position} needs a verified cluster name").into());
+            }
+            Errand::ChangeConnection => {
+                let route = self.producers.connection.route().clone();
+                let connection =
+                    self.cluster.topic_connection(route, &opening.source.topic).await?;
+                self.regular.close().await?;
+                self.producers.connection = connection;
+                (self.regular, self.schemas) = self.producers.make(Identity::Regular).await?;
+                self.is_moving = false;
+            }
         }
         Ok(())
     }
@@ -286,113 +338,6 @@ impl Session {
         self.events.irregular(irregular);
         self.events.receipts(receipts);
         lost.into_iter().for_each(|why| self.events.lost(why));
-    }
-}
-
-impl Lane {
-    pub(super) fn new(cluster: &Cluster, opening: Opening) -> Self {
-        let machine = Machine::new(cluster.config.order, opening.incarnation);
-        Self { machine, opening, service: cluster.service.clone(), assigned: None }
-    }
-
-    /// What is known stays with the replicator and the incarnation that learnt it: between two owners of a cursor in this
-    /// process there may have been one in another.
-    pub(super) fn hand_to(&mut self, cluster: &Cluster, next: Opening) {
-        let Opening { session, incarnation, .. } = self.opening;
-        let is_same = session.owner == next.session.owner && incarnation == next.incarnation;
-        if !is_same || next.session <= session {
-            self.machine = Machine::new(cluster.config.order, next.incarnation);
-        }
-        self.opening = next;
-    }
-
-    async fn broker(&mut self, cluster: &Cluster) -> Result<Arc<Connection>, PulsarError> {
-        match self.assigned.take() {
-            Some(assigned) => cluster.connection(assigned).await,
-            None => cluster.broker(&self.service, &self.opening.source.topic).await,
-        }
-    }
-
-    /// A topic that lets no other producer in does not tell the name, and one that has migrated tells another.
-    async fn check_name(
-        &self,
-        cluster: &Cluster,
-        broker: &Arc<Connection>,
-        given: &str,
-    ) -> Result<(), PulsarError> {
-        if cluster.own_name.get().is_none()
-            && self.service == cluster.service
-            && let Ok((name, _)) = probe(broker, &self.opening.source.topic).await
-        {
-            cluster.own_name.get_or_init(|| name);
-        }
-        cluster.own_name.get().map_or(Ok(()), |name| require_name(name, given))
-    }
-
-    fn hear_all(&mut self, cluster: &Cluster, producers: &Producers) {
-        let mut news = Vec::new();
-        producers.mailbox.take_into(&mut news);
-        news.into_iter().for_each(|heard| self.hear(cluster, &producers.connection, heard));
-    }
-
-    fn hear(&mut self, cluster: &Cluster, connection: &Connection, heard: Heard) {
-        match heard {
-            Heard::Receipt(wire::SendReceipt {
-                sequence_id,
-                highest_sequence_id,
-                message_id,
-                ..
-            }) => {
-                let subject = match highest_sequence_id {
-                    Some(wire::SendReceipt::OF_MARKER) => Subject::Marker { sequence: sequence_id },
-                    Some(entry) => {
-                        Subject::Entry(Position::new(LedgerId(sequence_id), EntryId(entry)))
-                    }
-                    None => return,
-                };
-                self.machine.receipt(subject, message_id.filter(|id| id.is_entry()));
-            }
-            Heard::Other(command) => self.on_command(cluster, connection.route(), *command),
-            Heard::Ended(error) => self.machine.lose(error.to_string().into()),
-            Heard::Message(..) => {}
-        }
-    }
-
-    fn on_command(&mut self, cluster: &Cluster, from: &Route, command: Command) {
-        match command {
-            Command::SendError(wire::SendError { sequence_id, error, message, .. }) => {
-                let error = PulsarError::server(error, &message);
-                match error.remedy() {
-                    Remedy::RetryEntry => {
-                        self.machine.refused(sequence_id, error.to_string().into())
-                    }
-                    // What lasts, the next opening is told as well.
-                    Remedy::Reconnect | Remedy::Block | Remedy::Stop => {
-                        self.machine.lose(error.to_string().into());
-                    }
-                }
-            }
-            Command::CloseProducer(to) => {
-                let urls = [&to.assigned_broker_service_url, &to.assigned_broker_service_url_tls];
-                let broker = cluster.named(urls).ok().and_then(|mut hosts| hosts.pop());
-                self.assigned = broker.map(|broker| match from.behind {
-                    Some(_) => Route { behind: Some(broker), ..from.clone() },
-                    None => Route { address: broker, behind: None },
-                });
-                self.machine.lose("the broker has closed the producer".into());
-            }
-            Command::TopicMigrated(to) => {
-                match cluster.named([&to.broker_service_url, &to.broker_service_url_tls]) {
-                    Ok(service) => {
-                        self.machine.migrated();
-                        self.machine.lose(format!("the topic has moved to {}", service[0]).into());
-                        self.service = service;
-                    }
-                    Err(error) => self.machine.lose(format!("the topic has moved: {error}").into()),
-                }
-            }
-            _ => {}
-        }
     }
 }
 

@@ -3,10 +3,13 @@ import java.util.Map;
 import java.util.Set;
 import org.apache.pulsar.client.admin.PulsarAdmin;
 import org.apache.pulsar.client.api.MessageId;
+import org.apache.pulsar.client.api.SubscriptionType;
 import org.apache.pulsar.common.policies.data.AuthAction;
 import org.apache.pulsar.common.policies.data.BacklogQuota;
 import org.apache.pulsar.common.policies.data.ClusterData;
+import org.apache.pulsar.common.policies.data.PublishRate;
 import org.apache.pulsar.common.policies.data.SchemaCompatibilityStrategy;
+import org.apache.pulsar.common.policies.data.SubscriptionAuthMode;
 import org.apache.pulsar.common.policies.data.TenantInfo;
 
 /** What operators do to a cluster. */
@@ -35,6 +38,13 @@ final class Admin {
                 admin.tenants().updateTenant("public",
                         TenantInfo.builder().allowedClusters(Set.copyOf(admin.clusters().getClusters())).build());
             }
+            case "max-producers" -> admin.namespaces().setMaxProducersPerTopic(at, Integer.parseInt(to));
+            case "max-consumers" -> admin.namespaces().setMaxConsumersPerTopic(at, Integer.parseInt(to));
+            case "publish-rate" -> admin.namespaces().setPublishRate(at, new PublishRate(Integer.parseInt(to), -1));
+            case "role-prefix" -> admin.namespaces().setSubscriptionAuthMode(at, SubscriptionAuthMode.Prefix);
+            case "subscription-type" ->
+                    admin.namespaces().setSubscriptionTypesEnabled(at, Set.of(SubscriptionType.valueOf(to)));
+            case "trim" -> admin.topics().trimTopic(at);
             case "unload" -> admin.topics().unload(at);
             case "terminate" -> admin.topics().terminateTopic(at);
             case "quota" -> admin.namespaces().setBacklogQuota(at, BacklogQuota.builder()

@@ -21,6 +21,8 @@ import org.apache.pulsar.broker.authentication.utils.AuthTokenUtils;
 import org.apache.pulsar.broker.resources.PulsarResources;
 import org.apache.pulsar.common.configuration.PulsarConfigurationLoader;
 import org.apache.pulsar.common.naming.NamespaceName;
+import org.apache.pulsar.common.naming.SystemTopicNames;
+import org.apache.pulsar.common.partition.PartitionedTopicMetadata;
 import org.apache.pulsar.common.policies.data.BundlesData;
 import org.apache.pulsar.common.policies.data.ClusterData;
 import org.apache.pulsar.common.policies.data.Policies;
@@ -208,6 +210,11 @@ public final class Cluster {
                         .numBundles(1).boundaries(List.of("0x00000000", "0xffffffff")).build();
                 resources.getNamespaceResources().createPolicies(full, policies);
             }
+        }
+        var partitioned = resources.getNamespaceResources().getPartitionedTopicResources();
+        var coordinators = SystemTopicNames.TRANSACTION_COORDINATOR_ASSIGN;
+        if (settings.containsKey("conf.transactionCoordinatorEnabled") && !partitioned.partitionedTopicExists(coordinators)) {
+            partitioned.createPartitionedTopic(coordinators, new PartitionedTopicMetadata(1));
         }
     }
 }

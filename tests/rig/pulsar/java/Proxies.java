@@ -25,6 +25,7 @@ final class Proxies {
             case "cut-at" -> proxy.cutAtSend(Integer.parseInt(words.get(2)));
             case "spoil" -> proxy.spoilSend(Integer.parseInt(words.get(2)));
             case "swallow" -> proxy.swallowReceipts(Integer.parseInt(words.get(2)));
+            case "limit" -> proxy.limit(Long.parseLong(words.get(2)));
             case "seen" -> {
                 return proxy.seen();
             }

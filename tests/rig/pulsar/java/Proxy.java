@@ -14,6 +14,7 @@ import java.util.TreeMap;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.atomic.AtomicInteger;
+import java.util.concurrent.locks.LockSupport;
 import org.apache.pulsar.common.api.proto.BaseCommand;
 
 /** A link to a broker that can be cut, lose receipts and damage what is sent. */
@@ -26,6 +27,8 @@ final class Proxy {
     private final AtomicInteger toCut = new AtomicInteger();
     private final AtomicInteger toSwallow = new AtomicInteger();
     private volatile boolean refuses;
+    private volatile long bytesPerSecond;
+    private long busyUntilNanos = System.nanoTime();
 
     Proxy(int target) throws IOException {
         this.target = target;
@@ -60,6 +63,18 @@ final class Proxy {
 
     void swallowReceipts(int count) {
         toSwallow.set(count);
+    }
+
+    /** Limits the bandwidth of all connections together. */
+    void limit(long rate) {
+        bytesPerSecond = rate;
+    }
+
+    /** Reserves the link for so many bytes, and returns the nanoseconds until they have passed. */
+    private synchronized long reserve(int bytes) {
+        long now = System.nanoTime();
+        busyUntilNanos = Math.max(busyUntilNanos, now - 10_000_000) + bytes * 1_000_000_000L / bytesPerSecond;
+        return busyUntilNanos - now;
     }
 
     /** How many commands of each kind have come, both ways. */
@@ -98,7 +113,13 @@ final class Proxy {
                 int size = in.readInt();
                 byte[] frame = new byte[4 + size];
                 ByteBuffer.wrap(frame).putInt(size);
-                in.readFully(frame, 4, size);
+                for (int at = 0; at < size; at += 1 << 14) {
+                    int piece = Math.min(1 << 14, size - at);
+                    in.readFully(frame, 4 + at, piece);
+                    if (bytesPerSecond > 0) {
+                        LockSupport.parkNanos(reserve(piece));
+                    }
+                }
                 byte[] passed = pass(frame);
                 if (passed != null) {
                     out.write(passed);

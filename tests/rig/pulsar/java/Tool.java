@@ -11,9 +11,11 @@ import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 import java.util.TreeMap;
+import java.util.concurrent.TimeUnit;
 import org.apache.pulsar.client.admin.PulsarAdmin;
 import org.apache.pulsar.client.api.AuthenticationFactory;
 import org.apache.pulsar.client.api.PulsarClient;
+import org.apache.pulsar.client.api.transaction.Transaction;
 
 /** The official Java client: {@code DIR COMMAND …}, where DIR has the clusters. Answers are lines of JSON. */
 public final class Tool {
@@ -23,9 +25,12 @@ public final class Tool {
             numbers CLUSTER TOPIC                  only what payloads begin with, m-NUMBER-
             stored  CLUSTER TOPIC                  the entries in hexadecimal, from the bookies
             admin   CLUSTER …                      see Admin
-            proxy   open CLUSTER | ID cut|refuse|mend|cut-at N|spoil N|swallow N|seen     see Proxy
+            proxy   open CLUSTER | ID cut|refuse|mend|cut-at N|spoil N|swallow N|limit BYTES_PER_S|seen     see Proxy
             drain   CLUSTER TOPIC REMOTE           see Bench
             lag     CLUSTER TOPIC [FROM]           see Bench
+            connect CLUSTER TOPIC                  a producer that stays connected
+            begin   CLUSTER TOPIC                  a transaction with one message; needs transactionCoordinatorEnabled
+            abort   CLUSTER TOPIC                  aborts that transaction
             token   ROLE [SECONDS]
             serve   (commands follow as lines of standard input, each with its answer; one that fails ends nothing)
             """;
@@ -34,6 +39,7 @@ public final class Tool {
     final Path dir;
     private final Map<String, PulsarClient> clients = new TreeMap<>();
     private final Map<String, PulsarAdmin> admins = new TreeMap<>();
+    private final Map<String, Transaction> transactions = new TreeMap<>();
     private final Proxies proxies = new Proxies(this);
 
     private Tool(Path dir) {
@@ -82,11 +88,24 @@ public final class Tool {
             case "admin" -> Admin.run(admin(cluster), words.subList(1, words.size()));
             case "drain" -> Bench.drain(admin(cluster), cluster, words.get(1), words.get(2));
             case "lag" -> Bench.lag(client(cluster), words.get(1), words.size() > 2 ? client(words.get(2)) : null);
+            case "connect" -> client(cluster).newProducer().topic(words.get(1)).create().getProducerName();
+            case "begin" -> begin(cluster, words.get(1));
+            case "abort" -> transactions.remove(words.get(1)).abort().get();
             case "proxy" -> proxies.run(words);
             case "token" -> Cluster.token(dir.resolve("secret"), cluster, words.size() < 2 ? Optional.empty()
                     : Optional.of(new Date(System.currentTimeMillis() + 1000 * Long.parseLong(words.get(1)))));
             default -> throw new IllegalArgumentException(command);
         };
+    }
+
+    private String begin(String cluster, String topic) throws Exception {
+        String url = "pulsar://127.0.0.1:" + port(cluster, "broker");
+        PulsarClient client = PulsarClient.builder().serviceUrl(url).enableTransaction(true).build();
+        Transaction transaction = client.newTransaction().withTransactionTimeout(1, TimeUnit.HOURS).build().get();
+        transactions.put(topic, transaction);
+        try (var producer = client.newProducer().topic(topic).sendTimeout(0, TimeUnit.SECONDS).create()) {
+            return producer.newMessage(transaction).value(new byte[1]).send().toString();
+        }
     }
 
     int port(String cluster, String what) throws Exception {

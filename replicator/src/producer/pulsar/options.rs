@@ -1,0 +1,52 @@
+//! Settings for clusters that differ from Pulsar's defaults.
+
+use std::num::NonZeroU16;
+
+use super::error::PulsarError;
+
+/// Further settings of a [`PulsarRemote`](super::PulsarRemote). Start from the default and assign fields.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PulsarOptions {
+    /// The brokers' `replicatorPrefix`. Default `pulsar.repl`.
+    pub replicator_prefix: String,
+    /// The start of the subscription names used for read-back. Default: the token's subject, or the role that the broker asks
+    /// for.
+    pub subscription_prefix: Option<String>,
+    /// Which of the brokers' `advertisedListeners` lookups return. Default: the broker chooses.
+    pub listener: Option<String>,
+    /// Accepts the configured cluster name when a topic refuses the producer that would verify it. With a wrong name, messages
+    /// restricted to this cluster by `replicate_to` are skipped. Default false.
+    pub trust_name: bool,
+    /// The most producer connections to one broker. Topics are spread over a quarter of them; the rest isolate slow topics.
+    /// Lookups use one more. Default 64.
+    pub connections: NonZeroU16,
+}
+
+impl Default for PulsarOptions {
+    fn default() -> Self {
+        Self {
+            replicator_prefix: "pulsar.repl".into(),
+            subscription_prefix: None,
+            listener: None,
+            trust_name: false,
+            connections: const { NonZeroU16::new(64).unwrap() },
+        }
+    }
+}
+
+impl PulsarOptions {
+    pub(super) fn validate(&self) -> Result<(), PulsarError> {
+        let names = [
+            ("replicator prefix", Some(&self.replicator_prefix)),
+            ("subscription prefix", self.subscription_prefix.as_ref()),
+            ("listener", self.listener.as_ref()),
+        ];
+        match names.iter().find(|(_, value)| value.is_some_and(String::is_empty)) {
+            Some((name, _)) => Err(PulsarError::Config(format!(
+                "the {name} is empty; give a value or omit the option"
+            ))),
+            None => Ok(()),
+        }
+    }
+}

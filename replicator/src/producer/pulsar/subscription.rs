@@ -1,0 +1,112 @@
+//! Finds a non-durable subscription that the topic's policies allow.
+
+use std::sync::Arc;
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use georepl_storage::Mailbox;
+
+use super::cluster::Cluster;
+use super::connection::{Connection, Heard, READER, Seat};
+use super::error::PulsarError;
+use super::wire::{self, MessageId, ServerError};
+
+/// Subscribes to one topic, and remembers the name prefix and the type that the broker accepted.
+pub(super) struct Subscriber<'a> {
+    connection: &'a Arc<Connection>,
+    topic: &'a str,
+    prefix: Option<String>,
+    /// The broker may correct a prefix that was not configured, once.
+    is_prefix_final: bool,
+    types: &'static [i32],
+}
+
+impl<'a> Subscriber<'a> {
+    pub(super) async fn new(
+        cluster: &Cluster,
+        connection: &'a Arc<Connection>,
+        topic: &'a str,
+    ) -> Result<Self, PulsarError> {
+        let configured = &cluster.options.subscription_prefix;
+        let prefix = match configured {
+            Some(prefix) => Some(prefix.clone()),
+            None => cluster.config.token().await?.as_deref().and_then(subject),
+        };
+        let types = &[EXCLUSIVE, FAILOVER, SHARED, KEY_SHARED];
+        Ok(Self { connection, topic, prefix, is_prefix_final: configured.is_some(), types })
+    }
+
+    pub(super) async fn subscribe(
+        &mut self,
+        mailbox: &Arc<Mailbox<Heard>>,
+        start: MessageId,
+    ) -> Result<Seat, PulsarError> {
+        loop {
+            let result = self.attempt(mailbox, start).await;
+            let Err(PulsarError::Server { code, message }) = &result else { return result };
+            if let Some(role) = required_role(message).filter(|_| !self.is_prefix_final) {
+                (self.prefix, self.is_prefix_final) = (Some(role.into()), true);
+            } else if *code == ServerError::NotAllowedError
+                && message.contains("sub type")
+                && self.types.len() > 1
+            {
+                self.types = &self.types[1..];
+            } else {
+                return result;
+            }
+        }
+    }
+
+    /// Whether the broker withholds delayed messages from the subscription type in use.
+    pub(super) fn misses_delayed(&self) -> bool {
+        matches!(self.types[0], SHARED | KEY_SHARED)
+    }
+
+    /// Whether the broker reserves subscription names with this prefix, as it does for its `replicatorPrefix`.
+    pub(super) async fn probe_reserved(mut self, prefix: &str) -> Result<bool, PulsarError> {
+        (self.prefix, self.is_prefix_final) = (Some(prefix.into()), true);
+        match self.subscribe(&Arc::default(), MessageId::LATEST).await {
+            Ok(seat) => seat.leave().await.map(|()| false),
+            Err(error) if error.to_string().contains("reserved subscription name") => Ok(true),
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn attempt(
+        &self,
+        mailbox: &Arc<Mailbox<Heard>>,
+        start: MessageId,
+    ) -> Result<Seat, PulsarError> {
+        let seat = self.connection.seat(mailbox.clone(), READER);
+        let prefix = self.prefix.as_ref().map_or_else(String::new, |prefix| format!("{prefix}-"));
+        let subscribe = wire::Subscribe {
+            topic: self.topic.into(),
+            subscription: format!("{prefix}georepl-reader-{:016x}", fastrand::u64(..)),
+            sub_type: self.types[0],
+            consumer_id: seat.id,
+            request_id: seat.id,
+            durable: Some(false),
+            start_message_id: Some(start),
+            force_topic_creation: Some(false),
+        };
+        let wire::Success { .. } = seat.take(subscribe).await?;
+        Ok(seat)
+    }
+}
+
+/// The `sub` claim of a JSON Web Token, which is the role by default.
+fn subject(token: &str) -> Option<String> {
+    let claims = URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?;
+    let claims: serde_json::Value = serde_json::from_slice(&claims).ok()?;
+    claims["sub"].as_str().map(Into::into)
+}
+
+/// The role in a broker's rejection of a subscription name. It covers certificates and tokens with another role claim.
+fn required_role(message: &str) -> Option<&str> {
+    Some(message.split_once("authentication role, like ")?.1.split_once("-xxxx")?.0)
+}
+
+const EXCLUSIVE: i32 = 0;
+const SHARED: i32 = 1;
+const FAILOVER: i32 = 2;
+const KEY_SHARED: i32 = 3;
