@@ -17,7 +17,7 @@ pub(crate) use region::{
 };
 pub(crate) use topic::{OneTopic, TopicCommand};
 
-use crate::location::{Cluster, Location, Pulsar, Remote, directory};
+use crate::config::{Cluster, Location, Pulsar, Remote, directory};
 
 /// Geo-replication for message brokers.
 #[derive(Parser)]

@@ -2,11 +2,10 @@
 
 mod cli;
 mod client;
+mod config;
 mod demo;
 mod exit;
 mod interrupt;
-mod location;
-mod reference;
 mod service;
 
 use std::ffi::OsString;

@@ -5,9 +5,8 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand, ValueEnum};
 
 use super::region::{Output, location};
+use crate::config::{Location, Reference};
 use crate::exit::Failure;
-use crate::location::Location;
-use crate::reference::Reference;
 use crate::service::words::{Digest, Quorums, Secret};
 
 /// A command on ledgers. On a cluster of Apache BookKeeper, they are those of everybody there.

@@ -9,7 +9,7 @@ use clap::{Args, Subcommand};
 use super::ledger::{LedgerCommand, quorums};
 use super::quarantine::QuarantineCommand;
 use super::topic::{TopicCommand, topic};
-use crate::location::{Location, Pulsar, Remote};
+use crate::config::{Location, Pulsar, Remote};
 use crate::service::words::{Consent, Quorums, Run, Start, Until};
 
 /// A command on a region.

@@ -12,9 +12,9 @@ use serde_json::{Value, json};
 use super::talk::{Answer, Talk, ask};
 use super::{Found, interrupted};
 use crate::cli::{EntryForm, Output};
+use crate::config::Location;
 use crate::exit::{Exit, Failure, say};
 use crate::interrupt::Interrupt;
-use crate::location::Location;
 use crate::service::words::{Command, Consumed, Start, Until};
 use crate::service::{Consumable, ENDING, PATIENCE, decode_entry};
 

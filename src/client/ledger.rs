@@ -7,9 +7,9 @@ use super::input::Input;
 use super::talk::{Talk, ask};
 use super::{Found, consume, publish, show, shown, tell};
 use crate::cli::{LedgerCommand, Output, consent};
+use crate::config::Location;
 use crate::exit::{Exit, Failure, say};
 use crate::interrupt::Interrupt;
-use crate::location::Location;
 use crate::service::PATIENCE;
 use crate::service::words::{Command, LedgerCheck, OnLedgers};
 

@@ -22,9 +22,9 @@ use crate::cli::{
     BookieCommand, Lane, OneTopic, Output, Place, QuarantineCommand, RegionCommand, ReplicateArgs,
     Settled, TopicCommand, consent, until,
 };
+use crate::config::{Location, Remote};
 use crate::exit::{Exit, Failure, say};
 use crate::interrupt::Interrupt;
-use crate::location::{Location, Remote};
 use crate::service::words::{self, Command, Move, Replicated, Replication, Settle, Until};
 use crate::service::{ENDING, PATIENCE};
 use input::Input;

@@ -5,8 +5,8 @@ use georepl::{Region, RenewRegionBookieError};
 
 use super::{Found, show, shown};
 use crate::cli::Output;
+use crate::config::Location;
 use crate::exit::{Exit, Failure};
-use crate::location::Location;
 use crate::service::words::{Consent, Renewed};
 
 pub(super) async fn run(

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use georepl::Absent;
 
 use super::Found;
+use crate::config::Location;
 use crate::exit::{Exit, Failure, say};
 use crate::interrupt::Interrupt;
-use crate::location::Location;
 use crate::service::words::{Holder, Purpose};
 use crate::service::{Attached, Host, PATIENCE, attach, holder};
 

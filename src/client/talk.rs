@@ -9,9 +9,9 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::Value;
 
 use super::show;
+use crate::config::Location;
 use crate::exit::{Exit, Failure};
 use crate::interrupt::Interrupt;
-use crate::location::Location;
 use crate::service::line::{self, Broken, Duplex, Frame, Inbox, Outbox};
 use crate::service::words::{Command, Purpose, Reply, Request, VERSION};
 use crate::service::{Attached, Host, Ledgers, PAUSE, attach};

@@ -7,8 +7,8 @@ use georepl::replicator::pulsar::PulsarRemote;
 use georepl::replicator::{EmbeddedRemote, RemoteProducer};
 
 use super::Error;
+use crate::config::Pulsar;
 use crate::exit::Failure;
-use crate::location::Pulsar;
 
 #[derive(Clone)]
 pub(crate) enum East {

@@ -32,9 +32,9 @@ use self::ledgers::Ledgers;
 use self::progress::Progress;
 use self::report::{Report, TopicReport};
 use crate::cli::{Damage, DemoArgs, FarSide, Side};
+use crate::config::Cluster;
 use crate::exit::Failure;
 use crate::interrupt::Interrupt;
-use crate::location::Cluster;
 
 /// What the audit says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]

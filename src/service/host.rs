@@ -23,8 +23,8 @@ use super::words::{Command, Holder, Purpose, Reply, Request, Run, VERSION};
 use super::{
     consume, links, publish, pulsar, quarantine, receive, replicate, socket, topics, words,
 };
+use crate::config::{Cluster, Location};
 use crate::exit::{Exit, Failure, say};
-use crate::location::{Cluster, Location};
 
 /// A region that this process holds, and serves on its socket.
 pub(crate) struct Host {

@@ -24,9 +24,8 @@ use super::words::{
     Command, Consent, Copies, Ensemble, FragmentCheck, LedgerCheck, LedgerEnd, LedgerRecord,
     OnLedgers, Quorums, Secret,
 };
+use crate::config::{Cluster, strip_bom_and_cr};
 use crate::exit::{Exit, Failure};
-use crate::location::Cluster;
-use crate::reference::strip_bom_and_cr;
 
 /// Ledgers, whether or not there is a region above them.
 pub(crate) struct Ledgers {

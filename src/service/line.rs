@@ -23,8 +23,8 @@ use tokio::io::{
 };
 use tokio_util::codec::{FramedRead, FramedWrite, LengthDelimitedCodec};
 
+use crate::config::Location;
 use crate::exit::{Exit, Failure};
-use crate::location::Location;
 
 /// A stream of bytes both ways.
 pub(crate) trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}

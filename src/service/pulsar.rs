@@ -18,8 +18,8 @@ use super::host::Host;
 use super::links::{chosen, existing_cursor, of_each};
 use super::startup::{NotReady, first_success};
 use super::words::{Replication, Run, Until};
+use crate::config::Pulsar;
 use crate::exit::Failure;
-use crate::location::Pulsar;
 
 /// A Pulsar cluster at which each topic is prepared on its own.
 pub(super) struct PulsarTarget {

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use georepl::Region;
 use georepl::storage::FileId;
 
+use crate::config::{own_directory, user};
 use crate::exit::Failure;
-use crate::location::{own_directory, user};
 
 /// A seat that this process has, until it is dropped.
 pub(super) struct Seat {

@@ -20,8 +20,8 @@ use super::pulsar::PulsarTarget;
 use super::receive;
 use super::startup::NotReady;
 use super::words::{Purpose, Replication};
+use crate::config::{Location, Remote};
 use crate::exit::{Exit, Failure};
-use crate::location::{Location, Remote};
 
 /// Where topics go.
 pub(super) struct Target {

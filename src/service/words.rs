@@ -12,8 +12,8 @@ use georepl::cursor::{
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::config::{Pulsar, Remote};
 use crate::exit::Failure;
-use crate::location::{Pulsar, Remote};
 
 /// The version of the protocol. A newer one is refused by name, so it is raised with every word that an older program would
 /// pass over.

@@ -13,7 +13,7 @@ use super::super::stops::Stop;
 use super::super::words::{Command, Link, Purpose, Request, VERSION};
 use super::super::{line, links, socket, topics};
 use super::*;
-use crate::location::{Location, Remote};
+use crate::config::{Location, Remote};
 
 const TOPICS: [&str; 2] =
     ["persistent://public/default/orders", "persistent://public/default/payments"];

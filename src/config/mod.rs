@@ -1,6 +1,7 @@
 //! Where a region is: in a directory, or on a cluster of Apache BookKeeper.
 
 mod access;
+mod reference;
 mod remote;
 
 use std::ffi::OsString;
@@ -14,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use self::access::Access;
+pub(crate) use self::reference::{Reference, strip_bom_and_cr};
 pub(crate) use self::remote::{Pulsar, Remote};
 use crate::exit::Failure;
 

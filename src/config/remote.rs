@@ -14,9 +14,9 @@ use georepl::replicator::pulsar::{
 };
 use serde::{Deserialize, Serialize};
 
+use super::reference::Reference;
 use super::{Location, Malformed, has_scheme, scheme};
 use crate::exit::{Exit, Failure};
-use crate::reference::Reference;
 
 /// The place of a remote, as people write it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

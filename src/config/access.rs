@@ -7,8 +7,8 @@ use std::ops::RangeInclusive;
 use georepl::storage::wire::{TlsClient, TlsError, TlsIdentity};
 use georepl::storage::{BookKeeperConfig, BookKeeperConnector, DigestAuth, MetadataServiceUri};
 
+use super::reference::Reference;
 use crate::exit::{Exit, Failure};
-use crate::reference::Reference;
 
 const LOGIN: &str = "login";
 const SASL: &str = "sasl";
