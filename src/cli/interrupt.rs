@@ -3,7 +3,7 @@
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
-use crate::exit::say;
+use crate::control::say;
 
 /// Whether the process was asked to end. Clones are told the same.
 #[derive(Clone)]

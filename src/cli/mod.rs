@@ -1,12 +1,10 @@
 //! The command line.
 
-mod cli;
+mod args;
 mod client;
-mod config;
 mod demo;
 mod exit;
 mod interrupt;
-mod service;
 
 use std::ffi::OsString;
 use std::io::Write;
@@ -16,13 +14,12 @@ use std::process::ExitCode;
 use clap::{CommandFactory, Parser};
 use tracing_subscriber::EnvFilter;
 
-use crate::cli::{Cli, Command, RegionCommand};
-use crate::client::Found;
-use crate::exit::Failure;
-use crate::interrupt::Interrupt;
+use crate::cli::args::{Cli, Command, RegionCommand};
+use crate::cli::exit::Health;
+use crate::cli::interrupt::Interrupt;
+use crate::control::Failure;
 
-#[tokio::main]
-async fn main() -> ExitCode {
+pub(crate) async fn run() -> ExitCode {
     let Cli { command } = match Cli::try_parse() {
         Ok(cli) => cli,
         Err(error) => return refuse(&error),
@@ -38,9 +35,9 @@ async fn main() -> ExitCode {
             Err(error) => (error.to_string(), error.exit_code()),
         },
         Command::OnRegion(command) => match on_region(command).await {
-            Ok(Found::Healthy) => return ExitCode::SUCCESS,
-            Ok(Found::Unhealthy) => return ExitCode::FAILURE,
-            Err(failure) => (failure.message, failure.exit.code()),
+            Ok(Health::Healthy) => return ExitCode::SUCCESS,
+            Ok(Health::Unhealthy) => return ExitCode::FAILURE,
+            Err(failure) => (failure.message, exit::code(failure.exit)),
         },
     };
     // Nobody may be listening; then there is nobody to tell.
@@ -61,7 +58,7 @@ fn report_panics_once() {
     }));
 }
 
-async fn on_region(command: RegionCommand) -> Result<Found, Failure> {
+async fn on_region(command: RegionCommand) -> Result<Health, Failure> {
     let interrupt = Interrupt::listen();
     let interrupt = interrupt.map_err(|error| Failure::failed(format!("no signals: {error}")))?;
     Box::pin(client::run(command, interrupt)).await

@@ -8,7 +8,7 @@ use georepl::storage::wire::{TlsClient, TlsError, TlsIdentity};
 use georepl::storage::{BookKeeperConfig, BookKeeperConnector, DigestAuth, MetadataServiceUri};
 
 use super::reference::Reference;
-use crate::exit::{Exit, Failure};
+use georepl::Error;
 
 const LOGIN: &str = "login";
 const SASL: &str = "sasl";
@@ -84,10 +84,7 @@ impl Access {
     }
 
     /// Reads the secrets and applies all options.
-    pub(super) fn connector(
-        &self,
-        uri: MetadataServiceUri,
-    ) -> Result<BookKeeperConnector, Failure> {
+    pub(super) fn connector(&self, uri: MetadataServiceUri) -> Result<BookKeeperConnector, Error> {
         let config = self.config(uri)?;
         // Existing ACLs may name the login with its file's byte order mark and `\r`.
         let verbatim = self.login(LOGIN, Reference::fetch_verbatim)?;
@@ -109,7 +106,7 @@ impl Access {
         Ok(connector)
     }
 
-    fn config(&self, uri: MetadataServiceUri) -> Result<BookKeeperConfig, Failure> {
+    fn config(&self, uri: MetadataServiceUri) -> Result<BookKeeperConfig, Error> {
         let mut config = BookKeeperConfig::new(uri);
         config.metadata.digest_auth = self.login(LOGIN, Reference::fetch)?;
         if let Some(pem) = self.pem(BOOKIE_TLS)? {
@@ -125,17 +122,17 @@ impl Access {
     fn login(
         &self,
         option: &str,
-        fetch: fn(&Reference, &str) -> Result<String, Failure>,
-    ) -> Result<Option<DigestAuth>, Failure> {
+        fetch: fn(&Reference, &str) -> Result<String, Error>,
+    ) -> Result<Option<DigestAuth>, Error> {
         let Some(reference) = self.secrets.get(option) else { return Ok(None) };
         let login = fetch(reference, "login")?;
         let (user, password) = login.split_once(':').ok_or_else(|| {
-            Failure::new(Exit::Usage, format!("the login in {reference} is not user:password"))
+            Error::invalid(format!("the login in {reference} is not user:password"))
         })?;
         Ok(Some(DigestAuth { user: user.to_owned(), password: password.to_owned() }))
     }
 
-    fn pem(&self, [ca, cert, key]: [&str; 3]) -> Result<Option<Pem>, Failure> {
+    fn pem(&self, [ca, cert, key]: [&str; 3]) -> Result<Option<Pem>, Error> {
         let fetch = |name| self.secrets.get(name).map(|secret| secret.fetch(name)).transpose();
         let Some(ca) = fetch(ca)? else { return Ok(None) };
         Ok(Some(Pem { ca, identity: fetch(cert)?.zip(fetch(key)?) }))
@@ -174,8 +171,8 @@ impl Pem {
     }
 }
 
-fn usage(error: TlsError) -> Failure {
-    Failure::new(Exit::Usage, error)
+fn usage(error: TlsError) -> Error {
+    Error::invalid(error)
 }
 
 #[cfg(test)]
@@ -226,17 +223,17 @@ mod tests {
         let path = temporary.path().join("login");
         let login = Access::read(&format!("login=file:{}", path.display())).unwrap();
         let refused = login.config(uri.clone()).unwrap_err();
-        assert!(refused.message.contains("the login in"), "{refused}");
+        assert!(refused.to_string().contains("the login in"), "{refused}");
         std::fs::write(&path, "s3cret").unwrap();
         let refused = login.config(uri.clone()).unwrap_err();
-        assert_eq!(refused.exit, Exit::Usage);
-        assert!(refused.message.contains("is not user:password"), "{refused}");
-        assert!(!refused.message.contains("s3cret"), "{refused}");
+        assert_eq!(refused.kind(), georepl::ErrorKind::InvalidInput);
+        assert!(refused.to_string().contains("is not user:password"), "{refused}");
+        assert!(!refused.to_string().contains("s3cret"), "{refused}");
         std::fs::write(&path, "bk:s3:cret\n").unwrap();
         let auth = login.config(uri.clone()).unwrap().metadata.digest_auth;
         assert_eq!(auth, Some(DigestAuth { user: "bk".into(), password: "s3:cret".into() }));
         let tls = Access::read(&format!("bookie-ca=file:{}", path.display())).unwrap();
-        let refused = tls.config(uri).unwrap_err().message;
+        let refused = tls.config(uri).unwrap_err().to_string();
         assert!(refused.contains("the list of authorities has no certificate in it"), "{refused}");
     }
 }

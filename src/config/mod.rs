@@ -17,7 +17,7 @@ use sha2::{Digest, Sha256};
 use self::access::Access;
 pub(crate) use self::reference::{Reference, strip_bom_and_cr};
 pub(crate) use self::remote::{Pulsar, Remote};
-use crate::exit::Failure;
+use georepl::Error;
 
 /// The largest entry that a region stores. A topic's append budget holds four of them.
 const ENTRY_BYTES_MAX: usize = 16 << 20;
@@ -93,8 +93,8 @@ impl Cluster {
         ManagedLedgerConfig { entry_bytes_max, ..default }
     }
 
-    pub(crate) async fn connect(&self) -> Result<Storage, Failure> {
-        self.access.connector(self.uri.clone())?.connect().await.map_err(Failure::failed)
+    pub(crate) async fn connect(&self) -> Result<Storage, Error> {
+        self.access.connector(self.uri.clone())?.connect().await.map_err(Error::other)
     }
 
     /// One directory for each cluster, however it is accessed, in one that is this user's alone.

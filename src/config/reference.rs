@@ -5,7 +5,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::str::FromStr;
 
-use crate::exit::{Exit, Failure};
+use georepl::Error;
 
 /// A place, written `file:PATH` or `env:NAME`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,7 +18,7 @@ pub(crate) enum Reference {
 
 impl Reference {
     /// What is there; `what` says what it is wanted for.
-    pub(crate) fn fetch(&self, what: &str) -> Result<String, Failure> {
+    pub(crate) fn fetch(&self, what: &str) -> Result<String, Error> {
         let text = self.fetch_verbatim(what)?;
         Ok(match self {
             Self::File(_) => strip_bom_and_cr(&text).to_owned(),
@@ -28,7 +28,7 @@ impl Reference {
 
     /// Keeps a file's byte order mark and final `\r`. Version 0.1.0 did so, and they are part of
     /// the ACLs and ledger passwords that it stored.
-    pub(crate) fn fetch_verbatim(&self, what: &str) -> Result<String, Failure> {
+    pub(crate) fn fetch_verbatim(&self, what: &str) -> Result<String, Error> {
         let text = match self {
             Self::File(path) => fs::read_to_string(path)
                 .map(|text| text.strip_suffix('\n').unwrap_or(&text).to_owned())
@@ -37,7 +37,7 @@ impl Reference {
                 std::env::var(name).map_err(|error| format!("the {what} in ${name}: {error}"))
             }
         };
-        text.map_err(|message| Failure::new(Exit::Usage, message))
+        text.map_err(|message| Error::invalid(message))
     }
 
     /// The same place for people who are elsewhere.
@@ -90,8 +90,11 @@ mod tests {
         assert!(!format!("{place:?} {place}").contains("s3cret"));
         let missing: Reference = "env:GEOREPL_NOBODY_SETS_THIS".parse().unwrap();
         let refused = missing.fetch("password").unwrap_err();
-        assert_eq!(refused.exit, Exit::Usage);
-        assert!(refused.message.contains("the password in $GEOREPL_NOBODY_SETS_THIS"), "{refused}");
+        assert_eq!(refused.kind(), georepl::ErrorKind::InvalidInput);
+        assert!(
+            refused.to_string().contains("the password in $GEOREPL_NOBODY_SETS_THIS"),
+            "{refused}"
+        );
         for bad in ["s3cret", "file:", "env:", "pass:s3cret"] {
             let refused = bad.parse::<Reference>().unwrap_err();
             assert!(!refused.contains("s3cret"), "{refused}");

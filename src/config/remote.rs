@@ -10,13 +10,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use georepl::replicator::pulsar::{
-    Order, PulsarConfig, PulsarError, PulsarOptions, PulsarRemote, SchemaSource, Secret, Tls,
+    Order, PulsarConfig, PulsarOptions, PulsarRemote, SchemaSource, Secret, Tls,
 };
 use serde::{Deserialize, Serialize};
 
 use super::reference::Reference;
 use super::{Location, Malformed, has_scheme, scheme};
-use crate::exit::{Exit, Failure};
+use georepl::Error;
 
 /// The place of a remote, as people write it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,16 +80,16 @@ impl Pulsar {
     pub(crate) fn remote(
         &self,
         schemas: Option<Arc<dyn SchemaSource>>,
-    ) -> Result<PulsarRemote, Failure> {
+    ) -> Result<PulsarRemote, Error> {
         let config = PulsarConfig { schemas, ..self.config()? };
         Ok(PulsarRemote::with_options(config, (*self.options).clone())?)
     }
 
-    fn config(&self) -> Result<PulsarConfig, Failure> {
+    fn config(&self) -> Result<PulsarConfig, Error> {
         let secret = |name: &str| {
             let Some(place) = self.secrets.get(name) else { return Ok(None) };
             let text = place.fetch(name)?;
-            Ok::<_, Failure>(Some(match place {
+            Ok::<_, Error>(Some(match place {
                 Reference::File(path) => Secret::File(path.clone()),
                 Reference::Environment(_) => Secret::Text(text.into()),
             }))
@@ -240,17 +240,6 @@ impl TryFrom<String> for Pulsar {
 impl From<Pulsar> for String {
     fn from(pulsar: Pulsar) -> Self {
         pulsar.to_string()
-    }
-}
-
-impl From<PulsarError> for Failure {
-    fn from(error: PulsarError) -> Self {
-        match error {
-            PulsarError::Config(_) => Self::new(Exit::Usage, error),
-            PulsarError::Link { .. } => Self::new(Exit::Unreachable, format!("Pulsar at {error}")),
-            PulsarError::Server { .. } => Self::failed(format!("Pulsar says: {error}")),
-            PulsarError::Tls { .. } | PulsarError::Unfit(_) => Self::failed(error),
-        }
     }
 }
 

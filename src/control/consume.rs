@@ -9,10 +9,10 @@ use georepl::cursor::{
 use georepl::replicator::message::Frame as Message;
 
 use super::Host;
-use super::line::{Broken, Frame, Inbox, Outbox};
+use super::framing::{Broken, Frame, Inbox, Outbox};
 use super::links::offset_of;
-use super::words::{Consumed, Reply, Start, Until, position};
-use crate::exit::{Exit, Failure};
+use super::protocol::{Consumed, Reply, Start, Until, position};
+use crate::control::failure::{Exit, Failure};
 
 /// What to read.
 pub(super) struct What {

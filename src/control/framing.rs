@@ -24,7 +24,7 @@ use tokio::io::{
 use tokio_util::codec::{FramedRead, FramedWrite, LengthDelimitedCodec};
 
 use crate::config::Location;
-use crate::exit::{Exit, Failure};
+use crate::control::failure::{Exit, Failure};
 
 /// A stream of bytes both ways.
 pub(crate) trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use georepl::replicator::Replicator;
 use parking_lot::Mutex;
 
-use crate::exit::{Exit, Failure};
+use crate::control::failure::{Exit, Failure};
 
 /// The lanes of a region.
 #[derive(Clone, Default)]

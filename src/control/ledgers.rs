@@ -17,15 +17,15 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use super::consume::encode_at;
-use super::conversation::{self, HowFar, Taken, looked, telling, told};
-use super::line::{Broken, Duplex, Frame, Inbox, Outbox};
-use super::topics::guard;
-use super::words::{
+use super::framing::{Broken, Duplex, Frame, Inbox, Outbox};
+use super::protocol::{
     Command, Consent, Copies, Ensemble, FragmentCheck, LedgerCheck, LedgerEnd, LedgerRecord,
     OnLedgers, Quorums, Secret,
 };
+use super::request::{self, HowFar, Taken, looked, telling, told};
+use super::topics::guard;
 use crate::config::{Cluster, strip_bom_and_cr};
-use crate::exit::{Exit, Failure};
+use crate::control::failure::{Exit, Failure};
 
 /// Ledgers, whether or not there is a region above them.
 pub(crate) struct Ledgers {
@@ -56,7 +56,7 @@ impl Ledgers {
     /// Carries out one command, which has to be one on ledgers.
     pub(crate) async fn serve(self, stream: Box<dyn Duplex>) {
         let Some(Taken { command, mut inbox, mut outbox }) =
-            conversation::take(stream, |_| Ok(())).await
+            request::take(stream, |_| Ok(())).await
         else {
             return;
         };
@@ -64,7 +64,7 @@ impl Ledgers {
             Command::Ledger(command) => self.carry_out(command, &mut inbox, &mut outbox).await,
             _ => Err(Failure::new(Exit::Usage, "only ledgers can be asked for without a region")),
         };
-        conversation::tell(&mut outbox, outcome).await;
+        request::tell(&mut outbox, outcome).await;
     }
 
     pub(super) async fn carry_out(

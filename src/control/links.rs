@@ -10,14 +10,14 @@ use georepl::storage::EntryId;
 use serde_json::json;
 
 use super::Host;
-use super::conversation::HowFar;
 use super::gone::{gone, lost, told};
 use super::lanes::Claimed;
+use super::protocol::{Consent, Link, Move, Moved, Run};
 use super::quarantine;
+use super::request::HowFar;
 use super::stops::{self, Stop};
 use super::topics::guard;
-use super::words::{Consent, Link, Move, Moved, Run};
-use crate::exit::{Exit, Failure};
+use crate::control::failure::{Exit, Failure};
 
 /// The cursor of a topic for a remote has Pulsar's name.
 fn cursor_name(remote: &str) -> String {
@@ -443,7 +443,7 @@ mod tests {
     use georepl::replicator::EmbeddedTopics;
     use tokio::sync::Notify;
 
-    use super::super::words::Start;
+    use super::super::protocol::Start;
     use super::*;
 
     #[tokio::test]

@@ -10,7 +10,7 @@ use georepl::Region;
 use georepl::storage::FileId;
 
 use crate::config::{own_directory, user};
-use crate::exit::Failure;
+use crate::control::failure::Failure;
 
 /// A seat that this process has, until it is dropped.
 pub(super) struct Seat {

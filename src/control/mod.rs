@@ -4,27 +4,29 @@
 //! connection, in memory or not, with one command in it.
 
 mod consume;
-mod conversation;
+mod failure;
+pub(crate) mod framing;
 mod gone;
-mod host;
 mod lanes;
 mod ledgers;
-pub(crate) mod line;
 mod links;
+mod lock_file;
+mod owner;
+pub(crate) mod protocol;
 mod publish;
 mod pulsar;
 mod quarantine;
-mod receive;
+mod remote;
 mod replicate;
-mod seat;
+mod request;
+mod session;
 mod socket;
 mod startup;
 mod stops;
-mod target;
 mod topics;
-pub(crate) mod words;
 
 pub(crate) use consume::{Consumable, decode as decode_entry};
-pub(crate) use host::{Attached, ENDING, Host, PATIENCE, PAUSE, attach, holder};
+pub(crate) use failure::{Exit, Failure, say};
 pub(crate) use ledgers::Ledgers;
+pub(crate) use owner::{Attached, ENDING, Host, PATIENCE, PAUSE, attach, holder};
 pub(crate) use publish::{LINE_BYTES_MAX, too_long};

@@ -14,17 +14,17 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
-use super::conversation::{self, HowFar, Taken, looked, told};
+use super::framing::{self, Broken, Duplex, Frame, Inbox, Outbox};
 use super::lanes::Lanes;
 use super::ledgers::Ledgers;
-use super::line::{self, Broken, Duplex, Frame, Inbox, Outbox};
-use super::seat::Seat;
-use super::words::{Command, Holder, Purpose, Reply, Request, Run, VERSION};
+use super::lock_file::Seat;
+use super::protocol::{Command, Holder, Purpose, Reply, Request, Run, VERSION};
+use super::request::{self, HowFar, Taken, looked, told};
 use super::{
-    consume, links, publish, pulsar, quarantine, receive, replicate, socket, topics, words,
+    consume, links, protocol, publish, pulsar, quarantine, replicate, session, socket, topics,
 };
 use crate::config::{Cluster, Location};
-use crate::exit::{Exit, Failure, say};
+use crate::control::failure::{Exit, Failure, say};
 
 /// A region that this process holds, and serves on its socket.
 pub(crate) struct Host {
@@ -84,9 +84,9 @@ pub(crate) async fn holder(
 ) -> Result<Option<Holder>, Failure> {
     let request = Request { georepl: VERSION, command: Command::Holder };
     let told = async {
-        let (mut inbox, _outbox) = line::ask(Box::new(stream), &request).await?;
+        let (mut inbox, _outbox) = framing::ask(Box::new(stream), &request).await?;
         while let Some(Frame::Word(word)) = inbox.next().await? {
-            match line::parse(&word)? {
+            match framing::parse(&word)? {
                 Reply::Taken | Reply::Progress(_) => {}
                 Reply::Done(holder) => return Ok(Some(Ok(holder))),
                 Reply::Failed(failure) => return Ok(Some(Err(failure))),
@@ -94,14 +94,14 @@ pub(crate) async fn holder(
         }
         Ok::<_, Broken>(None)
     };
-    match tokio::time::timeout(line::ANSWER, told).await {
+    match tokio::time::timeout(framing::ANSWER, told).await {
         Ok(Ok(Some(Ok(holder)))) => {
             serde_json::from_value(holder).map(Some).map_err(Failure::failed)
         }
         Ok(Ok(Some(Err(failure)))) => Err(failure),
         Ok(Ok(None) | Err(Broken::Connection(_))) => Ok(None),
         Ok(Err(broken)) => Err(Failure::new(Exit::Unreachable, broken)),
-        Err(_) => Err(line::silent(location)),
+        Err(_) => Err(framing::silent(location)),
     }
 }
 
@@ -291,12 +291,12 @@ impl Host {
 
     async fn converse(self: &Arc<Self>, stream: Box<dyn Duplex>) {
         let Some(Taken { command, mut inbox, mut outbox }) =
-            conversation::take(stream, |_| self.in_place()).await
+            request::take(stream, |_| self.in_place()).await
         else {
             return;
         };
         let outcome = self.carry_out(command, &mut inbox, &mut outbox).await;
-        conversation::tell(&mut outbox, outcome).await;
+        request::tell(&mut outbox, outcome).await;
     }
 
     async fn carry_out(
@@ -324,8 +324,8 @@ impl Host {
             }
             Command::Receive { cluster, topic, owner, counter, incarnation, revision } => {
                 let opening =
-                    receive::opening(cluster, topic, owner, counter, incarnation, revision);
-                told(receive::run(self, opening, inbox, outbox).await?)
+                    session::opening(cluster, topic, owner, counter, incarnation, revision);
+                told(session::run(self, opening, inbox, outbox).await?)
             }
             Command::Status { topics } => {
                 let look = topics::status(self, topics, &how_far);
@@ -360,7 +360,7 @@ impl Host {
                 told(quarantine::list(self, topic, remote).await?)
             }
             Command::Settle { topic, remote, ledger, entry, how, run, consent } => {
-                let position = words::position(ledger, entry);
+                let position = protocol::position(ledger, entry);
                 let what = quarantine::What { topic, remote, position, how };
                 told(quarantine::settle(self, what, run, consent).await?)
             }

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::config::{Pulsar, Remote};
-use crate::exit::Failure;
+use crate::control::failure::Failure;
 
 /// The version of the protocol. A newer one is refused by name, so it is raised with every word that an older program would
 /// pass over.

@@ -9,9 +9,9 @@ use georepl::replicator::PublishError;
 use georepl::replicator::message::{MessageMetadata, compose};
 
 use super::Host;
-use super::line::{Inbox, Outbox};
-use super::words::{Published, Reply, Rest};
-use crate::exit::{Exit, Failure};
+use super::framing::{Inbox, Outbox};
+use super::protocol::{Published, Reply, Rest};
+use crate::control::failure::{Exit, Failure};
 
 /// Publishes messages until there are no more, behind those that were published before. Each batch is durable before
 /// its number is told.

@@ -13,13 +13,13 @@ use georepl::replicator::pulsar::{
 };
 use georepl::replicator::{OpenError, OpenedSession, Opening, RemoteProducer, SessionEvents};
 
-use super::conversation::HowFar;
-use super::host::Host;
 use super::links::{chosen, existing_cursor, of_each};
+use super::owner::Host;
+use super::protocol::{Replication, Run, Until};
+use super::request::HowFar;
 use super::startup::{NotReady, first_success};
-use super::words::{Replication, Run, Until};
 use crate::config::Pulsar;
-use crate::exit::Failure;
+use crate::control::failure::Failure;
 
 /// A Pulsar cluster at which each topic is prepared on its own.
 pub(super) struct PulsarTarget {
@@ -38,7 +38,7 @@ impl PulsarTarget {
     ) -> Result<(String, Self), NotReady> {
         let remote = remote(host, to).map_err(NotReady::Fatal)?;
         let hinted = |error: PulsarError| {
-            let mut failure = Failure::from(error);
+            let mut failure = Failure::from(georepl::Error::from(error));
             if to.name().is_none() {
                 failure.message +=
                     &format!("; with the cluster's name, as in {}#east, --follow waits", to.url());
@@ -56,8 +56,8 @@ impl PulsarTarget {
         let name_through = async |topic: String| {
             // Asking may create the topic, so it has to exist at the source.
             host.topic(&topic).await?;
-            target.create(&topic).await?;
-            Ok(target.remote.name(&topic).await?)
+            target.create(&topic).await.map_err(georepl::Error::from)?;
+            Ok(target.remote.name(&topic).await.map_err(georepl::Error::from)?)
         };
         let name = first_success(&asked.topics, name_through).await?;
         Ok((name.to_string(), target))
@@ -70,7 +70,9 @@ impl PulsarTarget {
             self.remote.look_up(topic).await
         };
         match ready.await {
-            Err(error) if error.remedy() != Remedy::Reconnect => Err(error.into()),
+            Err(error) if error.remedy() != Remedy::Reconnect => {
+                Err(georepl::Error::from(error).into())
+            }
             _ => Ok(()),
         }
     }
@@ -138,7 +140,7 @@ pub(super) async fn check(
 }
 
 fn remote(host: &Host, to: &Pulsar) -> Result<PulsarRemote, Failure> {
-    to.remote(Some(Arc::new(EmbeddedSchemas::new(host.region.store()))))
+    Ok(to.remote(Some(Arc::new(EmbeddedSchemas::new(host.region.store()))))?)
 }
 
 /// A region knows partitions by their names alone: a topic has as many as the highest of them says.

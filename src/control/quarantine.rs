@@ -11,9 +11,9 @@ use georepl::replicator::message::Frame;
 use super::Host;
 use super::lanes::Claimed;
 use super::links::existing_cursor;
+use super::protocol::{Consent, InQuarantine, KeptEntry, Run, Settle, Settled};
 use super::topics::guard;
-use super::words::{Consent, InQuarantine, KeptEntry, Run, Settle, Settled};
-use crate::exit::Failure;
+use crate::control::failure::Failure;
 
 /// The entries of a topic that lie in quarantine for a remote.
 pub(super) async fn list(

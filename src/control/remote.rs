@@ -15,13 +15,13 @@ use georepl::{Absent, Region};
 use tokio::net::UnixStream;
 use tokio::sync::Mutex;
 
-use super::host::{Attached, Host, PATIENCE, PAUSE, attach, holder};
+use super::owner::{Attached, Host, PATIENCE, PAUSE, attach, holder};
+use super::protocol::{Purpose, Replication};
 use super::pulsar::PulsarTarget;
-use super::receive;
+use super::session;
 use super::startup::NotReady;
-use super::words::{Purpose, Replication};
 use crate::config::{Location, Remote};
-use crate::exit::{Exit, Failure};
+use crate::control::failure::{Exit, Failure};
 
 /// Where topics go.
 pub(super) struct Target {
@@ -198,7 +198,7 @@ impl RemoteProducer for OtherRegion {
         let unreachable = |failure: Failure| OpenError::Unreachable(failure.message.into());
         match self.verified_way().await.map_err(unreachable)? {
             Way::Here(region) => EmbeddedRemote::new(region).open(opening, events).await,
-            Way::There(stream) => receive::open(stream, opening, events).await,
+            Way::There(stream) => session::open(stream, opening, events).await,
         }
     }
 }

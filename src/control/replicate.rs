@@ -14,17 +14,17 @@ use georepl::replicator::{
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 
-use super::conversation::{HowFar, PROGRESS};
+use super::framing::{Broken, Inbox, Outbox};
 use super::gone::told;
-use super::host::Host;
 use super::lanes::{Claim, Claimed};
-use super::line::{Broken, Inbox, Outbox};
 use super::links::{in_words, needs_operator, of_each, open_cursor};
+use super::owner::Host;
+use super::protocol::{Lane, Replicated, Replication, Reply, Until};
+use super::remote::{Target, likely_name};
+use super::request::{HowFar, PROGRESS};
 use super::startup::{CONCURRENT_TOPICS, NotReady, first_success};
 use super::stops;
-use super::target::{Target, likely_name};
-use super::words::{Lane, Replicated, Replication, Reply, Until};
-use crate::exit::{Exit, Failure};
+use crate::control::failure::{Exit, Failure};
 
 /// Runs the replicators of topics until everything is replicated, or until told to stop.
 pub(super) async fn run(

@@ -7,9 +7,9 @@ use futures::future;
 use serde_json::Value;
 use tokio::sync::watch;
 
-use super::line::{self, Broken, Duplex, Inbox, Outbox};
-use super::words::{Command, Reply, Request, VERSION, Versioned};
-use crate::exit::Failure;
+use super::framing::{self, Broken, Duplex, Inbox, Outbox};
+use super::protocol::{Command, Reply, Request, VERSION, Versioned};
+use crate::control::failure::Failure;
 
 /// A command that somebody was told is carried out.
 pub(super) struct Taken {
@@ -24,7 +24,7 @@ pub(super) async fn take(
     may: impl FnOnce(&Command) -> Result<(), Failure>,
 ) -> Option<Taken> {
     // Who asked and went away needs no answer.
-    let asked = tokio::time::timeout(line::ANSWER, line::asked(stream)).await;
+    let asked = tokio::time::timeout(framing::ANSWER, framing::asked(stream)).await;
     let Ok(Ok((line, inbox, mut outbox))) = asked else { return None };
     match understood(&line).and_then(|command| may(&command).map(|()| command)) {
         Ok(command) => {
@@ -114,7 +114,7 @@ fn understood(line: &[u8]) -> Result<Command, Failure> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::words::{Digest, OnLedgers};
+    use super::super::protocol::{Digest, OnLedgers};
     use super::*;
 
     #[test]

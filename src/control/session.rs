@@ -24,10 +24,10 @@ use serde_json::Value;
 use tokio::net::UnixStream;
 use tokio::sync::mpsc;
 
-use super::host::Host;
-use super::line::{self, Broken, Frame, Inbox, Outbox};
-use super::words::{Command, Reply, Request, VERSION, position};
-use crate::exit::{Exit, Failure};
+use super::framing::{self, Broken, Frame, Inbox, Outbox};
+use super::owner::Host;
+use super::protocol::{Command, Reply, Request, VERSION, position};
+use crate::control::failure::{Exit, Failure};
 
 /// How the opening of a session was answered.
 #[derive(Debug, Serialize, Deserialize)]
@@ -236,7 +236,7 @@ async fn asked(stream: UnixStream, opening: &Opening) -> Result<(Opened, Inbox, 
         revision: revision.0,
     };
     let request = Request { georepl: VERSION, command };
-    let (mut inbox, outbox) = line::ask(Box::new(stream), &request).await.map_err(words)?;
+    let (mut inbox, outbox) = framing::ask(Box::new(stream), &request).await.map_err(words)?;
     match word(&mut inbox).await.map_err(words)? {
         Reply::Taken => {}
         Reply::Failed(failure) => return Err(failure.to_string()),
@@ -284,7 +284,7 @@ async fn carry(
     let receive = async {
         loop {
             match inbox.next().await {
-                Ok(Some(Frame::Word(word))) => match line::parse(&word) {
+                Ok(Some(Frame::Word(word))) => match framing::parse(&word) {
                     Ok(Said::Answers(answers)) if answers.is_empty() => events.progress(),
                     Ok(Said::Answers(answers)) => {
                         events.receipts(answers.into_iter().map(Receipt::from).collect());
@@ -305,7 +305,7 @@ async fn carry(
 }
 
 fn last_words(word: &[u8]) -> String {
-    match line::parse(word) {
+    match framing::parse(word) {
         Ok(Reply::Failed(failure)) => failure.message,
         _ => "the remote ended the session".to_owned(),
     }
@@ -313,7 +313,7 @@ fn last_words(word: &[u8]) -> String {
 
 async fn word<T: serde::de::DeserializeOwned>(inbox: &mut Inbox) -> Result<T, Broken> {
     match inbox.next().await? {
-        Some(Frame::Word(word)) => line::parse(&word),
+        Some(Frame::Word(word)) => framing::parse(&word),
         Some(_) => Err(Broken::Garbage("data where a word was due".into())),
         None => Err(Broken::Garbage("an early end".into())),
     }

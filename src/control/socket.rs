@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use georepl::Region;
 use tokio::net::{UnixListener, UnixStream};
 
-use crate::exit::{Exit, Failure};
+use crate::control::failure::{Exit, Failure};
 
 /// A connection to the process that serves the region; none if nobody does.
 pub(super) async fn connect(directory: &Path) -> Result<Option<UnixStream>, Failure> {

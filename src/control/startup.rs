@@ -2,7 +2,7 @@
 
 use futures::{StreamExt, stream};
 
-use crate::exit::{Exit, Failure};
+use crate::control::failure::{Exit, Failure};
 
 /// Why replication cannot start.
 pub(super) enum NotReady {

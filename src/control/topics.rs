@@ -10,14 +10,14 @@ use georepl::storage::bookie_rules::Mode;
 use georepl::storage::{LedgerId, QuorumSizes};
 
 use super::Host;
-use super::conversation::HowFar;
 use super::links::{chosen, of_each, remote_of, stuck};
-use super::quarantine;
-use super::words::{
+use super::protocol::{
     BookieStatus, Bound, Changed, Consent, CursorStatus, Internal, InternalOrError, Quorums,
     Retained, Run, Status, TopicStatus,
 };
-use crate::exit::{Exit, Failure};
+use super::quarantine;
+use super::request::HowFar;
+use crate::control::failure::{Exit, Failure};
 
 /// How the region is, and these topics, or all.
 pub(super) async fn status(

@@ -6,8 +6,8 @@ use clap::{Args, Subcommand, ValueEnum};
 
 use super::region::{Output, location};
 use crate::config::{Location, Reference};
-use crate::exit::Failure;
-use crate::service::words::{Digest, Quorums, Secret};
+use crate::control::protocol::{Digest, Quorums, Secret};
+use georepl::Error;
 
 /// A command on ledgers. On a cluster of Apache BookKeeper, they are those of everybody there.
 #[derive(Subcommand)]
@@ -164,12 +164,12 @@ pub(crate) enum EntryForm {
 
 impl PasswordOption {
     /// Fetches the password of an existing ledger, whose metadata decides on the stripping.
-    pub(crate) fn fetch_verbatim(self) -> Result<Option<Secret>, Failure> {
+    pub(crate) fn fetch_verbatim(self) -> Result<Option<Secret>, Error> {
         self.password.map(|place| place.fetch_verbatim("password").map(Secret)).transpose()
     }
 
     /// Fetches the password for a new ledger.
-    pub(crate) fn fetch(self) -> Result<Option<Secret>, Failure> {
+    pub(crate) fn fetch(self) -> Result<Option<Secret>, Error> {
         self.password.map(|place| place.fetch("password").map(Secret)).transpose()
     }
 }

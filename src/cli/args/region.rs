@@ -10,7 +10,7 @@ use super::ledger::{LedgerCommand, quorums};
 use super::quarantine::QuarantineCommand;
 use super::topic::{TopicCommand, topic};
 use crate::config::{Location, Pulsar, Remote};
-use crate::service::words::{Consent, Quorums, Run, Start, Until};
+use crate::control::protocol::{Consent, Quorums, Run, Start, Until};
 
 /// A command on a region.
 #[derive(Subcommand)]

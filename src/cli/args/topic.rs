@@ -4,7 +4,7 @@ use clap::{Args, Subcommand};
 use georepl::cursor::check_topic_name;
 
 use super::region::{Output, Place, Rule, consent};
-use crate::service::words::{Bound, Consent};
+use crate::control::protocol::{Bound, Consent};
 
 /// A command on topics.
 #[derive(Subcommand)]

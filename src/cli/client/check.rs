@@ -4,15 +4,15 @@ use georepl::Absent;
 use georepl::replicator::pulsar::{Aspect, Finding, Grade, Needs};
 use serde::Deserialize;
 
-use super::talk::{Talk, ask};
-use super::{Found, show, shown};
-use crate::cli::CheckArgs;
-use crate::exit::{Exit, Failure};
-use crate::interrupt::Interrupt;
-use crate::service::PATIENCE;
-use crate::service::words::Command;
+use super::connection::{Talk, ask};
+use super::{Health, show, shown};
+use crate::cli::args::CheckArgs;
+use crate::cli::interrupt::Interrupt;
+use crate::control::PATIENCE;
+use crate::control::protocol::Command;
+use crate::control::{Exit, Failure};
 
-pub(super) async fn run(args: CheckArgs, mut interrupt: Interrupt) -> Result<Found, Failure> {
+pub(super) async fn run(args: CheckArgs, mut interrupt: Interrupt) -> Result<Health, Failure> {
     let CheckArgs { from, to, topics, output } = args;
     let report = match from {
         // By the process that would replicate, with its environment and its way to the cluster.

@@ -9,12 +9,12 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::Value;
 
 use super::show;
+use crate::cli::interrupt::Interrupt;
 use crate::config::Location;
-use crate::exit::{Exit, Failure};
-use crate::interrupt::Interrupt;
-use crate::service::line::{self, Broken, Duplex, Frame, Inbox, Outbox};
-use crate::service::words::{Command, Purpose, Reply, Request, VERSION};
-use crate::service::{Attached, Host, Ledgers, PAUSE, attach};
+use crate::control::framing::{self, Broken, Duplex, Frame, Inbox, Outbox};
+use crate::control::protocol::{Command, Purpose, Reply, Request, VERSION};
+use crate::control::{Attached, Host, Ledgers, PAUSE, attach};
+use crate::control::{Exit, Failure};
 
 /// A command that was taken.
 pub(super) struct Talk {
@@ -116,15 +116,15 @@ impl Talk {
         interrupt: Interrupt,
     ) -> Result<Self, NotTaken> {
         let taken = async {
-            let (mut inbox, outbox) = line::ask(stream, request).await?;
+            let (mut inbox, outbox) = framing::ask(stream, request).await?;
             let word = inbox.next().await?;
             Ok::<_, Broken>((inbox, outbox, word))
         };
-        let silent = |_| NotTaken::Failed(line::silent(location));
+        let silent = |_| NotTaken::Failed(framing::silent(location));
         let (inbox, outbox, word) =
-            tokio::time::timeout(line::ANSWER, taken).await.map_err(silent)??;
+            tokio::time::timeout(framing::ANSWER, taken).await.map_err(silent)??;
         match word {
-            Some(Frame::Word(word)) => match line::parse(&word)? {
+            Some(Frame::Word(word)) => match framing::parse(&word)? {
                 Reply::Taken => Ok(Self {
                     location: location.clone(),
                     inbox,
@@ -195,7 +195,7 @@ pub(super) async fn answer(location: &Location, inbox: &mut Inbox) -> Result<Ans
         |error| Failure::new(Exit::Gone, format!("the region in {location}: {error}"));
     match inbox.next().await.map_err(unreachable)? {
         Some(Frame::Data(data)) => Ok(Answer::Data(data)),
-        Some(Frame::Word(word)) => match line::parse(&word).map_err(unreachable)? {
+        Some(Frame::Word(word)) => match framing::parse(&word).map_err(unreachable)? {
             Reply::Progress(how_far) => Ok(Answer::Progress(how_far)),
             Reply::Done(report) => Ok(Answer::Done(report)),
             Reply::Failed(failure) => Err(failure),

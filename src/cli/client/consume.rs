@@ -9,14 +9,14 @@ use georepl::cursor::Position;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::talk::{Answer, Talk, ask};
-use super::{Found, interrupted};
-use crate::cli::{EntryForm, Output};
+use super::connection::{Answer, Talk, ask};
+use super::{Health, interrupted};
+use crate::cli::args::{EntryForm, Output};
+use crate::cli::interrupt::Interrupt;
 use crate::config::Location;
-use crate::exit::{Exit, Failure, say};
-use crate::interrupt::Interrupt;
-use crate::service::words::{Command, Consumed, Start, Until};
-use crate::service::{Consumable, ENDING, PATIENCE, decode_entry};
+use crate::control::protocol::{Command, Consumed, Start, Until};
+use crate::control::{Consumable, ENDING, PATIENCE, decode_entry};
+use crate::control::{Exit, Failure, say};
 
 /// How an entry is printed.
 #[derive(Clone, Copy)]
@@ -36,7 +36,7 @@ pub(super) async fn run(
     mut command: Command,
     output: &Output,
     interrupt: Interrupt,
-) -> Result<Found, Failure> {
+) -> Result<Health, Failure> {
     let mut printer = Printer::new(if output.json { Form::Json } else { Form::Line });
     let mut patience = PATIENCE;
     loop {
@@ -49,7 +49,7 @@ pub(super) async fn run(
                 None => return Err(ended),
             },
             Err(failure) => return Err(failure),
-            Ok(Printed::All) => return Ok(Found::Healthy),
+            Ok(Printed::All) => return Ok(Health::Healthy),
             Ok(Printed::Some(report)) => {
                 let left = Consumed::deserialize(&report).map_err(Failure::failed)?.left;
                 return Ok(interrupted(left));
@@ -65,7 +65,7 @@ pub(super) async fn run_stored(
     form: EntryForm,
     output: &Output,
     interrupt: Interrupt,
-) -> Result<Found, Failure> {
+) -> Result<Health, Failure> {
     let form = match form {
         EntryForm::Hex => Form::Hexadecimal,
         EntryForm::Text => Form::Line,
@@ -74,11 +74,11 @@ pub(super) async fn run_stored(
     let mut printer = Printer::new(if output.json { Form::Json } else { form });
     let print = async |talk: &mut Talk| printer.print(talk).await;
     match ask(location, Absent::Refuse, PATIENCE, command, interrupt, print).await? {
-        Printed::All => Ok(Found::Healthy),
+        Printed::All => Ok(Health::Healthy),
         Printed::Some(_) => {
             let entries = printer.entries;
             say(format_args!("interrupted after {entries} entries; there may be more"));
-            Ok(Found::Unhealthy)
+            Ok(Health::Unhealthy)
         }
     }
 }

@@ -7,9 +7,9 @@ use std::path::Path;
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
-use crate::exit::{Failure, say};
-use crate::service::words::Rest;
-use crate::service::{LINE_BYTES_MAX, too_long};
+use crate::control::protocol::Rest;
+use crate::control::{Failure, say};
+use crate::control::{LINE_BYTES_MAX, too_long};
 
 const READ_AHEAD_LINES: usize = 64;
 const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";

@@ -3,17 +3,17 @@
 use georepl::Absent;
 use serde::Deserialize;
 
+use super::connection::{Talk, ask};
 use super::input::Input;
-use super::talk::{Talk, ask};
-use super::{Found, consume, publish, show, shown, tell};
-use crate::cli::{LedgerCommand, Output, consent};
+use super::{Health, consume, publish, show, shown, tell};
+use crate::cli::args::{LedgerCommand, Output, consent};
+use crate::cli::interrupt::Interrupt;
 use crate::config::Location;
-use crate::exit::{Exit, Failure, say};
-use crate::interrupt::Interrupt;
-use crate::service::PATIENCE;
-use crate::service::words::{Command, LedgerCheck, OnLedgers};
+use crate::control::PATIENCE;
+use crate::control::protocol::{Command, LedgerCheck, OnLedgers};
+use crate::control::{Exit, Failure, say};
 
-pub(super) async fn run(command: LedgerCommand, interrupt: Interrupt) -> Result<Found, Failure> {
+pub(super) async fn run(command: LedgerCommand, interrupt: Interrupt) -> Result<Health, Failure> {
     match command {
         LedgerCommand::List { place, output } => {
             let command = Command::Ledger(OnLedgers::List);
@@ -66,7 +66,7 @@ async fn check(
     ledgers: Vec<u64>,
     output: &Output,
     interrupt: Interrupt,
-) -> Result<Found, Failure> {
+) -> Result<Health, Failure> {
     let talk = async |talk: &mut Talk| Ok((talk.report().await?, talk.is_interrupted()));
     let command = Command::Ledger(OnLedgers::Check { ledgers });
     let asked = ask(location, Absent::Refuse, PATIENCE, command, interrupt, talk);
@@ -77,5 +77,5 @@ async fn check(
     }
     let ledgers = Vec::<LedgerCheck>::deserialize(&report).map_or(0, |checked| checked.len());
     say(format_args!("interrupted after {ledgers} ledgers; others were not checked"));
-    Ok(Found::Unhealthy)
+    Ok(Health::Unhealthy)
 }

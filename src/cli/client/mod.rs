@@ -1,6 +1,7 @@
 //! Asks the process that holds a region, which may be this one, and shows what it answers.
 
 mod check;
+mod connection;
 mod consume;
 mod input;
 mod ledger;
@@ -8,7 +9,6 @@ mod publish;
 mod renew;
 mod serve;
 mod show;
-mod talk;
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal};
@@ -18,29 +18,21 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::cli::{
+use crate::cli::args::{
     BookieCommand, Lane, OneTopic, Output, Place, QuarantineCommand, RegionCommand, ReplicateArgs,
     Settled, TopicCommand, consent, until,
 };
+use crate::cli::exit::Health;
+use crate::cli::interrupt::Interrupt;
 use crate::config::{Location, Remote};
-use crate::exit::{Exit, Failure, say};
-use crate::interrupt::Interrupt;
-use crate::service::words::{self, Command, Move, Replicated, Replication, Settle, Until};
-use crate::service::{ENDING, PATIENCE};
+use crate::control::protocol::{self, Command, Move, Replicated, Replication, Settle, Until};
+use crate::control::{ENDING, PATIENCE};
+use crate::control::{Exit, Failure, say};
+use connection::{Talk, ask};
 use input::Input;
-use talk::{Talk, ask};
-
-/// How a command went that did what it was asked to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Found {
-    /// All is well.
-    Healthy,
-    /// It has shown something that is not.
-    Unhealthy,
-}
 
 /// Carries a command out.
-pub(crate) async fn run(command: RegionCommand, interrupt: Interrupt) -> Result<Found, Failure> {
+pub(crate) async fn run(command: RegionCommand, interrupt: Interrupt) -> Result<Health, Failure> {
     use RegionCommand as On;
     match command {
         On::Publish { place, topic, input, text, output } => {
@@ -106,7 +98,7 @@ pub(crate) async fn run(command: RegionCommand, interrupt: Interrupt) -> Result<
     }
 }
 
-async fn replicate(args: ReplicateArgs, interrupt: Interrupt) -> Result<Found, Failure> {
+async fn replicate(args: ReplicateArgs, interrupt: Interrupt) -> Result<Health, Failure> {
     let ReplicateArgs { from, to, topics, follow, quarantine_after, rate, create_topics, output } =
         args;
     if create_topics && !matches!(&to, Remote::Pulsar(address) if address.has_admin()) {
@@ -166,8 +158,8 @@ async fn replicate(args: ReplicateArgs, interrupt: Interrupt) -> Result<Found, F
     }
     let Replicated { topics, .. } = Replicated::deserialize(&report).map_err(Failure::failed)?;
     match interrupted(topics.iter().map(|lane| lane.backlog).sum()) {
-        Found::Healthy => Ok(found),
-        Found::Unhealthy => Ok(Found::Unhealthy),
+        Health::Healthy => Ok(found),
+        Health::Unhealthy => Ok(Health::Unhealthy),
     }
 }
 
@@ -175,7 +167,7 @@ async fn replicate(args: ReplicateArgs, interrupt: Interrupt) -> Result<Found, F
 fn say_what_is_stuck(how_far: &Value, said: &mut BTreeMap<String, u64>) {
     let lanes = how_far["topics"].as_array().into_iter().flatten();
     let lanes = lanes.filter(|lane| lane["retrying"] == true && !io::stderr().is_terminal());
-    for lane in lanes.flat_map(words::Lane::deserialize) {
+    for lane in lanes.flat_map(protocol::Lane::deserialize) {
         if said.insert(lane.topic.clone(), lane.published) != Some(lane.published) {
             say(format_args!("{}: {}", lane.topic, lane.why));
         }
@@ -195,7 +187,7 @@ async fn status(
     topics: Vec<String>,
     output: &Output,
     interrupt: Interrupt,
-) -> Result<Found, Failure> {
+) -> Result<Health, Failure> {
     let talk = async |talk: &mut Talk| talk.report().await;
     let command = Command::Status { topics };
     let mut report = ask(location, Absent::Refuse, PATIENCE, command, interrupt, talk).await?;
@@ -207,15 +199,15 @@ async fn status(
 }
 
 /// How a command went that was interrupted with so many entries left, in words if there are any.
-fn interrupted(left: u64) -> Found {
+fn interrupted(left: u64) -> Health {
     if left == 0 {
-        return Found::Healthy;
+        return Health::Healthy;
     }
     say(format_args!("interrupted: {left} entries are left"));
-    Found::Unhealthy
+    Health::Unhealthy
 }
 
-async fn on_topic(command: TopicCommand, interrupt: Interrupt) -> Result<Found, Failure> {
+async fn on_topic(command: TopicCommand, interrupt: Interrupt) -> Result<Health, Failure> {
     let (Place { region }, output, command) = match command {
         TopicCommand::List { place, output } => {
             let show = |out: &mut dyn io::Write, topics: &Vec<String>| show::topics(out, topics);
@@ -240,7 +232,7 @@ async fn on_topic(command: TopicCommand, interrupt: Interrupt) -> Result<Found, 
     tell(&region, command, &output, interrupt, show::changed).await
 }
 
-async fn quarantine(command: QuarantineCommand, interrupt: Interrupt) -> Result<Found, Failure> {
+async fn quarantine(command: QuarantineCommand, interrupt: Interrupt) -> Result<Health, Failure> {
     let (settled, how) = match command {
         QuarantineCommand::List(Lane { place, topic, remote, output }) => {
             let command = Command::Quarantine { topic, remote };
@@ -263,8 +255,8 @@ async fn tell<T: DeserializeOwned>(
     command: Command,
     output: &Output,
     interrupt: Interrupt,
-    show: fn(&mut dyn io::Write, &T) -> io::Result<Found>,
-) -> Result<Found, Failure> {
+    show: fn(&mut dyn io::Write, &T) -> io::Result<Health>,
+) -> Result<Health, Failure> {
     let talk = async |talk: &mut Talk| talk.report().await;
     let report = ask(location, Absent::Refuse, PATIENCE, command, interrupt, talk).await?;
     shown(&report, output, show)
@@ -274,8 +266,8 @@ async fn tell<T: DeserializeOwned>(
 fn shown<T: DeserializeOwned>(
     report: &Value,
     output: &Output,
-    show: fn(&mut dyn io::Write, &T) -> io::Result<Found>,
-) -> Result<Found, Failure> {
+    show: fn(&mut dyn io::Write, &T) -> io::Result<Health>,
+) -> Result<Health, Failure> {
     let known: T = T::deserialize(report).map_err(|error| {
         Failure::failed(format!(
             "the answer is not understood: {error}; it came from another version"

@@ -9,16 +9,16 @@ use serde::Deserialize;
 use serde_json::Value;
 use tokio::sync::mpsc;
 
+use super::connection::{Answer, Progress, Talk, answer, ask};
 use super::input::{Cut, Input};
-use super::talk::{Answer, Progress, Talk, answer, ask};
-use super::{Found, show, shown};
-use crate::cli::Output;
+use super::{Health, show, shown};
+use crate::cli::args::Output;
+use crate::cli::interrupt::Interrupt;
 use crate::config::Location;
-use crate::exit::{Exit, Failure};
-use crate::interrupt::Interrupt;
-use crate::service::line::{Broken, Frame, Inbox, Outbox};
-use crate::service::words::{Command, Published, Rest};
-use crate::service::{ENDING, PATIENCE};
+use crate::control::framing::{Broken, Frame, Inbox, Outbox};
+use crate::control::protocol::{Command, Published, Rest};
+use crate::control::{ENDING, PATIENCE};
+use crate::control::{Exit, Failure};
 
 pub(super) async fn run(
     location: &Location,
@@ -26,7 +26,7 @@ pub(super) async fn run(
     input: Input,
     output: &Output,
     interrupt: Interrupt,
-) -> Result<Found, Failure> {
+) -> Result<Health, Failure> {
     let mut lines = Lines::new(input.spawn());
     // As far as the other side has told, for when it tells no more.
     let mut known = Published { topic, ..Published::default() };
@@ -63,7 +63,7 @@ pub(super) async fn run_once(
     input: Input,
     output: &Output,
     interrupt: Interrupt,
-) -> Result<Found, Failure> {
+) -> Result<Health, Failure> {
     let mut lines = Lines::new(input.spawn());
     let mut known = Published::default();
     let publish = async |talk: &mut Talk| published(talk, &mut known, &mut lines).await;
@@ -77,10 +77,10 @@ fn report(
     mut known: Published,
     outcome: Result<(), Failure>,
     output: &Output,
-) -> Result<Found, Failure> {
+) -> Result<Health, Failure> {
     known.failed = outcome.as_ref().err().map(|failure| failure.message.clone());
     if outcome.is_err() && !output.json {
-        return outcome.map(|()| Found::Healthy);
+        return outcome.map(|()| Health::Healthy);
     }
     let report = serde_json::to_value(&known).expect("a report of text and numbers");
     let shown = shown(&report, output, show::published);

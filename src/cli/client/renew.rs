@@ -3,18 +3,18 @@
 use georepl::storage::{BookieId, RenewBookieError};
 use georepl::{Region, RenewRegionBookieError};
 
-use super::{Found, show, shown};
-use crate::cli::Output;
+use super::{Health, show, shown};
+use crate::cli::args::Output;
 use crate::config::Location;
-use crate::exit::{Exit, Failure};
-use crate::service::words::{Consent, Renewed};
+use crate::control::protocol::{Consent, Renewed};
+use crate::control::{Exit, Failure};
 
 pub(super) async fn run(
     location: &Location,
     bookie: String,
     consent: Consent,
     output: &Output,
-) -> Result<Found, Failure> {
+) -> Result<Health, Failure> {
     let check = format!("georepl ledger check --region {location}");
     if consent == Consent::Missing {
         let message = format!(

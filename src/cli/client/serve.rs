@@ -5,18 +5,18 @@ use std::time::{Duration, Instant};
 
 use georepl::Absent;
 
-use super::Found;
+use super::Health;
+use crate::cli::interrupt::Interrupt;
 use crate::config::Location;
-use crate::exit::{Exit, Failure, say};
-use crate::interrupt::Interrupt;
-use crate::service::words::{Holder, Purpose};
-use crate::service::{Attached, Host, PATIENCE, attach, holder};
+use crate::control::protocol::{Holder, Purpose};
+use crate::control::{Attached, Host, PATIENCE, attach, holder};
+use crate::control::{Exit, Failure, say};
 
 /// Holds a region until interrupted.
-pub(super) async fn run(location: &Location, mut interrupt: Interrupt) -> Result<Found, Failure> {
+pub(super) async fn run(location: &Location, mut interrupt: Interrupt) -> Result<Health, Failure> {
     let taken = tokio::select! {
         host = take(location) => host?,
-        () = interrupt.wait() => return Ok(Found::Healthy),
+        () = interrupt.wait() => return Ok(Health::Healthy),
     };
     say(format_args!("serving the region in {location}; Ctrl-C ends it"));
     let misplaced = tokio::select! {
@@ -25,7 +25,7 @@ pub(super) async fn run(location: &Location, mut interrupt: Interrupt) -> Result
     };
     taken.close().await?;
     say("the region is closed");
-    misplaced.map_or(Ok(Found::Healthy), Err)
+    misplaced.map_or(Ok(Health::Healthy), Err)
 }
 
 /// Takes hold of the region, and waits for a while if another process has it for a command.

@@ -8,14 +8,14 @@ use comfy_table::presets::ASCII_BORDERS_ONLY_CONDENSED;
 use georepl::replicator::pulsar::{Finding, Grade};
 use serde_json::{Value, json};
 
-use super::Found;
-use super::words::{
+use super::Health;
+use super::protocol::{
     Changed, Copies, InQuarantine, Internal, InternalOrError, KeptEntry, LedgerCheck, LedgerEnd,
     LedgerRecord, Link, Moved, Published, Quorums, Renewed, Replicated, Retained, Settle, Settled,
     Status,
 };
 
-type Shown = io::Result<Found>;
+type Shown = io::Result<Health>;
 
 /// One line on how far a command has come.
 pub(super) fn progress(how_far: &Value) -> String {
@@ -54,7 +54,7 @@ pub(super) fn published(out: &mut dyn Write, report: &Published) -> Shown {
         )?,
         _ => writeln!(out, "published nothing to {topic}: there was no line")?,
     }
-    Ok(Found::Healthy)
+    Ok(Health::Healthy)
 }
 
 pub(super) fn replicated(out: &mut dyn Write, report: &Replicated) -> Shown {
@@ -67,7 +67,7 @@ pub(super) fn replicated(out: &mut dyn Write, report: &Replicated) -> Shown {
         table.add_row([lane.topic.clone()].into_iter().chain(numbers.map(|n| n.to_string())));
     }
     writeln!(out, "{table}")?;
-    let mut found = Found::Healthy;
+    let mut found = Health::Healthy;
     for lane in topics {
         if lane.repeats_possible || lane.unresolved_doubts > 0 {
             let words = "repeats are possible: entries may have arrived twice, because read-back was incomplete";
@@ -80,7 +80,7 @@ pub(super) fn replicated(out: &mut dyn Write, report: &Replicated) -> Shown {
         }
         if let Some(reason) = &lane.failed {
             writeln!(out, "{} is not replicated: {reason}", lane.topic)?;
-            found = Found::Unhealthy;
+            found = Health::Unhealthy;
         } else if lane.backlog > 0 {
             writeln!(out, "{}: {}", lane.topic, lane.why)?;
         }
@@ -98,7 +98,7 @@ pub(super) fn findings(out: &mut dyn Write, findings: &[Finding]) -> Shown {
         writeln!(out, "{}\n{table}", about[0].topic.as_deref().unwrap_or("the cluster"))?;
     }
     let fails = findings.iter().any(|finding| finding.grade == Grade::Failed);
-    Ok(if fails { Found::Unhealthy } else { Found::Healthy })
+    Ok(if fails { Health::Unhealthy } else { Health::Healthy })
 }
 
 pub(super) fn status(out: &mut dyn Write, report: &Status) -> Shown {
@@ -160,12 +160,12 @@ pub(super) fn status(out: &mut dyn Write, report: &Status) -> Shown {
     for warning in warnings {
         writeln!(out, "warning: {warning}")?;
     }
-    Ok(if *healthy { Found::Healthy } else { Found::Unhealthy })
+    Ok(if *healthy { Health::Healthy } else { Health::Unhealthy })
 }
 
 pub(super) fn quorums(out: &mut dyn Write, Quorums { ensemble, write, ack }: &Quorums) -> Shown {
     writeln!(out, "ensemble size {ensemble}, write quorum {write}, ack quorum {ack}")?;
-    Ok(Found::Healthy)
+    Ok(Health::Healthy)
 }
 
 pub(super) fn why(out: &mut dyn Write, links: &Vec<Link>) -> Shown {
@@ -192,11 +192,11 @@ pub(super) fn why(out: &mut dyn Write, links: &Vec<Link>) -> Shown {
         }
     }
     let stuck = links.iter().any(|link| link.stuck);
-    Ok(if stuck { Found::Unhealthy } else { Found::Healthy })
+    Ok(if stuck { Health::Unhealthy } else { Health::Healthy })
 }
 
 pub(super) fn internal(_: &mut dyn Write, report: &Internal) -> Shown {
-    Ok(if report.unopened_cursors.is_empty() { Found::Healthy } else { Found::Unhealthy })
+    Ok(if report.unopened_cursors.is_empty() { Health::Healthy } else { Health::Unhealthy })
 }
 
 pub(super) fn all_internal(_: &mut dyn Write, all: &BTreeMap<String, InternalOrError>) -> Shown {
@@ -204,7 +204,7 @@ pub(super) fn all_internal(_: &mut dyn Write, all: &BTreeMap<String, InternalOrE
         InternalOrError::Known(state) => !state.unopened_cursors.is_empty(),
         InternalOrError::Unknown { .. } => true,
     });
-    Ok(if bad { Found::Unhealthy } else { Found::Healthy })
+    Ok(if bad { Health::Unhealthy } else { Health::Healthy })
 }
 
 pub(super) fn ledgers(out: &mut dyn Write, records: &Vec<LedgerRecord>) -> Shown {
@@ -224,7 +224,7 @@ pub(super) fn ledgers(out: &mut dyn Write, records: &Vec<LedgerRecord>) -> Shown
     }
     writeln!(out, "{table}")?;
     let bad = records.iter().any(|record| record.reason.is_some());
-    Ok(if bad { Found::Unhealthy } else { Found::Healthy })
+    Ok(if bad { Health::Unhealthy } else { Health::Healthy })
 }
 
 /// A state, and what is wrong with it.
@@ -252,7 +252,7 @@ pub(super) fn ledger(out: &mut dyn Write, record: &LedgerRecord) -> Shown {
         table.add_row([ensemble.first_entry.to_string(), ensemble.bookies.join(", ")]);
     }
     writeln!(out, "{table}")?;
-    Ok(Found::Healthy)
+    Ok(Health::Healthy)
 }
 
 pub(super) fn checks(out: &mut dyn Write, checks: &Vec<LedgerCheck>) -> Shown {
@@ -270,7 +270,7 @@ pub(super) fn checks(out: &mut dyn Write, checks: &Vec<LedgerCheck>) -> Shown {
     writeln!(out, "{table}")?;
     checks.iter().try_for_each(|check| fragments(out, check))?;
     let bad = checks.iter().any(|check| check.under_replicated > 0 || check.reason.is_some());
-    Ok(if bad { Found::Unhealthy } else { Found::Healthy })
+    Ok(if bad { Health::Unhealthy } else { Health::Healthy })
 }
 
 /// Where the copies of a ledger are.
@@ -301,23 +301,23 @@ fn fragments(out: &mut dyn Write, check: &LedgerCheck) -> io::Result<()> {
 
 pub(super) fn deleted(out: &mut dyn Write, record: &LedgerRecord) -> Shown {
     writeln!(out, "ledger {} is deleted; its bookies drop its entries later", record.ledger)?;
-    Ok(Found::Healthy)
+    Ok(Health::Healthy)
 }
 
 pub(super) fn recovered(out: &mut dyn Write, end: &LedgerEnd) -> Shown {
     writeln!(out, "ledger {} is closed with {} entries", end.ledger, end.entries)?;
-    Ok(Found::Healthy)
+    Ok(Health::Healthy)
 }
 
 pub(super) fn renewed(out: &mut dyn Write, report: &Renewed) -> Shown {
     let Renewed { bookie, next } = report;
     writeln!(out, "bookie {bookie} begins again, empty, with the next command; now run {next}")?;
-    Ok(Found::Healthy)
+    Ok(Health::Healthy)
 }
 
 pub(super) fn topics(out: &mut dyn Write, topics: &[String]) -> Shown {
     topics.iter().try_for_each(|topic| writeln!(out, "{topic}"))?;
-    Ok(Found::Healthy)
+    Ok(Health::Healthy)
 }
 
 pub(super) fn moved(out: &mut dyn Write, report: &Moved) -> Shown {
@@ -336,7 +336,7 @@ pub(super) fn moved(out: &mut dyn Write, report: &Moved) -> Shown {
         writeln!(out, "{given_up} that the remote has lost {would}given up")?;
     }
     gone.iter().try_for_each(|gone| writeln!(out, "{gone}"))?;
-    Ok(Found::Healthy)
+    Ok(Health::Healthy)
 }
 
 pub(super) fn retained(out: &mut dyn Write, report: &Retained) -> Shown {
@@ -349,7 +349,7 @@ pub(super) fn retained(out: &mut dyn Write, report: &Retained) -> Shown {
         "{topic}: what every cursor has acknowledged stays {time}{bytes}; \
          {deleted_entries} entries in {deleted_ledgers} ledgers {deleted}"
     )?;
-    Ok(Found::Healthy)
+    Ok(Health::Healthy)
 }
 
 pub(super) fn quarantine(out: &mut dyn Write, entries: &[KeptEntry]) -> Shown {
@@ -359,7 +359,7 @@ pub(super) fn quarantine(out: &mut dyn Write, entries: &[KeptEntry]) -> Shown {
     entries.iter().try_for_each(|KeptEntry { position, state, reason }| {
         writeln!(out, "{position} {}", with_reason(state, reason.as_deref()))
     })?;
-    Ok(Found::Healthy)
+    Ok(Health::Healthy)
 }
 
 pub(super) fn settled(out: &mut dyn Write, report: &Settled) -> Shown {
@@ -370,12 +370,12 @@ pub(super) fn settled(out: &mut dyn Write, report: &Settled) -> Shown {
         Settle::Discard => "given up, and is never sent",
     };
     writeln!(out, "{topic} to {remote}: {position} {would}{what}")?;
-    Ok(Found::Healthy)
+    Ok(Health::Healthy)
 }
 
 pub(super) fn changed(out: &mut dyn Write, report: &Changed) -> Shown {
     writeln!(out, "{}: {}", report.topic, report.what)?;
-    Ok(Found::Healthy)
+    Ok(Health::Healthy)
 }
 
 fn table(header: &[&str]) -> Table {

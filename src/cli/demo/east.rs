@@ -8,7 +8,7 @@ use georepl::replicator::{EmbeddedRemote, RemoteProducer};
 
 use super::Error;
 use crate::config::Pulsar;
-use crate::exit::Failure;
+use crate::control::Failure;
 
 #[derive(Clone)]
 pub(crate) enum East {
@@ -18,9 +18,10 @@ pub(crate) enum East {
 
 impl East {
     pub(super) async fn pulsar(address: &Pulsar, topic: &str) -> Result<Self, Error> {
-        let remote = address.remote(None)?;
-        remote.log_in().await.map_err(Failure::from)?;
-        let name = remote.name(topic).await.map_err(Failure::from)?;
+        let failure = |error| Failure::from(georepl::Error::from(error));
+        let remote = address.remote(None).map_err(Failure::from)?;
+        remote.log_in().await.map_err(failure)?;
+        let name = remote.name(topic).await.map_err(failure)?;
         Ok(Self::Pulsar { name, remote: Arc::new(remote) })
     }
 

@@ -31,10 +31,10 @@ use self::lane::{Lane, LaneError, Outcome, Weather};
 use self::ledgers::Ledgers;
 use self::progress::Progress;
 use self::report::{Report, TopicReport};
-use crate::cli::{Damage, DemoArgs, FarSide, Side};
+use crate::cli::args::{Damage, DemoArgs, FarSide, Side};
+use crate::cli::interrupt::Interrupt;
 use crate::config::Cluster;
-use crate::exit::Failure;
-use crate::interrupt::Interrupt;
+use crate::control::Failure;
 
 /// What the audit says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -152,7 +152,7 @@ async fn on_cluster(
     name: &str,
     settings: RegionBuilder,
 ) -> Result<Region, Error> {
-    let storage = cluster.connect().await?;
+    let storage = cluster.connect().await.map_err(Failure::from)?;
     // Its bookies are not in this process, and may take their time.
     let settings = settings.client(ClientConfig::default());
     let opened = match cluster.name() {
@@ -188,7 +188,7 @@ impl Error {
     pub(crate) fn exit_code(&self) -> u8 {
         match self {
             Self::TooFewMessages { .. } | Self::TooFewToPlant { .. } | Self::PlantElsewhere => 2,
-            Self::Connect(failure) => failure.exit.code(),
+            Self::Connect(failure) => crate::cli::exit::code(failure.exit),
             _ => 1,
         }
     }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use georepl::cursor::Position;
 use georepl::storage::{Digester, Entry, EntryId, MemoryBookies};
 
-use crate::cli::Damage;
+use crate::cli::args::Damage;
 
 /// Damages the entry at `at`, and the one after it unless it is only lost. Says what was done.
 ///

@@ -3,7 +3,7 @@
 use clap::Parser;
 
 use super::*;
-use crate::cli::{Cli, Command};
+use crate::cli::args::{Cli, Command};
 
 fn args(line: &[&str]) -> DemoArgs {
     let Command::Demo(args) =

@@ -12,9 +12,9 @@ use georepl::storage::{
 use tokio::sync::watch;
 
 use super::Ledgers;
-use crate::exit::{Exit, Failure};
-use crate::service::line::{Inbox, Outbox};
-use crate::service::words::{Digest, Published, Quorums, Reply};
+use crate::control::failure::{Exit, Failure};
+use crate::control::framing::{Inbox, Outbox};
+use crate::control::protocol::{Digest, Published, Quorums, Reply};
 
 impl Ledgers {
     /// Makes a ledger of the entries that come, and closes it behind the last one.

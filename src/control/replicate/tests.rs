@@ -8,10 +8,10 @@ use georepl::{Absent, Region};
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
 
-use super::super::host::{Attached, PATIENCE, attach};
+use super::super::owner::{Attached, PATIENCE, attach};
+use super::super::protocol::{Command, Link, Purpose, Request, VERSION};
 use super::super::stops::Stop;
-use super::super::words::{Command, Link, Purpose, Request, VERSION};
-use super::super::{line, links, socket, topics};
+use super::super::{framing, links, socket, topics};
 use super::*;
 use crate::config::{Location, Remote};
 
@@ -76,11 +76,11 @@ impl Asked {
             create_topics: false,
         });
         let request = Request { georepl: VERSION, command };
-        let (mut inbox, outbox) = line::ask(Box::new(here), &request).await.unwrap();
+        let (mut inbox, outbox) = framing::ask(Box::new(here), &request).await.unwrap();
         let words = tokio::spawn(async move {
             let mut words = Vec::new();
-            while let Some(line::Frame::Word(word)) = inbox.next().await.unwrap() {
-                words.push(line::parse::<Reply>(&word).unwrap());
+            while let Some(framing::Frame::Word(word)) = inbox.next().await.unwrap() {
+                words.push(framing::parse::<Reply>(&word).unwrap());
             }
             words
         });
@@ -88,7 +88,7 @@ impl Asked {
     }
 
     async fn interrupt(&mut self) {
-        self.outbox.feed(line::Frame::End).await.unwrap();
+        self.outbox.feed(framing::Frame::End).await.unwrap();
         self.outbox.flush().await.unwrap();
     }
 

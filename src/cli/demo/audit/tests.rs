@@ -7,8 +7,8 @@ use georepl::replicator::EmbeddedTopics;
 use georepl::replicator::message::{MessageMetadata, compose};
 
 use super::*;
-use crate::cli::Damage;
-use crate::demo::plant::plant;
+use crate::cli::args::Damage;
+use crate::cli::demo::plant::plant;
 
 const TOPIC: &str = "persistent://public/default/orders";
 const MESSAGES: u64 = 10;
