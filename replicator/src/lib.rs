@@ -7,7 +7,6 @@ pub mod message;
 pub mod filter;
 mod session;
 
-mod backoff;
 mod limits;
 mod why;
 
@@ -30,12 +29,12 @@ mod stats;
 #[cfg(feature = "io")]
 mod driver;
 
-pub use backoff::Backoff;
 pub use change::{Change, Command, CommandRefused, Poison};
 pub use config::{ConfigError, ReplicatorConfig};
 #[cfg(feature = "io")]
 pub use driver::{Ended, Leftover, NewReplicatorError, Replicator};
 pub use filter::{MarkerHook, PassReason};
+pub use georepl_storage::Backoff;
 pub use limits::{Limits, LimitsError};
 pub use machine::{Accounting, Held, Input, Machine, Output, State, Stop};
 pub use port::{CursorPort, RemotePort, run};

@@ -3,9 +3,7 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use georepl_storage::Advice;
-
-use crate::backoff::Backoff;
+use georepl_storage::{Advice, Backoff};
 
 /// Bounds and timeouts of one replicator. The defaults suit a link of up to 200 ms round trip.
 ///

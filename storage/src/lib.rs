@@ -3,6 +3,7 @@
 //! The modules stand from ground to roof; each imports only from those above it. What decides is pure and builds
 //! without the default feature `io`; what waits, sends and stores is behind it.
 
+mod backoff;
 mod time;
 
 mod id;
@@ -70,6 +71,7 @@ mod storage;
 pub mod fault;
 
 pub use crate::{
+    backoff::Backoff,
     bookie::rules as bookie_rules,
     config::{ClientConfig, RecoveryStart},
     entry::{DigestKey, DigestType, Digester, Entry, EntryError, MasterKey, Password},

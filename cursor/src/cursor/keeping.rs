@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use georepl_storage::MetadataError;
+use georepl_storage::{Backoff, MetadataError};
 
 use super::{ManagedCursor, State};
 use crate::managed_ledger::{ChangeError, Refusal};
@@ -12,11 +12,9 @@ use crate::progress::{KEPT_MAX, Progress};
 use crate::records::Snapshot;
 use crate::snapshots::{PersistError, Snapshots};
 
-/// How long a write waits after the one before it, unless somebody waits for it.
-const PAUSE: Duration = Duration::from_millis(100);
-
-/// How long a write waits after one that failed, at most: it doubles from [`PAUSE`] on.
-const RETRY_MAX: Duration = Duration::from_secs(10);
+/// The delay between writes, unless a caller waits for one. Each consecutive failure doubles it.
+const WRITE_DELAY: Backoff =
+    Backoff { first: Duration::from_millis(100), longest: Duration::from_secs(10) };
 
 /// Ranges of single acknowledged entries in one snapshot. With more, the lowest are kept: the others are delivered
 /// again after a restart. Each takes up to 50 bytes, so that a snapshot is an entry of at most 2.5 MB.
@@ -283,7 +281,7 @@ impl ManagedCursor {
     /// Writes until everything is stored, or the cursor is closed and its end was tried to be stored.
     async fn keep(&self) {
         let snapshots = self.snapshots.as_ref().expect("only a cursor with a record is kept");
-        let mut pause = PAUSE;
+        let mut attempt = 1_u32;
         loop {
             let (taken, stored) = {
                 let mut snapshots = snapshots.lock().await;
@@ -304,9 +302,9 @@ impl ManagedCursor {
             if taken.closed || fenced {
                 return self.keep_no_more();
             }
-            pause = if stored.is_ok() { PAUSE } else { (2 * pause).min(RETRY_MAX) };
+            attempt = if stored.is_ok() { 1 } else { attempt.saturating_add(1) };
             tokio::select! {
-                () = tokio::time::sleep(pause) => {}
+                () = tokio::time::sleep(WRITE_DELAY.delay(attempt)) => {}
                 () = self.demanded.notified() => {}
             }
             let mut state = self.state.lock();

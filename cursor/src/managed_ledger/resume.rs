@@ -4,13 +4,13 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use georepl_storage::LedgerId;
+use georepl_storage::{Backoff, LedgerId};
 
 use super::{Inner, Intake, ManagedLedger, OpenError, Progress, Refusal, State, now_ms};
 
-const RETRY_DELAY_MIN: Duration = Duration::from_millis(20);
 /// An append to a failed topic waits for the next attempt, so the delay stays short.
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(1);
+const RETRY: Backoff =
+    Backoff { first: Duration::from_millis(20), longest: Duration::from_secs(1) };
 
 /// What a topic tracks in order to resume.
 pub(super) struct Outage {
@@ -154,10 +154,8 @@ struct Retries(Weak<Inner>);
 
 impl Retries {
     async fn run(mut self) {
-        let mut delay = RETRY_DELAY_MIN;
-        loop {
+        for delay in RETRY.delays() {
             tokio::time::sleep(delay).await;
-            delay = (2 * delay).min(RETRY_DELAY_MAX);
             let Some(topic) = self.0.upgrade() else { break };
             let seen = topic.state.lock().outage.unseen_errors.strong_count() == 0;
             let mut again = !seen && topic.state.lock().is_resuming();

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use georepl_cursor::Position;
+use georepl_storage::Backoff;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::cluster::Cluster;
@@ -151,7 +152,7 @@ impl<'a> Look<'a> {
         limit: Duration,
         waiting: impl Fn(&str),
     ) -> Result<MessageId, PulsarError> {
-        let (begun, mut delay) = (Instant::now(), POLL_FIRST);
+        let (begun, mut polls) = (Instant::now(), 0);
         while visible < stored {
             // A subscription starts at the entry that it names.
             let next = MessageId { entry_id: visible.entry_id.saturating_add(1), ..visible };
@@ -163,11 +164,12 @@ impl<'a> Look<'a> {
                     self.blind_spot = is_hidden.then_some(HIDDEN).or(self.blind_spot);
                     return reader.close().await.map(|()| visible);
                 }
-                if delay == POLL_MAX {
+                polls += 1;
+                let delay = POLL.delay(polls);
+                if delay == POLL.longest {
                     waiting(HIDDEN);
                 }
                 sleep(delay).await;
-                delay = POLL_MAX.min(2 * delay);
                 reader.refresh().await?;
             }
             visible = reader.end();
@@ -245,8 +247,8 @@ fn copy_from(cluster: &str, entry: Bytes) -> Option<(Position, u32)> {
 
 /// From either end: four times the default window.
 const ENTRIES_MAX: usize = 1 << 19;
-const POLL_FIRST: Duration = Duration::from_millis(5);
-const POLL_MAX: Duration = Duration::from_millis(250);
+const POLL: Backoff =
+    Backoff { first: Duration::from_millis(5), longest: Duration::from_millis(250) };
 const HIDDEN: &str = "the broker does not deliver the topic's newest entries: an open transaction hides them, or they were deleted";
 const DELETED: &str =
     "the remote has deleted entries that read-back needs; set a retention longer than an outage";

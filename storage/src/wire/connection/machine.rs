@@ -30,6 +30,7 @@ use bytes::Bytes;
 use super::frame_limit::{FrameLimit, skip_response};
 use super::pending::{Asked, Number, Peer, Pending, weight};
 use super::{Limits, Security};
+use crate::backoff::Backoff;
 use crate::id::{BookieId, Instance};
 use crate::time::Time;
 use crate::transport::{self, BookieError, Response, ResponseBody};
@@ -527,9 +528,8 @@ impl<T: Clone> Machine<T> {
             State::Ready { heard_at: Some(_) } => std::time::Duration::ZERO,
             State::Ready { heard_at: None } | State::Connecting { .. } | State::Greeting { .. } => {
                 self.failures = self.failures.saturating_add(1);
-                let doublings = (self.failures - 1).min(31);
-                let pause = self.limits.retry_first.saturating_mul(1 << doublings);
-                pause.min(self.limits.retry_longest)
+                let Limits { retry_first: first, retry_longest: longest, .. } = self.limits;
+                Backoff { first, longest }.delay(self.failures)
             }
         };
         self.state = State::Apart { until: now + pause };
