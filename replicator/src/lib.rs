@@ -23,6 +23,9 @@ mod port;
 
 mod producer;
 
+#[cfg(feature = "pulsar")]
+pub mod pulsar;
+
 #[cfg(feature = "io")]
 mod stats;
 
@@ -38,8 +41,6 @@ pub use georepl_storage::Backoff;
 pub use limits::{Limits, LimitsError};
 pub use machine::{Accounting, Held, Input, Machine, Output, State, Stop};
 pub use port::{CursorPort, RemotePort, run};
-#[cfg(feature = "pulsar")]
-pub use producer::pulsar;
 pub use producer::target;
 #[cfg(feature = "io")]
 pub use producer::{

@@ -37,6 +37,9 @@ mod bookie;
 
 mod registry;
 
+#[cfg(feature = "io")]
+pub mod net;
+
 pub mod wire;
 
 mod placement;

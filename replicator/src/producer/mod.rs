@@ -1,11 +1,9 @@
-//! Remotes: the seam to them, the rules of their side, the embedded one, and Apache Pulsar.
+//! The trait for remotes, the rules that a receiving region applies, and the embedded remote.
 
 #[cfg(feature = "io")]
 mod embedded;
 #[cfg(feature = "io")]
 mod faulty;
-#[cfg(feature = "pulsar")]
-pub mod pulsar;
 #[cfg(feature = "io")]
 mod remote;
 pub mod target;

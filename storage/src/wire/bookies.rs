@@ -13,9 +13,9 @@ use super::connection::{Limits, Security};
 use super::frame::FRAME_BYTES_MAX;
 use super::resolve::{BookieAddress, BookieResolver};
 use super::status::Protocol;
-use super::tls::TlsClient;
 use crate::id::BookieId;
 use crate::mailbox::Mailbox;
+use crate::net::TlsClient;
 use crate::transport::{
     BookieError, BookieTransport, CompletionSink, Request, RequestBody, Response,
 };

@@ -16,8 +16,6 @@ mod resolve;
 #[cfg(feature = "io")]
 mod server;
 mod status;
-#[cfg(feature = "io")]
-mod tls;
 pub mod v2;
 pub mod v3;
 mod words;
@@ -27,13 +25,11 @@ pub use self::auth::{AuthExchange, AuthPlugin};
 #[cfg(feature = "io")]
 pub use self::bookies::{TcpBookies, TcpConfig};
 #[cfg(feature = "io")]
-pub use self::connection::link::Stream;
-#[cfg(feature = "io")]
 pub use self::resolve::{BookieAddress, BookieResolver, IdsAreAddresses};
 #[cfg(feature = "io")]
 pub use self::server::BookieServer;
 #[cfg(feature = "io")]
-pub use self::tls::{TlsClient, TlsError, TlsIdentity, TlsServer};
+pub use crate::net::{Stream, TlsClient, TlsError, TlsIdentity, TlsServer};
 
 pub use self::connection::{
     AuthStep, ENTRY_BYTES_MAX, Input, Limits, Lost, Machine, Output, Security,

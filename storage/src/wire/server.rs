@@ -17,11 +17,11 @@ use super::message::{
     AuthMessage, Operation, Request, RequestFrame, ResponseBody as Body, ResponseFrame,
 };
 use super::status::Protocol;
-use super::tls::TlsServer;
 use super::words::lac_body;
 use crate::entry::{Digester, Entry};
 use crate::id::{BookieId, EntryId, LedgerId};
 use crate::mailbox::Mailbox;
+use crate::net::TlsServer;
 use crate::time::{Clock, Time};
 use crate::transport::{
     self, BookieError, BookieTransport, CompletionSink, RequestBody, RequestId, Response,

@@ -3,7 +3,7 @@
 use zookeeper_client as zk;
 
 use super::session::DigestAuth;
-use crate::wire::{TlsError, TlsIdentity};
+use crate::net::{TlsError, TlsIdentity};
 
 /// The credentials of a session.
 #[derive(Clone, Default)]
@@ -56,7 +56,7 @@ impl Security {
         identity: Option<TlsIdentity<'_>>,
     ) -> Result<Self, TlsError> {
         // The client library would report unusable certificates only on each connection attempt.
-        crate::wire::TlsClient::new(roots_pem, identity)?;
+        crate::net::TlsClient::new(roots_pem, identity)?;
         let text = String::from_utf8_lossy;
         let mut tls = zk::TlsOptions::new().with_pem_ca(&text(roots_pem));
         if let Some(identity) = identity {

@@ -13,9 +13,9 @@ use crate::bookie::MemoryBookies;
 use crate::bookie::conformance::{Kind, One, add, b1, conformance};
 use crate::entry::Digester;
 use crate::id::{Instance, LedgerId};
+use crate::net::TlsServer;
 use crate::transport::AddKind;
 use crate::wire::server::BookieServer;
-use crate::wire::tls::TlsServer;
 
 conformance!(Tcp::new(config(Protocol::V3), None).await);
 

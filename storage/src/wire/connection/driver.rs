@@ -8,15 +8,15 @@ use std::sync::Arc;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use super::link::{Link, Reading, Stream, Turn};
+use super::link::{Link, Reading, Turn};
 use super::{Input, Limits, Lost, Machine, Output};
 use crate::id::BookieId;
 use crate::mailbox::Mailbox;
+use crate::net::{Stream, TlsClient};
 use crate::time::{Clock, Time};
 use crate::transport::{CompletionSink, Request};
 use crate::wire::auth::{AuthExchange, AuthPlugin};
 use crate::wire::resolve::BookieAddress;
-use crate::wire::tls::TlsClient;
 
 /// Requests and where their answers go.
 pub(crate) type Asked = (Vec<Request>, Token);

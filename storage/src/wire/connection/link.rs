@@ -6,9 +6,10 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::Buf;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::AsyncWrite;
 use tokio_util::io::poll_read_buf;
 
+use crate::net::Stream;
 use crate::wire::frame::{Incoming, Outgoing};
 
 /// How much is read at a time.
@@ -16,11 +17,6 @@ const READ_BYTES: usize = 64 << 10;
 
 /// How many pieces one write may have: as many as Linux takes.
 const PIECES_MAX: usize = 1_024;
-
-/// A stream of bytes in both directions.
-pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
 /// An open stream.
 pub(crate) struct Link {

@@ -4,7 +4,7 @@ use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair}
 
 use super::*;
 use crate::bookie::conformance::{ADDED, Answer};
-use crate::wire::tls::{TlsError, TlsIdentity};
+use crate::net::{TlsError, TlsIdentity};
 
 /// Makes certificates and vouches for them.
 pub(super) struct Authority(CertifiedIssuer<'static, KeyPair>);

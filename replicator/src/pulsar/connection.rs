@@ -13,7 +13,7 @@ use std::task::Poll;
 
 use bytes::{Buf, Bytes, BytesMut};
 use georepl_storage::Mailbox;
-use georepl_storage::wire::Stream;
+use georepl_storage::net::Stream;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};

@@ -77,8 +77,8 @@ pub use self::schema::{EmbeddedSchemas, SchemaError, SchemaSource};
 use self::session::Session;
 use self::subscription::Subscriber;
 pub use self::wire::{MessageId, Schema};
-use super::{OpenedSession, Opening, RemoteProducer, SessionEvents};
 use crate::limits::Limits;
+use crate::producer::{OpenedSession, Opening, RemoteProducer, SessionEvents};
 use crate::session::{OpenError, SessionId, Source};
 
 /// A cluster of Apache Pulsar. One serves any number of topics, on a bounded number of connections to each broker.

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use georepl_storage::wire::{Stream, TlsClient, TlsIdentity};
+use georepl_storage::net::{Stream, TlsClient, TlsIdentity};
 use tokio::net::TcpStream;
 
 use super::address::{ADMIN, Address, BROKER};
