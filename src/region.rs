@@ -6,17 +6,14 @@ mod builder;
 mod cluster;
 mod directory;
 mod error;
-mod garbage;
 mod identity;
 mod inspect;
 mod orphans;
 mod owners;
 mod quorums;
 mod renewal;
-mod space;
 mod topics;
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
@@ -31,9 +28,8 @@ use georepl_cursor::{
 use georepl_replicator::{EmbeddedTopic, EmbeddedTopicConfig, EmbeddedTopics};
 use georepl_storage::fault::FaultTransport;
 use georepl_storage::{
-    BookieId, BookieRegistry, BookieTransport, ClientConfig, DeleteLedgersError, DurableBookies,
-    LedgerClient, LedgerId, MemoryBookieRegistry, MemoryBookies, MetadataError, MetadataStore,
-    QuorumSizes, RegisteredBookie,
+    BookieRegistry, ClientConfig, EmbeddedStore, LedgerClient, MemoryBookieRegistry, MemoryBookies,
+    MetadataError, MetadataStore, QuorumSizes, RegisteredBookie,
 };
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
@@ -45,7 +41,6 @@ pub use directory::{Absent, Misplaced};
 pub use error::{
     CloseRegionError, FailedBookie, MissingBookie, OpenRegionError, RenewRegionBookieError,
 };
-use garbage::{Attendance, Watched};
 pub use owners::TopicHeld;
 use owners::{ClaimError, Claimed, Owners};
 pub use quorums::SetQuorumsError;
@@ -81,7 +76,10 @@ pub struct Region {
     name: Arc<str>,
     settings: Settings,
     /// None on a cluster.
-    own: Option<Arc<Own>>,
+    embedded: Option<Arc<EmbeddedStore>>,
+    memory: Option<Memory>,
+    /// Starts the cleanup after earlier processes.
+    cleanup: Arc<Notify>,
     registry: Arc<dyn BookieRegistry>,
     transport: Arc<FaultTransport>,
     store: Arc<dyn MetadataStore>,
@@ -108,17 +106,8 @@ enum Tenure {
     Claims(Arc<Owners>),
 }
 
-/// Storage that is the region's own, so that it sees to what becomes of it.
-struct Own {
-    bookies: Arc<Bookies>,
-    store: Arc<Watched>,
-    /// Starts the cleanup after earlier processes.
-    cleanup: Arc<Notify>,
-}
-
 /// What a region is made of.
 struct Ground {
-    own: Option<Arc<Own>>,
     registry: Arc<dyn BookieRegistry>,
     transport: Arc<FaultTransport>,
     store: Arc<dyn MetadataStore>,
@@ -147,11 +136,6 @@ pub struct Memory {
     pub registry: Arc<MemoryBookieRegistry>,
 }
 
-enum Bookies {
-    Memory(Memory),
-    Disk(Arc<DurableBookies>),
-}
-
 impl Region {
     /// Opens the region in a directory, or begins one there, with default settings.
     ///
@@ -166,44 +150,30 @@ impl Region {
         RegionBuilder::default()
     }
 
-    /// A region with bookies of its own, which drop what is deleted when they are told to.
-    fn on_own(
-        name: Arc<str>,
-        settings: Settings,
-        bookies: Bookies,
-        store: Arc<dyn MetadataStore>,
-        missing: Vec<MissingBookie>,
-        tenure: Tenure,
-    ) -> Self {
-        let deleted = Arc::new(Notify::new());
-        let cleanup = Arc::new(Notify::new());
+    /// A region whose bookies run in this process.
+    fn embedded(name: Arc<str>, settings: Settings, store: EmbeddedStore, tenure: Tenure) -> Self {
+        let (store, cleanup) = (Arc::new(store), Arc::new(Notify::new()));
         if !settings.defer_cleanup {
             cleanup.notify_one();
         }
-        let store = Arc::new(Watched::new(store, deleted.clone()));
-        let attendance = Attendance::without(&missing);
-        let bookies = Arc::new(bookies);
-        let transport = Arc::new(FaultTransport::new(bookies.transport()));
-        let registry = bookies.registry();
+        let (transport, registry) =
+            (Arc::new(FaultTransport::new(store.transport())), store.registry());
         let config = settings.client.clone();
         let client =
             LedgerClient::new(transport.clone(), store.clone(), registry.clone(), config.clone());
-        let own = Arc::new(Own { bookies, store: store.clone(), cleanup: cleanup.clone() });
         let mut tasks = JoinSet::new();
-        tasks.spawn(collect_garbage(Arc::downgrade(&own), attendance, deleted.clone()));
-        let orphans = delete_orphans(Arc::downgrade(&own), config);
+        tasks.spawn(store.maintain());
+        let (due, orphans) = (cleanup.clone(), orphans::clean_up(Arc::downgrade(&store), config));
         tasks.spawn(async move {
-            cleanup.notified().await;
-            deleted.notify_one();
+            due.notified().await;
             orphans.await;
         });
-        tasks.spawn(space::look_for_it(Arc::downgrade(&own)));
-        let ground = Ground { own: Some(own), registry, transport, store, client, tenure };
-        Self { missing, ..Self::start(name, settings, ground, tasks) }
+        let ground = Ground { registry, transport, store: store.clone(), client, tenure };
+        Self { embedded: Some(store), cleanup, ..Self::start(name, settings, ground, tasks) }
     }
 
     fn start(name: Arc<str>, settings: Settings, ground: Ground, mut tasks: JoinSet<()>) -> Self {
-        let Ground { own, registry, transport, store, client, tenure } = ground;
+        let Ground { registry, transport, store, client, tenure } = ground;
         let topics = Arc::<Topics>::default();
         let aging = Aging::default();
         tasks.spawn(trim_from_time_to_time(Arc::downgrade(&topics), aging.clone()));
@@ -216,7 +186,9 @@ impl Region {
             unsaved_binding: None.into(),
             topic_opened: Notify::new(),
             settings,
-            own,
+            embedded: None,
+            memory: None,
+            cleanup: Arc::default(),
             registry,
             transport,
             store,
@@ -231,9 +203,7 @@ impl Region {
 
     /// Does the writes that the opening left out for the sake of inspections.
     async fn before_write(&self) -> Result<(), Arc<str>> {
-        if let Some(own) = &self.own {
-            own.cleanup.notify_one();
-        }
+        self.cleanup.notify_one();
         let mut unsaved = self.unsaved_binding.lock().await;
         if let Some(binding) = &*unsaved {
             cluster::bind(&*self.store, binding).await.map_err(words)?;
@@ -289,16 +259,12 @@ impl Region {
     /// where they were opened, for which this looks. They are tried again every few seconds.
     pub fn failed(&self) -> Vec<FailedBookie> {
         let failed = |(bookie, reason)| FailedBookie { bookie, reason };
-        let own = self.own.as_ref().map(|own| own.bookies.failed()).unwrap_or_default();
-        own.into_iter().map(failed).collect()
+        self.embedded.iter().flat_map(|store| store.failed()).map(failed).collect()
     }
 
     /// The bookies of a region in memory; none of any other.
     pub fn memory(&self) -> Option<&Memory> {
-        match &*self.own.as_ref()?.bookies {
-            Bookies::Memory(memory) => Some(memory),
-            Bookies::Disk(_) => None,
-        }
+        self.memory.as_ref()
     }
 
     /// The way to the bookies, for faults on it.
@@ -421,10 +387,10 @@ impl Region {
     /// Waits until the region's own bookies have dropped what was deleted so far. They do that by themselves while the region
     /// is open, so this is for who closes it next. What fails is logged, and tried again later. Cancel-safe.
     pub async fn return_space(&self) {
-        let Some(own) = &self.own else { return };
-        let attendance = Attendance::without(&self.missing);
-        if let Err(error) = garbage::collect(&own.bookies, attendance, &*own.store).await {
-            tracing::warn!("deleted ledgers are dropped later: {error}");
+        if let Some(store) = &self.embedded
+            && let Err(error) = store.collect().await
+        {
+            tracing::warn!("garbage collection failed and will be retried: {error}");
         }
     }
 
@@ -597,100 +563,6 @@ impl fmt::Debug for Region {
             .finish_non_exhaustive()
     }
 }
-
-impl Bookies {
-    fn transport(&self) -> Arc<dyn BookieTransport> {
-        match self {
-            Self::Memory(memory) => memory.bookies.clone(),
-            Self::Disk(bookies) => bookies.clone(),
-        }
-    }
-
-    fn registry(&self) -> Arc<dyn BookieRegistry> {
-        match self {
-            Self::Memory(memory) => memory.registry.clone(),
-            Self::Disk(bookies) => bookies.registry(),
-        }
-    }
-
-    /// Those that were opened.
-    fn ids(&self) -> Vec<BookieId> {
-        match self {
-            Self::Memory(memory) => memory.bookies.ids().collect(),
-            Self::Disk(bookies) => bookies.ids().collect(),
-        }
-    }
-
-    /// Those of them that serve no more, and why.
-    fn failed(&self) -> Vec<(BookieId, String)> {
-        match self {
-            Self::Memory(memory) => {
-                let registered = memory.registry.bookies().borrow().clone();
-                let mut opened = self.ids();
-                opened.retain(|id| registered.iter().all(|bookie| bookie.id != *id));
-                opened.into_iter().map(|id| (id, "it is not registered".to_owned())).collect()
-            }
-            Self::Disk(bookies) => bookies.failed(),
-        }
-    }
-
-    async fn ledgers(&self) -> BTreeSet<LedgerId> {
-        match self {
-            Self::Memory(memory) => memory.bookies.ledgers(),
-            Self::Disk(bookies) => bookies.ledgers().await,
-        }
-    }
-
-    async fn delete_ledgers(&self, ledgers: BTreeSet<LedgerId>) -> Result<(), DeleteLedgersError> {
-        match self {
-            Self::Memory(memory) => {
-                memory.bookies.delete_ledgers(ledgers);
-                Ok(())
-            }
-            Self::Disk(bookies) => bookies.delete_ledgers(ledgers).await,
-        }
-    }
-}
-
-/// Lets the bookies drop what was deleted, each time that something was, as long as the region is there.
-async fn collect_garbage(own: Weak<Own>, attendance: Attendance, deleted: Arc<Notify>) {
-    loop {
-        deleted.notified().await;
-        let Some(own) = own.upgrade() else { return };
-        match garbage::collect(&own.bookies, attendance, &*own.store).await {
-            Ok(0) => {}
-            Ok(ledgers) => tracing::info!(ledgers, "the bookies have dropped deleted ledgers"),
-            Err(error) => {
-                tracing::warn!("deleted ledgers are dropped later: {error}");
-                drop(own);
-                // On a full disk no other deletion may ever come, and this one is what makes space.
-                let _ = tokio::time::timeout(GARBAGE_PAUSE, deleted.notified()).await;
-                deleted.notify_one();
-            }
-        }
-    }
-}
-
-/// Before what could not be dropped is tried again.
-const GARBAGE_PAUSE: Duration = Duration::from_secs(2);
-
-/// Deletes, once, what earlier processes have created and nobody names. Not at once: a command that is over in a moment
-/// does not pay for looking at every ledger.
-async fn delete_orphans(own: Weak<Own>, config: ClientConfig) {
-    tokio::time::sleep(ORPHANS_AFTER).await;
-    let Some(own) = own.upgrade() else { return };
-    let Own { bookies, store, .. } = &*own;
-    let held = bookies.ledgers().await;
-    let client = LedgerClient::new(bookies.transport(), store.clone(), bookies.registry(), config);
-    match orphans::delete(store, &held, &client).await {
-        Ok(0) => {}
-        Ok(ledgers) => tracing::info!(ledgers, "ledgers that nobody names are deleted"),
-        Err(error) => tracing::warn!("ledgers that nobody names stay: {error}"),
-    }
-}
-
-/// Long enough for a command to end, short beside the life of a process that serves.
-const ORPHANS_AFTER: Duration = Duration::from_secs(5);
 
 /// The time after which entries go for which somebody has to look. With a time of 0 they go when they are acknowledged,
 /// but for those in the last ledger.

@@ -7,14 +7,14 @@ use std::time::{Duration, Instant};
 use georepl_cursor::ManagedLedgerConfig;
 use georepl_replicator::EmbeddedTopicConfig;
 use georepl_storage::{
-    BookieId, ClientConfig, DurableBookies, DurableConfig, LocalMetadataStore,
-    MemoryBookieRegistry, MemoryBookies, MemoryMetadataStore, OpenBookieError, OpenFileError,
+    BookieId, ClientConfig, DurableConfig, EmbeddedStore, LocalMetadataStore, MemoryBookieRegistry,
+    MemoryBookies, MemoryMetadataStore, OpenBookieError, OpenFileError,
 };
 use tokio::task::spawn_blocking;
 
-use super::directory::{Absent, Directory, HeldDisk, Manifest, Wanted, bookie_file};
+use super::directory::{Absent, Directory, HeldDisk, Manifest, Wanted};
 use super::error::{MissingBookie, OpenRegionError};
-use super::{Bookies, Memory, Region, Settings, Tenure};
+use super::{Memory, Region, Settings, Tenure};
 use super::{identity, quorums};
 
 /// Settings of a [`Region`] that is to be opened.
@@ -114,8 +114,10 @@ impl RegionBuilder {
             registry: Arc::new(MemoryBookieRegistry::new(ids)),
         };
         let store = Arc::new(MemoryMetadataStore::new());
-        let (name, bookies) = (manifest.name.into(), Bookies::Memory(memory));
-        Region::on_own(name, self.settings, bookies, store, Vec::new(), Tenure::Memory)
+        let store =
+            EmbeddedStore::in_memory(memory.bookies.clone(), memory.registry.clone(), store);
+        let region = Region::embedded(manifest.name.into(), self.settings, store, Tenure::Memory);
+        Region { memory: Some(memory), ..region }
     }
 
     /// Opens the region in a directory, or begins one there. It is held until the last handle to the region, to its
@@ -136,8 +138,9 @@ impl RegionBuilder {
         let path = directory.into();
         let wanted = Wanted { name: self.name, bookies: self.bookies, absent: self.absent };
         let Held { name, ids, disk, store } = hold(&path, wanted).await?;
-        let store = Arc::new(store);
-        let (bookies, failed) = DurableBookies::open(disk.clone(), ids, &*store, &self.disk).await;
+        let bookies = ids.len();
+        let (store, failed) =
+            EmbeddedStore::open(disk.clone(), ids, Arc::new(store), &self.disk).await;
         let missing: Vec<_> =
             failed.into_iter().map(|(bookie, error)| MissingBookie { bookie, error }).collect();
         // Somebody who does not heed the lock writes to it. That is no bookie to go on without.
@@ -146,15 +149,16 @@ impl RegionBuilder {
         }) {
             return Err(in_use(&path));
         }
-        let sizes = quorums::stored(&*store, self.settings.ledgers.sizes).await?;
+        let sizes = quorums::stored(&store, self.settings.ledgers.sizes).await?;
         self.settings.ledgers.sizes = sizes;
-        let (opened, needed) = (bookies.ids().count(), sizes.ensemble());
+        let (opened, needed) = (bookies - missing.len(), sizes.ensemble());
         if opened < needed && !(1..sizes.ack()).contains(&missing.len()) {
             return Err(OpenRegionError::TooFewBookies { region: name, opened, needed, missing });
         }
-        let bookies = Bookies::Disk(Arc::new(bookies));
-        let tenure = Tenure::Directory(disk);
-        Ok(Region::on_own(name, self.settings, bookies, store, missing, tenure))
+        Ok(Region {
+            missing,
+            ..Region::embedded(name, self.settings, store, Tenure::Directory(disk))
+        })
     }
 }
 
@@ -175,7 +179,7 @@ pub(super) async fn hold(path: &Path, wanted: Wanted) -> Result<Held, OpenRegion
     };
     let manifest = held.manifest.clone();
     let disk = Arc::new(HeldDisk::new(held));
-    let store = match bookie_file(disk.directory())? {
+    let store = match disk.bookie_file()? {
         None => LocalMetadataStore::open(disk.clone()).await.map_err(OpenRegionError::from),
         Some(found) => {
             let opened = LocalMetadataStore::open_existing(disk.clone()).await;

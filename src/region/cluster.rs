@@ -150,7 +150,7 @@ impl RegionBuilder {
         let client = storage.client_through(transport.clone(), self.settings.client.clone());
         let (store, registry) = (storage.store().clone(), storage.registry().clone());
         let tenure = Tenure::Claims(Arc::new(Owners::new(store.clone())));
-        let ground = Ground { own: None, registry, transport, store, client, tenure };
+        let ground = Ground { registry, transport, store, client, tenure };
         let region = Region::start(name.into(), self.settings, ground, JoinSet::new());
         *region.unsaved_binding.lock().await = unsaved;
         Ok(region)

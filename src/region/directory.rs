@@ -146,7 +146,9 @@ impl Directory {
         let name = wanted.name.clone().or_else(from_path).unwrap_or_default();
         let manifest = Manifest::new(&name, wanted.bookies)?;
         match found {
-            None => create_durably(path).map_err(|error| disk(path, "create", error))?,
+            None => {
+                DirectoryDisk::new(path).create().map_err(|error| disk(path, "create", error))?
+            }
             Some(_) => {
                 if let Err(foreign) = refuse_foreign(path) {
                     // A region that is begun just now has its manifest before it has anything else.
@@ -184,6 +186,11 @@ impl HeldDisk {
     /// Where the region is.
     pub(super) fn directory(&self) -> &Path {
         &self.held.path
+    }
+
+    /// See [`DirectoryDisk::bookie_file`].
+    pub(super) fn bookie_file(&self) -> Result<Option<PathBuf>, OpenRegionError> {
+        self.files.bookie_file().map_err(|error| disk(self.directory(), "list", error))
     }
 
     /// What is gone that the whole region needs.
@@ -245,7 +252,7 @@ fn refuse_remains(path: &Path) -> Result<(), OpenRegionError> {
     for entry in entries {
         let name = entry.map_err(|error| disk(path, "list", error))?.file_name();
         let found = name.to_string_lossy();
-        if (is_bookie_file(&found) || found == METADATA)
+        if ((found.starts_with("bookie-") && found.ends_with(".redb")) || found == METADATA)
             // A region that is begun just now has its manifest before it has anything else.
             && read_manifest(path)?.is_none()
         {
@@ -273,22 +280,6 @@ fn refuse_inside_another(path: &Path) -> Result<(), OpenRegionError> {
         }
         None => Ok(()),
     }
-}
-
-/// The file of a bookie that holds something, of this region or another: whoever has one had metadata before it.
-pub(super) fn bookie_file(path: &Path) -> Result<Option<PathBuf>, OpenRegionError> {
-    for entry in fs::read_dir(path).map_err(|error| disk(path, "list", error))? {
-        let entry = entry.map_err(|error| disk(path, "list", error))?;
-        let holds_something = || entry.metadata().is_ok_and(|found| found.len() > 0);
-        if is_bookie_file(&entry.file_name().to_string_lossy()) && holds_something() {
-            return Ok(Some(entry.path()));
-        }
-    }
-    Ok(None)
-}
-
-fn is_bookie_file(name: &str) -> bool {
-    name.starts_with("bookie-") && name.ends_with(".redb")
 }
 
 /// A directory that is to become a region must be empty but for what a beginning leaves that was cut off.
@@ -362,18 +353,6 @@ fn read_manifest(path: &Path) -> Result<Option<Manifest>, OpenRegionError> {
         return Err(OpenRegionError::Damaged { file, reason });
     }
     Ok(Some(manifest))
-}
-
-/// Creates a directory and those it lies in, with their names: a directory whose name is lost is lost.
-fn create_durably(path: &Path) -> io::Result<()> {
-    let missing = path.ancestors().take_while(|ancestor| !ancestor.exists()).count();
-    fs::create_dir_all(path)?;
-    for parent in path.ancestors().skip(1).take(missing) {
-        // The parent of a relative name is where we are.
-        let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
-        File::open(parent)?.sync_all()?;
-    }
-    Ok(())
 }
 
 /// Writes the manifest so that after a crash it is there whole or not at all.

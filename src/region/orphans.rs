@@ -1,48 +1,55 @@
-//! Ledgers that an earlier opening created and that nobody came to name, because its process ended first.
+//! Deletes ledgers that a crashed process created but never added to a topic or cursor.
 //!
-//! A ledger is named after it is created, so one that is being created just now looks the same. Those have ids that were
-//! given out in this opening, and are left alone.
+//! A ledger that is being created right now looks the same, so only ledgers from before this
+//! opening are considered.
 
 use std::collections::BTreeSet;
+use std::sync::Weak;
+use std::time::Duration;
 
 use georepl_cursor::{Claim, claim};
-use georepl_storage::{LedgerClient, LedgerId, MetadataStore, decode_metadata, ledger_key};
+use georepl_storage::{
+    ClientConfig, CollectError, EmbeddedStore, LedgerClient, LedgerId, MetadataStore,
+    decode_metadata, ledger_key,
+};
 
-use super::garbage::{Error, LEDGERS, Watched, ledgers_in};
+/// A short command exits before this, and does not pay for a scan of all ledgers.
+const DELAY: Duration = Duration::from_secs(5);
 
-/// Deletes them, one after the other, and says how many there were. `held` are the ledgers of which bookies have entries,
-/// as of the opening or later.
+/// Drops what earlier processes deleted, then deletes their orphans.
+pub(super) async fn clean_up(store: Weak<EmbeddedStore>, config: ClientConfig) {
+    store.upgrade().inspect(|store| store.request_collection());
+    tokio::time::sleep(DELAY).await;
+    let Some(store) = store.upgrade() else { return };
+    let stored = store.stored_ledgers().await;
+    let client = LedgerClient::new(store.transport(), store.clone(), store.registry(), config);
+    match delete(&store, &stored, &client).await {
+        Ok(0) => {}
+        Ok(ledgers) => tracing::info!(ledgers, "deleted orphan ledgers"),
+        Err(error) => tracing::warn!("cannot delete orphan ledgers: {error}"),
+    }
+}
+
+/// Returns the number of deleted ledgers. `stored` lists the ledgers that the bookies have entries of.
 pub(super) async fn delete(
-    store: &Watched,
-    held: &BTreeSet<LedgerId>,
+    store: &EmbeddedStore,
+    stored: &BTreeSet<LedgerId>,
     client: &LedgerClient,
-) -> Result<usize, Error> {
-    let first_given = store.first_given().await?;
+) -> Result<usize, CollectError> {
     let mut deleted = 0;
-    for ledger in ledgers_in(store, LEDGERS).await? {
-        if ledger < first_given && is_orphan(store, held, ledger).await? {
-            client.delete(ledger).await?;
-            deleted += 1;
+    for ledger in store.earlier_ledgers().await? {
+        let Some(found) = store.get(&ledger_key(ledger)).await? else { continue };
+        let Ok(metadata) = decode_metadata(&found.value) else { continue };
+        match claim(store, ledger, &metadata).await? {
+            Claim::Kept => {}
+            Claim::AbandonedEmpty if stored.contains(&ledger) => {
+                tracing::warn!(%ledger, "keeping a ledger that has entries, although no topic lists it");
+            }
+            Claim::Abandoned | Claim::AbandonedEmpty => {
+                client.delete(ledger).await?;
+                deleted += 1;
+            }
         }
     }
     Ok(deleted)
-}
-
-async fn is_orphan(
-    store: &Watched,
-    held: &BTreeSet<LedgerId>,
-    ledger: LedgerId,
-) -> Result<bool, Error> {
-    let Some(stored) = store.get(&ledger_key(ledger)).await? else { return Ok(false) };
-    let Ok(record) = decode_metadata(&stored.value) else { return Ok(false) };
-    Ok(match claim(store, ledger, &record).await? {
-        Claim::Kept => false,
-        Claim::Abandoned => true,
-        // Should it have entries, it is not what it seems to be.
-        Claim::AbandonedEmpty if held.contains(&ledger) => {
-            tracing::warn!(%ledger, "no topic lists it, and it has entries; it is left as it is");
-            false
-        }
-        Claim::AbandonedEmpty => true,
-    })
 }

@@ -13,9 +13,9 @@ use georepl_replicator::{EmbeddedRemote, Replicator, ReplicatorConfig};
 use georepl_storage::bookie_rules::Mode;
 use georepl_storage::fault::{CrashDisk, Fault, ReleaseOrder};
 use georepl_storage::{
-    Advice, AppendSink, BookieId, DigestType, DurableConfig, EntryId, Expected, LedgerOptions,
-    LedgerWriter, MemoryMetadataStore, Password, QuorumSizes, decode_metadata, encode_metadata,
-    ledger_key, write,
+    Advice, AppendSink, BookieId, DigestType, DurableConfig, EntryId, Expected, LedgerId,
+    LedgerOptions, LedgerWriter, MemoryMetadataStore, Password, QuorumSizes, decode_metadata,
+    encode_metadata, ledger_key, write,
 };
 
 use super::*;
@@ -26,8 +26,8 @@ fn region(name: &str) -> Arc<Region> {
     Arc::new(Region::builder().name(name).in_memory())
 }
 
-fn own(region: &Region) -> &Own {
-    region.own.as_deref().unwrap()
+fn own(region: &Region) -> &EmbeddedStore {
+    region.embedded.as_deref().unwrap()
 }
 
 fn memory(region: &Region) -> &MemoryBookies {
@@ -164,7 +164,7 @@ async fn topics_with_names_of_nothing_are_refused_by_name() {
 
 /// The ledgers that bookies hold and those that have a record.
 async fn ledgers(region: &Region) -> [BTreeSet<LedgerId>; 2] {
-    let held = own(region).bookies.ledgers().await;
+    let held = own(region).stored_ledgers().await;
     let names = region.store().children("ledgers").await.unwrap();
     let listed = names.iter().map(|name| LedgerId(name[1..].parse().unwrap())).collect();
     [held, listed]
@@ -238,12 +238,11 @@ async fn bookies_drop_what_was_deleted_and_nothing_else() {
         for topic in [&kept, &deleted] {
             topic.publish(message(0)).await.unwrap();
         }
-        let before =
-            garbage::collect(&own(&region).bookies, Attendance::All, &*region.store).await.unwrap();
+        let before = own(&region).collect().await.unwrap();
         assert_eq!(before, 0, "every ledger that is held has a record");
         region.delete_topic(&deleted).await.unwrap();
         // Whether its own task or this call comes first.
-        garbage::collect(&own(&region).bookies, Attendance::All, &*region.store).await.unwrap();
+        own(&region).collect().await.unwrap();
         let [held, listed] = ledgers(&region).await;
         assert!(held.is_subset(&listed) && !held.is_empty(), "{held:?} {listed:?}");
         assert_eq!(payloads(&kept).await, [payload(0)]);
@@ -277,22 +276,26 @@ async fn topic_of_a_region_on_disk_goes_on_when_its_open_ledger_was_recovered() 
 /// Its record may be one that a damaged file hides.
 #[tokio::test]
 async fn bookies_keep_a_ledger_whose_record_is_gone_without_a_deletion() {
-    let temporary = tempfile::tempdir().unwrap();
-    for region in [
-        Region::builder().name("memory").in_memory(),
-        Region::open(temporary.path().join("disk")).await.unwrap(),
-    ] {
+    for on_disk in [false, true] {
+        let (metadata, Memory { bookies, registry }) =
+            (Arc::new(MemoryMetadataStore::new()), in_memory(4));
+        let store = match on_disk {
+            false => EmbeddedStore::in_memory(bookies, registry, metadata.clone()),
+            true => {
+                let (disk, config) = (Arc::new(CrashDisk::new()), DurableConfig::default());
+                EmbeddedStore::open(disk, bookies.ids(), metadata.clone(), &config).await.0
+            }
+        };
+        let region = Region::embedded("west".into(), Settings::default(), store, Tenure::Memory);
         let topic = region.topic(TOPIC).await.unwrap();
         topic.publish(message(0)).await.unwrap();
         let key = ledger_key(topic.ledger().last_confirmed().unwrap().ledger);
-        let Own { bookies, store, .. } = own(&region);
-        let before = bookies.ledgers().await;
-        // Below what notes deletions.
-        let record = store.store.get(&key).await.unwrap().unwrap();
-        store.store.delete(&key, record.version).await.unwrap();
-        let collected = garbage::collect(bookies, Attendance::All, &**store).await;
-        assert_eq!(collected, Ok(0));
-        assert_eq!(bookies.ledgers().await, before);
+        let before = own(&region).stored_ledgers().await;
+        // This writes no tombstone.
+        let record = metadata.get(&key).await.unwrap().unwrap();
+        metadata.delete(&key, record.version).await.unwrap();
+        assert_eq!(own(&region).collect().await, Ok(0));
+        assert_eq!(own(&region).stored_ledgers().await, before);
     }
 }
 
@@ -312,7 +315,7 @@ fn opened_beside_others(memory: &Memory, store: &Arc<impl MetadataStore + 'stati
     let config = ClientConfig::default();
     let client = LedgerClient::new(transport.clone(), store.clone(), registry.clone(), config);
     let tenure = Tenure::Claims(Arc::new(Owners::new(store.clone())));
-    let ground = Ground { own: None, registry, transport, store, client, tenure };
+    let ground = Ground { registry, transport, store, client, tenure };
     Region::start("west".into(), Settings::default(), ground, JoinSet::new())
 }
 
@@ -381,13 +384,13 @@ async fn what_was_deleted_while_a_bookie_was_away_goes_when_it_is_back() {
         let topic = east.topic(&format!("a/b{n}")).await.unwrap();
         east.delete_topic(&topic).await.unwrap();
     }
-    let collected = garbage::collect(&own(&east).bookies, Attendance::Some, &*east.store).await;
+    let collected = own(&east).collect().await;
     assert!(collected.unwrap() >= 8);
     east.close().await.unwrap();
     drop(east);
     std::fs::rename(&away, directory.join("bookie-east-bookie-2.redb")).unwrap();
     let east = open().await;
-    garbage::collect(&own(&east).bookies, Attendance::All, &*east.store).await.unwrap();
+    own(&east).collect().await.unwrap();
     assert_eq!(ledgers(&east).await, [BTreeSet::new(), BTreeSet::new()]);
     assert_eq!(east.store.children("deleted").await, Ok(Vec::new()), "and is remembered no more");
 }
@@ -450,14 +453,14 @@ async fn ledgers_that_earlier_openings_left_to_nobody_are_deleted_and_no_others(
             opened => break opened.unwrap(),
         }
     };
-    let held = own(&east).bookies.ledgers().await;
+    let held = own(&east).stored_ledgers().await;
     let topic = east.topic(TOPIC).await.unwrap();
     let listed_now = ledgers(&east).await[1].clone();
     kept.extend(listed_now.difference(&left));
     assert!(left.is_subset(&listed_now));
     // That of somebody who is about to name it.
     kept.insert(created(&east, &[path]).await.id());
-    let deleted = orphans::delete(&own(&east).store, &held, east.client()).await;
+    let deleted = orphans::delete(own(&east), &held, east.client()).await;
     assert_eq!(deleted, Ok(left.len()));
     assert_eq!(ledgers(&east).await[1], kept);
     assert_eq!(payloads(&topic).await, [0, 1, 2].map(payload));
@@ -471,7 +474,7 @@ async fn nothing_is_deleted_where_a_record_is_of_no_ledger() {
     created(&east, &[("pulsar/managed-ledger", "a/b")]).await;
     for name in ["ledgers/L0000000", "ledgers/M0000000000", "ledgers/L00000000001"] {
         let version = east.store.put(name, Bytes::new(), Expected::Absent).await.unwrap();
-        let refused = orphans::delete(&own(&east).store, &BTreeSet::new(), east.client()).await;
+        let refused = orphans::delete(own(&east), &BTreeSet::new(), east.client()).await;
         assert!(refused.unwrap_err().to_string().contains(name));
         east.store.delete(name, version).await.unwrap();
     }
@@ -544,18 +547,10 @@ async fn region_whose_disk_was_full_goes_on_when_there_is_space() {
     let disk = Arc::new(CrashDisk::new());
     let store = Arc::new(MemoryMetadataStore::default());
     let ids = ["a", "b", "c"].map(BookieId::from);
-    let (bookies, failed) =
-        DurableBookies::open(disk.clone(), ids, &*store, &DurableConfig::default()).await;
+    let (store, failed) =
+        EmbeddedStore::open(disk.clone(), ids, store, &DurableConfig::default()).await;
     assert!(failed.is_empty(), "{failed:?}");
-    let bookies = Bookies::Disk(Arc::new(bookies));
-    let west = Region::on_own(
-        "west".into(),
-        Settings::default(),
-        bookies,
-        store,
-        Vec::new(),
-        Tenure::Memory,
-    );
+    let west = Region::embedded("west".into(), Settings::default(), store, Tenure::Memory);
     disk.set_space(Some(4 << 20));
     let publish = async |n: usize| {
         let topic = west.topic(TOPIC).await.map_err(|error| error.to_string())?;
@@ -588,17 +583,16 @@ async fn region_whose_disk_was_full_goes_on_when_there_is_space() {
 async fn ledger_that_was_deleted_on_a_full_disk_is_dropped_when_there_is_space_for_that() {
     let disk = Arc::new(CrashDisk::new());
     let store = Arc::new(MemoryMetadataStore::default());
-    let (bookies, failed) =
-        DurableBookies::open(disk.clone(), ["a".into()], &*store, &DurableConfig::default()).await;
+    let (store, failed) =
+        EmbeddedStore::open(disk.clone(), ["a".into()], store, &DurableConfig::default()).await;
     assert!(failed.is_empty(), "{failed:?}");
-    let bookies = Bookies::Disk(Arc::new(bookies));
     let mut settings = Settings::default();
     settings.ledgers.sizes = QuorumSizes::new(1, 1, 1).unwrap();
-    let west = Region::on_own("west".into(), settings, bookies, store, Vec::new(), Tenure::Memory);
+    let west = Region::embedded("west".into(), settings, store, Tenure::Memory);
     let topic = west.topic(TOPIC).await.unwrap();
     let ledger = topic.publish(message(0)).await.unwrap().ledger;
     topic.ledger().close().await.unwrap();
-    let is_held = async || own(&west).bookies.ledgers().await.contains(&ledger);
+    let is_held = async || own(&west).stored_ledgers().await.contains(&ledger);
     assert!(is_held().await);
 
     disk.set_space(Some(4096));
@@ -623,18 +617,10 @@ async fn bookie_that_failed_is_named_and_comes_back_by_itself() {
     let disk = Arc::new(CrashDisk::new());
     let store = Arc::new(MemoryMetadataStore::default());
     let ids = ["a", "b", "c", "d"].map(BookieId::from);
-    let (bookies, failed) =
-        DurableBookies::open(disk.clone(), ids, &*store, &DurableConfig::default()).await;
+    let (store, failed) =
+        EmbeddedStore::open(disk.clone(), ids, store, &DurableConfig::default()).await;
     assert!(failed.is_empty(), "{failed:?}");
-    let bookies = Bookies::Disk(Arc::new(bookies));
-    let west = Region::on_own(
-        "west".into(),
-        Settings::default(),
-        bookies,
-        store,
-        Vec::new(),
-        Tenure::Memory,
-    );
+    let west = Region::embedded("west".into(), Settings::default(), store, Tenure::Memory);
     assert_eq!(west.failed(), []);
     let file = "bookie-a.redb";
     let content = disk.content(file).unwrap();

@@ -10,6 +10,7 @@ mod watched;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::fs::{File, OpenOptions, TryLockError};
+use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -72,6 +73,40 @@ impl DirectoryDisk {
     #[must_use]
     pub fn new(directory: impl Into<PathBuf>) -> Self {
         Self { directory: directory.into(), opened: Arc::default() }
+    }
+
+    /// Creates the directory and any missing parents, so that they survive a power loss. Blocks.
+    ///
+    /// # Errors
+    /// The file system's error.
+    pub fn create(&self) -> io::Result<()> {
+        let directory = std::path::absolute(&self.directory)?;
+        let missing = directory.ancestors().take_while(|path| !path.exists()).count();
+        std::fs::create_dir_all(&directory)?;
+        directory
+            .ancestors()
+            .skip(1)
+            .take(missing)
+            .try_for_each(|parent| File::open(parent)?.sync_all())
+    }
+
+    /// Finds a bookie's file that is not empty. If there is one, a missing metadata store was lost and must not be
+    /// created again. Blocks.
+    ///
+    /// # Errors
+    /// The file system's error.
+    pub fn bookie_file(&self) -> io::Result<Option<PathBuf>> {
+        for entry in self.directory.read_dir()? {
+            let entry = entry?;
+            let name = entry.file_name().to_string_lossy().into_owned();
+            if name.starts_with("bookie-")
+                && name.ends_with(".redb")
+                && entry.metadata().is_ok_and(|file| file.len() > 0)
+            {
+                return Ok(Some(entry.path()));
+            }
+        }
+        Ok(None)
     }
 }
 

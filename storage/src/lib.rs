@@ -117,7 +117,7 @@ pub use crate::{
     },
     read::{LacError, LacUnknown, LedgerEntry, LedgerReader, ReadError, RecordError, Tail},
     registry::{BookieRegistry, MemoryBookieRegistry},
-    storage::{EmbeddedError, Storage},
+    storage::{CollectError, EmbeddedError, EmbeddedStore, Storage},
     time::Clock,
     transport::{BookieTransport, CompletionSink},
     write::AppendSink,

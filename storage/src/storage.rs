@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 #[cfg(feature = "zookeeper")]
 pub use self::bookkeeper::{BookKeeperConfig, BookKeeperConnector};
-pub use self::embedded::EmbeddedError;
+pub use self::embedded::{CollectError, EmbeddedError, EmbeddedStore};
 use crate::client::LedgerClient;
 use crate::config::ClientConfig;
 use crate::metadata::MetadataStore;

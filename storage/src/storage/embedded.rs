@@ -1,19 +1,17 @@
 //! Storage in a directory: four bookies and their metadata, in this process.
 
+mod store;
+
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
-use async_trait::async_trait;
-use bytes::Bytes;
-
+pub use self::store::{CollectError, EmbeddedStore};
 use super::{Kind, Storage};
-use crate::bookie::{DurableBookies, DurableConfig, OpenBookieError};
-use crate::disk::{DirectoryDisk, Disk, OpenFileError, Presence};
-use crate::id::{BookieId, LedgerId};
-use crate::metadata::{
-    Expected, LocalMetadataStore, MetadataError, MetadataStore, Version, Versioned, WriterLeases,
-};
+use crate::bookie::{DurableConfig, OpenBookieError};
+use crate::disk::{DirectoryDisk, OpenFileError};
+use crate::id::BookieId;
+use crate::metadata::LocalMetadataStore;
 
 /// Why the storage in a directory could not be opened.
 #[derive(Debug, thiserror::Error)]
@@ -38,13 +36,12 @@ pub enum EmbeddedError {
 }
 
 impl Storage {
-    /// Four bookies and their metadata in a directory, which is made if there is none. Nothing is answered before it is
-    /// synced. One bookie that cannot be opened is done without, with a warning in the log. Nobody else can open the
-    /// files until the last clone and client are dropped. If the future is dropped, call it again.
+    /// Opens or creates four bookies and their metadata in a directory. Writes are synced before they are acknowledged.
+    /// If one bookie cannot be opened, the others run without it and a warning is logged. The files stay locked until the
+    /// last clone and client are dropped. If the future is dropped, call it again.
     ///
-    /// The bookies drop a ledger when it is deleted. If the process ends just then, or a bookie is away, those entries
-    /// keep their room. `Region::open` of the package `georepl` makes up for that, and its directories are the ones that
-    /// the command line works on; do not open one of those here.
+    /// The bookies drop a ledger when it is deleted. If a crash or a missing bookie prevents that, they drop it the
+    /// next time the directory is opened. Do not use this on the directory of a `georepl::Region`.
     ///
     /// ```
     /// # #[tokio::main]
@@ -66,89 +63,32 @@ impl Storage {
     /// Outside a tokio runtime.
     pub async fn embedded(directory: impl Into<PathBuf>) -> Result<Self, EmbeddedError> {
         let directory = directory.into();
-        let disk: Arc<dyn Disk> = Arc::new(DirectoryDisk::new(&directory));
-        let prepared = tokio::task::spawn_blocking(move || {
-            prepare(&directory).map_err(|error| EmbeddedError::Directory { directory, error })
-        });
-        let store = match prepared.await.expect("making a directory does not panic")? {
-            Presence::MayBeNew => LocalMetadataStore::open(disk.clone()).await?,
-            Presence::MustExist => LocalMetadataStore::open_existing(disk.clone()).await?,
+        let disk = Arc::new(DirectoryDisk::new(&directory));
+        let prepare = {
+            let disk = disk.clone();
+            move || disk.create().and_then(|()| disk.bookie_file())
         };
+        let prepared =
+            tokio::task::spawn_blocking(prepare).await.expect("file operations do not panic");
+        let metadata =
+            match prepared.map_err(|error| EmbeddedError::Directory { directory, error })? {
+                None => LocalMetadataStore::open(disk.clone()).await?,
+                Some(_) => LocalMetadataStore::open_existing(disk.clone()).await?,
+            };
         let (ids, config) = (BOOKIES.map(BookieId::from), DurableConfig::default());
-        let (bookies, failed) = DurableBookies::open(disk, ids, &store, &config).await;
+        let (mut store, failed) = EmbeddedStore::open(disk, ids, Arc::new(metadata), &config).await;
         match &failed[..] {
             [] => {}
-            [(bookie, error)] => tracing::warn!(%bookie, "a bookie is done without: {error}"),
+            [(bookie, error)] => tracing::warn!(%bookie, "running without a bookie: {error}"),
             _ => return Err(EmbeddedError::Bookies(failed)),
         }
-        let (registry, bookies) = (bookies.registry(), Arc::new(bookies));
-        let store = Arc::new(Collecting { store, bookies: bookies.clone() });
-        Ok(Self { transport: bookies, store, registry, kind: Kind::Embedded })
-    }
-}
-
-/// Makes the directory so that it survives a loss of power, and says whether metadata may be begun in it: not beside
-/// files of bookies.
-fn prepare(directory: &Path) -> io::Result<Presence> {
-    let directory = std::path::absolute(directory)?;
-    let new = directory.ancestors().take_while(|path| !path.exists()).count();
-    std::fs::create_dir_all(&directory)?;
-    for parent in directory.ancestors().skip(1).take(new) {
-        std::fs::File::open(parent)?.sync_all()?;
-    }
-    for file in directory.read_dir()? {
-        if file?.file_name().to_string_lossy().starts_with("bookie-") {
-            return Ok(Presence::MustExist);
+        // A background task could keep the files locked after the last handle is dropped.
+        store.collect_inline = true;
+        if let Err(error) = store.collect().await {
+            tracing::warn!("garbage collection failed: {error}");
         }
-    }
-    Ok(Presence::MayBeNew)
-}
-
-/// A store that has the bookies drop each ledger whose record it has deleted.
-struct Collecting {
-    store: LocalMetadataStore,
-    bookies: Arc<DurableBookies>,
-}
-
-#[async_trait]
-impl MetadataStore for Collecting {
-    fn writer_leases(&self) -> WriterLeases {
-        self.store.writer_leases()
-    }
-
-    async fn get(&self, key: &str) -> Result<Option<Versioned>, MetadataError> {
-        self.store.get(key).await
-    }
-
-    async fn put(
-        &self,
-        key: &str,
-        value: Bytes,
-        expected: Expected,
-    ) -> Result<Version, MetadataError> {
-        self.store.put(key, value, expected).await
-    }
-
-    async fn create_ephemeral(&self, key: &str, value: Bytes) -> Result<Version, MetadataError> {
-        self.store.create_ephemeral(key, value).await
-    }
-
-    async fn delete(&self, key: &str, version: Version) -> Result<(), MetadataError> {
-        self.store.delete(key, version).await?;
-        if let Some(ledger) = key.strip_prefix("ledgers/").and_then(LedgerId::of_name)
-            && let Err(error) = self.bookies.delete_ledgers([ledger]).await
-        {
-            tracing::warn!(%ledger, "a deleted ledger keeps its room: {error}");
-        }
-        Ok(())
-    }
-
-    async fn children(&self, key: &str) -> Result<Vec<String>, MetadataError> {
-        self.store.children(key).await
-    }
-
-    async fn allocate_ledger_id(&self) -> Result<LedgerId, MetadataError> {
-        self.store.allocate_ledger_id().await
+        let (transport, registry) = (store.transport(), store.registry());
+        Ok(Self { transport, store: Arc::new(store), registry, kind: Kind::Embedded })
     }
 }
 

@@ -49,20 +49,44 @@ fn what_was_stored_is_found_without_one_bookie_and_greater_losses_are_refused_by
     }
 }
 
+/// How many bookies store the ledger.
+async fn holders(storage: &Storage, ledger: LedgerId) -> u8 {
+    let mut holders = 0;
+    for id in ["b1", "b2", "b3", "b4"] {
+        let bookie = Asker::new(storage.transport().clone(), id.into()).about(ledger);
+        holders += u8::from(bookie.ask(read_lac(None)).await != Err(BookieError::NoSuchLedger));
+    }
+    holders
+}
+
+#[test]
+fn bookie_that_missed_a_deletion_drops_the_ledger_when_it_returns() {
+    // At least one of any three bookies is in the ack quorum.
+    let directory = tempfile::tempdir().unwrap();
+    let (path, away) = (directory.path().join("store"), directory.path().join("away"));
+    for bookie in ["b1", "b2", "b3"] {
+        let ledger = opened(&path, publish).unwrap();
+        let file = path.join(format!("bookie-{bookie}.redb"));
+        std::fs::rename(&file, &away).unwrap();
+        let delete =
+            async |storage: Storage| storage.client(ClientConfig::default()).delete(ledger).await;
+        opened(&path, delete).unwrap().unwrap();
+        std::fs::rename(&away, &file).unwrap();
+        opened(&path, async |storage| {
+            assert_eq!(holders(&storage, ledger).await, 0);
+            assert_eq!(storage.store().children("deleted").await, Ok(Vec::new()));
+        })
+        .unwrap();
+        std::fs::remove_dir_all(&path).unwrap();
+    }
+}
+
 #[tokio::test]
 async fn bookies_drop_a_ledger_that_is_deleted() {
     let directory = tempfile::tempdir().unwrap();
     let storage = Storage::embedded(directory.path()).await.unwrap();
     let ledger = publish(storage.clone()).await;
-    let holders = async || {
-        let mut holders = 0;
-        for id in ["b1", "b2", "b3", "b4"] {
-            let bookie = Asker::new(storage.transport().clone(), id.into()).about(ledger);
-            holders += u8::from(bookie.ask(read_lac(None)).await != Err(BookieError::NoSuchLedger));
-        }
-        holders
-    };
-    assert!(holders().await >= 2);
+    assert!(holders(&storage, ledger).await >= 2);
     storage.client(ClientConfig::default()).delete(ledger).await.unwrap();
-    assert_eq!(holders().await, 0);
+    assert_eq!(holders(&storage, ledger).await, 0);
 }
