@@ -6,25 +6,29 @@ use std::time::{Duration, Instant};
 
 use georepl_cursor::ManagedLedgerConfig;
 use georepl_replicator::EmbeddedTopicConfig;
+use georepl_storage::fault::FaultTransport;
 use georepl_storage::{
     BookieId, ClientConfig, DurableConfig, EmbeddedStore, LocalMetadataStore, MemoryBookieRegistry,
-    MemoryBookies, MemoryMetadataStore, OpenBookieError, OpenFileError,
+    MemoryBookies, MemoryMetadataStore, OpenBookieError, OpenFileError, Storage,
 };
-use tokio::task::spawn_blocking;
+use tokio::task::{JoinSet, spawn_blocking};
 
+use super::cluster::{self, ClusterError};
 use super::directory::{Absent, Directory, HeldDisk, Manifest, Wanted};
 use super::error::{MissingBookie, OpenRegionError};
-use super::{Memory, Region, Settings, Tenure};
+use super::handle::{Ground, Memory, Region, Settings};
+use super::owners::Owners;
+use super::tenure::Tenure;
 use super::{identity, quorums};
 
 /// Settings of a [`Region`] that is to be opened.
 #[derive(Clone, Debug)]
 pub struct RegionBuilder {
-    pub(super) name: Option<String>,
+    name: Option<String>,
     bookies: usize,
-    pub(super) absent: Absent,
+    absent: Absent,
     disk: DurableConfig,
-    pub(super) settings: Settings,
+    settings: Settings,
 }
 
 impl Default for RegionBuilder {
@@ -36,6 +40,21 @@ impl Default for RegionBuilder {
             disk: DurableConfig::default(),
             settings: Settings::default(),
         }
+    }
+}
+
+impl Region {
+    /// Opens the region in a directory, or begins one there, with default settings.
+    ///
+    /// # Errors
+    /// As [`RegionBuilder::open`], which says more.
+    pub async fn open(directory: impl Into<PathBuf>) -> Result<Self, OpenRegionError> {
+        Self::builder().open(directory).await
+    }
+
+    /// Settings, and with them a region in memory or in a directory.
+    pub fn builder() -> RegionBuilder {
+        RegionBuilder::default()
     }
 }
 
@@ -159,6 +178,53 @@ impl RegionBuilder {
             missing,
             ..Region::embedded(name, self.settings, store, Tenure::Directory(disk))
         })
+    }
+
+    /// Opens the region on a cluster, or begins one there. Several processes may have it open; each topic has one owner
+    /// at a time, which is whoever opened it first: others are refused by its name ([`TopicHeld`](super::TopicHeld))
+    /// until it is closed, or its session has ended.
+    ///
+    /// What a topic holds is where Apache Pulsar would keep it. A cluster that brokers of Pulsar serve is refused. Do not
+    /// start one while the region is open: of a topic, each would fence the other.
+    ///
+    /// Settings of bookies have no effect. If the future is dropped, a region that was not there may be there.
+    ///
+    /// ```no_run
+    /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+    /// use georepl::Region;
+    /// use georepl::replicator::EmbeddedTopics;
+    /// use georepl::replicator::message::{MessageMetadata, compose};
+    /// use georepl::storage::{BookKeeperConfig, Storage};
+    ///
+    /// let uri = "zk://zk1:2181,zk2:2181,zk3:2181/ledgers".parse()?;
+    /// let storage = Storage::bookkeeper(BookKeeperConfig::new(uri)).await?;
+    /// let west = Region::builder().name("west").on(&storage).await?;
+    /// let topic = west.topic("persistent://public/default/orders").await.map_err(|e| e.to_string())?;
+    /// topic.publish(compose(&MessageMetadata::default(), b"first")).await?;
+    /// west.close().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// [`ClusterError`].
+    ///
+    /// # Panics
+    /// Outside a tokio runtime.
+    pub async fn on(mut self, storage: &Storage) -> Result<Region, ClusterError> {
+        cluster::refuse_brokers(&**storage.store()).await?;
+        let (name, unsaved) =
+            cluster::open_record(&**storage.store(), self.name, self.absent).await?;
+        let sizes = &mut self.settings.ledgers.sizes;
+        *sizes = quorums::stored(&**storage.store(), *sizes).await?;
+        let transport = Arc::new(FaultTransport::new(storage.transport().clone()));
+        let client = storage.client_through(transport.clone(), self.settings.client.clone());
+        let (store, registry) = (storage.store().clone(), storage.registry().clone());
+        let tenure = Tenure::Claims(Arc::new(Owners::new(store.clone())));
+        let ground = Ground { registry, transport, store, client, tenure };
+        let region = Region::start(name.into(), self.settings, ground, JoinSet::new());
+        *region.unsaved_binding.lock().await = unsaved;
+        Ok(region)
     }
 }
 

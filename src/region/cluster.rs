@@ -4,18 +4,12 @@
 //! nothing is deleted there that this region has not made: the bookies drop deleted ledgers by themselves, and a ledger
 //! that a process left which ended while it created it stays.
 
-use std::sync::Arc;
-
 use georepl_cursor::sample_ledgers;
-use georepl_storage::fault::FaultTransport;
-use georepl_storage::{Advice, Expected, MetadataError, MetadataStore, Storage};
+use georepl_storage::{Advice, Expected, MetadataError, MetadataStore};
 use serde::{Deserialize, Serialize};
-use tokio::task::JoinSet;
 
 use super::binding::{self, Binding};
 use super::directory::{Absent, is_name};
-use super::owners::Owners;
-use super::{Ground, Region, RegionBuilder, Tenure, quorums};
 
 /// Why a region on a cluster could not be opened. Nothing of it was changed, unless its record was on its way there.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -109,61 +103,13 @@ const KEY: &str = "region";
 /// Where brokers of Apache Pulsar register themselves for as long as they run.
 const BROKERS: &str = "loadbalance/brokers";
 
-impl RegionBuilder {
-    /// Opens the region on a cluster, or begins one there. Several processes may have it open; each topic has one owner
-    /// at a time, which is whoever opened it first: others are refused by its name ([`TopicHeld`](super::TopicHeld))
-    /// until it is closed, or its session has ended.
-    ///
-    /// What a topic holds is where Apache Pulsar would keep it. A cluster that brokers of Pulsar serve is refused. Do not
-    /// start one while the region is open: of a topic, each would fence the other.
-    ///
-    /// Settings of bookies have no effect. If the future is dropped, a region that was not there may be there.
-    ///
-    /// ```no_run
-    /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-    /// use georepl::Region;
-    /// use georepl::replicator::EmbeddedTopics;
-    /// use georepl::replicator::message::{MessageMetadata, compose};
-    /// use georepl::storage::{BookKeeperConfig, Storage};
-    ///
-    /// let uri = "zk://zk1:2181,zk2:2181,zk3:2181/ledgers".parse()?;
-    /// let storage = Storage::bookkeeper(BookKeeperConfig::new(uri)).await?;
-    /// let west = Region::builder().name("west").on(&storage).await?;
-    /// let topic = west.topic("persistent://public/default/orders").await.map_err(|e| e.to_string())?;
-    /// topic.publish(compose(&MessageMetadata::default(), b"first")).await?;
-    /// west.close().await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// # Errors
-    /// [`ClusterError`].
-    ///
-    /// # Panics
-    /// Outside a tokio runtime.
-    pub async fn on(mut self, storage: &Storage) -> Result<Region, ClusterError> {
-        refuse_brokers(&**storage.store()).await?;
-        let (name, unsaved) = open_record(&**storage.store(), self.name, self.absent).await?;
-        let sizes = &mut self.settings.ledgers.sizes;
-        *sizes = quorums::stored(&**storage.store(), *sizes).await?;
-        let transport = Arc::new(FaultTransport::new(storage.transport().clone()));
-        let client = storage.client_through(transport.clone(), self.settings.client.clone());
-        let (store, registry) = (storage.store().clone(), storage.registry().clone());
-        let tenure = Tenure::Claims(Arc::new(Owners::new(store.clone())));
-        let ground = Ground { registry, transport, store, client, tenure };
-        let region = Region::start(name.into(), self.settings, ground, JoinSet::new());
-        *region.unsaved_binding.lock().await = unsaved;
-        Ok(region)
-    }
-}
-
-async fn refuse_brokers(store: &dyn MetadataStore) -> Result<(), ClusterError> {
+pub(super) async fn refuse_brokers(store: &dyn MetadataStore) -> Result<(), ClusterError> {
     let brokers = store.children(BROKERS).await?;
     if brokers.is_empty() { Ok(()) } else { Err(ClusterError::Brokers { brokers }) }
 }
 
 /// Reads or creates the region's record, and checks its cluster. Returns its name, and the binding to store if it has none.
-async fn open_record(
+pub(super) async fn open_record(
     store: &dyn MetadataStore,
     wanted: Option<String>,
     absent: Absent,

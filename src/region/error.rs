@@ -261,3 +261,8 @@ impl CloseRegionError {
         self.error.advice()
     }
 }
+
+/// An error as the text that `EmbeddedTopics` returns.
+pub(super) fn message(error: impl ToString) -> Arc<str> {
+    error.to_string().into()
+}

@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use georepl_cursor::{ManagedLedger, Refusal, StoredTopic};
 
+use super::error::message;
+use super::handle::Region;
 use super::owners::ClaimError;
-use super::{Region, Tenure, words};
+use super::tenure::Tenure;
 
 /// How often a follower looks for entries that another process has appended.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -40,7 +42,7 @@ impl Region {
             .topics
             .hold(name)
             .await
-            .map_err(words)?
+            .map_err(message)?
             .as_ref()
             .is_none_or(|topic| !is_live(topic.ledger()))
         {
@@ -62,10 +64,10 @@ impl Region {
         elsewhere: OwnedElsewhere,
     ) -> Result<Option<ManagedLedger>, Arc<str>> {
         // Held to the end, so that this process does not open the topic meanwhile.
-        let place = self.topics.hold(name).await.map_err(words)?;
+        let place = self.topics.hold(name).await.map_err(message)?;
         if let Some(ledger) = place.as_ref().map(|topic| topic.ledger()) {
             if let Some(lost @ Refusal::Lost { .. }) = ledger.refusal() {
-                return Err(words(lost));
+                return Err(message(lost));
             }
             if matches!(self.tenure, Tenure::Claims(_)) {
                 // It marks a superseded handle as fenced.
@@ -76,7 +78,7 @@ impl Region {
             }
         }
         let stored = StoredTopic::read(name, self.client.clone(), self.store()).await;
-        let Some(stored) = stored.map_err(words)? else { return Ok(None) };
+        let Some(stored) = stored.map_err(message)? else { return Ok(None) };
         let unowned = match &self.tenure {
             Tenure::Claims(owners) => owners.check_free(name).await,
             Tenure::Memory | Tenure::Directory(_) => Ok(()),
@@ -87,9 +89,9 @@ impl Region {
             Err(ClaimError::Held(_)) if elsewhere == OwnedElsewhere::Tail => {
                 stored.tail(config).await
             }
-            Err(error) => return Err(words(error)),
+            Err(error) => return Err(message(error)),
         };
-        view.map(Some).map_err(words)
+        view.map(Some).map_err(message)
     }
 }
 

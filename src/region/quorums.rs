@@ -2,7 +2,7 @@
 
 use georepl_storage::{Expected, MetadataError, MetadataStore, QuorumSizes};
 
-use super::Region;
+use super::handle::Region;
 
 /// The metadata key. Its value is a JSON array: ensemble size, write quorum, ack quorum.
 const KEY: &str = "quorums";

@@ -4,10 +4,10 @@ use std::path::PathBuf;
 
 use georepl_storage::{BookieId, DurableBookies};
 
-use super::Region;
 use super::builder::{Held, hold};
 use super::directory::{Absent, Wanted};
 use super::error::RenewRegionBookieError;
+use super::handle::Region;
 
 impl Region {
     /// Lets a bookie whose file is lost begin another life, empty, when the region in this directory is next opened.

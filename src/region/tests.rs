@@ -2,22 +2,34 @@ mod claims;
 mod ownership;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use georepl_cursor::{ManagedCursor, Offset, StartAt};
+use georepl_cursor::{
+    CloseError, ManagedCursor, ManagedLedger, ManagedLedgerConfig, Offset, ROLLOVER_AGE, Refusal,
+    Retention, StartAt,
+};
 use georepl_replicator::message::{Frame, MessageMetadata, compose};
-use georepl_replicator::{EmbeddedRemote, Replicator, ReplicatorConfig};
-
+use georepl_replicator::{
+    EmbeddedRemote, EmbeddedTopic, EmbeddedTopics, Replicator, ReplicatorConfig,
+};
 use georepl_storage::bookie_rules::Mode;
-use georepl_storage::fault::{CrashDisk, Fault, ReleaseOrder};
+use georepl_storage::fault::{CrashDisk, Fault, FaultTransport, ReleaseOrder};
 use georepl_storage::{
-    Advice, AppendSink, BookieId, DigestType, DurableConfig, EntryId, Expected, LedgerId,
-    LedgerOptions, LedgerWriter, MemoryMetadataStore, Password, QuorumSizes, decode_metadata,
-    encode_metadata, ledger_key, write,
+    Advice, AppendSink, BookieId, BookieRegistry, ClientConfig, DigestType, DurableConfig,
+    EmbeddedStore, EntryId, Expected, LedgerClient, LedgerId, LedgerOptions, LedgerWriter,
+    MemoryBookieRegistry, MemoryBookies, MemoryMetadataStore, MetadataStore, Password, QuorumSizes,
+    decode_metadata, encode_metadata, ledger_key, write,
 };
 
+use tokio::task::JoinSet;
+
+use super::handle::{Ground, Settings};
+use super::owners::Owners;
+use super::tenure::Tenure;
+use super::trimming::trim_aged;
 use super::*;
 
 const TOPIC: &str = "persistent://acme/eu/orders";

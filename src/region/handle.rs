@@ -1,0 +1,475 @@
+//! `Region`: opens, deletes and closes topics.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use georepl_cursor::{
+    ChangeError, CloseError, DeleteError, ManagedLedger, ManagedLedgerConfig, Refusal, Retention,
+    topic_exists, topics,
+};
+use georepl_replicator::{EmbeddedTopic, EmbeddedTopicConfig, EmbeddedTopics};
+use georepl_storage::fault::FaultTransport;
+use georepl_storage::{
+    BookieRegistry, ClientConfig, EmbeddedStore, LedgerClient, MemoryBookieRegistry, MemoryBookies,
+    MetadataError, MetadataStore, QuorumSizes, RegisteredBookie,
+};
+use tokio::sync::Notify;
+use tokio::task::JoinSet;
+
+use super::directory::{self, HeldDisk, Misplaced};
+use super::error::{CloseRegionError, FailedBookie, MissingBookie, message};
+use super::owners::Claimed;
+use super::tenure::Tenure;
+use super::topics::Topics;
+use super::trimming::{Aging, aged_after, note_time, trim_periodically};
+use super::{binding, cluster, orphans};
+
+/// A region. Its topics are made when they are first asked for, and kept. After a storage outage a topic
+/// resumes by itself, and its handles and cursors stay valid. On a cluster, a topic that another process has had while
+/// this one was without a session is closed within some 5 s, which ends its cursors' waits.
+///
+/// What is acknowledged in a region on disk survives the process and a loss of power. Dropping the region without
+/// [`Region::close`] is safe, but the next opening has to recover the last ledger of each topic; the drop may block for
+/// as long as the disk takes over what was accepted.
+///
+/// Entries of deleted ledgers are dropped by its bookies after deletions and at its opening. Ledgers that a process left
+/// which ended while it created them are deleted some seconds later. If the retention of an open
+/// topic has a time, open topics are trimmed from time to time.
+///
+/// ```
+/// # use georepl::{Region, replicator::EmbeddedTopics};
+/// # use georepl::replicator::message::{MessageMetadata, compose};
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let temporary = tempfile::tempdir()?;
+/// # let directory = temporary.path().join("west");
+/// let west = Region::open(directory).await?;
+/// let topic = west.topic("persistent://public/default/orders").await.map_err(|e| e.to_string())?;
+/// topic.publish(compose(&MessageMetadata::default(), b"first")).await?;
+/// west.close().await?;
+/// # Ok(())
+/// # }
+/// ```
+pub struct Region {
+    pub(super) name: Arc<str>,
+    pub(super) settings: Settings,
+    /// None on a cluster.
+    pub(super) embedded: Option<Arc<EmbeddedStore>>,
+    pub(super) memory: Option<Memory>,
+    /// Starts the cleanup after earlier processes.
+    pub(super) cleanup: Arc<Notify>,
+    pub(super) registry: Arc<dyn BookieRegistry>,
+    pub(super) transport: Arc<FaultTransport>,
+    pub(super) store: Arc<dyn MetadataStore>,
+    pub(super) client: LedgerClient,
+    pub(super) topics: Arc<Topics>,
+    pub(super) missing: Vec<MissingBookie>,
+    pub(super) aging: Aging,
+    pub(super) quorums: parking_lot::Mutex<QuorumSizes>,
+    /// The binding of a region that names no cluster yet. It is stored before the first write.
+    pub(super) unsaved_binding: tokio::sync::Mutex<Option<binding::Binding>>,
+    pub(super) topic_opened: Notify,
+    pub(super) tasks: parking_lot::Mutex<JoinSet<()>>,
+    pub(super) tenure: Tenure,
+}
+
+/// The storage that a region runs on.
+pub(super) struct Ground {
+    pub(super) registry: Arc<dyn BookieRegistry>,
+    pub(super) transport: Arc<FaultTransport>,
+    pub(super) store: Arc<dyn MetadataStore>,
+    pub(super) client: LedgerClient,
+    pub(super) tenure: Tenure,
+}
+
+/// The settings for everything that a region opens.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Settings {
+    pub(super) client: ClientConfig,
+    pub(super) ledgers: ManagedLedgerConfig,
+    pub(super) topics: EmbeddedTopicConfig,
+    pub(super) defer_cleanup: bool,
+}
+
+/// The bookies of a region in memory, for audits, planted damage and faults.
+#[derive(Debug)]
+pub struct Memory {
+    /// What they hold.
+    pub bookies: Arc<MemoryBookies>,
+    /// Which of them the region counts on.
+    pub registry: Arc<MemoryBookieRegistry>,
+}
+
+impl Region {
+    /// A region whose bookies run in this process.
+    pub(super) fn embedded(
+        name: Arc<str>,
+        settings: Settings,
+        store: EmbeddedStore,
+        tenure: Tenure,
+    ) -> Self {
+        let (store, cleanup) = (Arc::new(store), Arc::new(Notify::new()));
+        if !settings.defer_cleanup {
+            cleanup.notify_one();
+        }
+        let (transport, registry) =
+            (Arc::new(FaultTransport::new(store.transport())), store.registry());
+        let config = settings.client.clone();
+        let client =
+            LedgerClient::new(transport.clone(), store.clone(), registry.clone(), config.clone());
+        let mut tasks = JoinSet::new();
+        tasks.spawn(store.maintain());
+        let (due, orphans) = (cleanup.clone(), orphans::clean_up(Arc::downgrade(&store), config));
+        tasks.spawn(async move {
+            due.notified().await;
+            orphans.await;
+        });
+        let ground = Ground { registry, transport, store: store.clone(), client, tenure };
+        Self { embedded: Some(store), cleanup, ..Self::start(name, settings, ground, tasks) }
+    }
+
+    pub(super) fn start(
+        name: Arc<str>,
+        settings: Settings,
+        ground: Ground,
+        mut tasks: JoinSet<()>,
+    ) -> Self {
+        let Ground { registry, transport, store, client, tenure } = ground;
+        let topics = Arc::<Topics>::default();
+        let aging = Aging::default();
+        tasks.spawn(trim_periodically(Arc::downgrade(&topics), aging.clone()));
+        if let Tenure::Claims(owners) = &tenure {
+            tasks.spawn(owners.clone().keep(Arc::downgrade(&topics)));
+        }
+        Self {
+            name,
+            quorums: settings.ledgers.sizes.into(),
+            unsaved_binding: None.into(),
+            topic_opened: Notify::new(),
+            settings,
+            embedded: None,
+            memory: None,
+            cleanup: Arc::default(),
+            registry,
+            transport,
+            store,
+            client,
+            topics,
+            missing: Vec::new(),
+            aging,
+            tasks: parking_lot::Mutex::new(tasks),
+            tenure,
+        }
+    }
+
+    /// Does the writes that the opening left out for the sake of inspections.
+    async fn before_write(&self) -> Result<(), Arc<str>> {
+        self.cleanup.notify_one();
+        let mut unsaved = self.unsaved_binding.lock().await;
+        if let Some(binding) = &*unsaved {
+            cluster::bind(&*self.store, binding).await.map_err(message)?;
+            *unsaved = None;
+        }
+        Ok(())
+    }
+
+    /// The region's name, which is its cluster's.
+    pub fn name(&self) -> &Arc<str> {
+        &self.name
+    }
+
+    /// Where the process that holds the region may serve others; none without a directory.
+    pub fn socket(&self) -> Option<PathBuf> {
+        self.disk().map(|disk| directory::socket_in(disk.directory()))
+    }
+
+    /// Where the region of this directory is served, if it is.
+    pub fn socket_in(directory: &Path) -> PathBuf {
+        directory::socket_in(directory)
+    }
+
+    /// The file in this directory that is locked while its region is held. It is the same one as long as the directory
+    /// is neither renamed nor replaced.
+    pub fn lock_in(directory: &Path) -> PathBuf {
+        directory::lock_in(directory)
+    }
+
+    /// What of the region is no longer where it was opened. While something is, its bookies acknowledge nothing.
+    pub fn misplaced(&self) -> Option<Misplaced> {
+        self.disk().and_then(HeldDisk::gone)
+    }
+
+    fn disk(&self) -> Option<&HeldDisk> {
+        match &self.tenure {
+            Tenure::Directory(disk) => Some(disk),
+            Tenure::Memory | Tenure::Claims(_) => None,
+        }
+    }
+
+    /// The bookies that could not be opened, and why.
+    pub fn missing(&self) -> &[MissingBookie] {
+        &self.missing
+    }
+
+    /// The bookies that serve now.
+    pub fn registered(&self) -> Arc<[RegisteredBookie]> {
+        self.registry.bookies().borrow().clone()
+    }
+
+    /// The region's own bookies that were opened and serve no more, because their disk failed or their files do not lie
+    /// where they were opened, for which this looks. They are tried again every few seconds.
+    pub fn failed(&self) -> Vec<FailedBookie> {
+        let failed = |(bookie, reason)| FailedBookie { bookie, reason };
+        self.embedded.iter().flat_map(|store| store.failed()).map(failed).collect()
+    }
+
+    /// The bookies of a region in memory; none of any other.
+    pub fn memory(&self) -> Option<&Memory> {
+        self.memory.as_ref()
+    }
+
+    /// The way to the bookies, for faults on it.
+    pub fn transport(&self) -> &FaultTransport {
+        &self.transport
+    }
+
+    /// Opens read handles on the region's ledgers.
+    pub fn client(&self) -> &LedgerClient {
+        &self.client
+    }
+
+    /// Where the records of the region's topics, cursors and ledgers are.
+    pub fn store(&self) -> Arc<dyn MetadataStore> {
+        self.store.clone()
+    }
+
+    /// The settings of every topic's ledgers when the region was opened. [`Region::quorums`] has the current quorums.
+    pub fn ledgers(&self) -> &ManagedLedgerConfig {
+        &self.settings.ledgers
+    }
+
+    /// The full names of the region's topics, sorted.
+    ///
+    /// # Errors
+    /// [`MetadataError`].
+    pub async fn topics(&self) -> Result<Vec<String>, MetadataError> {
+        topics(&*self.store).await
+    }
+
+    /// The topic of that full name, if there is one. Unlike [`EmbeddedTopics::topic`] it makes none.
+    ///
+    /// # Errors
+    /// What is wrong, for people.
+    pub async fn existing_topic(&self, name: &str) -> Result<Option<EmbeddedTopic>, Arc<str>> {
+        match topic_exists(&*self.store, name).await.map_err(message)? {
+            true => self.topic(name).await.map(Some),
+            false => Ok(None),
+        }
+    }
+
+    /// Deletes a topic that is open, with its cursors. It may be made again.
+    ///
+    /// If the future is dropped, it goes on.
+    ///
+    /// # Errors
+    /// [`DeleteError`]; ask for the topic and delete it again.
+    pub async fn delete_topic(&self, topic: &EmbeddedTopic) -> Result<(), DeleteError> {
+        let place = self.topics.hold(topic.ledger().name()).await;
+        let mut place = place.expect("a topic that was opened has a name");
+        let (log, tenure) = (topic.ledger().clone(), self.tenure.clone());
+        // A task of its own, so that a caller who goes leaves no closed handle behind that keeps the topic from being
+        // opened again.
+        let deleting = tokio::spawn(async move {
+            let deleted = log.delete().await;
+            // Deleted or not, this handle is closed. Another one may be open by now.
+            if place.as_ref().is_some_and(|open| open.ledger().is_same(&log)) {
+                *place = None;
+                tenure.release(log.name()).await;
+            }
+            deleted
+        });
+        match deleting.await {
+            Ok(deleted) => deleted,
+            Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+            // Its runtime is being shut down.
+            Err(_) => std::future::pending().await,
+        }
+    }
+
+    /// Deletes a topic that does not open, with its cursors. Nothing that it holds is recovered or read. It may be made
+    /// again.
+    ///
+    /// If the future is dropped, it goes on.
+    ///
+    /// # Errors
+    /// What is wrong, for people; delete it again.
+    pub async fn delete_unopened_topic(&self, name: &str) -> Result<(), Arc<str>> {
+        let mut place = self.topics.hold(name).await.map_err(message)?;
+        self.before_write().await?;
+        let (client, store, config) =
+            (self.client.clone(), self.store(), self.settings.ledgers.clone());
+        let (tenure, name) = (self.tenure.clone(), name.to_owned());
+        // A task of its own, so that a caller who goes leaves no claim behind.
+        let deleting = tokio::spawn(async move {
+            if let Some(refusing) = place.take()
+                && let Err(error) = refusing.ledger().close().await
+            {
+                tracing::debug!(topic = name, "is deleted without its end: {error}");
+            }
+            let deleted = match tenure.claim(&name).await {
+                Ok(Claimed::Before | Claimed::Anew) => {
+                    let deleted = ManagedLedger::delete_unopened(&name, client, store, config);
+                    deleted.await.map_err(message)
+                }
+                Err(error) => Err(error),
+            };
+            tenure.release(&name).await;
+            deleted
+        });
+        deleting.await.unwrap_or_else(|error| Err(message(error)))
+    }
+
+    /// Gives an open topic a retention of its own, which is stored with it. What that lets go is deleted.
+    ///
+    /// If the future is dropped, it may be changed or not.
+    ///
+    /// # Errors
+    /// [`ChangeError`]; call it again if its advice is to.
+    pub async fn set_retention(
+        &self,
+        topic: &EmbeddedTopic,
+        retention: Retention,
+    ) -> Result<(), ChangeError> {
+        topic.ledger().set_retention(retention).await?;
+        note_time(&self.aging, aged_after(retention));
+        topic.ledger().trim().await.map(drop)
+    }
+
+    /// Waits until the region's own bookies have dropped what was deleted so far. They do that by themselves while the region
+    /// is open, so this is for who closes it next. What fails is logged, and tried again later. Cancel-safe.
+    pub async fn return_space(&self) {
+        if let Some(store) = &self.embedded
+            && let Err(error) = store.collect().await
+        {
+            tracing::warn!("garbage collection failed and will be retried: {error}");
+        }
+    }
+
+    /// Closes every topic: its appends are decided, its end is recorded, and what its cursors acknowledged is stored.
+    /// May be called again.
+    ///
+    /// # Errors
+    /// [`CloseRegionError`] of the first topic that was not closed; all were tried.
+    pub async fn close(&self) -> Result<(), CloseRegionError> {
+        let mut tasks = std::mem::take(&mut *self.tasks.lock());
+        tasks.shutdown().await;
+        let closing = self.topics.places().into_iter().map(async |place| {
+            // One that is being opened is waited for.
+            let open = place.lock().await.clone();
+            let Some(open) = open else { return Ok(()) };
+            let closed = open.ledger().close().await;
+            let topic = open.ledger().name().to_owned();
+            self.tenure.release(&topic).await;
+            closed.map_err(|error| CloseRegionError { region: self.name.clone(), topic, error })
+        });
+        futures::future::join_all(closing).await.into_iter().collect()
+    }
+}
+
+#[async_trait]
+impl EmbeddedTopics for Region {
+    async fn topic(&self, name: &str) -> Result<EmbeddedTopic, Arc<str>> {
+        let mut place = self.topics.hold(name).await.map_err(message)?;
+        let failed = match &*place {
+            None => None,
+            Some(topic) => match topic.ledger().lasting_refusal() {
+                // The claim may have ended with its session. Whoever has one now is fencing this owner off.
+                None | Some(Refusal::Terminated { .. }) => {
+                    if self.tenure.has_kept(name).await? {
+                        return Ok(topic.clone());
+                    }
+                    // Somebody may have had the topic meanwhile, and what this handle knows of it is old.
+                    place.take()
+                }
+                Some(Refusal::Fenced { .. }) if matches!(self.tenure, Tenure::Claims(_)) => {
+                    place.take()
+                }
+                Some(refusal) if !self.tenure.opens_again(&refusal) => {
+                    return Err(message(refusal));
+                }
+                Some(_) => Some(topic.clone()),
+            },
+        };
+        self.before_write().await?;
+        // Followers then wait for the place, which is held until the topic is open.
+        self.topic_opened.notify_waiters();
+        let (client, store, mut settings) =
+            (self.client.clone(), self.store(), self.settings.clone());
+        settings.ledgers.sizes = self.quorums();
+        let (aging, tenure) = (self.aging.clone(), self.tenure.clone());
+        let name = name.to_owned();
+        // A task of its own, so that a caller who goes leaves no log behind that is open and not
+        // known to anybody.
+        let opening = tokio::spawn(async move {
+            if let Some(failed) = &failed {
+                match failed.ledger().close().await {
+                    // Its end is what the recovery found.
+                    Ok(()) | Err(CloseError::Fenced { .. }) => {}
+                    Err(error @ CloseError::Lost { .. }) => {
+                        *place = Some(failed.clone());
+                        return Err(message(error));
+                    }
+                    // Given up for a later owner, who may have deleted the ledgers that it would close.
+                    Err(error) if place.is_none() => {
+                        tracing::debug!(topic = name, "is given up without its end: {error}");
+                    }
+                    Err(error) => return Err(message(error)),
+                }
+            }
+            let opened = match tenure.claim(&name).await {
+                Ok(Claimed::Before | Claimed::Anew) => {
+                    open_topic(&name, client, store, settings).await
+                }
+                Err(error) => Err(error),
+            };
+            match &opened {
+                Ok(topic) => {
+                    note_time(&aging, aged_after(topic.ledger().retention()));
+                    *place = Some(topic.clone());
+                }
+                // Others may have more luck. A claim without an answer may have landed; somebody else's is left alone.
+                Err(_) => tenure.release(&name).await,
+            }
+            opened
+        });
+        opening.await.unwrap_or_else(|error| Err(message(error)))
+    }
+}
+
+async fn open_topic(
+    name: &str,
+    client: LedgerClient,
+    store: Arc<dyn MetadataStore>,
+    settings: Settings,
+) -> Result<EmbeddedTopic, Arc<str>> {
+    let log = ManagedLedger::open(name, client, store, settings.ledgers).await.map_err(message)?;
+    let opened = EmbeddedTopic::open(log.clone(), settings.topics).await.map_err(message);
+    if let Err(error) = &opened {
+        // What is to be mended is why it was not opened.
+        if let Err(unclosed) = log.close().await {
+            return Err(message(format!("{error}; nor was its log closed: {unclosed}")));
+        }
+    }
+    opened
+}
+
+impl fmt::Debug for Region {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Region")
+            .field("name", &self.name)
+            .field("tenure", &self.tenure)
+            .finish_non_exhaustive()
+    }
+}
