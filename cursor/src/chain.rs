@@ -39,8 +39,8 @@ pub enum LedgerState {
 /// Ledgers must be chained in the order of their ids, which is the order of their creation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "ledger {next} does not follow ledger {last}: the ids of a topic's ledgers ascend; \
-     the topic's record or the store's id allocation is damaged"
+    "ledger {next} is listed after ledger {last}, but ledger IDs must ascend; the topic's metadata or the \
+     ledger ID generator is corrupt"
 )]
 pub struct LedgerOutOfOrder {
     /// The last ledger of the chain.

@@ -119,7 +119,7 @@ pub enum OpenCursorError {
     #[error(transparent)]
     Persist(#[from] PersistError),
     /// The topic is closed.
-    #[error("the topic of cursor {cursor} is closed; open it again")]
+    #[error("the topic of cursor {cursor} is closed; reopen the topic")]
     LedgerClosed {
         /// The cursor.
         cursor: Arc<str>,
@@ -524,7 +524,7 @@ impl Asking {
 impl Drop for Asking {
     fn drop(&mut self) {
         if let Some(id) = self.id.take() {
-            let message = "the topic's runtime ended while storage read".into();
+            let message = "the topic's runtime shut down during a storage read".into();
             self.cursor.answer(id, Err(ReadFailed { message, lost: None }));
         }
     }
@@ -544,8 +544,8 @@ impl Opened {
             let at = at.map_or_else(|| Located::At(chain.start()), |at| chain.locate(at));
             if let (Located::Beyond(_), Some(place)) = (at, state.mark_delete) {
                 notes.push(format!(
-                    "it has acknowledged {place}, which its topic does not have: the topic lost \
-                     entries; it goes on behind the last that there is"
+                    "the acknowledged position {place} is not in the topic, so the topic lost entries; the \
+                     cursor continues after the last existing entry"
                 ));
             }
             let mut acked = Acked::default();

@@ -1,6 +1,18 @@
-//! Topics as chains of ledgers, and cursors over them.
+//! Topics and durable cursors on top of ledgers, in the format of Apache Pulsar's managed ledger.
 //!
-//! Modules from ground to roof; each imports only from those above it.
+//! | To | Use |
+//! |---|---|
+//! | Open a topic, append, and set retention and backlog quota | [`ManagedLedger`], [`ManagedLedgerConfig`] |
+//! | Read, acknowledge (mark-delete) and rewind | [`ManagedCursor`], [`StartAt`] |
+//! | Address an entry | [`Position`], [`Offset`] |
+//! | List topics, or read one without owning it | [`topics`], [`StoredTopic`] |
+//!
+//! # Features
+//!
+//! - `io` (default): everything that needs tokio. Without it, only the cursor's state [`Machine`] and the metadata
+//!   formats are built.
+
+// Each module imports only from the modules listed before it.
 
 mod position;
 

@@ -81,13 +81,13 @@ pub enum ReadRefused {
     #[error("there is nothing to read yet")]
     NothingToRead,
     /// A cursor has at most one waiting read.
-    #[error("a read is waiting already; cancel it first")]
+    #[error("another read is already waiting; cancel it first")]
     AlreadyWaiting,
     /// [`READS_IN_FLIGHT_MAX`] reads are in storage.
-    #[error("{READS_IN_FLIGHT_MAX} reads are in flight already; wait for one")]
+    #[error("{READS_IN_FLIGHT_MAX} reads are already in flight; wait for one to complete")]
     TooManyInFlight,
     /// The topic was terminated and everything was read.
-    #[error("the topic is terminated: there is no more to read")]
+    #[error("the topic is terminated and has no more entries")]
     Terminated {
         /// The number of entries in the topic.
         end: Offset,
@@ -151,7 +151,9 @@ pub struct Rewound {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum MarkDeleteRefused {
     /// Acknowledgements only move forward.
-    #[error("{asked} entries are to be acknowledged, but {acknowledged} already are")]
+    #[error(
+        "cannot move the mark-delete position back to offset {asked}: {acknowledged} entries are already acknowledged"
+    )]
     Backwards {
         /// Entries acknowledged so far.
         acknowledged: Offset,
@@ -159,7 +161,9 @@ pub enum MarkDeleteRefused {
         asked: Offset,
     },
     /// There is no such entry yet.
-    #[error("{asked} entries are to be acknowledged, but the topic has {end}")]
+    #[error(
+        "cannot move the mark-delete position to offset {asked}: the topic has only {end} entries"
+    )]
     BeyondEnd {
         /// Entries in the topic.
         end: Offset,

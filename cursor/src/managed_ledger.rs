@@ -602,7 +602,10 @@ impl AppendSink for Confirmations {
             // With its runtime; there is nobody to begin another.
             write::Error::Stopped { .. } => inner.write_failed(error),
             other => {
-                tracing::warn!(topic = &*inner.topic, "goes on in another ledger: {other}");
+                tracing::warn!(
+                    topic = &*inner.topic,
+                    "rolling over to a new ledger after a write failure: {other}"
+                );
                 current.failure = Some(other);
                 if current.progress == Progress::Writing {
                     current.progress = Progress::RollingOver;

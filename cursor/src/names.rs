@@ -9,15 +9,14 @@ use georepl_storage::MetadataStore;
 pub enum InvalidName {
     /// It is none.
     #[error(
-        "{0:?} names no topic and no cursor: write persistent://tenant/namespace/topic, \
-         or names joined by `/`, none of them empty and without control characters; on ZooKeeper, \
-         no part may be `.` or `..`, and tenants and namespaces may not contain emoji or other \
-         characters from U+E000 to U+F8FF or above U+FFEF"
+        "invalid topic or cursor name {0:?}: use persistent://tenant/namespace/topic, or non-empty parts \
+         joined by `/`, without control characters; on ZooKeeper, no part may be `.` or `..`, and tenants \
+         and namespaces may not contain emoji or other characters from U+E000 to U+F8FF or above U+FFEF"
     )]
     Malformed(String),
     /// It is longer than [`NAME_BYTES_MAX`].
     #[error(
-        "the name that begins with {start:?} has {bytes} bytes, and the longest has {NAME_BYTES_MAX}; shorten it"
+        "the name starting with {start:?} is too long: {bytes} bytes, and the limit is {NAME_BYTES_MAX}; shorten it"
     )]
     TooLong {
         /// Its first characters.
@@ -195,7 +194,7 @@ mod tests {
         assert!(persistence_path(&name(NAME_BYTES_MAX)).is_ok());
         let refused = persistence_path(&name(NAME_BYTES_MAX + 1)).unwrap_err().to_string();
         assert!(refused.contains(prefix) && refused.contains("1025 bytes"), "{refused}");
-        assert!(refused.contains("the longest has 1024") && refused.len() < 200, "{refused}");
+        assert!(refused.contains("the limit is 1024") && refused.len() < 200, "{refused}");
         assert!(cursor_key("a", &name(NAME_BYTES_MAX + 1)).is_err());
         assert!(cursor_key("a", "").is_err());
         assert!(cursor_key("a", "c\td").is_err());

@@ -32,7 +32,7 @@ impl fmt::Display for Position {
 
 /// A text that is not `ledger:entry`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is no position: write it as ledger:entry, for example 17:42")]
+#[error("invalid position `{0}`: use ledger:entry, for example 17:42")]
 pub struct ParsePositionError(String);
 
 impl FromStr for Position {

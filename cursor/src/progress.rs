@@ -77,7 +77,7 @@ impl Kept {
 
 /// A stored property that says something impossible.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the mark-delete property {name} = {value} cannot be understood")]
+#[error("invalid mark-delete property {name} = {value}")]
 pub struct InvalidProperty {
     name: String,
     value: i64,

@@ -77,7 +77,7 @@ pub enum LoadError {
     #[error(transparent)]
     Metadata(#[from] MetadataError),
     /// The ledger with its snapshots could not be recovered.
-    #[error("ledger {ledger}, which has its state, could not be recovered: {error}")]
+    #[error("cannot recover cursor ledger {ledger}: {error}")]
     Recovery {
         /// The ledger.
         ledger: LedgerId,
@@ -89,7 +89,7 @@ pub enum LoadError {
     #[error(transparent)]
     Open(#[from] OpenError),
     /// A snapshot could not be read.
-    #[error("ledger {ledger}, which has its state, could not be read: {error}")]
+    #[error("cannot read cursor ledger {ledger}: {error}")]
     Read {
         /// The ledger.
         ledger: LedgerId,
@@ -117,25 +117,27 @@ impl LoadError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PersistError {
     /// Somebody else has taken the cursor, or deleted it. It is closed.
-    #[error("cursor {cursor} was taken or deleted by somebody else; open it again")]
+    #[error("cursor {cursor} was fenced or deleted by another owner; reopen it")]
     Fenced {
         /// The cursor.
         cursor: Arc<str>,
     },
     /// The cursor was closed before it was stored.
-    #[error("cursor {cursor} is closed; open it again")]
+    #[error("cursor {cursor} is closed; reopen it")]
     Closed {
         /// The cursor.
         cursor: Arc<str>,
     },
     /// Too many entries are kept. Nothing was changed.
-    #[error("cursor {cursor} keeps {KEPT_MAX} entries already; release or skip some")]
+    #[error(
+        "the quarantine of cursor {cursor} is full ({KEPT_MAX} entries); release or discard some"
+    )]
     TooMuchKept {
         /// The cursor.
         cursor: Arc<str>,
     },
     /// Neither bookies nor the metadata store took it. It is tried again as long as the cursor is open.
-    #[error("the state of cursor {cursor} was not stored: {reason}; it is tried again")]
+    #[error("cannot persist cursor {cursor}: {reason}; the write will be retried")]
     Unavailable {
         /// The cursor.
         cursor: Arc<str>,
@@ -233,7 +235,7 @@ impl Snapshots {
         let reader = match self.topic.cursor_ledgers(&self.cursor).recover(ledger).await {
             Ok(reader) => reader,
             Err(recover::Error::NoSuchLedger { .. }) => {
-                notes.push(format!("ledger {ledger}, which had its state, does not exist"));
+                notes.push(format!("cursor ledger {ledger} does not exist"));
                 return Ok(Found { state, notes });
             }
             Err(error) => return Err(LoadError::Recovery { ledger, error }),
@@ -243,14 +245,16 @@ impl Snapshots {
             match self.read(&reader, entry).await {
                 Ok(state) => return Ok(Found { state, notes }),
                 Err(SnapshotLost::Damaged(reason)) => {
-                    notes.push(format!("its snapshot {ledger}:{entry} was passed over: {reason}"));
+                    notes.push(format!(
+                        "skipped the unreadable cursor snapshot {ledger}:{entry}: {reason}"
+                    ));
                 }
                 Err(SnapshotLost::Unsupported(error)) => return Err(error.into()),
                 Err(SnapshotLost::Unread(error)) => return Err(LoadError::Read { ledger, error }),
             }
             next = entry.get().checked_sub(1).map(EntryId);
         }
-        notes.push(format!("ledger {ledger}, which had its state, has no readable snapshot"));
+        notes.push(format!("cursor ledger {ledger} has no readable snapshot"));
         Ok(Found { state, notes })
     }
 
@@ -300,7 +304,7 @@ impl Snapshots {
                 && let Err(error) = log.writer.close().await
             {
                 // The next opening recovers it.
-                tracing::debug!(cursor = &*self.cursor, "its ledger is left open: {error}");
+                tracing::debug!(cursor = &*self.cursor, "cannot close the cursor ledger: {error}");
             }
             return Ok(());
         }
@@ -329,7 +333,10 @@ impl Snapshots {
         let log = match self.begun(&state).await {
             Ok(log) => log,
             Err(reason) if state.acked.len() <= RECORD_RANGES_MAX => {
-                tracing::debug!(cursor = &*self.cursor, "saved in the metadata store: {reason}");
+                tracing::debug!(
+                    cursor = &*self.cursor,
+                    "persisted the cursor in the metadata store instead of a ledger: {reason}"
+                );
                 return self.change_record(None, state).await;
             }
             Err(reason) => return Err(self.unavailable(reason)),
@@ -503,7 +510,7 @@ impl Log {
             Ok(progress) => {
                 Err(progress.failed.as_ref().map_or_else(String::new, ToString::to_string))
             }
-            Err(_) => Err("its task has ended".into()),
+            Err(_) => Err("the cursor's task has stopped".into()),
         }
     }
 }

@@ -69,7 +69,7 @@ impl Store {
     ) -> Result<T, MetadataError> {
         let timeout = self.timeout;
         tokio::time::timeout(timeout, operation).await.unwrap_or_else(|_| {
-            let reason = format!("no answer within {timeout:?}");
+            let reason = format!("timed out after {timeout:?}");
             Err(MetadataError::Unavailable { key: key.into(), reason })
         })
     }

@@ -38,10 +38,10 @@ pub enum Command {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum CommandRefused {
     /// The entry is not in quarantine.
-    #[error("{0} does not lie in quarantine")]
+    #[error("{0} is not in quarantine")]
     NotQuarantined(Position),
     /// The replicator has ended for good and no longer owns its cursor.
-    #[error("the replicator ended for good: {0}; make a new one")]
+    #[error("the replicator has stopped permanently: {0}; create a new one")]
     Ended(StopReason),
 }
 

@@ -33,8 +33,7 @@ pub enum ConfigError {
     Limits(#[from] LimitsError),
     /// A cluster is named as none can be.
     #[error(
-        "{field} is {name:?}; a cluster's name is not empty and has neither `/` nor control \
-         characters"
+        "invalid {field} {name:?}: a cluster name must not be empty or contain `/` or control characters"
     )]
     Cluster {
         /// Which of the two.
@@ -43,7 +42,7 @@ pub enum ConfigError {
         name: Arc<str>,
     },
     /// The topic is named as none can be.
-    #[error("topic is {name:?}; a topic's name is not empty and has no control characters")]
+    #[error("invalid topic {name:?}: a topic name must not be empty or contain control characters")]
     Topic {
         /// Its name.
         name: Arc<str>,
@@ -107,11 +106,15 @@ mod tests {
             ReplicatorConfig::new(local, remote, topic).validate().unwrap_err().to_string()
         };
         for bad in ["", "eu/west", "we\nst", "\u{7f}"] {
-            assert!(refused(bad, "east", "t").starts_with(&format!("local_cluster is {bad:?};")));
-            assert!(refused("west", bad, "t").starts_with(&format!("remote_cluster is {bad:?};")));
+            assert!(
+                refused(bad, "east", "t").starts_with(&format!("invalid local_cluster {bad:?}:"))
+            );
+            assert!(
+                refused("west", bad, "t").starts_with(&format!("invalid remote_cluster {bad:?}:"))
+            );
         }
         for bad in ["", "persistent://acme/eu/or\0ders"] {
-            assert!(refused("west", "east", bad).starts_with(&format!("topic is {bad:?};")));
+            assert!(refused("west", "east", bad).starts_with(&format!("invalid topic {bad:?}:")));
         }
         let good = ReplicatorConfig::new("eu-west.1", "östlich", "persistent://acme/eu/a/b c");
         assert_eq!(good.validate(), Ok(()));

@@ -42,7 +42,7 @@ pub enum NewReplicatorError {
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// The cursor could not be taken over.
-    #[error("the cursor could not be taken over: {0}")]
+    #[error("cannot take ownership of the cursor: {0}")]
     Ownership(#[from] MetadataError),
     /// That entries are about to be sent could not be stored with the cursor.
     #[error(transparent)]
@@ -62,7 +62,7 @@ impl NewReplicatorError {
 
 /// The replicator ended for good before the topic was drained.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the replicator ended for good: {reason}")]
+#[error("the replicator has stopped permanently: {reason}")]
 pub struct Ended {
     /// Why.
     pub reason: StopReason,
@@ -327,9 +327,9 @@ impl Drop for Obituary {
     fn drop(&mut self) {
         let Self(shared) = self;
         let message = if std::thread::panicking() {
-            "its task panicked; the panic's message is on standard error"
+            "its task panicked; see standard error for the message"
         } else {
-            "its runtime was shut down"
+            "its runtime shut down"
         };
         shared.machine.lock().fail(message.into());
         shared.events.close();

@@ -1,6 +1,24 @@
-//! From a cursor to a remote cluster: the replicator.
+//! Replicates a topic to a remote cluster.
 //!
-//! Modules from ground to roof; each imports only from those above it.
+//! A [`Replicator`] reads entries through a cursor and sends them to a remote. It advances the mark-delete position only
+//! after the remote has stored them.
+//!
+//! | To | Use |
+//! |---|---|
+//! | Start, stop, seek and skip | [`Replicator`], [`ReplicatorConfig`], [`Limits`] |
+//! | Find out why replication is stalled | [`Why`], [`Reason`], [`ReplicatorStats`] |
+//! | Replicate to Apache Pulsar | `pulsar::PulsarRemote` |
+//! | Replicate to a region in this process | [`EmbeddedRemote`] |
+//! | Replicate to another system | [`RemoteProducer`] |
+//! | Build and parse Pulsar messages | [`message`] |
+//!
+//! # Features
+//!
+//! - `io` (default): everything that needs tokio. Without it, only the state [`Machine`] and the message format are
+//!   built.
+//! - `pulsar` (default): the Pulsar client.
+
+// Each module imports only from the modules listed before it.
 
 pub mod message;
 

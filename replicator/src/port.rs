@@ -84,7 +84,8 @@ pub fn run<E>(
                     Ok(()) | Err(MarkDeleteRefused::Backwards { .. }) => {}
                     Err(MarkDeleteRefused::Closed) => machine.handle(now, Input::CursorClosed),
                     Err(error @ MarkDeleteRefused::BeyondEnd { .. }) => {
-                        let message = format!("an acknowledgement was refused: {error}").into();
+                        let message =
+                            format!("the cursor rejected an acknowledgement: {error}").into();
                         machine.handle(now, Input::Failed(message));
                     }
                 }

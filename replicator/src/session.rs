@@ -121,7 +121,7 @@ pub enum OpenError {
     #[error("{0}")]
     Terminated(Arc<str>),
     /// A later owner of the cursor opened a session. Opening again never helps.
-    #[error("session {asked} was refused: a later owner opened session {newest}")]
+    #[error("session {asked} was rejected: a later owner opened session {newest}")]
     LaterOwner {
         /// The session asked for.
         asked: SessionId,
@@ -129,7 +129,7 @@ pub enum OpenError {
         newest: SessionId,
     },
     /// The remote knows a later incarnation of the source.
-    #[error("incarnation {} was refused: the remote knows incarnation {}", asked.0, newest.0)]
+    #[error("incarnation {} was rejected: the remote has seen incarnation {}", asked.0, newest.0)]
     LaterIncarnation {
         /// The incarnation asked for.
         asked: Incarnation,
@@ -139,7 +139,7 @@ pub enum OpenError {
         watermark: Option<Published>,
     },
     /// The remote knows a later revision of the source's incarnation.
-    #[error("revision {} was refused: the remote knows revision {}", asked.0, newest.0)]
+    #[error("revision {} was rejected: the remote has seen revision {}", asked.0, newest.0)]
     LaterRevision {
         /// The revision asked for.
         asked: Revision,

@@ -44,19 +44,19 @@ impl StopReason {
 impl fmt::Display for StopReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NotStarted => write!(f, "it was not started"),
-            Self::Requested => write!(f, "it was stopped"),
+            Self::NotStarted => write!(f, "the replicator was not started"),
+            Self::Requested => write!(f, "the replicator was stopped on request"),
             Self::Drained => {
-                write!(f, "the topic is terminated and everything is replicated")
+                write!(f, "the topic is terminated and fully replicated")
             }
             Self::CursorClosed => write!(f, "the cursor is closed"),
             Self::LaterOwner(session) => {
-                write!(f, "another owner took the cursor over (session {session})")
+                write!(f, "another owner took over the cursor (session {session})")
             }
             Self::LaterIncarnation { newest, watermark } => {
                 write!(
                     f,
-                    "the remote knows incarnation {} of this source, which was put back from a copy, and holds {}",
+                    "the source was restored from a backup: the remote has seen incarnation {} and has {}",
                     newest.0,
                     up_to(&watermark.map(|held| held.position))
                 )?;
@@ -64,15 +64,15 @@ impl fmt::Display for StopReason {
                 earlier
                     .iter()
                     .try_for_each(|held| write!(f, " of incarnation {}", held.incarnation))?;
-                write!(f, "; seek to what the remote is to get next")
+                write!(f, "; seek to the next entry that the remote should receive")
             }
             Self::RemoteTerminated(message) => {
                 write!(
                     f,
-                    "at the remote, {message}; if the topic is terminated, delete it there and seek, or replicate it no more"
+                    "at the remote, {message}; if the remote topic is terminated, delete it and seek, or stop replicating it"
                 )
             }
-            Self::Failed(message) => write!(f, "it failed: {message}"),
+            Self::Failed(message) => write!(f, "the replicator failed: {message}"),
         }
     }
 }
@@ -101,10 +101,10 @@ impl RewindReason {
         (Self::Start, "start"),
         (Self::Refused, "refused"),
         (Self::Gap, "gap"),
-        (Self::LinkLost, "link lost"),
+        (Self::LinkLost, "connection lost"),
         (Self::ReceiptTimeout, "receipt timeout"),
         (Self::ReadTimeout, "read timeout"),
-        (Self::CursorMoved, "cursor moved by somebody else"),
+        (Self::CursorMoved, "cursor moved by another client"),
     ];
 }
 
@@ -271,67 +271,68 @@ impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Stopped(reason) => reason.fmt(f),
-            Self::Stopping => write!(f, "it is stopping: sent entries are being settled"),
+            Self::Stopping => {
+                write!(f, "the replicator is stopping and waits for outstanding receipts")
+            }
             Self::RemoteBehind { watermark, last_published } => {
                 remote_behind(f, watermark.as_ref(), last_published)
             }
             Self::RemoteAhead { watermark } => write!(
                 f,
-                "the remote holds another entry at {watermark} than this topic: the source lost data; \
-                 restore it or seek to what the remote is to get next"
+                "the source lost data: the remote has a different entry at {watermark}; restore the \
+                 source, or seek to the next entry that the remote should receive"
             ),
             Self::CursorBehind { watermark, last_published } => write!(
                 f,
-                "the cursor was put back to an older state: the remote holds {}, of which the cursor knows {}, and it knows \
-                 nothing of entries between that were passed over then; \
-                 restore it or seek to what the remote is to get next",
+                "the cursor was restored to an older state: the remote has {}, the cursor has recorded {}, \
+                 and entries in between may have been skipped; restore the cursor, or seek to the next \
+                 entry that the remote should receive",
                 up_to(watermark),
                 up_to(last_published),
             ),
-            Self::Connecting { failures: 0, .. } => write!(f, "a session is being opened"),
+            Self::Connecting { failures: 0, .. } => write!(f, "connecting to the remote"),
             Self::Connecting { failures, last } => {
                 let attempts = counted(*failures, "attempt", "attempts");
-                write!(f, "no session after {attempts}")?;
+                write!(f, "cannot connect after {attempts}")?;
                 last.iter().try_for_each(|message| write!(f, ": {message}"))
             }
             Self::RemoteNotWritable { message } => {
-                write!(f, "the remote takes no more for now: {message}")
+                write!(f, "the remote is not accepting writes: {message}")
             }
-            Self::Rewinding(reasons) => write!(f, "the cursor is being rewound ({reasons})"),
+            Self::Rewinding(reasons) => write!(f, "rewinding the cursor ({reasons})"),
             Self::Refused { position, times, message } => {
                 let times = counted(*times, "time", "times");
-                write!(f, "the remote refused {position} {times}: {message}")
+                write!(f, "the remote rejected {position} {times}: {message}")
             }
             Self::Unreadable { position, message } => {
                 write!(
                     f,
-                    "{position} is not readable: {message}; mend it and start anew, or skip it"
+                    "entry {position} is unreadable: {message}; repair it and restart the replication, or skip it"
                 )
             }
             Self::QuarantineFull { position, message } => {
                 write!(
                     f,
-                    "{position} cannot be published ({message}), and the quarantine is full; \
-                     release or discard what lies there"
+                    "entry {position} cannot be published ({message}), and the quarantine is full; release or discard quarantined entries"
                 )
             }
             Self::Storing { failed } => {
-                write!(f, "a change of the cursor is being stored")?;
-                failed.iter().try_for_each(|message| write!(f, " again: {message}"))
+                write!(f, "persisting a cursor change")?;
+                failed.iter().try_for_each(|message| write!(f, ", retrying after: {message}"))
             }
-            Self::Releasing { position } => write!(f, "{position} is released from quarantine"),
-            Self::ReadFailed { message } => write!(f, "storage failed: {message}"),
+            Self::Releasing { position } => write!(f, "releasing {position} from quarantine"),
+            Self::ReadFailed { message } => write!(f, "a storage read failed: {message}"),
             Self::AwaitingReceipts { entries, first } => {
                 let entries = counted(*entries, "entry", "entries");
-                write!(f, "no receipt yet for {entries} from {first} on")
+                write!(f, "waiting for receipts for {entries} starting at {first}")
             }
             Self::TransactionOpen { position, end } => {
-                write!(f, "{position} is of a transaction whose end {end}")
+                write!(f, "entry {position} is in a transaction whose commit or abort marker {end}")
             }
-            Self::RateLimited => write!(f, "it sends as fast as its rate limit allows"),
-            Self::Reading => write!(f, "storage is reading"),
-            Self::WaitingForEntries => write!(f, "everything was read; it waits for entries"),
-            Self::Unexplained => write!(f, "no reason is known; this is a defect"),
+            Self::RateLimited => write!(f, "throttled by the rate limit"),
+            Self::Reading => write!(f, "reading from storage"),
+            Self::WaitingForEntries => write!(f, "waiting for new entries"),
+            Self::Unexplained => write!(f, "the reason is unknown; please report this bug"),
         }
     }
 }
@@ -353,16 +354,21 @@ impl fmt::Display for TransactionEnd {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Sought(None) => write!(f, "is being searched for"),
-            Self::Sought(Some(failure)) => write!(f, "is searched for again: {failure}"),
+            Self::Sought(Some(failure)) => {
+                write!(f, "is being searched for again after an error: {failure}")
+            }
             Self::Awaited => {
-                write!(f, "is not in the topic yet; if its broker never ends it, skip the entry")
+                write!(
+                    f,
+                    "is not in the topic yet; if the broker never ends the transaction, skip the entry"
+                )
             }
             Self::Unreadable(at) => write!(
                 f,
-                "may be {at}, which is not readable; mend that and start anew, or skip the entry"
+                "may be the unreadable entry {at}; repair that and restart the replication, or skip the entry"
             ),
             Self::Never => {
-                write!(f, "will not come, since the topic is terminated; skip the entry")
+                write!(f, "will never arrive, because the topic is terminated; skip the entry")
             }
         }
     }
@@ -394,7 +400,7 @@ fn remote_behind(
 ) -> fmt::Result {
     let Published { incarnation, position: confirmed } = last_published;
     let holds = up_to(&watermark.map(|held| held.position));
-    write!(f, "the remote lost data: it holds {holds}")?;
+    write!(f, "the remote lost data: it has {holds}")?;
     // The positions of two incarnations tell nothing of each other.
     match watermark.map(|held| held.incarnation).filter(|held| held != incarnation) {
         None => write!(f, " but had confirmed {confirmed}")?,
@@ -403,7 +409,7 @@ fn remote_behind(
             " of incarnation {held} but had confirmed {confirmed} of incarnation {incarnation}"
         )?,
     }
-    write!(f, "; restore it or seek to what the remote is to get next")
+    write!(f, "; restore the remote, or seek to the next entry that it should receive")
 }
 
 /// The answer to "why does it not move".
@@ -425,23 +431,23 @@ impl fmt::Display for Why {
         let behind = counted(*backlog, "entry", "entries");
         write!(f, "{behind} behind: {reason}, for {:.1} s; ", since.as_secs_f64())?;
         match wake {
-            Wake::Operator => write!(f, "waits for an operator"),
-            Wake::Timer(after) => write!(f, "tries again in {:.1} s", after.as_secs_f64()),
+            Wake::Operator => write!(f, "operator action needed"),
+            Wake::Timer(after) => write!(f, "retrying in {:.1} s", after.as_secs_f64()),
             Wake::Remote(after) => {
-                write!(f, "the remote has {:.1} s to answer", after.as_secs_f64())
+                write!(f, "the remote request times out in {:.1} s", after.as_secs_f64())
             }
             Wake::Storage(after) => {
-                write!(f, "storage has {:.1} s to answer", after.as_secs_f64())
+                write!(f, "the storage request times out in {:.1} s", after.as_secs_f64())
             }
-            Wake::Read => write!(f, "storage answers within its own timeouts"),
-            Wake::Append => write!(f, "the next entry wakes it"),
-            Wake::Nothing => write!(f, "nothing will wake it"),
+            Wake::Read => write!(f, "the read completes or times out in storage"),
+            Wake::Append => write!(f, "resumes with the next entry"),
+            Wake::Nothing => write!(f, "no retry is scheduled"),
         }
     }
 }
 
 fn up_to(position: &Option<Position>) -> String {
-    position.map_or_else(|| "nothing".to_owned(), |at| format!("up to {at}"))
+    position.map_or_else(|| "nothing".to_owned(), |at| format!("entries up to {at}"))
 }
 
 /// `1 entry`, `2 entries`.
@@ -468,11 +474,11 @@ mod tests {
             position: Position::new(LedgerId(7), EntryId(entry)),
         };
         for (watermark, words) in [
-            (None, "it holds nothing but had confirmed 7:3;"),
-            (Some(published(2, 1)), "it holds up to 7:1 but had confirmed 7:3;"),
+            (None, "it has nothing but had confirmed 7:3;"),
+            (Some(published(2, 1)), "it has entries up to 7:1 but had confirmed 7:3;"),
             (
                 Some(published(1, 9)),
-                "it holds up to 7:9 of incarnation 1 but had confirmed 7:3 of incarnation 2;",
+                "it has entries up to 7:9 of incarnation 1 but had confirmed 7:3 of incarnation 2;",
             ),
         ] {
             let behind = Reason::RemoteBehind { watermark, last_published: published(2, 3) };
@@ -488,13 +494,15 @@ mod tests {
             position: Position::new(LedgerId(7), EntryId(3)),
         };
         for (watermark, words) in [
-            (None, "and holds nothing; seek"),
-            (Some(held(4)), "and holds up to 7:3; seek"),
-            (Some(held(2)), "and holds up to 7:3 of incarnation 2; seek"),
+            (None, "and has nothing; seek"),
+            (Some(held(4)), "and has entries up to 7:3; seek"),
+            (Some(held(2)), "and has entries up to 7:3 of incarnation 2; seek"),
         ] {
             let stopped = StopReason::LaterIncarnation { newest, watermark }.to_string();
             assert!(
-                stopped.starts_with("the remote knows incarnation 4 of this source"),
+                stopped.starts_with(
+                    "the source was restored from a backup: the remote has seen incarnation 4"
+                ),
                 "{stopped}"
             );
             assert!(stopped.contains(words), "{stopped}");
@@ -505,16 +513,21 @@ mod tests {
     fn one_is_no_plural() {
         let at = Position::new(LedgerId(7), EntryId(3));
         let connecting = |failures| Reason::Connecting { failures, last: Some("refused".into()) };
-        assert!(said(connecting(1), 1).starts_with("1 entry behind: no session after 1 attempt: "));
         assert!(
-            said(connecting(2), 0).starts_with("0 entries behind: no session after 2 attempts: ")
+            said(connecting(1), 1).starts_with("1 entry behind: cannot connect after 1 attempt: ")
+        );
+        assert!(
+            said(connecting(2), 0)
+                .starts_with("0 entries behind: cannot connect after 2 attempts: ")
         );
         let refused = Reason::Refused { position: at, times: 1, message: "no".into() };
         assert!(
-            said(refused, 2).starts_with("2 entries behind: the remote refused 7:3 1 time: no,")
+            said(refused, 2).starts_with("2 entries behind: the remote rejected 7:3 1 time: no,")
         );
         let awaiting = |entries| Reason::AwaitingReceipts { entries, first: at };
-        assert!(said(awaiting(1), 1).contains("no receipt yet for 1 entry from 7:3 on,"));
-        assert!(said(awaiting(9), 9).contains("no receipt yet for 9 entries from 7:3 on,"));
+        assert!(said(awaiting(1), 1).contains("waiting for receipts for 1 entry starting at 7:3,"));
+        assert!(
+            said(awaiting(9), 9).contains("waiting for receipts for 9 entries starting at 7:3,")
+        );
     }
 }

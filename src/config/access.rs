@@ -234,6 +234,6 @@ mod tests {
         assert_eq!(auth, Some(DigestAuth { user: "bk".into(), password: "s3:cret".into() }));
         let tls = Access::read(&format!("bookie-ca=file:{}", path.display())).unwrap();
         let refused = tls.config(uri).unwrap_err().to_string();
-        assert!(refused.contains("the list of authorities has no certificate in it"), "{refused}");
+        assert!(refused.contains("the CA bundle contains no certificate"), "{refused}");
     }
 }

@@ -213,7 +213,7 @@ mod tests {
         assert_eq!(cluster.to_string(), "zk://zk1:2181,zk2:2181/a/ledgers#west");
         for bad in ["zk://", "zk://host:2181", "zk+other://host/ledgers", "zk://host:0/ledgers"] {
             let refused = Location::read(bad.into()).unwrap_err().to_string();
-            assert!(refused.contains("is no address of metadata"), "{refused}");
+            assert!(refused.contains("invalid metadata service URI"), "{refused}");
         }
     }
 

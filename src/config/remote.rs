@@ -152,7 +152,7 @@ impl Pulsar {
 
     fn check(&self) -> Result<(), String> {
         let has = |name| self.secrets.contains_key(name);
-        let forms = "write pulsar://host:6650 or pulsar+ssl://host:6651";
+        let forms = "use pulsar://host:6650 or pulsar+ssl://host:6651";
         match scheme(&self.url) {
             Some("pulsar" | "pulsar+ssl") => {}
             Some(other) => return Err(format!("unknown scheme {other:?} for Pulsar; {forms}")),

@@ -15,13 +15,15 @@ use super::directory::{Absent, is_name};
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ClusterError {
     /// There is none, and none was to be begun.
-    #[error("the cluster has no region yet; publish to it or serve it to begin one")]
+    #[error("the cluster has no region yet; run publish or serve to create one")]
     NotThere,
     /// There is none, and one that is begun needs a name.
-    #[error("the cluster has no region yet, and one that is begun there needs a name; give it one")]
+    #[error(
+        "the cluster has no region yet, and a new one needs a name (#NAME at the end of the address)"
+    )]
     NoName,
     /// The name is none.
-    #[error("`{name}` cannot be the name of a region; use letters, digits, '.', '_' and '-'")]
+    #[error("invalid region name `{name}`; use letters, digits, '.', '_' and '-'")]
     InvalidName {
         /// The name.
         name: String,
@@ -36,8 +38,7 @@ pub enum ClusterError {
     },
     /// Brokers of Apache Pulsar serve the topics of the cluster. Whoever opens a topic takes it from its owner.
     #[error(
-        "brokers of Apache Pulsar serve the topics of this cluster, and would be fenced: {}; stop them, or use another \
-         cluster",
+        "Pulsar brokers serve the topics of this cluster and would be fenced: {}; stop them, or use another cluster",
         .brokers.join(", ")
     )]
     Brokers {
@@ -52,7 +53,8 @@ pub enum ClusterError {
     },
     /// It was begun by a version of this program with another format.
     #[error(
-        "the region on this cluster has format {found}, this version reads format {FORMAT}; use the version that wrote it"
+        "the region on this cluster has format {found}, but this version reads format {FORMAT}; use the \
+         georepl version that wrote it"
     )]
     OtherFormat {
         /// The format it says it has.
@@ -179,7 +181,7 @@ fn encode(record: &Record) -> bytes::Bytes {
 
 fn read(record: &[u8]) -> Result<Record, ClusterError> {
     let unreadable = |error: serde_json::Error| ClusterError::Record {
-        reason: format!("its record cannot be read: {error}"),
+        reason: format!("its metadata is invalid: {error}"),
     };
     let Versioned { format: found } = serde_json::from_slice(record).map_err(unreadable)?;
     if found != FORMAT {

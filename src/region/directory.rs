@@ -92,7 +92,7 @@ impl Directory {
     pub(super) fn open(path: &Path, wanted: &Wanted) -> Result<Self, OpenRegionError> {
         // Looked up again while it is held, wherever the process goes meanwhile.
         let absolute =
-            std::path::absolute(path).map_err(|error| disk(path, "find a region", error))?;
+            std::path::absolute(path).map_err(|error| disk(path, "resolve the path", error))?;
         let path = absolute.as_path();
         let fresh = Self::prepare(path, wanted)?;
         let lock = lock(path)?;
@@ -101,7 +101,7 @@ impl Directory {
             (Some(found), _) => found,
             (None, Some(fresh)) => {
                 write_manifest(path, &fresh)
-                    .map_err(|error| disk(path, "begin a region", error))?;
+                    .map_err(|error| disk(path, "create a region in", error))?;
                 fresh
             }
             (None, None) => return Err(OpenRegionError::NotThere { directory: path.to_owned() }),
@@ -130,7 +130,7 @@ impl Directory {
             Ok(found) if found.is_dir() => Some(found),
             Ok(_) => return Err(OpenRegionError::NotADirectory { directory: directory() }),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-            Err(error) => return Err(disk(path, "look at", error)),
+            Err(error) => return Err(disk(path, "access", error)),
         };
         if found.is_some() && read_manifest(path)?.is_some() {
             return Ok(None);

@@ -32,20 +32,20 @@ pub struct FailedBookie {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OpenRegionError {
     /// There is none, and none was to be begun.
-    #[error("there is no region in {}; publish to it or serve it to begin one", .directory.display())]
+    #[error("there is no region in {}; run publish or serve to create one", .directory.display())]
     NotThere {
         /// The directory.
         directory: PathBuf,
     },
     /// The path leads to something else.
-    #[error("{} is not a directory; give the directory of a region", .directory.display())]
+    #[error("{} is not a directory; specify a region's directory", .directory.display())]
     NotADirectory {
         /// The path.
         directory: PathBuf,
     },
     /// The directory is used for something else.
     #[error(
-        "{} is no region and has other files in it, such as {found}; give an empty directory or a new one",
+        "{} is not a region and is not empty (it contains {found}); use an empty or new directory",
         .directory.display()
     )]
     NotARegion {
@@ -56,7 +56,7 @@ pub enum OpenRegionError {
     },
     /// The region has lost its manifest: other files of a region are there.
     #[error(
-        "{} is gone, but the region's {found} is there; put the file back, or restore it from a copy of this region",
+        "{} is missing, but the region's {found} exists; restore the file from a backup of this region",
         .manifest.display()
     )]
     ManifestGone {
@@ -67,8 +67,8 @@ pub enum OpenRegionError {
     },
     /// The region has lost its metadata: bookies of it are there.
     #[error(
-        "{} is gone or empty, but {} is there; put it back, or restore it from a copy: without it no ledger is found; \
-         nothing was made in its place",
+        "{} is missing or empty, but {} exists; restore it from a backup, because no ledger can be found \
+         without it; nothing was created in its place",
         .metadata.display(), .found.display()
     )]
     MetadataGone {
@@ -79,8 +79,8 @@ pub enum OpenRegionError {
     },
     /// Its manifest is of another region than its metadata.
     #[error(
-        "{} names the bookies {}, but {} knows {}: one of the two files is another region's; put back the one that belongs \
-         there; nothing was begun",
+        "{} lists the bookies {}, but {} lists {}: one of the two files belongs to another region; restore \
+         the right one; nothing was changed",
         .manifest.display(), .named.join(", "), .metadata.display(), .known.join(", ")
     )]
     OtherManifest {
@@ -95,7 +95,7 @@ pub enum OpenRegionError {
     },
     /// Its directory would lie in that of another region.
     #[error(
-        "{} lies in the directory of another region, {}; give a directory beside it",
+        "{} is inside another region's directory, {}; use a directory outside it",
         .directory.display(), .outer.display()
     )]
     InsideAnother {
@@ -106,7 +106,7 @@ pub enum OpenRegionError {
     },
     /// Another process holds it, or another part of this one.
     #[error(
-        "the region in {} is in use by {}; stop that one first",
+        "the region in {} is in use by {}; stop that process first",
         .directory.display(),
         .pid.map_or_else(|| "another process".to_owned(), |pid| format!("process {pid}"))
     )]
@@ -118,7 +118,7 @@ pub enum OpenRegionError {
     },
     /// It was begun by a version of this program with another format.
     #[error(
-        "the region in {} has format {found}, this version reads format {known}; use the version that wrote it",
+        "the region in {} has format {found}, but this version reads format {known}; use the georepl version that wrote it",
         .directory.display()
     )]
     OtherFormat {
@@ -130,7 +130,7 @@ pub enum OpenRegionError {
         known: u64,
     },
     /// A file of it is not what was written.
-    #[error("{} is damaged: {reason}; restore it from a copy", .file.display())]
+    #[error("{} is damaged: {reason}; restore it from a backup", .file.display())]
     Damaged {
         /// The file.
         file: PathBuf,
@@ -148,15 +148,15 @@ pub enum OpenRegionError {
         expected: String,
     },
     /// The name is none.
-    #[error("`{name}` cannot be the name of a region; use letters, digits, '.', '_' and '-'")]
+    #[error("invalid region name `{name}`; use letters, digits, '.', '_' and '-'")]
     InvalidName {
         /// The name.
         name: String,
     },
     /// Its files may not be written, which whoever opens it does, if only to say so.
     #[error(
-        "cannot lock {}: {reason}; a region is opened only where its files may be written: to look at this one, copy its \
-         directory while no process holds it, and look at the copy",
+        "cannot lock {}: {reason}; opening a region needs write access; to inspect this one, copy its \
+         directory while no process is using it, and open the copy",
         .directory.display()
     )]
     NotWritable {
@@ -247,7 +247,7 @@ pub enum RenewRegionBookieError {
 
 /// The last ledger of a topic could not be closed, so that its end is not recorded.
 #[derive(Debug, thiserror::Error)]
-#[error("topic {topic} of region {region} was not closed: {error}")]
+#[error("cannot close topic {topic} of region {region}: {error}")]
 pub struct CloseRegionError {
     pub(super) region: Arc<str>,
     pub(super) topic: String,

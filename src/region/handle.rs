@@ -316,7 +316,7 @@ impl Region {
             if let Some(refusing) = place.take()
                 && let Err(error) = refusing.ledger().close().await
             {
-                tracing::debug!(topic = name, "is deleted without its end: {error}");
+                tracing::debug!(topic = name, "deleting a topic that failed to close: {error}");
             }
             let deleted = match tenure.claim(&name).await {
                 Ok(Claimed::Before | Claimed::Anew) => {
@@ -423,7 +423,10 @@ impl EmbeddedTopics for Region {
                     }
                     // Given up for a later owner, who may have deleted the ledgers that it would close.
                     Err(error) if place.is_none() => {
-                        tracing::debug!(topic = name, "is given up without its end: {error}");
+                        tracing::debug!(
+                            topic = name,
+                            "giving up a topic that failed to close: {error}"
+                        );
                     }
                     Err(error) => return Err(message(error)),
                 }
@@ -459,7 +462,9 @@ async fn open_topic(
     if let Err(error) = &opened {
         // What is to be mended is why it was not opened.
         if let Err(unclosed) = log.close().await {
-            return Err(message(format!("{error}; nor was its log closed: {unclosed}")));
+            return Err(message(format!(
+                "{error}; closing its managed ledger also failed: {unclosed}"
+            )));
         }
     }
     opened

@@ -28,7 +28,7 @@ pub(super) async fn settle(
     };
     if let Some(recorded) = store.get(KEY).await? {
         let recorded: Manifest = serde_json::from_slice(&recorded.value).map_err(|error| {
-            let reason = format!("its record of the region cannot be read: {error}");
+            let reason = format!("its region metadata is invalid: {error}");
             OpenRegionError::Damaged { file: metadata_in(directory), reason }
         })?;
         return if recorded == *manifest { Ok(()) } else { Err(other(recorded.bookies)) };
@@ -42,7 +42,7 @@ pub(super) async fn settle(
         let record = serde_json::to_vec(manifest).expect("a manifest is made of text and numbers");
         if let Err(error) = store.put(KEY, record.into(), Expected::Absent).await {
             // A full disk must not keep anybody from opening the region to make room; the next opening tells it.
-            tracing::warn!("the metadata is not told whose it is: {error}");
+            tracing::warn!("cannot record the region's identity in its metadata store: {error}");
         }
     }
     Ok(())
@@ -80,7 +80,7 @@ mod tests {
         for (name, bookies) in [("east", 2), ("west", 1), ("west", 3)] {
             let refused = settled(&store, name, bookies).await.unwrap_err();
             let last = format!("{name}-bookie-{bookies}, but /data/metadata.redb");
-            for part in ["/data/region.json", &last, "knows west-bookie-1, west-bookie-2"] {
+            for part in ["/data/region.json", &last, "lists west-bookie-1, west-bookie-2"] {
                 assert!(refused.contains(part), "{refused}");
             }
         }
@@ -98,7 +98,7 @@ mod tests {
         }
         let store = with_lives(&own).await;
         let refused = settled(&store, "east", 2).await.unwrap_err();
-        assert!(refused.contains("knows west-bookie-1, west-bookie-2"), "{refused}");
+        assert!(refused.contains("lists west-bookie-1, west-bookie-2"), "{refused}");
         assert_eq!(settled(&store, "west", 2).await, Ok(()), "nothing was written");
         // Both manifests have lain there, and an earlier version has opened it with both.
         let store = with_lives(&[own[0], own[1], other]).await;

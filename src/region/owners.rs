@@ -43,8 +43,8 @@ pub(super) enum Claimed {
 /// Another process has the topic.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "topic {topic} is held by process {process} on {host}; let that one end first, and if it has been killed, wait \
-     some seconds until its session has ended"
+    "topic {topic} is owned by process {process} on {host}; stop that process first, or, if it was killed, \
+     wait a few seconds for its ZooKeeper session to expire"
 )]
 pub struct TopicHeld {
     /// The topic.
@@ -64,7 +64,9 @@ pub(super) enum ClaimError {
     Name(#[from] InvalidName),
     #[error(transparent)]
     Metadata(#[from] MetadataError),
-    #[error("{key} does not say who holds topic {topic}: {reason}; remove it if nobody does")]
+    #[error(
+        "the ownership key {key} of topic {topic} is invalid: {reason}; delete it if no process owns the topic"
+    )]
     Unreadable { key: String, topic: String, reason: String },
 }
 
@@ -135,7 +137,10 @@ impl Owners {
             let claims = Vec::from_iter(self.made.lock().values().cloned());
             let renew = async |Claim { topic, .. }| {
                 if let Err(error) = self.renew(&topics, &topic).await {
-                    tracing::debug!(topic, "its claim is looked at later: {error}");
+                    tracing::debug!(
+                        topic,
+                        "cannot check the topic's ownership; will retry: {error}"
+                    );
                 }
             };
             futures::stream::iter(claims).for_each_concurrent(RENEWED_AT_ONCE, &renew).await;
@@ -165,7 +170,7 @@ impl Owners {
                 Err(error @ ClaimError::Metadata(_)) => return Err(error),
                 Err(error) => error.to_string(),
             };
-            tracing::warn!(topic = name, "is closed, since its claim had ended: {why}");
+            tracing::warn!(topic = name, "closing the topic because its ownership was lost: {why}");
             // One that has lost entries stays, and refuses whoever asks for it.
             if !matches!(topic.ledger().close().await, Err(CloseError::Lost { .. })) {
                 *place = None;
@@ -178,7 +183,10 @@ impl Owners {
     /// Gives a topic back. A claim that stays ends with the session.
     pub(super) async fn release(&self, topic: &str) {
         if let Err(error) = self.try_release(topic).await {
-            tracing::debug!(topic, "its claim stays until the session ends: {error}");
+            tracing::debug!(
+                topic,
+                "cannot release the topic's ownership before the session expires: {error}"
+            );
         }
     }
 
@@ -238,7 +246,7 @@ mod tests {
         assert_eq!(first.claim(topic).await, Ok(Claimed::Anew));
         assert_eq!(first.claim(topic).await, Ok(Claimed::Before), "it has it already");
         let refused = second.claim("acme/eu/persistent/orders").await.unwrap_err().to_string();
-        let holder = format!("held by process {} on {}", std::process::id(), host());
+        let holder = format!("owned by process {} on {}", std::process::id(), host());
         assert!(refused.contains(&holder), "{refused}");
         second.claim("persistent://acme/eu/payments").await.expect("another topic is free");
         // What is another's is not given back.
@@ -288,6 +296,6 @@ mod tests {
         let key = key("a/a").unwrap();
         store.put(&key, "?".into(), Expected::Absent).await.unwrap();
         let refused = Owners::new(store).claim("a/a").await.unwrap_err().to_string();
-        assert!(refused.contains("owners/a%2Fa does not say who holds topic a/a"), "{refused}");
+        assert!(refused.contains("owners/a%2Fa of topic a/a is invalid"), "{refused}");
     }
 }

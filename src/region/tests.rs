@@ -156,7 +156,7 @@ async fn closed_region_opens_no_topic_again() {
     topic.publish(message(0)).await.unwrap();
     east.close().await.unwrap();
     let error = east.topic(TOPIC).await.unwrap_err();
-    assert!(error.ends_with("is closed; open it again"), "{error}");
+    assert!(error.ends_with("is closed; reopen it"), "{error}");
     let fenced = CloseError::Fenced { topic: TOPIC.into() };
     let region: Arc<str> = "east".into();
     let error = CloseRegionError { region, topic: TOPIC.into(), error: fenced };
@@ -168,7 +168,7 @@ async fn topics_with_names_of_nothing_are_refused_by_name() {
     let west = region("west");
     for bad in ["", "persistent://acme/eu", "persistent://acme/eu/", "acme//orders", "or\nders"] {
         let refused = west.topic(bad).await.unwrap_err();
-        assert!(refused.starts_with(&format!("{bad:?} names no topic")), "{refused}");
+        assert!(refused.starts_with(&format!("invalid topic or cursor name {bad:?}")), "{refused}");
     }
     assert!(west.store().children("managed-ledgers").await.unwrap().is_empty(), "nothing is left");
     assert_eq!(west.topics.places().len(), 0, "nor in memory");
@@ -339,7 +339,7 @@ async fn topic_of_a_shared_region_is_one_openings_until_that_closes_it() {
     let topic = first.topic(TOPIC).await.unwrap();
     topic.publish(message(0)).await.unwrap();
     let refused = second.existing_topic(TOPIC).await.unwrap_err();
-    let holder = format!("{TOPIC} is held by process {}", std::process::id());
+    let holder = format!("{TOPIC} is owned by process {}", std::process::id());
     assert!(refused.contains(&holder), "{refused}");
     topic.publish(message(1)).await.expect("nothing was done to it");
     second.topic("a/b").await.expect("another topic is free");

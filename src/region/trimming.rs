@@ -75,7 +75,7 @@ pub(super) async fn trim_aged(topics: &Topics, aging: &Aging) {
     note_time(aging, shortest);
     let trimmed = stream::iter(due).for_each_concurrent(TRIM_AT_ONCE, async |topic| {
         if let Err(error) = topic.ledger().trim().await {
-            tracing::debug!(topic = topic.ledger().name(), "is not trimmed: {error}");
+            tracing::debug!(topic = topic.ledger().name(), "trimming failed: {error}");
         }
     });
     trimmed.await;

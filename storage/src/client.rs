@@ -67,7 +67,7 @@ pub enum CreateError {
     Metadata(#[from] MetadataError),
     /// Somebody else created every ledger id that was tried.
     #[error(
-        "ledger {ledger} was created by somebody else; the store gives out ids that are in use"
+        "ledger {ledger} already exists; the metadata store is allocating ledger IDs that are in use"
     )]
     IdInUse {
         /// The last id tried.
@@ -94,7 +94,7 @@ pub enum OpenError {
     #[error(transparent)]
     Record(#[from] RecordError),
     /// The password is not the ledger's.
-    #[error("ledger {ledger} has another password")]
+    #[error("wrong password for ledger {ledger}")]
     Unauthorized {
         /// The ledger.
         ledger: LedgerId,

@@ -48,7 +48,7 @@ pub struct Entry {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, Hash)]
 pub enum EntryError {
     /// Fewer bytes than an entry without payload has.
-    #[error("an entry of this ledger has at least {needed} bytes, these are {bytes}")]
+    #[error("the entry is truncated: it has {bytes} bytes and needs at least {needed}")]
     TooShort {
         /// How many it has.
         needed: usize,
@@ -56,7 +56,7 @@ pub enum EntryError {
         bytes: usize,
     },
     /// A header field is negative where the format has no meaning for it.
-    #[error("the entry's {field} is {value}, which no writer produces")]
+    #[error("the entry's {field} has the invalid value {value}")]
     Negative {
         /// Name of the field.
         field: &'static str,
@@ -64,10 +64,10 @@ pub enum EntryError {
         value: i64,
     },
     /// The bytes are not those the writer digested; or it digested them otherwise, or with another password.
-    #[error("the {} digest does not match the content: this copy is corrupt", .0.name())]
+    #[error("{} digest mismatch: this replica is corrupt", .0.name())]
     Digest(DigestType),
     /// A valid entry of another place.
-    #[error("this is entry {entry} of ledger {ledger}, not the one asked for")]
+    #[error("got entry {entry} of ledger {ledger} instead of the requested entry")]
     Misplaced {
         /// The ledger it belongs to.
         ledger: LedgerId,

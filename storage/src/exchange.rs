@@ -27,7 +27,7 @@ impl RecordExchange {
         match question {
             RecordRequest::Read => match self.core.record(self.ledger).await {
                 Ok((_, version)) if version < self.oldest => {
-                    RecordAnswer::Unknown("the store answered with an old record".into())
+                    RecordAnswer::Unknown("the metadata store returned a stale version".into())
                 }
                 Ok((record, version)) => {
                     self.oldest = version;

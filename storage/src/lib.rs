@@ -1,7 +1,23 @@
-//! Ledgers on bookies: append-only logs, each entry on a quorum of bookies, with the protocol of Apache BookKeeper.
+//! Replicated append-only logs (ledgers), compatible with Apache BookKeeper.
 //!
-//! The modules stand from ground to roof; each imports only from those above it. What decides is pure and builds
-//! without the default feature `io`; what waits, sends and stores is behind it.
+//! Each entry is written to a quorum of bookies. The bookies are a BookKeeper cluster or run in this process.
+//!
+//! | To | Use |
+//! |---|---|
+//! | Open storage in a directory or on BookKeeper | [`Storage`] |
+//! | Create, open, recover, check and delete ledgers | [`LedgerClient`], [`ClientConfig`], [`QuorumSizes`] |
+//! | Append and read | [`LedgerWriter`], [`LedgerReader`] |
+//! | Decide whether to retry an error | [`Advice`], [`Backoff`] |
+//! | Supply your own backend | [`BookieTransport`], [`MetadataStore`], [`BookieRegistry`] |
+//! | Inject faults in tests | [`fault`] |
+//!
+//! # Features
+//!
+//! - `io` (default): everything that needs tokio. Without it, only the state machines and codecs are built.
+//! - `zookeeper`: BookKeeper clusters, whose metadata is in ZooKeeper.
+//! - `zookeeper-tls`: TLS to ZooKeeper.
+
+// Each module imports only from the modules listed before it.
 
 mod backoff;
 mod time;

@@ -18,7 +18,7 @@ pub struct Mailbox<T> {
 
 /// The mailbox was closed and everything in it has been taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the mailbox is closed; nothing will arrive any more")]
+#[error("the mailbox is closed")]
 pub struct MailboxClosed;
 
 #[derive(Debug)]

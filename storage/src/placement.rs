@@ -12,8 +12,8 @@ use crate::registry::RegisteredBookie;
 /// Fewer bookies take new entries than an ensemble needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{needed} writable bookies are needed, {available} are there, and {read_only} more are read-only for want of \
-     space; make space, start more or ask for a smaller ensemble"
+    "not enough bookies: {needed} writable bookies are needed, {available} are available, and {read_only} \
+     more are read-only; free disk space, start more bookies or use a smaller ensemble"
 )]
 pub struct NotEnoughBookies {
     /// How many distinct bookies are needed.

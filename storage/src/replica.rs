@@ -13,13 +13,13 @@ pub enum ReplicaError {
     #[error(transparent)]
     Bookie(#[from] BookieError),
     /// What it sent is damaged or another entry.
-    #[error("sent a bad copy: {0}")]
+    #[error("returned a corrupt replica: {0}")]
     Copy(#[from] EntryError),
     /// It answered another question.
-    #[error("answered another question")]
+    #[error("sent an unexpected response")]
     Unexpected,
     /// It was wiped and set up again since it became a member, so that what it has not says nothing.
-    #[error("was set up anew since it became a member of the ledger")]
+    #[error("has a new instance ID since it joined the ensemble")]
     OtherInstance,
 }
 

@@ -158,17 +158,17 @@ pub enum BookieError {
     Io,
     /// It was given the entry, and what it has of it cannot be read any more. Bookies of Apache BookKeeper have no word
     /// for it: over their protocol it is [`Io`](Self::Io).
-    #[error("has only a damaged copy of the entry")]
+    #[error("has a damaged replica of the entry")]
     Damaged,
     /// The key is not the ledger's.
-    #[error("refused the ledger's key")]
+    #[error("rejected the ledger's master key")]
     Unauthorized,
     /// It did not look at the request, since the client has not proved who it is. A bookie that is spoken to in protocol 2
     /// has one word for this and [`Unauthorized`](Self::Unauthorized).
-    #[error("lets in only clients that prove who they are")]
+    #[error("requires authentication")]
     NotAuthenticated,
     /// It does not speak the version of the protocol.
-    #[error("does not speak this version of the protocol")]
+    #[error("does not support this protocol version")]
     BadVersion,
     /// The ledger is fenced; its writer must stop.
     #[error("has fenced the ledger")]
@@ -183,10 +183,10 @@ pub enum BookieError {
     #[error("does not know the state of the ledger")]
     UnknownLedgerState,
     /// It did not answer in time; the request may have been carried out.
-    #[error("did not answer in time")]
+    #[error("timed out")]
     Timeout,
     /// There is no connection to it; the request may have been carried out.
-    #[error("cannot be reached")]
+    #[error("is unreachable")]
     Unreachable,
 }
 

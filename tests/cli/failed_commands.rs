@@ -276,7 +276,7 @@ fn publisher_that_cannot_take_the_region_over_says_what_is_durable() {
     fs::rename(&manifest, &away).expect("it is there");
     assert_ok(&holder.end());
     let outcome = publisher.outcome();
-    assert_refused(&outcome, 1, "region.json is gone, but");
+    assert_refused(&outcome, 1, "region.json is missing, but");
     assert_refused(&outcome, 1, "1 lines are in the topic and durable, the last at ");
     assert_refused(&outcome, 1, "; go on with line 2");
     fs::rename(&away, &manifest).expect("they are on one disk");
@@ -445,9 +445,9 @@ fn remote_from_an_older_copy_is_noticed_without_a_backlog_and_filled_from_where_
     let replicate = ["replicate", "--from", &site.west, "--to", &site.east, "orders"];
     let output = run(&replicate);
     assert_refused(&output, 1, "the remote lost data");
-    assert_refused(&output, 1, "restore it or seek to what the remote is to get next");
+    assert_refused(&output, 1, ", or seek to the next entry that");
     let said = words(&output).1;
-    let whole = said.split_once("it holds up to ").expect("it says how far it is whole").1;
+    let whole = said.split_once("it has entries up to ").expect("it says how far it is whole").1;
     let (ledger, entry) =
         whole.split_once(' ').expect("a position").0.split_once(':').expect("two");
     // What follows is in another ledger, where it has another number.
@@ -530,10 +530,10 @@ fn source_from_an_older_copy_seeks_above_the_incarnation_that_the_remote_names()
     let last = entry["position"].as_str().expect("a text");
     let output = run(&replicate);
     assert_refused(&output, 1, "incarnation 4");
-    assert_refused(&output, 1, &format!("and holds up to {last}; seek"));
+    assert_refused(&output, 1, &format!("and has entries up to {last}; seek"));
     // The same from the process that holds the remote.
     let _east = Server::start(&site.east);
-    assert_refused(&run(&replicate), 1, &format!("and holds up to {last}; seek"));
+    assert_refused(&run(&replicate), 1, &format!("and has entries up to {last}; seek"));
     // Where no replicator runs.
     assert_ok(&site.on_west(&seek));
     assert_eq!(site.replicate()["published"], 2);

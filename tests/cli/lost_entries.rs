@@ -75,18 +75,25 @@ fn lost_entry_is_named_and_with_a_quarantine_the_others_go_on() {
         write_over(&site.west, "unlucky", "UNLUCKY");
         let server = served.then(|| Server::start(&site.west));
         let replicate = ["replicate", "--from", &site.west, "--to", &site.east, "orders"];
-        assert_refused(&run(&replicate), 1, &format!("{lost} is not readable: no copy of entry 2"));
+        assert_refused(
+            &run(&replicate),
+            1,
+            &format!("{lost} is unreadable: cannot read any replica of entry 2"),
+        );
         assert_eq!(Site::consumed(&site.east), ["one", "two"]);
 
         let why = site.on_west(&["why", "--json"]);
         let link = &report(&why)[0];
         assert_eq!((why.status.code(), &link["stuck"]), (Some(1), &true.into()));
         let stopped = link["stopped"].as_str().expect("a text");
-        assert!(stopped.contains(&lost) && stopped.contains("sent a bad copy"), "{stopped}");
+        assert!(
+            stopped.contains(&lost) && stopped.contains("returned a corrupt replica"),
+            "{stopped}"
+        );
         let status = site.on_west(&["status", "--json"]);
         assert_eq!((status.status.code(), &report(&status)["healthy"]), (Some(1), &false.into()));
         let shown = words(&site.on_west(&["status"])).0;
-        assert!(shown.contains(&lost) && shown.contains("not readable"), "{shown}");
+        assert!(shown.contains(&lost) && shown.contains("is unreadable"), "{shown}");
 
         assert_ok(&run(&[&replicate[..], &["--quarantine-after", "3"]].concat()));
         assert_eq!(Site::consumed(&site.east), ["one", "two", "four", "five"]);
@@ -94,7 +101,7 @@ fn lost_entry_is_named_and_with_a_quarantine_the_others_go_on() {
         let list = || site.on_west(&[&["quarantine", "list", "--json"], &east[..]].concat());
         let kept = report(&list())[0].clone();
         assert_eq!((&kept["position"], &kept["state"]), (&lost[..].into(), &"quarantined".into()));
-        assert!(kept["reason"].as_str().is_some_and(|why| why.contains("no copy")), "{kept}");
+        assert!(kept["reason"].as_str().is_some_and(|why| why.contains("any replica")), "{kept}");
         let people = words(&site.on_west(&[&["quarantine", "list"], &east[..]].concat())).0;
         assert!(people.starts_with(&format!("{lost} quarantined: it is not readable")), "{people}");
 
@@ -128,7 +135,7 @@ fn topic_whose_last_entry_is_lost_goes_on() {
     assert_eq!((consumed.status.code(), printed.as_str()), (Some(1), "one\n"), "{said}");
     let next = behind(&lost);
     assert!(
-        said.contains("no copy of entry 1") && said.contains(&format!("--from {next}")),
+        said.contains("any replica of entry 1") && said.contains(&format!("--from {next}")),
         "{said}"
     );
     let rest = || words(&site.on_west(&["consume", "orders", "--from", &next])).0;
@@ -138,7 +145,7 @@ fn topic_whose_last_entry_is_lost_goes_on() {
     let seek = [&["seek", "--to", "earliest", "--yes"], &east[..]].concat();
     assert_ok(&site.on_west(&seek));
     let replicate = ["replicate", "--from", &site.west, "--to", &site.east, "orders"];
-    assert_refused(&run(&replicate), 1, &format!("{lost} is not readable"));
+    assert_refused(&run(&replicate), 1, &format!("{lost} is unreadable"));
     assert_ok(&site.on_west(&[&["skip"], &east[..], &["1", "--yes"]].concat()));
     publish(&site.west, &["three"]);
     assert!(rest().ends_with("three\n"));
@@ -177,7 +184,7 @@ fn topic_whose_holder_was_killed_opens_with_an_entry_of_which_no_copy_is_good() 
         let consumed = site.on_west(&["consume", "orders"]);
         let (printed, said) = words(&consumed);
         assert_eq!((consumed.status.code(), printed.as_str()), (Some(1), before), "{said}");
-        assert!(said.contains(&format!("no copy of entry {lost}")), "{said}");
+        assert!(said.contains(&format!("any replica of entry {lost}")), "{said}");
 
         // It goes on, and the others are replicated once somebody has decided about the lost one.
         publish(&site.west, &["four"]);
@@ -187,7 +194,7 @@ fn topic_whose_holder_was_killed_opens_with_an_entry_of_which_no_copy_is_good() 
         assert_ok(&rest);
         assert_eq!(words(&rest).0, after);
         let replicate = ["replicate", "--from", &site.west, "--to", &site.east, "orders"];
-        assert_refused(&run(&replicate), 1, "is not readable");
+        assert_refused(&run(&replicate), 1, "is unreadable");
         assert_ok(&run(&[&replicate[..], &["--quarantine-after", "3"]].concat()));
         assert_eq!(Site::consumed(&site.east).join("\n") + "\n", format!("{before}{after}"));
         assert_ok(&site.on_west(&["topic", "delete", "orders", "--yes"]));
@@ -202,7 +209,7 @@ fn topic_whose_last_ledger_was_deleted_before_it_was_closed_is_named_and_can_be_
     let lost = "topic persistent://public/default/orders lists ledger 0; all its entries";
     assert_refused(&site.on_west(&delete), 4, lost);
     assert_ok(&site.on_west(&[&delete[..], &["--yes"]].concat()));
-    let gone = "ledger 0, which topic persistent://public/default/orders lists, does not exist";
+    let gone = "ledger 0 of topic persistent://public/default/orders does not exist";
     assert_refused(&site.on_west(&["consume", "orders"]), 1, gone);
     let delete = ["topic", "delete", "orders"];
     assert_refused(&site.on_west(&delete), 4, gone);
@@ -227,7 +234,7 @@ fn ledger_that_was_deleted_under_its_topic_is_named_with_its_entries_and_passed_
         let next = behind(&last);
         let topic = "topic persistent://public/default/orders";
         let gone = format!(
-            "ledger {ledger} does not exist; it may have been deleted, and with it the entries {ledger}:0 to {last} of {topic}"
+            "ledger {ledger} does not exist; it may have been deleted. Entries {ledger}:0 to {last} of {topic}"
         );
         let (printed, said) = words(&site.on_west(&["consume", "orders"]));
         assert_eq!(printed, "one\n", "{said}");
@@ -237,8 +244,8 @@ fn ledger_that_was_deleted_under_its_topic_is_named_with_its_entries_and_passed_
 
         let replicate = ["replicate", "--from", &site.west, "--to", &site.east, "orders"];
         let refused = run(&replicate);
-        assert_refused(&refused, 1, &format!("{ledger}:0 is not readable: {gone}"));
-        assert_refused(&refused, 1, "seek to it");
+        assert_refused(&refused, 1, &format!("{ledger}:0 is unreadable: {gone}"));
+        assert_refused(&refused, 1, "seek to that position");
         assert_eq!(Site::consumed(&site.east), ["one"]);
         let seek = ["seek", "orders", "--remote", "east", "--to", &next, "--yes"];
         assert_ok(&site.on_west(&seek));

@@ -85,7 +85,7 @@ fn bookie_whose_file_goes_while_it_is_served_is_named_and_done_without() {
         assert_eq!(status.status.code(), Some(1), "{status:?}");
         let told = words(&status).0;
         assert!(told.contains("failed") && told.contains(&named), "{told}");
-        assert!(told.contains("was removed, or another file lies in its place"), "{told}");
+        assert!(told.contains("was removed or replaced"), "{told}");
         assert_eq!(server.terminate().0, Some(0));
         assert_eq!(Site::consumed(&site.west), ["one", "two", "three", "four"], "{replaced}");
         let status = site.on_west(&["status"]);
@@ -183,7 +183,7 @@ fn region_is_not_begun_in_the_directory_of_another() {
     let inner = format!("{}/inner", site.west);
     let publish = ["publish", "--region", &inner, "orders"];
     let output = run_with_input(&publish, b"");
-    assert_refused(&output, 1, &format!("{inner} lies in the directory of another region"));
+    assert_refused(&output, 1, &format!("{inner} is inside another region's directory"));
     assert!(!Path::new(&inner).exists());
 }
 
@@ -195,10 +195,10 @@ fn region_that_has_lost_its_manifest_is_told_from_none() {
     fs::rename(&manifest, &away).expect("it is there");
     for command in ["status", "why"] {
         let output = site.on_west(&[command]);
-        assert_refused(&output, 1, &format!("{} is gone, but", manifest.display()));
+        assert_refused(&output, 1, &format!("{} is missing, but", manifest.display()));
     }
     let publish = ["publish", "--region", &site.west, "orders"];
-    assert_refused(&run_with_input(&publish, b""), 1, "region.json is gone, but");
+    assert_refused(&run_with_input(&publish, b""), 1, "region.json is missing, but");
     fs::rename(&away, &manifest).expect("they are on one disk");
     assert_eq!(Site::consumed(&site.west), ["one"]);
 }
@@ -226,7 +226,7 @@ fn manifest_of_another_region_is_refused_whoever_began_the_directory() {
         fs::rename(&manifest, &away).expect("it is there");
         fs::copy(format!("{}/region.json", site.east), &manifest).expect("there is room");
         let before = listed();
-        let named = format!("{} names the bookies east-bookie-1, ", manifest.display());
+        let named = format!("{} lists the bookies east-bookie-1, ", manifest.display());
         let publish = ["publish", "--region", &site.west, "orders"];
         for output in [
             site.on_west(&["status"]),
@@ -234,7 +234,7 @@ fn manifest_of_another_region_is_refused_whoever_began_the_directory() {
             site.on_west(&["bookie", "renew", "east-bookie-1", "--yes"]),
         ] {
             assert_refused(&output, 1, &named);
-            assert_refused(&output, 1, "metadata.redb knows west-bookie-1, ");
+            assert_refused(&output, 1, "metadata.redb lists west-bookie-1, ");
         }
         assert_eq!(listed(), before, "nothing was begun");
         fs::rename(&away, &manifest).expect("they are on one disk");
@@ -244,7 +244,7 @@ fn manifest_of_another_region_is_refused_whoever_began_the_directory() {
     // With the metadata gone as well, the bookies' files still say that there was a region.
     fs::copy(format!("{}/region.json", site.east), &manifest).expect("there is room");
     fs::remove_file(site.file("metadata.redb")).expect("it is there");
-    assert_refused(&site.on_west(&["status"]), 1, "metadata.redb is gone or empty, but");
+    assert_refused(&site.on_west(&["status"]), 1, "metadata.redb is missing or empty, but");
 }
 
 #[test]
@@ -253,7 +253,7 @@ fn region_that_has_lost_its_metadata_is_not_begun_anew() {
     site.publish(&["one"]);
     let (metadata, away) = (site.file("metadata.redb"), site.file("away"));
     fs::rename(&metadata, &away).expect("it is there");
-    let gone = format!("{} is gone or empty, but ", metadata.display());
+    let gone = format!("{} is missing or empty, but ", metadata.display());
     assert_refused(&site.on_west(&["status"]), 1, &gone);
     let publish = ["publish", "--region", &site.west, "orders"];
     assert_refused(&run_with_input(&publish, b""), 1, &gone);
@@ -334,7 +334,7 @@ fn name_of_a_topic_that_is_too_long_is_refused_with_the_bound() {
     };
     assert_ok(&publish(longest));
     let refused = run(&["publish", "--region", &site.west, &"x".repeat(longest + 1)]);
-    assert_refused(&refused, 2, "has 1025 bytes, and the longest has 1024");
+    assert_refused(&refused, 2, "1025 bytes, and the limit is 1024");
     let listed = words(&site.on_west(&["topic", "list"])).0;
     assert_eq!(listed.trim_end().len(), 1_024);
     site.publish(&["one"]);

@@ -223,7 +223,7 @@ fn bookies_whose_files_are_lost_are_renewed_when_that_is_meant() {
     assert_refused(&renew("west-bookie-9", &["--yes"]), 1, "it has west-bookie-1, ");
     assert_ok(&site.on_west(&["status"]));
     let held = Publisher::hold(&site.west, "orders");
-    assert_refused(&renew(bookie, &["--yes"]), 1, "stop that one first");
+    assert_refused(&renew(bookie, &["--yes"]), 1, "stop that process first");
     assert_ok(&held.end());
 
     let away = site.file("away");
@@ -231,7 +231,7 @@ fn bookies_whose_files_are_lost_are_renewed_when_that_is_meant() {
     assert_refused(&renew(bookie, &[]), 4, "georepl ledger check");
     let status = site.on_west(&["status"]);
     assert_eq!(status.status.code(), Some(1), "{status:?}");
-    assert!(words(&status).0.contains("gone or empty"), "{status:?}");
+    assert!(words(&status).0.contains("missing or empty"), "{status:?}");
     assert!(!file.exists(), "no file is made before that is meant");
 
     let renewed = renew(bookie, &["--yes", "--json"]);
@@ -246,13 +246,13 @@ fn bookies_whose_files_are_lost_are_renewed_when_that_is_meant() {
     fs::rename(&away, &file).expect("they are on one disk");
     let status = site.on_west(&["status"]);
     assert_eq!(status.status.code(), Some(1), "{status:?}");
-    assert!(words(&status).0.contains("life"), "{status:?}");
+    assert!(words(&status).0.contains("instance ID"), "{status:?}");
 
     // All of them: each is renewed on its own, whatever the others lack.
     for n in 1..=4 {
         let _ = fs::remove_file(site.file(&format!("bookie-west-bookie-{n}.redb")));
     }
-    assert_refused(&site.on_west(&["status"]), 1, "gone or empty");
+    assert_refused(&site.on_west(&["status"]), 1, "missing or empty");
     for n in 1..=4 {
         let shown = renew(&format!("west-bookie-{n}"), &["--yes"]);
         assert_ok(&shown);
@@ -300,7 +300,7 @@ fn ledger_is_written_read_by_its_password_alone_and_deleted() {
     assert_eq!((&written["messages"], &written["bytes"]), (&3.into(), &10.into()));
     let ledger = written["last"].as_str().expect("a position").strip_suffix(":2").expect("of 3");
     let read = |more: &[&str]| site.on_west(&[&["ledger", "read", ledger], more].concat());
-    assert_refused(&read(&[]), 1, "another password");
+    assert_refused(&read(&[]), 1, "wrong password");
     let by_password = |form: &str| words(&read(&["--password", &password, "--as", form])).0;
     assert_eq!(by_password("text"), "first\n\nthird\n");
     assert_eq!(by_password("raw"), "firstthird");
@@ -338,7 +338,7 @@ fn ledgers_with_every_digest_are_written_shown_read_and_checked() {
 #[test]
 fn addresses_that_lead_nowhere_are_refused_by_name() {
     let nowhere = "zk://127.0.0.1:1/ledgers";
-    assert_refused(&run(&["status", "--region", "zk://host"]), 2, "write zk://host:port");
+    assert_refused(&run(&["status", "--region", "zk://host"]), 2, "use zk://host:port");
     assert_refused(&run(&["demo", "--west", "data/west"]), 2, "write embedded");
     assert_refused(&run(&["ledger", "list", "--metadata", nowhere]), 1, nowhere);
     assert_refused(&run(&["bookie", "renew", "b1", "--yes", "--region", nowhere]), 2, nowhere);

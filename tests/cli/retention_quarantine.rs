@@ -118,7 +118,7 @@ fn entry_in_quarantine_is_not_lost_with_its_note_when_the_source_is_put_back() {
         let refused = replicate();
         let said = words(&refused).1;
         assert_eq!(refused.status.code(), Some(1), "{said}");
-        assert!(said.contains("the cursor was put back to an older state"), "{said}");
+        assert!(said.contains("the cursor was restored to an older state"), "{said}");
         assert!(said.contains("seek"), "{said}");
     }
     let seek = ["seek", "orders", "--remote", "east", "--to", bad];
@@ -158,7 +158,7 @@ fn remote_that_lost_data_is_noticed_although_nothing_was_published_since_a_relea
         if !is_emptied {
             copy_files(&copy, &site.east);
         }
-        assert_refused(&replicate(), 1, "the remote lost data: it holds");
+        assert_refused(&replicate(), 1, "the remote lost data: it has");
         assert_ok(
             &site.on_west(&["seek", "orders", "--remote", "east", "--to", "earliest", "--yes"]),
         );

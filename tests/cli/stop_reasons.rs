@@ -119,10 +119,10 @@ fn entry_that_blocks_is_still_named_when_no_replicator_runs() {
         topic.ledger().append("no message".into()).await.expect("its disk works");
     });
     let replicate = ["replicate", "--from", &site.west, "--to", &site.east, "orders"];
-    assert_refused(&run(&replicate), 1, "is not readable");
+    assert_refused(&run(&replicate), 1, "is unreadable");
     let (code, link, said) = why(&site);
     assert_eq!((code, &link["backlog"]), (Some(1), &1.into()));
-    assert!(said.contains("1 entry behind") && said.contains("is not readable"), "{said}");
+    assert!(said.contains("1 entry behind") && said.contains("is unreadable"), "{said}");
     assert_ok(&site.on_west(&["clear", "orders", "--remote", "east", "--yes"]));
     assert_eq!(why(&site).0, Some(0), "somebody has decided");
 }
@@ -139,7 +139,7 @@ fn topic_that_is_terminated_at_the_remote_is_named_and_not_tried_for_ever() {
         let replicate = ["replicate", "--from", &site.west, "--to", &site.east, "orders"];
         for how in [&[][..], &["--follow"]] {
             let output = run(&[&replicate[..], how].concat());
-            assert_refused(&output, 1, "is terminated: it takes no entry any more");
+            assert_refused(&output, 1, "is terminated and accepts no more entries");
         }
         let (code, link, said) = why(&site);
         assert_eq!((code, &link["stuck"], &link["backlog"]), (Some(1), &true.into(), &1.into()));

@@ -40,7 +40,7 @@ fn login_and_certificates_in_the_address_are_what_a_cluster_asks_for() {
     // What was made with the login is for nobody else.
     let stranger = format!("{uri}?bookie-ca={ca}");
     let refused = user.run(&["consume", "--region", &stranger, "orders"]);
-    assert_refused(&refused, 1, "to this user; log in");
+    assert_refused(&refused, 1, "permission denied for");
     assert!(!String::from_utf8_lossy(&refused.stderr).contains("s3cret"));
 
     // Bookies that nobody vouches for are not spoken to.
@@ -51,7 +51,7 @@ fn login_and_certificates_in_the_address_are_what_a_cluster_asks_for() {
     let check = user.run(&["ledger", "check", &ledger, "--metadata", &unknown, "--json"]);
     assert_eq!(check.status.code(), Some(1), "{check:?}");
     let check: Value = serde_json::from_slice(&check.stdout).expect("it is JSON");
-    assert!(check.to_string().contains("cannot be reached"), "{check}");
+    assert!(check.to_string().contains("is unreachable"), "{check}");
 }
 
 /// Publishes first on a new cluster, so that georepl creates the shared znodes. Then checks that a
@@ -113,7 +113,7 @@ fn sasl_login_shares_a_secured_cluster_with_java_clients_and_autorecovery() {
         assert!(acl.contains("'sasl,'bk") && !acl.contains("anyone"), "{path}: {acl}");
     }
     for refused in [rig.uri().to_string(), region("bk:wrong")] {
-        assert_refused(&user.run(&["status", "--region", &refused]), 1, "to this user; log in");
+        assert_refused(&user.run(&["status", "--region", &refused]), 1, "permission denied for");
     }
 }
 

@@ -77,7 +77,7 @@ impl User {
             drop(stdin);
             let output = child.wait_with_output().expect("it ends");
             let said = String::from_utf8_lossy(&output.stderr).into_owned();
-            if !said.contains("is held by process") || begun.elapsed() > SESSION_ENDS_WITHIN {
+            if !said.contains("is owned by process") || begun.elapsed() > SESSION_ENDS_WITHIN {
                 assert_eq!(output.status.code(), Some(0), "{said}");
                 return;
             }
@@ -257,7 +257,7 @@ fn topic_is_on_one_machine_at_a_time_and_its_processes_share_it() {
     let mut server = Process::start(&mut here.georepl(&["serve", "--region", &real]));
     server.says("serving the region");
     here.publish(&real, "shared", &lines(5, 10));
-    let held = format!("is held by process {} on ", server.0.id());
+    let held = format!("is owned by process {} on ", server.0.id());
     let refused = elsewhere.run(&["consume", "--region", &real, "shared"]);
     assert_refused(&refused, 1, &held);
     let again = here.run(&["serve", "--region", &real]);
@@ -279,7 +279,11 @@ fn names_of_regions_are_kept_and_a_cluster_without_one_is_left_as_it_is() {
     let other = format!("{uri}#other");
     assert_refused(&user.run(&["status", "--region", &other]), 1, "is real, not other");
     let nowhere = uri.replace("/ledgers", "/elsewhere/ledgers");
-    assert_refused(&user.run(&["status", "--region", &nowhere]), 1, "there is no cluster at");
+    assert_refused(
+        &user.run(&["status", "--region", &nowhere]),
+        1,
+        "there is no BookKeeper cluster at",
+    );
     let same = ["replicate", "--from", &real, "--to", &real, "named"];
     assert_refused(&user.run(&same), 2, "both regions are called real");
 }
@@ -299,7 +303,7 @@ fn ledgers_of_a_cluster_are_everybodys() {
     std::fs::write(&password, "s3cret\n").expect("there is room");
     let password = format!("file:{password}");
     let read = ["ledger", "read", &theirs, "--metadata", &uri];
-    assert_refused(&user.run(&read), 1, "another password");
+    assert_refused(&user.run(&read), 1, "wrong password");
     let read = user.run(&[&read[..], &["--password", &password, "--as", "raw"]].concat());
     assert_eq!((read.status.code(), read.stdout.len()), (Some(0), 1_280));
     let check = &on_cluster(&["ledger", "check", &theirs])[0];

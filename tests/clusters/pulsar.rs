@@ -69,7 +69,7 @@ async fn follower_that_stood_still_beyond_its_session_brings_what_was_published_
     let (mut replication, begun) = (Process::start(&mut here.georepl(&args)), Instant::now());
     let is_idle = || {
         String::from_utf8_lossy(&here.run(&["why", "--region", &real, topic]).stdout)
-            .contains("waits for entries")
+            .contains("waiting for new entries")
     };
     // Asked before the follower holds the region, `why` would hold it.
     while broker.state().heard.is_empty() || !is_idle() {

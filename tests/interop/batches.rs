@@ -70,5 +70,5 @@ async fn bookies_before_4_17_are_read_from_as_long_as_no_batches_are_asked_for()
     // They close the connection, which is why there is a setting.
     let reader = client(&rig, 100).await.open(ledger, &password()).await.expect("it is closed");
     let refused = reader.read(EntryId::FIRST, all).await.expect_err("nobody answers").to_string();
-    assert!(refused.contains("cannot be reached"), "{refused}");
+    assert!(refused.contains("is unreachable"), "{refused}");
 }

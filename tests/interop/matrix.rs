@@ -365,7 +365,7 @@ async fn wrong_digest_is_treated_alike_by_both(cluster: &Cluster, case: Case) {
         .await
         .expect("nobody else changes it");
     let refused = open().await.read(EntryId::FIRST, EntryId(1)).await.expect_err("no copy fits");
-    assert!(refused.to_string().contains("does not match the content"), "{case:?}: {refused}");
+    assert!(refused.to_string().contains("digest mismatch"), "{case:?}: {refused}");
     assert_eq!(cluster.java(case, &read)["code"], DIGEST_MISMATCH, "{case:?}");
 }
 

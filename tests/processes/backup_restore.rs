@@ -72,7 +72,7 @@ fn remote_from_an_older_copy_is_noticed_and_filled_again_from_where_it_ends() {
     let said = assert_holds(&site, "the remote lost data");
     // It says up to where the remote is whole; whoever seeks to what follows doubles nothing.
     let whole = place(&site.west, &lines(BEFORE - 1..BEFORE)[0]);
-    assert!(said.contains(&format!("it holds up to {whole}")), "{whole}: {said}");
+    assert!(said.contains(&format!("it has entries up to {whole}")), "{whole}: {said}");
     let moved = seek(&site, &place(&site.west, &lines(BEFORE..BEFORE + 1)[0]));
     assert_eq!((&moved["passed_over"], &moved["sent_again"]), (&0.into(), &10.into()), "{moved}");
     assert_ok(&site.replicate());
@@ -96,7 +96,7 @@ fn remote_that_lost_everything_is_noticed_and_filled_again() {
     std::fs::remove_dir_all(&site.east).expect("it is there");
     assert_ok(&publish(&site.west, &lines(AFTER..AFTER + 1)));
     let said = refusal(&site.replicate(), 1);
-    assert!(said.contains("it holds nothing"), "{said}");
+    assert!(said.contains("it has nothing"), "{said}");
     let moved = seek(&site, "earliest");
     assert_eq!(moved["sent_again"], AFTER, "{moved}");
     assert_ok(&site.replicate());
@@ -129,7 +129,7 @@ fn remote_that_lost_data_is_noticed_although_nothing_was_published_since_a_seek(
         let from = left(&site);
         for _ in 0..2 {
             let said = refusal(&site.replicate(), 1);
-            assert!(said.contains("the remote lost data: it holds"), "{said}");
+            assert!(said.contains("the remote lost data: it has"), "{said}");
         }
         // What it is told to do ends it for good, and not only for the next run.
         seek(&site, &from);

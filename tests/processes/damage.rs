@@ -249,7 +249,10 @@ fn bookie_whose_file_is_lost_begins_again_when_it_is_renewed_and_not_before() {
         // Its old life is over: who would put the old file back is told so.
         patient.put_back(BOOKIE);
         let said = refusal_or_report(&patient.site.on_west(&["status"]));
-        assert!(said.contains("west-bookie-2") && said.contains("life"), "{damage:?}: {said}");
+        assert!(
+            said.contains("west-bookie-2") && said.contains("instance ID"),
+            "{damage:?}: {said}"
+        );
         assert_eq!(consumed(&patient.site.west).as_ref(), Ok(&patient.lines), "{damage:?}");
         patient.heal();
     }

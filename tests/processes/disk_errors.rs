@@ -223,7 +223,7 @@ fn places_that_may_not_be_written_or_read_are_named() {
         assert_eq!(output.status.code(), Some(code), "{path} {mode:o}: {output:?}");
         let said = stderr(&output);
         assert!(said.contains(&named), "{path} {mode:o}: {output:?}");
-        assert_eq!(said.contains("look at the copy"), path == file("lock"), "{output:?}");
+        assert_eq!(said.contains("open the copy"), path == file("lock"), "{output:?}");
         assert!(said.to_lowercase().contains("permission denied"), "{path} {mode:o}: {output:?}");
         open();
         let mut again = as_nobody(&site, &[&["consume", "orders"][..], &region].concat());

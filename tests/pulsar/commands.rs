@@ -95,7 +95,7 @@ async fn replicate_says_what_holds_it_up_and_what_came_late() {
     let mut running = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut said = BufReader::new(running.stderr.as_mut().unwrap()).lines().map(Result::unwrap);
     assert!(
-        said.any(|line| line.contains("the remote refused") && line.contains("NotAllowedError"))
+        said.any(|line| line.contains("the remote rejected") && line.contains("NotAllowedError"))
     );
 
     broker.behave();
@@ -130,7 +130,7 @@ fn cluster_that_is_not_there_or_not_meant_is_one_error() {
     for (line, status, words) in [
         ("replicate --from west --to pulsar://127.0.0.1:1 orders", 3, "Connection refused"),
         ("replicate --from west --to pulsar://127.0.0.1:1 orders --follow", 3, "#east"),
-        ("replicate --from west --to pulsar://a:b orders", 2, "is no address"),
+        ("replicate --from west --to pulsar://a:b orders", 2, "invalid address"),
         ("replicate --from west --to pulsar://a?token=file:none orders", 2, "the token in"),
         ("replicate --from west --to pulsar://a?token=s3cret orders", 2, "file:PATH"),
         ("replicate --from west --to east orders --create-topics", 2, "?admin="),
@@ -140,7 +140,7 @@ fn cluster_that_is_not_there_or_not_meant_is_one_error() {
             2,
             "without TLS",
         ),
-        ("check --to east", 2, "write pulsar://"),
+        ("check --to east", 2, "use pulsar://"),
     ] {
         let [_, said] = shell.run(line, status);
         assert!(said.contains(words) && said.lines().count() == 1, "{line}: {said}");

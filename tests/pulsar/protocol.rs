@@ -125,7 +125,7 @@ async fn nothing_is_sent_to_a_cluster_of_another_name() {
     let (mut west, broker) = West::with_broker().await;
     west.east.cluster = Some("north".into());
     west.publish(1, 50).await;
-    names(&west.start().await, "the cluster is called east, not north").await;
+    names(&west.start().await, "the cluster name is east, not north").await;
     assert!(stored(&broker).is_empty());
 }
 
@@ -175,7 +175,7 @@ async fn lookups_pass_dead_hosts_follow_redirects_and_go_through_proxies() {
 
     refer(&door, "pulsar://behind.invalid:6650", LookupKind::Connect, true);
     drop(owner);
-    names(&replicator, "waits for entries").await;
+    names(&replicator, "waiting for new entries").await;
     west.publish(1, 50).await;
     drained(&replicator).await;
     assert_eq!(stored(&door), [1]);
@@ -267,7 +267,7 @@ async fn pings_are_answered_and_a_silent_connection_is_given_up() {
     broker.misbehave(
         |command, _, honest| if let Command::Ping(_) = command { vec![] } else { honest() },
     );
-    names(&replicator, "no answer in").await;
+    names(&replicator, "timed out after").await;
 }
 
 #[tokio::test]
@@ -293,7 +293,7 @@ async fn message_names_its_schema_by_the_remotes_version_and_waits_for_one_that_
     }
     let source = west.east.schemas.take();
     let blind = west.start().await;
-    names(&blind, "the source has no schema of version 0000000000000000").await;
+    names(&blind, "the source has no schema version 0000000000000000").await;
     blind.shutdown(PATIENCE).await;
 
     west.east.schemas = source;

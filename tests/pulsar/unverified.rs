@@ -71,7 +71,7 @@ async fn replicator_with_another_name_than_its_remote_skips_nothing() {
     let (mut west, _broker) = West::with_broker().await;
     west.config.remote_cluster = "eats".into();
     west.store(&[restricted(0, "east")]).await;
-    names(&west.start().await, "is called east, not eats").await;
+    names(&west.start().await, "name is east, not eats").await;
     assert_eq!(west.acknowledged(), 0);
 }
 
@@ -96,7 +96,8 @@ async fn damaged_transaction_marker_decides_nothing() {
     abort[2] ^= 1;
     west.store(&[recorded[4].clone(), abort.into()]).await;
     let replicator = west.start().await;
-    names(&replicator, "waits for an operator").await;
+    names(&replicator, "may be the unreadable entry").await;
+    names(&replicator, "operator action needed").await;
     assert_eq!((replicator.why().reason.name(), west.acknowledged()), ("transaction-open", 0));
 }
 
@@ -137,7 +138,7 @@ async fn why_stops_naming_read_back_when_it_ends() {
     west.publish(1, 50).await;
     let replicator = west.start().await;
     until(&replicator, || !heard::<wire::Send>(&broker).is_empty()).await;
-    names(&replicator, "no receipt yet").await;
+    names(&replicator, "waiting for receipts").await;
     assert_eq!(replicator.accounting().sessions, 1);
 }
 

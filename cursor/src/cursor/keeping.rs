@@ -81,7 +81,8 @@ impl Drop for Keeping {
         });
         cursor.stored.send_modify(|stored| {
             if stored.changes < changes {
-                let (cursor, reason) = (cursor.name.clone(), "the topic's runtime ended".into());
+                let (cursor, reason) =
+                    (cursor.name.clone(), "the topic's runtime shut down".into());
                 stored.failure = Some(PersistError::Unavailable { cursor, reason });
             }
         });

@@ -25,8 +25,8 @@ pub enum MarkDeleteError {
     /// It is acknowledged in memory. Some single entries will be delivered again after a restart, because there are too
     /// many ranges of them.
     #[error(
-        "more than {ACKED_RANGES_MAX} ranges of single entries are acknowledged, and only the \
-         first are stored; acknowledge what lies before them"
+        "the cursor has more than {ACKED_RANGES_MAX} individually acknowledged ranges, and only the first \
+         are persisted; acknowledge the entries before them"
     )]
     TooManyHoles,
 }

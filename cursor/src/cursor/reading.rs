@@ -20,10 +20,12 @@ pub enum ReadEntriesError {
     #[error("the read was cancelled")]
     Cancelled,
     /// The cursor was rewound, or an earlier read failed; read again from where it is now.
-    #[error("the read was taken back; read again from where the cursor is now")]
+    #[error(
+        "the read was discarded because the cursor moved; read again from its current position"
+    )]
     Superseded,
     /// The topic was terminated while it waited.
-    #[error("the topic was terminated: there is no more to read")]
+    #[error("the topic is terminated and has no more entries")]
     Terminated,
     /// The cursor was closed.
     #[error("the cursor was closed")]

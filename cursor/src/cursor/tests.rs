@@ -172,7 +172,7 @@ fn cursor_whose_runtime_ends_before_its_state_is_stored_is_closed_and_says_so() 
         other.block_on(async {
             for outcome in [cursor.persist().await, cursor.close().await] {
                 let error = outcome.unwrap_err();
-                assert!(error.to_string().contains("the topic's runtime ended"), "{error}");
+                assert!(error.to_string().contains("the topic's runtime shut down"), "{error}");
             }
             let again = super::ManagedCursor::open(&topic, "c", StartAt::Latest).await.unwrap();
             assert_eq!(again.mark_delete_offset(), Offset::ZERO, "as it is stored");
@@ -194,7 +194,7 @@ async fn lost_entry_ends_a_read_before_it_and_is_named_by_the_next() {
         let error = cursor.read_entries(LIMITS).await.unwrap_err();
         let ReadEntriesError::Failed(failed) = &error else { panic!("{error}") };
         assert_eq!(failed.lost, Some(lost));
-        assert!(failed.message.contains("no copy of entry 2 of ledger"), "{error}");
+        assert!(failed.message.contains("any replica of entry 2 of ledger"), "{error}");
     }
     let behind = cursor.seek(StartAt::Position(Position::new(lost.ledger, lost.entry.next())));
     assert_eq!(behind.read_position, Offset::new(3));
@@ -351,7 +351,7 @@ async fn cursor_opens_once_its_store_answers_again() {
     let key = topic.cursor_key("c").unwrap();
     region.store.keep_silent(&key, Silence::Late);
     let error = ManagedCursor::open(&topic, "c", StartAt::Earliest).await.unwrap_err();
-    assert!(error.to_string().contains("no answer within 10s"), "{error}");
+    assert!(error.to_string().contains("timed out after 10s"), "{error}");
     assert_eq!(error.advice(), Advice::Retry);
     region.store.keep_silent(&key, Silence::Made);
     assert_eq!(cursor(&topic).await.backlog(), 0);

@@ -18,7 +18,7 @@ pub enum OpenError {
     #[error(transparent)]
     Name(#[from] InvalidName),
     /// The topic's record was not understood.
-    #[error("the record of topic {topic}: {error}")]
+    #[error("invalid metadata for topic {topic}: {error}")]
     Record {
         /// The topic.
         topic: Arc<str>,
@@ -27,7 +27,7 @@ pub enum OpenError {
         error: RecordError,
     },
     /// The record lists ledgers out of order.
-    #[error("the record of topic {topic}: {error}")]
+    #[error("invalid metadata for topic {topic}: {error}")]
     OutOfOrder {
         /// The topic.
         topic: Arc<str>,
@@ -36,7 +36,7 @@ pub enum OpenError {
         error: LedgerOutOfOrder,
     },
     /// Somebody else opened the topic at the same time, and won.
-    #[error("topic {topic} was opened by somebody else; open it again only if it is to move here")]
+    #[error("topic {topic} was opened by another owner; reopen it only to take ownership")]
     Fenced {
         /// The topic.
         topic: Arc<str>,
@@ -46,8 +46,7 @@ pub enum OpenError {
     Ledger(#[from] storage::recover::Error),
     /// The last ledger is gone, and with it what nobody else knows: how many entries it had.
     #[error(
-        "ledger {ledger}, which topic {topic} lists, does not exist; it may have been deleted. The topic can only be \
-         deleted"
+        "ledger {ledger} of topic {topic} does not exist; it may have been deleted. The topic cannot be opened, only deleted"
     )]
     LedgerGone {
         /// The topic.
@@ -95,14 +94,14 @@ impl OpenError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// Somebody else owns the topic now.
-    #[error("topic {topic} is fenced: somebody else owns it now; open it again to take it back")]
+    #[error("topic {topic} is fenced by another owner; reopen it to take ownership back")]
     Fenced {
         /// The topic.
         topic: Arc<str>,
     },
     /// Somebody else owns the topic now, and has closed its last ledger before entries that were acknowledged here.
     #[error(
-        "topic {topic} has lost entries: {elsewhere}; look for bookies that were wiped or rolled back"
+        "topic {topic} has lost entries: {elsewhere}; check for bookies that were wiped or rolled back"
     )]
     Lost {
         /// The topic.
@@ -111,7 +110,7 @@ pub enum Refusal {
         elsewhere: storage::ClosedElsewhere,
     },
     /// Ledgers failed, or the next could not be created or listed. The topic retries by itself; reopening it works too.
-    #[error("topic {topic} takes no appends for now: {reason}")]
+    #[error("topic {topic} is temporarily not writable: {reason}")]
     WriteFailed {
         /// The topic.
         topic: Arc<str>,
@@ -119,13 +118,13 @@ pub enum Refusal {
         reason: Arc<str>,
     },
     /// It was closed.
-    #[error("topic {topic} is closed; open it again")]
+    #[error("topic {topic} is closed; reopen it")]
     Closed {
         /// The topic.
         topic: Arc<str>,
     },
     /// It was terminated: it has its last entry.
-    #[error("topic {topic} is terminated: it takes no entry any more")]
+    #[error("topic {topic} is terminated and accepts no more entries")]
     Terminated {
         /// The topic.
         topic: Arc<str>,
@@ -162,13 +161,13 @@ pub enum ChangeError {
     #[error(transparent)]
     Refused(#[from] Refusal),
     /// The name is for the topic's own use. Nothing was changed.
-    #[error("property {name} is for the topic's own use; choose another name")]
+    #[error("property {name} is reserved; choose another name")]
     ReservedProperty {
         /// The name.
         name: String,
     },
     /// The time of a retention has more milliseconds than 64 bits hold. Nothing was changed.
-    #[error("a retention of {} s is too long to be stored; leave its time without a limit", .time.as_secs())]
+    #[error("a retention time of {} s is too long to store; use unlimited retention instead", .time.as_secs())]
     RetentionTooLong {
         /// The time.
         time: Duration,
@@ -193,8 +192,8 @@ impl ChangeError {
 /// A topic's slowest cursor is too far behind, and publishers wait or are refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "topic {topic} has a backlog of {backlog} bytes, and its quota is {bytes_max}; let its slowest \
-     cursor acknowledge more, remove it, or raise the quota"
+    "backlog quota exceeded on topic {topic}: the backlog is {backlog} bytes and the quota is {bytes_max}; \
+     let the slowest cursor catch up, delete that cursor, or raise the quota"
 )]
 pub struct BacklogFull {
     /// The topic.
@@ -213,11 +212,11 @@ pub enum AppendError {
     Refused(#[from] Refusal),
     /// The append was under way when the topic stopped: each entry may be in it or not.
     #[error(
-        "the outcome of the append is unknown: {0}; read the end of the topic before repeating it"
+        "the outcome of the append is unknown: {0}; check the end of the topic before you retry"
     )]
     OutcomeUnknown(#[source] Refusal),
     /// An entry is too large. Nothing was written.
-    #[error("an entry of {bytes} bytes is above the limit of {bytes_max}; split it")]
+    #[error("an entry of {bytes} bytes exceeds the limit of {bytes_max}; split it")]
     EntryTooLarge {
         /// Its size.
         bytes: usize,
@@ -228,7 +227,7 @@ pub enum AppendError {
     #[error(transparent)]
     BacklogFull(#[from] BacklogFull),
     /// The batch is larger than what was reserved for it. Nothing was written.
-    #[error("a batch of {bytes} bytes came with a permit for {reserved}; reserve its whole size")]
+    #[error("a batch of {bytes} bytes exceeds its permit of {reserved}; reserve the whole size")]
     BeyondPermit {
         /// Its size.
         bytes: u64,
@@ -257,7 +256,7 @@ impl AppendError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
     /// The topic is closed.
-    #[error("topic {topic} is closed; open it again")]
+    #[error("topic {topic} is closed; reopen it")]
     Closed {
         /// The topic.
         topic: Arc<str>,
@@ -271,7 +270,7 @@ pub enum ReadError {
         position: Position,
     },
     /// The entry at the offset was deleted.
-    #[error("topic {topic} has no entry at offset {from} any more; it begins at {start}")]
+    #[error("offset {from} of topic {topic} was trimmed; the earliest offset is {start}")]
     Trimmed {
         /// The topic.
         topic: Arc<str>,
@@ -281,7 +280,7 @@ pub enum ReadError {
         start: Offset,
     },
     /// There is no entry at the offset, or not yet.
-    #[error("topic {topic} has no entry at offset {from}; it ends at {end}")]
+    #[error("offset {from} is past the end of topic {topic}, which is at {end}")]
     BeyondEnd {
         /// The topic.
         topic: Arc<str>,
@@ -292,8 +291,8 @@ pub enum ReadError {
     },
     /// A closed ledger is gone, and with it all its entries.
     #[error(
-        "ledger {} does not exist; it may have been deleted, and with it the entries {}:0 to {last} of topic {topic}; what \
-         follows is at {}: read from there, or seek to it",
+        "ledger {} does not exist; it may have been deleted. Entries {}:0 to {last} of topic {topic} are \
+         lost; read from {}, or seek to that position",
         .at.ledger, .at.ledger, behind(last)
     )]
     LedgerGone {
@@ -364,14 +363,14 @@ impl ReadError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CloseError {
     /// Somebody else owns the topic; its end is for them to decide.
-    #[error("topic {topic} is fenced: somebody else owns it now and decides where it ends")]
+    #[error("topic {topic} is fenced by another owner, which will recover its last ledger")]
     Fenced {
         /// The topic.
         topic: Arc<str>,
     },
     /// Somebody else owns the topic, and has closed its last ledger before entries that were acknowledged here.
     #[error(
-        "topic {topic} has lost entries: {elsewhere}; look for bookies that were wiped or rolled back"
+        "topic {topic} has lost entries: {elsewhere}; check for bookies that were wiped or rolled back"
     )]
     Lost {
         /// The topic.
@@ -380,14 +379,14 @@ pub enum CloseError {
         elsewhere: storage::ClosedElsewhere,
     },
     /// It ended for another reason before it could be terminated.
-    #[error("the topic was not terminated: {0}")]
+    #[error("cannot terminate the topic: {0}")]
     Refused(#[source] Refusal),
     /// The last ledger could not be closed.
     #[error(transparent)]
     Ledger(#[from] storage::CloseError),
     /// The topic had begun to recover its last ledger, whose writer could not tell where it ends, and that did not
     /// succeed yet.
-    #[error("the last ledger has to be recovered before the topic is closed: {0}")]
+    #[error("cannot close the topic because recovery of its last ledger failed: {0}")]
     Recovery(#[from] storage::recover::Error),
     /// The end could not be written into the topic's record.
     #[error(transparent)]

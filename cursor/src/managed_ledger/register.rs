@@ -100,7 +100,10 @@ fn floor_of(child: &str, record: &[u8], chain: &Chain) -> Option<Offset> {
         Ok(CursorRecord { cursor_ledger: None, state, .. }) => state,
         Ok(_) => return None,
         Err(error) => {
-            tracing::warn!(cursor = child, "holds back its whole topic: {error}");
+            tracing::warn!(
+                cursor = child,
+                "unreadable cursor metadata blocks trimming of the topic: {error}"
+            );
             return None;
         }
     };
@@ -264,7 +267,7 @@ async fn trim_while_due(topic: Weak<Inner>) {
         let Some(inner) = topic.upgrade() else { return };
         let trimmed = inner.trim().await;
         if let Err(error) = &trimmed {
-            tracing::warn!(topic = &*inner.topic, "nothing was deleted: {error}");
+            tracing::warn!(topic = &*inner.topic, "trimming failed: {error}");
         }
         drop(inner);
         if let Err(ChangeError::Metadata(_)) = trimmed {

@@ -221,7 +221,10 @@ impl Inner {
                 | LedgerCloseError::Record { .. }
                 | LedgerCloseError::Unknown { .. }),
             ) => {
-                tracing::warn!(topic = &*self.topic, "recovers its own ledger: {error}");
+                tracing::warn!(
+                    topic = &*self.topic,
+                    "cannot close the current ledger, so recovering it: {error}"
+                );
                 // Before the first request, since the recovery may be cut short at any.
                 if let Some(current) = &mut self.state.lock().current {
                     current.ending = Ending::Recovery;
@@ -252,7 +255,8 @@ impl Inner {
             let more = more.map_err(|elsewhere| self.closed_elsewhere(elsewhere))?;
             let info = state.chain.ledgers().next_back().expect("a topic has an open ledger");
             if more > state.queue.sent() as u64 {
-                let reason = format!("ledger {} has entries that were never appended", old.id());
+                let reason =
+                    format!("ledger {} has entries that this owner did not append", old.id());
                 return Err(self.write_failed(reason));
             }
             self.confirm(&mut state, info.ledger, EntryId(info.entries), more, &mut replies);
@@ -297,7 +301,7 @@ impl Inner {
     /// Deletes a ledger that was created and not listed. If that fails it is left, empty.
     pub(super) async fn discard(&self, ledger: LedgerId) {
         if let Err(error) = self.client.delete(ledger).await {
-            tracing::warn!(topic = &*self.topic, %ledger, "left an empty ledger: {error}");
+            tracing::warn!(topic = &*self.topic, %ledger, "cannot delete an empty ledger: {error}");
         }
     }
 

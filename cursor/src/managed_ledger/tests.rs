@@ -172,8 +172,7 @@ async fn entries_of_a_ledger_that_was_deleted_are_lost_by_name_and_the_others_ar
         let error = read(at).await.unwrap_err();
         let at = positions[at as usize];
         assert_eq!(error.lost(), Some(Lost { at, first: EntryId(0), last: EntryId(3) }));
-        let named =
-            format!("the entries {ledger}:0 to {ledger}:3 of topic {NAME}; what follows is");
+        let named = format!("Entries {ledger}:0 to {ledger}:3 of topic {NAME} are lost; read from");
         assert!(error.to_string().contains(&named), "{error}");
     }
     assert_eq!(read(8).await.unwrap().len(), 2);
@@ -362,7 +361,7 @@ async fn record_that_is_written_late_lists_no_ledger_that_is_gone() {
     let error = topic.append_batch(permit, payloads(2)).await.unwrap_err();
     assert!(!error.outcome_known(), "one of the two was written: {error}");
     let refusal = topic.refusal().expect("the topic stopped");
-    assert!(refusal.to_string().contains("no answer within 10s"), "{refusal}");
+    assert!(refusal.to_string().contains("timed out after 10s"), "{refusal}");
 
     region.store.make_late().await.unwrap();
     for listed in stored_record(&region).await.ledgers {

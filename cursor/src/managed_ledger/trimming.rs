@@ -207,7 +207,7 @@ impl Noted {
         Retention::from_property(text).unwrap_or_else(|| {
             tracing::warn!(
                 text,
-                "the retention of a topic is not understood; nothing of it is deleted"
+                "the topic's stored retention policy is invalid, so trimming is disabled; set the retention again"
             );
             // Which can be made up for.
             Retention::FOREVER
@@ -312,7 +312,7 @@ impl ManagedLedger {
         });
         trimming
             .await
-            .unwrap_or_else(|_| Err(self.0.write_failed("its runtime was shut down").into()))
+            .unwrap_or_else(|_| Err(self.0.write_failed("the topic's runtime shut down").into()))
     }
 
     /// Rules out that a deletion lands late which the store did not answer for. Only then may a cursor durably begin where
@@ -334,7 +334,10 @@ impl ManagedLedger {
         let inner = &self.0;
         // What it holds is not wanted; whether its end could be recorded does not matter.
         if let Err(error) = self.close().await {
-            tracing::debug!(topic = &*inner.topic, "is deleted without its end: {error}");
+            tracing::debug!(
+                topic = &*inner.topic,
+                "deleting a topic that failed to close: {error}"
+            );
         }
         inner.give_up_record().await?;
         inner.delete_ledgers(std::future::pending()).await;

@@ -60,7 +60,7 @@ impl CursorRecord {
     /// When it is damaged, or uses what is not supported.
     pub fn decode(bytes: &[u8]) -> Result<Self, RecordError> {
         let record: StoredCursor = unwrap(bytes)?;
-        refuse(record.checkpoint.is_some(), "checkpoints of snapshots")?;
+        refuse(record.checkpoint.is_some(), "snapshot checkpoints")?;
         let cursor_ledger = match record.cursor_ledger {
             STATE_IS_HERE => None,
             ledger => Some(LedgerId(in_range("cursorsLedgerId", ledger)?)),
@@ -115,10 +115,10 @@ impl From<&Snapshot> for StoredPosition {
 
 impl StoredPosition {
     fn snapshot(self) -> Result<Snapshot, RecordError> {
-        refuse(self.chunk.is_some(), "snapshots in several parts")?;
+        refuse(self.chunk.is_some(), "chunked snapshots")?;
         // Entries that only refer to others have it; read as a snapshot they would invent acknowledgements.
         let kind = self.properties.iter().any(|property| property.name == "entry-type");
-        refuse(kind, "snapshots that refer to others")?;
+        refuse(kind, "snapshots that refer to other snapshots")?;
         let mark_delete = NestedPosition { ledger: self.ledger, entry: self.entry };
         let acked = if self.ranges.is_empty() {
             let words = self.words.into_iter().map(LongListMap::ranges);
@@ -311,9 +311,9 @@ mod tests {
         let kind = LongProperty { name: "entry-type".into(), value: 2 };
         let plain = StoredPosition::default;
         let unsupported = [
-            (StoredPosition { chunk: Some(Present {}), ..plain() }, "several parts"),
+            (StoredPosition { chunk: Some(Present {}), ..plain() }, "chunked snapshots"),
             (StoredPosition { words: vec![bitmap], ..plain() }, "compressed bitmap"),
-            (StoredPosition { properties: vec![kind], ..plain() }, "refer to others"),
+            (StoredPosition { properties: vec![kind], ..plain() }, "refer to other snapshots"),
         ];
         for (stored, feature) in unsupported {
             let refused = Snapshot::decode(&stored.encode_to_vec()).unwrap_err();

@@ -22,21 +22,21 @@ use crate::position::Place;
 pub enum RecordError {
     /// It is wrapped, as Pulsar wraps compressed records.
     #[error(
-        "the record is compressed (it starts with 47 78), which is not supported: \
-         turn compression of managed ledger records off in the broker that wrote it"
+        "the metadata is compressed (magic bytes 47 78), which is not supported; disable managed ledger \
+         and cursor info compression on the broker that wrote it"
     )]
     Compressed,
     /// It is no protobuf message of the expected kind.
-    #[error("the record is damaged: {0}")]
+    #[error("the metadata is corrupt: {0}")]
     Damaged(String),
     /// It uses something that would change its meaning and is not supported.
-    #[error("the record uses {feature}, which is not supported yet; nothing was changed")]
+    #[error("the metadata uses {feature}, which georepl does not support; nothing was changed")]
     Unsupported {
         /// What it uses.
         feature: &'static str,
     },
     /// A number is outside of its range.
-    #[error("the record says {field} = {value}, which is out of range")]
+    #[error("the metadata field {field} = {value} is out of range")]
     OutOfRange {
         /// Which number.
         field: &'static str,

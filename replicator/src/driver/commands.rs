@@ -77,7 +77,7 @@ impl Replicator {
         shared.events.push(Event::Command { command, reply });
         answer.await.unwrap_or_else(|_| {
             let ended = shared.machine.lock().ended().cloned();
-            let gone = || StopReason::Failed("its task has ended".into());
+            let gone = || StopReason::Failed("the replicator's task has stopped".into());
             Err(CommandRefused::Ended(ended.unwrap_or_else(gone)))
         })
     }
@@ -102,7 +102,7 @@ impl Task {
 /// Makes the change. Not given up with the replicator: what is begun is stored.
 pub(super) fn change(shared: &Arc<Shared>, change: Change) {
     let ReplicatorConfig { topic, remote_cluster, .. } = &shared.config;
-    tracing::info!(%topic, remote = %remote_cluster, ?change, "the cursor is changed");
+    tracing::info!(%topic, remote = %remote_cluster, ?change, "applying a cursor change");
     let shared = Arc::clone(shared);
     tokio::spawn(async move {
         let cursor = &shared.cursor;

@@ -120,8 +120,7 @@ struct Unanswered<'a> {
 impl Drop for Unanswered<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let message = "the code of the remote panicked while it opened a session; \
-                           the panic's message is on standard error";
+            let message = "the remote producer panicked while opening a session; see standard error for the message";
             let (session, error) = (self.session, OpenError::Unreachable(message.into()));
             self.shared.events.push(Event::Input(Input::OpenFailed { session, error }));
         }
@@ -155,14 +154,14 @@ async fn opened(shared: &Arc<Shared>, remote: &dyn RemoteProducer, opening: Open
         Err(error @ OpenError::LaterOwner { newest, .. }) => match follow(shared, newest).await {
             Ok(Some(owner)) => {
                 let source = &shared.config.topic;
-                tracing::warn!(%source, %newest, "the source was put back from an older copy");
+                tracing::warn!(%source, %newest, "the source was restored from an older backup");
                 Event::Input(Input::SetBack { session: id, owner })
             }
             Ok(None) => failed(error),
             Err(message) => failed(OpenError::Unreachable(message.into())),
         },
         Err(OpenError::LaterIncarnation { newest, .. }) if newest.0 > NUMBER_MAX => {
-            let message = format!("the remote names incarnation {}, which is none", newest.0);
+            let message = format!("the remote reported the invalid incarnation {}", newest.0);
             failed(OpenError::Unreachable(message.into()))
         }
         Err(error @ OpenError::LaterIncarnation { newest, .. }) => {
@@ -190,7 +189,7 @@ async fn note(shared: &Shared, note: impl Fn(&mut Progress)) {
         return;
     }
     if let Err(unstored) = shared.cursor.store_progress(note).await {
-        tracing::warn!("what the remote answered was not noted: {unstored}");
+        tracing::warn!("cannot persist the remote's watermark: {unstored}");
     }
 }
 
@@ -223,7 +222,7 @@ async fn follow(shared: &Shared, newest: SessionId) -> Result<Option<u64>, Strin
 const NUMBER_MAX: u64 = 1 << 62;
 
 #[derive(Debug, thiserror::Error)]
-#[error("the entry that the remote holds last, {watermark}, was not read at the source: {error}")]
+#[error("cannot read the source entry at the remote's watermark {watermark}: {error}")]
 struct Unchecked {
     watermark: georepl_cursor::Position,
     error: ReadError,

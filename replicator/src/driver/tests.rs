@@ -720,7 +720,7 @@ async fn panic_while_a_session_is_opened_is_named_also_during_the_next_attempt()
     until("the second attempt", opening).await;
     assert!(begun.elapsed() < Limits::default().open_timeout, "it is not waited for as if silent");
     let why = replicator.why();
-    let said = "1 entry behind: no session after 1 attempt: the code of the remote panicked while";
+    let said = "1 entry behind: cannot connect after 1 attempt: the remote producer panicked while";
     assert!(why.to_string().starts_with(said), "{why}");
     assert!(matches!(why.wake, Wake::Remote(_)), "{why}");
 }
@@ -731,7 +731,7 @@ async fn names_of_nothing_are_refused_before_the_cursor_is_taken_over() {
     let config = ReplicatorConfig::new("west", "", TOPIC);
     let remote = Arc::new(EmbeddedRemote::new(Arc::new(OneTopic(pair.east.clone()))));
     let refused = Replicator::new(config, Arc::clone(&pair.cursor), remote).await.unwrap_err();
-    assert!(refused.to_string().starts_with("remote_cluster is \"\";"), "{refused}");
+    assert!(refused.to_string().starts_with("invalid remote_cluster \"\":"), "{refused}");
     pair.replicator.start();
     publish(&pair.west, 0..3).await;
     pair.assert_complete(3).await;
@@ -745,7 +745,7 @@ fn end_of_its_runtime_ends_it_visibly() {
     inside.block_on(publish(&west, 0..1));
     drop(inside);
     let ended = outside.block_on(replicator.drained()).unwrap_err();
-    assert_eq!(ended.reason, StopReason::Failed("its runtime was shut down".into()));
+    assert_eq!(ended.reason, StopReason::Failed("its runtime shut down".into()));
     assert_eq!(outside.block_on(replicator.shutdown(Duration::from_secs(1))).backlog, 1);
 }
 

@@ -27,10 +27,10 @@ impl<E> Machine<E> {
             Err(ReadRefused::Terminated { end }) => flow.log_ended(end),
             Err(ReadRefused::AlreadyWaiting | ReadRefused::TooManyInFlight) => {
                 // Someone else reads through this cursor. Not ours to break; tried again later.
-                flow.read_failed(now, "another reader uses this cursor".into(), &self.limits);
+                flow.read_failed(now, "another reader is using this cursor".into(), &self.limits);
             }
             Err(refused @ ReadRefused::NothingToRead) => {
-                let message = format!("the cursor does not wait for entries: {refused}").into();
+                let message = format!("the cursor rejected a waiting read: {refused}").into();
                 flow.read_failed(now, message, &self.limits);
             }
         }
@@ -53,7 +53,7 @@ impl<E> Machine<E> {
             // The rewind will read it again.
             ReadOutcome::Entries(_) | ReadOutcome::Failed(_) if flow.is_rewinding() => {}
             ReadOutcome::Entries(entries) if entries.is_empty() => {
-                flow.read_failed(now, "storage answered without entries".into(), &self.limits);
+                flow.read_failed(now, "a storage read returned no entries".into(), &self.limits);
             }
             ReadOutcome::Entries(_) if id.from != flow.window.tail() => self.cursor_moved(now),
             ReadOutcome::Entries(entries) => {
@@ -96,7 +96,7 @@ impl<E> Machine<E> {
             return;
         }
         let session = flow.any_session();
-        flow.retry_open(now, "somebody else moves this cursor".into(), &self.limits);
+        flow.retry_open(now, "another client is moving this cursor".into(), &self.limits);
         self.outputs.extend(session.map(Output::Close));
         self.begin_rewind(now, RewindReason::CursorMoved);
     }
@@ -169,7 +169,8 @@ impl<E> Machine<E> {
         if let Life::Running(flow) = &mut self.life
             && flow.is_opening(session)
         {
-            let message = "the remote knew a later session: the source was put back from a copy";
+            let message =
+                "the remote has seen a later session: the source was restored from a backup";
             flow.retry_open(now, message.into(), &self.limits);
         }
     }
@@ -231,7 +232,7 @@ impl<E> Machine<E> {
         if due(flow.open_due()) {
             flow.open_expiries.count();
             // A rewind is awaited already: there is no opening without one.
-            let message = "the remote did not answer the opening in time".into();
+            let message = "the handshake with the remote timed out".into();
             flow.retry_open(now, message, &self.limits);
             self.outputs.extend(session.map(Output::Close));
         } else if due(flow.receipts_due()) {

@@ -306,7 +306,7 @@ impl<E> Flow<E> {
         self.receipt_expiries.count();
         let said = self.not_writable.take();
         let message = said.clone();
-        let silent = || "the remote left an entry without a receipt".into();
+        let silent = || "the remote skipped the receipt for an entry".into();
         self.retry_open(now, message.unwrap_or_else(silent), limits);
         self.not_writable = said;
     }
@@ -357,9 +357,8 @@ impl<E> Flow<E> {
                 Some(RewindReason::Refused)
             }
             Failure::Refused(position, message) => {
-                let message = format!(
-                    "the remote refused {position}, for which no answer was awaited: {message}"
-                );
+                let message =
+                    format!("the remote rejected {position}, which was not in flight: {message}");
                 self.retry_open(now, message.into(), limits);
                 Some(RewindReason::LinkLost)
             }

@@ -339,8 +339,8 @@ fn why_names_the_remote_that_takes_no_more_until_it_does() {
     let mut tested = Tested::started(reads(1));
     tested.dispatched(0);
     tested.completed(0, entries(0..1));
-    let said = || Input::NotWritable { session: session(1), message: "its quota is full".into() };
-    let held = Reason::RemoteNotWritable { message: "its quota is full".into() };
+    let said = || Input::NotWritable { session: session(1), message: "the quota is full".into() };
+    let held = Reason::RemoteNotWritable { message: "the quota is full".into() };
     tested.now = at(10);
     assert!(tested.input(said()).is_empty());
     let why = tested.machine.why(tested.now, 1);

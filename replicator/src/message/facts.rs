@@ -280,9 +280,9 @@ enum NoField {
     Number,
     #[error("a field has an unknown wire type")]
     WireType,
-    #[error("a field reaches beyond the end")]
+    #[error("a field extends past the end")]
     Length,
-    #[error("a number does not end")]
+    #[error("a varint is not terminated")]
     Varint,
 }
 

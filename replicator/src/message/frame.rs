@@ -20,7 +20,7 @@ pub struct Frame {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     /// The entry ends inside a part.
-    #[error("the {part} needs {needed} bytes and {available} are left")]
+    #[error("truncated message: the {part} needs {needed} bytes, but {available} are left")]
     Truncated {
         /// The part of the frame.
         part: &'static str,
@@ -30,7 +30,9 @@ pub enum FrameError {
         available: usize,
     },
     /// The metadata or the payload is not what was written.
-    #[error("the frame's checksum is {stored:08x} and its bytes have {computed:08x}")]
+    #[error(
+        "checksum mismatch: the message has {stored:08x}, but its content gives {computed:08x}"
+    )]
     ChecksumMismatch {
         /// The checksum in the frame.
         stored: u32,
@@ -38,7 +40,7 @@ pub enum FrameError {
         computed: u32,
     },
     /// A record of the frame is not the protobuf message it has to be.
-    #[error("the {record} cannot be decoded: {reason}")]
+    #[error("cannot decode the {record}: {reason}")]
     Undecodable {
         /// Which record.
         record: &'static str,

@@ -266,7 +266,10 @@ fn every_cut_is_an_error_that_names_the_part_or_a_wrong_checksum() {
         assert!(result.is_err(), "{length} bytes");
     }
     let error = Frame::parse(original.slice(..5)).unwrap_err().to_string();
-    assert_eq!(error, "the size of the broker entry metadata needs 4 bytes and 3 are left");
+    assert_eq!(
+        error,
+        "truncated message: the size of the broker entry metadata needs 4 bytes, but 3 are left"
+    );
 }
 
 #[test]
@@ -286,7 +289,7 @@ fn metadata_without_a_required_field_is_named() {
     let mut bytes = sample().encode_to_vec();
     bytes.drain(..3); // the producer's name
     let error = frame_of(&bytes, b"").facts().unwrap_err().to_string();
-    assert_eq!(error, "the message metadata cannot be decoded: required field 1 is missing");
+    assert_eq!(error, "cannot decode the message metadata: required field 1 is missing");
 }
 
 #[test]

@@ -72,7 +72,7 @@ pub struct EmbeddedTopic(Arc<Inner>);
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PublishError {
     /// A message is no frame. Nothing was written.
-    #[error("message {index} of the batch is no frame: {error}")]
+    #[error("message {index} of the batch is not a valid Pulsar message: {error}")]
     Frame {
         /// Which message of the batch, from 0.
         index: usize,
@@ -80,7 +80,7 @@ pub enum PublishError {
         error: FrameError,
     },
     /// A message is too large. Nothing was written.
-    #[error("message {index} of the batch has {bytes} bytes, above the limit of {bytes_max}")]
+    #[error("message {index} of the batch has {bytes} bytes and exceeds the limit of {bytes_max}")]
     TooLarge {
         /// Which message of the batch, from 0.
         index: usize,
@@ -253,7 +253,7 @@ impl EmbeddedTopic {
                 if let Err(error) = topic.0.keep().await {
                     tracing::warn!(
                         topic = topic.ledger().name(),
-                        "sources are kept later: {error}"
+                        "cannot checkpoint the watermarks; will retry: {error}"
                     );
                 }
             });

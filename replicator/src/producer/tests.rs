@@ -601,7 +601,10 @@ async fn what_is_too_large_or_damaged_is_refused_by_name() {
     let expected = PublishError::TooLarge { index: 1, bytes: size, bytes_max: FRAME_BYTES_MAX };
     assert_eq!(error, Err(expected));
     let error = region.topic.publish(stored_at_source(1).slice(..20)).await.unwrap_err();
-    assert!(error.to_string().starts_with("message 0 of the batch is no frame: "), "{error}");
+    assert!(
+        error.to_string().starts_with("message 0 of the batch is not a valid Pulsar message: "),
+        "{error}"
+    );
 
     let mut opened = remote.open(opening(id(1)), ear.events(id(1))).await.unwrap();
     let mut sent = send(None, 1);
@@ -617,8 +620,8 @@ async fn what_is_too_large_or_damaged_is_refused_by_name() {
         })
         .collect();
     let limit = Region::log_config().entry_bytes_max - Unstamped::ROOM_BYTES;
-    assert!(refusals[0].ends_with(&format!("above the limit of {limit}")), "{refusals:?}");
-    assert!(refusals[1].starts_with("the frame's checksum is "), "{refusals:?}");
+    assert!(refusals[0].ends_with(&format!("exceeds the limit of {limit}")), "{refusals:?}");
+    assert!(refusals[1].starts_with("checksum mismatch: the message has "), "{refusals:?}");
     assert_eq!(region.payloads().await, payloads([3]), "neither left a trace");
 }
 
@@ -632,7 +635,7 @@ async fn entry_that_names_another_cluster_than_its_session_is_refused() {
     opened.session.submit(vec![send(None, 1)]);
     let receipts = ear.receipts(id(1), 1).await;
     let [Receipt::Refused(_, refusal)] = &receipts[..] else { panic!("{receipts:?}") };
-    assert_eq!(&*refusal.message, "the message does not say that it is from north");
+    assert_eq!(&*refusal.message, "the message's replicated_from is not north");
 }
 
 #[test]

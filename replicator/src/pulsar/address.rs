@@ -45,12 +45,12 @@ impl Schemes {
         };
         read().ok_or_else(|| {
             let shown = if url.contains(BESIDE_SECRETS) {
-                "text with a login or options".into()
+                "(hidden, because it may contain credentials)".into()
             } else {
                 one_line(url)
             };
             PulsarError::Config(format!(
-                "{shown} is no address; write {plain}://host:port or {secure}://host:port"
+                "invalid address {shown}; use {plain}://host:port or {secure}://host:port"
             ))
         })
     }
@@ -75,7 +75,7 @@ pub(super) fn topic_parts(topic: &str) -> Result<[&str; 3], PulsarError> {
             Ok([tenant, namespace, own])
         }
         _ => Err(PulsarError::Config(format!(
-            "{topic} is no name of a topic in Pulsar; those are persistent://tenant/namespace/topic"
+            "invalid Pulsar topic name {topic}; use persistent://tenant/namespace/topic"
         ))),
     }
 }
@@ -107,10 +107,7 @@ mod tests {
         for bad in hosts.map(|hosts| format!("pulsar://{hosts}")).into_iter().chain(["a:1".into()])
         {
             let refused = BROKER.read(&bad).unwrap_err().to_string();
-            assert!(
-                refused.contains("write pulsar://") && !refused.contains("s3cret"),
-                "{refused}"
-            );
+            assert!(refused.contains("use pulsar://") && !refused.contains("s3cret"), "{refused}");
         }
     }
 

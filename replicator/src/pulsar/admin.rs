@@ -20,7 +20,7 @@ pub(super) struct Admin<'a> {
 
 impl<'a> Admin<'a> {
     pub(super) fn of(config: &'a PulsarConfig) -> Result<Self, PulsarError> {
-        let missing = || PulsarError::Config("the address of the admin API is not given".into());
+        let missing = || PulsarError::Config("no admin API URL is configured".into());
         let url = config.admin_url.as_ref().ok_or_else(missing)?;
         Ok(Self { config, address: ADMIN.read(url)?.swap_remove(0) })
     }
@@ -55,14 +55,17 @@ impl<'a> Admin<'a> {
                 (status, _) if status.is_success() => return Ok(said),
                 (StatusCode::TEMPORARY_REDIRECT, Some(next)) => (address, target) = next,
                 (status, _) => {
-                    let reason = one_line(said["reason"].as_str().unwrap_or("no reason is given"));
+                    let reason = one_line(said["reason"].as_str().unwrap_or("no reason given"));
                     return Err(PulsarError::Unfit(format!(
-                        "the admin API says {status}: {reason}"
+                        "the admin API returned {status}: {reason}"
                     )));
                 }
             }
         }
-        Err(PulsarError::link(&self.address, format!("no answer after {REDIRECTS_MAX} redirects")))
+        Err(PulsarError::link(
+            &self.address,
+            format!("too many redirects (more than {REDIRECTS_MAX})"),
+        ))
     }
 
     /// Where a broker sends the request on to; never out of TLS, since the token goes with it.

@@ -114,12 +114,12 @@ impl Check<'_> {
         let fits = require_positions(entrance).and_then(|()| ok(format!("{version} at {address}")));
         self.note(Aspect::Connection, fits);
         let tls = match &self.cluster.config.token {
-            _ if address.tls => ok("the certificate is trusted and has the host's name"),
-            Some(_) => warning("not used: the token can be read on its way"),
+            _ if address.tls => ok("the certificate is trusted and matches the host name"),
+            Some(_) => warning("not used: the token is sent in plain text"),
             None => ok("not used"),
         };
         self.note(Aspect::Tls, tls);
-        self.note(Aspect::Login, ok("let in"));
+        self.note(Aspect::Login, ok("accepted"));
     }
 
     /// Ends with what leaves nothing more to look at.
@@ -143,7 +143,7 @@ impl Check<'_> {
             self.note(Aspect::Name, self.name(&broker, topic).await);
             self.note(Aspect::Produce, self.prefix(&broker, topic).await);
             let read_back = match read_back::rehearse(self.cluster, &broker, topic).await {
-                Ok(()) => ok("the topic can be read to its end"),
+                Ok(()) => ok("the topic's latest entries are readable"),
                 Err(error) => warning(format!(
                     "repeats are possible after a lost connection or a crash: {error}"
                 )),
@@ -153,7 +153,7 @@ impl Check<'_> {
             self.note(
                 Aspect::Produce,
                 warning(
-                    "not tried, nor the cluster's name or read-back: that would create the topic",
+                    "skipped, with the cluster name and read-back checks, because it would create the topic",
                 ),
             );
         }
@@ -169,7 +169,7 @@ impl Check<'_> {
             Name::Known(name) if self.cluster.own_name.get().is_none() => {
                 ok(format!("{name} is trusted without verification"))
             }
-            Name::Known(name) => ok(format!("the cluster is called {name}")),
+            Name::Known(name) => ok(format!("the cluster name is {name}")),
             Name::Unverified(why) => warning(why),
         }
     }
@@ -189,21 +189,21 @@ impl Check<'_> {
 
     async fn size(&self, broker: &Connection, needs: &Needs, there: Option<u32>) -> Outcome {
         let fits = |whose: &str, bytes: usize, limit: usize| {
-            let words = format!("the {whose} takes {limit} bytes");
+            let words = format!("the {whose} accepts up to {limit} bytes");
             if bytes > limit {
-                return Err(PulsarError::Unfit(format!("{words}, and a message has {bytes}")));
+                return Err(PulsarError::Unfit(format!("{words}, but a message has {bytes}")));
             }
             ok(words)
         };
         let (_, words) = fits("broker", needs.payload_bytes, broker.message_bytes_max)?;
         let (Some(_), Ok(admin)) = (there, Admin::of(&self.cluster.config)) else {
-            return ok(format!("{words}; a limit of the topic was not asked for"));
+            return ok(format!("{words}; the topic's own limit was not checked"));
         };
         let path = format!("persistent/{}/maxMessageSize", topic_path(root(&needs.topic))?);
         match admin.get(&path).await.map(|limit| limit.as_u64()) {
             Ok(Some(limit @ 1..)) => fits("topic", needs.frame_bytes, limit as usize),
             Ok(_) => ok(words),
-            Err(error) => warning(format!("{words}; the topic's limit is not known: {error}")),
+            Err(error) => warning(format!("{words}; cannot get the topic's own limit: {error}")),
         }
     }
 
@@ -215,22 +215,24 @@ impl Check<'_> {
         schemas: Schemas,
     ) -> Outcome {
         if version.is_empty() && schemas == Schemas::Optional {
-            return ok("messages without a schema are taken");
+            return ok("messages without a schema are accepted");
         }
         let schema = source_schema(&self.cluster.config, topic, version).await?;
         for theirs in 0..VERSIONS_MAX {
             let asked = Bytes::copy_from_slice(&theirs.to_be_bytes());
             let Ok(Some(known)) = schema_at(broker, topic, Some(asked)).await else { break };
             if (known.kind, &known.data) == (schema.kind, &schema.data) {
-                return ok(format!("the topic has the schema as its version {theirs}"));
+                return ok(format!("the topic has this schema as version {theirs}"));
             }
         }
         match self.takes(topic, &schema).await {
-            Ok(None) => ok("a new schema would be taken"),
+            Ok(None) => ok("a new schema would be accepted"),
             Ok(Some(why)) => {
-                Err(PulsarError::Unfit(format!("a new schema would be refused: {why}")))
+                Err(PulsarError::Unfit(format!("a new schema would be rejected: {why}")))
             }
-            Err(error) => warning(format!("whether a new schema is taken is not known: {error}")),
+            Err(error) => {
+                warning(format!("cannot check whether a new schema would be accepted: {error}"))
+            }
         }
     }
 
@@ -241,11 +243,14 @@ impl Check<'_> {
         let updates =
             admin.get(&format!("namespaces/{tenant}/{namespace}/isAllowAutoUpdateSchema")).await?;
         if updates == false {
-            return Ok(Some("the namespace lets no producer register one".into()));
+            return Ok(Some(
+                "the namespace disables schema auto-update (isAllowAutoUpdateSchema)".into(),
+            ));
         }
         let kind = KINDS.iter().find(|(kind, _)| *kind == schema.kind).map(|(_, name)| name);
-        let kind =
-            kind.ok_or_else(|| PulsarError::Unfit("its type cannot be asked about".into()))?;
+        let kind = kind.ok_or_else(|| {
+            PulsarError::Unfit("the admin API cannot check this schema type".into())
+        })?;
         let properties: Map<_, _> =
             schema.properties.iter().map(|p| (p.key.clone(), Value::from(&*p.value))).collect();
         let definition = String::from_utf8_lossy(&schema.data);
@@ -282,12 +287,12 @@ impl Check<'_> {
 fn partitions(here: Option<u32>, there: Option<u32>) -> Outcome {
     match (here, there) {
         (_, None) => warning(
-            "the topic is not there; if the broker creates it automatically it has no partitions, whatever the namespace's default",
+            "the topic does not exist; if the broker auto-creates it, it is non-partitioned regardless of the namespace's default",
         ),
         (_, Some(0)) => ok("none"),
-        (Some(here), Some(there)) if here != there => {
-            warning(format!("{here} here and {there} there: a key has another partition there"))
-        }
+        (Some(here), Some(there)) if here != there => warning(format!(
+            "{here} at the source and {there} at the remote: a key maps to a different partition"
+        )),
         (_, Some(there)) => ok(there.to_string()),
     }
 }

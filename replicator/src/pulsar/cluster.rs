@@ -155,7 +155,7 @@ impl Cluster {
         }
         Err(PulsarError::link(
             door,
-            format!("no broker has {topic} after {REDIRECTS_MAX} redirects"),
+            format!("lookup of {topic} failed after {REDIRECTS_MAX} redirects"),
         ))
     }
 
@@ -164,7 +164,7 @@ impl Cluster {
         let tls = self.service[0].tls;
         let url = urls[usize::from(tls)].as_ref().ok_or_else(|| {
             let kind = if tls { "with" } else { "without" };
-            PulsarError::Unfit(format!("the cluster names no address {kind} TLS for its broker"))
+            PulsarError::Unfit(format!("the lookup returned no broker URL {kind} TLS; check the brokers' advertised listeners"))
         })?;
         Ok(BROKER.read(url)?.into_iter().map(|host| Address { tls, ..host }).collect())
     }
@@ -193,13 +193,16 @@ pub(super) async fn shape(at: &Connection, topic: &str) -> Result<Option<u32>, P
         (None, None | Some(0)) => return Ok(there),
         (Some((_, index)), Some(count)) if index < count => return Ok(there),
         (None, Some(count)) => format!(
-            "{topic} has {count} partitions at the remote and none here; make it a topic without partitions there"
+            "{topic} has {count} partitions at the remote, but is non-partitioned at the source; recreate \
+             it as a non-partitioned topic at the remote"
         ),
         (Some((root, _)), None) => {
-            format!("{root} is not at the remote; create it there with as many partitions as here")
+            format!(
+                "{root} does not exist at the remote; create it with the same number of partitions as at the source"
+            )
         }
         (Some((root, index)), Some(count)) => format!(
-            "{root} has {count} partitions at the remote, and so no partition {index}; give it as many as here"
+            "{root} has {count} partitions at the remote, so partition {index} does not exist; raise the count to match the source"
         ),
     }))
 }

@@ -88,13 +88,14 @@ impl PulsarConfig {
         match (servers.iter().find(|server| server.tls), &self.tls) {
             (Some(server), None) => return Err(no_authorities(server)),
             (None, Some(_)) => {
-                let words = "there are certificates, and no address with TLS; write pulsar+ssl://";
+                let words =
+                    "TLS certificates are configured, but no URL uses TLS; use pulsar+ssl://";
                 return Err(PulsarError::Config(words.into()));
             }
             _ => {}
         }
         if self.token.is_some() && servers[0].tls && servers.iter().any(|server| !server.tls) {
-            let words = "the token would go to the admin API without TLS; write https://";
+            let words = "the token would be sent to the admin API without TLS; use https://";
             return Err(PulsarError::Config(words.into()));
         }
         let spans = [
@@ -103,7 +104,9 @@ impl PulsarConfig {
             ("read_back_timeout", self.read_back_timeout),
         ];
         match spans.iter().find(|(_, span)| span.is_zero()) {
-            Some((name, _)) => Err(PulsarError::Config(format!("{name} is 0; set it to more"))),
+            Some((name, _)) => {
+                Err(PulsarError::Config(format!("{name} is 0; set a positive duration")))
+            }
             None => Ok(()),
         }
     }
@@ -139,16 +142,16 @@ impl PulsarConfig {
 }
 
 pub(super) fn silent(address: &Address, span: Duration) -> PulsarError {
-    PulsarError::link(address, format_args!("no answer in {:.1} s", span.as_secs_f64()))
+    PulsarError::link(address, format_args!("timed out after {:.1} s", span.as_secs_f64()))
 }
 
 fn no_authorities(server: &Address) -> PulsarError {
-    PulsarError::Config(format!("TLS with {server} needs the certificates of its authorities"))
+    PulsarError::Config(format!("TLS to {server} needs CA certificates"))
 }
 
 impl Tls {
     async fn client(&self) -> Result<TlsClient, PulsarError> {
-        let authorities = self.authorities.read("list of authorities").await?;
+        let authorities = self.authorities.read("CA bundle").await?;
         let identity = match &self.identity {
             Some((chain, key)) => Some((chain.read("certificate").await?, key.read("key").await?)),
             None => None,
@@ -170,7 +173,10 @@ impl Secret {
                 .await
                 .map(|text| text.trim_start_matches('\u{feff}').to_owned())
                 .map_err(|error| {
-                    PulsarError::Config(format!("the {what} in {}: {error}", path.display()))
+                    PulsarError::Config(format!(
+                        "cannot read the {what} from {}: {error}",
+                        path.display()
+                    ))
                 }),
         }
     }

@@ -197,7 +197,7 @@ impl Connection {
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        self.shared.end(self.shared.failure("the connection was given up"));
+        self.shared.end(self.shared.failure("the client closed the connection"));
     }
 }
 
@@ -262,7 +262,7 @@ impl Shared {
             Ok(answer) = answer => answer?,
             error = self.request_timeout() => return Err(error),
         };
-        let unexpected = |_| self.failure("it answers something else than it was asked");
+        let unexpected = |_| self.failure("the broker sent an unexpected response");
         Ok((answer.try_into().map_err(unexpected)?, mark_delete))
     }
 
@@ -484,7 +484,7 @@ impl Shared {
         for mailbox in waiting.listeners.values() {
             mailbox.push(Heard::Ended(Box::new(error.clone())));
         }
-        tracing::debug!("a connection to Pulsar has ended: {error}");
+        tracing::debug!("Pulsar connection closed: {error}");
         *state = Err(error);
         self.outbox.close();
         self.ended.notify_one();
@@ -543,7 +543,10 @@ async fn credentials(config: &PulsarConfig) -> Result<wire::AuthData, PulsarErro
 
 fn take(buffer: &mut BytesMut, max: usize, from: &Address) -> Result<Option<Packet>, PulsarError> {
     Packet::take(buffer, max).map_err(|error| {
-        PulsarError::link(from, format_args!("it does not speak Pulsar's protocol: {error}"))
+        PulsarError::link(
+            from,
+            format_args!("the server does not speak the Pulsar protocol: {error}"),
+        )
     })
 }
 
@@ -554,7 +557,7 @@ async fn fill(
 ) -> Result<(), PulsarError> {
     buffer.reserve(READ_BYTES);
     match stream.read_buf(buffer).await {
-        Ok(0) => Err(PulsarError::link(address, "it has closed the connection")),
+        Ok(0) => Err(PulsarError::link(address, "the broker closed the connection")),
         Ok(_) => Ok(()),
         // In TLS 1.3 a client learns only now that its certificate is refused.
         Err(error) if address.tls && error.kind() == std::io::ErrorKind::InvalidData => {

@@ -18,7 +18,7 @@ pub enum PulsarError {
         reason: String,
     },
     /// One side does not accept the other's certificate.
-    #[error("no TLS with {address}: {reason}")]
+    #[error("TLS handshake with {address} failed: {reason}")]
     Tls {
         /// `host:port`.
         address: String,

@@ -129,8 +129,9 @@ impl Lane {
     fn on_echo(&mut self, cluster: &Cluster, connection: &Connection) {
         let (prefix, version) = (&cluster.options.replicator_prefix, &connection.server_version);
         let why = format!(
-            "receipts name no source positions: either the brokers' replicatorPrefix is not {prefix} (set replicator-prefix \
-             to theirs), or brokers behind a proxy are older than 4.0.4 (the server reports {version})"
+            "send receipts carry no source positions: either the brokers' replicatorPrefix is not {prefix} \
+             (set replicator-prefix to theirs), or brokers behind a proxy are older than 4.0.4 (the server \
+             reports {version})"
         );
         self.machine.lose(self.fatal.insert(why.into()).clone());
     }
@@ -156,7 +157,7 @@ impl Lane {
                     Some(_) => Route { behind: Some(broker), ..from.clone() },
                     None => Route { address: broker, behind: None },
                 });
-                self.machine.lose("the broker has closed the producer".into());
+                self.machine.lose("the broker closed the producer".into());
             }
             Command::TopicMigrated(to) => {
                 match cluster.named([&to.broker_service_url, &to.broker_service_url_tls]) {

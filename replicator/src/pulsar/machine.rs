@@ -283,7 +283,7 @@ impl Machine {
         if self.searches_failed >= SEARCHES_MAX {
             self.read_back(Found::default());
         }
-        self.lose(format!("the topic was not read back: {why}").into());
+        self.lose(format!("read-back of the topic failed: {why}").into());
         !self.in_doubt
     }
 
@@ -297,7 +297,7 @@ impl Machine {
                 self.denied = Some((position, self.session.identity));
             }
             if self.session.gate != Gate::Shut {
-                self.lose(format!("the broker calls {position} a duplicate, without proof").into());
+                self.lose(format!("the broker reports {position} as a duplicate, which does not prove that it was stored").into());
             }
             return;
         };

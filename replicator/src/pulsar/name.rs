@@ -70,6 +70,6 @@ impl Name {
 
 fn mismatch(name: &str, given: &str) -> String {
     format!(
-        "the cluster is called {name}, not {given}; correct the name, or messages restricted to {name} would be skipped"
+        "the cluster name is {name}, not {given}; correct the name, or messages restricted to {name} would be skipped"
     )
 }

@@ -74,7 +74,7 @@ impl Producers {
                 Ok(schema_version.unwrap_or_default())
             }
             Err(error) if error.remedy() == Remedy::RetryEntry => {
-                Err(PulsarError::Unfit(format!("its schema is not taken: {error}")))
+                Err(PulsarError::Unfit(format!("the remote rejected its schema: {error}")))
             }
             Err(error) => Err(error),
         }
@@ -98,7 +98,7 @@ pub(super) async fn source_schema(
     schema.map_err(|error| PulsarError::Config(error.to_string()))?.ok_or_else(|| {
         let version: String = version.iter().take(16).map(|byte| format!("{byte:02x}")).collect();
         PulsarError::Unfit(format!(
-            "the source has no schema of version {version}; register it there"
+            "the source has no schema version {version}; register it at the source"
         ))
     })
 }
@@ -108,7 +108,7 @@ pub(super) fn require_positions(broker: &Connection) -> Result<(), PulsarError> 
         return Ok(());
     }
     Err(PulsarError::Unfit(format!(
-        "the receipts of {} name no source positions; that needs Pulsar 4.0.4 or later",
+        "send receipts from {} carry no source positions; upgrade to Pulsar 4.0.4 or later",
         broker.server_version
     )))
 }
@@ -130,7 +130,12 @@ pub(super) async fn try_replicator(
 pub(super) async fn probe(broker: &Arc<Connection>, topic: &str) -> Result<Arc<str>, PulsarError> {
     let (seat, name, _) = make(broker, &Arc::default(), request(topic, None, 0)).await?;
     seat.leave().await?;
-    let unnamed = || PulsarError::Unfit("the cluster does not tell its name; configure it".into());
+    let unnamed = || {
+        PulsarError::Unfit(
+            "cannot discover the cluster name; configure it (#NAME at the end of the address)"
+                .into(),
+        )
+    };
     Ok(name.rsplitn(3, '-').nth(2).ok_or_else(unnamed)?.into())
 }
 

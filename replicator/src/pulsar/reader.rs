@@ -97,7 +97,7 @@ impl Reader {
                     Heard::Message(id, entry) => entries.extend(self.take(id, entry)),
                     Heard::Ended(error) => return Err(*error),
                     Heard::Other(_) | Heard::Receipt(_) => {
-                        return Err(PulsarError::link(address, "it has closed the reader"));
+                        return Err(PulsarError::link(address, "the broker closed the reader"));
                     }
                 }
             }

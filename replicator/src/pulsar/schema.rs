@@ -25,7 +25,7 @@ pub trait SchemaSource: fmt::Debug + Send + Sync {
 
 /// A schema could not be read or stored.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the schemas of {topic} at the source: {reason}")]
+#[error("cannot get the schemas of {topic} from the source: {reason}")]
 pub struct SchemaError {
     /// Whose.
     pub topic: String,

@@ -265,7 +265,9 @@ impl Session {
         let limit = self.producers.connection.message_bytes_max;
         // A broker does not refuse what is too long for it: it closes the connection, with all producers on it.
         if payload.len() > limit || bytes + SEND_BYTES_MAX > limit + PADDING_BYTES {
-            let words = format!("it has {bytes} bytes, and the broker's maxMessageSize is {limit}");
+            let words = format!(
+                "the message has {bytes} bytes, and the broker's maxMessageSize is {limit}"
+            );
             return Err(Errand::HoldBack(position, words));
         }
         let sealed = sealed.unwrap_or(checksum);
@@ -286,7 +288,7 @@ impl Session {
                 let found = match tokio::time::timeout(UNSAID_MAX, &mut look).await {
                     Ok(found) => found,
                     Err(_) => {
-                        self.events.not_writable("its topic is read back, for entries in doubt");
+                        self.events.not_writable("reading the remote topic back to resolve sends with an unknown outcome");
                         look.await
                     }
                 };

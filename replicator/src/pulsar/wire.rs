@@ -38,7 +38,7 @@ pub struct Packet {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
     /// It is longer than any that is expected.
-    #[error("a frame of {bytes} bytes, where {bytes_max} are the most")]
+    #[error("a frame of {bytes} bytes exceeds the limit of {bytes_max}")]
     TooLong {
         /// What it says of itself.
         bytes: usize,
@@ -46,10 +46,10 @@ pub enum WireError {
         bytes_max: usize,
     },
     /// The sizes contradict each other.
-    #[error("a frame that is shorter than its command")]
+    #[error("a frame is shorter than its command")]
     TooShort,
     /// The command is none.
-    #[error("a command that cannot be decoded: {0}")]
+    #[error("cannot decode a command: {0}")]
     Undecodable(#[from] prost::DecodeError),
 }
 

@@ -181,6 +181,6 @@ mod tests {
         }
         let longest = georepl::cursor::NAME_BYTES_MAX - "persistent://public/default/".len();
         assert_eq!(topic(&"x".repeat(longest)).unwrap().len(), 1_024);
-        assert!(topic(&"x".repeat(longest + 1)).unwrap_err().contains("the longest has 1024"));
+        assert!(topic(&"x".repeat(longest + 1)).unwrap_err().contains("the limit is 1024"));
     }
 }

@@ -172,11 +172,11 @@ async fn topic_that_blocks_is_noted_while_the_others_are_followed() {
     let mut asked = Asked::of(&west, &to, &TOPICS, Until::Told).await;
     // A process that is killed now has said it.
     let noted = until(async || Stop::last(orders.ledger(), "east").await).await;
-    assert!(noted.why.contains("is not readable"), "{noted:?}");
+    assert!(noted.why.contains("is unreadable"), "{noted:?}");
     arrive(&east, TOPICS[1], 1).await;
     asked.interrupt().await;
     let lanes = asked.report().await.topics;
-    assert!(lanes[0].failed.as_ref().unwrap().contains("is not readable"), "{lanes:?}");
+    assert!(lanes[0].failed.as_ref().unwrap().contains("is unreadable"), "{lanes:?}");
     assert_eq!((&lanes[1].failed, lanes[1].backlog), (&None, 0));
     let payments = west.region.topic(TOPICS[1]).await.unwrap();
     assert_eq!(Stop::last(payments.ledger(), "east").await, None);
@@ -232,7 +232,7 @@ async fn loss_that_the_cursor_knows_of_is_told_without_a_note_and_without_a_sess
             panic!("{links:?}")
         };
         assert_eq!(links[0].reason, reason);
-        let lost = format!("the remote lost data: it holds nothing but had confirmed {last}");
+        let lost = format!("the remote lost data: it has nothing but had confirmed {last}");
         assert_eq!(why.matches(&lost).count(), 1, "{why}");
         let status = topics::status(&west, Vec::new(), &how_far).await.unwrap();
         let said = status.topics[0].cursors.iter().find_map(|cursor| cursor.reason.as_ref());
@@ -261,10 +261,10 @@ async fn remote_at_its_quota_is_named_with_the_quota_and_what_to_do() {
         let link: Link = until(async || {
             let links =
                 links::why(&west, vec![TOPICS[0].to_owned()], &HowFar::default()).await.unwrap();
-            links.into_iter().find(|link| link.why.contains("its quota is 1"))
+            links.into_iter().find(|link| link.why.contains("the quota is 1"))
         })
         .await;
-        for part in ["1 entry behind: ", TOPICS[0], "let its slowest cursor acknowledge more"] {
+        for part in ["1 entry behind: ", TOPICS[0], "let the slowest cursor catch up"] {
             assert!(link.why.contains(part), "{link:?}");
         }
         if beyond == BeyondQuota::Hold {

@@ -25,7 +25,7 @@ async fn opening_whose_claim_ended_unnoticed_is_fenced_and_refused_by_the_name_o
     let topic = second.topic(TOPIC).await.unwrap();
     stale.publish(message(1)).await.expect_err("it is fenced");
     let refused = first.topic(TOPIC).await.unwrap_err();
-    assert!(refused.contains("is held by process"), "{refused}");
+    assert!(refused.contains("is owned by process"), "{refused}");
     topic.publish(message(2)).await.unwrap();
     assert_eq!(payloads(&topic).await, [payload(0), payload(2)]);
     // And when that one lets go, it is opened anew.
@@ -83,7 +83,7 @@ async fn handle_whose_topic_is_found_to_be_anothers_is_closed_and_the_topic_open
     second.delete_topic(&second.topic(TOPIC).await.unwrap()).await.unwrap();
     let topic = second.topic(TOPIC).await.unwrap();
     let refused = first.topic(TOPIC).await.unwrap_err();
-    assert!(refused.contains("is held by process"), "{refused}");
+    assert!(refused.contains("is owned by process"), "{refused}");
     assert!(stale.ledger().refusal().is_some());
     topic.publish(message(1)).await.unwrap();
     second.close().await.unwrap();

@@ -272,7 +272,7 @@ impl DatabaseFile {
                 Ok(())
             }
             Err(error) => {
-                tracing::error!(%error, "it stays closed");
+                tracing::error!(%error, "cannot reopen the database file");
                 let retry_at = Some(Instant::now() + REOPEN_PAUSE);
                 slot.access = Access::Closed { error: error.clone(), retry_at };
                 Err(error)
@@ -284,7 +284,7 @@ impl DatabaseFile {
         let opened = open_database(&*self.disk, &self.spec, &self.watch, Presence::MustExist);
         let (database, meta) = opened.map_err(|error| self.failed(error))?;
         if meta != *known {
-            return Err(self.failed("another file was put in its place; put the right one back"));
+            return Err(self.failed("the file was replaced; restore the original"));
         }
         Ok(database)
     }
@@ -332,7 +332,7 @@ fn close(database: Database) {
         Ok::<_, redb::Error>(())
     });
     if let Err(error) = closed {
-        tracing::error!(%error, "a database file was not closed well and will be repaired");
+        tracing::error!(%error, "a database file was not closed cleanly and will be repaired");
     }
 }
 
@@ -355,7 +355,7 @@ fn open_database(
     let meta = guarded(|| identity(&database, spec, presence)).map_err(failed)?;
     let stored = |name: &str| match meta.get(name) {
         Some(value) => Ok(value.clone()),
-        None => Err(failed(redb::Error::Corrupted(format!("it does not say its {name}")))),
+        None => Err(failed(redb::Error::Corrupted(format!("its header has no {name}")))),
     };
     let (found, owner) = (stored("format")?, stored("owner")?);
     if found != FORMAT {
@@ -406,7 +406,7 @@ fn guarded<R>(run: impl FnOnce() -> Result<R, redb::Error>) -> Result<R, redb::E
     catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str);
         let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
-        let text = text.unwrap_or("the database gave up");
+        let text = text.unwrap_or("the database panicked");
         Err(redb::Error::Corrupted(text.into()))
     })
 }

@@ -20,11 +20,11 @@ impl fmt::Display for Remedy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Replicas => {
-                "put back a copy of it; if there is none, and other bookies hold copies of all it had (georepl ledger \
-                 check), move it away and renew the bookie (georepl bookie renew)"
+                "restore it from a backup; if there is none, and other bookies have replicas of all its \
+                 entries (georepl ledger check), move it away and renew the bookie (georepl bookie renew)"
             }
             Self::Copy => {
-                "restore it from a copy, and keep the damaged one; without it no ledger is found"
+                "restore it from a backup, and keep the damaged file; no ledger can be found without it"
             }
         })
     }
@@ -34,13 +34,13 @@ impl fmt::Display for Remedy {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OpenFileError {
     /// Somebody else has it open.
-    #[error("{} is in use by another process; stop that one first", .file.display())]
+    #[error("{} is in use by another process; stop that process first", .file.display())]
     InUse {
         /// The file.
         file: PathBuf,
     },
     /// There is none, or an empty one.
-    #[error("{} is gone or empty; put it back", .file.display())]
+    #[error("{} is missing or empty; restore it", .file.display())]
     Gone {
         /// The file.
         file: PathBuf,
@@ -56,7 +56,7 @@ pub enum OpenFileError {
         remedy: Remedy,
     },
     /// It was written by a version of this program with another format.
-    #[error("{} has format {found}, this version reads format {FORMAT}; use the version that wrote it", .file.display())]
+    #[error("{} has format {found}, but this version reads format {FORMAT}; use the georepl version that wrote it", .file.display())]
     OtherFormat {
         /// The file.
         file: PathBuf,
@@ -82,7 +82,7 @@ pub enum OpenFileError {
         reason: String,
     },
     /// The system has no thread for it.
-    #[error("{} was opened, but there is no thread to serve it: {reason}", .file.display())]
+    #[error("cannot start the thread for {}: {reason}", .file.display())]
     NoThread {
         /// The file.
         file: PathBuf,
@@ -95,10 +95,10 @@ pub enum OpenFileError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum FileError {
     /// There is no space left. The file can still be read, and changed if there is space for it.
-    #[error("there is no space left for {}", .file.display())]
+    #[error("no space left on the disk for {}", .file.display())]
     Full { file: PathBuf },
     /// It, or what it is found by, lies elsewhere or nowhere. Changed all the same, where nobody will look for it.
-    #[error("{} was removed, or another file lies in its place; put it back", .missing.display())]
+    #[error("{} was removed or replaced; restore it", .missing.display())]
     Misplaced { missing: PathBuf },
     /// Anything else.
     #[error("{} failed: {reason}", .file.display())]
@@ -114,10 +114,10 @@ pub(super) fn refusal(file: PathBuf, remedy: Remedy, error: redb::Error) -> Open
         }
         // The database's own word for a file that it did not write.
         redb::Error::Io(error) if error.kind() == ErrorKind::InvalidData => {
-            "it is no database".into()
+            "it is not a database".into()
         }
         redb::Error::Io(error) if error.kind() == ErrorKind::UnexpectedEof => {
-            "it was cut short".into()
+            "it is truncated".into()
         }
         redb::Error::Io(error) if error.kind() == ErrorKind::NotFound => {
             return OpenFileError::Gone { file };

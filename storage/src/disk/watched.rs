@@ -9,8 +9,8 @@ use redb::StorageBackend;
 use super::Presence;
 
 /// What is said after a sync that failed.
-pub(super) const AFTER_A_FAILED_SYNC: &str = "a sync failed, so the system may show what the disk does not have; \
-    restart the machine, or mount the file system anew, before the file is opened again";
+pub(super) const AFTER_A_FAILED_SYNC: &str = "after a failed fsync, the page cache may hold data that is not on disk; reboot or remount the file \
+     system before reopening the file";
 
 /// What the disk said to the database, and the limit the database is held to.
 #[derive(Debug)]
@@ -77,7 +77,7 @@ pub(super) fn prepare(file: &WatchedFile, presence: Presence) -> io::Result<()> 
     if file.len()? > 0 {
         // Another process may have died with changes that the system has not written, or could not write.
         file.sync_data().map_err(|error| {
-            io::Error::other(format!("it cannot be synced ({error}): {AFTER_A_FAILED_SYNC}"))
+            io::Error::other(format!("fsync failed ({error}): {AFTER_A_FAILED_SYNC}"))
         })?;
     }
     match presence {

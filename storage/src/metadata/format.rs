@@ -32,19 +32,19 @@ const VERSION_DIGITS_MAX: usize = 10;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FormatError {
     /// The bytes do not start like ledger metadata.
-    #[error("this is not ledger metadata: it does not start with the format header")]
+    #[error("invalid ledger metadata: the format header is missing")]
     NotMetadata,
     /// A format version that is not supported.
-    #[error("ledger metadata of format version {0} is not supported; 1 to 3 are")]
+    #[error("unsupported ledger metadata format version {0}; versions 1 to 3 are supported")]
     UnsupportedVersion(String),
     /// The message cannot be decoded.
-    #[error("unexpected ledger metadata: {0}")]
+    #[error("invalid ledger metadata: {0}")]
     Malformed(String),
     /// A digest that is not known.
-    #[error("ledgers with digest type {0} are not supported; 1 to 4 are")]
+    #[error("unsupported digest type {0}; types 1 to 4 are supported")]
     UnsupportedDigest(i32),
     /// A number is outside its range.
-    #[error("the record's {field} is {value}, which is out of range")]
+    #[error("the ledger metadata's {field} is {value}, which is out of range")]
     OutOfRange {
         /// Name of the field.
         field: &'static str,
@@ -225,7 +225,7 @@ fn delimited(record: &Record, unknown_fields: &[u8]) -> Bytes {
 fn undelimited(mut body: &[u8]) -> Result<(Record, Bytes), FormatError> {
     let message_bytes = prost::encoding::decode_varint(&mut body).map_err(malformed)?;
     let message = usize::try_from(message_bytes).ok().and_then(|bytes| body.get(..bytes));
-    let message = message.ok_or_else(|| FormatError::Malformed("it is cut short".into()))?;
+    let message = message.ok_or_else(|| FormatError::Malformed("it is truncated".into()))?;
     Ok((Record::decode(message).map_err(malformed)?, unknown_fields(message)?))
 }
 
@@ -245,7 +245,7 @@ fn unknown_fields(message: &[u8]) -> Result<Bytes, FormatError> {
     }
     match missing.first() {
         None => Ok(unknown.freeze()),
-        Some(tag) => Err(FormatError::Malformed(format!("its field {tag} is not there"))),
+        Some(tag) => Err(FormatError::Malformed(format!("field {tag} is missing"))),
     }
 }
 
@@ -325,7 +325,7 @@ fn to_parts(
         }
     };
     if digest.is_some() != record.password.is_some() {
-        return Err(FormatError::Malformed("of digest and password only one is there".into()));
+        return Err(FormatError::Malformed("it has only one of digest type and password".into()));
     }
     let mut ensembles = BTreeMap::new();
     for segment in record.segments {

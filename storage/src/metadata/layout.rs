@@ -32,8 +32,8 @@ pub enum LedgerLayout {
 /// The content of a `LAYOUT` node that cannot be worked with.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the layout of the ledgers is {0:?}, which is not supported; flat, hierarchical, long hierarchical and \
-     legacy hierarchical are"
+    "unsupported ledger layout {0:?}; the flat, hierarchical, long hierarchical and legacy hierarchical \
+     layouts are supported"
 )]
 pub struct UnsupportedLayout(String);
 

@@ -105,13 +105,15 @@ pub enum LengthIs {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Hash)]
 pub enum InvalidMetadata {
     /// There is no ensemble for entry 0.
-    #[error("the first ensemble must start at entry 0, this record has {first}")]
+    #[error("the first ensemble must start at entry 0, not {first}")]
     FirstEnsemble {
         /// Where the first one starts, or "none".
         first: String,
     },
     /// An ensemble has another number of members than the ensemble size.
-    #[error("the ensemble from entry {from} has {members} members, the ensemble size is {size}")]
+    #[error(
+        "the ensemble from entry {from} has {members} bookies, but the ensemble size is {size}"
+    )]
     EnsembleSize {
         /// First entry of the ensemble.
         from: EntryId,
@@ -129,7 +131,7 @@ pub enum InvalidMetadata {
         last_entry: Option<EntryId>,
     },
     /// An empty ledger with bytes in it.
-    #[error("a closed ledger without entries has length 0, not {length}")]
+    #[error("a closed ledger without entries must have length 0, not {length}")]
     LengthWithoutEntries {
         /// The length in the record.
         length: u64,
@@ -140,13 +142,15 @@ pub enum InvalidMetadata {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Hash)]
 pub enum InvalidTransition {
     /// The ledger is closed.
-    #[error("the ledger is closed at entry {}; its end is final", Shown(.0.last_entry))]
+    #[error("the ledger is already closed at entry {}", Shown(.0.last_entry))]
     Closed(LedgerEnd),
     /// The ledger is being recovered.
     #[error("the ledger is in recovery; its writer is fenced")]
     InRecovery,
     /// A recovery may end only what is in recovery.
-    #[error("the ledger is not in recovery; somebody has changed its record by other rules")]
+    #[error(
+        "the ledger is not in recovery; another client changed its metadata in violation of the protocol"
+    )]
     NotInRecovery,
     /// A new ensemble may not start before the last one: what lies before it is confirmed where it is.
     #[error("an ensemble cannot start at entry {key}, before the last one at {last_key}")]

@@ -194,11 +194,11 @@ impl LocalMetadataStore {
             |reason: &str| MetadataError::Unavailable { key: key.into(), reason: reason.into() };
         self.operations.push(operation, bytes).map_err(|(_, why)| match why {
             Refused::Full => unavailable("too many operations are waiting"),
-            Refused::Closed => unavailable("it is closing"),
+            Refused::Closed => unavailable("the store is closing"),
         })?;
         told.await.map_err(|_| {
             let file = self.file.display();
-            unavailable(&format!("{file} was closed, or its thread ended, as the log says then"))
+            unavailable(&format!("{file} was closed, or its thread stopped; see the log"))
         })?
     }
 }
@@ -256,7 +256,7 @@ impl Drop for LocalMetadataStore {
         self.operations.close();
         let ended = self.thread.take().map(JoinHandle::join);
         if let Some(Err(_)) = ended {
-            tracing::error!("the thread of the metadata store had panicked");
+            tracing::error!("the metadata store's thread panicked");
         }
     }
 }
@@ -301,7 +301,7 @@ fn serve(file: &DatabaseFile, queue: &WorkQueue<Box<dyn Operation>>) {
             }
         });
         if let Err(error) = committed.as_ref().and(in_place.as_ref()) {
-            tracing::error!(%error, "operations of the metadata store failed");
+            tracing::error!(%error, "metadata store operations failed");
         }
         let (committed, in_place) = (committed.as_ref().copied(), in_place.as_ref().copied());
         operations.drain(..).for_each(|operation| operation.tell(committed, in_place));
@@ -311,7 +311,7 @@ fn serve(file: &DatabaseFile, queue: &WorkQueue<Box<dyn Operation>>) {
 fn damaged(key: String, file: &Path, row: &str) -> MetadataError {
     let file = file.display();
     let reason =
-        format!("{file} is damaged: it holds of {row} what was not written; {}", Remedy::Copy);
+        format!("{file} is damaged: the stored data for {row} is corrupt; {}", Remedy::Copy);
     tracing::error!("{reason}");
     MetadataError::Unavailable { key, reason }
 }

@@ -18,7 +18,7 @@ pub struct MetadataServiceUri {
 
 /// Text that is no address of metadata, and why.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{uri:?} is no address of metadata: {why}; write zk://host:port,host:port/ledgers")]
+#[error("invalid metadata service URI {uri:?}: {why}; use zk://host:port,host:port/ledgers")]
 pub struct InvalidMetadataServiceUri {
     uri: String,
     why: &'static str,
@@ -53,9 +53,9 @@ impl FromStr for MetadataServiceUri {
         let layout = match scheme.split_once('+') {
             None if scheme == "zk" => None,
             Some(("zk", "null")) => None,
-            Some(("zk", name)) => {
-                Some(LedgerLayout::named(name).ok_or_else(|| invalid("its layout is not known"))?)
-            }
+            Some(("zk", name)) => Some(
+                LedgerLayout::named(name).ok_or_else(|| invalid("its ledger layout is unknown"))?,
+            ),
             _ => return Err(invalid("its scheme is not zk")),
         };
         let (servers, path) = rest.split_once('/').ok_or_else(|| invalid("it has no path"))?;
@@ -64,7 +64,7 @@ impl FromStr for MetadataServiceUri {
         let is_name =
             |name: &&str| !matches!(*name, "" | "." | "..") && !name.contains(char::is_control);
         if !names.iter().all(is_name) {
-            return Err(invalid("its path is not made of names"));
+            return Err(invalid("its path is not a valid znode path"));
         }
         Ok(Self {
             servers: servers.ok_or_else(|| invalid("a server is not host:port"))?,
@@ -133,11 +133,11 @@ mod tests {
         for (uri, why) in [
             ("127.0.0.1:2181/ledgers", "no scheme"),
             ("etcd://a/ledgers", "scheme is not zk"),
-            ("zk+round://a/ledgers", "layout is not known"),
+            ("zk+round://a/ledgers", "layout is unknown"),
             ("zk://a:2181", "no path"),
-            ("zk://a:2181/", "path is not made of names"),
-            ("zk://a:2181//ledgers", "path is not made of names"),
-            ("zk://a:2181/../ledgers", "path is not made of names"),
+            ("zk://a:2181/", "path is not a valid znode path"),
+            ("zk://a:2181//ledgers", "path is not a valid znode path"),
+            ("zk://a:2181/../ledgers", "path is not a valid znode path"),
             ("zk:///ledgers", "not host:port"),
             ("zk://a:b/ledgers", "not host:port"),
             ("zk://a,,b/ledgers", "not host:port"),

@@ -145,7 +145,9 @@ impl Expected {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MetadataError {
     /// Somebody else has changed the key. Nothing was changed by this call.
-    #[error("{key} was changed by somebody else; read it again and decide afresh")]
+    #[error(
+        "version conflict on metadata key {key}: another client changed it; read it again and retry"
+    )]
     VersionConflict {
         /// The key.
         key: String,
@@ -157,7 +159,7 @@ pub enum MetadataError {
         key: String,
     },
     /// No answer came. A change may have been made or may still be made; read before deciding.
-    #[error("the metadata store did not answer for {key}: {reason}; the outcome is unknown")]
+    #[error("the metadata store is unavailable for {key}: {reason}; the outcome is unknown")]
     Unavailable {
         /// The key.
         key: String,
@@ -166,9 +168,7 @@ pub enum MetadataError {
     },
     /// The store does not let this user do it. Nothing was changed by the attempt that was refused; one before it, whose
     /// answer was lost, may have come through.
-    #[error(
-        "the metadata store refuses {key} to this user; log in as one whom its access control list names"
-    )]
+    #[error("permission denied for metadata key {key}; check the login and the key's ACL")]
     NotAuthorized {
         /// The key.
         key: String,

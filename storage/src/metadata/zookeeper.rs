@@ -47,7 +47,7 @@ pub struct ZooKeeperMetadata {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConnectError {
     /// ZooKeeper cannot be reached, or refuses.
-    #[error("the metadata at {uri} cannot be reached: {reason}")]
+    #[error("cannot connect to the metadata store at {uri}: {reason}")]
     Unreachable {
         /// Where it should be.
         uri: MetadataServiceUri,
@@ -56,14 +56,16 @@ pub enum ConnectError {
     },
     /// ZooKeeper does not let this user read it.
     #[error(
-        "the metadata at {uri} is refused to this user; log in as one whom its access control list names"
+        "permission denied for the metadata at {uri}; check the login and the ACL of the ledgers root"
     )]
     NotAuthorized {
         /// Where it is.
         uri: MetadataServiceUri,
     },
     /// There is no cluster of Apache BookKeeper.
-    #[error("there is no cluster at {uri}; `bookkeeper shell initnewcluster` makes one")]
+    #[error(
+        "there is no BookKeeper cluster at {uri}; check the path, or create one with `bookkeeper shell initnewcluster`"
+    )]
     NoCluster {
         /// Where it should be.
         uri: MetadataServiceUri,
@@ -79,7 +81,7 @@ pub enum ConnectError {
     },
     /// The cluster keeps its ledgers in another way than the address says.
     #[error(
-        "the metadata at {uri} is laid out otherwise, as {found:?}; write zk:// to use what is there"
+        "the cluster at {uri} has a different ledger layout, {found:?}; use zk:// to detect the layout"
     )]
     OtherLayout {
         /// Where it is.
@@ -503,7 +505,7 @@ fn check(key: &str, value: &[u8]) -> Result<(), MetadataError> {
         bytes => Err(unavailable(
             key,
             format!(
-                "ZooKeeper takes {VALUE_BYTES_MAX} bytes at most, not {bytes}; nothing was sent"
+                "a value of {bytes} bytes exceeds ZooKeeper's limit of {VALUE_BYTES_MAX} (jute.maxbuffer); nothing was sent"
             ),
         )),
     }
@@ -530,9 +532,10 @@ fn name_of(ledger: LedgerId) -> String {
 const LEDGERS: &str = "ledgers";
 const LEDGERS_PREFIX: &str = "ledgers/";
 
-const CHANGED_MEANWHILE: &str = "an answer was lost, and somebody else has changed it since";
-const OLD_SESSION: &str = "it was made in a session that has expired, and goes with it";
-const OLDER: &str = "ZooKeeper answered with an older one than it had told before";
+const CHANGED_MEANWHILE: &str =
+    "the response was lost, and another client has changed the key since";
+const OLD_SESSION: &str = "the ephemeral key was created in a session that has expired";
+const OLDER: &str = "ZooKeeper returned a stale version";
 
 /// What ZooKeeper takes in one request with its default settings is 1,048,575 bytes; the rest is for what is around the
 /// value. It closes the connection on who sends more.

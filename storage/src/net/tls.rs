@@ -19,7 +19,7 @@ use super::stream::Stream;
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     /// Not PEM, or not what was expected in it.
-    #[error("the {what} is no PEM that can be read: {reason}")]
+    #[error("the {what} is not valid PEM: {reason}")]
     Pem {
         /// What it should be.
         what: &'static str,
@@ -27,13 +27,13 @@ pub enum TlsError {
         reason: String,
     },
     /// There is no certificate in the text.
-    #[error("the {0} has no certificate in it")]
+    #[error("the {0} contains no certificate")]
     Empty(&'static str),
     /// Not a name that a certificate can have.
-    #[error("{0:?} is no name of a server")]
+    #[error("invalid TLS server name {0:?}")]
     ServerName(String),
     /// The parts do not fit together.
-    #[error("the TLS configuration is not usable: {0}")]
+    #[error("invalid TLS configuration: {0}")]
     Unusable(String),
 }
 
@@ -194,7 +194,7 @@ fn provider() -> Arc<CryptoProvider> {
 
 fn roots(pem: &[u8]) -> Result<RootCertStore, TlsError> {
     let mut roots = RootCertStore::empty();
-    for certificate in certificates("list of authorities", pem)? {
+    for certificate in certificates("CA bundle", pem)? {
         roots.add(certificate).map_err(unusable)?;
     }
     Ok(roots)

@@ -17,7 +17,7 @@ pub enum ReadError {
         last: EntryId,
     },
     /// The range ends beyond what is known to be confirmed, also by the newest record. No bookie was asked.
-    #[error("entry {last} of ledger {ledger} is beyond the last confirmed entry, {}", Shown(*last_add_confirmed))]
+    #[error("entry {last} of ledger {ledger} is past the last add confirmed (LAC), {}", Shown(*last_add_confirmed))]
     BeyondLac {
         /// The ledger.
         ledger: LedgerId,
@@ -27,7 +27,7 @@ pub enum ReadError {
         last_add_confirmed: Option<EntryId>,
     },
     /// Every bookie that should hold a confirmed entry says that it never did, and the newest record names no others.
-    #[error("no bookie has entry {entry} of ledger {ledger}, which was confirmed: {answers}")]
+    #[error("no bookie has the confirmed entry {entry} of ledger {ledger}: {answers}")]
     NoSuchEntry {
         /// The ledger.
         ledger: LedgerId,
@@ -37,7 +37,7 @@ pub enum ReadError {
         answers: Answers,
     },
     /// No copy could be read, but there may be one.
-    #[error("no copy of entry {entry} of ledger {ledger} could be read: {answers}")]
+    #[error("cannot read any replica of entry {entry} of ledger {ledger}: {answers}")]
     Unreadable {
         /// The ledger.
         ledger: LedgerId,
@@ -77,7 +77,9 @@ impl ReadError {
 
 /// Too few bookies answered to know a ledger's LAC.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("too few bookies of ledger {ledger} answered to know its last confirmed entry: {answers}")]
+#[error(
+    "cannot read the last add confirmed (LAC) of ledger {ledger}, because too few bookies responded: {answers}"
+)]
 pub struct LacUnknown {
     /// The ledger.
     pub ledger: LedgerId,

@@ -37,7 +37,7 @@ impl Core {
         tokio::time::timeout(timeout, operation).await.unwrap_or_else(|_| {
             Err(MetadataError::Unavailable {
                 key: key.into(),
-                reason: format!("no answer within {timeout:?}"),
+                reason: format!("timed out after {timeout:?}"),
             })
         })
     }
@@ -91,7 +91,7 @@ pub enum RecordError {
         ledger: LedgerId,
     },
     /// The record is damaged or of an unknown kind.
-    #[error("the record of ledger {ledger} cannot be used: {error}")]
+    #[error("the metadata of ledger {ledger} is unusable: {error}")]
     Format {
         /// The ledger.
         ledger: LedgerId,

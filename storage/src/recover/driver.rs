@@ -57,7 +57,7 @@ pub(crate) async fn run(
                     return Ok(recovered);
                 }
                 Output::Failed(error) => {
-                    tracing::warn!(%ledger, "recovery failed: {error}");
+                    tracing::warn!(%ledger, "ledger recovery failed: {error}");
                     return Err(error);
                 }
             }
@@ -108,18 +108,18 @@ fn shuffled(registry: &mut Registry, rng: &mut Rng) -> Arc<[RegisteredBookie]> {
 fn report(ledger: LedgerId, machine: &Machine, recovered: &Recovered) {
     let Progress { entries_written_back, entries_lost, .. } = machine.progress();
     if entries_lost > 0 {
-        tracing::warn!(%ledger, entries_lost, "no good copy is left of entries that it goes on behind");
+        tracing::warn!(%ledger, entries_lost, "recovery continued past entries that have no valid replica");
     }
     let state = recovered.record.state();
     match recovered.closed_by {
-        ClosedBy::Another => tracing::info!(%ledger, ?state, "closed already"),
+        ClosedBy::Another => tracing::info!(%ledger, ?state, "the ledger is already closed"),
         ClosedBy::ThisRecovery { length: LengthIs::Exact } => {
-            tracing::info!(%ledger, ?state, entries_written_back, "recovered and closed");
+            tracing::info!(%ledger, ?state, entries_written_back, "recovered and closed the ledger");
         }
         ClosedBy::ThisRecovery { length: LengthIs::LowerBound } => {
             tracing::warn!(
                 %ledger, ?state, entries_written_back,
-                "recovered and closed with too small a length: its last entry could not be read"
+                "recovered and closed the ledger; its length is a lower bound, because the last entry is unreadable"
             );
         }
     }

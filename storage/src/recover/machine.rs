@@ -328,14 +328,14 @@ impl Machine {
                     self.ask_again(
                         now,
                         PAUSE_ABSENT,
-                        "it is there at one time and not at another".into(),
+                        "the metadata exists in some reads and not in others".into(),
                     );
                 }
                 Absence::SaidOnce => self.fail(Error::NoSuchLedger { ledger }),
             },
             RecordAnswer::Unusable(reason) => self.fail(Error::Unusable { ledger, reason }),
             RecordAnswer::Conflict => {
-                self.ask_again(now, Duration::ZERO, "others change it all the time".into());
+                self.ask_again(now, Duration::ZERO, "other clients keep changing it".into());
             }
             // A write may have been carried out or not; the next decision starts from what is there.
             RecordAnswer::Unknown(reason) => self.ask_again(now, Duration::ZERO, reason),

@@ -66,7 +66,7 @@ pub enum Error {
         ledger: LedgerId,
     },
     /// The record is damaged or of an unknown kind.
-    #[error("the record of ledger {ledger} cannot be used: {reason}")]
+    #[error("the metadata of ledger {ledger} is unusable: {reason}")]
     Unusable {
         /// The ledger.
         ledger: LedgerId,
@@ -74,14 +74,14 @@ pub enum Error {
         reason: Arc<str>,
     },
     /// The password is not the ledger's.
-    #[error("ledger {ledger} has another password")]
+    #[error("wrong password for ledger {ledger}")]
     WrongPassword {
         /// The ledger.
         ledger: LedgerId,
     },
     /// A bookie knows the ledger under another password than the record.
     #[error(
-        "bookie {bookie} refused the key of ledger {ledger}; its record or that bookie is wrong"
+        "bookie {bookie} rejected the master key of ledger {ledger}; check the ledger's metadata and that bookie"
     )]
     Unauthorized {
         /// The ledger.
@@ -91,8 +91,8 @@ pub enum Error {
     },
     /// So few bookies could be fenced that the writer might go on without them.
     #[error(
-        "too few bookies of ledger {ledger} could be fenced: {answers}; {}",
-        remedy(*ledger, answers, "recover it again when they are back")
+        "cannot fence enough bookies of ledger {ledger}: {answers}; {}",
+        remedy(*ledger, answers, "retry the recovery when the bookies are back")
     )]
     Fencing {
         /// The ledger.
@@ -102,8 +102,8 @@ pub enum Error {
     },
     /// An entry may exist on bookies that cannot tell. The ledger is not cut on doubt.
     #[error(
-        "entry {entry} of ledger {ledger} may exist or not: {answers}; {}",
-        remedy(*ledger, answers, "recover it again when they are back")
+        "cannot determine whether entry {entry} of ledger {ledger} exists: {answers}; {}",
+        remedy(*ledger, answers, "retry the recovery when the bookies are back")
     )]
     Doubt {
         /// The ledger.
@@ -116,7 +116,7 @@ pub enum Error {
     /// An entry was found, but too few bookies took it back.
     #[error(
         "entry {entry} of ledger {ledger} was found but cannot be written back to its ack quorum: {answers}; {}",
-        remedy(*ledger, answers, "start more bookies and recover it again")
+        remedy(*ledger, answers, "start more bookies and retry the recovery")
     )]
     WriteBack {
         /// The ledger.
@@ -128,7 +128,7 @@ pub enum Error {
     },
     /// The record has left recovery and is not closed, or its ensembles have changed: nobody may do that.
     #[error(
-        "the record of ledger {ledger} was changed during its recovery by other rules: {reason}"
+        "another client changed the metadata of ledger {ledger} during recovery, in violation of the protocol: {reason}"
     )]
     Tampered {
         /// The ledger.
@@ -137,9 +137,7 @@ pub enum Error {
         reason: Arc<str>,
     },
     /// The metadata store did not answer, or always with news. Whether the ledger is closed is unknown.
-    #[error(
-        "the record of ledger {ledger} could not be read or written: {reason}; recover it again"
-    )]
+    #[error("cannot read or write the metadata of ledger {ledger}: {reason}; retry the recovery")]
     Metadata {
         /// The ledger.
         ledger: LedgerId,

@@ -95,7 +95,7 @@ impl Follower {
                 Err(error) => Err(error),
             };
             if let Err(error) = followed {
-                tracing::warn!(%error, "the list of bookies cannot be read; it stays as it was");
+                tracing::warn!(%error, "cannot read the bookie registry; keeping the previous list");
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
         }
@@ -137,7 +137,7 @@ impl Follower {
             let instance = Instance(cookie.map_or(0, |cookie| cookie.czxid.unsigned_abs()));
             match registered_address(&id, &info) {
                 Some(address) => drop(addresses.insert(id.clone(), (address, instance))),
-                None => tracing::warn!(bookie = %id, "the bookie does not say where it is"),
+                None => tracing::warn!(bookie = %id, "the bookie's registration has no address"),
             }
             RegisteredBookie { id, instance, mode }
         });

@@ -29,7 +29,7 @@ pub enum EmbeddedError {
     Metadata(#[from] OpenFileError),
     /// More than one bookie cannot be opened.
     #[error(
-        "too few bookies are left: {}",
+        "too few bookies are available: {}",
         .0.iter().map(|(id, error)| format!("{id}: {error}")).collect::<Vec<_>>().join("; ")
     )]
     Bookies(Vec<(BookieId, OpenBookieError)>),

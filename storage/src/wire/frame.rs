@@ -18,7 +18,7 @@ const SHARED_BYTES_MIN: usize = 512;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     /// Longer than allowed, or not a frame at all.
-    #[error("a frame of {bytes} bytes was announced, which exceeds the frame size limit")]
+    #[error("a frame of {bytes} bytes exceeds the frame size limit")]
     TooLong {
         /// How long it says it is.
         bytes: usize,

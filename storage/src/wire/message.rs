@@ -308,7 +308,7 @@ pub enum Operation {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// They end too early.
-    #[error("a {what} has at least {needed} bytes, these are {bytes}")]
+    #[error("truncated {what}: it has {bytes} bytes and needs at least {needed}")]
     TooShort {
         /// What they should be.
         what: &'static str,
@@ -318,13 +318,13 @@ pub enum DecodeError {
         bytes: usize,
     },
     /// A version of the header that is not known.
-    #[error("version {0} of the protocol is not spoken here, only 2 and 3 are")]
+    #[error("unsupported protocol version {0}; versions 2 and 3 are supported")]
     UnsupportedVersion(u8),
     /// An operation that has no form in this protocol.
-    #[error("operation {0} is not known in protocol 2")]
+    #[error("unknown operation {0} in protocol version 2")]
     UnknownOperation(u8),
     /// Not protobuf, or of other types.
-    #[error("the protobuf message is damaged: {0}")]
+    #[error("invalid protobuf message: {0}")]
     Malformed(String),
     /// A field that has to be there is not.
     #[error("the message lacks its {0}")]
@@ -338,7 +338,7 @@ pub enum DecodeError {
         value: i64,
     },
     /// The key of a ledger has another length.
-    #[error("a ledger's key has 20 bytes, this one has {bytes}")]
+    #[error("a master key must have 20 bytes, not {bytes}")]
     KeyLength {
         /// How many it has.
         bytes: usize,
@@ -347,7 +347,7 @@ pub enum DecodeError {
     #[error(transparent)]
     Entry(#[from] EntryError),
     /// An entry that is added under the ids of another.
-    #[error("the request names another entry than it carries")]
+    #[error("the request's ledger or entry ID does not match its payload")]
     OtherEntry,
 }
 

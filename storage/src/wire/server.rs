@@ -221,7 +221,7 @@ enum Next {
 
 async fn serve(stream: TcpStream, shared: Arc<Shared>) {
     if let Err(error) = serve_until_closed(stream, shared).await {
-        tracing::debug!("connection of a client lost: {error}");
+        tracing::debug!("lost a client connection: {error}");
     }
 }
 
@@ -283,7 +283,7 @@ impl Connection {
             next = match protocol.decode_request(frame) {
                 Ok(frame) => self.take(protocol, frame, link, &mut batch),
                 Err(error) => {
-                    tracing::debug!("a client sent what is no request: {error}");
+                    tracing::debug!("a client sent an invalid request: {error}");
                     Next::HangUp
                 }
             };
@@ -406,7 +406,7 @@ impl Connection {
         // The answer to START_TLS is to leave; without reading, the only turn is that it has.
         link.turn(Reading::Later).await?;
         if !link.incoming.buffer().is_empty() {
-            return Err(io::Error::other("the client went on in the clear"));
+            return Err(io::Error::other("the client sent plain text after START_TLS"));
         }
         let Some(tls) = self.shared.tls.clone() else {
             return Err(io::Error::other("TLS is not configured"));

@@ -291,7 +291,7 @@ pub fn decode_response(mut frame: Bytes) -> Result<ResponseFrame, DecodeError> {
             (Operation::Read, ResponseBody::Read { ledger, entry, bytes, lac, lac_since_ms })
         }
         _ => {
-            need("answer to a batch read", &frame, 8)?;
+            need("batch read response", &frame, 8)?;
             transaction = frame.get_u64();
             let entries = take_entries(frame)?;
             (Operation::BatchRead, ResponseBody::BatchRead { ledger, first: some?, entries })

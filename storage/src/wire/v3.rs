@@ -285,7 +285,7 @@ fn of_ledger(message: Option<proto::OfLedger>) -> Result<LedgerId, DecodeError> 
 fn read_request(read: proto::ReadRequest) -> Result<Request, DecodeError> {
     let ledger = ledger_id(read.ledger)?;
     if read.flag == Some(WAIT) {
-        let millis = unsigned("time to wait", read.wait_ms.unwrap_or(0))?;
+        let millis = unsigned("long poll timeout", read.wait_ms.unwrap_or(0))?;
         let beyond = entry_id(read.previous_lac.unwrap_or(-1))?;
         return Ok(Request::WaitLac { ledger, beyond, within: Duration::from_millis(millis) });
     }

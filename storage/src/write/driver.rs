@@ -408,7 +408,7 @@ impl Driver {
                     tracing::info!(ledger = %self.ledger, %key, ?members, "changed the ensemble");
                 }
                 Output::Failed(error) => {
-                    tracing::warn!(ledger = %self.ledger, "takes no more entries: {error}");
+                    tracing::warn!(ledger = %self.ledger, "the ledger writer failed: {error}");
                     // Appends are refused before anybody hears of the end.
                     self.inbox.refuse(error.clone());
                     said.failed = Some(error);
@@ -416,7 +416,9 @@ impl Driver {
                 Output::Closed(result) => {
                     match &result {
                         Ok(end) => tracing::debug!(ledger = %self.ledger, ?end, "closed"),
-                        Err(error) => tracing::warn!(ledger = %self.ledger, "not closed: {error}"),
+                        Err(error) => {
+                            tracing::warn!(ledger = %self.ledger, "cannot close the ledger: {error}")
+                        }
                     }
                     said.closed = Some(result);
                 }
@@ -480,7 +482,7 @@ async fn mark(core: &Core, ledger: LedgerId, shortfalls: Vec<Shortfall>) -> Opti
     match marks::add(core, ledger, &shortfalls).await {
         Ok(()) => Some(shortfalls),
         Err(error) => {
-            tracing::warn!(%ledger, ?shortfalls, "not marked as under-replicated: {error}");
+            tracing::warn!(%ledger, ?shortfalls, "cannot mark the ledger as under-replicated: {error}");
             None
         }
     }

@@ -16,13 +16,13 @@ use crate::transport::BookieError;
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum Error {
     /// Somebody else is recovering or has closed the ledger. The record was left alone.
-    #[error("ledger {ledger} is fenced: somebody else is closing it; go on in a new ledger")]
+    #[error("ledger {ledger} is fenced: another client is recovering it; continue in a new ledger")]
     Fenced {
         /// The ledger.
         ledger: LedgerId,
     },
     /// The ledger was closed by its owner.
-    #[error("ledger {ledger} is closed; go on in a new ledger")]
+    #[error("ledger {ledger} is closed; continue in a new ledger")]
     Closed {
         /// The ledger.
         ledger: LedgerId,
@@ -32,8 +32,8 @@ pub enum Error {
     ClosedElsewhere(#[from] ClosedElsewhere),
     /// A bookie knows the ledger under another password; or, in protocol 2, wants its clients to prove who they are.
     #[error(
-        "bookie {bookie} refused the key of ledger {ledger}, or this client; check the password, and whether bookies \
-         want a login"
+        "bookie {bookie} denied access to ledger {ledger}; check the ledger password, and whether the \
+         bookies require authentication"
     )]
     Unauthorized {
         /// The ledger.
@@ -52,7 +52,9 @@ pub enum Error {
         failures: Vec<(BookieId, Failure)>,
     },
     /// An entry was not acknowledged within the add quorum timeout.
-    #[error("entry {entry} of ledger {ledger} was not acknowledged in time; look for slow bookies")]
+    #[error(
+        "entry {entry} of ledger {ledger} timed out before reaching its ack quorum; check for slow bookies"
+    )]
     AddQuorumTimeout {
         /// The ledger.
         ledger: LedgerId,
@@ -61,7 +63,7 @@ pub enum Error {
     },
     /// The ensemble changed as often as it may.
     #[error(
-        "ledger {ledger} lost bookies {changes} times, more than one ledger should; look for bookies that come and go"
+        "ledger {ledger} needed too many ensemble changes ({changes}); check for flapping bookies"
     )]
     TooManyChanges {
         /// The ledger.
@@ -70,7 +72,9 @@ pub enum Error {
         changes: u64,
     },
     /// A bookie has dropped the ledger, which it does only after its record was deleted.
-    #[error("bookie {bookie} has dropped ledger {ledger}; it was deleted while it was written")]
+    #[error(
+        "bookie {bookie} has dropped ledger {ledger}; the ledger was deleted while it was being written"
+    )]
     Dropped {
         /// The ledger.
         ledger: LedgerId,
@@ -78,7 +82,7 @@ pub enum Error {
         bookie: BookieId,
     },
     /// The record is gone, damaged or does not allow what the writer must write; it was left alone.
-    #[error("the record of ledger {ledger} is of no use to its writer: {reason}")]
+    #[error("the writer cannot use the metadata of ledger {ledger}: {reason}")]
     Record {
         /// The ledger.
         ledger: LedgerId,
@@ -86,7 +90,9 @@ pub enum Error {
         reason: Arc<str>,
     },
     /// The task of the ledger is gone: its runtime was shut down, or the sink panicked.
-    #[error("the task of ledger {ledger} was stopped with its runtime; recover the ledger")]
+    #[error(
+        "the writer of ledger {ledger} stopped because its runtime shut down; recover the ledger"
+    )]
     Stopped {
         /// The ledger.
         ledger: LedgerId,
@@ -118,10 +124,10 @@ pub enum Failure {
     #[error(transparent)]
     Bookie(#[from] BookieError),
     /// It was so slow that too many bytes had to be kept for it.
-    #[error("is too far behind the others")]
+    #[error("lags too far behind the other bookies")]
     Behind,
     /// It is not the bookie it was: it was wiped and set up again under its id.
-    #[error("came back as another instance than the one that joined the ledger")]
+    #[error("has a new instance ID since it joined the ensemble")]
     OtherInstance,
 }
 
@@ -168,7 +174,7 @@ impl fmt::Display for ClosedElsewhere {
         let (found, confirmed) = (Shown(found.last_entry), Shown(confirmed.last_entry));
         write!(
             f,
-            "ledger {ledger} was closed by somebody else at entry {found}, this writer had confirmed up to {confirmed}"
+            "another client closed ledger {ledger} at entry {found}, and this writer had confirmed up to {confirmed}"
         )?;
         match self.lost() {
             Some(lost) if lost.start() == lost.end() => {
@@ -188,14 +194,16 @@ impl fmt::Display for ClosedElsewhere {
 pub enum CloseError {
     /// Somebody else is recovering the ledger and will close it, or has. The record was left alone.
     #[error(
-        "ledger {ledger} is fenced: its end is decided by whoever recovers it; open it to learn the end"
+        "ledger {ledger} is fenced, so recovery decides its last entry; open the ledger to find that entry"
     )]
     Fenced {
         /// The ledger.
         ledger: LedgerId,
     },
     /// The task of the ledger is gone, and with it the knowledge of where it ends.
-    #[error("the task of ledger {ledger} was stopped with its runtime; recover the ledger")]
+    #[error(
+        "the writer of ledger {ledger} stopped because its runtime shut down; recover the ledger"
+    )]
     Stopped {
         /// The ledger.
         ledger: LedgerId,
@@ -204,7 +212,7 @@ pub enum CloseError {
     #[error(transparent)]
     ClosedElsewhere(#[from] ClosedElsewhere),
     /// The record does not allow the end.
-    #[error("ledger {ledger} cannot be closed where its writer ends: {reason}")]
+    #[error("cannot close ledger {ledger} at the writer's last entry: {reason}")]
     Refused {
         /// The ledger.
         ledger: LedgerId,
@@ -213,7 +221,7 @@ pub enum CloseError {
         reason: InvalidTransition,
     },
     /// The record is gone or damaged.
-    #[error("the record of ledger {ledger} is of no use to its writer: {reason}")]
+    #[error("the writer cannot use the metadata of ledger {ledger}: {reason}")]
     Record {
         /// The ledger.
         ledger: LedgerId,
@@ -221,7 +229,7 @@ pub enum CloseError {
         reason: Arc<str>,
     },
     /// The metadata store does not answer. Whether the ledger is closed is unknown; close it again.
-    #[error("whether ledger {ledger} is closed is unknown, close it again: {reason}")]
+    #[error("the outcome of closing ledger {ledger} is unknown; close it again: {reason}")]
     Unknown {
         /// The ledger.
         ledger: LedgerId,

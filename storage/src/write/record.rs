@@ -190,7 +190,7 @@ impl Record {
             (RecordRequest::Read, answer) => {
                 let reason = match answer {
                     RecordAnswer::Unknown(reason) => reason,
-                    _ => "the answer was older than what is known".into(),
+                    _ => "the metadata store returned a stale version".into(),
                 };
                 self.pause(now, reason)
             }

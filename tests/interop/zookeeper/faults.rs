@@ -118,7 +118,7 @@ async fn a_change_of_somebody_else_is_not_taken_for_the_own_one_whose_answer_is_
     match changed {
         Ok(_) => {}
         Err(MetadataError::Unavailable { reason, .. }) => {
-            assert!(reason.contains("somebody else"), "{reason}");
+            assert!(reason.contains("another client"), "{reason}");
         }
         Err(other) => panic!("{other}"),
     }
@@ -164,12 +164,12 @@ async fn without_an_answer_an_operation_ends_in_time_and_says_so() {
         by_way_of(pair.proxy.address(), &"zk://x/silent/ledgers".parse().expect("an address"));
     let config = ZooKeeperConfig { operation_timeout: timeout, ..ZooKeeperConfig::new(uri) };
     let refused = ZooKeeperMetadata::connect(config.clone()).await.expect_err("it is cut off");
-    assert!(refused.to_string().contains("did not answer within 300ms"), "{refused}");
+    assert!(refused.to_string().contains("timed out after 300ms"), "{refused}");
     pair.proxy.mend();
     let store = connected_in_haste(config).await;
     pair.proxy.cut();
     let silent = store.get(KEY).await.expect_err("it is cut off");
-    assert!(silent.to_string().contains("did not answer within 300ms"), "{silent}");
+    assert!(silent.to_string().contains("timed out after 300ms"), "{silent}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -50,7 +50,7 @@ pub(crate) async fn connected_in_haste(config: ZooKeeperConfig) -> ZooKeeperMeta
         match ZooKeeperMetadata::connect(config.clone()).await {
             Ok(store) => return store,
             Err(error) => {
-                let is_late = error.to_string().contains("did not answer within");
+                let is_late = error.to_string().contains("timed out after");
                 assert!(is_late && begun.elapsed() < Duration::from_secs(60), "{error}");
             }
         }

@@ -196,7 +196,7 @@ impl Guarded {
         self.clusters.servers.run(&["pause", "east"]);
         for (replicator, scene) in &busy {
             scene.west.publish(100, 100).await;
-            names(replicator, "no receipt yet|no session").await;
+            names(replicator, "waiting for receipts|cannot connect").await;
         }
 
         self.clusters.servers.run(&["kill", "east"]);

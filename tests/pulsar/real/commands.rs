@@ -37,7 +37,7 @@ fn topics_are_created_with_their_partitions_and_each_run_goes_on_where_the_last_
 
     shell.publish(&root);
     let [_, said] = shell.run(&format!("replicate {route} {root}"), 1);
-    assert!(said.contains("has 3 partitions at the remote and none here"), "{said}");
+    assert!(said.contains("has 3 partitions at the remote, but is non-partitioned"), "{said}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -89,7 +89,10 @@ async fn link_of_one_megabyte_per_second_needs_one_session() {
     let topic = scene.west.config.topic.to_string();
     let needs = georepl::replicator::pulsar::Needs { topic, ..Default::default() };
     let findings = scene.west.remote().check(&[needs]).await;
-    assert!(findings.iter().any(|found| found.detail.contains("read to its end")), "{findings:?}");
+    assert!(
+        findings.iter().any(|found| found.detail.contains("latest entries are readable")),
+        "{findings:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -108,7 +111,7 @@ async fn producer_limit_does_not_hide_a_wrong_name() {
     let replicator = west.start().await;
     names(&replicator, "eats is not verified").await;
     SHARED.java(format!("admin east max-producers {namespace} 2"));
-    names(&replicator, "is called east, not eats").await;
+    names(&replicator, "name is east, not eats").await;
     assert_eq!(west.acknowledged(), 0);
 }
 

@@ -181,7 +181,7 @@ async fn quota() {
         until(&replicator, || replicator.accounting().links_lost > 0).await;
         names(&replicator, "quota").await;
         scene.west.publish(160, 1_000).await;
-        scene.stands_at(&replicator, 3, "the remote takes no more for now").await;
+        scene.stands_at(&replicator, 3, "the remote is not accepting writes").await;
         scene.admin("no-quota NAMESPACE");
         scene.arrives_once(&replicator, 0).await;
     }
@@ -197,7 +197,7 @@ async fn schema_is_refused_and_then_allowed() {
         scene.admin("schemas NAMESPACE refused");
         scene.west.publish_with(2, 50, Some(&schema("b"))).await;
         scene.west.publish_with(2, 50, Some(&schema("a"))).await;
-        scene.stands_at(&replicator, 2, "its schema is not taken").await;
+        scene.stands_at(&replicator, 2, "rejected its schema").await;
         scene.admin("schemas NAMESPACE taken");
         scene.arrives_once(&replicator, 0).await;
     }
@@ -254,7 +254,7 @@ async fn lost_receipts() {
         scene.link("swallow 7");
         scene.west.publish(30, 50).await;
         until(&replicator, || scene.link("seen")["SEND_RECEIPT"] == 33).await;
-        names(&replicator, "no receipt yet for 7 entries").await;
+        names(&replicator, "waiting for receipts for 7 entries").await;
         assert_eq!(scene.west.acknowledged(), 3);
         scene.link("cut");
         scene.arrives_once(&replicator, 0).await;
@@ -401,7 +401,7 @@ async fn first_use_while_down() {
         scene.link("refuse");
         let replicator = scene.west.start().await;
         scene.west.publish(2, 100).await;
-        scene.stands_at(&replicator, 0, "no session after").await;
+        scene.stands_at(&replicator, 0, "cannot connect after").await;
         scene.link("mend");
         scene.arrives_once(&replicator, 0).await;
     }
@@ -415,10 +415,10 @@ async fn second_process_waits_for_the_first_and_a_terminated_topic_ends_it() {
     let second = other.start().await;
     names(&second, "ProducerBusy").await;
     drop(first);
-    names(&second, "waits for entries").await;
+    names(&second, "waiting for new entries").await;
     scene.admin("terminate TOPIC");
     other.publish(1, 60).await;
-    names(&second, "waits for an operator").await;
+    names(&second, "operator action needed").await;
     assert!(matches!(second.drained().await.unwrap_err().reason, StopReason::RemoteTerminated(_)));
     assert_eq!(other.acknowledged(), 0);
 }
@@ -441,8 +441,8 @@ async fn broker_stands_still_is_killed_and_comes_back_with_a_higher_limit() {
         running.push((scene.begin(100).await, scene));
     }
     for (fault, relief, why) in [
-        ("pause", &["resume", "east"][..], "no receipt yet|no session"),
-        ("kill", &["start", "east", "maxMessageSize=300000"], "no session"),
+        ("pause", &["resume", "east"][..], "waiting for receipts|cannot connect"),
+        ("kill", &["start", "east", "maxMessageSize=300000"], "cannot connect"),
     ] {
         for (replicator, scene) in &running {
             scene.set_in_motion(replicator, 5_000).await;
@@ -453,7 +453,7 @@ async fn broker_stands_still_is_killed_and_comes_back_with_a_higher_limit() {
             names(replicator, why).await;
         }
         let last = &running[1].0;
-        until(last, || last.why().to_string().contains("no session after")).await;
+        until(last, || last.why().to_string().contains("cannot connect after")).await;
         clusters.servers.run(relief);
         for (replicator, scene) in &running {
             scene.arrives_over_lost_links(replicator).await;

@@ -92,7 +92,7 @@ async fn a_topic_that_does_not_open_is_deleted_with_all_that_it_had() {
         let opened = ManagedLedger::open(NAME, client.clone(), store.clone(), config.clone());
         let error = opened.await.unwrap_err();
         assert_eq!(matches!(error, OpenError::LedgerGone { .. }), is_gone, "{error}");
-        let named = format!("ledger {last}, which topic {NAME} lists, does not exist");
+        let named = format!("ledger {last} of topic {NAME} does not exist");
         assert_eq!(error.to_string().contains(&named), is_gone, "{error}");
 
         ManagedLedger::delete_unopened(NAME, client, store, config).await.unwrap();

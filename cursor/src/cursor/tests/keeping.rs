@@ -176,7 +176,7 @@ async fn bookies_that_are_down_fail_the_opening_and_roll_nothing_back() {
         region.memory.down(bookie);
     }
     let error = ManagedCursor::open(&topic, "c", StartAt::Earliest).await.unwrap_err();
-    assert!(error.to_string().contains("could not be recovered"), "{error}");
+    assert!(error.to_string().contains("cannot recover cursor ledger"), "{error}");
     assert_eq!(error.advice(), Advice::Retry);
     assert_eq!(record(&region).await, before, "nothing was written");
     for bookie in &region.bookies[..2] {

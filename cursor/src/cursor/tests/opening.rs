@@ -89,7 +89,11 @@ async fn acknowledgement_behind_the_end_of_the_topic_is_clamped_and_named() {
         let cursor = cursor(&topic).await;
         assert_eq!((cursor.mark_delete_offset(), cursor.backlog()), (Offset::new(3), 0));
         let notes = cursor.recovery_notes().join("\n");
-        assert_eq!(notes.contains(&format!("acknowledged {mark_delete}")), lost, "{notes}");
+        assert_eq!(
+            notes.contains(&format!("acknowledged position {mark_delete}")),
+            lost,
+            "{notes}"
+        );
         let next = append(&topic, 1).await;
         assert_eq!(rest(&cursor).await, next, "{mark_delete}");
     }

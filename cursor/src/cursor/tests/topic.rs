@@ -44,7 +44,7 @@ async fn ledgers_go_when_the_slowest_cursor_has_durably_acknowledged_them() {
     assert!(exists(&region, positions[4].ledger.get()).await, "half of it is needed");
     assert_eq!(topic.trim().await, Ok(0));
     let error = topic.read(Offset::ZERO, topic.end(), 1 << 20).await.unwrap_err();
-    assert!(error.to_string().contains("it begins at 4"), "{error}");
+    assert!(error.to_string().contains("the earliest offset is 4"), "{error}");
     assert_eq!(topic.internal_stats().number_of_entries, 10 - 4);
 
     // Also for one that is not open, and for what is in quarantine.
@@ -129,7 +129,7 @@ async fn retention_of_a_topic_is_stored_with_it_and_lets_go_only_what_is_acknowl
     assert_eq!((topic.retention(), topic.trim().await), (an_hour, Ok(0)));
     assert!(topic.properties().await.is_empty(), "it is the topic's own");
     let own = ("georepl.retention".to_owned(), None);
-    assert!(topic.set_properties([own]).await.unwrap_err().to_string().contains("own use"));
+    assert!(topic.set_properties([own]).await.unwrap_err().to_string().contains("is reserved"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -243,7 +243,7 @@ async fn a_closed_topic_is_not_terminated() {
     let topic = Region::new().topic().await;
     topic.close().await.unwrap();
     let error = topic.terminate().await.unwrap_err();
-    assert!(error.to_string().contains("was not terminated"), "{error}");
+    assert!(error.to_string().contains("cannot terminate"), "{error}");
     assert!(!topic.is_terminated());
 }
 
@@ -361,7 +361,7 @@ async fn publishers_are_refused_at_the_quota_if_the_topic_is_set_to() {
     append(&topic, 5).await;
     let cursor = cursor(&topic).await;
     let error = topic.append("more".into()).await.unwrap_err();
-    assert!(error.to_string().contains("a backlog of 70 bytes"), "{error}");
+    assert!(error.to_string().contains("the backlog is 70 bytes"), "{error}");
     assert_eq!(error.advice(), Advice::Retry);
     cursor.clear_backlog().await.unwrap();
     topic.append("more".into()).await.unwrap();

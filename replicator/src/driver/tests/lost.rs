@@ -54,7 +54,7 @@ async fn lost_entry_is_named_and_what_lies_before_it_arrives_at_once() {
     assert!(begun.elapsed() < Duration::from_millis(500), "no backoff: {:?}", begun.elapsed());
     assert_eq!((position, why.wake), (lost, Wake::Operator));
     for (bookie, _) in &copies {
-        assert!(why.to_string().contains(&format!("{bookie} sent a bad copy")), "{why}");
+        assert!(why.to_string().contains(&format!("{bookie} returned a corrupt replica")), "{why}");
     }
     assert_eq!(payloads(&pair.east).await, all_but(12, &[]));
 
@@ -109,7 +109,7 @@ async fn entry_whose_bookie_does_not_answer_is_waited_for_and_never_put_into_qua
     tokio::time::sleep(Duration::from_secs(86_400)).await;
     assert_eq!(payloads(&pair.east).await, all_but(5, &[]));
     assert!(pair.replicator.quarantine().is_empty());
-    assert!(pair.replicator.why().to_string().contains("cannot be reached"));
+    assert!(pair.replicator.why().to_string().contains("is unreachable"));
     pair.reads.inner.up(&bookie);
     pair.drained().await;
     assert_eq!(payloads(&pair.east).await, all_but(10, &[]));

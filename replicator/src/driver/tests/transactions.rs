@@ -105,7 +105,7 @@ async fn lost_marker_is_named_decides_nothing_and_hides_no_later_one() {
     pair.damage(lost);
     pair.replicator.start();
     until("the committed one", || pair.cursor.mark_delete_offset() == Offset::new(1)).await;
-    pair.says(&format!("may be {lost}, which is not readable")).await;
+    pair.says(&format!("may be the unreadable entry {lost}")).await;
     assert_eq!(pair.replicator.why().wake, Wake::Operator);
     assert_eq!(payloads(&pair.east).await, [0]);
 
@@ -124,10 +124,10 @@ async fn search_outlasts_failing_storage_and_ends_with_its_topic() {
     pair.says("is not in the topic yet").await;
     pair.reads.hold(true);
     pair.store(0, Some(COMMIT), 0).await;
-    pair.says("did not answer in time").await;
+    pair.says("timed out").await;
     assert!(!pair.replicator.why().to_string().contains("skip"));
     pair.reads.release();
-    pair.says(&format!("{second} is of a transaction")).await;
+    pair.says(&format!("{second} is in a transaction")).await;
     assert_eq!(payloads(&pair.east).await, [0]);
 
     pair.west.ledger().terminate().await.unwrap();

@@ -53,7 +53,7 @@ pub(super) struct Known {
 
 /// What is kept of a source says something impossible.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("what is kept of the sources cannot be understood: {name} = {value}")]
+#[error("invalid stored watermark {name} = {value}")]
 pub struct InvalidSource {
     name: String,
     value: i64,

@@ -19,8 +19,8 @@ use crate::session::{Incarnation, Watermark};
 pub enum OpenTopicError {
     /// The largest frame, as it is stored, would be no entry.
     #[error(
-        "topic {topic} is to take frames of {frame_bytes_max} bytes, but its entries have at most \
-         {entry_bytes_max}; leave {} bytes between the two",
+        "topic {topic} allows messages of {frame_bytes_max} bytes, but entries of only {entry_bytes_max}; \
+         set the entry limit at least {} bytes above the message limit",
         EmbeddedTopic::ROOM_BYTES
     )]
     FramesTooLarge {
@@ -32,13 +32,13 @@ pub enum OpenTopicError {
         entry_bytes_max: usize,
     },
     /// What is kept of the sources could not be read or written.
-    #[error("the sources of the topic are not known: {0}")]
+    #[error("cannot load the topic's watermarks: {0}")]
     Keeper(OpenCursorError),
     /// It could not be understood.
     #[error(transparent)]
     Source(#[from] InvalidSource),
     /// The end of the log could not be read.
-    #[error("the end of the topic's log was not read: {0}")]
+    #[error("cannot read the topic's latest entries: {0}")]
     Read(#[from] ReadError),
 }
 
@@ -131,7 +131,10 @@ async fn replay(
             }
             Err(error) => {
                 let Some(lost) = error.lost() else { return Err(error) };
-                tracing::warn!(topic = ledger.name(), "the topic goes on without: {error}");
+                tracing::warn!(
+                    topic = ledger.name(),
+                    "opening the topic without its lost entries: {error}"
+                );
                 from = found.without(lost, from, earliest);
             }
         }

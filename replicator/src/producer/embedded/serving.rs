@@ -101,7 +101,7 @@ impl Serving {
                         Err(_) => return,
                     },
                     Err(Over::Stale) => {
-                        return self.events.lost("a newer session of the source was opened");
+                        return self.events.lost("the source opened a newer session");
                     }
                     Err(Over::Dropped) => return,
                     Err(Over::Failed(error)) => {
@@ -224,14 +224,14 @@ impl Serving {
         let bytes_max = self.topic.0.ledger.entry_bytes_max() - Unstamped::ROOM_BYTES;
         let bytes = entry.frame_bytes();
         if bytes > bytes_max {
-            return Err(format!("a frame of {bytes} bytes is above the limit of {bytes_max}"));
+            return Err(format!("a message of {bytes} bytes exceeds the limit of {bytes_max}"));
         }
         let words = |error: FrameError| error.to_string();
         let (frame, message) = check(buffer, entry.head, &entry.payload).map_err(words)?;
         let facts = message.facts().map_err(words)?;
         // By this name the entry is known again when the topic is opened.
         if facts.replicated_from() != Some(&*self.cluster) {
-            return Err(format!("the message does not say that it is from {}", self.cluster));
+            return Err(format!("the message's replicated_from is not {}", self.cluster));
         }
         Ok(Checked { frame, messages: facts.messages() })
     }

@@ -84,7 +84,7 @@ async fn session_at_a_full_topic_says_why_and_goes_on_when_the_reader_has() {
     let said = ear.next().await;
     let [(of, SessionEvent::NotWritable(why))] = &said[..] else { panic!("{said:?}") };
     assert_eq!(*of, id(1));
-    assert!(why.contains(TOPIC) && why.contains("its quota is 2000;"), "{why}");
+    assert!(why.contains(TOPIC) && why.contains("the quota is 2000;"), "{why}");
 
     reader.clear_backlog().await.unwrap();
     assert_eq!(ear.receipts(id(1), 1).await, [Receipt::Published(at(last + 1))]);

@@ -82,7 +82,7 @@ pub struct DurableBookies {
 
 /// Why ledgers could not be deleted on a bookie.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("bookie {bookie} {error}: some ledgers were not deleted; ask for it again")]
+#[error("bookie {bookie} {error}: some ledgers were not deleted; retry the deletion")]
 pub struct DeleteLedgersError {
     /// The bookie; others may have failed as well.
     pub bookie: BookieId,
@@ -301,7 +301,7 @@ impl Running {
     fn join(self) {
         for thread in self.threads {
             if thread.join().is_err() {
-                tracing::error!(bookie = %self.bookie.id, "a thread of the bookie had panicked");
+                tracing::error!(bookie = %self.bookie.id, "a bookie thread panicked");
             }
         }
     }

@@ -33,17 +33,16 @@ use crate::metadata::{Expected, MetadataError, MetadataStore, Version};
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OpenBookieError {
     /// Its id cannot be the name of a file.
-    #[error(
-        "bookie id {0:?} is not made of letters, digits, '.', '_' and '-' alone; choose another"
-    )]
+    #[error("invalid bookie ID {0:?}; use letters, digits, '.', '_' and '-'")]
     InvalidId(String),
     /// Its file cannot be used.
     #[error(transparent)]
     File(#[from] OpenFileError),
     /// Its file is gone or empty, or a new one lies in its place, while a life of it is recorded. Nothing was made.
     #[error(
-        "{} is gone or empty, but bookie {bookie} has had it; put it back; if it is lost, and other bookies hold copies \
-         of all it had (georepl ledger check), renew the bookie (georepl bookie renew)",
+        "{} is missing or empty, but bookie {bookie} has used it before; restore it; if it is lost, and \
+         other bookies have replicas of all its entries (georepl ledger check), renew the bookie (georepl \
+         bookie renew)",
         .file.display()
     )]
     FileGone {
@@ -60,12 +59,12 @@ pub enum OpenBookieError {
     Metadata(#[from] MetadataError),
     /// Its file is of a life that is not the one recorded in the metadata store.
     #[error(
-        "the file of bookie {bookie} is of its life {found}, but {}",
+        "the file of bookie {bookie} has instance ID {found}, but {}",
         .recorded.map_or_else(
-            || "the metadata store has none recorded: it is another one, or was emptied; put back the one that was there".into(),
+            || "the metadata store has no cookie for it, so the store was replaced or emptied; restore the original store".into(),
             |recorded| format!(
-                "{recorded} is recorded; it is a copy, or belongs to another metadata store; move it away, and put back \
-                 the right one"
+                "its cookie has {recorded}, so the file is outdated or belongs to another metadata store; \
+                 move it away and restore the right one"
             )
         )
     )]
@@ -79,8 +78,9 @@ pub enum OpenBookieError {
     },
     /// Its file is an older copy of itself: what was acknowledged since is not in it.
     #[error(
-        "the file of bookie {bookie} is an older copy; put back the newest one; if that is lost, and other bookies hold \
-         copies of all it had (georepl ledger check), move this one away and renew the bookie (georepl bookie renew)"
+        "the file of bookie {bookie} is an older copy; restore the latest one; if that is lost, and other \
+         bookies have replicas of all its entries (georepl ledger check), move this file away and renew \
+         the bookie (georepl bookie renew)"
     )]
     OlderFile {
         /// The bookie.
@@ -88,21 +88,21 @@ pub enum OpenBookieError {
     },
     /// The metadata store is an older copy of itself: what it has forgotten is still on the bookie.
     #[error(
-        "the metadata store is older than the file of bookie {bookie}; put back the newest copy of the store, or copies \
-         of the store and all bookies that were made together"
+        "the metadata store is older than the file of bookie {bookie}; restore the latest metadata store, \
+         or restore the store and all bookies from the same backup"
     )]
     OlderStore {
         /// The bookie.
         bookie: BookieId,
     },
     /// What the metadata store has recorded of it is not understood.
-    #[error("{key} holds no life of a bookie; it was written by something else")]
+    #[error("{key} is not a valid bookie cookie; another program wrote it")]
     InvalidCookie {
         /// The key of the record.
         key: String,
     },
     /// The system has no threads for it.
-    #[error("bookie {bookie} was opened, but there are no threads to serve it: {reason}")]
+    #[error("cannot start the threads of bookie {bookie}: {reason}")]
     NoThreads {
         /// The bookie.
         bookie: BookieId,
@@ -115,12 +115,10 @@ pub enum OpenBookieError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RenewBookieError {
     /// Its id cannot be the name of a file.
-    #[error(
-        "bookie id {0:?} is not made of letters, digits, '.', '_' and '-' alone; such a bookie was never opened"
-    )]
+    #[error("invalid bookie ID {0:?}; an ID has only letters, digits, '.', '_' and '-'")]
     InvalidId(String),
     /// A file lies there that may be its own, and what is in it may be needed.
-    #[error("{} is there; if bookie {bookie} cannot be opened with it, move it away first, and keep it", .file.display())]
+    #[error("{} still exists; if bookie {bookie} cannot open it, move it away first, and keep it", .file.display())]
     FileThere {
         /// The bookie.
         bookie: BookieId,
@@ -131,7 +129,7 @@ pub enum RenewBookieError {
     #[error(transparent)]
     File(#[from] OpenFileError),
     /// The system cannot look for the file.
-    #[error("the file of bookie {bookie} was not looked for: {reason}")]
+    #[error("cannot check for the file of bookie {bookie}: {reason}")]
     NotLooked {
         /// The bookie.
         bookie: BookieId,
@@ -245,7 +243,11 @@ fn open_file(
         Some(instance) => {
             let number = |stored: Option<String>| {
                 let number = stored.and_then(|stored| stored.parse().ok());
-                number.ok_or_else(|| OpenBookieError::Failed(format!("bookie {id} has no life")))
+                number.ok_or_else(|| {
+                    OpenBookieError::Failed(format!(
+                        "the file of bookie {id} has no valid instance ID"
+                    ))
+                })
             };
             Some(Life {
                 instance: Instance(number(Some(instance))?),

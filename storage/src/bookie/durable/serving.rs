@@ -168,7 +168,7 @@ impl Bookie {
         let mut response = vec![self.response(id, Err(BookieError::Unreachable))];
         let told = catch_unwind(AssertUnwindSafe(|| sink.complete(&mut response)));
         if told.is_err() {
-            tracing::error!(bookie = %self.id, "whoever waits for an answer has panicked");
+            tracing::error!(bookie = %self.id, "a completion callback panicked");
         }
     }
 
@@ -191,7 +191,7 @@ impl Bookie {
             }
             Standing::Failed | Standing::Ended => self.registry.unregister(&self.id),
         }
-        tracing::info!(bookie = %self.id, ?standing, "the bookie stands otherwise");
+        tracing::info!(bookie = %self.id, ?standing, "bookie state changed");
     }
 
     /// How many bytes the file may have.
@@ -206,7 +206,7 @@ impl Bookie {
     /// What an outcome of the file means for the bookie, and the answer to who is concerned.
     pub(super) fn settle<R>(&self, outcome: Result<R, FileError>) -> Result<R, BookieError> {
         if let Err(error) = &outcome {
-            tracing::error!(bookie = %self.id, %error, "requests were answered as failed");
+            tracing::error!(bookie = %self.id, %error, "bookie requests failed");
         }
         let mut known = self.standing.lock();
         if outcome.is_err() || *known == Standing::Failed {

@@ -62,7 +62,7 @@ async fn every_missing_damaged_and_unknown_copy_is_named() {
     ];
     assert_eq!(sorted(fragment.copies.clone()), expected);
     assert_eq!((fragment.entries_under_replicated, fragment.copies_fewest), (100, Some(0)));
-    assert_eq!(expected[6].state.to_string(), "unknown: the bookie did not answer in time");
+    assert_eq!(expected[6].state.to_string(), "unknown: the bookie timed out");
 }
 
 /// Seed 000: what an opener without recovery may call closed, and what a check looks at.

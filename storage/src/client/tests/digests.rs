@@ -156,7 +156,7 @@ async fn wrong_password_and_wrong_digest_are_refused_in_the_same_way_if_the_reco
         // In memory a bookie knows the LAC without looking at digests.
         let reader = client.open(ledger, &Password::from(password)).await.expect("all are up");
         let error = reader.read(EntryId(0), EntryId(0)).await.expect_err("no copy fits");
-        assert!(error.to_string().contains("does not match the content"), "{error}");
+        assert!(error.to_string().contains("digest mismatch"), "{error}");
         error.lost()
     };
     assert_eq!(refused(DigestType::Hmac, "wrong").await, Some(EntryId(0)));

@@ -241,7 +241,7 @@ async fn a5_a_wiped_bookie_cannot_end_a_ledger() {
         let reader = cluster.recover(ledger).await;
         // The wiped one cannot take its own place, and there is no fourth: AQ copies cannot be had.
         let error = reader.expect_err("two of three bookies hold the entries").to_string();
-        assert!(error.contains("was set up anew"), "{error}");
+        assert!(error.contains("has a new instance ID"), "{error}");
     }
 }
 

@@ -60,7 +60,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<LedgerMetadata, FormatError> {
     let mut state = LedgerState::Open;
     for line in lines {
         if state != LedgerState::Open {
-            return Err(FormatError::Malformed(format!("something follows its end: {line:?}")));
+            return Err(FormatError::Malformed(format!("unexpected trailing data: {line:?}")));
         }
         match line.split_once('\t') {
             Some((IN_RECOVERY, CLOSED)) => state = LedgerState::InRecovery,
@@ -78,7 +78,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<LedgerMetadata, FormatError> {
                     return Err(FormatError::DuplicateEnsemble(first));
                 }
             }
-            None => return Err(FormatError::Malformed(format!("a line of it is {line:?}"))),
+            None => return Err(FormatError::Malformed(format!("unexpected line {line:?}"))),
         }
     }
     Ok(LedgerMetadata::from_parts(Parts {

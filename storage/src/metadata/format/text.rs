@@ -134,7 +134,7 @@ pub(super) fn decode(text: &[u8]) -> Result<(Record, Bytes), FormatError> {
     }
     match missing.first() {
         None => Ok((record, unknown.freeze())),
-        Some(name) => Err(FormatError::Malformed(format!("its field {name} is not there"))),
+        Some(name) => Err(FormatError::Malformed(format!("field {name} is missing"))),
     }
 }
 
@@ -331,6 +331,6 @@ impl<'t> Scanner<'t> {
     }
 
     fn unexpected(&self, wanted: &str) -> FormatError {
-        FormatError::Malformed(format!("there is no {wanted} at byte {} of its text", self.at))
+        FormatError::Malformed(format!("expected {wanted} at byte {}", self.at))
     }
 }

@@ -51,7 +51,7 @@ pub(super) fn check(transaction: &ReadTransaction) -> Result<(), redb::Error> {
     for counter in [Counter::Version, Counter::Ledger] {
         counted(&counters, counter).map_err(|stop| match stop {
             Stop::Failed(error) => error,
-            other => redb::Error::Corrupted(format!("its counters are not believed: {other:?}")),
+            other => redb::Error::Corrupted(format!("its counters are corrupt: {other:?}")),
         })?;
     }
     Ok(())

@@ -162,7 +162,7 @@ async fn a_damaged_file_is_to_be_restored_from_a_copy() {
     drop(opened(&disk).await);
     disk.replace(FILE_NAME, vec![b'x'; 4096]);
     let error = LocalMetadataStore::open(Arc::new(disk)).await.expect_err("it is no database");
-    assert!(error.to_string().contains("restore it from a copy"), "{error}");
+    assert!(error.to_string().contains("restore it from a backup"), "{error}");
 }
 
 /// An answer that cannot be dropped.

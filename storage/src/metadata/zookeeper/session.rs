@@ -80,7 +80,7 @@ impl Session {
         let connector = zk::Client::connector().with_session_timeout(self.config.session_timeout);
         let client = self.security.connect(connector, &self.config.uri.servers().join(",")).await?;
         if current.is_some() {
-            tracing::warn!(session = %client.session_id(), "the session with ZooKeeper had ended; here is another");
+            tracing::warn!(session = %client.session_id(), "the ZooKeeper session expired; opened a new one");
         }
         *current = Some(client.clone());
         Ok(client)
@@ -118,7 +118,7 @@ impl Session {
     ) -> Result<T, MetadataError> {
         let timeout = self.config.operation_timeout;
         tokio::time::timeout(timeout, operation).await.unwrap_or_else(|_| {
-            Err(unavailable(key, format!("ZooKeeper did not answer within {timeout:?}")))
+            Err(unavailable(key, format!("the ZooKeeper request timed out after {timeout:?}")))
         })
     }
 

@@ -213,7 +213,9 @@ impl Driver {
                 let (bookie, address) = (&self.bookie, &self.address.host_port);
                 match lost {
                     Lost::Unwanted => tracing::debug!(%bookie, %address, "{lost}"),
-                    _ => tracing::warn!(%bookie, %address, "connection to a bookie lost: {lost}"),
+                    _ => {
+                        tracing::warn!(%bookie, %address, "lost the connection to a bookie: {lost}")
+                    }
                 }
             }
         }
@@ -223,14 +225,14 @@ impl Driver {
     fn secure(&mut self) -> Option<Input<'static, Token>> {
         let lost = |reason: &str| Some(Input::Lost(Lost::Tls(reason.into())));
         let Some(tls) = self.means.tls.clone() else {
-            return lost("it is not configured on this side");
+            return lost("TLS is not configured on this client");
         };
         let Way::Open(mut link) = std::mem::replace(&mut self.way, Way::None) else {
             return lost("there is no connection");
         };
         // What came in the clear must not pass for what was said in TLS.
         if !link.incoming.buffer().is_empty() {
-            return lost("the bookie went on in the clear");
+            return lost("the bookie sent plain text after START_TLS");
         }
         let host = self.address.host().to_owned();
         self.way = Way::Opening(Stage::Securing, Box::pin(tls.connect(host, link.stream)));
@@ -243,7 +245,7 @@ impl Driver {
         }
         let step = match &mut self.exchange {
             Some(exchange) => exchange.next(heard),
-            None => Err("no plugin is configured on this side".into()),
+            None => Err("no authentication plugin is configured on this client".into()),
         };
         match step {
             Ok(step) => Input::Proof(step),

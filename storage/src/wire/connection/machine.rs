@@ -117,37 +117,39 @@ pub enum Lost {
     #[error("cannot connect: {0}")]
     NotConnected(String),
     /// The stream broke.
-    #[error("the connection broke: {0}")]
+    #[error("the connection failed: {0}")]
     Broken(String),
     /// The bookie closed it.
     #[error("the bookie closed the connection")]
     Closed,
     /// It took too long until requests could be sent.
-    #[error("no connection was made in time; is this the port of a bookie?")]
+    #[error("the connection attempt timed out; check that this is a bookie's port")]
     TooSlow,
     /// No answer at all came for as long as a request may take.
-    #[error("the bookie has not answered anything for longer than a request may take")]
+    #[error("the bookie sent nothing within the request timeout")]
     Silent,
     /// A request in v2 was not answered in time.
-    #[error("a request was not answered in time, and its late answer could pass for another's")]
+    #[error("a request timed out, and its late response could be mistaken for another")]
     Overdue,
     /// What came is no frame.
-    #[error("the bookie sent what is no frame: {0}")]
+    #[error("the bookie sent an invalid frame: {0}")]
     Frame(#[from] FrameError),
     /// What came is no message.
-    #[error("the bookie sent what is no message: {0}")]
+    #[error("the bookie sent an invalid message: {0}")]
     Message(#[from] DecodeError),
     /// What came is an answer to something else.
-    #[error("the bookie answered another question than it was asked")]
+    #[error("the bookie's response does not match the request")]
     OtherQuestion,
     /// The bookie does not speak TLS.
-    #[error("the bookie refused START_TLS; is TLS configured on it?")]
+    #[error("the bookie rejected START_TLS; check that TLS is enabled on it")]
     TlsRefused,
     /// TLS could not be agreed on.
     #[error("TLS failed: {0}")]
     Tls(String),
     /// The bookie wants another kind of proof.
-    #[error("the bookie authenticates by {theirs:?}, this client by {ours:?}")]
+    #[error(
+        "authentication plugin mismatch: the bookie uses {theirs:?}, and this client uses {ours:?}"
+    )]
     OtherPlugin {
         /// The client's plugin.
         ours: String,

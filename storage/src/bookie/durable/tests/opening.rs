@@ -120,7 +120,7 @@ async fn a_file_that_is_gone_or_empty_is_refused_and_named_and_none_is_made() {
         for _ in 0..2 {
             let error = one.kind.try_start().await.expect_err("it has had a life");
             assert_eq!(error, gone);
-            assert!(error.to_string().contains("bookie-b1.redb is gone or empty"), "{error}");
+            assert!(error.to_string().contains("bookie-b1.redb is missing or empty"), "{error}");
             one.kind.stop();
             assert_eq!(one.kind.disk.content(FILE), lost, "nothing is made");
         }
@@ -266,7 +266,7 @@ async fn a_bookie_answers_for_nothing_while_its_file_does_not_lie_in_its_place()
         assert_eq!(registered(), 0);
         assert_eq!(one.ask(read(0)).await, found(0), "what it has answered for is not lost yet");
         let failed = one.kind.bookies().failed();
-        assert!(failed[0].1.contains(FILE) && failed[0].1.contains("put it back"), "{failed:?}");
+        assert!(failed[0].1.contains(FILE) && failed[0].1.contains("restore it"), "{failed:?}");
         fs::rename(&away, &file).expect("they are on one disk");
         assert_eq!(one.kind.bookies().failed(), []);
         assert_eq!((registered(), one.ask(add(2, AddKind::Normal)).await), (1, ADDED));

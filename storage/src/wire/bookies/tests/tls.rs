@@ -123,16 +123,16 @@ fn what_is_no_pem_is_refused_by_name() {
     let identity = authority.vouch("h");
     let error = |result: Result<TlsClient, TlsError>| result.expect_err("it is bad").to_string();
     let empty = error(TlsClient::new(b"no certificate", None));
-    assert_eq!(empty, "the list of authorities has no certificate in it");
+    assert_eq!(empty, "the CA bundle contains no certificate");
     let key = TlsIdentity { key_pem: b"no key", ..identity.as_pem() };
     let no_key = error(TlsClient::new(authority.pem().as_bytes(), Some(key)));
-    assert!(no_key.starts_with("the private key is no PEM"), "{no_key}");
+    assert!(no_key.starts_with("the private key is not valid PEM"), "{no_key}");
     let other = authority.vouch("h");
     let mixed = TlsIdentity { key_pem: other.key.as_bytes(), ..identity.as_pem() };
     let mismatch = error(TlsClient::new(authority.pem().as_bytes(), Some(mixed)));
     assert!(mismatch.contains("does not belong to the client certificate"), "{mismatch}");
     let name = error(client(&authority, None).with_server_name("not a name"));
-    assert_eq!(name, "\"not a name\" is no name of a server");
+    assert_eq!(name, "invalid TLS server name \"not a name\"");
 }
 
 #[test]
