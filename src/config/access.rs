@@ -1,14 +1,13 @@
 //! The options after the `?` in a cluster's address.
 
-use std::collections::BTreeMap;
-use std::fmt;
 use std::ops::RangeInclusive;
 
-use georepl::storage::wire::{TlsClient, TlsError, TlsIdentity};
+use georepl::Error;
+use georepl::storage::net::{TlsClient, TlsIdentity};
 use georepl::storage::{BookKeeperConfig, BookKeeperConnector, DigestAuth, MetadataServiceUri};
 
-use super::reference::Reference;
-use georepl::Error;
+use super::address::SecretOptions;
+use super::secret::Reference;
 
 const LOGIN: &str = "login";
 const SASL: &str = "sasl";
@@ -22,30 +21,32 @@ const FRAME_SIZE: &str = "bookie-frame-size";
 const FRAME_SIZES: RangeInclusive<usize> = 1 << 10..=120 << 20;
 
 /// The options whose values are secret references.
-fn secret_options() -> impl Iterator<Item = &'static str> {
-    [LOGIN, SASL].into_iter().chain(ZOOKEEPER_TLS).chain(BOOKIE_TLS)
-}
+const SECRETS: [&str; 8] = {
+    let ([a, b, c], [d, e, f]) = (ZOOKEEPER_TLS, BOOKIE_TLS);
+    [LOGIN, SASL, a, b, c, d, e, f]
+};
 
 /// How to connect to a cluster. The process that connects reads the secrets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Access {
-    secrets: BTreeMap<&'static str, Reference>,
+    secrets: SecretOptions,
     /// The name in every bookie's certificate, if it is not the host name.
     bookie_name: Option<String>,
     pub(super) frame_bytes_max: Option<usize>,
 }
 
 impl Access {
-    /// Reads `name=value&name=value`. Errors omit the value, which may be a secret.
-    pub(super) fn read(text: &str) -> Result<Self, String> {
+    pub(super) fn read(options: Vec<(&str, &str)>) -> Result<Self, String> {
         let mut access = Self::default();
-        text.split('&').try_for_each(|option| access.set(option))?;
-        access.check().map(|()| access)
+        options.into_iter().try_for_each(|option| access.set(option))?;
+        access.secrets.check_tls(ZOOKEEPER_TLS, false)?;
+        access.secrets.check_tls(BOOKIE_TLS, access.bookie_name.is_some())?;
+        Ok(access)
     }
 
-    fn set(&mut self, option: &str) -> Result<(), String> {
-        match option.split_once('=').unwrap_or((option, "")) {
-            (BOOKIE_NAME, "") => return Err(format!("{BOOKIE_NAME} in the address has no name")),
+    fn set(&mut self, option: (&str, &str)) -> Result<(), String> {
+        match option {
+            (BOOKIE_NAME, "") => return Err(format!("{BOOKIE_NAME} in the address is empty")),
             (BOOKIE_NAME, name) => self.bookie_name = Some(name.to_owned()),
             (FRAME_SIZE, bytes) => {
                 let Some(bytes) = bytes.parse().ok().filter(|n| FRAME_SIZES.contains(n)) else {
@@ -54,31 +55,7 @@ impl Access {
                 };
                 self.frame_bytes_max = Some(bytes);
             }
-            (name, value) => {
-                let Some(name) = secret_options().find(|known| *known == name) else {
-                    return Err(format!(
-                        "the address has no option of this name; use {}, {BOOKIE_NAME} or {FRAME_SIZE}",
-                        secret_options().collect::<Vec<_>>().join(", ")
-                    ));
-                };
-                let value = value.parse().map_err(|why| format!("{name} in the address: {why}"))?;
-                if self.secrets.insert(name, value).is_some() {
-                    return Err(format!("{name} is twice in the address"));
-                }
-            }
-        }
-        Ok(())
-    }
-
-    fn check(&self) -> Result<(), String> {
-        let has = |name| self.secrets.contains_key(name);
-        for ([ca, cert, key], name) in [(ZOOKEEPER_TLS, &None), (BOOKIE_TLS, &self.bookie_name)] {
-            if has(cert) != has(key) {
-                return Err(format!("{cert} and {key} in the address need each other"));
-            }
-            if (has(cert) || name.is_some()) && !has(ca) {
-                return Err(format!("the address has no {ca}; TLS needs the CA certificates"));
-            }
+            _ => self.secrets.set(option, &SECRETS, &format!("{BOOKIE_NAME} or {FRAME_SIZE}"))?,
         }
         Ok(())
     }
@@ -97,8 +74,9 @@ impl Access {
             connector = connector.sasl_digest(login);
         }
         if let Some(pem) = self.pem(ZOOKEEPER_TLS)? {
-            connector =
-                connector.zookeeper_tls(pem.ca.as_bytes(), pem.identity()).map_err(usage)?;
+            connector = connector
+                .zookeeper_tls(pem.ca.as_bytes(), pem.identity())
+                .map_err(Error::invalid)?;
         }
         if let Some(bytes) = self.frame_bytes_max {
             connector = connector.frame_bytes_max(bytes);
@@ -110,9 +88,10 @@ impl Access {
         let mut config = BookKeeperConfig::new(uri);
         config.metadata.digest_auth = self.login(LOGIN, Reference::fetch)?;
         if let Some(pem) = self.pem(BOOKIE_TLS)? {
-            let client = TlsClient::new(pem.ca.as_bytes(), pem.identity()).map_err(usage)?;
+            let client =
+                TlsClient::new(pem.ca.as_bytes(), pem.identity()).map_err(Error::invalid)?;
             config.bookies.tls = Some(match &self.bookie_name {
-                Some(name) => client.with_server_name(name).map_err(usage)?,
+                Some(name) => client.with_server_name(name).map_err(Error::invalid)?,
                 None => client,
             });
         }
@@ -127,7 +106,7 @@ impl Access {
         let Some(reference) = self.secrets.get(option) else { return Ok(None) };
         let login = fetch(reference, "login")?;
         let (user, password) = login.split_once(':').ok_or_else(|| {
-            Error::invalid(format!("the login in {reference} is not user:password"))
+            Error::invalid(format!("the login in {reference} must have the form user:password"))
         })?;
         Ok(Some(DigestAuth { user: user.to_owned(), password: password.to_owned() }))
     }
@@ -140,21 +119,15 @@ impl Access {
 
     /// Makes file paths absolute, for a process with another working directory.
     pub(super) fn absolute(self) -> Self {
-        let secrets = self.secrets.into_iter().map(|(name, secret)| (name, secret.absolute()));
-        Self { secrets: secrets.collect(), ..self }
+        Self { secrets: self.secrets.absolute(), ..self }
     }
-}
 
-impl fmt::Display for Access {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let options = secret_options()
-            .filter_map(|name| Some(format!("{name}={}", self.secrets.get(name)?)))
+    /// `name=value` for each option that is set.
+    pub(super) fn options(&self) -> impl Iterator<Item = String> {
+        self.secrets
+            .written(&SECRETS)
             .chain(self.bookie_name.iter().map(|name| format!("{BOOKIE_NAME}={name}")))
-            .chain(self.frame_bytes_max.map(|bytes| format!("{FRAME_SIZE}={bytes}")));
-        for (index, option) in options.enumerate() {
-            write!(f, "{}{option}", if index == 0 { '?' } else { '&' })?;
-        }
-        Ok(())
+            .chain(self.frame_bytes_max.map(|bytes| format!("{FRAME_SIZE}={bytes}")))
     }
 }
 
@@ -171,13 +144,14 @@ impl Pem {
     }
 }
 
-fn usage(error: TlsError) -> Error {
-    Error::invalid(error)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::address::Address;
+
+    fn read(options: &str) -> Result<Access, String> {
+        Access::read(Address::split(&format!("?{options}")).options)
+    }
 
     #[test]
     fn options_are_shown_as_they_are_read() {
@@ -187,30 +161,30 @@ mod tests {
             "bookie-ca=file:/a/ca.pem",
             "login=file:/l&bookie-ca=env:CA&bookie-cert=file:/c&bookie-key=file:/k&bookie-name=bk",
         ] {
-            assert_eq!(Access::read(text).unwrap().to_string(), format!("?{text}"));
+            assert_eq!(read(text).unwrap().options().collect::<Vec<_>>().join("&"), text);
         }
-        assert_eq!(Access::default().to_string(), "");
+        assert_eq!(Access::default().options().count(), 0);
     }
 
     #[test]
     fn what_cannot_be_meant_is_refused_and_no_secret_repeated() {
         for (text, because) in [
-            ("", "no option of this name"),
-            ("user=env:USER", "no option of this name"),
-            ("login=bk:s3cret", "login in the address: write file:PATH or env:NAME"),
-            ("s3cret", "no option of this name"),
+            ("", "unknown option"),
+            ("user=env:USER", "unknown option"),
+            ("login=bk:s3cret", "login in the address: use file:PATH or env:NAME"),
+            ("s3cret", "unknown option"),
             ("login=env:A&login=env:B", "twice"),
-            ("bookie-ca=env:A&bookie-key=env:K", "need each other"),
-            ("bookie-cert=env:A&bookie-key=env:K", "no bookie-ca"),
-            ("sasl=bk:s3cret", "sasl in the address: write file:PATH or env:NAME"),
-            ("zk-ca=env:A&zk-cert=env:C", "need each other"),
-            ("zk-cert=env:C&zk-key=env:K", "no zk-ca"),
+            ("bookie-ca=env:A&bookie-key=env:K", "given together"),
+            ("bookie-cert=env:A&bookie-key=env:K", "add bookie-ca="),
+            ("sasl=bk:s3cret", "sasl in the address: use file:PATH or env:NAME"),
+            ("zk-ca=env:A&zk-cert=env:C", "given together"),
+            ("zk-cert=env:C&zk-key=env:K", "add zk-ca="),
             ("bookie-frame-size=8", "number of bytes, 1024 to 125829120"),
             ("bookie-frame-size=8MB", "number of bytes"),
-            ("bookie-name=bk", "no bookie-ca"),
-            ("bookie-ca=env:A&bookie-name=", "has no name"),
+            ("bookie-name=bk", "add bookie-ca="),
+            ("bookie-ca=env:A&bookie-name=", "is empty"),
         ] {
-            let refused = Access::read(text).unwrap_err();
+            let refused = read(text).unwrap_err();
             assert!(refused.contains(because), "{text}: {refused}");
             assert!(!refused.contains("s3cret"), "{refused}");
         }
@@ -221,18 +195,18 @@ mod tests {
         let uri: MetadataServiceUri = "zk://a/ledgers".parse().unwrap();
         let temporary = tempfile::tempdir().unwrap();
         let path = temporary.path().join("login");
-        let login = Access::read(&format!("login=file:{}", path.display())).unwrap();
+        let login = read(&format!("login=file:{}", path.display())).unwrap();
         let refused = login.config(uri.clone()).unwrap_err();
-        assert!(refused.to_string().contains("the login in"), "{refused}");
+        assert!(refused.to_string().contains("cannot read the login from"), "{refused}");
         std::fs::write(&path, "s3cret").unwrap();
         let refused = login.config(uri.clone()).unwrap_err();
         assert_eq!(refused.kind(), georepl::ErrorKind::InvalidInput);
-        assert!(refused.to_string().contains("is not user:password"), "{refused}");
+        assert!(refused.to_string().contains("the form user:password"), "{refused}");
         assert!(!refused.to_string().contains("s3cret"), "{refused}");
         std::fs::write(&path, "bk:s3:cret\n").unwrap();
         let auth = login.config(uri.clone()).unwrap().metadata.digest_auth;
         assert_eq!(auth, Some(DigestAuth { user: "bk".into(), password: "s3:cret".into() }));
-        let tls = Access::read(&format!("bookie-ca=file:{}", path.display())).unwrap();
+        let tls = read(&format!("bookie-ca=file:{}", path.display())).unwrap();
         let refused = tls.config(uri).unwrap_err().to_string();
         assert!(refused.contains("the CA bundle contains no certificate"), "{refused}");
     }

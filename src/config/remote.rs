@@ -1,6 +1,5 @@
-//! Where topics are replicated to: a region, or a cluster of Apache Pulsar.
+//! The address of a remote: a region or a Pulsar cluster.
 
-use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fmt;
 use std::num::NonZeroU16;
@@ -9,16 +8,17 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use georepl::Error;
 use georepl::replicator::pulsar::{
     Order, PulsarConfig, PulsarOptions, PulsarRemote, SchemaSource, Secret, Tls,
 };
 use serde::{Deserialize, Serialize};
 
-use super::reference::Reference;
-use super::{Location, Malformed, has_scheme, scheme};
-use georepl::Error;
+use super::address::{Address, Malformed, SecretOptions, has_scheme, scheme, write_suffix};
+use super::location::Location;
+use super::secret::Reference;
 
-/// The place of a remote, as people write it.
+/// The destination of a replication.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub(crate) enum Remote {
@@ -31,8 +31,7 @@ pub(crate) enum Remote {
 #[serde(try_from = "String", into = "String")]
 pub(crate) struct Pulsar {
     url: String,
-    /// By the names in [`SECRETS`]. They are fetched by whichever process connects.
-    secrets: BTreeMap<&'static str, Reference>,
+    secrets: SecretOptions,
     admin: Option<String>,
     order: Order,
     timeout_seconds: Option<NonZeroU16>,
@@ -48,7 +47,7 @@ impl Remote {
         }
     }
 
-    /// The same place for people who are elsewhere.
+    /// Makes file paths absolute, for a process with another working directory.
     pub(crate) fn absolute(self) -> Self {
         match self {
             Self::Pulsar(pulsar) => Self::Pulsar(pulsar.absolute()),
@@ -58,7 +57,7 @@ impl Remote {
 }
 
 impl Pulsar {
-    /// What the cluster is called, if that was said.
+    /// The cluster's name, if the address has one.
     pub(crate) fn name(&self) -> Option<&str> {
         self.name.as_deref()
     }
@@ -72,8 +71,7 @@ impl Pulsar {
     }
 
     pub(crate) fn absolute(self) -> Self {
-        let secrets = self.secrets.into_iter().map(|(name, place)| (name, place.absolute()));
-        Self { secrets: secrets.collect(), ..self }
+        Self { secrets: self.secrets.absolute(), ..self }
     }
 
     /// A client for this address. It connects on first use.
@@ -110,16 +108,16 @@ impl Pulsar {
         Ok(config)
     }
 
-    /// An error has no value in it, which may be a secret.
-    fn set(&mut self, option: &str) -> Result<(), String> {
-        match option.split_once('=').unwrap_or((option, "")) {
+    fn set(&mut self, option: (&str, &str)) -> Result<(), String> {
+        match option {
             ("admin", url) => self.admin = Some(url.to_owned()),
             ("order", "strict") => self.order = Order::Strict,
             ("order", "pipelined") => self.order = Order::Pipelined,
-            ("order", _) => return Err("order in the address is strict or pipelined".into()),
+            ("order", _) => return Err("order in the address must be strict or pipelined".into()),
             ("timeout", seconds) => {
-                let seconds =
-                    seconds.parse().map_err(|_| "timeout in the address is 1 to 65535 seconds")?;
+                let seconds = seconds
+                    .parse()
+                    .map_err(|_| "timeout in the address must be 1 to 65535 seconds")?;
                 self.timeout_seconds = Some(seconds);
             }
             ("replicator-prefix", prefix) => self.options.replicator_prefix = prefix.into(),
@@ -129,45 +127,29 @@ impl Pulsar {
             ("listener", name) => self.options.listener = Some(name.into()),
             ("trust-name", value) => {
                 self.options.trust_name =
-                    value.parse().map_err(|_| "trust-name in the address is true or false")?;
+                    value.parse().map_err(|_| "trust-name in the address must be true or false")?;
             }
             ("connections", count) => {
                 self.options.connections =
-                    count.parse().map_err(|_| "connections in the address is 1 to 65535")?;
+                    count.parse().map_err(|_| "connections in the address must be 1 to 65535")?;
             }
-            (name, place) => {
-                let name = SECRETS.into_iter().find(|known| *known == name).ok_or(
-                    "an address of Pulsar has no option of this name behind its `?`; \
-                     write token, ca, cert, key, admin, order, timeout, listener, replicator-prefix, \
-                     subscription-prefix, trust-name or connections",
-                )?;
-                let place = place.parse().map_err(|why| format!("{name} in the address: {why}"))?;
-                if self.secrets.insert(name, place).is_some() {
-                    return Err(format!("{name} is twice in the address"));
-                }
-            }
+            _ => self.secrets.set(option, &SECRETS, OTHER_OPTIONS)?,
         }
         Ok(())
     }
 
     fn check(&self) -> Result<(), String> {
-        let has = |name| self.secrets.contains_key(name);
         let forms = "use pulsar://host:6650 or pulsar+ssl://host:6651";
         match scheme(&self.url) {
             Some("pulsar" | "pulsar+ssl") => {}
             Some(other) => return Err(format!("unknown scheme {other:?} for Pulsar; {forms}")),
             None => return Err(forms.into()),
         }
-        if has(CERT) != has(KEY) {
-            return Err(format!("{CERT} and {KEY} in the address need each other"));
-        }
-        if !has(CA) && (has(CERT) || self.url.starts_with("pulsar+ssl:")) {
-            return Err(format!("TLS needs ?{CA}=file:PATH, with those who vouch for the brokers"));
-        }
+        self.secrets.check_tls([CA, CERT, KEY], self.url.starts_with("pulsar+ssl:"))?;
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-:._".contains(c);
         if self.name().is_some_and(|name| name.is_empty() || !name.chars().all(is_allowed)) {
             return Err(
-                "what is behind the `#` is no name of a cluster; options go before it".into()
+                "invalid cluster name after the `#`; use letters, digits and `-:._`, and put options before it".into()
             );
         }
         Ok(())
@@ -178,8 +160,9 @@ impl FromStr for Pulsar {
     type Err = Malformed;
 
     fn from_str(text: &str) -> Result<Self, Malformed> {
-        let (text, name) = text.split_once('#').map_or((text, None), |(a, b)| (a, Some(b.into())));
-        let (url, options) = text.split_once('?').unwrap_or((text, ""));
+        let Address { url, mut options, name } = Address::split(text);
+        // Pulsar addresses have always allowed a trailing `?` or `&`.
+        options.pop_if(|option| *option == ("", ""));
         let (secrets, order) = Default::default();
         let mut pulsar = Self {
             url: url.to_owned(),
@@ -190,10 +173,7 @@ impl FromStr for Pulsar {
             order,
             name,
         };
-        options
-            .split_terminator('&')
-            .try_for_each(|option| pulsar.set(option))
-            .map_err(Malformed)?;
+        options.into_iter().try_for_each(|option| pulsar.set(option)).map_err(Malformed)?;
         pulsar.check().map_err(Malformed)?;
         Ok(pulsar)
     }
@@ -202,7 +182,6 @@ impl FromStr for Pulsar {
 impl fmt::Display for Pulsar {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.url)?;
-        let secrets = self.secrets.iter().map(|(name, place)| format!("{name}={place}"));
         let admin = self.admin.iter().map(|url| format!("admin={url}"));
         let order = (self.order == Order::Strict).then(|| "order=strict".to_owned());
         let timeout = self.timeout_seconds.map(|seconds| format!("timeout={seconds}"));
@@ -221,11 +200,9 @@ impl fmt::Display for Pulsar {
             (options.connections != default.connections)
                 .then(|| format!("connections={}", options.connections)),
         ];
-        for (index, option) in secrets.chain(admin).chain(others.into_iter().flatten()).enumerate()
-        {
-            write!(f, "{}{option}", if index == 0 { '?' } else { '&' })?;
-        }
-        self.name.iter().try_for_each(|name| write!(f, "#{name}"))
+        let options =
+            self.secrets.written(&SECRETS).chain(admin).chain(others.into_iter().flatten());
+        write_suffix(f, options, self.name())
     }
 }
 
@@ -247,7 +224,8 @@ const TOKEN: &str = "token";
 const CA: &str = "ca";
 const CERT: &str = "cert";
 const KEY: &str = "key";
-const SECRETS: [&str; 4] = [TOKEN, CA, CERT, KEY];
+const SECRETS: [&str; 4] = [CA, CERT, KEY, TOKEN];
+const OTHER_OPTIONS: &str = "admin, order, timeout, listener, replicator-prefix, subscription-prefix, trust-name or connections";
 
 #[cfg(test)]
 mod tests {
@@ -271,18 +249,26 @@ mod tests {
     }
 
     #[test]
+    fn trailing_separator_is_allowed() {
+        for text in ["pulsar://a", "pulsar://a?order=strict"] {
+            let separator = if text.contains('?') { '&' } else { '?' };
+            assert_eq!(format!("{text}{separator}").parse::<Pulsar>().unwrap().to_string(), text);
+        }
+    }
+
+    #[test]
     fn what_cannot_be_meant_is_refused_and_no_secret_repeated() {
         for (text, because) in [
-            ("pulsar://a?token=s3cret", "token in the address: write file:PATH or env:NAME"),
-            ("pulsar://a?s3cret", "no option of this name"),
+            ("pulsar://a?token=s3cret", "token in the address: use file:PATH or env:NAME"),
+            ("pulsar://a?s3cret", "unknown option"),
             ("pulsar://a?token=env:A&token=env:B", "twice"),
             ("pulsar://a?order=s3cret", "strict or pipelined"),
-            ("pulsar+ssl://a", "TLS needs ?ca="),
-            ("pulsar+ssl://a?ca=env:A&key=env:K", "need each other"),
-            ("pulsar://a#east?token=s3cret", "options go before it"),
+            ("pulsar+ssl://a", "add ca=file:PATH"),
+            ("pulsar+ssl://a?ca=env:A&key=env:K", "given together"),
+            ("pulsar://a#east?token=s3cret", "put options before it"),
             ("pulsar://a?trust-name=s3cret", "true or false"),
             ("pulsar://a?connections=0", "1 to 65535"),
-            ("pulsar://a#", "no name of a cluster"),
+            ("pulsar://a#", "invalid cluster name"),
         ] {
             let refused = Remote::read(text.into()).unwrap_err().to_string();
             assert!(refused.contains(because) && !refused.contains("s3cret"), "{text}: {refused}");

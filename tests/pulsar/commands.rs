@@ -131,10 +131,10 @@ fn cluster_that_is_not_there_or_not_meant_is_one_error() {
         ("replicate --from west --to pulsar://127.0.0.1:1 orders", 3, "Connection refused"),
         ("replicate --from west --to pulsar://127.0.0.1:1 orders --follow", 3, "#east"),
         ("replicate --from west --to pulsar://a:b orders", 2, "invalid address"),
-        ("replicate --from west --to pulsar://a?token=file:none orders", 2, "the token in"),
+        ("replicate --from west --to pulsar://a?token=file:none orders", 2, "the token from"),
         ("replicate --from west --to pulsar://a?token=s3cret orders", 2, "file:PATH"),
         ("replicate --from west --to east orders --create-topics", 2, "?admin="),
-        ("replicate --from pulsar://a --to east orders", 2, "is no region"),
+        ("replicate --from pulsar://a --to east orders", 2, "is not a region"),
         (
             "check --to pulsar+ssl://a?ca=file:lines&token=file:lines&admin=http://a",
             2,

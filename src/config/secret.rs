@@ -1,4 +1,4 @@
-//! Where something is to be found that should not be on the command line, which everybody sees.
+//! Secrets, which are read from files or the environment because command lines are public.
 
 use std::fmt;
 use std::fs;
@@ -7,17 +7,17 @@ use std::str::FromStr;
 
 use georepl::Error;
 
-/// A place, written `file:PATH` or `env:NAME`.
+/// Where a secret is, written `file:PATH` or `env:NAME`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Reference {
     /// A UTF-8 file. Its byte order mark and its final LF or CRLF are not part of the value.
     File(PathBuf),
-    /// A variable of the environment.
+    /// An environment variable.
     Environment(String),
 }
 
 impl Reference {
-    /// What is there; `what` says what it is wanted for.
+    /// Reads the secret. `what` names it in an error.
     pub(crate) fn fetch(&self, what: &str) -> Result<String, Error> {
         let text = self.fetch_verbatim(what)?;
         Ok(match self {
@@ -32,15 +32,16 @@ impl Reference {
         let text = match self {
             Self::File(path) => fs::read_to_string(path)
                 .map(|text| text.strip_suffix('\n').unwrap_or(&text).to_owned())
-                .map_err(|error| format!("the {what} in {}: {error}", path.display())),
-            Self::Environment(name) => {
-                std::env::var(name).map_err(|error| format!("the {what} in ${name}: {error}"))
-            }
+                .map_err(|error| {
+                    format!("cannot read the {what} from {}: {error}", path.display())
+                }),
+            Self::Environment(name) => std::env::var(name)
+                .map_err(|error| format!("cannot read the {what} from ${name}: {error}")),
         };
         text.map_err(|message| Error::invalid(message))
     }
 
-    /// The same place for people who are elsewhere.
+    /// Makes a file path absolute, for a process with another working directory.
     pub(crate) fn absolute(self) -> Self {
         match self {
             Self::File(path) => Self::File(std::path::absolute(&path).unwrap_or(path)),
@@ -62,7 +63,9 @@ impl FromStr for Reference {
         match text.split_once(':') {
             Some(("file", path)) if !path.is_empty() => Ok(Self::File(path.into())),
             Some(("env", name)) if !name.is_empty() => Ok(Self::Environment(name.to_owned())),
-            _ => Err("write file:PATH or env:NAME; a secret itself would be seen by others"),
+            _ => {
+                Err("use file:PATH or env:NAME; other users could see a secret on the command line")
+            }
         }
     }
 }
@@ -92,7 +95,7 @@ mod tests {
         let refused = missing.fetch("password").unwrap_err();
         assert_eq!(refused.kind(), georepl::ErrorKind::InvalidInput);
         assert!(
-            refused.to_string().contains("the password in $GEOREPL_NOBODY_SETS_THIS"),
+            refused.to_string().contains("the password from $GEOREPL_NOBODY_SETS_THIS"),
             "{refused}"
         );
         for bad in ["s3cret", "file:", "env:", "pass:s3cret"] {

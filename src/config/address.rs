@@ -1,0 +1,110 @@
+//! The syntax that BookKeeper and Pulsar addresses share: `URL?option=value&option=value#name`.
+//!
+//! An error never repeats an option's value or an unknown option's name, because either may be a secret.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use super::secret::Reference;
+
+/// Why an address is invalid.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct Malformed(pub(super) String);
+
+/// The parts of an address.
+pub(super) struct Address<'a> {
+    pub(super) url: &'a str,
+    pub(super) options: Vec<(&'a str, &'a str)>,
+    pub(super) name: Option<String>,
+}
+
+impl<'a> Address<'a> {
+    pub(super) fn split(text: &'a str) -> Self {
+        let split =
+            |text: &'a str, at| text.split_once(at).map_or((text, None), |(a, b)| (a, Some(b)));
+        let (text, name) = split(text, '#');
+        let (url, options) = split(text, '?');
+        let options = options.into_iter().flat_map(|options| options.split('&'));
+        let options = options.map(|option| option.split_once('=').unwrap_or((option, "")));
+        Self { url, options: options.collect(), name: name.map(str::to_owned) }
+    }
+}
+
+/// Writes the part of an address after its URL.
+pub(super) fn write_suffix(
+    f: &mut fmt::Formatter<'_>,
+    options: impl Iterator<Item = String>,
+    name: Option<&str>,
+) -> fmt::Result {
+    for (index, option) in options.enumerate() {
+        write!(f, "{}{option}", if index == 0 { '?' } else { '&' })?;
+    }
+    name.map_or(Ok(()), |name| write!(f, "#{name}"))
+}
+
+/// The text before `://`, unless that is part of a longer path.
+pub(super) fn scheme(text: &str) -> Option<&str> {
+    text.split_once("://").map(|(scheme, _)| scheme).filter(|scheme| !scheme.contains('/'))
+}
+
+/// Whether the scheme is `kind` or starts with `kind+`.
+pub(super) fn has_scheme(text: &str, kind: &str) -> bool {
+    scheme(text).is_some_and(|scheme| scheme.split('+').next() == Some(kind))
+}
+
+/// The options of an address whose values are secret references. The process that connects reads them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct SecretOptions(BTreeMap<&'static str, Reference>);
+
+impl SecretOptions {
+    /// Sets one of the options in `secret`. `others` completes the list that an error shows.
+    pub(super) fn set(
+        &mut self,
+        (name, value): (&str, &str),
+        secret: &[&'static str],
+        others: &str,
+    ) -> Result<(), String> {
+        let Some(name) = secret.iter().find(|known| **known == name) else {
+            return Err(format!(
+                "unknown option in the address; use {}, {others}",
+                secret.join(", ")
+            ));
+        };
+        let value = value.parse().map_err(|why| format!("{name} in the address: {why}"))?;
+        match self.0.insert(name, value) {
+            Some(_) => Err(format!("{name} appears twice in the address")),
+            None => Ok(()),
+        }
+    }
+
+    pub(super) fn get(&self, name: &str) -> Option<&Reference> {
+        self.0.get(name)
+    }
+
+    /// Checks the options for CA certificates, client certificate and key. `required` means that TLS is in use.
+    pub(super) fn check_tls(
+        &self,
+        [ca, cert, key]: [&str; 3],
+        required: bool,
+    ) -> Result<(), String> {
+        let has = |name| self.0.contains_key(name);
+        if has(cert) != has(key) {
+            return Err(format!("{cert} and {key} in the address must be given together"));
+        }
+        if (required || has(cert)) && !has(ca) {
+            return Err(format!("TLS needs CA certificates; add {ca}=file:PATH to the address"));
+        }
+        Ok(())
+    }
+
+    /// `name=reference` for each option that is set, in the order of `names`.
+    pub(super) fn written(&self, names: &[&str]) -> impl Iterator<Item = String> {
+        names.iter().filter_map(|name| Some(format!("{name}={}", self.get(name)?)))
+    }
+
+    /// Makes file paths absolute, for a process with another working directory.
+    pub(super) fn absolute(self) -> Self {
+        Self(self.0.into_iter().map(|(name, secret)| (name, secret.absolute())).collect())
+    }
+}

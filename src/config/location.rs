@@ -1,0 +1,215 @@
+//! A region's location: a directory or a BookKeeper cluster.
+
+use std::ffi::OsString;
+use std::fmt;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use georepl::Error;
+use georepl::cursor::ManagedLedgerConfig;
+use georepl::storage::{MetadataServiceUri, Storage};
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use super::access::Access;
+use super::address::{Address, Malformed, has_scheme, scheme, write_suffix};
+
+/// The largest entry that a region stores. A topic's append budget holds four of them.
+const ENTRY_BYTES_MAX: usize = 16 << 20;
+/// Room in a bookie's frame for the request header, the entry header and the digest.
+const FRAME_OVERHEAD_BYTES: usize = 256;
+
+/// A directory path or a cluster address.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "PathBuf", into = "PathBuf")]
+pub(crate) enum Location {
+    Directory(PathBuf),
+    /// An address such as `zk://host:port/ledgers?login=env:LOGIN#west`.
+    Cluster(Cluster),
+}
+
+/// A BookKeeper cluster, its connection options and, optionally, the name of its region.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Cluster {
+    uri: MetadataServiceUri,
+    access: Box<Access>,
+    name: Option<String>,
+}
+
+impl Location {
+    pub(crate) fn read(text: OsString) -> Result<Self, Malformed> {
+        PathBuf::from(text).try_into()
+    }
+
+    /// Topic settings for a directory. Its bookies have no frame size limit, so it can receive the
+    /// large entries that Pulsar writes.
+    pub(crate) fn directory_ledger_config() -> ManagedLedgerConfig {
+        ManagedLedgerConfig { entry_bytes_max: ENTRY_BYTES_MAX, ..ManagedLedgerConfig::default() }
+    }
+
+    /// The directory of the owner process's lock file and control socket.
+    pub(crate) fn seat(&self) -> PathBuf {
+        match self {
+            Self::Directory(directory) => directory.clone(),
+            Self::Cluster(cluster) => cluster.seat(),
+        }
+    }
+
+    /// Makes file paths absolute, for a process with another working directory.
+    pub(crate) fn absolute(self) -> Self {
+        match self {
+            Self::Directory(directory) => {
+                Self::Directory(std::path::absolute(&directory).unwrap_or(directory))
+            }
+            Self::Cluster(cluster) => {
+                let access = Box::new(cluster.access.absolute());
+                Self::Cluster(Cluster { access, ..cluster })
+            }
+        }
+    }
+}
+
+impl Cluster {
+    /// The region's name, if the address has one.
+    pub(crate) fn name(&self) -> Option<&str> {
+        self.name.as_deref()
+    }
+
+    /// Topic settings whose entry size limit follows `bookie-frame-size`.
+    pub(crate) fn ledger_config(&self) -> ManagedLedgerConfig {
+        let default = ManagedLedgerConfig::default();
+        let fitting = self.access.frame_bytes_max.map_or(0, |bytes| bytes - FRAME_OVERHEAD_BYTES);
+        let entry_bytes_max = fitting.clamp(default.entry_bytes_max, ENTRY_BYTES_MAX);
+        ManagedLedgerConfig { entry_bytes_max, ..default }
+    }
+
+    pub(crate) async fn connect(&self) -> Result<Storage, Error> {
+        self.access.connector(self.uri.clone())?.connect().await.map_err(Error::other)
+    }
+
+    /// The same directory for all addresses of a cluster, private to this user.
+    fn seat(&self) -> PathBuf {
+        let digest = Sha256::digest(self.uri.to_string());
+        let name: String = digest[..8].iter().map(|byte| format!("{byte:02x}")).collect();
+        own_directory().join(name)
+    }
+}
+
+/// The runtime directory of this user's georepl processes.
+pub(crate) fn own_directory() -> PathBuf {
+    match std::env::var_os("XDG_RUNTIME_DIR").filter(|given| Path::new(given).is_absolute()) {
+        Some(given) => PathBuf::from(given).join("georepl"),
+        None => std::env::temp_dir()
+            .join(user().map_or_else(|| "georepl".to_owned(), |user| format!("georepl-{user}"))),
+    }
+}
+
+/// This process's user ID, if /proc is available.
+pub(crate) fn user() -> Option<u32> {
+    std::fs::metadata("/proc/self").ok().map(|own| own.uid())
+}
+
+impl TryFrom<PathBuf> for Location {
+    type Error = Malformed;
+
+    fn try_from(path: PathBuf) -> Result<Self, Malformed> {
+        if path.to_str().is_some_and(|text| has_scheme(text, "pulsar")) {
+            let message = "a Pulsar cluster is not a region; it can only be a remote (--to)";
+            return Err(Malformed(message.into()));
+        }
+        let text = path.to_str().filter(|text| has_scheme(text, "zk"));
+        let Some(text) = text else {
+            return match scheme(&path.to_string_lossy()) {
+                None => Ok(Self::Directory(path.clone())),
+                Some(scheme) => Err(Malformed(format!(
+                    "unknown scheme {scheme:?}; use a directory path, zk://host:2181/ledgers or, \
+                     as a target, pulsar://host:6650 (prefix ./ for a directory of this name)"
+                ))),
+            };
+        };
+        let Address { url, options, name } = Address::split(text);
+        let access = Access::read(options).map_err(Malformed)?;
+        let uri = url.parse().map_err(|error| Malformed(format!("{error}")))?;
+        Ok(Self::Cluster(Cluster { uri, access: Box::new(access), name }))
+    }
+}
+
+/// Parses an argument that can only be a directory.
+pub(crate) fn directory(text: OsString) -> Result<PathBuf, Malformed> {
+    if let Some(scheme) = scheme(&text.to_string_lossy()) {
+        return Err(Malformed(format!("expected a directory, not the scheme {scheme:?}")));
+    }
+    Ok(text.into())
+}
+
+impl From<Location> for PathBuf {
+    fn from(location: Location) -> Self {
+        match location {
+            Location::Directory(directory) => directory,
+            Location::Cluster(cluster) => cluster.to_string().into(),
+        }
+    }
+}
+
+impl fmt::Display for Location {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Directory(directory) => directory.display().fmt(f),
+            Self::Cluster(cluster) => cluster.fmt(f),
+        }
+    }
+}
+
+impl fmt::Display for Cluster {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.uri.fmt(f)?;
+        write_suffix(f, self.access.options(), self.name())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(text: &str) -> Location {
+        Location::read(text.into()).unwrap()
+    }
+
+    #[test]
+    fn addresses_are_clusters_and_all_other_text_is_a_directory() {
+        for directory in ["data/west", "zk", "./zk://a/b", "zk:a", "data#1"] {
+            assert_eq!(read(directory), Location::Directory(directory.into()));
+        }
+        let Location::Cluster(cluster) = read("zk://zk1:2181,zk2:2181/a/ledgers#west") else {
+            panic!("it is an address");
+        };
+        assert_eq!(cluster.name(), Some("west"));
+        assert_eq!(cluster.to_string(), "zk://zk1:2181,zk2:2181/a/ledgers#west");
+        for bad in ["zk://", "zk://host:2181", "zk+other://host/ledgers", "zk://host:0/ledgers"] {
+            let refused = Location::read(bad.into()).unwrap_err().to_string();
+            assert!(refused.contains("invalid metadata service URI"), "{refused}");
+        }
+    }
+
+    #[test]
+    fn cluster_has_one_seat_whatever_its_region_is_called() {
+        let seat = |text: &str| read(text).seat();
+        assert_eq!(seat("zk://a/ledgers#west"), seat("zk://a:2181/ledgers"));
+        assert_eq!(seat("zk://a/ledgers?login=env:LOGIN"), seat("zk://a/ledgers"));
+        assert_ne!(seat("zk://a/ledgers"), seat("zk://b/ledgers"));
+        assert_eq!(seat("data/west"), Path::new("data/west"));
+    }
+
+    #[test]
+    fn place_in_a_request_is_text() {
+        for text in [
+            "/data/west",
+            "zk://a:2181/ledgers#west",
+            "zk://a:2181/ledgers?login=file:/l&bookie-ca=env:CA#west",
+        ] {
+            let sent = serde_json::to_string(&read(text)).unwrap();
+            assert_eq!(sent, format!("{text:?}"));
+            assert_eq!(serde_json::from_str::<Location>(&sent).unwrap(), read(text));
+        }
+    }
+}
