@@ -138,6 +138,14 @@ impl LedgerClient {
         &self.core.config
     }
 
+    pub(crate) const fn core(&self) -> &Arc<Core> {
+        &self.core
+    }
+
+    pub(crate) fn registry(&self) -> &dyn BookieRegistry {
+        &*self.registry
+    }
+
     /// Creates a ledger and starts its task on the current runtime. `sink` learns what becomes of the appends.
     ///
     /// A lost answer of the store is settled by reading: the record carries a token that only this call knows.

@@ -84,6 +84,9 @@ mod check;
 mod client;
 
 #[cfg(feature = "io")]
+pub mod autorecovery;
+
+#[cfg(feature = "io")]
 mod storage;
 
 #[cfg(feature = "io")]

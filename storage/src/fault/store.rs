@@ -243,6 +243,15 @@ impl MetadataStore for FaultStore {
         Ok(changed.expect("a key that is created has a version"))
     }
 
+    async fn create_ephemeral_sequential(
+        &self,
+        prefix: &str,
+        value: Bytes,
+    ) -> Result<String, MetadataError> {
+        self.meet(prefix, Operation::Other).await?;
+        self.inner.create_ephemeral_sequential(prefix, value).await
+    }
+
     async fn delete(&self, key: &str, version: Version) -> Result<(), MetadataError> {
         self.change(key, ChangeKind::Delete(version)).await.map(|_| ())
     }

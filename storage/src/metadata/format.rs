@@ -10,6 +10,8 @@
 
 mod lines;
 mod text;
+#[cfg(feature = "io")]
+pub(crate) mod underreplication;
 
 use std::collections::BTreeMap;
 

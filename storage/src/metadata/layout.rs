@@ -4,6 +4,8 @@
 //! |---|---|
 //! | `ledgers/L0000000042` | the ledger's record, where BookKeeper's clients look for it, as `LAYOUT` says |
 //! | `managed-ledgers/…` | the same path beside the root of the ledgers, where Pulsar keeps topics and cursors |
+//! | `underreplication/…`, `cookies/…` | the same path below the root of the ledgers, where BookKeeper keeps them |
+//! | `underreplication/ledgers/urL0000000012` | `underreplication/ledgers/0000/0000/0000/000c/urL0000000012` there |
 //! | any other | below `georepl` beside the root of the ledgers |
 //!
 //! ```text
@@ -14,6 +16,7 @@
 //! legacy hierarchical  always 10 digits
 //! ```
 
+use super::underreplication::{self, MARKERS};
 use crate::id::LedgerId;
 
 /// How BookKeeper spreads the records of ledgers over the tree, so that no znode has too many children.
@@ -149,6 +152,12 @@ impl Tree {
         if let Some(ledger) = ledger_of(key) {
             return format!("{}/{}", self.root, self.layout.path(ledger));
         }
+        if let Some(ledger) = marked_ledger_of(key) {
+            return format!("{}/{MARKERS}/{}", self.root, marker_path(ledger));
+        }
+        if key.split('/').next().is_some_and(|first| OF_BOOKKEEPER.contains(&first)) {
+            return format!("{}/{key}", self.root);
+        }
         let (beside, _) = self.root.rsplit_once('/').expect("a root begins with a slash");
         if key.split('/').next().is_some_and(|first| OF_BROKERS.contains(&first)) {
             format!("{beside}/{key}")
@@ -157,12 +166,15 @@ impl Tree {
         }
     }
 
-    /// The folders above a ledger's record that hold nothing but such records: innermost first. None for other keys.
+    /// The folders above a ledger's metadata or marker that hold nothing else: innermost first. None for other keys.
     pub(super) fn folders(&self, key: &str) -> Vec<String> {
-        let Some(ledger) = ledger_of(key) else { return Vec::new() };
-        let path = self.layout.path(ledger);
+        let (base, path) = match (ledger_of(key), marked_ledger_of(key)) {
+            (Some(ledger), _) => (self.root.clone(), self.layout.path(ledger)),
+            (None, Some(ledger)) => (self.path(MARKERS), marker_path(ledger)),
+            (None, None) => return Vec::new(),
+        };
         let ends = path.rmatch_indices('/').map(|(end, _)| end);
-        ends.map(|end| format!("{}/{}", self.root, &path[..end])).collect()
+        ends.map(|end| format!("{base}/{}", &path[..end])).collect()
     }
 
     /// What `name` is in `folder`, a path relative to the root of the ledgers; the root itself is the empty one.
@@ -209,6 +221,20 @@ fn ledger_of(key: &str) -> Option<LedgerId> {
     digits.parse().ok().filter(|id| all_digits && *id <= LEDGER_ID_MAX).map(LedgerId)
 }
 
+/// The ledger whose under-replication marker is under this key.
+fn marked_ledger_of(key: &str) -> Option<LedgerId> {
+    underreplication::ledger_of(key.strip_prefix(MARKERS)?.strip_prefix('/')?)
+}
+
+/// A marker has one folder for each 16 bits of its ledger's ID.
+fn marker_path(ledger: LedgerId) -> String {
+    let folders = [48, 32, 16, 0].map(|shift| format!("{:04x}/", (ledger.get() >> shift) & 0xffff));
+    folders.concat() + &underreplication::name_of(ledger)
+}
+
+/// The folders below the root of the ledgers that AutoRecovery shares with BookKeeper.
+const OF_BOOKKEEPER: [&str; 2] = ["underreplication", "cookies"];
+
 /// The folders that brokers of Apache Pulsar keep beside the ledgers, and clients of theirs look for: topics with their
 /// cursors, and the brokers that are there.
 const OF_BROKERS: [&str; 2] = ["managed-ledgers", "loadbalance"];
@@ -252,6 +278,17 @@ mod tests {
         assert_eq!(path(LongHierarchical, 1), "/ledgers/000/0000/0000/0000/L0001");
         assert_eq!(path(LegacyHierarchical, 2_147_483_648), "/ledgers/21/4748/L3648");
         assert_eq!(path(Hierarchical, LEDGER_ID_MAX), "/ledgers/922/3372/0368/5477/L5807");
+    }
+
+    #[test]
+    fn markers_are_where_java_workers_look_for_them() {
+        let tree = tree(LedgerLayout::Hierarchical);
+        let key = underreplication::marker_key(LedgerId(0x1_0000_000c));
+        let folder = "/ledgers/underreplication/ledgers/0000/0001/0000/000c";
+        assert_eq!(tree.path(&key), format!("{folder}/urL4294967308"));
+        let folders = tree.folders(&key);
+        assert_eq!((folders.len(), folders[0].as_str()), (4, folder));
+        assert_eq!(tree.path("underreplication/disable"), "/ledgers/underreplication/disable");
     }
 
     #[test]

@@ -497,6 +497,27 @@ impl LedgerMetadata {
         self.last_ensemble().0.checked_prev()
     }
 
+    /// Replaces one member of the ensemble that starts at `key`.
+    #[cfg(feature = "io")]
+    pub(crate) fn with_member(
+        mut self,
+        key: EntryId,
+        slot: crate::Slot,
+        bookie: &BookieId,
+    ) -> Self {
+        if let Some(members) = self.ensembles.get_mut(&key) {
+            members[slot.index()] = bookie.clone();
+        }
+        self
+    }
+
+    /// Records the new instance of a wiped bookie whose replicas have all been restored.
+    #[cfg(feature = "io")]
+    pub(crate) fn with_new_instance(mut self, bookie: &BookieId, instance: Instance) -> Self {
+        self.custom.remove(&format!("{INSTANCE_KEY}{bookie}"));
+        self.with_instances([(bookie.clone(), instance)])
+    }
+
     /// The record after somebody has moved a fragment to other bookies, as AutoRecovery does.
     #[cfg(test)]
     pub(crate) fn with_ensemble(&self, key: EntryId, members: Vec<BookieId>) -> Self {

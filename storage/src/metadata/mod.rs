@@ -19,6 +19,8 @@ mod store;
 mod zookeeper;
 
 pub use exchange::{RecordAnswer, RecordRequest, Version};
+#[cfg(feature = "io")]
+pub(crate) use format::underreplication;
 pub use format::{FormatError, decode, encode};
 #[cfg(feature = "zookeeper")]
 pub use layout::{LedgerLayout, UnsupportedLayout};

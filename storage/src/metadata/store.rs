@@ -75,6 +75,23 @@ pub trait MetadataStore: Send + Sync {
         self.get(key).await
     }
 
+    /// Creates an ephemeral key that consists of `prefix` and a ten-digit number, and returns the key. The number is
+    /// higher than that of every existing key with this prefix.
+    ///
+    /// # Errors
+    /// As [`create_ephemeral`](Self::create_ephemeral). After a conflict, call it again.
+    async fn create_ephemeral_sequential(
+        &self,
+        prefix: &str,
+        value: Bytes,
+    ) -> Result<String, MetadataError> {
+        let (parent, start) = prefix.rsplit_once('/').unwrap_or(("", prefix));
+        let names = self.children(parent).await?;
+        let numbers = names.iter().filter_map(|name| name.strip_prefix(start)?.parse::<u32>().ok());
+        let key = format!("{prefix}{:010}", numbers.max().map_or(0, |last| u64::from(last) + 1));
+        self.create_ephemeral(&key, value).await.map(|_| key)
+    }
+
     /// The leases for a new client's writers. The default treats every client as a separate process.
     fn writer_leases(&self) -> WriterLeases {
         WriterLeases::shared(WriterLeases::DURATION)

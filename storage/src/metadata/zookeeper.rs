@@ -3,6 +3,7 @@
 //! - A key's version is the transaction that last changed its znode. ZooKeeper compares another number, the count of
 //!   changes since the znode was made, which begins anew when it is made again; so the znode is looked at first.
 //! - A znode without data is a folder, and no key: ZooKeeper has no path without the znodes above it.
+//!   The exceptions are AutoRecovery's flag, markers and locks, which Java may create without data.
 //! - After a lost answer the znode is looked at. A change that stands there is this store's own if its bytes are, and
 //!   if it is the one that followed what was replaced.
 
@@ -32,6 +33,7 @@ use super::service_uri::MetadataServiceUri;
 use super::store::{
     ClusterIdentity, Expected, MetadataError, MetadataStore, Versioned, ledger_key,
 };
+use super::underreplication::{self, MARKERS};
 use crate::id::LedgerId;
 
 /// A [`MetadataStore`] in ZooKeeper. Its session is renewed when it has expired; what is ephemeral ends with the session
@@ -163,7 +165,9 @@ impl ZooKeeperMetadata {
             let error = match session.create(&client, &path, value, mode).await {
                 Ok((stat, _)) => return Ok(version(&stat)),
                 Err(zk::Error::NodeExists) => match client.get_data(&path).await {
-                    Ok((_, stat)) if is_folder(&stat) && mode == zk::CreateMode::Persistent => {
+                    Ok((_, stat))
+                        if is_folder(&path, &stat) && mode == zk::CreateMode::Persistent =>
+                    {
                         match client.set_data(&path, value, Some(stat.version)).await {
                             Ok(stat) => return Ok(version(&stat)),
                             Err(zk::Error::BadVersion | zk::Error::NoNode) => continue,
@@ -261,7 +265,13 @@ impl ZooKeeperMetadata {
                     }
                 }
                 Ok(Found::Nothing) if may_have_landed => break,
-                Ok(Found::Nothing) => return Err(MetadataError::NotFound { key: key.into() }),
+                Ok(Found::Nothing) => {
+                    // An empty folder would keep the marker in the list.
+                    if key.starts_with(MARKERS) {
+                        self.remove_folders(key).await;
+                    }
+                    return Err(MetadataError::NotFound { key: key.into() });
+                }
                 Ok(Found::Older) => return Err(unavailable(key, OLDER)),
                 // Made again after it was removed, by whomever.
                 Ok(Found::Newer(stat)) if may_have_landed && stat.czxid > signed(expected) => break,
@@ -289,6 +299,25 @@ impl ZooKeeperMetadata {
                 return;
             }
         }
+    }
+
+    /// The names of the under-replication markers. The innermost folder identifies the ledger, so it is not listed: that
+    /// saves one request per marker.
+    async fn markers(&self) -> Result<Vec<String>, MetadataError> {
+        let mut folders = vec![(self.tree.path(MARKERS), 0_u64)];
+        for _ in 0..4 {
+            for (path, id) in std::mem::take(&mut folders) {
+                for name in children(&self.session, MARKERS, &path).await? {
+                    if let Ok(bits) = u16::from_str_radix(&name, 16) {
+                        folders.push((format!("{path}/{name}"), id << 16 | u64::from(bits)));
+                    }
+                }
+            }
+        }
+        let name = |(_, id)| underreplication::name_of(LedgerId(id));
+        let mut names: Vec<_> = folders.into_iter().map(name).collect();
+        names.sort_unstable();
+        Ok(names)
     }
 
     /// The names of all ledgers' records, asked for folder by folder. Each of the requests has the time of an operation.
@@ -362,6 +391,9 @@ impl MetadataStore for ZooKeeperMetadata {
         if key == LEDGERS {
             return self.ledgers().await;
         }
+        if key == MARKERS {
+            return self.session.in_time(key, self.markers()).await;
+        }
         let path = self.tree.path(key);
         self.session.in_time(key, children(&self.session, key, &path)).await
     }
@@ -369,6 +401,28 @@ impl MetadataStore for ZooKeeperMetadata {
     async fn allocate_ledger_id(&self) -> Result<LedgerId, MetadataError> {
         let id = self.ids.next(&self.session, &self.tree);
         self.session.in_time("a ledger id", id).await
+    }
+
+    async fn create_ephemeral_sequential(
+        &self,
+        prefix: &str,
+        value: Bytes,
+    ) -> Result<String, MetadataError> {
+        check(prefix, &value)?;
+        let (path, session) = (self.tree.path(prefix), &*self.session);
+        let create = async {
+            let client = session.client(prefix).await?;
+            let mode = zk::CreateMode::EphemeralSequential;
+            match session.create(&client, &path, &value, mode).await {
+                Ok((_, sequence)) => Ok(format!("{prefix}{sequence}")),
+                // A retry could create a second key.
+                Err(error) => {
+                    session.after(prefix, &error).await?;
+                    Err(unavailable(prefix, error))
+                }
+            }
+        };
+        session.in_time(prefix, create).await
     }
 
     fn writer_leases(&self) -> WriterLeases {
@@ -434,7 +488,7 @@ async fn get(session: &Session, key: &str, path: &str) -> Result<Option<Versione
     loop {
         let client = session.client(key).await?;
         match client.get_data(path).await {
-            Ok((_, stat)) if is_folder(&stat) => return Ok(None),
+            Ok((_, stat)) if is_folder(path, &stat) => return Ok(None),
             Ok((value, stat)) => {
                 return Ok(Some(Versioned { value: value.into(), version: version(&stat) }));
             }
@@ -483,7 +537,7 @@ async fn found(
 ) -> Result<Found, zk::Error> {
     loop {
         let stat = client.check_stat(path).await?;
-        let stat = stat.filter(|stat| !is_folder(stat));
+        let stat = stat.filter(|stat| !is_folder(path, stat));
         let found = match stat.map(|stat| (stat.mzxid.cmp(&signed(expected)), stat)) {
             Some((std::cmp::Ordering::Equal, stat)) => return Ok(Found::Same(stat)),
             Some((std::cmp::Ordering::Greater, stat)) => return Ok(Found::Newer(stat)),
@@ -511,8 +565,11 @@ fn check(key: &str, value: &[u8]) -> Result<(), MetadataError> {
     }
 }
 
-const fn is_folder(stat: &zk::Stat) -> bool {
-    stat.data_length == 0
+fn is_folder(path: &str, stat: &zk::Stat) -> bool {
+    let is_leaf = |(_, rest): (_, &str)| {
+        matches!(rest, "disable" | "lostBookieRecoveryDelay") || rest.contains("/urL")
+    };
+    stat.data_length == 0 && !path.split_once("/underreplication/").is_some_and(is_leaf)
 }
 
 fn version(stat: &zk::Stat) -> Version {

@@ -108,8 +108,12 @@ impl Follower {
         let available = format!("{root}/available");
         let read_only = format!("{available}/{READ_ONLY}");
         let (names, available_changed) = client.list_and_watch_children(&available).await?;
-        let writable = self.registrations(client, &available, names).await?;
+        let mut writable = self.registrations(client, &available, names).await?;
         let (read_only, read_only_changed) = self.read_only(client, &read_only).await?;
+        // A bookie that became writable between the two listings is in neither.
+        let mut names = client.list_children(&available).await?;
+        names.retain(|name| writable.iter().all(|(id, _)| id.as_str() != name));
+        writable.extend(self.registrations(client, &available, names).await?);
         // One that is in both lists is on its way to where it takes nothing any more.
         let writable = writable.into_iter().map(|(id, info)| (id, (Mode::Writable, info)));
         let read_only = read_only.into_iter().map(|(id, info)| (id, (Mode::ReadOnly, info)));

@@ -62,14 +62,14 @@ fn number(text: &mut BytesMut, name: &str, value: i64) {
     word(text, name, &value.to_string());
 }
 
-fn optional(text: &mut BytesMut, name: &str, value: Option<i64>) {
+pub(super) fn optional(text: &mut BytesMut, name: &str, value: Option<i64>) {
     if let Some(value) = value {
         number(text, name, value);
     }
 }
 
 /// A string as Java's printer escapes it.
-fn quoted(text: &mut BytesMut, name: &str, value: &[u8]) {
+pub(super) fn quoted(text: &mut BytesMut, name: &str, value: &[u8]) {
     let mut escaped = String::with_capacity(value.len() + 2);
     escaped.push('"');
     for &byte in value {
@@ -102,7 +102,7 @@ pub(super) fn decode(text: &[u8]) -> Result<(Record, Bytes), FormatError> {
     let mut record = Record::default();
     let mut missing = vec!["quorumSize", "ensembleSize", "length", "state"];
     let mut unknown = BytesMut::new();
-    let mut rest = Scanner { text, at: 0 };
+    let mut rest = Scanner::new(text);
     while let Some((start, name)) = rest.field()? {
         missing.retain(|required| *required != name);
         match name {
@@ -169,14 +169,18 @@ fn unexpected(what: &str, text: &str) -> FormatError {
 }
 
 /// Where reading of the text has come to.
-struct Scanner<'t> {
+pub(super) struct Scanner<'t> {
     text: &'t [u8],
     at: usize,
 }
 
 impl<'t> Scanner<'t> {
+    pub(super) const fn new(text: &'t [u8]) -> Self {
+        Self { text, at: 0 }
+    }
+
     /// The next field of the message: where it begins, and its name. None at the end.
-    fn field(&mut self) -> Result<Option<(usize, &'t str)>, FormatError> {
+    pub(super) fn field(&mut self) -> Result<Option<(usize, &'t str)>, FormatError> {
         if self.peek().is_none() {
             return Ok(None);
         }
@@ -204,13 +208,16 @@ impl<'t> Scanner<'t> {
         self.bare()
     }
 
-    fn number<N: TryFrom<i64>>(&mut self, field: &'static str) -> Result<N, FormatError> {
+    pub(super) fn number<N: TryFrom<i64>>(
+        &mut self,
+        field: &'static str,
+    ) -> Result<N, FormatError> {
         let word = self.word()?;
         let value: i64 = word.parse().map_err(|_| unexpected(field, word))?;
         N::try_from(value).map_err(|_| FormatError::OutOfRange { field, value })
     }
 
-    fn string(&mut self) -> Result<String, FormatError> {
+    pub(super) fn string(&mut self) -> Result<String, FormatError> {
         String::from_utf8(self.quoted()?).map_err(super::malformed)
     }
 
@@ -262,7 +269,7 @@ impl<'t> Scanner<'t> {
     }
 
     /// Passes over the value of a field that is not known: a scalar, or a message or list with all that is in it.
-    fn skip_value(&mut self) -> Result<(), FormatError> {
+    pub(super) fn skip_value(&mut self) -> Result<(), FormatError> {
         self.take(b':');
         let mut depth = 0_usize;
         loop {

@@ -1,0 +1,143 @@
+//! Runs the auditor and the worker: continuously, or once.
+//!
+//! The daemon polls the metadata store, which costs a few reads per interval and cannot lose an
+//! event. Its own changes wake it at once.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use super::AutoRecovery;
+use super::auditor::Findings;
+use super::losses::Scope;
+use super::plan::Task;
+use super::report::{Error, Progress, Report};
+use super::store::{LAST_CHECK, Settings};
+use crate::id::LedgerId;
+use crate::metadata::Versioned;
+
+/// The shortest pause between two polls.
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+
+/// What the last poll found.
+#[derive(Clone, Debug, Default)]
+pub(super) struct View {
+    pub(super) settings: Settings,
+    elected: bool,
+    pub(super) last_check: Option<Versioned>,
+    pub(super) marked: Arc<BTreeSet<LedgerId>>,
+}
+
+impl View {
+    pub(super) const fn is_auditing(&self) -> bool {
+        self.elected && self.settings.enabled
+    }
+}
+
+impl AutoRecovery {
+    /// Runs for auditor and repairs marked ledgers until `stop` completes. It then interrupts its
+    /// repairs and releases its locks and its vote. Failures are logged and retried.
+    pub async fn run(&self, stop: impl Future<Output = ()>) {
+        let (sender, view) = watch::channel(View::default());
+        let auditor = Box::pin(self.audit_while_elected(view.clone()));
+        let until_stopped = async {
+            tokio::select! {
+                biased;
+                () = stop => {}
+                () = Box::pin(self.keep_polling(sender)) => {}
+                () = self.keep_sweeping_locks() => {}
+                () = auditor => {}
+            }
+        };
+        futures::join!(until_stopped, Box::pin(self.work(view)));
+        self.shared.meters.is_auditor.set(0.0);
+        if let (Err(error), _) | (_, Err(error)) = futures::join!(self.sweep_locks(), self.resign())
+        {
+            tracing::warn!(%error, "locks and vote remain until the metadata session ends");
+        }
+    }
+
+    /// Audits once, without election and lost-bookie delay, and repairs every marked ledger.
+    ///
+    /// # Errors
+    /// [`Error`]. Ledgers that could not be repaired are in the report.
+    pub async fn run_once(&self, progress: impl FnMut(Progress) + Send) -> Result<Report, Error> {
+        Box::pin(self.once(false, progress)).await
+    }
+
+    /// Like [`run_once`](Self::run_once), and also reads replicas to find missing and corrupt ones.
+    ///
+    /// # Errors
+    /// As [`run_once`](Self::run_once).
+    pub async fn check_and_run_once(
+        &self,
+        progress: impl FnMut(Progress) + Send,
+    ) -> Result<Report, Error> {
+        Box::pin(self.once(true, progress)).await
+    }
+
+    async fn once(
+        &self,
+        check: bool,
+        mut progress: impl FnMut(Progress) + Send,
+    ) -> Result<Report, Error> {
+        self.require_enabled().await?;
+        let mut skipped: Findings<()> = self.audit(&Scope::default(), &mut progress).await?;
+        if check {
+            skipped.extend(self.check(&mut progress).await?);
+        }
+        let mut report = Report::default();
+        self.settle(&self.marked().await?, &Task::default(), &mut report, &mut progress).await;
+        report
+            .blocked
+            .extend(skipped.into_iter().filter_map(|(id, found)| Some((id, found.err()?))));
+        Ok(report)
+    }
+
+    async fn keep_polling(&self, view: watch::Sender<View>) {
+        let (mut vote, mut failing) = (None, false);
+        loop {
+            let started = self.now();
+            match self.poll(&mut vote).await {
+                Ok(latest) => {
+                    if latest.elected != view.borrow().elected {
+                        tracing::info!(
+                            elected = latest.elected,
+                            "the auditor election has changed"
+                        );
+                    }
+                    self.shared.meters.is_auditor.set(u8::from(latest.elected));
+                    self.shared.meters.marked.set(latest.marked.len() as f64);
+                    view.send_replace(latest);
+                    failing = false;
+                }
+                Err(error) if !std::mem::replace(&mut failing, true) => {
+                    tracing::warn!("AutoRecovery cannot read its state and keeps trying: {error}");
+                }
+                Err(_) => {}
+            }
+            // A long list of markers makes polls slow. They get at most a fifth of the time.
+            let interval = self.options().poll_interval;
+            let pause = (self.now().saturating_since(started) * 4).min(interval).max(PAUSE_MIN);
+            tokio::time::sleep(pause).await;
+            let changed = self.shared.changed.notified();
+            let _ = tokio::time::timeout(interval.saturating_sub(pause), changed).await;
+        }
+    }
+
+    async fn poll(&self, vote: &mut Option<String>) -> Result<View, Error> {
+        if vote.is_none() {
+            self.require_known_layout().await?;
+        }
+        let elected = self.campaign(vote).await?;
+        let mut settings = self.settings().await?;
+        if elected && settings.delay_version.is_none() {
+            self.create_delay().await?;
+            settings = self.settings().await?;
+        }
+        let last_check = if elected { self.get(LAST_CHECK).await? } else { None };
+        Ok(View { settings, elected, last_check, marked: Arc::new(self.marked().await?) })
+    }
+}

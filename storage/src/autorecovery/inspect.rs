@@ -1,0 +1,182 @@
+//! Read-only views of AutoRecovery and of the bookies.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, SystemTime};
+
+use futures::{StreamExt, stream};
+use parking_lot::Mutex;
+
+use super::AutoRecovery;
+use super::auditor::READS_IN_FLIGHT;
+use super::plan::{Ledger, Task};
+use super::report::{Blocker, Error, Phase, Progress};
+use super::store::{Attempt, COOKIES, LAST_CHECK, from_millis, last_check};
+use crate::bookie::rules::Mode;
+use crate::id::{BookieId, LedgerId};
+use crate::metadata::MetadataError;
+use crate::metadata::underreplication::{LOCKS, decode_owner, lock_key};
+
+/// The state of AutoRecovery in a cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Status {
+    /// Whether auditors and workers may act.
+    pub enabled: bool,
+    /// The elected auditor. `None` if no daemon is running.
+    pub auditor: Option<String>,
+    /// How long one bookie may be absent before its ledgers are marked.
+    pub lost_bookie_delay: Duration,
+    /// How many ledgers are marked.
+    pub marked: usize,
+    /// How many ledgers a worker has locked.
+    pub locked: usize,
+    /// When the last complete check of replicas ended.
+    pub last_check: Option<SystemTime>,
+}
+
+/// A ledger that is marked, names a lost bookie, or has unreadable metadata.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct UnderReplicated {
+    /// The ledger.
+    pub ledger: LedgerId,
+    /// Its members that are lost or that a marker names.
+    pub missing: Vec<BookieId>,
+    /// A [`Blocker::code`], or `queued`, `repairing` or `unmarked`.
+    pub code: String,
+    /// The same in words.
+    pub reason: String,
+    /// When the auditor first marked it.
+    pub marked_at: Option<SystemTime>,
+    /// When a running worker tries again, if its last attempt failed.
+    pub next_attempt: Option<SystemTime>,
+}
+
+/// A bookie that is registered, has a cookie, or is named by a ledger.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BookieStatus {
+    /// The bookie.
+    pub id: BookieId,
+    /// `None` if it is not registered.
+    pub mode: Option<Mode>,
+    /// How many ledgers name it.
+    pub ledgers: u64,
+}
+
+impl AutoRecovery {
+    /// Reads the settings and counts the markers, without reading ledger metadata.
+    ///
+    /// # Errors
+    /// [`Error::Metadata`].
+    pub async fn status(&self) -> Result<Status, Error> {
+        let settings = self.settings().await?;
+        Ok(Status {
+            enabled: settings.enabled,
+            auditor: self.auditor().await?,
+            lost_bookie_delay: settings.delay,
+            marked: self.marked().await?.len(),
+            locked: self.children(LOCKS).await?.len(),
+            last_check: self.get(LAST_CHECK).await?.as_ref().and_then(last_check),
+        })
+    }
+
+    /// Lists the under-replicated ledgers. It reads the metadata of all ledgers, because those with
+    /// a single replica have no marker.
+    ///
+    /// # Errors
+    /// [`Error::Metadata`].
+    pub async fn list(
+        &self,
+        mut progress: impl FnMut(Progress) + Send,
+    ) -> Result<Vec<UnderReplicated>, Error> {
+        let visit = |id, metadata| {
+            let ledger = Ledger { id, metadata: &metadata, bookies: &self.registered() };
+            let has_lost = ledger.members().into_iter().any(|bookie| ledger.is_lost(bookie));
+            std::future::ready(Ok(has_lost.then_some(())))
+        };
+        let found = Box::pin(self.scan(Phase::Audit, &mut progress, visit)).await?;
+        let ledgers: BTreeSet<_> = found.into_keys().chain(self.marked().await?).collect();
+        let describe = |ledger| async move {
+            self.describe(ledger).await.unwrap_or_else(|blocker| {
+                Some(UnderReplicated::new(ledger, blocker.code(), blocker.to_string()))
+            })
+        };
+        let rows = stream::iter(ledgers).map(describe).buffered(READS_IN_FLIGHT);
+        Ok(rows.filter_map(std::future::ready).collect().await)
+    }
+
+    async fn describe(&self, id: LedgerId) -> Result<Option<UnderReplicated>, Blocker> {
+        let markers = self.markers(id).await?;
+        let Some((metadata, _)) = self.latest_metadata(id).await? else { return Ok(None) };
+        let ledger = Ledger { id, metadata: &metadata, bookies: &self.registered() };
+        let task = markers.extend(Task::default(), ledger);
+        let is_missing = |bookie: &&BookieId| {
+            ledger.is_lost(bookie) || task.suspects.iter().any(|found| found.bookie == **bookie)
+        };
+        let missing: Vec<_> = ledger.members().into_iter().filter(is_missing).cloned().collect();
+        if missing.is_empty() && !markers.exist() {
+            return Ok(None);
+        }
+        let attempt = self.last_attempt(id).await.filter(|_| markers.exist());
+        let next_attempt = attempt.as_ref().map(|attempt| attempt.next);
+        let blocker = ledger.foreseeable_blocker(&Task { suspects: Vec::new(), ..task });
+        let row = match (blocker, self.get(&lock_key(id)).await?, attempt) {
+            (Some(blocker), ..) => UnderReplicated::new(id, blocker.code(), blocker.to_string()),
+            (None, Some(lock), _) => {
+                let reason = format!("{} is repairing it", decode_owner(&lock.value));
+                UnderReplicated::new(id, "repairing", reason)
+            }
+            (None, None, Some(Attempt { code, reason, .. })) => {
+                UnderReplicated::new(id, &code, reason)
+            }
+            _ if markers.exist() => {
+                UnderReplicated::new(id, "queued", "waiting for a worker".into())
+            }
+            _ => UnderReplicated::new(id, "unmarked", "waiting for the auditor".into()),
+        };
+        let marked_at = markers.auditor.and_then(|(marker, _)| from_millis(marker.ok()?.ctime?));
+        Ok(Some(UnderReplicated { missing, marked_at, next_attempt, ..row }))
+    }
+
+    /// Lists the bookies. It reads the metadata of all ledgers, and skips what it cannot decode.
+    ///
+    /// # Errors
+    /// [`Error::Metadata`].
+    pub async fn bookies(
+        &self,
+        mut progress: impl FnMut(Progress) + Send,
+    ) -> Result<Vec<BookieStatus>, Error> {
+        let registered = self.registered();
+        let known = registered.iter().map(|bookie| bookie.id.clone()).chain(self.cookies().await?);
+        let counts = Mutex::new(known.map(|id| (id, 0)).collect::<BTreeMap<_, u64>>());
+        let count = |id, metadata| {
+            for bookie in (Ledger { id, metadata: &metadata, bookies: &[] }).members() {
+                *counts.lock().entry(bookie.clone()).or_default() += 1;
+            }
+            std::future::ready(Ok(None::<()>))
+        };
+        for found in Box::pin(self.scan(Phase::Audit, &mut progress, count)).await?.into_values() {
+            if let Err(Blocker::Metadata(error)) = found {
+                return Err(error.into());
+            }
+        }
+        let status = |(id, ledgers)| {
+            let mode = registered.iter().find(|bookie| bookie.id == id).map(|bookie| bookie.mode);
+            BookieStatus { id, mode, ledgers }
+        };
+        Ok(counts.into_inner().into_iter().map(status).collect())
+    }
+
+    /// The bookies that have a cookie.
+    pub(super) async fn cookies(&self) -> Result<Vec<BookieId>, MetadataError> {
+        Ok(self.children(COOKIES).await?.into_iter().map(BookieId::from).collect())
+    }
+}
+
+impl UnderReplicated {
+    fn new(ledger: LedgerId, code: &str, reason: String) -> Self {
+        let code = code.to_owned();
+        Self { ledger, missing: Vec::new(), code, reason, marked_at: None, next_attempt: None }
+    }
+}

@@ -1,0 +1,360 @@
+//! One attempt to repair one ledger: lock, read the markers, plan, copy, commit, unmark, unlock.
+//!
+//! The markers are read under the lock and removed by that version, so a loss that is published
+//! during the repair survives it.
+
+use super::AutoRecovery;
+use super::copy::{Outcome, Purpose};
+use super::lock::Lock;
+use super::meters::Meters;
+use super::plan::{Job, Ledger, Plan, Task};
+use super::report::{Blocker, Repaired};
+use super::store::WRITES_MAX;
+use crate::id::{BookieId, EntryId, LedgerId};
+use crate::marks::{self, Mark};
+use crate::metadata::underreplication::{Marker, marker_key};
+use crate::metadata::{
+    Expected, LedgerMetadata, MetadataError, Version, decode, encode, ledger_key,
+};
+use crate::recover;
+use crate::shortfall::{SHORTFALLS_MAX, Shortfall};
+use crate::time::Time;
+
+/// An attempt plans again after it has closed the ledger, lost a target or found more damage.
+const PASSES_MAX: usize = 6;
+
+/// No key has this version.
+const NO_VERSION: Version = Version(0);
+
+/// What the next attempt needs to know about the last one.
+#[derive(Clone, Debug, Default)]
+pub(super) struct History {
+    /// The ensemble and its lost member that started the grace period, and when that ends.
+    pub(super) grace: Option<((EntryId, BookieId), Time)>,
+    /// An entry without a readable replica. It is tried first, so that retries stay cheap.
+    pub(super) unreadable: Option<EntryId>,
+    pub(super) bytes_copied: u64,
+}
+
+/// The markers of a ledger, as read under its lock.
+pub(super) struct Markers {
+    /// The auditor's marker, or `Err` if it cannot be decoded.
+    pub(super) auditor: Option<(Result<Marker, ()>, Version)>,
+    writer: (Mark, Option<Version>),
+}
+
+impl Markers {
+    pub(super) const fn exist(&self) -> bool {
+        self.auditor.is_some() || self.writer.1.is_some()
+    }
+
+    fn is_placement(&self) -> bool {
+        matches!(&self.auditor, Some((Ok(marker), _)) if marker.replicas.is_empty())
+    }
+
+    /// Adds what the markers report to `task`.
+    pub(super) fn extend(&self, mut task: Task, ledger: Ledger<'_>) -> Task {
+        let mut unknown = false;
+        match &self.auditor {
+            Some((Ok(marker), _)) => marker.replicas.iter().for_each(|b| task.suspect_all_of(b)),
+            Some((Err(()), _)) => unknown = true,
+            None => {}
+        }
+        match &self.writer.0 {
+            Mark::Shortfalls(list) if list.len() < SHORTFALLS_MAX => {
+                task.suspects.extend_from_slice(list);
+            }
+            Mark::Shortfalls(_) | Mark::Unreadable => unknown = true,
+            Mark::None => {}
+        }
+        if unknown {
+            ledger.members().into_iter().for_each(|bookie| task.suspect_all_of(bookie));
+        }
+        task.placement = self.is_placement();
+        task
+    }
+}
+
+/// The state of an attempt while it holds the lock.
+struct Repair<'a> {
+    recovery: &'a AutoRecovery,
+    ledger: LedgerId,
+    lock: &'a Lock<'a>,
+    task: Task,
+    history: &'a mut History,
+    /// The last failed write, which explains a lack of targets better than the plan does.
+    write_failure: Option<Blocker>,
+    changed: bool,
+}
+
+impl AutoRecovery {
+    /// Repairs one ledger now: replaces its lost bookies, restores the replicas that its markers
+    /// report, and removes the markers. This ignores the enabled flag and fences no writer before
+    /// the grace period, so it reports [`Blocker::GracePeriod`] instead.
+    ///
+    /// # Errors
+    /// What keeps the ledger under-replicated. Its markers then remain.
+    pub async fn repair(&self, ledger: LedgerId) -> Result<Repaired, Blocker> {
+        self.repair_until(ledger, Vec::new(), std::future::pending()).await
+    }
+
+    /// Like [`repair`](Self::repair), and also restores `shortfalls`. When `stop` completes, it
+    /// releases the lock and returns [`Blocker::Interrupted`].
+    pub(crate) async fn repair_until(
+        &self,
+        ledger: LedgerId,
+        shortfalls: Vec<Shortfall>,
+        stop: impl Future<Output = ()>,
+    ) -> Result<Repaired, Blocker> {
+        let task = Task { suspects: shortfalls, ..Task::default() };
+        self.attempt(ledger, task, &mut History::default(), stop).await
+    }
+
+    pub(super) async fn attempt(
+        &self,
+        ledger: LedgerId,
+        task: Task,
+        history: &mut History,
+        stop: impl Future<Output = ()>,
+    ) -> Result<Repaired, Blocker> {
+        let lock = self.lock(ledger).await?;
+        let (recovery, write_failure, changed) = (self, None, false);
+        let repair =
+            Repair { recovery, ledger, lock: &lock, task, history, write_failure, changed };
+        let result = tokio::select! {
+            biased;
+            () = stop => Err(Blocker::Interrupted),
+            result = Box::pin(repair.run()) => result,
+        };
+        lock.release().await;
+        match &result {
+            Ok(Repaired::Restored) => {
+                self.shared.meters.repaired.increment(1);
+                tracing::info!(%ledger, "restored the ledger's replicas");
+            }
+            Ok(_) => {}
+            Err(blocker) => Meters::count_blocked(blocker),
+        }
+        result
+    }
+
+    pub(super) async fn markers(&self, ledger: LedgerId) -> Result<Markers, MetadataError> {
+        let key = marker_key(ledger);
+        let (auditor, writer) =
+            futures::try_join!(self.get(&key), marks::read(self.core(), ledger))?;
+        let auditor =
+            auditor.map(|found| (Marker::decode(&found.value).map_err(drop), found.version));
+        Ok(Markers { auditor, writer })
+    }
+
+    /// The ledger's current metadata, or `None` if it was deleted.
+    pub(super) async fn latest_metadata(
+        &self,
+        ledger: LedgerId,
+    ) -> Result<Option<(LedgerMetadata, Version)>, Blocker> {
+        let Some(found) = self.get_latest(&ledger_key(ledger)).await? else { return Ok(None) };
+        let unreadable = |error: crate::FormatError| Blocker::UnreadableMetadata(error.to_string());
+        Ok(Some((decode(&found.value).map_err(unreadable)?, found.version)))
+    }
+}
+
+impl Repair<'_> {
+    async fn run(mut self) -> Result<Repaired, Blocker> {
+        for _ in 0..PASSES_MAX {
+            if let Some(repaired) = self.pass().await? {
+                return Ok(repaired);
+            }
+        }
+        Err(self.write_failure.unwrap_or(Blocker::Interrupted))
+    }
+
+    /// Returns `None` if another pass is needed.
+    async fn pass(&mut self) -> Result<Option<Repaired>, Blocker> {
+        let (recovery, id) = (self.recovery, self.ledger);
+        let markers = recovery.markers(id).await?;
+        let Some((metadata, version)) = recovery.latest_metadata(id).await? else {
+            return self.on_deleted(&markers).await;
+        };
+        let ledger = Ledger { id, metadata: &metadata, bookies: &recovery.registered() };
+        if let Some(bookie) = ledger.lost_single_replica().filter(|_| !markers.is_placement()) {
+            return self.on_single_replica(&markers, bookie).await;
+        }
+        let task = markers.extend(self.task.clone(), ledger);
+        let mut stored_lac = None;
+        let mut failure = None;
+        if ledger.needs_lac(&task) {
+            match recovery.client.open(id, metadata.password()).await {
+                Ok(reader) => stored_lac = reader.stored_lac(),
+                Err(error) => failure = Some(Blocker::Recovery(error.to_string())),
+            }
+        }
+        let Plan { jobs, fence, blocked } = ledger.plan(&task, stored_lac);
+        // A writer's marker never leads to fencing: the auditor applies the lost-bookie delay.
+        let may_fence = markers.auditor.is_some() || task.evacuate.is_some();
+        let blocked =
+            blocked.or_else(|| (fence.is_some() && !may_fence).then_some(Blocker::StillOpen));
+        let waiting = self.grace_period(fence.filter(|_| may_fence));
+        if self.history.grace.is_some() && waiting.is_none() {
+            match self.fence(&metadata).await {
+                Ok(()) => return Ok(None),
+                // The closed fragments can still be repaired.
+                Err(blocker) => failure = Some(blocker),
+            }
+        }
+
+        let failed_before = self.task.failed.len();
+        let (finished, damage) = self.copy(&metadata, &task, jobs, &mut failure).await;
+        if !damage.is_empty() {
+            marks::add(recovery.core(), id, &damage).await?;
+        }
+        let Some(metadata) = self.commit((metadata, version), &finished).await? else {
+            return Ok(None);
+        };
+        if !damage.is_empty() || self.task.failed.len() > failed_before {
+            return Ok(None);
+        }
+        self.history.unreadable = match failure {
+            Some(Blocker::UnreadableEntry { entry, .. }) => Some(entry),
+            _ => None,
+        };
+        let blocked = blocked.map(|blocked| self.write_failure.clone().unwrap_or(blocked));
+        if let Some(blocker) = waiting.or(failure).or(blocked) {
+            return Err(blocker);
+        }
+        // A bookie may have been lost during the copy, or the commit may have dropped a job.
+        let ledger = Ledger { id, metadata: &metadata, bookies: &recovery.registered() };
+        let is_complete = finished.iter().all(|job| ledger.has(job))
+            && ledger.plan(&Task { suspects: Vec::new(), ..task }, None) == Plan::default();
+        let repaired = if self.changed { Repaired::Restored } else { Repaired::Healthy };
+        Ok((is_complete && self.unmark(&markers).await?).then_some(repaired))
+    }
+
+    /// Starts, continues or cancels the grace period. Returns a blocker while it is running.
+    fn grace_period(&mut self, cause: Option<(EntryId, BookieId)>) -> Option<Blocker> {
+        let now = self.recovery.now();
+        let running = self.history.grace.take().filter(|(known, _)| Some(known) == cause.as_ref());
+        let ends = now + self.recovery.options().open_ledger_grace;
+        self.history.grace = running.or_else(|| Some((cause?, ends)));
+        let ((_, bookie), ends) = self.history.grace.as_ref()?;
+        (now < *ends).then(|| Blocker::GracePeriod { bookie: bookie.clone() })
+    }
+
+    async fn fence(&self, metadata: &LedgerMetadata) -> Result<(), Blocker> {
+        let ledger = self.ledger;
+        tracing::warn!(%ledger, "closing an open ledger whose writer did not replace a lost bookie");
+        match Box::pin(self.recovery.client.recover(ledger, metadata.password())).await {
+            Ok(_) => self.recovery.shared.meters.fenced.increment(1),
+            Err(recover::Error::NoSuchLedger { .. }) => {}
+            Err(error) => return Err(Blocker::Recovery(error.to_string())),
+        }
+        Ok(())
+    }
+
+    /// Runs the jobs. Returns those that succeeded, and the damage that they found on their sources.
+    async fn copy(
+        &mut self,
+        metadata: &LedgerMetadata,
+        task: &Task,
+        jobs: Vec<Job>,
+        failure: &mut Option<Blocker>,
+    ) -> (Vec<Job>, Vec<Shortfall>) {
+        let (mut finished, mut damage) = (Vec::new(), Vec::new());
+        for job in jobs {
+            let outcome = self.run_job(metadata, &job).await;
+            let sources = outcome.damaged.iter().filter(|slot| job.live.contains(*slot));
+            for (slot, (first, last)) in sources.filter_map(|slot| Some((slot, job.range?))) {
+                let found = Shortfall { bookie: job.members[slot.index()].clone(), first, last };
+                damage.extend(Some(found).filter(|found| !task.covers(found)));
+            }
+            match outcome.failure {
+                None => finished.push(job),
+                Some(blocker @ Blocker::WriteFailed { .. }) => {
+                    self.task.failed.insert(job.target.id);
+                    self.write_failure = Some(blocker);
+                }
+                Some(blocker) => drop(failure.get_or_insert(blocker)),
+            }
+        }
+        (finished, damage)
+    }
+
+    async fn run_job(&mut self, metadata: &LedgerMetadata, job: &Job) -> Outcome {
+        let in_range = |entry: &EntryId| job.range.is_some_and(|(a, b)| (a..=b).contains(entry));
+        let probe = self.history.unreadable.filter(in_range).map(|entry| job.narrowed(entry));
+        let mut outcome = Outcome::default();
+        for job in probe.iter().chain([job]) {
+            outcome = self.recovery.transfer(self.ledger, metadata, job, Purpose::Repair).await;
+            self.history.bytes_copied += outcome.bytes_written;
+            self.changed |= outcome.entries_written > 0;
+            if outcome.failure.is_some() {
+                break;
+            }
+        }
+        outcome
+    }
+
+    /// Records the finished jobs by compare-and-set. Returns `None` if the ledger was deleted.
+    async fn commit(
+        &mut self,
+        (mut metadata, mut version): (LedgerMetadata, Version),
+        finished: &[Job],
+    ) -> Result<Option<LedgerMetadata>, Blocker> {
+        let (recovery, id, key) = (self.recovery, self.ledger, ledger_key(self.ledger));
+        let mut retries = 1..WRITES_MAX;
+        loop {
+            let ledger = Ledger { id, metadata: &metadata, bookies: &recovery.registered() };
+            let next = ledger.commit(finished);
+            if next == metadata {
+                return Ok(Some(metadata));
+            }
+            self.lock.verify().await?;
+            self.changed = true;
+            match recovery.put(&key, encode(&next), Expected::Version(version)).await {
+                Ok(_) => return Ok(Some(next)),
+                Err(error) => retries.next().map(drop).ok_or(error)?,
+            }
+            let Some(latest) = recovery.latest_metadata(id).await? else { return Ok(None) };
+            (metadata, version) = latest;
+        }
+    }
+
+    async fn on_deleted(&self, markers: &Markers) -> Result<Option<Repaired>, Blocker> {
+        if self.history.bytes_copied > 0 {
+            // Embedded bookies drop a ledger when it is deleted, and copies may have arrived later.
+            self.recovery.delete(&ledger_key(self.ledger), NO_VERSION).await?;
+        }
+        Ok(self.unmark(markers).await?.then_some(Repaired::Deleted))
+    }
+
+    /// No replica is left to copy from, so the markers would only cause endless retries.
+    async fn on_single_replica(
+        &self,
+        markers: &Markers,
+        bookie: &BookieId,
+    ) -> Result<Option<Repaired>, Blocker> {
+        let (ledger, meters) = (self.ledger, &self.recovery.shared.meters);
+        let removed = self.unmark(markers).await;
+        if !removed.inspect_err(|_| meters.single_replica_cleanup_failures.increment(1))? {
+            return Ok(None);
+        }
+        if markers.exist() {
+            meters.single_replica_removed.increment(1);
+            tracing::warn!(%ledger, %bookie, "possible data loss: removed the marker of a ledger whose only replica is lost");
+        }
+        Err(Blocker::SingleReplica { bookie: bookie.clone() })
+    }
+
+    /// Removes the markers. Returns `false` if one has changed since it was read.
+    async fn unmark(&self, markers: &Markers) -> Result<bool, MetadataError> {
+        // Deleting an absent marker removes its empty parent znodes.
+        let auditor = markers.auditor.as_ref().map_or(NO_VERSION, |(_, version)| *version);
+        let writer = markers.writer.1.map(|version| (marks::mark_key(self.ledger), version));
+        for (key, version) in writer.into_iter().chain([(marker_key(self.ledger), auditor)]) {
+            match self.recovery.delete(&key, version).await {
+                Err(MetadataError::VersionConflict { .. }) => return Ok(false),
+                result => result?,
+            }
+        }
+        Ok(true)
+    }
+}

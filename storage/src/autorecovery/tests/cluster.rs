@@ -1,0 +1,327 @@
+//! Bookies in memory, and ledgers with exactly the ensembles and replicas that a test needs.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use futures::FutureExt;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+
+use super::session::Session;
+use crate::autorecovery::{AutoRecovery, Options};
+use crate::bookie::rules::Mode;
+use crate::fault::FaultTransport;
+use crate::metadata::underreplication::{LOCKS, MARKERS, Marker, marker_key};
+use crate::*;
+
+pub(super) fn b(number: usize) -> BookieId {
+    format!("b{number}").into()
+}
+
+#[derive(Clone)]
+pub(super) struct Cluster {
+    pub(super) bookies: Arc<MemoryBookies>,
+    pub(super) transport: Arc<FaultTransport>,
+    pub(super) registry: Arc<MemoryBookieRegistry>,
+    pub(super) store: Arc<MemoryMetadataStore>,
+    /// When a test last took a bookie or a replica away.
+    pub(super) last_damage: Arc<Mutex<Instant>>,
+}
+
+/// A ledger as a Java client would leave it, unless `instances` is set.
+#[derive(Clone)]
+pub(super) struct Spec {
+    pub(super) ensembles: Vec<(u64, Vec<usize>)>,
+    pub(super) write_quorum: usize,
+    pub(super) entries: u64,
+    pub(super) entry_bytes: usize,
+    pub(super) closed: bool,
+    pub(super) instances: bool,
+    pub(super) digest: DigestType,
+}
+
+impl Spec {
+    pub(super) fn on(ensemble: &[usize]) -> Self {
+        Self {
+            ensembles: vec![(0, ensemble.to_vec())],
+            write_quorum: ensemble.len(),
+            entries: 20,
+            entry_bytes: 16,
+            closed: true,
+            instances: false,
+            digest: DigestType::Crc32c,
+        }
+    }
+}
+
+/// A running daemon.
+pub(super) struct Daemon {
+    pub(super) recovery: AutoRecovery,
+    pub(super) session: Arc<Session>,
+    stop: oneshot::Sender<()>,
+    task: JoinHandle<()>,
+}
+
+impl Daemon {
+    pub(super) async fn stop(self) {
+        drop(self.stop);
+        self.task.await.expect("the oracle accepts every change");
+    }
+
+    pub(super) async fn crash(self) {
+        self.task.abort();
+        assert!(self.task.await.is_err_and(|error| error.is_cancelled()), "the oracle failed");
+        self.session.expire();
+    }
+}
+
+/// The number of entries that a writer has acknowledged.
+#[derive(Default)]
+pub(super) struct Acknowledged(AtomicU64);
+
+impl Acknowledged {
+    pub(super) fn count(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+impl AppendSink for Acknowledged {
+    fn confirmed(&self, _: LedgerId, through: EntryId) {
+        self.0.store(through.get() + 1, Ordering::Relaxed);
+    }
+
+    fn failed(&self, _: LedgerId, _: write::Error) {}
+}
+
+/// The memory store never waits.
+fn at_once<T>(operation: impl Future<Output = Result<T, MetadataError>>) -> T {
+    operation.now_or_never().unwrap().unwrap()
+}
+
+impl Cluster {
+    /// Bookies b1 to b9, of which the first `registered` are running.
+    pub(super) fn new(registered: usize) -> Self {
+        let bookies = Arc::new(MemoryBookies::new((1..=9).map(b)));
+        let cluster = Self {
+            transport: Arc::new(FaultTransport::new(bookies.clone())),
+            bookies,
+            registry: Arc::new(MemoryBookieRegistry::new([])),
+            store: Arc::default(),
+            last_damage: Arc::new(Mutex::new(Instant::now())),
+        };
+        (1..=registered).for_each(|number| cluster.start(number));
+        cluster
+    }
+
+    pub(super) fn start(&self, number: usize) {
+        self.start_in(number, Mode::Writable);
+    }
+
+    pub(super) fn start_in(&self, number: usize, mode: Mode) {
+        let id = b(number);
+        self.bookies.up(&id);
+        self.bookies.set_mode(&id, mode);
+        self.set(&format!("cookies/{id}"), "cookie".into());
+        let instance = self.bookies.instance(&id).unwrap();
+        self.registry.register(RegisteredBookie { id, instance, mode });
+    }
+
+    pub(super) fn kill(&self, number: usize) {
+        *self.last_damage.lock() = Instant::now();
+        self.bookies.down(&b(number));
+        self.registry.unregister(&b(number));
+    }
+
+    pub(super) fn wipe(&self, number: usize) {
+        *self.last_damage.lock() = Instant::now();
+        let Instance(old) = self.bookies.instance(&b(number)).unwrap();
+        self.bookies.wipe(&b(number), Instance(old + 1));
+        self.start(number);
+    }
+
+    pub(super) fn corrupt(&self, number: usize, ledger: LedgerId, entry: u64) {
+        *self.last_damage.lock() = Instant::now();
+        self.bookies.corrupt_entry(&b(number), ledger, EntryId(entry));
+    }
+
+    fn client_on(&self, store: Arc<dyn MetadataStore>) -> LedgerClient {
+        let (transport, registry) = (self.transport.clone(), self.registry.clone());
+        LedgerClient::new(transport, store, registry, ClientConfig::default())
+    }
+
+    pub(super) fn client(&self) -> LedgerClient {
+        self.client_on(self.store.clone())
+    }
+
+    pub(super) fn session(&self, options: Options) -> (AutoRecovery, Arc<Session>) {
+        let session = Arc::new(Session::new(self.clone()));
+        (AutoRecovery::new(self.client_on(session.clone()), options), session)
+    }
+
+    pub(super) fn recovery(&self) -> AutoRecovery {
+        self.session(Options::default()).0
+    }
+
+    /// A daemon that does not check replicas, so only markers and lost bookies lead to repairs.
+    pub(super) fn daemon(&self) -> Daemon {
+        self.daemon_with(Options { check_interval: None, ..Options::default() })
+    }
+
+    pub(super) fn daemon_with(&self, options: Options) -> Daemon {
+        let ((recovery, session), (stop, stopped)) = (self.session(options), oneshot::channel());
+        let running = recovery.clone();
+        let task = tokio::spawn(async move { running.run(stopped.map(drop)).await });
+        Daemon { recovery, session, stop, task }
+    }
+
+    pub(super) async fn writer(&self, ensemble: usize) -> (LedgerWriter, Arc<Acknowledged>) {
+        let options = LedgerOptions {
+            sizes: QuorumSizes::new(ensemble, 3, 2).unwrap(),
+            password: "secret".into(),
+            digest: DigestType::default(),
+            custom: BTreeMap::new(),
+        };
+        let acknowledged = Arc::new(Acknowledged::default());
+        (self.client().create(options, acknowledged.clone()).await.unwrap(), acknowledged)
+    }
+
+    /// Stores a ledger whose entries each carry the previous one as their LAC.
+    pub(super) fn ledger(&self, spec: &Spec) -> LedgerId {
+        let ledger = at_once(self.store.allocate_ledger_id());
+        let named = |numbers: &[usize]| numbers.iter().copied().map(b).collect::<Vec<_>>();
+        let (first, password) = (named(&spec.ensembles[0].1), Password::from("secret"));
+        let sizes = QuorumSizes::new(first.len(), spec.write_quorum, spec.write_quorum.min(2));
+        let created = LedgerMetadata::created(sizes.unwrap(), password, first, 1, BTreeMap::new());
+        let mut metadata = created.unwrap().with_digest(spec.digest);
+        for (key, members) in &spec.ensembles {
+            metadata = metadata.ensemble_changed(EntryId(*key), named(members)).unwrap();
+            let instance = |id| self.bookies.instance(&id).map(|instance| (id, instance));
+            let instances = named(members).into_iter().filter_map(instance);
+            metadata = metadata.with_instances(instances.filter(|_| spec.instances));
+        }
+        let size = spec.entry_bytes as u64;
+        (0..spec.entries).for_each(|entry| self.add(ledger, &metadata, entry, size).unwrap());
+        if spec.closed {
+            let last = EntryId(spec.entries).checked_prev();
+            metadata = metadata.closed(last, spec.entries * size).unwrap();
+        }
+        self.set(&ledger_key(ledger), encode_metadata(&metadata));
+        ledger
+    }
+
+    /// Adds an entry to its write set, as the ledger's writer does.
+    pub(super) fn add(
+        &self,
+        ledger: LedgerId,
+        metadata: &LedgerMetadata,
+        entry: u64,
+        size: u64,
+    ) -> Result<(), BookieError> {
+        let (id, payload) = (EntryId(entry), vec![entry as u8; size as usize].into());
+        let length = (entry + 1) * size;
+        let entry =
+            Entry::seal(&digester(metadata), ledger, id, id.checked_prev(), length, payload);
+        let (key, mailbox) =
+            (MasterKey::of(metadata.password()), Arc::new(Mailbox::<Response>::new()));
+        let sink: Arc<dyn CompletionSink> = mailbox.clone();
+        for slot in metadata.sizes().write_set(id) {
+            let body = RequestBody::Add { entry: entry.clone(), key, kind: AddKind::Normal };
+            let mut batch = vec![Request { id: RequestId(0), ledger, body }];
+            self.bookies.submit(&metadata.ensemble_of(id)[slot.index()], &mut batch, &sink);
+        }
+        let mut responses = Vec::new();
+        mailbox.take_into(&mut responses);
+        responses.into_iter().try_for_each(|response| response.result.map(drop))
+    }
+
+    pub(super) fn get(&self, key: &str) -> Option<Versioned> {
+        at_once(self.store.get(key))
+    }
+
+    pub(super) fn set(&self, key: &str, value: Bytes) {
+        let expected = self.get(key).map_or(Expected::Absent, |old| Expected::Version(old.version));
+        at_once(self.store.put(key, value, expected));
+    }
+
+    pub(super) fn children(&self, key: &str) -> Vec<String> {
+        at_once(self.store.children(key))
+    }
+
+    /// Publishes a marker as a Java auditor does.
+    pub(super) fn mark(&self, ledger: LedgerId, bookies: &[usize]) {
+        let marker = Marker { replicas: bookies.iter().copied().map(b).collect(), ctime: Some(1) };
+        self.set(&marker_key(ledger), marker.encode());
+    }
+
+    pub(super) fn is_marked(&self, ledger: LedgerId) -> bool {
+        self.get(&marker_key(ledger)).is_some()
+    }
+
+    /// All markers and locks.
+    pub(super) fn leftovers(&self) -> Vec<String> {
+        let keys =
+            |folder| self.children(folder).into_iter().map(move |name| format!("{folder}/{name}"));
+        [MARKERS, LOCKS, "underreplicated"].into_iter().flat_map(keys).collect()
+    }
+
+    pub(super) fn try_metadata(&self, ledger: LedgerId) -> Option<LedgerMetadata> {
+        decode_metadata(&self.get(&ledger_key(ledger))?.value).ok()
+    }
+
+    pub(super) fn metadata(&self, ledger: LedgerId) -> LedgerMetadata {
+        self.try_metadata(ledger).unwrap()
+    }
+
+    pub(super) fn ensembles(&self, ledger: LedgerId) -> Vec<Vec<usize>> {
+        let number = |id: &BookieId| id.as_str()[1..].parse().unwrap();
+        let metadata = self.metadata(ledger);
+        metadata.ensembles().values().map(|members| members.iter().map(number).collect()).collect()
+    }
+
+    /// The entries of a fragment's slot that its bookie does not hold intact.
+    pub(super) fn missing(
+        &self,
+        ledger: LedgerId,
+        metadata: &LedgerMetadata,
+        fragment: Fragment<'_>,
+        slot: Slot,
+    ) -> Vec<EntryId> {
+        let FragmentEnd::Through(last) = fragment.end else { return Vec::new() };
+        let is_valid =
+            |copy: &Entry| copy.clone().verified(&digester(metadata), ledger, copy.entry()).is_ok();
+        let held = self.bookies.entries(&fragment.members[slot.index()], ledger);
+        let held: Vec<_> = held.iter().filter(|copy| is_valid(copy)).map(Entry::entry).collect();
+        let wanted = (fragment.first.get()..=last.get()).map(EntryId);
+        let wanted = wanted.filter(|entry| metadata.sizes().stores(slot, *entry));
+        wanted.filter(|entry| held.binary_search(entry).is_err()).collect()
+    }
+
+    pub(super) fn is_registered(&self, id: &BookieId) -> bool {
+        self.registry.bookies().borrow().iter().any(|bookie| bookie.id == *id)
+    }
+
+    /// Whether all members are registered, and hold all their entries of the closed fragments.
+    pub(super) fn is_whole(&self, ledger: LedgerId) -> bool {
+        let metadata = self.metadata(ledger);
+        fragments(&metadata).all(|fragment| {
+            let is_filled = |slot| self.missing(ledger, &metadata, fragment, slot).is_empty();
+            fragment.members.iter().all(|member| self.is_registered(member))
+                && metadata.sizes().slots().all(is_filled)
+        })
+    }
+
+    pub(super) async fn repaired(&self, ledger: LedgerId) {
+        super::until("the ledger is repaired", async || {
+            self.is_whole(ledger) && !self.is_marked(ledger)
+        })
+        .await;
+    }
+}
+
+fn digester(metadata: &LedgerMetadata) -> Digester {
+    metadata.digester(DigestType::Crc32, metadata.password())
+}

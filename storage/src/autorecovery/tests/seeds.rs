@@ -1,0 +1,156 @@
+//! Two failures that were reported from production clusters.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use metrics::{Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, SharedString, Unit};
+
+use super::*;
+
+/// Entry 14 is confirmed, because the next ensemble starts at 15, but the bookies report LAC 13.
+#[tokio::test(start_paused = true)]
+async fn seed_000_an_entry_above_the_bookies_lac_is_copied_and_the_writer_is_not_fenced() {
+    let cluster = Cluster::new(4);
+    let ensembles = vec![(0, vec![1, 2, 3]), (15, vec![1, 2, 4])];
+    let ledger =
+        cluster.ledger(&Spec { ensembles, entries: 15, closed: false, ..Spec::on(&[1, 2, 3]) });
+    let writers_view = cluster.metadata(ledger);
+    cluster.kill(3);
+    let reader = cluster.client().open(ledger, &"secret".into()).await.unwrap();
+    assert_eq!(reader.stored_lac(), Some(EntryId(13)));
+
+    let how = Decommission { delete_cookie: true, ..Decommission::default() };
+    let report = cluster.recovery().decommission(&b(3), how, |_| {}).await.unwrap();
+
+    assert_eq!(
+        (codes(&report), report.repaired, report.cookie_deleted),
+        (vec![], vec![ledger], true)
+    );
+    assert_eq!(cluster.ensembles(ledger), [[1, 2, 4], [1, 2, 4]]);
+    assert_eq!(cluster.bookies.entries(&b(4), ledger), cluster.bookies.entries(&b(1), ledger));
+    assert_eq!(cluster.bookies.entries(&b(4), ledger).len(), 15);
+    assert_eq!(cluster.metadata(ledger).state(), LedgerState::Open);
+    assert_eq!(cluster.add(ledger, &writers_view, 15, 16), Ok(()), "no bookie is fenced");
+}
+
+#[tokio::test(start_paused = true)]
+async fn seed_000_a_live_writer_continues_through_the_repair_and_closes_its_ledger() {
+    let cluster = Cluster::new(4);
+    let (writer, acknowledged) = cluster.writer(3).await;
+    let (ledger, daemon) = (writer.id(), cluster.daemon());
+    writer.append(vec!["entry".into(); 15]).unwrap();
+    until("15 entries are acknowledged", async || acknowledged.count() == 15).await;
+    let victim = cluster.ensembles(ledger)[0][2];
+    cluster.kill(victim);
+    cluster.repaired(ledger).await;
+    sleep(10 * MINUTE).await;
+
+    writer.append(vec!["entry".into(); 5]).unwrap();
+    assert_eq!(writer.close().await.unwrap().last_entry, Some(EntryId(19)));
+    assert!(cluster.is_whole(ledger), "the close keeps the repair");
+    daemon.stop().await;
+}
+
+#[derive(Default)]
+struct Metrics(Mutex<std::collections::BTreeMap<String, Arc<AtomicU64>>>);
+
+impl Metrics {
+    fn cell(&self, name: &str) -> Arc<AtomicU64> {
+        self.0.lock().entry(name.to_owned()).or_default().clone()
+    }
+
+    fn get(&self, name: &str) -> u64 {
+        self.cell(&format!("georepl_{name}")).load(Ordering::Relaxed)
+    }
+}
+
+impl Recorder for Metrics {
+    fn describe_counter(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
+    fn describe_gauge(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
+    fn describe_histogram(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
+
+    fn register_counter(&self, key: &Key, _: &Metadata<'_>) -> Counter {
+        Counter::from_arc(self.cell(key.name()))
+    }
+
+    fn register_gauge(&self, key: &Key, _: &Metadata<'_>) -> Gauge {
+        Gauge::from_arc(self.cell(key.name()))
+    }
+
+    fn register_histogram(&self, _: &Key, _: &Metadata<'_>) -> Histogram {
+        Histogram::noop()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn seed_002_ledgers_with_one_replica_are_reported_as_possible_loss_and_not_retried() {
+    let cluster = Cluster::new(4);
+    let unmarked = cluster.ledger(&Spec::on(&[1]));
+    let striped = cluster.ledger(&Spec { write_quorum: 1, ..Spec::on(&[1, 2, 3]) });
+    let open = cluster.ledger(&Spec { closed: false, ..Spec::on(&[1]) });
+    let placement = cluster.ledger(&Spec::on(&[1]));
+    let repairable = cluster.ledger(&Spec::on(&[1, 2]));
+    cluster.kill(1);
+    cluster.mark(striped, &[1]);
+    cluster.mark(open, &[1]);
+    cluster.mark(placement, &[]);
+    let placement_marker = cluster.get(&crate::metadata::underreplication::marker_key(placement));
+    let metrics = Metrics::default();
+    let started = tokio::time::Instant::now();
+    let daemon = metrics::with_local_recorder(&metrics, || cluster.daemon());
+
+    cluster.repaired(repairable).await;
+    assert!(started.elapsed() < Duration::from_secs(1), "it does not wait behind the others");
+    sleep(10 * MINUTE).await;
+
+    // The auditor publishes nothing for them, and the worker removes the old markers.
+    assert_eq!(metrics.get("auditor_markers_published_total"), 1);
+    assert_eq!(cluster.leftovers(), ["underreplication/ledgers/urL0000000003"]);
+    assert_eq!(cluster.get(&cluster.leftovers()[0]), placement_marker);
+    assert_eq!(metrics.get("auditor_single_replica_skipped_total"), 4);
+    assert_eq!(f64::from_bits(metrics.get("auditor_single_replica_ledgers_at_risk")), 4.0);
+    assert_eq!(metrics.get("repair_single_replica_removed_total"), 2);
+    assert_eq!(metrics.get("repair_ledgers_repaired_total"), 1);
+    assert_eq!(metrics.get("repair_ledgers_fenced_total"), 0);
+    let listed = daemon.recovery.list(|_| {}).await.unwrap();
+    let at_risk = [unmarked, striped, open, placement];
+    assert_eq!(listed.iter().map(|row| row.ledger).collect::<Vec<_>>(), at_risk);
+    for row in listed {
+        assert_eq!((row.code.as_str(), row.missing), ("single-replica", vec![b(1)]));
+        assert!(row.reason.starts_with("possible data loss"));
+    }
+    let report =
+        daemon.recovery.decommission(&b(1), Decommission::default(), |_| {}).await.unwrap();
+    assert_eq!((report.blocked.len(), report.repaired), (4, vec![]));
+    daemon.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn seed_002_the_lock_is_released_when_the_marker_cannot_be_removed() {
+    let cluster = Cluster::new(2);
+    let ledger = cluster.ledger(&Spec::on(&[1]));
+    cluster.kill(1);
+    cluster.mark(ledger, &[1]);
+    let metrics = Metrics::default();
+    let (recovery, session) =
+        metrics::with_local_recorder(&metrics, || cluster.session(Options::default()));
+    session.script(|operation, key| {
+        (operation == Operation::Delete && key.contains("/ledgers/")).then_some(Trouble::Fail)
+    });
+
+    assert_eq!(recovery.repair(ledger).await.unwrap_err().code(), "metadata-store");
+    assert_eq!(cluster.leftovers(), ["underreplication/ledgers/urL0000000000"]);
+    assert_eq!(metrics.get("repair_single_replica_cleanup_failures_total"), 1);
+
+    session.script(|_, _| None);
+    assert_eq!(recovery.repair(ledger).await, Err(Blocker::SingleReplica { bookie: b(1) }));
+    assert_eq!(cluster.leftovers(), [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn seed_002_a_single_replica_whose_bookie_is_back_is_verified() {
+    let cluster = Cluster::new(2);
+    let ledger = cluster.ledger(&Spec::on(&[1]));
+    cluster.mark(ledger, &[1]);
+    assert_eq!(cluster.recovery().repair(ledger).await, Ok(Repaired::Healthy));
+    assert_eq!(cluster.leftovers(), [""; 0]);
+}
