@@ -9,6 +9,7 @@ use crate::entry::DigestType;
 pub struct ClientConfig {
     /// How long one bookie may take to answer one add, read or LAC read before it counts as failed for it.
     /// Longer: a hung bookie holds up reads and memory for longer. Shorter: a pause of a bookie's disk fails adds.
+    /// For adds and reads it restarts whenever the bookie [makes progress](crate::BookieTransport::since_last_add).
     pub request_timeout: Duration,
     /// How long a read waits for a replica before it asks the next one as well. Longer: a slow bookie holds up reads.
     /// Shorter: an ordinary pause makes bookies read entries for nothing.
@@ -24,8 +25,8 @@ pub struct ClientConfig {
     /// How long an entry may wait for its acknowledgement before the ledger's handle gives up.
     /// It must exceed `request_timeout`, or slow bookies end ledgers that would have gone on.
     pub add_quorum_timeout: Duration,
-    /// How many bytes of acknowledged entries a ledger keeps for the sake of one bookie that has yet to answer. Beyond
-    /// that the bookie is done without, as if it had failed. More: a slow bookie costs memory. Less: a pause of one
+    /// How many bytes of acknowledged entries a ledger keeps for the sake of one bookie that has yet to answer. At the
+    /// limit, appends wait for a bookie that makes progress, and a silent one fails. More: a slow bookie costs memory. Less: a pause of one
     /// bookie's disk, at full speed, changes the ensemble.
     pub bookie_backlog_bytes_max: u64,
     /// How often one ledger may change its ensemble before its handle gives up. It bounds the record when bookies come

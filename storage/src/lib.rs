@@ -22,6 +22,8 @@
 mod backoff;
 mod time;
 
+pub mod send_limit;
+
 mod id;
 
 #[cfg(feature = "io")]
@@ -43,6 +45,9 @@ mod metadata;
 pub mod lease;
 
 mod transport;
+
+#[cfg(feature = "io")]
+mod activity;
 
 mod replica;
 

@@ -18,6 +18,19 @@ pub trait BookieTransport: Send + Sync {
     /// of their own. A bookie that cannot be reached is a response too. Requests to one bookie arrive in the order
     /// they were submitted in; responses come in any order. The sink may be called before `submit` returns.
     fn submit(&self, bookie: &BookieId, batch: &mut Vec<Request>, sink: &Arc<dyn CompletionSink>);
+
+    /// The time since the bookie last completed an add, for any ledger. Writers count their timeouts from then, so a
+    /// slow bookie does not fail while it makes progress.
+    ///
+    /// Only a transport that responds to every request may implement this. Otherwise a lost request never times out.
+    fn since_last_add(&self, _bookie: &BookieId) -> Option<Duration> {
+        None
+    }
+
+    /// Like [`since_last_add`](Self::since_last_add), for reads.
+    fn since_last_read(&self, _bookie: &BookieId) -> Option<Duration> {
+        None
+    }
 }
 
 /// Where the responses to a batch of requests go.

@@ -3,3 +3,4 @@
 mod clocks_and_disk_limits;
 mod conformance;
 mod durability;
+mod slow_disk;

@@ -6,6 +6,7 @@ mod answers;
 mod batches;
 mod matrix;
 mod outages;
+mod slow_bookies;
 mod tls;
 mod zookeeper;
 
@@ -51,14 +52,7 @@ impl World {
     }
 
     async fn create(&self) -> (LedgerWriter, mpsc::UnboundedReceiver<Told>) {
-        let (sink, told) = mpsc::unbounded_channel();
-        let options = LedgerOptions {
-            sizes: QuorumSizes::new(3, 3, 2).expect("valid sizes"),
-            password: password(),
-            digest: DigestType::default(),
-            custom: BTreeMap::new(),
-        };
-        (self.client.create(options, Arc::new(Sink(sink))).await.expect("enough bookies"), told)
+        create(&self.client).await
     }
 
     /// Gives the record of a ledger of ours to ZooKeeper.
@@ -81,6 +75,17 @@ impl World {
         let key = ledger_key(ledger);
         self.store.put(&key, record, Expected::Absent).await.expect("it is new");
     }
+}
+
+async fn create(client: &LedgerClient) -> (LedgerWriter, mpsc::UnboundedReceiver<Told>) {
+    let (sink, told) = mpsc::unbounded_channel();
+    let options = LedgerOptions {
+        sizes: QuorumSizes::new(3, 3, 2).expect("valid sizes"),
+        password: password(),
+        digest: DigestType::default(),
+        custom: BTreeMap::new(),
+    };
+    (client.create(options, Arc::new(Sink(sink))).await.expect("enough bookies"), told)
 }
 
 fn client(rig: &Rig, store: &Arc<MemoryMetadataStore>, protocol: Protocol) -> LedgerClient {

@@ -20,6 +20,8 @@ mod seed;
 
 pub mod shared;
 
+pub mod throttle;
+
 mod topics;
 
 pub use seed::seed;

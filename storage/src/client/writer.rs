@@ -28,8 +28,8 @@ impl LedgerWriter {
     /// Appends payloads, one entry each, and returns the id of the first; the others follow it. The sink is told when
     /// they are acknowledged. An empty batch returns the id that the next entry will get.
     ///
-    /// Never blocks and never waits: what is appended is held in memory until its bookies have answered or their
-    /// request timeout is over, so the caller bounds the bytes it has unconfirmed. The iterator runs under the
+    /// Never blocks and never waits: what is appended is queued in memory and sent as fast as the bookies confirm it,
+    /// so the caller bounds the bytes it has unconfirmed. The iterator runs under the
     /// ledger's lock and must not use the ledger.
     ///
     /// # Errors

@@ -159,8 +159,7 @@ impl Range {
             last = Some((bookie, batch));
         }
         if !batches.is_empty() {
-            let due = now + self.patience.shortest();
-            self.due = Some(self.due.map_or(due, |earlier| earlier.min(due)));
+            self.due_by(now + self.patience.shortest());
         }
         batches
     }
@@ -201,7 +200,12 @@ impl Range {
     }
 
     /// Asks the next replica where none has answered for a while, and gives up what is overdue.
-    pub(super) fn on_time(&mut self, now: Time) {
+    /// A replica is not overdue while it completes other reads.
+    pub(super) fn on_time(
+        &mut self,
+        now: Time,
+        since_last_read: impl Fn(&BookieId) -> Option<Duration>,
+    ) {
         let replicas = self.metadata.sizes().write();
         self.due = None;
         for index in 0..self.reads.len() {
@@ -213,7 +217,11 @@ impl Range {
                 self.unsent.push(index);
             } else if since + self.patience.request_timeout <= now {
                 for slot in outstanding.iter() {
-                    self.fail(index, slot.index(), BookieError::Timeout.into());
+                    let silent = since_last_read(self.replica(index, slot.index()));
+                    match silent.filter(|silent| *silent < self.patience.request_timeout) {
+                        Some(silent) => self.due_by(now + (self.patience.request_timeout - silent)),
+                        None => self.fail(index, slot.index(), BookieError::Timeout.into()),
+                    }
                 }
             } else {
                 let is_last = read.asked == replicas;
@@ -223,9 +231,13 @@ impl Range {
                     } else {
                         self.patience.shortest()
                     };
-                self.due = Some(self.due.map_or(due, |earlier| earlier.min(due)));
+                self.due_by(due);
             }
         }
+    }
+
+    fn due_by(&mut self, due: Time) {
+        self.due = Some(self.due.map_or(due, |earlier| earlier.min(due)));
     }
 
     /// A replica that is waited for has failed.

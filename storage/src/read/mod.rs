@@ -304,7 +304,8 @@ impl LedgerReader {
                 // Late or closed are the same here: what is overdue is acted upon.
                 if tokio::time::timeout_at(until, mailbox.recv_into(&mut responses)).await.is_err()
                 {
-                    range.on_time(self.core.clock.now());
+                    let since_last_read = |bookie: &_| self.core.transport.since_last_read(bookie);
+                    range.on_time(self.core.clock.now(), since_last_read);
                 }
             }
             responses.iter_mut().for_each(|response| range.on_response(response));

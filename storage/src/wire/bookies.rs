@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -13,6 +14,7 @@ use super::connection::{Limits, Security};
 use super::frame::FRAME_BYTES_MAX;
 use super::resolve::{BookieAddress, BookieResolver};
 use super::status::Protocol;
+use crate::activity::Activity;
 use crate::id::BookieId;
 use crate::mailbox::Mailbox;
 use crate::net::TlsClient;
@@ -63,6 +65,7 @@ struct Lanes {
     main: Arc<Mailbox<Asked>>,
     /// In v2: the connection in v3.
     side: Option<Arc<Mailbox<Asked>>>,
+    activity: Arc<Activity>,
 }
 
 impl TcpBookies {
@@ -90,6 +93,7 @@ impl TcpBookies {
     }
 
     fn lanes(&self, bookie: &BookieId, address: BookieAddress) -> Lanes {
+        let activity = Arc::<Activity>::default();
         let lane = |protocol| {
             let mailbox = Arc::new(Mailbox::new());
             let mut means = self.means.clone();
@@ -97,13 +101,19 @@ impl TcpBookies {
             // Jitter, so that clients that have lost a bookie together do not come back together.
             means.limits.retry_first =
                 means.limits.retry_first.mul_f64(0.75 + fastrand::f64() / 2.0);
-            let run = driver::run(bookie.clone(), address.clone(), means, mailbox.clone());
+            let run = driver::run(
+                bookie.clone(),
+                address.clone(),
+                means,
+                mailbox.clone(),
+                activity.clone(),
+            );
             self.runtime.spawn(run);
             mailbox
         };
         let main = lane(self.means.limits.protocol);
         let side = (self.means.limits.protocol == Protocol::V2).then(|| lane(Protocol::V3));
-        Lanes { address, main, side }
+        Lanes { address, main, side, activity }
     }
 }
 
@@ -134,6 +144,14 @@ impl BookieTransport for TcpBookies {
             ask(side, batch.extract_if(.., |request| needs_v3(&request.body)).collect());
         }
         ask(&lanes.main, std::mem::take(batch));
+    }
+
+    fn since_last_add(&self, bookie: &BookieId) -> Option<Duration> {
+        self.bookies.lock().get(bookie)?.activity.since_last_add()
+    }
+
+    fn since_last_read(&self, bookie: &BookieId) -> Option<Duration> {
+        self.bookies.lock().get(bookie)?.activity.since_last_read()
     }
 }
 

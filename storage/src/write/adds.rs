@@ -11,6 +11,7 @@
 //! "sent", and needs no memory per entry.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -18,6 +19,7 @@ use crate::entry::{DigestType, Digester, Entry, MasterKey};
 use crate::id::{BookieId, EntryId, Instance, LedgerId};
 use crate::metadata::{LedgerEnd, LedgerMetadata};
 use crate::quorum::{AckSet, Coverage, QuorumSizes, Slot, SlotSet};
+use crate::send_limit::InFlight;
 use crate::shortfall::Shortfall;
 use crate::time::Time;
 use crate::transport::{AddKind, HELD_BACK_FOR, Request, RequestBody, RequestId, Response};
@@ -59,7 +61,7 @@ pub(super) struct Member {
     /// Nothing of this epoch is overdue before this.
     answer_by: Time,
     /// Bytes of confirmed entries that are kept for this member alone.
-    behind_bytes: u64,
+    pub(super) behind_bytes: u64,
     held: Option<HeldBack>,
 }
 
@@ -180,10 +182,18 @@ impl Adds {
     }
 
     /// Keeps an entry that an overloaded bookie refused, and those after it, until it has had a moment.
-    pub(super) fn hold_back(&mut self, now: Time, Answered { index, slot }: Answered) {
+    pub(super) fn hold_back(
+        &mut self,
+        now: Time,
+        Answered { index, slot }: Answered,
+        limits: &Limits,
+    ) {
         let add = &self.pending[index];
         if !add.acks.is_settled(slot) {
-            let empty = || HeldBack { until: now + HELD_BACK_FOR, entries: Vec::new() };
+            // The delay grows with the entry's age, or the retries of many ledgers would use up the CPU.
+            let age = limits.request_timeout.saturating_sub(add.answer_by.saturating_since(now));
+            let until = now + HELD_BACK_FOR.max(age / 8);
+            let empty = || HeldBack { until, entries: Vec::new() };
             let held = self.members[slot.index()].held.get_or_insert_with(empty);
             held.entries.push(add.entry.entry());
         }
@@ -336,13 +346,60 @@ impl Adds {
         overdue
     }
 
+    /// Counts the timeouts of a slot from `silent` ago, when its member last completed an add.
+    pub(super) fn extend_timeouts(
+        &mut self,
+        now: Time,
+        slot: Slot,
+        silent: Duration,
+        limits: &Limits,
+    ) {
+        let Some(left) = limits.request_timeout.checked_sub(silent) else { return };
+        let member = &mut self.members[slot.index()];
+        member.answer_by = member.answer_by.max(now + left);
+        // An entry that waits for something else, such as the metadata store, keeps its quorum timeout.
+        let confirmed = self.confirmed_pending();
+        let waits_for_slot = self.pending.get(confirmed).is_some_and(|add| {
+            self.sizes.stores(slot, add.entry.entry())
+                && !add.acks.is_settled(slot)
+                && add.acks.acks() < self.sizes.ack()
+        });
+        if waits_for_slot {
+            let confirm_by = now + limits.add_quorum_timeout.saturating_sub(silent);
+            for add in self.pending.iter_mut().skip(confirmed) {
+                add.confirm_by = add.confirm_by.max(confirm_by);
+            }
+        }
+    }
+
+    /// Whether a request timeout or the quorum timeout may have expired.
+    pub(super) fn is_timeout_due(&self, now: Time) -> bool {
+        let quorum = self.oldest_unconfirmed().map(|(_, confirm_by)| confirm_by);
+        self.overdue_at.into_iter().chain(quorum).any(|at| at <= now)
+    }
+
+    pub(super) fn unconfirmed(&self) -> InFlight {
+        let entries = self.pending.len().saturating_sub(self.confirmed_pending()) as u64;
+        InFlight { entries, bytes: self.length - self.confirmed.length }
+    }
+
+    /// Records a shortfall for each confirmed entry that a member has not acknowledged yet. The writer calls it when it
+    /// stops waiting for those acks.
+    pub(super) fn note_unacknowledged(&mut self) {
+        for add in self.pending.iter().take(self.confirmed_pending()) {
+            let id = add.entry.entry();
+            for slot in self.sizes.write_set(id).filter(|slot| !add.acks.is_settled(*slot)) {
+                Shortfall::note(&mut self.shortfalls, &self.members[slot.index()].bookie, id, id);
+            }
+        }
+    }
+
     /// Why a member that is overdue is: it refused for want of time, or said nothing.
     pub(super) fn is_held_back(&self, slot: Slot) -> bool {
         self.members[slot.index()].held.is_some()
     }
 
-    /// Forgets everything that is under way. A confirmed entry that a member has yet to answer for is on its way to it
-    /// and no shortfall: with the third answers of the last entries nearly every ledger ends so.
+    /// Forgets everything that is in flight.
     pub(super) fn abandon(&mut self) {
         for add in self.pending.iter().take(self.confirmed_pending()) {
             self.entries_below_write_quorum += u64::from(!add.acks.failed().is_empty());

@@ -431,5 +431,6 @@ fn situations_that_differ_in_time_alone_are_equal_after_renumbering() {
         bench.machine
     };
     assert_eq!(run(0), run(1_000));
-    assert_eq!(run(0).wake_at(), Some(Time::ZERO + Duration::from_millis(20)));
+    // The retry delay is an eighth of the entry's age.
+    assert_eq!(run(0).wake_at(), Some(Time::ZERO + Duration::from_millis(250)));
 }

@@ -31,6 +31,7 @@ impl Machine {
     pub(super) fn fail(&mut self, error: Error) {
         if self.is_writing() {
             self.state = State::Failing(error);
+            self.adds.note_unacknowledged();
             self.stop_writing();
             if let Work::Changing(_) = self.work {
                 self.work = Work::Closing;
@@ -67,6 +68,7 @@ impl Machine {
     }
 
     pub(super) fn begin_close(&mut self) -> Progress {
+        self.adds.note_unacknowledged();
         self.work = Work::Closing;
         Progress::Made
     }

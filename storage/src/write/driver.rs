@@ -15,6 +15,7 @@ use fastrand::Rng;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
+use super::pacer::Pacer;
 use super::{CloseError, Config, Error, Input, LeaseGuard, Machine, Output, WriterStats};
 use crate::exchange::RecordExchange;
 use crate::id::{BookieId, EntryId, LedgerId};
@@ -284,7 +285,7 @@ impl Driver {
     async fn run(mut self) {
         let inbox: Arc<dyn CompletionSink> = self.inbox.clone();
         let (mut appends, mut responses) = (Vec::new(), Vec::new());
-        let mut first = EntryId::FIRST;
+        let mut pacer = Pacer::new();
         // One timer for the life of the task. It is armed for the first deadline and left alone while that moves
         // later; when it fires early it is armed again. A busy ledger touches it once per interval.
         let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
@@ -309,15 +310,14 @@ impl Driver {
             }
             // Responses first, so that the headers of what is sent now carry the newest LAC.
             self.machine.handle(now, Input::Responses(&mut responses));
-            let appended = appends.len() as u64;
-            self.machine.handle(now, Input::Append { first, payloads: &mut appends });
-            first = EntryId(first.get() + appended);
+            let since_last_add = |bookie: &_| self.core.transport.since_last_add(bookie);
             if self.machine.wake_at().is_some_and(|at| at <= now) {
+                self.machine.extend_timeouts(now, since_last_add);
                 self.machine.handle(now, Input::Wake);
             }
             match wish {
                 Wish::Nothing => {}
-                Wish::Close => self.machine.handle(now, Input::Close),
+                Wish::Close => pacer.request_close(),
                 Wish::Drop => {
                     self.sink = None;
                     // What could not be noted before, and nobody else knows.
@@ -325,6 +325,7 @@ impl Driver {
                     return;
                 }
             }
+            pacer.feed(now, &mut self.machine, &mut appends, since_last_add);
             let said = self.drain(&inbox);
             if let ControlFlow::Break(()) = self.settle(said).await {
                 return;
@@ -334,7 +335,7 @@ impl Driver {
                 tokio::task::coop::consume_budget().await;
                 continue;
             }
-            if let Some(at) = self.machine.wake_at()
+            if let Some(at) = self.machine.wake_at().into_iter().chain(pacer.wake_at()).min()
                 && armed.is_none_or(|armed| at < armed)
             {
                 timer.as_mut().reset(self.core.clock.instant(at));

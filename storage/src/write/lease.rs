@@ -69,8 +69,10 @@ impl LeaseGuard {
                 }
             }
         };
-        // A bookie's own error is the more specific cause, so the writer sees it first.
-        responses.sort_by_key(is_ack);
+        // This error stops the writer too, and is the more specific cause.
+        if responses.iter().any(|response| response.result == Err(BookieError::NoSuchLedger)) {
+            return responses.retain(|response| !is_ack(response));
+        }
         for ack in responses.iter_mut().filter(|response| is_ack(response)) {
             ack.result = Err(error);
         }

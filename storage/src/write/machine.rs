@@ -24,6 +24,7 @@
 //! 7. A new ensemble starts at LAC + 1, fixed in the freeze. The freeze ends when none of this side's writes to the
 //!    record can land any more.
 //! 8. A fenced writer writes nothing to the record.
+//! 9. When the writer closes the record, every confirmed entry has WQ acks or lies in a shortfall.
 //!
 //! Obligations of the driver: submit every `Submit`, in order per bookie; feed all responses, however late; answer
 //! every `Record` once; feed the registry's list at the start and whenever it changes, the preferred bookies first; call
@@ -31,10 +32,11 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::adds::{Adds, LAC_ID, PROBE_ID, Progress};
+use super::adds::{Adds, LAC_ID, Member, PROBE_ID, Progress};
 use super::bookies::{Bookies, Standing};
 use super::record::Record;
 use super::{CloseError, Error, Failure, Limits, WriterStats};
@@ -226,6 +228,23 @@ impl Machine {
         }
     }
 
+    /// Counts each member's timeouts from its last completed add, so that a slow bookie does not fail. Call it before
+    /// [`Input::Wake`], with [`BookieTransport::since_last_add`](crate::BookieTransport::since_last_add).
+    pub fn extend_timeouts(
+        &mut self,
+        now: Time,
+        since_last_add: impl Fn(&BookieId) -> Option<Duration>,
+    ) {
+        if !self.adds.is_timeout_due(now) {
+            return;
+        }
+        let silent =
+            |(slot, member): (Slot, &Member)| Some((slot, since_last_add(&member.bookie)?));
+        for (slot, silent) in self.adds.members().filter_map(silent).collect::<Vec<_>>() {
+            self.adds.extend_timeouts(now, slot, silent, &self.limits);
+        }
+    }
+
     /// The next thing to do, none when everything has been said.
     pub fn poll_output(&mut self) -> Option<Output> {
         let lac = self.adds.confirmed().last_entry;
@@ -340,7 +359,7 @@ impl Machine {
             // An answer to another question is no answer; the timeout will say so.
             Ok(_) => {}
             // It will take the entry when it has caught up, or be overdue.
-            Err(BookieError::TooManyRequests) => self.adds.hold_back(now, answered),
+            Err(BookieError::TooManyRequests) => self.adds.hold_back(now, answered, &self.limits),
             Err(BookieError::Unauthorized) => {
                 let (ledger, bookie) = (self.ledger, response.bookie.clone());
                 self.fail(Error::Unauthorized { ledger, bookie });
@@ -375,9 +394,8 @@ impl Machine {
         }
         self.bookies.on_answer(&response.bookie);
         self.repair = Repair::Due;
-        let is_back = |member: &super::adds::Member| {
-            member.bookie == response.bookie && member.failure().is_some()
-        };
+        let is_back =
+            |member: &Member| member.bookie == response.bookie && member.failure().is_some();
         let slot = self.adds.members().find(|(_, member)| is_back(member)).map(|(slot, _)| slot);
         if let Some(slot) = slot {
             self.adds.restart(now, slot, &self.limits);

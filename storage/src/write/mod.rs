@@ -10,6 +10,8 @@ mod error;
 #[cfg(feature = "io")]
 mod lease;
 mod machine;
+#[cfg(feature = "io")]
+mod pacer;
 mod record;
 #[cfg(test)]
 mod testing;
@@ -48,9 +50,8 @@ pub struct WriterStats {
     /// How often the ensemble changed.
     pub ensemble_changes: u64,
     /// How many entries were confirmed and are held by fewer than WQ bookies: a member was lost before it had
-    /// answered. Such an entry stays so until it is copied; [`Shortfall`](crate::Shortfall) says where to look, and what
-    /// is not counted: of a bookie that hangs when the writer ends, what it was sent within the last
-    /// [`request_timeout`](crate::ClientConfig::request_timeout).
+    /// answered. Such an entry stays so until it is copied; [`Shortfall`](crate::Shortfall) says where to look.
+    /// Adds that are still in flight when the ledger closes are shortfalls too, but are not counted here.
     pub entries_below_write_quorum: u64,
     /// How many slots of the present ensemble have lost their member without anybody to take its place.
     pub lost_members: usize,

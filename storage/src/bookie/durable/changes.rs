@@ -2,10 +2,12 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
+use std::time::Instant;
 
 use tokio::sync::oneshot;
 
 use super::ANSWER_BYTES_MAX;
+use super::commit_limit::CommitLimit;
 use super::serving::{Ask, Bookie, Standing, Stop};
 use super::space::Freed;
 use super::tables::{Snapshot, Turn};
@@ -77,7 +79,7 @@ impl Bookie {
     pub(super) fn make_changes(&self) {
         let (waits, deletions) = (LacWaits::default(), VecDeque::new());
         let mut writer = Writer { bookie: self, waits, deletions, freed: Freed::default() };
-        let mut changes = Vec::new();
+        let (mut changes, mut limit) = (Vec::new(), CommitLimit::default());
         loop {
             let idle = writer.deletions.is_empty();
             let patience = if idle { Patience::Wait } else { Patience::GoOn };
@@ -94,7 +96,7 @@ impl Bookie {
                 }
             }
             while !asks.is_empty() {
-                self.serve_some(&mut asks, &mut writer.waits);
+                self.serve_some(&mut asks, &mut writer.waits, &mut limit);
             }
             if door == Door::Open {
                 self.delete_some(&mut writer);
@@ -104,9 +106,13 @@ impl Bookie {
 
     /// Carries out the first of the requests in their order, as many as fit into one turn, and answers them when all is
     /// durable.
-    fn serve_some(&self, asks: &mut Vec<Ask>, waits: &mut LacWaits) {
+    fn serve_some(&self, asks: &mut Vec<Ask>, waits: &mut LacWaits, limit: &mut CommitLimit) {
         let answers = if asks.iter().any(changes_something) {
-            self.commit(asks)
+            let ((count, bytes), started) =
+                (limit.take(asks.iter().map(Ask::bytes)), Instant::now());
+            let answers = self.commit(&asks[..count]);
+            limit.on_commit(bytes, started.elapsed());
+            answers
         } else {
             vec![None; asks.len()]
         };

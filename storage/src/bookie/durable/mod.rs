@@ -1,7 +1,7 @@
 //! Bookies in this process that keep what they hold on disk.
 //!
-//! Each has a database file and two threads. One makes the changes: it takes everything that gathered while the
-//! previous commit ran, applies it, commits once, and answers all of it; nothing is answered before the commit is
+//! Each has a database file and two threads. One makes the changes: it takes what gathered while the previous
+//! commit ran, up to a [limit](commit_limit), commits it once, and answers all of it; nothing is answered before the commit is
 //! synced, a fence no more than an entry. The other one reads what is committed and never waits for a commit. An idle
 //! bookie is two parked threads and no timer. The last thread to end closes the file.
 //!
@@ -12,6 +12,7 @@
 //! What appends cost now is among the benches.
 
 mod changes;
+mod commit_limit;
 mod held;
 mod open;
 mod reads;
@@ -23,6 +24,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use tokio::sync::oneshot;
 
@@ -251,6 +253,14 @@ impl BookieTransport for DurableBookies {
         if !refused.is_empty() {
             sink.complete(&mut refused);
         }
+    }
+
+    fn since_last_add(&self, bookie: &BookieId) -> Option<Duration> {
+        self.bookies.get(bookie)?.bookie.activity.since_last_add()
+    }
+
+    fn since_last_read(&self, bookie: &BookieId) -> Option<Duration> {
+        self.bookies.get(bookie)?.bookie.activity.since_last_read()
     }
 }
 

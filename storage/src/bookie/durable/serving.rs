@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 
 use super::changes::Change;
 use super::{DurableConfig, REQUEST_BYTES, THREADS};
+use crate::activity::Activity;
 use crate::bookie::rules::Mode;
 use crate::disk::{DatabaseFile, FileError, Refused, WorkQueue};
 use crate::id::{BookieId, Instance};
@@ -25,6 +26,16 @@ pub(super) const RESERVE_BYTES: u64 = 8 << 20;
 pub(super) struct Ask {
     pub(super) request: Request,
     pub(super) sink: Arc<dyn CompletionSink>,
+}
+
+impl Ask {
+    /// What the request counts for in a queue and in a commit.
+    pub(super) fn bytes(&self) -> usize {
+        match &self.request.body {
+            RequestBody::Add { entry, .. } => entry.size_bytes(),
+            _ => REQUEST_BYTES,
+        }
+    }
 }
 
 /// Why a request is not carried out.
@@ -46,6 +57,7 @@ pub(super) struct Bookie {
     pub(super) standing: Mutex<Standing>,
     pub(super) changes: WorkQueue<Change>,
     pub(super) reads: WorkQueue<Ask>,
+    pub(super) activity: Activity,
     /// How many of its threads have not ended.
     threads: AtomicUsize,
 }
@@ -80,6 +92,7 @@ impl Bookie {
             standing: Mutex::new(Standing::Failed),
             changes: WorkQueue::new(changes_max, bytes_max),
             reads: WorkQueue::new(reads_max, bytes_max),
+            activity: Activity::default(),
             threads: AtomicUsize::new(THREADS),
         };
         bookie.change_standing(Standing::Failed, Standing::Serving(Mode::Writable));
@@ -94,11 +107,9 @@ impl Bookie {
         refused: &mut Vec<Response>,
     ) {
         let ask = |request: Request| {
-            let bytes = match &request.body {
-                RequestBody::Add { entry, .. } => entry.size_bytes(),
-                _ => REQUEST_BYTES,
-            };
-            (Ask { request, sink: sink.clone() }, bytes)
+            let ask = Ask { request, sink: sink.clone() };
+            let bytes = ask.bytes();
+            (ask, bytes)
         };
         let mut refuse = |ask: Ask, why: Refused| {
             refused.push(self.response(ask.request.id, Err(why.into())));
@@ -135,6 +146,7 @@ impl Bookie {
                 Some(to) if Arc::ptr_eq(to, &sink) => {}
                 _ => {
                     if let Some(to) = to.replace(sink) {
+                        self.activity.record(&batch);
                         to.complete(&mut batch);
                         batch.clear();
                     }
@@ -143,6 +155,7 @@ impl Bookie {
             batch.push(self.response(request.id, result));
         }
         if let Some(to) = to {
+            self.activity.record(&batch);
             to.complete(&mut batch);
         }
     }

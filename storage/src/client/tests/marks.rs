@@ -38,13 +38,18 @@ async fn entries_that_a_failed_bookie_had_not_acknowledged_are_marked_at_the_clo
 }
 
 #[tokio::test(start_paused = true)]
-async fn entries_on_their_way_to_a_bookie_that_serves_are_not_marked_at_the_end() {
+async fn close_waits_for_the_third_ack_and_marks_nothing() {
     let cluster = Cluster::new();
     cluster.transport.inject(&bookie(3), Fault::HoldResponses);
     let writer = cluster.written(4).await;
-    writer.close().await.expect("two of three have acknowledged all");
+    let mut close = std::pin::pin!(writer.close());
+    let early = tokio::time::timeout(Duration::from_secs(1), &mut close).await;
+    assert!(early.is_err(), "b3 has not responded");
+    cluster.transport.heal(&bookie(3));
+    close.await.expect("all three have acknowledged");
     assert_eq!(writer.shortfalls(), []);
     assert_eq!(writer.stats().entries_below_write_quorum, 0);
+    cluster.transport.inject(&bookie(3), Fault::HoldResponses);
     let dropped = cluster.written(4).await;
     drop(dropped);
     tokio::time::sleep(Duration::from_secs(1)).await;

@@ -10,6 +10,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::link::{Link, Reading, Turn};
 use super::{Input, Limits, Lost, Machine, Output};
+use crate::activity::Activity;
 use crate::id::BookieId;
 use crate::mailbox::Mailbox;
 use crate::net::{Stream, TlsClient};
@@ -56,6 +57,7 @@ struct Driver {
     exchange: Option<Box<dyn AuthExchange>>,
     clock: Clock,
     alarm: Alarm,
+    activity: Arc<Activity>,
 }
 
 /// One timer, set again only when it has gone off or is set too late: requests come and go without touching it.
@@ -70,6 +72,7 @@ pub(crate) async fn run(
     address: BookieAddress,
     means: Means,
     mailbox: Arc<Mailbox<Asked>>,
+    activity: Arc<Activity>,
 ) {
     let machine = Machine::new(bookie.clone(), address.instance, means.limits.clone())
         .with_frame_bytes_max(means.frame_bytes_max);
@@ -83,6 +86,7 @@ pub(crate) async fn run(
         exchange: None,
         clock: Clock::new(),
         alarm,
+        activity,
     };
     let mut asked = Vec::new();
     loop {
@@ -206,7 +210,10 @@ impl Driver {
                     protocol.encode_request(&frame, &mut link.outgoing);
                 }
             }
-            Output::Answers { token, mut responses } => token.complete(&mut responses),
+            Output::Answers { token, mut responses } => {
+                self.activity.record(&responses);
+                token.complete(&mut responses);
+            }
             Output::Disconnect(lost) => {
                 self.way = Way::None;
                 self.exchange = None;

@@ -221,11 +221,10 @@ impl<T: Clone> Machine<T> {
             Input::Connected => self.on_connected(),
             Input::Secured => self.on_secured(),
             Input::Proof(step) => self.on_proof(step),
-            Input::Received(incoming) => {
-                if let Err(lost) = self.on_received(now, incoming) {
-                    self.lose(now, lost);
-                }
-            }
+            Input::Received(incoming) => match self.on_received(now, incoming) {
+                Ok(()) => self.pending.extend_on_progress(now + self.limits.request_timeout),
+                Err(lost) => self.lose(now, lost),
+            },
             Input::Lost(lost) => self.lose(now, lost),
             Input::Wake => self.on_wake(now),
         }

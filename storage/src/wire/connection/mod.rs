@@ -28,6 +28,7 @@ pub struct Limits {
     pub connect_timeout: Duration,
     /// How long a request may wait for its answer. Those who ask have a shorter limit of their own; this one lets go of
     /// what they have given up, and notices a bookie that has gone without a word. In v2 it ends the connection.
+    /// It restarts while the bookie responds to the oldest requests.
     pub request_timeout: Duration,
     /// How long a bookie may hold a wait for the LAC before it answers with what it has.
     pub lac_wait: Duration,

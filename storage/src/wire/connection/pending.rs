@@ -36,6 +36,8 @@ pub(super) struct Pending<T> {
     unsent: VecDeque<Range<Number>>,
     /// When batches are overdue, in order: their ordinary requests, and their waits for the LAC, which may take longer.
     due: [VecDeque<(Time, Serial)>; 2],
+    /// No ordinary request is overdue before this, because the bookie is still working on the oldest batch.
+    extended_until: Time,
     places: Places,
     /// How many reads of entries in a row were sent as one, by the number of the first.
     rows: FxHashMap<Number, u64>,
@@ -80,7 +82,19 @@ pub(super) struct Asked<'a, T> {
 impl<T: Clone> Pending<T> {
     pub(super) fn new(peer: Peer) -> Self {
         let (batches, unsent, due, places, rows, answered) = Default::default();
-        Self { peer, batches, last_serial: 0, unsent, due, places, rows, answered, bytes: 0 }
+        let extended_until = Time::ZERO;
+        Self {
+            peer,
+            batches,
+            last_serial: 0,
+            unsent,
+            due,
+            extended_until,
+            places,
+            rows,
+            answered,
+            bytes: 0,
+        }
     }
 
     /// What all batches weigh. One is held until the last of its requests is answered.
@@ -202,10 +216,18 @@ impl<T: Clone> Pending<T> {
         Some(Asked { batch, number, peer: &self.peer, answered: &mut self.answered })
     }
 
+    /// Restarts the timeout of the ordinary requests if the oldest batch has new responses. The others queue behind it.
+    /// Responses to later batches restart nothing, so a request that the bookie dropped still times out.
+    pub(super) fn extend_on_progress(&mut self, until: Time) {
+        if self.due[0].front().is_some_and(|(_, oldest)| self.answered.contains(oldest)) {
+            self.extended_until = until;
+        }
+    }
+
     /// Answers what is overdue. Returns when the last of that was sent, if any was; its place is not freed.
     pub(super) fn time_out(&mut self, now: Time) -> Option<Time> {
         let mut sent_at = None;
-        for overdue in 0..self.due.len() {
+        for overdue in usize::from(now < self.extended_until)..self.due.len() {
             while let Some((_, serial)) = self.due[overdue].pop_front_if(|(due, _)| *due <= now) {
                 let is_meant = |request: &Request| class(request) == overdue;
                 sent_at = sent_at.max(self.fail(serial, BookieError::Timeout, is_meant));
@@ -243,7 +265,8 @@ impl<T: Clone> Pending<T> {
 
     /// When the next one may be overdue.
     pub(super) fn next_due(&self) -> Option<Time> {
-        self.due.iter().filter_map(|due| due.front().map(|(at, _)| *at)).min()
+        let [ordinary, waits] = self.due.each_ref().map(|due| due.front().map(|(at, _)| *at));
+        ordinary.map(|at| at.max(self.extended_until)).into_iter().chain(waits).min()
     }
 
     /// Returns when the last of those was sent that it answers.

@@ -79,3 +79,20 @@ fn one_late_answer_does_not_keep_the_room_of_all_that_came_with_it() {
     bench.ask_all(60, large(10));
     assert_eq!(bench.answered(), []);
 }
+
+#[test]
+fn requests_do_not_time_out_behind_older_ones_that_make_progress() {
+    for protocol in [Protocol::V2, Protocol::V3] {
+        let limits = limits(protocol);
+        let mut bench = Bench::ready(limits.clone());
+        bench.ask_all(0, [add(0), add(1), add(2)]);
+        bench.ask_all(3, [add(3), add(4)]);
+        for index in 0..4 {
+            bench.pass(limits.request_timeout * 3 / 4);
+            bench.reply(index);
+            assert_eq!(bench.answered(), [(index as u64, ADDED)]);
+        }
+        bench.pass(limits.request_timeout);
+        assert_eq!(bench.answered(), [(4, TIMEOUT)]);
+    }
+}
