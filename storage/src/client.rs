@@ -20,7 +20,7 @@ use crate::metadata::{
     Expected, Grant, InvalidMetadata, LedgerMetadata, MetadataError, MetadataStore, Version,
     encode, ledger_key,
 };
-use crate::placement::{self, NotEnoughBookies};
+use crate::placement::NotEnoughBookies;
 use crate::quorum::QuorumSizes;
 use crate::read::{Core, LacUnknown, LedgerReader, RecordError};
 use crate::recover;
@@ -164,7 +164,7 @@ impl LedgerClient {
         let mut rng = Rng::new();
         let LedgerOptions { sizes, password, digest, custom } = options;
         let bookies = self.registry.bookies().borrow().clone();
-        let ensemble = placement::choose_ensemble(&bookies, sizes.ensemble(), &mut rng)?;
+        let ensemble = self.registry.placement().choose_ensemble(&bookies, sizes, &mut rng)?;
         let instances: Vec<_> = ensemble.iter().map(|b| (b.id.clone(), b.instance)).collect();
         let ensemble = ensemble.into_iter().map(|bookie| bookie.id).collect();
         // Never 0, which is what a Java client writes when it rewrites a record.
@@ -189,7 +189,7 @@ impl LedgerClient {
             explicit_lac_interval: self.core.config.explicit_lac_interval,
         };
         let config = write::Config { ledger, record: Arc::new(metadata), version, limits };
-        let writing = write::start(config, self.core.clone(), &*self.registry, lease, sink);
+        let writing = write::start(config, self.core.clone(), &self.registry, lease, sink);
         Ok(LedgerWriter { core: self.core.clone(), ledger, writing })
     }
 
@@ -256,7 +256,7 @@ impl LedgerClient {
         intact: Vec<BookieId>,
         progress: &watch::Sender<recover::Progress>,
     ) -> Result<LedgerReader, recover::Error> {
-        let registry = self.registry.bookies();
+        let registry = &*self.registry;
         let recovered =
             recover::run(&self.core, registry, ledger, password.clone(), intact, progress).await?;
         let record = (Arc::unwrap_or_clone(recovered.record), recovered.version);

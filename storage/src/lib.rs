@@ -110,7 +110,7 @@ pub use crate::{
         LedgerState, LengthIs, RecordAnswer, RecordRequest, Version, decode as decode_metadata,
         encode as encode_metadata,
     },
-    placement::{NotEnoughBookies, choose_ensemble},
+    placement::{NotEnoughBookies, Placement, choose_ensemble},
     quorum::{
         AckQuorum, AckSet, Coverage, ENSEMBLE_SIZE_MAX, InvalidQuorumSizes, LacAnswers, LacQuorum,
         QuorumSizes, Slot, SlotSet,
@@ -152,6 +152,6 @@ pub use crate::{
         ConnectError, DigestAuth, InvalidMetadataServiceUri, LedgerLayout, MetadataServiceUri,
         UnsupportedLayout, ZooKeeperConfig, ZooKeeperMetadata,
     },
-    registry::{ZooKeeperRegistry, registered_address},
+    registry::{InvalidRacks, ZooKeeperRegistry, registered_address},
     storage::{BookKeeperConfig, BookKeeperConnector},
 };

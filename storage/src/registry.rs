@@ -1,6 +1,8 @@
 //! Who the bookies are: which of them are there, in which of their lives.
 
 #[cfg(feature = "zookeeper")]
+mod racks;
+#[cfg(feature = "zookeeper")]
 mod service_info;
 #[cfg(feature = "zookeeper")]
 mod zookeeper;
@@ -12,11 +14,15 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 #[cfg(feature = "zookeeper")]
+pub use self::racks::InvalidRacks;
+#[cfg(feature = "zookeeper")]
 pub use self::service_info::registered_address;
 #[cfg(feature = "zookeeper")]
 pub use self::zookeeper::ZooKeeperRegistry;
 use crate::bookie::rules::Mode;
 use crate::id::{BookieId, Instance};
+#[cfg(feature = "io")]
+use crate::placement::Placement;
 
 /// A bookie that is registered, which says little about whether it answers.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -37,6 +43,11 @@ pub trait BookieRegistry: Send + Sync {
     /// While the store behind it cannot be reached the list stays as it was last seen: a bookie that cannot be asked
     /// for has not gone. When the sender is dropped, the list changes no more.
     fn bookies(&self) -> watch::Receiver<Arc<[RegisteredBookie]>>;
+
+    /// The racks of the bookies. The list of bookies is sent again when they change. The default has no racks.
+    fn placement(&self) -> Placement {
+        Placement::default()
+    }
 }
 
 /// A [`BookieRegistry`] in memory: the list it was last given.
@@ -44,6 +55,7 @@ pub trait BookieRegistry: Send + Sync {
 #[derive(Debug)]
 pub struct MemoryBookieRegistry {
     bookies: watch::Sender<Arc<[RegisteredBookie]>>,
+    placement: watch::Sender<Placement>,
 }
 
 #[cfg(feature = "io")]
@@ -51,7 +63,14 @@ impl MemoryBookieRegistry {
     /// A registry of these bookies, all writable, in their first life.
     pub fn new(writable: impl IntoIterator<Item = BookieId>) -> Self {
         let first_life = |id| RegisteredBookie { id, instance: Instance(1), mode: Mode::Writable };
-        Self { bookies: watch::Sender::new(writable.into_iter().map(first_life).collect()) }
+        let bookies = watch::Sender::new(writable.into_iter().map(first_life).collect());
+        Self { bookies, placement: watch::Sender::default() }
+    }
+
+    /// Sets the racks.
+    pub fn set_placement(&self, placement: Placement) {
+        self.placement.send_replace(placement);
+        self.bookies.send_modify(|_| {});
     }
 
     /// Replaces the list.
@@ -79,5 +98,9 @@ impl MemoryBookieRegistry {
 impl BookieRegistry for MemoryBookieRegistry {
     fn bookies(&self) -> watch::Receiver<Arc<[RegisteredBookie]>> {
         self.bookies.subscribe()
+    }
+
+    fn placement(&self) -> Placement {
+        self.placement.borrow().clone()
     }
 }

@@ -4,6 +4,7 @@ mod cases;
 mod checking;
 mod digests;
 mod marks;
+mod racks;
 mod recovery;
 mod seeds;
 

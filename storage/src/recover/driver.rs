@@ -12,7 +12,7 @@ use crate::id::{BookieId, LedgerId};
 use crate::mailbox::Mailbox;
 use crate::metadata::LengthIs;
 use crate::read::Core;
-use crate::registry::RegisteredBookie;
+use crate::registry::{BookieRegistry, RegisteredBookie};
 use crate::transport::{CompletionSink, Response};
 
 /// Entries that are looked for or written back at once, when they are known to be small: enough that a round trip within
@@ -24,7 +24,7 @@ type Registry = watch::Receiver<Arc<[RegisteredBookie]>>;
 /// Recovers a ledger. Cancel-safe: the next recovery starts from what is stored.
 pub(crate) async fn run(
     core: &Arc<Core>,
-    mut registry: Registry,
+    registry: &dyn BookieRegistry,
     ledger: LedgerId,
     password: Password,
     intact: Vec<BookieId>,
@@ -39,7 +39,9 @@ pub(crate) async fn run(
         entries_in_flight_max: ENTRIES_IN_FLIGHT_MAX,
         start: core.config.recovery_start,
     };
-    let mut machine = Machine::new(config, shuffled(&mut registry, &mut rng)).assume_intact(intact);
+    let (placement, mut registry) = (registry.placement(), registry.bookies());
+    let machine = Machine::new(config, shuffled(&mut registry, &mut rng));
+    let mut machine = machine.assume_intact(intact).with_placement(placement);
     let mailbox = Arc::new(Mailbox::<Response>::new());
     let sink: Arc<dyn CompletionSink> = mailbox.clone();
     let mut exchange = RecordExchange::new(core.clone(), ledger);

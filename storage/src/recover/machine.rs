@@ -43,6 +43,7 @@ use crate::id::{BookieId, EntryId, Instance, LedgerId};
 use crate::metadata::{
     LedgerEnd, LedgerMetadata, LedgerState, LengthIs, RecordAnswer, RecordRequest, Version,
 };
+use crate::placement::Placement;
 use crate::quorum::{Coverage, LacQuorum, Slot, SlotSet};
 use crate::registry::RegisteredBookie;
 use crate::time::Time;
@@ -123,6 +124,7 @@ pub struct Machine {
     registry: Arc<[RegisteredBookie]>,
     /// Bookies whose responses count although their instance has changed.
     intact: Vec<BookieId>,
+    placement: Placement,
     phase: Phase,
     progress: Progress,
     attempts_left: u8,
@@ -217,6 +219,7 @@ impl Machine {
             config,
             registry,
             intact: Vec::new(),
+            placement: Placement::default(),
             phase: Phase::Marking(None),
             progress: Progress::default(),
             attempts_left: RECORD_ATTEMPTS_MAX,
@@ -234,6 +237,12 @@ impl Machine {
     #[must_use]
     pub fn assume_intact(self, bookies: Vec<BookieId>) -> Self {
         Self { intact: bookies, ..self }
+    }
+
+    /// Chooses replacement bookies by these racks.
+    #[must_use]
+    pub fn with_placement(self, placement: Placement) -> Self {
+        Self { placement, ..self }
     }
 
     /// Takes one input. Drain [`poll_output`](Self::poll_output) before the next one.
@@ -668,6 +677,7 @@ impl Machine {
             request_timeout: self.config.request_timeout,
             registry: &self.registry,
             intact: &self.intact,
+            placement: &self.placement,
             outbox: &mut self.outbox,
         };
         if let Err(error) = step(&mut self.phase, &mut turn) {

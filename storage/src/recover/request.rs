@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::entry::{Digester, MasterKey};
 use crate::id::{BookieId, EntryId, Instance, LedgerId};
+use crate::placement::Placement;
 use crate::quorum::Slot;
 use crate::registry::RegisteredBookie;
 use crate::time::Time;
@@ -35,6 +36,7 @@ pub(super) struct Turn<'a> {
     pub(super) request_timeout: Duration,
     pub(super) registry: &'a [RegisteredBookie],
     pub(super) intact: &'a [BookieId],
+    pub(super) placement: &'a Placement,
     pub(super) outbox: &'a mut Outbox,
 }
 

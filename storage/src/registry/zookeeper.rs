@@ -4,6 +4,7 @@
 //! /ledgers/available/ID            ephemeral: takes new entries. The content says where it is reached
 //! /ledgers/available/readonly/ID   ephemeral: is only read from
 //! /ledgers/cookies/ID              stays: its creation is the instance of the bookie
+//! /bookies                         stays: Pulsar's rack metadata, if there is any
 //! ```
 //! Everything is read anew whenever a watch fires, and after every reconnection: what is announced meanwhile may be lost.
 
@@ -11,7 +12,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{join_all, try_join_all};
+use futures::future::{OptionFuture, join_all, try_join_all};
 use parking_lot::RwLock;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
@@ -22,6 +23,7 @@ use super::{BookieRegistry, RegisteredBookie};
 use crate::bookie::rules::Mode;
 use crate::id::{BookieId, Instance};
 use crate::metadata::{Session, ZooKeeperMetadata};
+use crate::placement::Placement;
 
 /// A [`BookieRegistry`] in ZooKeeper, kept up to date by a task. It shares the session of the metadata store that it was
 /// made from, and keeps it open. Its task ends when it is dropped.
@@ -29,6 +31,9 @@ use crate::metadata::{Session, ZooKeeperMetadata};
 pub struct ZooKeeperRegistry {
     bookies: watch::Receiver<Arc<[RegisteredBookie]>>,
     addresses: Arc<Addresses>,
+    /// From Pulsar's rack metadata.
+    racks: Arc<RwLock<Placement>>,
+    configured_racks: Option<Placement>,
     task: AbortHandle,
 }
 
@@ -49,13 +54,25 @@ impl ZooKeeperRegistry {
         let session = metadata.session().clone();
         let first_list_timeout = session.config().operation_timeout;
         let (list, mut bookies) = watch::channel::<Arc<[RegisteredBookie]>>(Arc::new([]));
-        let addresses = Arc::default();
-        let follower = Follower { session, list, addresses: Arc::clone(&addresses) };
+        let (addresses, racks) = Default::default();
+        let follower = Follower {
+            session,
+            list,
+            addresses: Arc::clone(&addresses),
+            racks: Arc::clone(&racks),
+        };
         let task = tokio::spawn(follower.run()).abort_handle();
-        let registry = Self { bookies: bookies.clone(), addresses, task };
+        let registry =
+            Self { bookies: bookies.clone(), addresses, racks, configured_racks: None, task };
         // The list is sent also if nobody is on it.
         let _ = tokio::time::timeout(first_list_timeout, bookies.changed()).await;
         registry
+    }
+
+    /// Uses these racks, if any, instead of Pulsar's rack metadata.
+    pub(crate) fn with_placement(mut self, placement: Option<Placement>) -> Self {
+        self.configured_racks = placement;
+        self
     }
 
     /// Where a bookie is reached, `host:port`: where it said when it was last registered, with the life that it was in
@@ -72,6 +89,10 @@ impl BookieRegistry for ZooKeeperRegistry {
     fn bookies(&self) -> watch::Receiver<Arc<[RegisteredBookie]>> {
         self.bookies.clone()
     }
+
+    fn placement(&self) -> Placement {
+        self.configured_racks.clone().unwrap_or_else(|| self.racks.read().clone())
+    }
 }
 
 impl Drop for ZooKeeperRegistry {
@@ -85,6 +106,7 @@ struct Follower {
     session: Arc<Session>,
     list: watch::Sender<Arc<[RegisteredBookie]>>,
     addresses: Arc<Addresses>,
+    racks: Arc<RwLock<Placement>>,
 }
 
 impl Follower {
@@ -121,13 +143,40 @@ impl Follower {
         let cookies = registered.keys().map(|id| format!("{root}/cookies/{id}"));
         let cookies = cookies.collect::<Vec<_>>();
         let cookies = try_join_all(cookies.iter().map(|path| client.check_stat(path))).await?;
+        let racks_watch = self.read_racks(client).await?;
+        let racks_changed = OptionFuture::from(racks_watch.map(zk::OneshotWatcher::changed));
         self.publish(registered, cookies);
         tokio::select! {
+            Some(_) = racks_changed => {}
             _ = available_changed.changed() => {}
             _ = read_only_changed.changed() => {}
             () = reconnected(&mut states) => {}
         }
         Ok(())
+    }
+
+    /// Reads Pulsar's rack metadata. If it is invalid or not readable, the racks stay as they were.
+    async fn read_racks(
+        &self,
+        client: &zk::Client,
+    ) -> Result<Option<zk::OneshotWatcher>, zk::Error> {
+        let (parent, _) = self.session.config().uri.root().rsplit_once('/').unwrap_or_default();
+        let path = format!("{parent}/bookies");
+        let changed = match client.check_and_watch_stat(&path).await {
+            Err(zk::Error::NoAuth) => None,
+            watched => Some(watched?.1),
+        };
+        let placement = match client.get_data(&path).await {
+            Ok((json, _)) => Placement::from_pulsar_json(&json).map_err(|error| error.to_string()),
+            Err(zk::Error::NoNode) => Ok(Placement::default()),
+            Err(error @ zk::Error::NoAuth) => Err(error.to_string()),
+            Err(error) => return Err(error),
+        };
+        match placement {
+            Ok(placement) => *self.racks.write() = placement,
+            Err(error) => tracing::warn!("ignoring the racks in znode {path}: {error}"),
+        }
+        Ok(changed)
     }
 
     /// Makes the list known.

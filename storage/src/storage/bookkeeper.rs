@@ -7,6 +7,7 @@ use super::{Kind, Storage};
 use crate::metadata::{
     ConnectError, DigestAuth, MetadataServiceUri, Security, ZooKeeperConfig, ZooKeeperMetadata,
 };
+use crate::placement::Placement;
 use crate::registry::ZooKeeperRegistry;
 use crate::wire::{FRAME_BYTES_MAX, TcpBookies, TcpConfig, TlsError, TlsIdentity};
 
@@ -59,12 +60,18 @@ pub struct BookKeeperConnector {
     config: BookKeeperConfig,
     security: Security,
     frame_bytes_max: usize,
+    placement: Option<Placement>,
 }
 
 impl BookKeeperConnector {
     /// Starts with the settings that [`Storage::bookkeeper`] uses.
     pub fn new(config: BookKeeperConfig) -> Self {
-        Self { config, security: Security::default(), frame_bytes_max: FRAME_BYTES_MAX }
+        Self {
+            config,
+            security: Security::default(),
+            frame_bytes_max: FRAME_BYTES_MAX,
+            placement: None,
+        }
     }
 
     /// Adds a ZooKeeper login in the `digest` scheme. A session can have several.
@@ -97,14 +104,20 @@ impl BookKeeperConnector {
         self
     }
 
+    /// Sets the racks of the bookies. The default is Pulsar's rack metadata in ZooKeeper.
+    pub fn placement(mut self, placement: Placement) -> Self {
+        self.placement = Some(placement);
+        self
+    }
+
     /// Connects like [`Storage::bookkeeper`]. Cancel-safe.
     ///
     /// # Errors
     /// [`ConnectError`] if the cluster's metadata cannot be used.
     pub async fn connect(self) -> Result<Storage, ConnectError> {
-        let Self { config, security, frame_bytes_max } = self;
+        let Self { config, security, frame_bytes_max, placement } = self;
         let store = ZooKeeperMetadata::connect_with(config.metadata, security).await?;
-        let registry = Arc::new(ZooKeeperRegistry::follow(&store).await);
+        let registry = Arc::new(ZooKeeperRegistry::follow(&store).await.with_placement(placement));
         let kind = Kind::BookKeeper { read_run_entries: config.bookies.limits.batch_entries_max };
         let bookies = TcpBookies::new(registry.clone(), config.bookies);
         let transport = Arc::new(bookies.with_frame_bytes_max(frame_bytes_max));

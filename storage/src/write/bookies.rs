@@ -6,6 +6,7 @@ use std::sync::Arc;
 use crate::bookie::rules::Mode;
 use crate::id::{BookieId, EntryId, Instance};
 use crate::metadata::LedgerMetadata;
+use crate::placement::Placement;
 use crate::registry::RegisteredBookie;
 
 /// The registry's list and this ledger's experience.
@@ -18,6 +19,7 @@ pub(super) struct Bookies {
     registered: Option<Arc<[RegisteredBookie]>>,
     /// Failed for this ledger, and has not answered since.
     failed: BTreeSet<BookieId>,
+    pub(super) placement: Placement,
 }
 
 /// How a bookie stands in the registry, from the ledger's point of view.
@@ -83,10 +85,14 @@ impl Bookies {
                 continue;
             }
             // Who is named already fails `contains`, and so does who stays.
-            let spare = self.registered.iter().flat_map(|registered| registered.iter()).find(|b| {
-                !members.contains(&b.id) && !current.contains(&b.id) && self.is_fit(record, &b.id)
-            });
-            if let Some(spare) = spare {
+            let spares =
+                self.registered.iter().flat_map(|registered| registered.iter()).filter(|b| {
+                    !members.contains(&b.id)
+                        && !current.contains(&b.id)
+                        && self.is_fit(record, &b.id)
+                });
+            if let Some(spare) = self.placement.replacement(record.sizes(), &members, slot, spares)
+            {
                 members[slot] = spare.id.clone();
                 named.push((spare.id.clone(), spare.instance));
                 replaced = slot;

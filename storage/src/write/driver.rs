@@ -7,7 +7,7 @@ use std::mem;
 use std::ops::ControlFlow;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::{Pin, pin};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -99,7 +99,7 @@ enum Wish {
 pub(crate) fn start(
     config: Config,
     core: Arc<Core>,
-    registry: &dyn BookieRegistry,
+    registry: &Arc<dyn BookieRegistry>,
     lease: LeaseGuard,
     sink: Arc<dyn AppendSink>,
 ) -> Writing {
@@ -122,6 +122,7 @@ pub(crate) fn start(
         core,
         lease,
         bookies: Some(registry.bookies()),
+        registry: Arc::downgrade(registry),
         bookies_due: true,
         rng: Rng::new(),
         question: None,
@@ -257,6 +258,7 @@ struct Driver {
     lease: LeaseGuard,
     /// None when the registry is gone and its list changes no more.
     bookies: Option<watch::Receiver<Arc<[RegisteredBookie]>>>,
+    registry: Weak<dyn BookieRegistry>,
     /// The machine has yet to be told what it lists.
     bookies_due: bool,
     rng: Rng,
@@ -368,6 +370,9 @@ impl Driver {
             // Sorted, so that the order depends on the generator alone.
             bookies.sort_unstable();
             self.rng.shuffle(&mut bookies);
+            if let Some(registry) = self.registry.upgrade() {
+                self.machine.set_placement(registry.placement());
+            }
             self.machine.handle(self.core.clock.now(), Input::Bookies(bookies.into()));
         }
     }

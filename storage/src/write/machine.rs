@@ -42,6 +42,7 @@ use super::record::Record;
 use super::{CloseError, Error, Failure, Limits, WriterStats};
 use crate::id::{BookieId, EntryId, LedgerId};
 use crate::metadata::{LedgerEnd, LedgerMetadata, RecordAnswer, RecordRequest, Version};
+use crate::placement::Placement;
 use crate::quorum::Slot;
 use crate::registry::RegisteredBookie;
 use crate::shortfall::Shortfall;
@@ -226,6 +227,11 @@ impl Machine {
                 return;
             }
         }
+    }
+
+    /// Chooses replacement bookies by these racks from now on.
+    pub fn set_placement(&mut self, placement: Placement) {
+        self.bookies.placement = placement;
     }
 
     /// Counts each member's timeouts from its last completed add, so that a slow bookie does not fail. Call it before

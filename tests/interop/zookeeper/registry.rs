@@ -142,3 +142,25 @@ async fn a_list_that_cannot_be_read_is_empty_until_it_can() {
     // The store is as good as before for whoever has it.
     assert_eq!(connected(&uri).await.layout(), metadata.layout());
 }
+
+#[tokio::test]
+async fn racks_follow_pulsars_metadata_and_outlast_an_invalid_update() {
+    let uri = root(shared(), "racks", "Hierarchical").await;
+    let client = shared().client().await;
+    let open = zk::CreateMode::Persistent.with_acls(zk::Acls::anyone_all());
+    client.mkdir("/racks/ledgers/available", &open).await.expect("ZooKeeper is there");
+    let registry = ZooKeeperRegistry::follow(&connected(&uri).await).await;
+    let mut list = registry.bookies();
+    let rack = || registry.placement().rack_of(&"a:1".into()).map(str::to_owned);
+    assert_eq!(rack(), None);
+
+    let json = br#"{"default":{"a:1":{"rack":"/r1","hostname":"a"}}}"#;
+    client.create("/racks/bookies", json, &open).await.expect("it is new");
+    let updated =
+        tokio::time::timeout(Duration::from_secs(60), list.wait_for(|_| rack().is_some()));
+    drop(updated.await.expect("the watch fires"));
+    client.set_data("/racks/bookies", b"{", None).await.expect("it exists");
+    register(&client, "/racks/ledgers/available/a:1").await;
+    comes_to(&mut list, &[("a:1", Mode::Writable)]).await;
+    assert_eq!(rack().as_deref(), Some("/r1"));
+}

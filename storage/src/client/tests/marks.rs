@@ -45,11 +45,10 @@ async fn close_waits_for_the_third_ack_and_marks_nothing() {
     let mut close = std::pin::pin!(writer.close());
     let early = tokio::time::timeout(Duration::from_secs(1), &mut close).await;
     assert!(early.is_err(), "b3 has not responded");
-    cluster.transport.heal(&bookie(3));
+    cluster.transport.release(&bookie(3), ReleaseOrder::Oldest);
     close.await.expect("all three have acknowledged");
     assert_eq!(writer.shortfalls(), []);
     assert_eq!(writer.stats().entries_below_write_quorum, 0);
-    cluster.transport.inject(&bookie(3), Fault::HoldResponses);
     let dropped = cluster.written(4).await;
     drop(dropped);
     tokio::time::sleep(Duration::from_secs(1)).await;
