@@ -422,12 +422,14 @@ async fn a_failed_append_loses_the_session_and_the_reopened_log_goes_on() {
     inject(&region, Fault::Answer(BookieError::ReadOnly));
     opened.session.submit(vec![send(Some(1), 2)]);
     assert_eq!(ear.lost().await, id(1));
-    let resumed = remote.open(opening(id(2)), ear.events(id(2))).await.unwrap();
-    assert_eq!(resumed.watermark, mark(1), "the log resumed in a new ledger, without 2");
+    let error = remote.open(opening(id(2)), ear.events(id(2))).await.unwrap_err();
+    assert!(matches!(&error, OpenError::Unreachable(why) if why.contains("read-only")), "{error}");
     let error = region.topic.publish(stored_at_source(1)).await.unwrap_err();
     assert_eq!(error.advice(), Advice::Reopen, "{error}");
 
     release(&region);
+    let resumed = remote.open(opening(id(2)), ear.events(id(2))).await.unwrap();
+    assert_eq!(resumed.watermark, mark(1), "the log resumed in a new ledger, without 2");
     region.topic.ledger().close().await.unwrap();
     region.reopen().await;
     let remote = region.remote();
