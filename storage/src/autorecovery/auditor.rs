@@ -3,6 +3,7 @@
 //! An *audit* compares ledger metadata with the registered bookies. A *check* also reads replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
 use futures::{StreamExt, stream};
@@ -17,7 +18,7 @@ use super::report::{Blocker, Error, Phase, Progress};
 use super::store::last_check;
 use crate::backoff::Backoff;
 use crate::id::{BookieId, EntryId, LedgerId};
-use crate::metadata::{LedgerMetadata, MetadataError};
+use crate::metadata::{LedgerMetadata, LedgerState, MetadataError};
 use crate::read::RecordError;
 
 /// How many ledgers' metadata is read at once.
@@ -83,13 +84,21 @@ impl AutoRecovery {
     async fn keep_checking(&self, mut view: watch::Receiver<View>) {
         let Some(interval) = self.options().check_interval else { return };
         let mut seen = None;
-        let (mut due, mut failures) = (self.now(), 0);
+        let earliest = self.now() + self.options().check_delay;
+        let (mut due, mut failures) = (earliest, 0);
         loop {
             let stored = view.borrow_and_update().last_check.clone();
             if stored != seen {
-                let age = |time: SystemTime| time.elapsed().unwrap_or_default();
-                let age = stored.as_ref().and_then(last_check).map_or(interval, age);
-                (due, seen) = (self.now() + interval.saturating_sub(age), stored);
+                // A stored value without a time is an operator's trigger.
+                let age = stored
+                    .as_ref()
+                    .and_then(last_check)
+                    .map(|time| time.elapsed().unwrap_or_default());
+                due = age.map_or_else(
+                    || self.now(),
+                    |age| earliest.max(self.now() + interval.saturating_sub(age)),
+                );
+                seen = stored;
             }
             tokio::select! {
                 biased;
@@ -114,9 +123,10 @@ impl AutoRecovery {
         if self.registered().is_empty() {
             return Err(Error::NoBookies);
         }
+        let misplaced = &AtomicU64::new(0);
         let audit = |id, metadata| async move {
             // The bookies are read after the metadata, so a new bookie does not look lost.
-            let ledger = Ledger { id, metadata: &metadata, bookies: &self.registered() };
+            let ledger = Ledger { id, metadata: &metadata, bookies: &self.bookies_now() };
             let is_lost = |bookie: &&BookieId| {
                 (ledger.is_lost(bookie) && !scope.spared.contains(bookie))
                     || (scope.wiped.contains(bookie) && metadata.instance_of(bookie).is_none())
@@ -127,6 +137,17 @@ impl AutoRecovery {
                 let at_risk = ledger.lost_single_replica().filter(|_| !lost.is_empty());
                 return self.report(ledger, at_risk.cloned().as_slice()).await;
             }
+            if matches!(metadata.state(), LedgerState::Closed(_)) && !ledger.adheres() {
+                misplaced.fetch_add(1, Ordering::Relaxed);
+                let task = Task { placement: true, ..Task::default() };
+                // A marker that no worker can act on would stay for ever.
+                if self.options().repair_placement
+                    && lost.is_empty()
+                    && ledger.plan(&task, None).blocked.is_none()
+                {
+                    self.publish(id, &[]).await?;
+                }
+            }
             self.report(ledger, &lost).await
         };
         let findings = self.scan(Phase::Audit, progress, audit).await?;
@@ -135,6 +156,7 @@ impl AutoRecovery {
         let at_risk = findings.values().filter(is_at_risk).count();
         let meters = &self.shared.meters;
         meters.audits.increment(1);
+        meters.misplaced.set(misplaced.load(Ordering::Relaxed) as f64);
         meters.single_replica_at_risk.set(at_risk as f64);
         meters.unaudited.set((findings.len() - at_risk) as f64);
         Ok(findings)
@@ -155,7 +177,7 @@ impl AutoRecovery {
         id: LedgerId,
         metadata: &LedgerMetadata,
     ) -> Result<Option<()>, Blocker> {
-        let ledger = Ledger { id, metadata, bookies: &self.registered() };
+        let ledger = Ledger { id, metadata, bookies: &self.bookies_now() };
         let mut task = Task::default();
         ledger.members().into_iter().for_each(|bookie| task.suspect_all_of(bookie));
         let mut stored_lac = None;

@@ -202,9 +202,16 @@ impl<'a> Copier<'a> {
         }
     }
 
-    pub(super) fn on_time(&mut self, now: Time) {
+    /// `idle` tells how long ago a bookie last completed a request of any ledger. A slow bookie does
+    /// not time out while it makes progress.
+    pub(super) fn on_time(&mut self, now: Time, idle: impl Fn(&BookieId) -> Option<Duration>) {
         for index in 0..self.peers.len() {
             if self.peers[index].waiting == 0 || now < self.peers[index].deadline {
+                continue;
+            }
+            let bookie = self.job.members.get(index).unwrap_or(&self.job.target.id);
+            if let Some(idle) = idle(bookie).filter(|idle| *idle < self.timeout) {
+                self.peers[index].deadline = now + (self.timeout - idle);
                 continue;
             }
             self.peers[index] = Peer { down: Some(BookieError::Timeout), ..Peer::default() };

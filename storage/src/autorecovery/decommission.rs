@@ -109,7 +109,7 @@ impl AutoRecovery {
         progress: &mut (impl FnMut(Progress) + Send),
     ) -> Result<Findings<Option<Blocker>>, Error> {
         let visit = |id, metadata| {
-            let ledger = Ledger { id, metadata: &metadata, bookies: &self.registered() };
+            let ledger = Ledger { id, metadata: &metadata, bookies: &self.bookies_now() };
             let names_it = ledger.members().contains(bookie);
             std::future::ready(Ok(names_it.then(|| ledger.foreseeable_blocker(task))))
         };

@@ -91,7 +91,7 @@ impl AutoRecovery {
         mut progress: impl FnMut(Progress) + Send,
     ) -> Result<Vec<UnderReplicated>, Error> {
         let visit = |id, metadata| {
-            let ledger = Ledger { id, metadata: &metadata, bookies: &self.registered() };
+            let ledger = Ledger { id, metadata: &metadata, bookies: &self.bookies_now() };
             let has_lost = ledger.members().into_iter().any(|bookie| ledger.is_lost(bookie));
             std::future::ready(Ok(has_lost.then_some(())))
         };
@@ -109,7 +109,7 @@ impl AutoRecovery {
     async fn describe(&self, id: LedgerId) -> Result<Option<UnderReplicated>, Blocker> {
         let markers = self.markers(id).await?;
         let Some((metadata, _)) = self.latest_metadata(id).await? else { return Ok(None) };
-        let ledger = Ledger { id, metadata: &metadata, bookies: &self.registered() };
+        let ledger = Ledger { id, metadata: &metadata, bookies: &self.bookies_now() };
         let task = markers.extend(Task::default(), ledger);
         let is_missing = |bookie: &&BookieId| {
             ledger.is_lost(bookie) || task.suspects.iter().any(|found| found.bookie == **bookie)
@@ -151,7 +151,9 @@ impl AutoRecovery {
         let known = registered.iter().map(|bookie| bookie.id.clone()).chain(self.cookies().await?);
         let counts = Mutex::new(known.map(|id| (id, 0)).collect::<BTreeMap<_, u64>>());
         let count = |id, metadata| {
-            for bookie in (Ledger { id, metadata: &metadata, bookies: &[] }).members() {
+            for bookie in
+                (Ledger { id, metadata: &metadata, bookies: &self.bookies_now() }).members()
+            {
                 *counts.lock().entry(bookie.clone()).or_default() += 1;
             }
             std::future::ready(Ok(None::<()>))

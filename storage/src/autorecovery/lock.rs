@@ -85,8 +85,11 @@ impl AutoRecovery {
         format::encode_owner(&self.shared.identity)
     }
 
-    /// Releases the locks of this instance that no task is using.
-    pub(super) async fn sweep_locks(&self) -> Result<(), MetadataError> {
+    /// Releases the locks that dropped futures or failed requests of this instance have left behind.
+    ///
+    /// # Errors
+    /// [`MetadataError`]. The locks then remain until the metadata session ends.
+    pub async fn sweep_locks(&self) -> Result<(), MetadataError> {
         let mut result = Ok(());
         for name in self.children(LOCKS).await? {
             if let Some(claim) = format::ledger_of(&name).and_then(|ledger| self.claim(ledger)) {

@@ -78,8 +78,13 @@ pub struct Options {
     pub audit_interval: Duration,
     /// How often the auditor reads replicas to find missing and corrupt ones. Default: 7 days.
     pub check_interval: Option<Duration>,
+    /// How long a new auditor waits before an overdue check. Default: 0.
+    pub check_delay: Duration,
     /// Whether a check reads every entry, and not only each replica's first and last. Default: no.
     pub check_every_entry: bool,
+    /// Whether an audit marks closed ledgers that violate the rack-aware placement policy. Workers
+    /// follow such markers in any case. Default: no.
+    pub repair_placement: bool,
     /// How long a single run or a decommission waits for other workers' locks without any
     /// progress. Default: 2 min.
     pub lock_timeout: Duration,
@@ -97,7 +102,9 @@ impl Default for Options {
             poll_interval: Duration::from_secs(1),
             audit_interval: DAY,
             check_interval: Some(7 * DAY),
+            check_delay: Duration::ZERO,
             check_every_entry: false,
+            repair_placement: false,
             lock_timeout: Duration::from_secs(2 * 60),
         }
     }
@@ -106,8 +113,8 @@ impl Default for Options {
 /// The auditor, the worker and the administration of one cluster. Clones share their locks and
 /// their rate limit.
 ///
-/// If a future of this type is dropped, its locks remain until the metadata session ends or
-/// [`run`](Self::run) on a clone releases them.
+/// If a future of this type is dropped, its locks remain until the metadata session ends or a clone
+/// calls [`sweep_locks`](Self::sweep_locks), as [`run`](Self::run) does.
 #[derive(Clone)]
 pub struct AutoRecovery {
     client: LedgerClient,
@@ -166,6 +173,13 @@ impl AutoRecovery {
 
     fn registered(&self) -> Arc<[RegisteredBookie]> {
         self.registry().borrow().clone()
+    }
+
+    fn bookies_now(&self) -> plan::Bookies {
+        plan::Bookies {
+            registered: self.registered(),
+            placement: self.client.registry().placement(),
+        }
     }
 
     /// Waits until `time`, or for ever if there is none.

@@ -6,6 +6,7 @@
 //! - The metadata names a replacement only after all its entries were written.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use fastrand::Rng;
 
@@ -14,7 +15,7 @@ use crate::bookie::rules::Mode;
 use crate::fragments::{Fragment, FragmentEnd, fragments, is_closed};
 use crate::id::{BookieId, EntryId, LedgerId};
 use crate::metadata::{LedgerMetadata, LedgerState};
-use crate::placement::choose_ensemble;
+use crate::placement::Placement;
 use crate::quorum::{Slot, SlotSet};
 use crate::registry::RegisteredBookie;
 use crate::shortfall::Shortfall;
@@ -99,12 +100,18 @@ pub(super) struct Plan {
     pub(super) blocked: Option<Blocker>,
 }
 
+/// The registered bookies and their racks at one moment.
+pub(super) struct Bookies {
+    pub(super) registered: Arc<[RegisteredBookie]>,
+    pub(super) placement: Placement,
+}
+
 /// A ledger and the bookies, as a repair or an audit sees them.
 #[derive(Clone, Copy)]
 pub(super) struct Ledger<'a> {
     pub(super) id: LedgerId,
     pub(super) metadata: &'a LedgerMetadata,
-    pub(super) bookies: &'a [RegisteredBookie],
+    pub(super) bookies: &'a Bookies,
 }
 
 impl<'a> Ledger<'a> {
@@ -114,7 +121,7 @@ impl<'a> Ledger<'a> {
     }
 
     fn registered(self, bookie: &BookieId) -> Option<&'a RegisteredBookie> {
-        self.bookies.iter().find(|found| found.id == *bookie)
+        self.bookies.registered.iter().find(|found| found.id == *bookie)
     }
 
     fn is_wiped(self, bookie: &RegisteredBookie) -> bool {
@@ -174,10 +181,13 @@ impl<'a> Ledger<'a> {
                 self.plan_open(task, fragment, lac, &mut plan);
             }
         }
-        if task.placement {
-            plan.blocked.get_or_insert(Blocker::Placement);
-        }
         plan
+    }
+
+    /// Whether every ensemble follows the placement policy.
+    pub(super) fn adheres(self) -> bool {
+        let mut ensembles = self.metadata.ensembles().values();
+        ensembles.all(|members| self.bookies.placement.adheres(self.metadata.sizes(), members))
     }
 
     fn plan_closed(self, task: &Task, fragment: Fragment<'_>, plan: &mut Plan) {
@@ -206,6 +216,23 @@ impl<'a> Ledger<'a> {
                 plan.blocked.get_or_insert_with(|| no_spare(member));
             }
         }
+        if !task.placement {
+            return;
+        }
+        let (placement, sizes) = (&self.bookies.placement, self.metadata.sizes());
+        let mut spares = self.spares(task, fragment.members, Slot::FIRST);
+        loop {
+            spares.retain(|spare| !ensemble.contains(&spare.id));
+            let improved = placement.improvement(sizes, &ensemble, spares.iter().copied());
+            let Some((index, target)) = improved else { break };
+            ensemble[index] = target.id.clone();
+            plan.jobs.retain(|job| (job.fragment, job.slot.index()) != (fragment.first, index));
+            plan.jobs.push(self.job(fragment, Slot::new(index), target.clone(), whole));
+        }
+        // Without racks, the marker stays for a worker that knows them.
+        if !placement.has_racks() || !placement.adheres(sizes, &ensemble) {
+            plan.blocked.get_or_insert(Blocker::Placement);
+        }
     }
 
     fn plan_open(self, task: &Task, fragment: Fragment<'_>, lac: Option<EntryId>, plan: &mut Plan) {
@@ -219,7 +246,7 @@ impl<'a> Ledger<'a> {
                     accepts_writes(task, bookie)
                         && (bookie.id == *member || !fragment.members.contains(&bookie.id))
                 };
-                if self.bookies.iter().any(is_target) {
+                if self.bookies.registered.iter().any(is_target) {
                     plan.fence.get_or_insert_with(|| (fragment.first, member.clone()));
                 } else {
                     plan.blocked.get_or_insert_with(|| no_spare(member));
@@ -252,17 +279,24 @@ impl<'a> Ledger<'a> {
         accepts_writes(task, bookie) && (closed || !self.is_wiped(bookie))
     }
 
-    /// The choice depends only on its inputs, so a retry does not fill yet another bookie.
     fn replacement(
         self,
         task: &Task,
         ensemble: &[BookieId],
         slot: Slot,
     ) -> Option<RegisteredBookie> {
-        let spares = self.bookies.iter().filter(|bookie| !ensemble.contains(&bookie.id));
-        let spares: Vec<_> = spares.filter(|b| self.is_eligible(task, b)).cloned().collect();
-        let mut rng = Rng::with_seed(self.id.get().wrapping_mul(64) + slot.index() as u64);
-        choose_ensemble(&spares, 1, &mut rng).ok()?.pop()
+        let (sizes, spares) = (self.metadata.sizes(), self.spares(task, ensemble, slot));
+        self.bookies.placement.replacement(sizes, ensemble, slot.index(), spares).cloned()
+    }
+
+    /// The order is random per ledger and slot but the same in every attempt, so that a retry does
+    /// not fill yet another bookie.
+    fn spares(self, task: &Task, ensemble: &[BookieId], slot: Slot) -> Vec<&'a RegisteredBookie> {
+        let others = self.bookies.registered.iter().filter(|bookie| !ensemble.contains(&bookie.id));
+        let mut spares: Vec<_> = others.filter(|bookie| self.is_eligible(task, bookie)).collect();
+        spares.sort_unstable();
+        Rng::with_seed(self.id.get().wrapping_mul(64) + slot.index() as u64).shuffle(&mut spares);
+        spares
     }
 
     fn job(

@@ -175,7 +175,7 @@ impl Repair<'_> {
         let Some((metadata, version)) = recovery.latest_metadata(id).await? else {
             return self.on_deleted(&markers).await;
         };
-        let ledger = Ledger { id, metadata: &metadata, bookies: &recovery.registered() };
+        let ledger = Ledger { id, metadata: &metadata, bookies: &recovery.bookies_now() };
         if let Some(bookie) = ledger.lost_single_replica().filter(|_| !markers.is_placement()) {
             return self.on_single_replica(&markers, bookie).await;
         }
@@ -190,7 +190,9 @@ impl Repair<'_> {
         }
         let Plan { jobs, fence, blocked } = ledger.plan(&task, stored_lac);
         // A writer's marker never leads to fencing: the auditor applies the lost-bookie delay.
-        let may_fence = markers.auditor.is_some() || task.evacuate.is_some();
+        // Neither is a writer in this process fenced, which is known to be alive.
+        let may_fence = (markers.auditor.is_some() || task.evacuate.is_some())
+            && !recovery.core().leases.has_writer(id);
         let blocked =
             blocked.or_else(|| (fence.is_some() && !may_fence).then_some(Blocker::StillOpen));
         let waiting = self.grace_period(fence.filter(|_| may_fence));
@@ -222,7 +224,7 @@ impl Repair<'_> {
             return Err(blocker);
         }
         // A bookie may have been lost during the copy, or the commit may have dropped a job.
-        let ledger = Ledger { id, metadata: &metadata, bookies: &recovery.registered() };
+        let ledger = Ledger { id, metadata: &metadata, bookies: &recovery.bookies_now() };
         let is_complete = finished.iter().all(|job| ledger.has(job))
             && ledger.plan(&Task { suspects: Vec::new(), ..task }, None) == Plan::default();
         let repaired = if self.changed { Repaired::Restored } else { Repaired::Healthy };
@@ -302,7 +304,7 @@ impl Repair<'_> {
         let (recovery, id, key) = (self.recovery, self.ledger, ledger_key(self.ledger));
         let mut retries = 1..WRITES_MAX;
         loop {
-            let ledger = Ledger { id, metadata: &metadata, bookies: &recovery.registered() };
+            let ledger = Ledger { id, metadata: &metadata, bookies: &recovery.bookies_now() };
             let next = ledger.commit(finished);
             if next == metadata {
                 return Ok(Some(metadata));

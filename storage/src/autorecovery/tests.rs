@@ -6,6 +6,7 @@ mod auditing;
 mod cluster;
 mod copying;
 mod decommissioning;
+mod racks;
 mod seeds;
 mod session;
 mod simulation;

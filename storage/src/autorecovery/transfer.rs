@@ -43,7 +43,14 @@ impl AutoRecovery {
             }
             let now = self.now();
             responses.drain(..).for_each(|response| copier.on_response(now, response));
-            copier.on_time(now);
+            copier.on_time(now, |bookie| {
+                let transport = &core.transport;
+                transport
+                    .since_last_add(bookie)
+                    .into_iter()
+                    .chain(transport.since_last_read(bookie))
+                    .min()
+            });
             self.charge(copier.take_bytes_read());
             // Bookies in memory respond at once, so nothing above may have yielded.
             tokio::task::coop::consume_budget().await;

@@ -47,6 +47,11 @@ impl WriterLeases {
         Grant { leases: self.clone(), ledger, revoked }
     }
 
+    /// Whether the ledger has a running writer in this process.
+    pub(crate) fn has_writer(&self, ledger: LedgerId) -> bool {
+        self.revoked.lock().contains_key(&ledger)
+    }
+
     pub(crate) fn revoke(&self, ledger: LedgerId) {
         if let Some(revoked) = self.revoked.lock().get(&ledger) {
             revoked.store(true, Ordering::SeqCst);

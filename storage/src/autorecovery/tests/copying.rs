@@ -192,6 +192,20 @@ async fn an_abandoned_writer_is_fenced_after_the_grace_period_and_only_if_a_spar
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_writer_in_the_same_process_is_never_fenced() {
+    let cluster = Cluster::new(3);
+    let (writer, _) = cluster.writer(3).await;
+    // The writer cannot use the wiped bookie, but a repair could after closing the ledger.
+    cluster.wipe(3);
+    let recovery = AutoRecovery::new(cluster.client(), Options::default());
+    assert_eq!(codes(&recovery.run_once(|_| {}).await.unwrap()), [(writer.id(), "still-open")]);
+    writer.append(["entry".into()]).unwrap();
+    assert_eq!(writer.close().await.unwrap().last_entry, Some(EntryId(0)));
+    assert_eq!(codes(&recovery.run_once(|_| {}).await.unwrap()), []);
+    assert!(cluster.is_whole(writer.id()));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_bookie_that_returns_within_the_grace_period_saves_the_writer() {
     let cluster = Cluster::new(4);
     let ledger = cluster.ledger(&Spec { closed: false, ..Spec::on(&[1, 2, 3]) });

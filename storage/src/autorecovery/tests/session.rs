@@ -176,10 +176,6 @@ impl Session {
 
 #[async_trait]
 impl MetadataStore for Session {
-    fn writer_leases(&self) -> WriterLeases {
-        self.cluster.store.writer_leases()
-    }
-
     async fn get(&self, key: &str) -> Result<Option<Versioned>, MetadataError> {
         self.request(Operation::Read, key, |store| async move { store.get(key).await }).await
     }
