@@ -18,7 +18,8 @@ pub enum ErrorKind {
     NotFound,
     /// A replication or another operation is using the topic.
     Busy,
-    /// The operation would lose or repeat data and needs `Mode::Force`. Nothing was changed.
+    /// The operation would lose or repeat data and needs
+    /// [`Mode::Force`](crate::admin::Mode::Force). Nothing was changed.
     Unconfirmed,
     /// The remote cannot be reached.
     Unreachable,
@@ -45,19 +46,5 @@ impl Error {
     /// The class of the error.
     pub fn kind(&self) -> ErrorKind {
         self.kind
-    }
-}
-
-impl From<georepl_replicator::pulsar::PulsarError> for Error {
-    fn from(error: georepl_replicator::pulsar::PulsarError) -> Self {
-        use georepl_replicator::pulsar::PulsarError;
-        match error {
-            PulsarError::Config(_) => Self::invalid(error),
-            PulsarError::Link { .. } => {
-                Self::new(ErrorKind::Unreachable, format!("Pulsar at {error}"))
-            }
-            PulsarError::Server { .. } => Self::other(format!("Pulsar says: {error}")),
-            PulsarError::Tls { .. } | PulsarError::Unfit(_) => Self::other(error),
-        }
     }
 }

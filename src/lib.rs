@@ -2,16 +2,28 @@
 //!
 //! A topic is a chain of replicated ledgers on bookies ([`storage`]), read through cursors
 //! ([`cursor`]). A replicator publishes what a cursor reads to a remote cluster, and acknowledges
-//! only what is durable there ([`replicator`]). [`Region`] puts a whole region into one process.
+//! only what is durable there ([`replicator`]).
+//!
+//! Start with these:
+//!
+//! | Item | Job |
+//! |---|---|
+//! | [`Region`] | Opens a set of topics in memory, in a directory or on BookKeeper |
+//! | [`Manager`] | Starts, stops and restarts replications to a [`Remote`](manager::Remote) |
+//! | [`Admin`] | Reports status and stall reasons; seeks, skips and deletes behind data-loss guards |
 
+pub mod admin;
 mod error;
+pub mod manager;
 mod region;
 
 pub use georepl_cursor as cursor;
 pub use georepl_replicator as replicator;
 pub use georepl_storage as storage;
 
+pub use admin::Admin;
 pub use error::{Error, ErrorKind};
+pub use manager::Manager;
 pub use region::{
     Absent, CloseRegionError, ClusterError, FailedBookie, Memory, Misplaced, MissingBookie,
     OpenRegionError, Region, RegionBuilder, RenewRegionBookieError, SetQuorumsError, TopicHeld,
@@ -21,3 +33,7 @@ pub use region::{
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 struct Readme;
+
+#[cfg(doctest)]
+#[doc = include_str!("../docs/embedding.md")]
+struct Embedding;

@@ -195,6 +195,13 @@ impl Replicator {
         shared.machine.lock().why(shared.clock.now(), backlog)
     }
 
+    /// Resolves once the replicator has handled an event after this call, so that
+    /// [`Replicator::why`] may differ. Call it before `why`, and no change is missed. An idle
+    /// replicator handles no events. Cancel-safe.
+    pub fn changed(&self) -> impl Future<Output = ()> + '_ {
+        self.shared().turned.notified()
+    }
+
     /// What became of the entries that were read.
     pub fn accounting(&self) -> Accounting {
         self.shared().machine.lock().accounting()

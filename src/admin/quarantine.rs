@@ -1,124 +1,180 @@
-//! Entries that a replicator has passed over, because the remote refused them or they are not readable.
+//! Entries that replication set aside because the remote rejected them or they are unreadable.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::{StreamExt, stream};
-use georepl::cursor::{Kept, ManagedLedger, Position};
-use georepl::replicator::Change;
-use georepl::replicator::message::Frame;
+use georepl_cursor::{Kept, ManagedCursor, ManagedLedger, Position};
+use georepl_replicator::Change;
+use georepl_replicator::message::Frame;
+use serde::{Deserialize, Serialize};
 
-use super::Host;
-use super::lanes::Claimed;
-use super::links::existing_cursor;
-use super::protocol::{Consent, InQuarantine, KeptEntry, Run, Settle, Settled};
-use super::topics::guard;
-use crate::control::failure::Failure;
+use super::mode::Mode;
+use super::{Admin, text};
+use crate::error::{Error, ErrorKind};
+use crate::manager::slots::Access;
 
-/// The entries of a topic that lie in quarantine for a remote.
-pub(super) async fn list(
-    host: &Arc<Host>,
-    topic: String,
-    remote: String,
-) -> Result<Vec<KeptEntry>, Failure> {
-    let cursor = existing_cursor(host, &topic, &remote, Run::Dry).await?;
-    let kept = cursor.progress().kept.into_iter().map(async |(position, kept)| KeptEntry {
-        position: position.to_string(),
-        state: match kept {
-            Kept::Quarantined => "quarantined".to_owned(),
-            Kept::Released => "released".to_owned(),
-            Kept::Sending => "sending".to_owned(),
-            // Whether it arrived is not learnt any more; released, it may come twice.
-            Kept::InDoubt => "in-doubt".to_owned(),
-        },
-        reason: fault(cursor.ledger(), position).await,
-    });
-    Ok(stream::iter(kept).buffered(READ_AT_ONCE).collect().await)
+const CONCURRENT_READS: usize = 32;
+
+/// A quarantined entry.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct QuarantinedEntry {
+    /// Its position in the topic.
+    #[serde(with = "text")]
+    pub position: Position,
+    /// Its state.
+    pub state: QuarantineState,
+    /// The entry's defect. `None` if it is readable now, for example if the remote rejected it.
+    #[serde(default)]
+    pub reason: Option<String>,
 }
 
-/// What is wrong with an entry itself.
-async fn fault(ledger: &ManagedLedger, position: Position) -> Option<String> {
-    match ledger.read_at(position).await {
-        Err(error) => Some(format!("it is not readable: {error}")),
-        Ok(entry) => match Frame::parse(entry.payload).and_then(|frame| frame.facts().map(drop)) {
-            Err(error) => Some(format!("it is no message: {error}")),
-            Ok(()) => None,
-        },
+/// The state of a quarantined entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum QuarantineState {
+    /// The remote does not have it.
+    Quarantined,
+    /// It will be sent before any other entry.
+    Released,
+    /// It awaits its receipt.
+    Sending,
+    /// A seek interrupted its send. If it is released, it may arrive twice.
+    InDoubt,
+}
+
+/// The size of a quarantine that is not empty.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct QuarantineSummary {
+    /// The number of entries.
+    pub entries: usize,
+    /// The first of them.
+    #[serde(with = "text")]
+    pub first: Position,
+    /// The `georepl` command that lists them.
+    pub list: String,
+}
+
+impl QuarantineSummary {
+    pub(super) fn new(
+        region: &str,
+        topic: &str,
+        remote: &str,
+        entries: &BTreeMap<Position, Kept>,
+    ) -> Option<Self> {
+        let first = *entries.first_key_value()?.0;
+        let list = format!("georepl quarantine list --region {region} {topic} --remote {remote}");
+        Some(Self { entries: entries.len(), first, list })
     }
 }
 
-/// Entries of a list that are looked at at once.
-const READ_AT_ONCE: usize = 32;
-
-/// How many there are, and which is the first.
-pub(super) fn summary(
-    host: &Host,
-    topic: &str,
-    remote: &str,
-    kept: &BTreeMap<Position, Kept>,
-) -> Option<InQuarantine> {
-    let (first, _) = kept.first_key_value()?;
-    let region = host.location();
-    let list = format!("georepl quarantine list --region {region} {topic} --remote {remote}");
-    Some(InQuarantine { entries: kept.len(), first: first.to_string(), list })
-}
-
-/// An entry in quarantine, and what is to become of it.
-pub(super) struct What {
-    pub(super) topic: String,
-    pub(super) remote: String,
-    pub(super) position: Position,
-    pub(super) how: Settle,
-}
-
-/// Releases or discards an entry, or says that it can be.
-pub(super) async fn settle(
-    host: &Arc<Host>,
-    what: What,
-    run: Run,
-    consent: Consent,
-) -> Result<Settled, Failure> {
-    let What { topic, remote, position, how } = what;
-    // Before the cursor is opened, so that it is not one that is just being closed.
-    let claimed = host.lanes.claim(&topic, &remote)?;
-    let cursor = existing_cursor(host, &topic, &remote, run).await?;
-    if !cursor.progress().kept.contains_key(&position) {
-        return Err(Failure::failed(format!(
-            "{position} of {topic} does not lie in quarantine for {remote}; see georepl quarantine list"
-        )));
+impl Admin {
+    /// The topic's entries that are quarantined for a remote, in order.
+    ///
+    /// # Errors
+    /// [`ErrorKind::NotFound`] if the topic or the cursor does not exist.
+    pub async fn quarantined(
+        &self,
+        topic: &str,
+        remote: &str,
+    ) -> Result<Vec<QuarantinedEntry>, Error> {
+        let cursor = self.cursor_for(topic, remote, Mode::DryRun).await?;
+        let entries = cursor.progress().kept.into_iter().map(async |(position, state)| {
+            let state = match state {
+                Kept::Quarantined => QuarantineState::Quarantined,
+                Kept::Released => QuarantineState::Released,
+                Kept::Sending => QuarantineState::Sending,
+                Kept::InDoubt => QuarantineState::InDoubt,
+            };
+            QuarantinedEntry { position, state, reason: defect(cursor.ledger(), position).await }
+        });
+        Ok(stream::iter(entries).buffered(CONCURRENT_READS).collect().await)
     }
-    // It would only come back.
-    if how == Settle::Release
-        && let Err(error) = cursor.ledger().read_at(position).await
-    {
-        return Err(Failure::failed(format!(
-            "{position} of {topic} stays in quarantine, for it is not readable: {error}; release it when its bookies are back \
-             or its copies are restored, or discard it"
-        )));
-    }
-    if run == Run::Real {
-        if how == Settle::Discard {
-            guard(consent, || format!("{position} would never be replicated to {remote}"))?;
+
+    /// Releases a quarantined entry. The replicator sends it before any other.
+    ///
+    /// # Errors
+    /// [`ErrorKind::NotFound`] if the entry is not quarantined. An unreadable entry stays there.
+    pub async fn release(
+        &self,
+        topic: &str,
+        remote: &str,
+        position: Position,
+        mode: Mode,
+    ) -> Result<(), Error> {
+        let (access, cursor) = self.find_quarantined(topic, remote, position, mode).await?;
+        if let Err(error) = cursor.ledger().read_at(position).await {
+            return Err(Error::other(format!(
+                "{position} of {topic} stays in quarantine because it is not readable: {error}; \
+                 restore its bookies and release it again, or discard it"
+            )));
         }
-        let settled = match (&claimed, how) {
-            (Claimed::Running(replicator), Settle::Release) => {
-                replicator.release(position).await.map_err(Failure::failed)
+        if mode.applies() {
+            match &access {
+                Access::Online(it) => it.release(position).await.map_err(Error::other)?,
+                Access::Offline { .. } => store(&cursor, Change::Release(position)).await?,
             }
-            (Claimed::Running(replicator), Settle::Discard) => {
-                replicator.discard(position).await.map_err(Failure::failed)
-            }
-            (Claimed::Free(_), how) => {
-                let change = match how {
-                    Settle::Release => Change::Release(position),
-                    Settle::Discard => Change::Discard(position),
-                };
-                let stored = cursor.store_progress(|progress| change.apply(progress)).await;
-                stored.map_err(Failure::failed)
-            }
-        };
-        settled?;
-        tracing::warn!(topic, remote, %position, ?how, "an entry in quarantine was settled by hand");
+            tracing::warn!(topic, remote, %position, "an operator released a quarantined entry");
+        }
+        Ok(())
     }
-    let position = position.to_string();
-    Ok(Settled { topic, remote, position, how, done: run == Run::Real })
+
+    /// Discards a quarantined entry. It is never sent.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Unconfirmed`], or [`ErrorKind::NotFound`] if the entry is not quarantined.
+    pub async fn discard(
+        &self,
+        topic: &str,
+        remote: &str,
+        position: Position,
+        mode: Mode,
+    ) -> Result<(), Error> {
+        let (access, cursor) = self.find_quarantined(topic, remote, position, mode).await?;
+        mode.guard(format!("{position} would never be replicated to {remote}"))?;
+        if mode.applies() {
+            match &access {
+                Access::Online(it) => it.discard(position).await.map_err(Error::other)?,
+                Access::Offline { .. } => store(&cursor, Change::Discard(position)).await?,
+            }
+            tracing::warn!(topic, remote, %position, "an operator discarded a quarantined entry");
+        }
+        Ok(())
+    }
+
+    async fn find_quarantined(
+        &self,
+        topic: &str,
+        remote: &str,
+        position: Position,
+        mode: Mode,
+    ) -> Result<(Access, Arc<ManagedCursor>), Error> {
+        // Taken first, so that the cursor is not one that a replication is closing.
+        let access = self.manager.slots().access(topic, remote)?;
+        let cursor = self.cursor_for(topic, remote, mode).await?;
+        if !cursor.progress().kept.contains_key(&position) {
+            let message = format!(
+                "{position} of {topic} is not in quarantine for {remote}; see georepl quarantine list"
+            );
+            return Err(Error::new(ErrorKind::NotFound, message));
+        }
+        Ok((access, cursor))
+    }
+}
+
+async fn store(cursor: &ManagedCursor, change: Change) -> Result<(), Error> {
+    cursor.store_progress(|progress| change.apply(progress)).await.map_err(Error::other)
+}
+
+async fn defect(ledger: &ManagedLedger, position: Position) -> Option<String> {
+    match ledger.read_at(position).await {
+        Err(error) => Some(format!("the entry is not readable: {error}")),
+        Ok(entry) => {
+            let parsed = Frame::parse(entry.payload).and_then(|frame| frame.facts().map(drop));
+            parsed.err().map(|error| format!("the entry is not a valid message: {error}"))
+        }
+    }
 }

@@ -1,282 +1,247 @@
-//! The state of a region and its topics, and what ends a topic.
+//! The health of a region: its bookies, topics and cursors.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::time::Duration;
 
-use georepl::FailedBookie;
-use georepl::cursor::{Expired, ManagedCursor};
-use georepl::storage::bookie_rules::Mode;
-use georepl::storage::{LedgerId, QuorumSizes};
+use georepl_cursor::{ManagedCursor, ManagedLedger, ManagedLedgerInternalStats, Position};
+use georepl_storage::{LedgerId, bookie_rules};
+use serde::{Deserialize, Serialize};
 
-use super::Host;
-use super::links::{chosen, of_each, remote_of, stuck};
-use super::protocol::{
-    BookieStatus, Bound, Changed, Consent, CursorStatus, Internal, InternalOrError, Quorums,
-    Retained, Run, Status, TopicStatus,
-};
-use super::quarantine;
-use super::request::HowFar;
-use crate::control::failure::{Exit, Failure};
+use super::quarantine::QuarantineSummary;
+use super::{Admin, text};
+use crate::error::Error;
+use crate::manager::lookup;
 
-/// How the region is, and these topics, or all.
-pub(super) async fn status(
-    host: &Arc<Host>,
-    topics: Vec<String>,
-    how_far: &HowFar,
-) -> Result<Status, Failure> {
-    let region = &host.region;
-    // Looks for them, and so comes before what is asked of the others.
-    let failed = region.failed();
-    let serving = region
-        .registered()
-        .iter()
-        .map(|bookie| BookieStatus {
-            bookie: bookie.id.to_string(),
-            state: match bookie.mode {
-                Mode::Writable => "writable".to_owned(),
-                Mode::ReadOnly => "read-only".to_owned(),
-            },
-            reason: None,
+const HEALTHY_TOPIC_STATES: [&str; 3] = ["LedgerOpened", "ClosingLedger", "Terminated"];
+
+/// The health of a region.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Status {
+    /// The region's name.
+    pub region: String,
+    /// The ID of the process that has the region open.
+    pub process: Option<u32>,
+    /// Whether nothing in this report needs attention.
+    pub healthy: bool,
+    /// The bookies, sorted by ID.
+    pub bookies: Vec<BookieStatus>,
+    /// Ledgers whose writers have marked them as under-replicated.
+    #[serde(default)]
+    pub under_replicated_ledgers: Vec<u64>,
+    /// The requested topics.
+    pub topics: Vec<TopicStatus>,
+    /// Conditions that stop appends now or soon.
+    #[serde(default)]
+    pub warnings: Vec<String>,
+}
+
+/// The health of a bookie.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct BookieStatus {
+    /// The bookie's ID.
+    pub bookie: String,
+    /// Its state.
+    pub state: BookieState,
+    /// Why it is missing or has failed.
+    pub reason: Option<String>,
+}
+
+/// The state of a bookie.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum BookieState {
+    /// It accepts writes.
+    Writable,
+    /// It serves only reads.
+    ReadOnly,
+    /// Its file did not open.
+    Missing,
+    /// It failed after it had opened. The region retries it.
+    Failed,
+}
+
+/// The state of a topic.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct TopicStatus {
+    /// The topic's full name.
+    pub topic: String,
+    /// Pulsar's name for the managed ledger's state, or `Unopened`.
+    pub state: String,
+    /// Why the topic does not open or rejects appends.
+    pub reason: Option<String>,
+    /// Stored entries.
+    pub entries: u64,
+    /// Stored bytes.
+    pub bytes: u64,
+    /// Its cursors, including internal ones.
+    pub cursors: Vec<CursorStatus>,
+}
+
+/// The state of a cursor.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct CursorStatus {
+    /// The cursor's name.
+    pub cursor: String,
+    /// The mark-delete position.
+    #[serde(serialize_with = "text::serialize_option")]
+    #[serde(deserialize_with = "text::deserialize_option")]
+    pub mark_delete: Option<Position>,
+    /// `None` if the cursor does not open.
+    pub backlog: Option<u64>,
+    /// Why the cursor does not open, or why its replication needs an operator.
+    pub reason: Option<String>,
+    /// Whether a replicator is using the cursor.
+    pub replicating: bool,
+    /// Quarantined entries of a replication cursor.
+    pub quarantine: Option<QuarantineSummary>,
+}
+
+/// A topic's internals, with the field names of `pulsar-admin topics stats-internal`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct InternalStats {
+    /// The managed ledger and its cursors.
+    #[serde(flatten)]
+    pub topic: ManagedLedgerInternalStats,
+    /// Cursors that do not open, with the reason.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub unopened_cursors: BTreeMap<String, String>,
+}
+
+impl Admin {
+    /// The health of the region and of these topics, or of all topics if none is given.
+    ///
+    /// # Errors
+    /// The metadata store fails.
+    pub async fn status(&self, topics: &[String]) -> Result<Status, Error> {
+        let (region, bookies) = (self.region(), self.bookies());
+        let topics = self.for_topics(topics, |name| self.topic_status(name)).await?;
+        let (topics, warnings): (Vec<_>, Vec<_>) = topics.into_iter().unzip();
+        let mut warnings: Vec<_> = warnings.into_iter().flatten().collect();
+        let writable = bookies.iter().filter(|it| it.state == BookieState::Writable).count();
+        let ensemble = region.quorums().ensemble();
+        if writable < ensemble {
+            warnings.push(format!(
+                "a new ledger needs {ensemble} writable bookies and the region has {writable}; restore bookies, free disk \
+                 space, or lower the ensemble size with georepl quorums"
+            ));
+        }
+        let marked = region.client().marked().await.map_err(Error::other)?;
+        let healthy = writable == bookies.len()
+            && marked.is_empty()
+            && warnings.is_empty()
+            && topics.iter().all(|topic| HEALTHY_TOPIC_STATES.contains(&topic.state.as_str()))
+            && topics.iter().flat_map(|topic| &topic.cursors).all(|cursor| cursor.reason.is_none());
+        Ok(Status {
+            region: region.name().to_string(),
+            process: Some(std::process::id()),
+            healthy,
+            bookies,
+            under_replicated_ledgers: marked.into_iter().map(LedgerId::get).collect(),
+            topics,
+            warnings,
         })
-        .collect::<Vec<_>>();
-    let missing = region.missing().iter().map(|missing| BookieStatus {
-        bookie: missing.bookie.to_string(),
-        state: "missing".to_owned(),
-        reason: Some(missing.error.to_string()),
-    });
-    let failed = failed.into_iter().map(|FailedBookie { bookie, reason }| BookieStatus {
-        bookie: bookie.to_string(),
-        state: "failed".to_owned(),
-        reason: Some(format!("{reason}; it is tried again")),
-    });
-    let mut bookies: Vec<_> = serving.into_iter().chain(missing).chain(failed).collect();
-    bookies.sort_by(|a, b| a.bookie.cmp(&b.bookie));
-    let topics = chosen(host, topics).await?;
-    let statuses = of_each(topics, how_far, |name| topic_status(host, name)).await;
-    let (statuses, warnings): (Vec<_>, Vec<_>) = statuses.into_iter().unzip();
-    let mut warnings: Vec<_> = warnings.into_iter().flatten().collect();
-    let writable = bookies.iter().filter(|bookie| bookie.state == "writable").count();
-    let ensemble = region.quorums().ensemble();
-    if writable < ensemble {
-        warnings.push(format!(
-            "a new ledger needs {ensemble} writable bookies and the region has {writable}; restore bookies, free disk \
-             space, or lower the ensemble size with georepl quorums"
-        ));
     }
-    let marked = region.client().marked().await.map_err(Failure::failed)?;
-    let healthy = bookies.iter().all(|bookie| bookie.state == "writable")
-        && marked.is_empty()
-        && warnings.is_empty()
-        && statuses.iter().all(|topic| HEALTHY.contains(&topic.state.as_str()))
-        && statuses.iter().flat_map(|topic| &topic.cursors).all(|cursor| cursor.reason.is_none());
-    Ok(Status {
-        region: region.name().to_string(),
-        process: Some(std::process::id()),
-        healthy,
-        bookies,
-        under_replicated_ledgers: marked.into_iter().map(LedgerId::get).collect(),
-        topics: statuses,
-        warnings,
-    })
-}
 
-const HEALTHY: [&str; 3] = ["LedgerOpened", "ClosingLedger", "Terminated"];
-
-async fn topic_status(host: &Host, name: String) -> (TopicStatus, Option<String>) {
-    let topic = match host.inspect(&name).await {
-        Ok(topic) => topic,
-        Err(failure) => {
-            let status = TopicStatus {
-                topic: name,
-                state: "Unopened".to_owned(),
-                reason: Some(failure.message),
-                entries: 0,
-                bytes: 0,
-                cursors: Vec::new(),
-            };
-            return (status, None);
-        }
-    };
-    let mut cursors = Vec::new();
-    for cursor in topic.cursors() {
-        let remote = remote_of(&cursor);
-        let replicating = remote.is_some_and(|remote| host.lanes.running(&name, remote).is_some());
-        let opened = ManagedCursor::inspect(&topic, &cursor).await;
-        let quarantine = opened.as_ref().ok().zip(remote).and_then(|(opened, remote)| {
-            quarantine::summary(host, &name, remote, &opened.progress().kept)
-        });
-        let (mark_delete, backlog, reason) = match opened {
-            Ok(opened) => {
-                let stuck = match remote {
-                    Some(remote) => stuck(host, &opened, remote).await,
-                    None => None,
-                };
-                (opened.mark_delete_position(), Some(opened.backlog()), stuck)
+    /// A topic's internals.
+    ///
+    /// # Errors
+    /// As for [`inspect_topic`](Self::inspect_topic).
+    pub async fn internal_stats(&self, topic: &str) -> Result<InternalStats, Error> {
+        let topic = self.inspect_topic(topic).await?;
+        let (mut stats, mut unopened_cursors) = (topic.internal_stats(), BTreeMap::new());
+        for cursor in topic.cursors() {
+            match ManagedCursor::inspect(&topic, &cursor).await {
+                Ok(found) => drop(stats.cursors.insert(cursor, found.internal_stats())),
+                Err(error) => drop(unopened_cursors.insert(cursor, error.to_string())),
             }
-            Err(error) => (None, None, Some(error.to_string())),
+        }
+        Ok(InternalStats { topic: stats, unopened_cursors })
+    }
+
+    /// The internals of all topics, by name.
+    ///
+    /// # Errors
+    /// The topics cannot be listed.
+    pub async fn all_internal_stats(
+        &self,
+    ) -> Result<BTreeMap<String, Result<InternalStats, Error>>, Error> {
+        let stats = async |name: String| (name.clone(), self.internal_stats(&name).await);
+        Ok(self.for_topics(&[], stats).await?.into_iter().collect())
+    }
+
+    fn bookies(&self) -> Vec<BookieStatus> {
+        let (region, mut bookies) = (self.region(), Vec::new());
+        let mut add = |bookie, state, reason| bookies.push(BookieStatus { bookie, state, reason });
+        // This call detects failures and unregisters the bookies, so it comes first.
+        for failed in region.failed() {
+            let reason = format!("{}; the region retries it", failed.reason);
+            add(failed.bookie.to_string(), BookieState::Failed, Some(reason));
+        }
+        for bookie in region.registered().iter() {
+            let state = match bookie.mode {
+                bookie_rules::Mode::Writable => BookieState::Writable,
+                bookie_rules::Mode::ReadOnly => BookieState::ReadOnly,
+            };
+            add(bookie.id.to_string(), state, None);
+        }
+        for missing in region.missing() {
+            add(missing.bookie.to_string(), BookieState::Missing, Some(missing.error.to_string()));
+        }
+        bookies.sort_by(|a, b| a.bookie.cmp(&b.bookie));
+        bookies
+    }
+
+    /// Also returns the topic's warning.
+    async fn topic_status(&self, name: String) -> (TopicStatus, Option<String>) {
+        let topic = match self.inspect_topic(&name).await {
+            Ok(topic) => topic,
+            Err(error) => {
+                let (state, reason) = ("Unopened".to_owned(), Some(error.to_string()));
+                return (TopicStatus { topic: name, state, reason, ..Default::default() }, None);
+            }
         };
-        let mark_delete = mark_delete.map(|at| at.to_string());
-        cursors.push(CursorStatus {
-            cursor,
-            mark_delete,
-            backlog,
-            reason,
-            replicating,
-            quarantine,
-        });
-    }
-    let stats = topic.internal_stats();
-    let warning = topic.metadata_warning().await.map(|warning| format!("topic {name}: {warning}"));
-    let refusal = topic.refusal().filter(|_| !topic.is_read_only() || topic.is_terminated());
-    let status = TopicStatus {
-        topic: name,
-        state: stats.state,
-        reason: refusal.map(|refusal| refusal.to_string()),
-        entries: stats.number_of_entries,
-        bytes: stats.total_size,
-        cursors,
-    };
-    (status, warning)
-}
-
-/// The state of a topic, in Pulsar's words.
-pub(super) async fn internal(host: &Arc<Host>, name: String) -> Result<Internal, Failure> {
-    let topic = host.inspect(&name).await?;
-    let (mut stats, mut unopened_cursors) = (topic.internal_stats(), BTreeMap::new());
-    for cursor in topic.cursors() {
-        match ManagedCursor::inspect(&topic, &cursor).await {
-            Ok(found) => drop(stats.cursors.insert(cursor, found.internal_stats())),
-            Err(error) => drop(unopened_cursors.insert(cursor, error.to_string())),
+        let mut cursors = Vec::new();
+        for cursor in topic.cursors() {
+            cursors.push(self.cursor_status(&topic, cursor).await);
         }
+        let stats = topic.internal_stats();
+        let warning = topic.metadata_warning().await.map(|it| format!("topic {name}: {it}"));
+        let refusal = topic.refusal().filter(|_| !topic.is_read_only() || topic.is_terminated());
+        let status = TopicStatus {
+            topic: name,
+            state: stats.state,
+            reason: refusal.map(|refusal| refusal.to_string()),
+            entries: stats.number_of_entries,
+            bytes: stats.total_size,
+            cursors,
+        };
+        (status, warning)
     }
-    Ok(Internal { topic: stats, unopened_cursors })
-}
 
-/// The state of all topics.
-pub(super) async fn all_internal(
-    host: &Arc<Host>,
-    how_far: &HowFar,
-) -> Result<BTreeMap<String, InternalOrError>, Failure> {
-    let topics = chosen(host, Vec::new()).await?;
-    let state = async |name: String| match internal(host, name.clone()).await {
-        Ok(state) => (name, InternalOrError::Known(Box::new(state))),
-        Err(Failure { message, .. }) => (name, InternalOrError::Unknown { error: message }),
-    };
-    Ok(of_each(topics, how_far, state).await.into_iter().collect())
-}
-
-/// Deletes what every cursor has acknowledged and retention has let go.
-pub(super) async fn trim(host: &Arc<Host>, name: String) -> Result<Changed, Failure> {
-    let topic = host.topic(&name).await?;
-    let ledgers = topic.ledger().trim().await.map_err(Failure::failed)?;
-    host.region.return_space().await;
-    Ok(Changed { topic: name, what: format!("deleted {ledgers} ledgers that nobody needs") })
-}
-
-/// What is to change about the retention of a topic.
-pub(super) struct Retain {
-    pub(super) seconds: Option<Bound>,
-    pub(super) bytes: Option<Bound>,
-}
-
-/// Sets for how long a topic keeps what every cursor has acknowledged, or says it, or what it would mean.
-pub(super) async fn retain(
-    host: &Arc<Host>,
-    name: String,
-    Retain { seconds, bytes }: Retain,
-    run: Run,
-    consent: Consent,
-) -> Result<Retained, Failure> {
-    let done = run == Run::Real && (seconds.is_some() || bytes.is_some());
-    let ledger = host.ledger(&name, if done { Run::Real } else { Run::Dry }).await?;
-    let mut retention = ledger.retention();
-    if let Some(seconds) = seconds {
-        retention.time = seconds.limit().map(Duration::from_secs);
-    }
-    if let Some(bytes) = bytes {
-        retention.bytes = bytes.limit();
-    }
-    let Expired { ledgers, entries } = ledger.expired(&retention);
-    if done {
-        if entries > 0 {
-            guard(consent, || format!("{entries} entries of {name} would be deleted"))?;
+    async fn cursor_status(&self, topic: &ManagedLedger, name: String) -> CursorStatus {
+        let (remote, mut status) = (lookup::remote_of(&name), CursorStatus::default());
+        let running = |remote| self.manager.slots().replicator(topic.name(), remote).is_some();
+        status.replicating = remote.is_some_and(running);
+        match ManagedCursor::inspect(topic, &name).await {
+            Ok(cursor) => {
+                if let Some(remote) = remote {
+                    let entries = cursor.progress().kept;
+                    status.quarantine =
+                        QuarantineSummary::new(&self.address, topic.name(), remote, &entries);
+                    status.reason = self.blocker(&cursor, remote).await;
+                }
+                status.mark_delete = cursor.mark_delete_position();
+                status.backlog = Some(cursor.backlog());
+            }
+            Err(error) => status.reason = Some(error.to_string()),
         }
-        let topic = host.topic(&name).await?;
-        host.region.set_retention(&topic, retention).await.map_err(Failure::failed)?;
-        host.region.return_space().await;
-    }
-    Ok(Retained {
-        topic: name,
-        seconds: retention.time.map(|time| time.as_secs()),
-        bytes: retention.bytes,
-        done,
-        deleted_ledgers: ledgers,
-        deleted_entries: entries,
-    })
-}
-
-/// Returns the region's quorums, after changing them if `set` is given.
-pub(super) async fn quorums(host: &Host, set: Option<Quorums>) -> Result<Quorums, Failure> {
-    if let Some(Quorums { ensemble, write, ack }) = set {
-        let sizes = QuorumSizes::new(ensemble, write, ack);
-        let sizes = sizes.map_err(|error| Failure::new(Exit::Usage, error))?;
-        host.region.set_quorums(sizes).await.map_err(Failure::failed)?;
-    }
-    let sizes = host.region.quorums();
-    Ok(Quorums { ensemble: sizes.ensemble(), write: sizes.write(), ack: sizes.ack() })
-}
-
-/// Ends a topic for ever.
-pub(super) async fn terminate(
-    host: &Arc<Host>,
-    name: String,
-    consent: Consent,
-) -> Result<Changed, Failure> {
-    let topic = host.topic(&name).await?;
-    guard(consent, || format!("{name} would never take a message again"))?;
-    let last = topic.ledger().terminate().await.map_err(Failure::failed)?;
-    let what = match last {
-        Some(last) => format!("terminated after {last}"),
-        None => "terminated, and it is empty".to_owned(),
-    };
-    Ok(Changed { topic: name, what })
-}
-
-/// Deletes a topic with all that it holds.
-pub(super) async fn delete(
-    host: &Arc<Host>,
-    name: String,
-    consent: Consent,
-) -> Result<Changed, Failure> {
-    let topic = match host.region.existing_topic(&name).await {
-        Ok(Some(topic)) => topic,
-        Ok(None) => return Err(host.has_no_topic(&name)),
-        Err(reason) => {
-            guard(consent, || {
-                format!("{name} does not open, and all that it holds would be lost ({reason})")
-            })?;
-            let _claim = host.lanes.claim_all(&name)?;
-            host.region.delete_unopened_topic(&name).await.map_err(Failure::failed)?;
-            host.region.return_space().await;
-            let what = "deleted as it was, for it does not open".to_owned();
-            return Ok(Changed { topic: name, what });
-        }
-    };
-    let entries = topic.ledger().end().since(topic.ledger().start());
-    guard(consent, || format!("{name} has {entries} entries, which would be lost"))?;
-    let _claim = host.lanes.claim_all(&name)?;
-    host.region.delete_topic(&topic).await.map_err(Failure::failed)?;
-    host.region.return_space().await;
-    Ok(Changed { topic: name, what: format!("deleted with {entries} entries") })
-}
-
-/// Refuses what cannot be undone, unless it is meant.
-pub(super) fn guard(consent: Consent, what: impl FnOnce() -> String) -> Result<(), Failure> {
-    match consent {
-        Consent::Given => Ok(()),
-        Consent::Missing => {
-            Err(Failure::new(Exit::Refused, format!("{}; give --yes if that is meant", what())))
-        }
+        CursorStatus { cursor: name, ..status }
     }
 }

@@ -3,7 +3,7 @@
 use crate::control::Exit;
 
 /// The result of a command that ran to its end. `Unhealthy` exits with 1.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Health {
     Healthy,
     Unhealthy,

@@ -1,4 +1,4 @@
-//! The command line.
+//! The command line: parses the arguments, runs the command, and sets the exit code.
 
 mod args;
 mod client;
@@ -7,7 +7,6 @@ mod exit;
 mod interrupt;
 
 use std::ffi::OsString;
-use std::io::Write;
 use std::panic::Location;
 use std::process::ExitCode;
 
@@ -17,14 +16,14 @@ use tracing_subscriber::EnvFilter;
 use crate::cli::args::{Cli, Command, RegionCommand};
 use crate::cli::exit::Health;
 use crate::cli::interrupt::Interrupt;
-use crate::control::Failure;
+use crate::control::{Failure, say};
 
 pub(crate) async fn run() -> ExitCode {
     let Cli { command } = match Cli::try_parse() {
         Ok(cli) => cli,
         Err(error) => return refuse(&error),
     };
-    // Silent unless asked: the commands have their own words.
+    // Logging is off unless RUST_LOG is set.
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("off"));
     tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).init();
     report_panics_once();
@@ -40,13 +39,12 @@ pub(crate) async fn run() -> ExitCode {
             Err(failure) => (failure.message, exit::code(failure.exit)),
         },
     };
-    // Nobody may be listening; then there is nobody to tell.
-    let _ = writeln!(std::io::stderr(), "georepl: {message}");
+    say(message);
     ExitCode::from(code)
 }
 
-/// A damaged file makes its database panic, which is caught where it is opened and told as an error. It goes to the log
-/// alone; every other panic is a defect, and shown as always.
+/// redb panics on a damaged file. The code that opens it catches the panic and reports an error, so
+/// that panic goes only to the log.
 fn report_panics_once() {
     let shown = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
@@ -60,11 +58,12 @@ fn report_panics_once() {
 
 async fn on_region(command: RegionCommand) -> Result<Health, Failure> {
     let interrupt = Interrupt::listen();
-    let interrupt = interrupt.map_err(|error| Failure::failed(format!("no signals: {error}")))?;
+    let interrupt = interrupt
+        .map_err(|error| Failure::failed(format!("cannot install signal handlers: {error}")))?;
     Box::pin(client::run(command, interrupt)).await
 }
 
-/// What was asked for instead of a run, or one line on what is wrong with the command line.
+/// Prints the help or the version, or a one-line usage error.
 fn refuse(error: &clap::Error) -> ExitCode {
     use clap::error::{ContextKind, ContextValue, ErrorKind};
     match error.kind() {
@@ -74,19 +73,19 @@ fn refuse(error: &clap::Error) -> ExitCode {
         _ => {}
     }
     let mut text = error.to_string();
-    // An address is refused when a secret stands in it in the place of its place.
+    // A rejected address may contain a literal secret, so its options are not echoed.
     if let Some(ContextValue::String(value)) = error.get(ContextKind::InvalidValue)
         && let Some((address, _)) = value.split_once(['?', '&'])
     {
         text = text.replace(value, &format!("{address}…"));
     }
     let what = in_one_line(&text);
-    let command = command_at_hand(std::env::args_os().skip(1));
-    let _ = writeln!(std::io::stderr(), "georepl: {what}; see {command} --help");
+    let command = subcommand_path(std::env::args_os().skip(1));
+    say(format_args!("{what}; see {command} --help"));
     ExitCode::from(2)
 }
 
-/// What is wrong and the tips on it, without the usage, which the help has.
+/// clap's error and tips, without the usage.
 fn in_one_line(text: &str) -> String {
     let text = text.strip_prefix("error: ").unwrap_or(text);
     let ends = ["\nUsage:", "\nFor more information"];
@@ -96,8 +95,8 @@ fn in_one_line(text: &str) -> String {
     parts.filter(|part| !part.is_empty()).collect::<Vec<_>>().join("; ")
 }
 
-/// The command whose help has more, as far as the arguments name one.
-fn command_at_hand(args: impl Iterator<Item = OsString>) -> String {
+/// The deepest subcommand that the arguments name.
+fn subcommand_path(args: impl Iterator<Item = OsString>) -> String {
     let (mut command, mut path) = (Cli::command(), "georepl".to_owned());
     for arg in args {
         let Some(next) = command.find_subcommand(&arg) else { break };

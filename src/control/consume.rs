@@ -1,94 +1,81 @@
-//! Reading a topic without leaving a trace.
-
-use std::sync::Arc;
+//! The `consume` command. It reads a topic without a durable cursor.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use georepl::admin::resolve_position;
 use georepl::cursor::{
     Entry, ManagedCursor, Offset, Position, ReadEntriesError, ReadFailed, ReadLimits,
 };
 use georepl::replicator::message::Frame as Message;
 
-use super::Host;
-use super::framing::{Broken, Frame, Inbox, Outbox};
-use super::links::offset_of;
-use super::protocol::{Consumed, Reply, Start, Until, position};
-use crate::control::failure::{Exit, Failure};
+use super::failure::Failure;
+use super::framing::{Frame, FramingError, Inbox, Outbox};
+use super::owner::Owner;
+use super::protocol::{ConsumeRequest, Consumed, Reply, Start, Until, position};
 
-/// What to read.
-pub(super) struct What {
-    pub(super) topic: String,
-    pub(super) from: Start,
-    pub(super) count: Option<u64>,
-    pub(super) until: Until,
-}
-
-/// An entry as it is sent.
+/// The content of a data frame.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Consumable {
+pub(crate) struct ConsumedEntry {
     pub(crate) position: Position,
     pub(crate) payload: Bytes,
 }
 
-/// Sends entries until there are no more, there are enough, or the other side has had enough.
+/// Streams entries until the end, the requested count, or a cancellation.
 pub(super) async fn run(
-    host: &Arc<Host>,
-    what: What,
+    owner: &Owner,
+    request: ConsumeRequest,
     inbox: &mut Inbox,
     outbox: &mut Outbox,
 ) -> Result<Consumed, Failure> {
-    let mut ledger = host.inspect(&what.topic).await?;
+    let mut ledger = owner.admin.inspect_topic(&request.topic).await?;
     let mut end = ledger.end();
-    // What was seen before may be deleted; what is named now must be there.
-    if let Start::Position { ledger: id, entry } = what.from {
-        offset_of(&ledger, position(id, entry))?;
+    // A resume position may have been deleted, but one that the user named must exist.
+    if let Start::Position { ledger: id, entry } = request.from {
+        resolve_position(&ledger, position(id, entry))?;
     }
-    let mut from = match what.from {
-        Start::Latest => ledger.last_confirmed().map_or(Start::Earliest, |last| Start::Behind {
-            ledger: last.ledger.get(),
-            entry: last.entry.get(),
-        }),
+    let mut from = match request.from {
+        Start::Latest => ledger.last_confirmed().map_or(Start::Earliest, Start::after),
         from => from,
     };
     let mut cursor = ManagedCursor::reader(&ledger, from.at()).map_err(Failure::failed)?;
-    let mut consumed = Consumed { topic: what.topic, entries: 0, last: None, left: 0 };
-    let gone = |error: Broken| Failure::new(Exit::Unreachable, error);
-    // So that whoever goes on elsewhere knows where today begins and ends.
-    let wanted = (what.until == Until::End)
-        .then(|| end.since(cursor.read_position()).min(what.count.unwrap_or(u64::MAX)));
-    let how_far = serde_json::json!({ "from": from, "wanted": wanted });
-    outbox.word(&Reply::Progress(how_far)).await.map_err(gone)?;
-    let ending = || host.ending("run the command again");
+    let mut consumed = Consumed { topic: request.topic, entries: 0, last: None, left: 0 };
+    // The client needs the range to resume with another owner.
+    let wanted = (request.until == Until::End)
+        .then(|| end.since(cursor.read_position()).min(request.count.unwrap_or(u64::MAX)));
+    let start = serde_json::json!({ "from": from, "wanted": wanted });
+    outbox.send(&Reply::Progress(start)).await?;
+    let ending = || owner.shut_down("run the command again");
     let (mut outdated, mut retried_at) = (false, None);
     loop {
-        let left = what.count.map_or(u64::MAX, |count| count - consumed.entries);
-        let behind = end.since(cursor.read_position());
-        let wanted = match what.until {
-            Until::End => left.min(behind),
-            Until::Told => left,
+        let left = request.count.map_or(u64::MAX, |count| count - consumed.entries);
+        let backlog = end.since(cursor.read_position());
+        let wanted = match request.until {
+            Until::End => left.min(backlog),
+            Until::Stopped => left,
         };
         if wanted == 0 {
             return Ok(consumed);
         }
         let entries = u32::try_from(wanted).unwrap_or(u32::MAX).min(READ_ENTRIES);
         let limits = ReadLimits { entries, bytes: READ_BYTES };
-        let exhausted = behind == 0 && ledger.is_read_only() && !ledger.is_terminated();
+        let exhausted = backlog == 0 && ledger.is_read_only() && !ledger.is_terminated();
         let read = tokio::select! {
             biased;
-            // What was sent is not sent again by whoever goes on.
-            () = host.closing() => return Err(ending()),
+            // The client resumes after the last entry that it received.
+            () = owner.closing() => return Err(ending()),
             () = inbox.end() => {
-                // Whoever follows has no end to miss.
-                consumed.left = if what.until == Until::End { wanted } else { 0 };
+                // With `--follow`, an interruption is the normal end.
+                consumed.left = if request.until == Until::End { wanted } else { 0 };
                 return Ok(consumed);
             }
-            newer = host.region.follow_topic(&consumed.topic), if exhausted || outdated => {
+            newer = owner.region().follow_topic(&consumed.topic), if exhausted || outdated => {
                 let last = ledger.position_of(Offset::new(end.get().saturating_sub(1)));
                 let newer = newer.map_err(Failure::failed)?;
-                ledger = newer.ok_or_else(|| host.has_no_topic(&consumed.topic))?;
+                let deleted = || Failure::failed(format!("topic {} was deleted", consumed.topic));
+                ledger = newer.ok_or_else(deleted)?;
                 cursor = ManagedCursor::reader(&ledger, from.at()).map_err(Failure::failed)?;
-                end = match what.until {
+                end = match request.until {
                     Until::End => last.and_then(|at| ledger.offset_of(at)).map_or(Offset::ZERO, |at| at.plus(1)),
-                    Until::Told => ledger.end(),
+                    Until::Stopped => ledger.end(),
                 };
                 outdated = false;
                 continue;
@@ -106,29 +93,26 @@ pub(super) async fn run(
                 continue;
             }
             Err(ReadEntriesError::Failed(ReadFailed { message, lost: Some(at) })) => {
-                // With its ledger, all that are in it.
+                // If the whole ledger is lost, skip all of it.
                 let lost = ledger.read_at(at).await.err().and_then(|error| error.lost());
                 let last = lost.map_or(at.entry, |lost| lost.last);
-                let behind = Position::new(at.ledger, last.next());
-                let message = format!("{message}; read on behind it with --from {behind}");
+                let next = Position::new(at.ledger, last.next());
+                let message = format!("{message}; continue after it with --from {next}");
                 return Err(Failure::failed(message));
             }
             Err(error) => return Err(Failure::failed(error)),
         };
         for entry in entries {
             consumed.entries += 1;
-            from = Start::Behind {
-                ledger: entry.position.ledger.get(),
-                entry: entry.position.entry.get(),
-            };
+            from = Start::after(entry.position);
             consumed.last = Some(entry.position.to_string());
-            outbox.feed(Frame::Data(encode(&entry))).await.map_err(gone)?;
+            outbox.feed(Frame::Data(encode(&entry))).await?;
         }
-        outbox.flush().await.map_err(gone)?;
+        outbox.flush().await?;
     }
 }
 
-/// Position, then payload. What is no message is sent as it is stored.
+/// Position, then payload. An entry that is not a valid message is sent as stored.
 pub(super) fn encode(entry: &Entry) -> Bytes {
     let message = Message::parse(entry.payload.clone());
     let payload = message.map_or_else(|_| entry.payload.clone(), |message| message.payload());
@@ -144,12 +128,12 @@ pub(super) fn encode_at(position: Position, payload: &[u8]) -> Bytes {
     bytes.freeze()
 }
 
-pub(crate) fn decode(mut data: Bytes) -> Result<Consumable, Broken> {
+pub(crate) fn decode(mut data: Bytes) -> Result<ConsumedEntry, FramingError> {
     if data.len() < 16 {
-        return Err(Broken::Garbage("an entry without a position".into()));
+        return Err(FramingError::Invalid("an entry without a position".into()));
     }
     let (ledger, entry) = (data.get_u64(), data.get_u64());
-    Ok(Consumable { position: position(ledger, entry), payload: data })
+    Ok(ConsumedEntry { position: position(ledger, entry), payload: data })
 }
 
 /// Entries read at once.

@@ -1,15 +1,15 @@
-//! How commands and answers go over a stream of bytes: one line of JSON that asks, then frames both ways.
+//! The framing of the control protocol: one line of JSON with the request, then frames both ways.
 //!
 //! ```text
-//!   {"georepl":1,"command":{…}}\n      once, from the one who asks
+//!   {"georepl":4,"command":{…}}\n      once, from the client
 //!   ┌────────┬──────┬───────────┐
 //!   │ length │ kind │   body    │      any number, in both directions
 //!   │  u32   │  u8  │           │
 //!   └────────┴──────┴───────────┘
 //! ```
 //!
-//! A word or an entry that is larger than a frame goes in pieces. Lines, frames and words have a bound; what is beyond it, or is not
-//! understood, ends the connection with an error.
+//! A message that is larger than a frame is sent in pieces. A request, frame or message that is
+//! invalid or over its limit ends the connection with an error.
 
 use std::time::Duration;
 
@@ -23,90 +23,96 @@ use tokio::io::{
 };
 use tokio_util::codec::{FramedRead, FramedWrite, LengthDelimitedCodec};
 
+use super::failure::{Exit, Failure};
 use crate::config::Location;
-use crate::control::failure::{Exit, Failure};
 
-/// A stream of bytes both ways.
+/// A bidirectional byte stream.
 pub(crate) trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
 
-/// What is sent in a frame.
+/// A message, reassembled from its pieces.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Frame {
-    /// JSON, of a kind that the command agrees on.
-    Word(Bytes),
-    /// Bytes of messages.
+    /// A reply, or another message that the command defines.
+    Json(Bytes),
+    /// An entry.
     Data(Bytes),
-    /// No more will be sent.
+    /// The sender has finished, or cancels the command.
     End,
 }
 
-/// How long the other side has to ask, or to say that it has taken what it was asked for.
-pub(crate) const ANSWER: Duration = Duration::from_secs(10);
+/// How long a client may take to send its request, and the owner to accept it.
+pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The connection broke, or the other side does not keep to the protocol.
+/// The connection failed, or the peer violated the protocol.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Broken {
-    #[error("the connection to the process that holds the region broke: {0}")]
+pub(crate) enum FramingError {
+    #[error("lost the connection to the owner process: {0}")]
     Connection(#[from] std::io::Error),
-    #[error("what came over the connection is not understood: {0}")]
-    Garbage(String),
+    #[error("protocol error on the control socket: {0}")]
+    Invalid(String),
     #[error(
         "{what} has {bytes} bytes, above the limit of {bytes_max}; name fewer topics or ledgers"
     )]
     TooLarge { what: &'static str, bytes: usize, bytes_max: usize },
 }
 
-/// The other side has not answered in time.
-pub(crate) fn silent(location: &Location) -> Failure {
+impl From<FramingError> for Failure {
+    fn from(error: FramingError) -> Self {
+        Self::new(Exit::Unreachable, error)
+    }
+}
+
+/// The owner has not accepted the request in time.
+pub(crate) fn timed_out(location: &Location) -> Failure {
     let message = format!(
-        "the process that holds the region in {location} has not answered for {} s; it may hang or be stopped",
-        ANSWER.as_secs()
+        "the owner process of {location} has not responded for {} s; it may be hung or suspended",
+        HANDSHAKE_TIMEOUT.as_secs()
     );
     Failure::new(Exit::Unreachable, message)
 }
 
-/// The largest frame: an entry of the largest size and what is put around it.
+/// The largest frame: an entry of the maximum size with its header.
 const FRAME_BYTES_MAX: usize = (5 << 20) + (64 << 10);
-/// The largest word, which is the report on a region: some hundred bytes for each of several 100,000 ledgers.
-const WORD_BYTES_MAX: usize = 128 << 20;
-/// The piece of a word that is sent in a frame.
+/// The largest message. It fits a report on several hundred thousand ledgers.
+const MESSAGE_BYTES_MAX: usize = 128 << 20;
 const PIECE_BYTES: usize = 1 << 20;
-/// The longest line that asks.
-const LINE_BYTES_MAX: usize = 1 << 20;
-/// What is gathered before it is written without being asked to.
+const REQUEST_BYTES_MAX: usize = 1 << 20;
+/// Buffered frames are written when they reach this size.
 const WRITE_BYTES: usize = 64 << 10;
 
-/// What comes in.
+/// The receiving half of a connection.
 pub(crate) struct Inbox {
     frames: FramedRead<BufReader<ReadHalf<Box<dyn Duplex>>>, LengthDelimitedCodec>,
-    /// The pieces of a word that is not complete.
+    /// The pieces of an incomplete message.
     pieces: BytesMut,
 }
 
-/// What goes out.
+/// The sending half of a connection.
 pub(crate) struct Outbox(FramedWrite<WriteHalf<Box<dyn Duplex>>, LengthDelimitedCodec>);
 
-/// Asks over a new connection.
-pub(crate) async fn ask(
+/// Sends the request on a new connection.
+pub(crate) async fn send_request(
     stream: Box<dyn Duplex>,
     request: &impl Serialize,
-) -> Result<(Inbox, Outbox), Broken> {
+) -> Result<(Inbox, Outbox), FramingError> {
     let (reading, mut writing) = tokio::io::split(stream);
-    let mut line = serde_json::to_vec(request).expect("requests have no maps with strange keys");
+    let mut line = serde_json::to_vec(request).expect("all maps in requests have string keys");
     line.push(b'\n');
-    bounded("the request", line.len(), LINE_BYTES_MAX)?;
+    bounded("the request", line.len(), REQUEST_BYTES_MAX)?;
     writing.write_all(&line).await?;
     Ok(framed(BufReader::new(reading), writing))
 }
 
-/// Takes what is asked over a new connection; the line is not judged.
-pub(crate) async fn asked(stream: Box<dyn Duplex>) -> Result<(Vec<u8>, Inbox, Outbox), Broken> {
+/// Reads the request line from a new connection, without parsing it.
+pub(crate) async fn read_request(
+    stream: Box<dyn Duplex>,
+) -> Result<(Vec<u8>, Inbox, Outbox), FramingError> {
     let (reading, writing) = tokio::io::split(stream);
     let mut reading = BufReader::new(reading);
     let mut line = Vec::new();
-    (&mut reading).take(LINE_BYTES_MAX as u64).read_until(b'\n', &mut line).await?;
+    (&mut reading).take(REQUEST_BYTES_MAX as u64).read_until(b'\n', &mut line).await?;
     let (inbox, outbox) = framed(reading, writing);
     Ok((line, inbox, outbox))
 }
@@ -123,21 +129,21 @@ fn framed(
 }
 
 impl Inbox {
-    /// The next frame; none when the other side has gone. Cancel-safe.
-    pub(crate) async fn next(&mut self) -> Result<Option<Frame>, Broken> {
+    /// The next frame, or `None` if the peer has disconnected. Cancel-safe.
+    pub(crate) async fn next(&mut self) -> Result<Option<Frame>, FramingError> {
         loop {
             let Some(frame) = self.frames.next().await else { return Ok(None) };
             let mut body = frame?;
             if body.is_empty() {
-                return Err(Broken::Garbage("a frame without a kind".into()));
+                return Err(FramingError::Invalid("a frame without a kind".into()));
             }
             let kind = body.split_to(1)[0];
             match kind {
                 PIECE => self.add(&body)?,
-                WORD if self.pieces.is_empty() => return Ok(Some(Frame::Word(body.freeze()))),
-                WORD => {
+                JSON if self.pieces.is_empty() => return Ok(Some(Frame::Json(body.freeze()))),
+                JSON => {
                     self.add(&body)?;
-                    return Ok(Some(Frame::Word(std::mem::take(&mut self.pieces).freeze())));
+                    return Ok(Some(Frame::Json(std::mem::take(&mut self.pieces).freeze())));
                 }
                 DATA if self.pieces.is_empty() => return Ok(Some(Frame::Data(body.freeze()))),
                 DATA => {
@@ -145,43 +151,42 @@ impl Inbox {
                     return Ok(Some(Frame::Data(std::mem::take(&mut self.pieces).freeze())));
                 }
                 END => return Ok(Some(Frame::End)),
-                other => return Err(Broken::Garbage(format!("a frame of kind {other}"))),
+                other => return Err(FramingError::Invalid(format!("a frame of kind {other}"))),
             }
         }
     }
 
-    fn add(&mut self, piece: &[u8]) -> Result<(), Broken> {
-        bounded("the answer", self.pieces.len() + piece.len(), WORD_BYTES_MAX)?;
+    fn add(&mut self, piece: &[u8]) -> Result<(), FramingError> {
+        bounded("the response", self.pieces.len() + piece.len(), MESSAGE_BYTES_MAX)?;
         self.pieces.extend_from_slice(piece);
         Ok(())
     }
 
-    /// The next piece of data; none when there is no more. Cancel-safe.
-    pub(crate) async fn data(&mut self) -> Result<Option<Bytes>, Broken> {
+    /// The next data frame, or `None` at the end. Cancel-safe.
+    pub(crate) async fn data(&mut self) -> Result<Option<Bytes>, FramingError> {
         match self.next().await? {
             Some(Frame::Data(data)) => Ok(Some(data)),
             Some(Frame::End) | None => Ok(None),
-            Some(Frame::Word(_)) => Err(Broken::Garbage("a word where data was due".into())),
+            Some(Frame::Json(_)) => Err(FramingError::Invalid("expected data, got JSON".into())),
         }
     }
 
-    /// Waits until the other side has no more to say. Cancel-safe.
+    /// Waits until the peer ends or disconnects. Cancel-safe.
     pub(crate) async fn end(&mut self) {
-        // Whatever it is, nothing is expected but the end.
-        while let Ok(Some(Frame::Word(_) | Frame::Data(_))) = self.next().await {}
+        while let Ok(Some(Frame::Json(_) | Frame::Data(_))) = self.next().await {}
     }
 }
 
 impl Outbox {
-    /// Sends a frame soon: with the next flush, or when enough has gathered.
-    pub(crate) async fn feed(&mut self, frame: Frame) -> Result<(), Broken> {
+    /// Buffers a frame. It is written by the next flush, or when the buffer is full.
+    pub(crate) async fn feed(&mut self, frame: Frame) -> Result<(), FramingError> {
         match frame {
-            Frame::Word(mut rest) => {
-                bounded("the report", rest.len(), WORD_BYTES_MAX)?;
+            Frame::Json(mut rest) => {
+                bounded("the report", rest.len(), MESSAGE_BYTES_MAX)?;
                 while rest.len() > PIECE_BYTES {
                     self.put(PIECE, rest.split_to(PIECE_BYTES)).await?;
                 }
-                self.put(WORD, rest).await
+                self.put(JSON, rest).await
             }
             Frame::Data(mut rest) => {
                 while rest.len() >= FRAME_BYTES_MAX {
@@ -193,40 +198,38 @@ impl Outbox {
         }
     }
 
-    async fn put(&mut self, kind: u8, body: Bytes) -> Result<(), Broken> {
+    async fn put(&mut self, kind: u8, body: Bytes) -> Result<(), FramingError> {
         let mut bytes = BytesMut::with_capacity(1 + body.len());
         bytes.put_u8(kind);
         bytes.put(body);
         Ok(self.0.feed(bytes.freeze()).await?)
     }
 
-    /// Sends what has gathered.
-    pub(crate) async fn flush(&mut self) -> Result<(), Broken> {
+    pub(crate) async fn flush(&mut self) -> Result<(), FramingError> {
         Ok(SinkExt::<Bytes>::flush(&mut self.0).await?)
     }
 
-    /// Sends a word now.
-    pub(crate) async fn word(&mut self, word: &impl Serialize) -> Result<(), Broken> {
-        let word = serde_json::to_vec(word).expect("words have no maps with strange keys");
-        self.feed(Frame::Word(word.into())).await?;
+    /// Sends a JSON message and flushes.
+    pub(crate) async fn send(&mut self, message: &impl Serialize) -> Result<(), FramingError> {
+        let message = serde_json::to_vec(message).expect("all maps in messages have string keys");
+        self.feed(Frame::Json(message.into())).await?;
         self.flush().await
     }
 }
 
-/// Reads a word.
-pub(crate) fn parse<T: DeserializeOwned>(word: &[u8]) -> Result<T, Broken> {
-    serde_json::from_slice(word).map_err(|error| Broken::Garbage(error.to_string()))
+pub(crate) fn parse<T: DeserializeOwned>(message: &[u8]) -> Result<T, FramingError> {
+    serde_json::from_slice(message).map_err(|error| FramingError::Invalid(error.to_string()))
 }
 
-fn bounded(what: &'static str, bytes: usize, bytes_max: usize) -> Result<(), Broken> {
+fn bounded(what: &'static str, bytes: usize, bytes_max: usize) -> Result<(), FramingError> {
     match bytes > bytes_max {
-        true => Err(Broken::TooLarge { what, bytes, bytes_max }),
+        true => Err(FramingError::TooLarge { what, bytes, bytes_max }),
         false => Ok(()),
     }
 }
 
-const WORD: u8 = b'W';
-/// Of a word or an entry whose end is in a later frame.
+const JSON: u8 = b'W';
+/// A part of a message that continues in the next frame.
 const PIECE: u8 = b'P';
 const DATA: u8 = b'D';
 const END: u8 = b'E';
@@ -238,24 +241,24 @@ mod tests {
     #[tokio::test]
     async fn frames_arrive_as_they_were_sent() {
         let (here, there) = tokio::io::duplex(4 << 10);
-        let word = |bytes: usize| {
-            let word = (0..bytes).map(|n| b'a' + (n % 23) as u8).collect::<Vec<_>>();
-            Frame::Word(word.into())
+        let message = |bytes: usize| {
+            let message = (0..bytes).map(|n| b'a' + (n % 23) as u8).collect::<Vec<_>>();
+            Frame::Json(message.into())
         };
-        // Words of no, one and several pieces, and one byte around each bound.
+        // Messages of no, one and several pieces, and one byte around each bound.
         let frames = [
-            Frame::Word("{}".into()),
+            Frame::Json("{}".into()),
             Frame::Data(Bytes::from(vec![7; 300])),
             Frame::Data(Bytes::from(vec![8; FRAME_BYTES_MAX])),
-            word(PIECE_BYTES),
-            word(PIECE_BYTES + 1),
-            word(2 * PIECE_BYTES),
-            word(FRAME_BYTES_MAX + 1),
+            message(PIECE_BYTES),
+            message(PIECE_BYTES + 1),
+            message(2 * PIECE_BYTES),
+            message(FRAME_BYTES_MAX + 1),
             Frame::End,
         ];
         let sent = frames.clone();
         let send = async {
-            let (inbox, mut outbox) = ask(Box::new(here), &"hello").await.unwrap();
+            let (inbox, mut outbox) = send_request(Box::new(here), &"hello").await.unwrap();
             for frame in sent {
                 outbox.feed(frame).await.unwrap();
             }
@@ -263,7 +266,7 @@ mod tests {
             drop((inbox, outbox));
         };
         let receive = async {
-            let (line, mut inbox, _outbox) = asked(Box::new(there)).await.unwrap();
+            let (line, mut inbox, _outbox) = read_request(Box::new(there)).await.unwrap();
             let mut got = Vec::new();
             while let Some(frame) = inbox.next().await.unwrap() {
                 got.push(frame);
@@ -275,18 +278,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn word_and_request_beyond_the_bound_are_named_and_the_connection_goes_on() {
+    async fn oversized_message_and_request_are_refused_and_the_connection_survives() {
         let (here, there) = tokio::io::duplex(4 << 10);
-        let long = "x".repeat(LINE_BYTES_MAX);
-        let refused = ask(Box::new(tokio::io::duplex(64).0), &long).await.err().unwrap();
+        let long = "x".repeat(REQUEST_BYTES_MAX);
+        let refused = send_request(Box::new(tokio::io::duplex(64).0), &long).await.err().unwrap();
         assert!(refused.to_string().contains("above the limit of 1048576"), "{refused}");
-        let (_inbox, mut outbox) = ask(Box::new(here), &"hello").await.unwrap();
-        let report = Bytes::from(vec![b' '; WORD_BYTES_MAX + 1]);
-        let refused = outbox.feed(Frame::Word(report)).await.unwrap_err();
+        let (_inbox, mut outbox) = send_request(Box::new(here), &"hello").await.unwrap();
+        let report = Bytes::from(vec![b' '; MESSAGE_BYTES_MAX + 1]);
+        let refused = outbox.feed(Frame::Json(report)).await.unwrap_err();
         assert!(refused.to_string().contains("above the limit of 134217728"), "{refused}");
-        outbox.word(&"next").await.unwrap();
-        let (_, mut inbox, _outbox) = asked(Box::new(there)).await.unwrap();
-        assert_eq!(inbox.next().await.unwrap(), Some(Frame::Word("\"next\"".into())));
+        outbox.send(&"next").await.unwrap();
+        let (_, mut inbox, _outbox) = read_request(Box::new(there)).await.unwrap();
+        assert_eq!(inbox.next().await.unwrap(), Some(Frame::Json("\"next\"".into())));
     }
 
     #[tokio::test]
@@ -295,7 +298,7 @@ mod tests {
             let (mut here, there) = tokio::io::duplex(64);
             here.write_all(b"\n").await.unwrap();
             here.write_all(bad).await.unwrap();
-            let (_, mut inbox, _outbox) = asked(Box::new(there)).await.unwrap();
+            let (_, mut inbox, _outbox) = read_request(Box::new(there)).await.unwrap();
             assert!(inbox.next().await.is_err(), "{bad:?}");
         }
     }

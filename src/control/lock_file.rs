@@ -1,5 +1,4 @@
-//! Holding a region on a cluster for the other processes of this user and machine: they find who does by its socket, as
-//! they do in a region's directory.
+//! Elects one owner process, per user and machine, for a region on a cluster.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
@@ -9,23 +8,23 @@ use std::path::{Path, PathBuf};
 use georepl::Region;
 use georepl::storage::FileId;
 
+use super::failure::Failure;
 use crate::config::{own_directory, user};
-use crate::control::failure::Failure;
 
-/// A seat that this process has, until it is dropped.
-pub(super) struct Seat {
+/// A lock that this process holds until the value is dropped.
+pub(super) struct LockFile {
     path: PathBuf,
     /// Unlocked when it is closed.
     lock: File,
 }
 
-impl Seat {
-    /// Takes the seat in this directory; none if another process has it.
-    pub(super) fn take(seat: &Path) -> Result<Option<Self>, Failure> {
+impl LockFile {
+    /// Acquires the lock in this directory. `None` if another process holds it.
+    pub(super) fn acquire(directory: &Path) -> Result<Option<Self>, Failure> {
         let own = own_directory();
         private(&own)?;
-        private(seat)?;
-        let path = Region::lock_in(seat);
+        private(directory)?;
+        let path = Region::lock_in(directory);
         let cannot =
             |error: io::Error| Failure::failed(format!("cannot lock {}: {error}", path.display()));
         let mut options = OpenOptions::new();
@@ -36,19 +35,18 @@ impl Seat {
             Err(TryLockError::WouldBlock) => return Ok(None),
             Err(TryLockError::Error(error)) => return Err(cannot(error)),
         }
-        let told = lock.set_len(0).and_then(|()| writeln!(lock, "{}", std::process::id()));
-        // It is for people who look.
-        let _ = told;
+        // The process ID is only informational.
+        let _ = lock.set_len(0).and_then(|()| writeln!(lock, "{}", std::process::id()));
         Ok(Some(Self { path, lock }))
     }
 
-    /// Whether another process would find it taken.
+    /// Whether the path still names the locked file.
     pub(super) fn is_in_place(&self) -> bool {
         FileId::of(&self.lock).is_ok_and(|taken| FileId::at(&self.path) == Some(taken))
     }
 }
 
-/// Makes a directory that nobody else can enter. One that is there is used if nobody else can enter it either.
+/// Creates a directory with mode 0700, or checks that the existing one is private.
 fn private(directory: &Path) -> Result<(), Failure> {
     let at = directory.display();
     let cannot = |error: io::Error| Failure::failed(format!("cannot use {at}: {error}"));
@@ -57,13 +55,13 @@ fn private(directory: &Path) -> Result<(), Failure> {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
         Err(error) => return Err(cannot(error)),
     }
-    // Not where a link leads to, which somebody else may have put there.
+    // Do not follow a symlink: another user may have created it.
     let found = fs::symlink_metadata(directory).map_err(cannot)?;
     let is_own = user().is_none_or(|user| user == found.uid());
     match found.is_dir() && is_own && found.mode() & 0o077 == 0 {
         true => Ok(()),
         false => Err(Failure::failed(format!(
-            "{at} is not a directory that only its user can enter; make it one, or set XDG_RUNTIME_DIR"
+            "{at} must be a directory that this user owns, with mode 0700; fix it, or set XDG_RUNTIME_DIR"
         ))),
     }
 }
@@ -77,7 +75,7 @@ mod tests {
     #[test]
     fn directory_that_others_can_enter_is_refused() {
         let temporary = tempfile::tempdir().unwrap();
-        let directory = temporary.path().join("seat");
+        let directory = temporary.path().join("region");
         private(&directory).unwrap();
         private(&directory).expect("it is as it was made");
         fs::set_permissions(&directory, fs::Permissions::from_mode(0o750)).unwrap();

@@ -1,38 +1,37 @@
-//! Publishing what comes in.
+//! The `publish` command.
 
-use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use futures::FutureExt;
-use georepl::replicator::PublishError;
 use georepl::replicator::message::{MessageMetadata, compose};
+use georepl::replicator::{EmbeddedTopics, PublishError};
 
-use super::Host;
+use super::failure::Failure;
 use super::framing::{Inbox, Outbox};
+use super::owner::Owner;
 use super::protocol::{Published, Reply, Rest};
-use crate::control::failure::{Exit, Failure};
+use super::request::report;
 
-/// Publishes messages until there are no more, behind those that were published before. Each batch is durable before
-/// its number is told.
+/// Publishes the client's messages and adds them to `published`. It reports a batch once it is durable.
 pub(super) async fn run(
-    host: &Arc<Host>,
+    owner: &Owner,
     mut published: Published,
     inbox: &mut Inbox,
     outbox: &mut Outbox,
 ) -> Result<Published, Failure> {
-    // Not made before there is a message: one that is refused where it is read leaves no topic behind.
+    // Created with the first message, so that invalid input leaves no topic behind.
     let mut topic = None;
     let mut more = true;
     while more {
         let message = tokio::select! {
             message = inbox.data() => message.map_err(Failure::failed)?,
-            () = host.closing() => return Err(host.ending(published.then(Rest::NotWritten))),
+            () = owner.closing() => return Err(owner.shut_down(published.remedy(Rest::NotWritten))),
         };
         let Some(message) = message else { break };
         let mut bytes = message.len();
         let mut batch = vec![frame(published.messages, &message)];
-        // What is there already goes along; nothing is waited for.
+        // Batch what has already arrived, without waiting.
         while batch.len() < BATCH_ENTRIES_MAX && bytes < BATCH_BYTES {
             let Some(next) = inbox.data().now_or_never() else { break };
             let Some(message) = next.map_err(Failure::failed)? else {
@@ -43,23 +42,23 @@ pub(super) async fn run(
             batch.push(frame(published.messages + batch.len() as u64, &message));
         }
         let messages = batch.len() as u64;
-        let behind = |failure: Failure, rest| Failure {
-            message: format!("{failure}; {}", published.then(rest)),
+        let with_remedy = |failure: Failure, rest| Failure {
+            message: format!("{failure}; {}", published.remedy(rest)),
             ..failure
         };
-        let misplaced = |rest| host.writable().map_err(|failure| behind(failure, rest));
+        let misplaced = |rest| owner.writable().map_err(|failure| with_remedy(failure, rest));
         misplaced(Rest::NotWritten)?;
         let topic = match &topic {
             Some(topic) => topic,
             None => {
-                let opened = host.topic_or_new(&published.topic).await;
-                topic.insert(opened.map_err(|failure| behind(failure, Rest::NotWritten))?)
+                let opened = owner.region().topic(&published.topic).await.map_err(Failure::failed);
+                topic.insert(opened.map_err(|failure| with_remedy(failure, Rest::NotWritten))?)
             }
         };
         let positions = match topic.publish_batch(batch).await {
             Ok(positions) => positions,
             Err(error) => {
-                // The bookies have found it out meanwhile, and only say that they failed.
+                // If the directory has vanished, the bookies report only that they failed.
                 misplaced(Rest::InDoubt)?;
                 return Err(failure(&published, &error));
             }
@@ -68,19 +67,17 @@ pub(super) async fn run(
         published.bytes += bytes as u64;
         published.first.get_or_insert_with(|| positions[0].to_string());
         published.last = positions.last().map(ToString::to_string);
-        let progress = serde_json::to_value(&published).expect("a report of text and numbers");
-        let told = outbox.word(&Reply::Progress(progress)).await;
-        told.map_err(|error| Failure::new(Exit::Unreachable, error))?;
+        outbox.send(&Reply::Progress(report(&published))).await?;
     }
     Ok(published)
 }
 
-/// What has failed behind what was published, and how to go on.
+/// The error, with advice on how to resume.
 fn failure(published: &Published, error: &PublishError) -> Failure {
     let (what, rest) = match error {
         PublishError::TooLarge { index, .. } => {
             let line = published.messages + *index as u64 + 1;
-            (too_long(line, "what came"), Rest::TooLong(line))
+            (too_long(line, "the input"), Rest::TooLong(line))
         }
         PublishError::Append(append) if !append.outcome_known() => {
             (error.to_string(), Rest::InDoubt)
@@ -89,10 +86,10 @@ fn failure(published: &Published, error: &PublishError) -> Failure {
             (error.to_string(), Rest::NotWritten)
         }
     };
-    Failure::failed(format!("{what}; {}", published.then(rest)))
+    Failure::failed(format!("{what}; {}", published.remedy(rest)))
 }
 
-/// That a line is no message.
+/// The error for a line over the size limit.
 pub(crate) fn too_long(line: u64, of: &str) -> String {
     format!("line {line} of {of} is longer than the largest message, {LINE_BYTES_MAX} bytes")
 }
@@ -108,11 +105,11 @@ fn frame(number: u64, payload: &Bytes) -> Bytes {
     compose(&metadata, payload)
 }
 
-/// The largest line: with its head, of [`HEAD_BYTES_MAX`], it is a message that a topic takes.
+/// The largest line that a topic accepts once [`frame`] has added the header.
 pub(crate) const LINE_BYTES_MAX: usize = (5 << 20) - (32 << 10) - HEAD_BYTES_MAX;
-/// What [`frame`] puts before a line, at most.
+/// The largest header that [`frame`] adds.
 const HEAD_BYTES_MAX: usize = 64;
-/// One append: enough to spread its cost.
+/// Enough to amortize the cost of an append.
 const BATCH_ENTRIES_MAX: usize = 1_000;
 /// A batch is complete with the message that reaches this.
 const BATCH_BYTES: usize = 1 << 20;
@@ -134,20 +131,21 @@ mod tests {
     }
 
     #[test]
-    fn line_that_cannot_be_taken_is_named_and_not_gone_on_with() {
+    fn oversized_line_is_named_with_the_line_to_resume_at() {
         let at = |messages, index| {
             let last = (messages > 0).then(|| "0:1".to_owned());
             let published = Published { messages, last, ..Published::default() };
             let error = PublishError::TooLarge { index, bytes: 6 << 20, bytes_max: 5 << 20 };
             failure(&published, &error).message
         };
-        assert!(at(0, 0).starts_with("line 1 of what came is longer than the largest message, "));
-        assert!(at(0, 0).ends_with(
-            "; no line is in the topic; split line 1 or leave it out, and publish all of them again"
-        ));
-        assert!(at(2, 5).starts_with("line 8 of what came "));
-        assert!(at(2, 5).ends_with(
-            "the last at 0:1; split line 8 or leave it out, and publish what is behind line 2"
-        ));
+        assert!(at(0, 0).starts_with("line 1 of the input is longer than the largest message, "));
+        assert!(
+            at(0, 0)
+                .ends_with("; no line was published; split or remove line 1, and resume at line 1")
+        );
+        assert!(at(2, 5).starts_with("line 8 of the input "));
+        assert!(
+            at(2, 5).ends_with("the last at 0:1; split or remove line 8, and resume at line 3")
+        );
     }
 }

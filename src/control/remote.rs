@@ -1,159 +1,120 @@
-//! What topics are replicated to: a cluster of Pulsar, or a region, whoever holds it.
+//! Turns the address of a remote into a [`Remote`].
 //!
-//! A region's holder may end while topics are on their way, and another process may hold it next, or none. So the way there is
-//! looked for anew at every opening of a session, and a region that nobody holds is held by this process from then on.
+//! The owner of a remote region can exit at any time. Each new session therefore looks for the owner
+//! again, and this process becomes the owner if there is none.
 
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use georepl::manager::Remote;
 use georepl::replicator::{
-    EmbeddedRemote, Limits, OpenError, OpenedSession, Opening, RemoteProducer, SessionEvents,
+    EmbeddedRemote, OpenError, OpenedSession, Opening, RemoteProducer, SessionEvents,
 };
 use georepl::{Absent, Region};
 use tokio::net::UnixStream;
 use tokio::sync::Mutex;
 
-use super::owner::{Attached, Host, PATIENCE, PAUSE, attach, holder};
-use super::protocol::{Purpose, Replication};
-use super::pulsar::PulsarTarget;
-use super::session;
+use super::attach::{ATTACH_TIMEOUT, Attached, connect_or_open, identify};
+use super::failure::Failure;
+use super::owner::{Handler, Owner, RETRY_DELAY};
+use super::protocol::{Purpose, ReplicateRequest};
 use super::startup::NotReady;
-use crate::config::{Location, Remote};
-use crate::control::failure::{Exit, Failure};
+use super::{pulsar, session};
+use crate::config::{self, Location};
 
-/// Where topics go.
+/// A remote, and the region that this process may have opened for it.
 pub(super) struct Target {
-    /// The remote's name.
-    pub(super) name: String,
-    kind: Kind,
+    pub(super) remote: Remote,
+    region: Option<Arc<RemoteRegion>>,
 }
 
-enum Kind {
-    Region(Arc<OtherRegion>),
-    Pulsar(Arc<PulsarTarget>),
-}
-
-struct OtherRegion {
+struct RemoteRegion {
     name: String,
     location: Location,
-    hold: Arc<Mutex<Hold>>,
+    handler: Handler,
+    ownership: Arc<Mutex<Ownership>>,
 }
 
-/// Whether this process holds the region for the purpose.
-enum Hold {
-    Elsewhere,
-    Here(Arc<Host>),
-    /// Nobody goes there any more. Who still looks for the way opens nothing that nobody would close.
+enum Ownership {
+    OtherProcess,
+    ThisProcess(Arc<Owner>),
+    /// The replication has ended, so a late session must not open the region again.
     Closed,
 }
 
-/// The way to a region.
-enum Way {
-    Here(Arc<Region>),
-    There(UnixStream),
+enum Route {
+    InProcess(Arc<Region>),
+    Socket(UnixStream),
 }
 
 impl Target {
-    pub(super) async fn reach(host: &Host, asked: &Replication) -> Result<Self, NotReady> {
-        let from = &**host.region.name();
-        let target = match &asked.to {
-            Remote::Region(location) => {
-                // It is not begun to be refused.
-                if is_to_be_called(location, from) {
-                    return Err(same_name(from).into());
-                }
-                let (name, region) = OtherRegion::reach(location.clone()).await?;
-                Self { name, kind: Kind::Region(Arc::new(region)) }
+    pub(super) async fn connect(
+        source: &Owner,
+        request: &ReplicateRequest,
+    ) -> Result<Self, NotReady> {
+        let check =
+            |name: &str| source.admin.manager().check_remote_name(name).map_err(Failure::from);
+        let (remote, region) = match &request.to {
+            config::Remote::Region(location) => {
+                // Do not create a region only to refuse it.
+                name_if_created(location).map(check).transpose()?;
+                let region = RemoteRegion::connect(location.clone(), source.handler).await?;
+                let region = Arc::new(region);
+                (Remote::new(region.name.as_str(), region.clone()), Some(region))
             }
-            Remote::Pulsar(address) => {
-                let (name, remote) = PulsarTarget::reach(host, address, asked).await?;
-                Self { name, kind: Kind::Pulsar(Arc::new(remote)) }
+            config::Remote::Pulsar(to) => {
+                (pulsar::connect(&source.admin, to, request).await?, None)
             }
         };
-        if target.name == from {
+        let target = Self { remote: remote.provisional_name(&likely_name(&request.to)), region };
+        if let Err(same_name) = check(target.remote.name()) {
             target.close().await?;
-            return Err(same_name(from).into());
+            return Err(same_name.into());
         }
         Ok(target)
     }
 
-    pub(super) fn remote(&self) -> Arc<dyn RemoteProducer> {
-        match &self.kind {
-            Kind::Region(region) => region.clone(),
-            Kind::Pulsar(remote) => remote.clone(),
-        }
-    }
-
-    pub(super) fn limits(&self) -> Limits {
-        match &self.kind {
-            Kind::Region(_) => Limits::default(),
-            Kind::Pulsar(target) => target.remote.limits(),
-        }
-    }
-
-    /// Fails for a topic that the remote cannot take as it is configured.
-    pub(super) async fn preflight(&self, topic: &str) -> Result<(), Failure> {
-        match &self.kind {
-            Kind::Region(_) => Ok(()),
-            Kind::Pulsar(target) => target.preflight(topic).await,
-        }
-    }
-
-    pub(super) fn read_back_problem(&self, topic: &str) -> Option<String> {
-        match &self.kind {
-            Kind::Region(_) => None,
-            Kind::Pulsar(target) => target.remote.read_back_problem(topic),
-        }
-    }
-
     pub(super) async fn close(&self) -> Result<(), Failure> {
-        match &self.kind {
-            Kind::Region(region) => region.close().await,
-            Kind::Pulsar(_) => Ok(()),
-        }
+        let Some(region) = &self.region else { return Ok(()) };
+        region.close().await
     }
 }
 
-fn same_name(name: &str) -> Failure {
-    Failure::new(Exit::Usage, format!("both regions are called {name}; names tell clusters apart"))
-}
-
-impl OtherRegion {
-    /// Finds the process that holds the region, or opens it, or begins it. Returns its name with it.
-    async fn reach(location: Location) -> Result<(String, Self), Failure> {
-        let (name, hold) = loop {
-            match Box::pin(attach(&location, Absent::Create, PATIENCE, Purpose::Command)).await? {
-                Attached::Local(host) => break (host.region.name().to_string(), Hold::Here(host)),
-                Attached::Remote(stream) => {
-                    // None if it was about to end.
-                    if let Some(holder) = holder(&location, stream).await? {
-                        break (holder.region, Hold::Elsewhere);
-                    }
-                    tokio::time::sleep(PAUSE).await;
+impl RemoteRegion {
+    /// Finds the region's owner, or opens the region, or creates it.
+    async fn connect(location: Location, handler: Handler) -> Result<Self, Failure> {
+        let (name, ownership) = loop {
+            match attach(&location, Absent::Create, handler).await? {
+                Attached::Local(owner) => {
+                    break (owner.region().name().to_string(), Ownership::ThisProcess(owner));
                 }
+                Attached::Remote(stream) => match identify(&location, stream).await? {
+                    Some(owner) => break (owner.region, Ownership::OtherProcess),
+                    None => tokio::time::sleep(RETRY_DELAY).await,
+                },
             }
         };
-        Ok((name.clone(), Self { name, location, hold: Arc::new(Mutex::new(hold)) }))
+        Ok(Self { name, location, handler, ownership: Arc::new(Mutex::new(ownership)) })
     }
 
-    /// Lets go of the region, if this process holds it. No session is opened any more.
+    /// Closes the region if this process owns it. No session opens afterwards.
     async fn close(&self) -> Result<(), Failure> {
-        match std::mem::replace(&mut *self.hold.lock().await, Hold::Closed) {
-            Hold::Here(host) => Box::pin(host.close()).await,
-            Hold::Elsewhere | Hold::Closed => Ok(()),
+        match std::mem::replace(&mut *self.ownership.lock().await, Ownership::Closed) {
+            Ownership::ThisProcess(owner) => Box::pin(owner.close()).await,
+            Ownership::OtherProcess | Ownership::Closed => Ok(()),
         }
     }
 
     /// Another region may have replaced this one, and the cursor and the `replicate_to` filter go by the name.
-    async fn verified_way(&self) -> Result<Way, Failure> {
+    async fn verified_route(&self) -> Result<Route, Failure> {
         let Self { name, location, .. } = self;
-        let found = match self.way().await? {
-            Way::Here(region) => region.name().to_string(),
-            Way::There(stream) => {
+        let found = match self.route().await? {
+            Route::InProcess(region) => region.name().to_string(),
+            Route::Socket(stream) => {
                 let exiting = || Failure::failed(format!("the owner of {location} is exiting"));
-                holder(location, stream).await?.ok_or_else(exiting)?.region
+                identify(location, stream).await?.ok_or_else(exiting)?.region
             }
         };
         if found != *name {
@@ -161,71 +122,81 @@ impl OtherRegion {
                 "the region at {location} is now {found}, not {name}; run the command again with the right location"
             )));
         }
-        self.way().await
+        self.route().await
     }
 
-    async fn way(&self) -> Result<Way, Failure> {
-        let (hold, location) = (self.hold.clone(), self.location.clone());
-        // By a task of its own, which holds what it opened for the next who asks: this one may lose patience.
-        let looking = tokio::spawn(async move {
-            let mut hold = hold.lock().await;
-            match &*hold {
-                Hold::Here(host) => return Ok(Way::Here(host.region.clone())),
-                Hold::Closed => return Err(Failure::failed("the replication has ended")),
-                Hold::Elsewhere => {}
+    async fn route(&self) -> Result<Route, Failure> {
+        let (ownership, location) = (self.ownership.clone(), self.location.clone());
+        let handler = self.handler;
+        // A separate task keeps the opened region for the next caller if this one times out.
+        let lookup = tokio::spawn(async move {
+            let mut ownership = ownership.lock().await;
+            match &*ownership {
+                Ownership::ThisProcess(owner) => {
+                    return Ok(Route::InProcess(owner.region().clone()));
+                }
+                Ownership::Closed => return Err(Failure::failed("the replication has ended")),
+                Ownership::OtherProcess => {}
             }
-            // It was there. If it is gone, an empty one does not take its place.
-            match attach(&location, Absent::Refuse, PATIENCE, Purpose::Command).await? {
-                Attached::Remote(stream) => Ok(Way::There(stream)),
-                Attached::Local(host) => {
-                    let region = host.region.clone();
-                    *hold = Hold::Here(host);
-                    Ok(Way::Here(region))
+            // A region that has vanished must not be replaced by an empty one.
+            match attach(&location, Absent::Refuse, handler).await? {
+                Attached::Remote(stream) => Ok(Route::Socket(stream)),
+                Attached::Local(owner) => {
+                    let region = owner.region().clone();
+                    *ownership = Ownership::ThisProcess(owner);
+                    Ok(Route::InProcess(region))
                 }
             }
         });
-        looking.await.unwrap_or_else(|error| Err(Failure::failed(error)))
+        lookup.await.unwrap_or_else(|error| Err(Failure::failed(error)))
     }
 }
 
 #[async_trait]
-impl RemoteProducer for OtherRegion {
+impl RemoteProducer for RemoteRegion {
     async fn open(
         &self,
         opening: Opening,
         events: SessionEvents,
     ) -> Result<OpenedSession, OpenError> {
         let unreachable = |failure: Failure| OpenError::Unreachable(failure.message.into());
-        match self.verified_way().await.map_err(unreachable)? {
-            Way::Here(region) => EmbeddedRemote::new(region).open(opening, events).await,
-            Way::There(stream) => session::open(stream, opening, events).await,
+        match self.verified_route().await.map_err(unreachable)? {
+            Route::InProcess(region) => EmbeddedRemote::new(region).open(opening, events).await,
+            Route::Socket(stream) => session::open(stream, opening, events).await,
         }
     }
 }
 
-/// What the region there is called as long as nobody has renamed its directory; its place, where that tells no name.
-pub(super) fn likely_name(remote: &Remote) -> String {
-    let location = match remote {
-        Remote::Region(location) => location,
-        Remote::Pulsar(address) => {
-            return address.name().unwrap_or_else(|| address.url()).to_owned();
-        }
-    };
-    let name = match location {
-        Location::Directory(directory) => directory.file_name().and_then(|name| name.to_str()),
-        Location::Cluster(cluster) => cluster.name(),
-    };
-    name.map_or_else(|| location.to_string(), ToOwned::to_owned)
+async fn attach(
+    location: &Location,
+    absent: Absent,
+    handler: Handler,
+) -> Result<Attached, Failure> {
+    Box::pin(connect_or_open(location, absent, ATTACH_TIMEOUT, Purpose::Command, handler)).await
 }
 
-/// Whether a region that is begun there is called so.
-fn is_to_be_called(location: &Location, name: &str) -> bool {
-    match location {
-        // It takes the name of its directory.
-        Location::Directory(directory) => {
-            is_empty(directory) && directory.file_name().is_some_and(|file| file == name)
+/// The remote's name as far as its address shows it, or else the address.
+pub(super) fn likely_name(remote: &config::Remote) -> String {
+    match remote {
+        config::Remote::Region(location) => {
+            name_in(location).map_or_else(|| location.to_string(), ToOwned::to_owned)
         }
-        Location::Cluster(cluster) => cluster.name() == Some(name),
+        config::Remote::Pulsar(to) => to.name().unwrap_or_else(|| to.url()).to_owned(),
+    }
+}
+
+/// A new region takes the name of its directory, or the one in its cluster's address.
+fn name_in(location: &Location) -> Option<&str> {
+    match location {
+        Location::Directory(directory) => directory.file_name()?.to_str(),
+        Location::Cluster(cluster) => cluster.name(),
+    }
+}
+
+fn name_if_created(location: &Location) -> Option<&str> {
+    match location {
+        Location::Directory(directory) if !is_empty(directory) => None,
+        _ => name_in(location),
     }
 }
 
@@ -235,20 +206,18 @@ fn is_empty(directory: &Path) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use super::super::dispatch::serve;
     use super::*;
 
     #[tokio::test]
     async fn region_that_replaces_the_remote_gets_no_session() {
         let temporary = tempfile::tempdir().unwrap();
         let location = Location::Directory(temporary.path().join("north"));
-        let (_, owner) = OtherRegion::reach(location.clone()).await.unwrap();
-        let east = OtherRegion {
-            name: "east".into(),
-            location,
-            hold: Arc::new(Mutex::new(Hold::Elsewhere)),
-        };
-        for closing in [&owner, &east] {
-            let refused = east.verified_way().await.err().unwrap();
+        let north = RemoteRegion::connect(location.clone(), serve).await.unwrap();
+        let ownership = Arc::new(Mutex::new(Ownership::OtherProcess));
+        let east = RemoteRegion { name: "east".into(), location, handler: serve, ownership };
+        for closing in [&north, &east] {
+            let refused = east.verified_route().await.err().unwrap();
             assert!(refused.message.contains("is now north, not east"), "{refused}");
             closing.close().await.unwrap();
         }
@@ -258,9 +227,10 @@ mod tests {
     async fn closed_target_opens_no_region_again() {
         let temporary = tempfile::tempdir().unwrap();
         let directory = temporary.path().join("east");
-        let (_, target) = OtherRegion::reach(Location::Directory(directory.clone())).await.unwrap();
-        target.close().await.unwrap();
-        assert!(target.way().await.is_err());
-        Region::open(directory).await.expect("nobody holds it").close().await.unwrap();
+        let east = RemoteRegion::connect(Location::Directory(directory.clone()), serve);
+        let east = east.await.unwrap();
+        east.close().await.unwrap();
+        assert!(east.route().await.is_err());
+        Region::open(directory).await.expect("it has no owner").close().await.unwrap();
     }
 }

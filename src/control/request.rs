@@ -1,131 +1,126 @@
-//! One command on a connection: it is taken, carried out, and its outcome is told.
+//! The server side of one request: accept it, report progress, and respond.
 
 use std::convert::Infallible;
 use std::time::Duration;
 
 use futures::future;
+use georepl::Error;
+use serde::Serialize;
 use serde_json::Value;
 use tokio::sync::watch;
 
-use super::framing::{self, Broken, Duplex, Inbox, Outbox};
+use super::failure::Failure;
+use super::framing::{self, Duplex, FramingError, Inbox, Outbox};
 use super::protocol::{Command, Reply, Request, VERSION, Versioned};
-use crate::control::failure::Failure;
 
-/// A command that somebody was told is carried out.
-pub(super) struct Taken {
+/// The time between two progress reports.
+pub(super) const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The latest progress of a long operation.
+pub(super) type ProgressSender = watch::Sender<Value>;
+
+/// A command that the server has accepted.
+pub(super) struct Accepted {
     pub(super) command: Command,
     pub(super) inbox: Inbox,
     pub(super) outbox: Outbox,
 }
 
-/// Waits for a command, and says that it is taken. None if it was refused, or whoever asked went away.
-pub(super) async fn take(
+/// Reads a request and accepts it if `ready` allows. `None` if it is refused or the client has left.
+pub(super) async fn accept(
     stream: Box<dyn Duplex>,
-    may: impl FnOnce(&Command) -> Result<(), Failure>,
-) -> Option<Taken> {
-    // Who asked and went away needs no answer.
-    let asked = tokio::time::timeout(framing::ANSWER, framing::asked(stream)).await;
-    let Ok(Ok((line, inbox, mut outbox))) = asked else { return None };
-    match understood(&line).and_then(|command| may(&command).map(|()| command)) {
+    ready: impl FnOnce() -> Result<(), Failure>,
+) -> Option<Accepted> {
+    let read = tokio::time::timeout(framing::HANDSHAKE_TIMEOUT, framing::read_request(stream));
+    let Ok(Ok((line, inbox, mut outbox))) = read.await else { return None };
+    match parse(&line).and_then(|command| ready().map(|()| command)) {
         Ok(command) => {
-            outbox.word(&Reply::Taken).await.ok()?;
-            Some(Taken { command, inbox, outbox })
+            outbox.send(&Reply::Accepted).await.ok()?;
+            Some(Accepted { command, inbox, outbox })
         }
         Err(failure) => {
-            tell(&mut outbox, Err(failure)).await;
+            respond(&mut outbox, Err(failure)).await;
             None
         }
     }
 }
 
-/// Tells what came of a command. There may be nobody any more.
-pub(super) async fn tell(outbox: &mut Outbox, outcome: Result<Value, Failure>) {
-    let reply = match outcome {
-        Ok(value) => Reply::Done(value),
-        Err(failure) => Reply::Failed(failure),
-    };
-    if let Err(too_large @ Broken::TooLarge { .. }) = outbox.word(&reply).await {
-        let _ = outbox.word(&Reply::Failed(Failure::failed(too_large))).await;
+/// Sends the final response. The client may have left.
+pub(super) async fn respond(outbox: &mut Outbox, outcome: Result<Value, Failure>) {
+    let reply = outcome.map_or_else(Reply::Failed, Reply::Done);
+    if let Err(too_large @ FramingError::TooLarge { .. }) = outbox.send(&reply).await {
+        let _ = outbox.send(&Reply::Failed(Failure::failed(too_large))).await;
     }
 }
 
-/// Where something that takes long says how far it has come.
-pub(super) type HowFar = watch::Sender<Value>;
-
-/// The outcome of looking at something, unless whoever asked does not want it any more.
-pub(super) async fn looked<T>(
+/// Runs a read-only operation with progress reports, until the client cancels it.
+pub(super) async fn cancellable<T: Serialize>(
     inbox: &mut Inbox,
     outbox: &mut Outbox,
-    how_far: &HowFar,
-    look: impl Future<Output = Result<T, Failure>>,
-) -> Result<T, Failure> {
+    progress: &ProgressSender,
+    operation: impl Future<Output = Result<T, Error>>,
+) -> Result<Value, Failure> {
     tokio::select! {
-        result = telling(outbox, how_far.subscribe(), Value::clone, look) => result,
+        result = with_progress(outbox, progress.subscribe(), Value::clone, operation) => Ok(report(result?)),
         () = inbox.end() => Err(Failure::failed("interrupted before the report was complete")),
     }
 }
 
-/// Waits for what takes long, and tells meanwhile how far it has come. It does not wait for whoever is told, and goes on
-/// without them. Cancel-safe if the work is: what is told fits into a frame, which is sent whole or not at all.
-pub(super) async fn telling<P, T>(
+/// Runs `work` and reports its progress. A slow or absent client does not delay the work.
+/// Cancel-safe if the work is, because a progress report fits into one frame.
+pub(super) async fn with_progress<P, T>(
     outbox: &mut Outbox,
     mut progress: watch::Receiver<P>,
-    in_words: impl Fn(&P) -> Value,
+    to_json: impl Fn(&P) -> Value,
     work: impl Future<Output = T>,
 ) -> T {
-    let tell = async {
+    let reporting = async {
         while progress.changed().await.is_ok() {
-            let how_far = in_words(&progress.borrow_and_update());
-            if outbox.word(&Reply::Progress(how_far)).await.is_err() {
+            let latest = to_json(&progress.borrow_and_update());
+            if outbox.send(&Reply::Progress(latest)).await.is_err() {
                 break;
             }
-            tokio::time::sleep(PROGRESS).await;
+            tokio::time::sleep(PROGRESS_INTERVAL).await;
         }
         future::pending::<Infallible>().await
     };
     tokio::select! {
         biased;
         done = work => done,
-        never = tell => match never {},
+        never = reporting => match never {},
     }
 }
 
-/// Between two words on how far a command has come.
-pub(super) const PROGRESS: Duration = Duration::from_millis(200);
-
-/// A report as it is told.
-pub(super) fn told(report: impl serde::Serialize) -> Result<Value, Failure> {
-    Ok(serde_json::to_value(report).expect("reports have no maps with strange keys"))
+pub(super) fn report(report: impl Serialize) -> Value {
+    serde_json::to_value(report).expect("all maps in reports have string keys")
 }
 
-fn understood(line: &[u8]) -> Result<Command, Failure> {
-    let garbage = |error: serde_json::Error| {
-        Failure::failed(format!("the request is not understood: {error}"))
-    };
-    let Versioned { georepl } = serde_json::from_slice(line).map_err(garbage)?;
+fn parse(line: &[u8]) -> Result<Command, Failure> {
+    let invalid = |error: serde_json::Error| Failure::failed(format!("invalid request: {error}"));
+    let Versioned { georepl } = serde_json::from_slice(line).map_err(invalid)?;
     if georepl > VERSION {
         return Err(Failure::failed(format!(
-            "the request has version {georepl}, and the process that holds the region speaks up to \
-             version {VERSION}; run that process with the newer program"
+            "the request has protocol version {georepl}, but the owner process supports only up to \
+             version {VERSION}; restart it with the newer program"
         )));
     }
-    Ok(serde_json::from_slice::<Request>(line).map_err(garbage)?.command)
+    Ok(serde_json::from_slice::<Request>(line).map_err(invalid)?.command)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::protocol::{Digest, OnLedgers};
+    use super::super::protocol::{Digest, LedgerRequest};
     use super::*;
 
     #[test]
-    fn requests_of_older_programs_are_understood_and_those_of_newer_ones_refused() {
+    fn requests_of_older_programs_are_parsed_and_those_of_newer_ones_refused() {
         let write = |version: u64, more: &str| {
             let command =
                 format!(r#"{{"ledger":{{"write":{{"quorums":null,"password":null{more}}}}}}}"#);
-            understood(format!(r#"{{"georepl":{version},"command":{command}}}"#).as_bytes())
+            parse(format!(r#"{{"georepl":{version},"command":{command}}}"#).as_bytes())
         };
         let digest = |command| match command {
-            Command::Ledger(OnLedgers::Write { digest, .. }) => digest,
+            Command::Ledger(LedgerRequest::Write { digest, .. }) => digest,
             other => panic!("{other:?}"),
         };
         assert_eq!(write(2, "").map(digest), Ok(Digest::Crc32c));

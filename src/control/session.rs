@@ -1,12 +1,12 @@
-//! Sessions of other clusters' topics over the socket: both ends.
+//! Both ends of a replication session over the control socket.
 //!
-//! | direction | frame | what it is |
+//! | Direction | Frame | Content |
 //! |---|---|---|
 //! | to the remote | data | one send: previous position, position, checksum, head, payload |
-//! | from the remote | word | [`Opened`], first; then lists of [`Answer`]; an empty list reports progress |
+//! | from the remote | JSON | [`Handshake`] first, then [`Response`]s; an empty list reports progress |
 //!
-//! A connection that breaks is a session that is lost. A session that its source drops is closed by the end of what it
-//! sends, and what was sent before may still land.
+//! A broken connection is a lost session. The source closes a session by disconnecting, and its
+//! earlier sends may still land.
 
 use std::sync::Arc;
 
@@ -20,21 +20,20 @@ use georepl::replicator::{
 };
 use georepl::storage::Mailbox;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use tokio::net::UnixStream;
 use tokio::sync::mpsc;
 
-use super::framing::{self, Broken, Frame, Inbox, Outbox};
-use super::owner::Host;
-use super::protocol::{Command, Reply, Request, VERSION, position};
-use crate::control::failure::{Exit, Failure};
+use super::failure::Failure;
+use super::framing::{self, Frame, FramingError, Inbox, Outbox};
+use super::owner::Owner;
+use super::protocol::{Command, Reply, Request, SessionRequest, VERSION, position};
 
-/// How the opening of a session was answered.
+/// The remote's response to the opening of a session.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-enum Opened {
+enum Handshake {
     Open {
-        watermark: Option<Held>,
+        watermark: Option<WireWatermark>,
     },
     Unreachable {
         message: String,
@@ -58,106 +57,96 @@ enum Opened {
     },
 }
 
-/// What the remote holds.
 #[derive(Debug, Serialize, Deserialize)]
-struct Held {
+struct WireWatermark {
     incarnation: u64,
     ledger: u64,
     entry: u64,
     checksum: u32,
 }
 
-/// What a remote says in a session.
+/// A message from the remote during a session.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-enum Said {
-    Answers(Vec<Answer>),
+enum Response {
+    Answers(Vec<WireReceipt>),
     NotWritable(String),
 }
 
-/// The answer to one send, by its position.
+/// The receipt for one send, with its ledger and entry ID.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-enum Answer {
+enum WireReceipt {
     Published(u64, u64),
     Duplicate(u64, u64),
     Gap(u64, u64),
     Refused(u64, u64, String),
 }
 
-pub(super) fn opening(
-    cluster: String,
-    topic: String,
-    owner: u64,
-    counter: u64,
-    incarnation: u64,
-    revision: u64,
-) -> Opening {
-    Opening {
+/// Serves a session until the source closes it or it is lost.
+pub(super) async fn serve(
+    server: &Owner,
+    request: SessionRequest,
+    inbox: &mut Inbox,
+    outbox: &mut Outbox,
+) -> Result<(), Failure> {
+    let SessionRequest { cluster, topic, owner, counter, incarnation, revision } = request;
+    let opening = Opening {
         source: Source { cluster: cluster.into(), topic: topic.into() },
         session: SessionId { owner, counter },
         incarnation: Incarnation(incarnation),
         revision: Revision(revision),
-    }
-}
-
-/// Serves a session until its source ends it or it is lost.
-pub(super) async fn run(
-    host: &Arc<Host>,
-    opening: Opening,
-    inbox: &mut Inbox,
-    outbox: &mut Outbox,
-) -> Result<Value, Failure> {
-    let gone = |error: Broken| Failure::new(Exit::Unreachable, error);
+    };
     let (sink, mut events) = mpsc::unbounded_channel();
-    let heard = SessionEvents::new(opening.session, Arc::new(Events(sink)));
-    let remote = EmbeddedRemote::new(host.region.clone());
-    let mut session = match remote.open(opening, heard).await {
+    let listener = SessionEvents::new(opening.session, Arc::new(Events(sink)));
+    let remote = EmbeddedRemote::new(server.region().clone());
+    let mut session = match remote.open(opening, listener).await {
         Ok(OpenedSession { watermark, session }) => {
-            let watermark = watermark.map(|Watermark { incarnation, position, checksum }| Held {
-                incarnation: incarnation.0,
-                ledger: position.ledger.get(),
-                entry: position.entry.get(),
-                checksum,
-            });
-            outbox.word(&Opened::Open { watermark }).await.map_err(gone)?;
+            let watermark =
+                watermark.map(|Watermark { incarnation, position, checksum }| WireWatermark {
+                    incarnation: incarnation.0,
+                    ledger: position.ledger.get(),
+                    entry: position.entry.get(),
+                    checksum,
+                });
+            outbox.send(&Handshake::Open { watermark }).await?;
             session
         }
         Err(error) => {
-            outbox.word(&refused(error)).await.map_err(gone)?;
-            return Ok(Value::Null);
+            outbox.send(&refused(error)).await?;
+            return Ok(());
         }
     };
     loop {
         tokio::select! {
-            sent = sends(inbox) => match sent.map_err(gone)? {
+            sent = next_batch(inbox) => match sent? {
                 Some(batch) => {
-                    host.writable()?;
+                    server.writable()?;
                     session.submit(batch);
                 }
-                None => return Ok(Value::Null),
+                None => return Ok(()),
             },
             event = events.recv() => match event {
                 Some(SessionEvent::Receipts(receipts)) => {
-                    let answers = receipts.into_iter().map(Answer::from).collect();
-                    outbox.word(&Said::Answers(answers)).await.map_err(gone)?;
+                    let answers = receipts.into_iter().map(WireReceipt::from).collect();
+                    outbox.send(&Response::Answers(answers)).await?;
                 }
                 Some(SessionEvent::NotWritable(message)) => {
-                    let said = Said::NotWritable(message.to_string());
-                    outbox.word(&said).await.map_err(gone)?;
+                    let response = Response::NotWritable(message.to_string());
+                    outbox.send(&response).await?;
                 }
                 Some(SessionEvent::Irregular(_)) => unreachable!("a region takes entries by their chain"),
                 Some(SessionEvent::Lost(message)) => return Err(Failure::failed(message)),
                 None => return Err(Failure::failed("the session ended")),
             },
-            () = host.closing() => return Err(host.ending("open the session again")),
+            () = server.closing() => return Err(server.shut_down("open the session again")),
         }
     }
 }
 
-/// What was sent and is there, at least one; none when the source has ended the session. Cancel-safe: it waits only
-/// while it has nothing.
-async fn sends(inbox: &mut Inbox) -> Result<Option<Vec<Outgoing<Prepared>>>, Broken> {
+/// The sends that have arrived, or `None` at the end of the session. Cancel-safe, because it waits
+/// only for the first.
+async fn next_batch(inbox: &mut Inbox) -> Result<Option<Vec<Outgoing<Prepared>>>, FramingError> {
     let Some(first) = inbox.data().await? else { return Ok(None) };
     let mut batch = vec![decode(first)?];
     let mut bytes = batch[0].entry.frame_bytes();
@@ -170,12 +159,12 @@ async fn sends(inbox: &mut Inbox) -> Result<Option<Vec<Outgoing<Prepared>>>, Bro
     Ok(Some(batch))
 }
 
-/// The events of a session on their way to its connection. Bounded by the source's window.
+/// Queues a session's events for its connection. Bounded by the source's window.
 struct Events(mpsc::UnboundedSender<SessionEvent>);
 
 impl EventSink for Events {
     fn session_event(&self, _: SessionId, event: SessionEvent) {
-        // A connection that is gone wants no answers.
+        // The connection may be closed.
         let _ = self.0.send(event);
     }
 
@@ -191,16 +180,16 @@ pub(super) async fn open(
     events: SessionEvents,
 ) -> Result<OpenedSession, OpenError> {
     let unreachable = |message: String| OpenError::Unreachable(message.into());
-    let (opened, inbox, outbox) = asked(stream, &opening).await.map_err(unreachable)?;
+    let (opened, inbox, outbox) = handshake(stream, &opening).await.map_err(unreachable)?;
     let watermark = match opened {
-        Opened::Open { watermark } => watermark,
-        Opened::Unreachable { message } => return Err(unreachable(message)),
-        Opened::Terminated { message } => return Err(OpenError::Terminated(message.into())),
-        Opened::LaterOwner { owner, counter } => {
+        Handshake::Open { watermark } => watermark,
+        Handshake::Unreachable { message } => return Err(unreachable(message)),
+        Handshake::Terminated { message } => return Err(OpenError::Terminated(message.into())),
+        Handshake::LaterOwner { owner, counter } => {
             let newest = SessionId { owner, counter };
             return Err(OpenError::LaterOwner { asked: opening.session, newest });
         }
-        Opened::LaterIncarnation { newest, holds } => {
+        Handshake::LaterIncarnation { newest, holds } => {
             let (asked, newest) = (opening.incarnation, Incarnation(newest));
             let watermark = holds.map(|(incarnation, ledger, entry)| Published {
                 incarnation,
@@ -208,44 +197,49 @@ pub(super) async fn open(
             });
             return Err(OpenError::LaterIncarnation { asked, newest, watermark });
         }
-        Opened::LaterRevision { newest, holds } => {
+        Handshake::LaterRevision { newest, holds } => {
             let (asked, newest) = (opening.revision, Revision(newest));
             let watermark = holds.map(|(ledger, entry)| position(ledger, entry));
             return Err(OpenError::LaterRevision { asked, newest, watermark });
         }
     };
-    let watermark = watermark.map(|Held { incarnation, ledger, entry, checksum }| Watermark {
-        incarnation: Incarnation(incarnation),
-        position: position(ledger, entry),
-        checksum,
-    });
+    let watermark =
+        watermark.map(|WireWatermark { incarnation, ledger, entry, checksum }| Watermark {
+            incarnation: Incarnation(incarnation),
+            position: position(ledger, entry),
+            checksum,
+        });
     let unsent = Arc::new(Mailbox::new());
-    tokio::spawn(carry(inbox, outbox, unsent.clone(), events));
+    tokio::spawn(pump(inbox, outbox, unsent.clone(), events));
     Ok(OpenedSession { watermark, session: Box::new(SocketSession { unsent }) })
 }
 
-async fn asked(stream: UnixStream, opening: &Opening) -> Result<(Opened, Inbox, Outbox), String> {
-    let words = |error: Broken| error.to_string();
+async fn handshake(
+    stream: UnixStream,
+    opening: &Opening,
+) -> Result<(Handshake, Inbox, Outbox), String> {
+    let text = |error: FramingError| error.to_string();
     let Opening { source, session, incarnation, revision } = opening;
-    let command = Command::Receive {
+    let command = Command::Receive(SessionRequest {
         cluster: source.cluster.to_string(),
         topic: source.topic.to_string(),
         owner: session.owner,
         counter: session.counter,
         incarnation: incarnation.0,
         revision: revision.0,
-    };
+    });
     let request = Request { georepl: VERSION, command };
-    let (mut inbox, outbox) = framing::ask(Box::new(stream), &request).await.map_err(words)?;
-    match word(&mut inbox).await.map_err(words)? {
-        Reply::Taken => {}
+    let (mut inbox, outbox) =
+        framing::send_request(Box::new(stream), &request).await.map_err(text)?;
+    match next_json(&mut inbox).await.map_err(text)? {
+        Reply::Accepted => {}
         Reply::Failed(failure) => return Err(failure.to_string()),
-        Reply::Progress(_) | Reply::Done(_) => return Err("an answer out of turn".into()),
+        Reply::Progress(_) | Reply::Done(_) => return Err("unexpected response".into()),
     }
-    Ok((word(&mut inbox).await.map_err(words)?, inbox, outbox))
+    Ok((next_json(&mut inbox).await.map_err(text)?, inbox, outbox))
 }
 
-/// A session's sends on their way to its connection.
+/// Queues a session's sends for its connection.
 struct SocketSession {
     /// Bounded by the replicator's window.
     unsent: Arc<Mailbox<Outgoing<Prepared>>>,
@@ -263,8 +257,8 @@ impl Drop for SocketSession {
     }
 }
 
-/// Carries sends and receipts until the session is dropped or the connection breaks.
-async fn carry(
+/// Transfers sends and receipts until the session is dropped or the connection breaks.
+async fn pump(
     mut inbox: Inbox,
     mut outbox: Outbox,
     unsent: Arc<Mailbox<Outgoing<Prepared>>>,
@@ -278,21 +272,21 @@ async fn carry(
             }
             outbox.flush().await?;
         }
-        // The session was dropped. What is under way may land, and nobody wants to know.
-        Ok::<_, Broken>(())
+        // The session was dropped. Its sends in flight may still land.
+        Ok::<_, FramingError>(())
     };
     let receive = async {
         loop {
             match inbox.next().await {
-                Ok(Some(Frame::Word(word))) => match framing::parse(&word) {
-                    Ok(Said::Answers(answers)) if answers.is_empty() => events.progress(),
-                    Ok(Said::Answers(answers)) => {
+                Ok(Some(Frame::Json(message))) => match framing::parse(&message) {
+                    Ok(Response::Answers(answers)) if answers.is_empty() => events.progress(),
+                    Ok(Response::Answers(answers)) => {
                         events.receipts(answers.into_iter().map(Receipt::from).collect());
                     }
-                    Ok(Said::NotWritable(message)) => events.not_writable(message),
-                    Err(_) => return last_words(&word),
+                    Ok(Response::NotWritable(message)) => events.not_writable(message),
+                    Err(_) => return closing_reason(&message),
                 },
-                Ok(_) => return "the remote's process ended".to_owned(),
+                Ok(_) => return "the remote's owner process exited".to_owned(),
                 Err(error) => return error.to_string(),
             }
         }
@@ -304,44 +298,44 @@ async fn carry(
     unsent.close();
 }
 
-fn last_words(word: &[u8]) -> String {
-    match framing::parse(word) {
+fn closing_reason(message: &[u8]) -> String {
+    match framing::parse(message) {
         Ok(Reply::Failed(failure)) => failure.message,
         _ => "the remote ended the session".to_owned(),
     }
 }
 
-async fn word<T: serde::de::DeserializeOwned>(inbox: &mut Inbox) -> Result<T, Broken> {
+async fn next_json<T: serde::de::DeserializeOwned>(inbox: &mut Inbox) -> Result<T, FramingError> {
     match inbox.next().await? {
-        Some(Frame::Word(word)) => framing::parse(&word),
-        Some(_) => Err(Broken::Garbage("data where a word was due".into())),
-        None => Err(Broken::Garbage("an early end".into())),
+        Some(Frame::Json(message)) => framing::parse(&message),
+        Some(_) => Err(FramingError::Invalid("expected JSON, got data".into())),
+        None => Err(FramingError::Invalid("unexpected end of the connection".into())),
     }
 }
 
-fn refused(error: OpenError) -> Opened {
+fn refused(error: OpenError) -> Handshake {
     match error {
         OpenError::Unreachable(message) | OpenError::NotWritable(message) => {
-            Opened::Unreachable { message: message.to_string() }
+            Handshake::Unreachable { message: message.to_string() }
         }
-        OpenError::Terminated(message) => Opened::Terminated { message: message.to_string() },
+        OpenError::Terminated(message) => Handshake::Terminated { message: message.to_string() },
         OpenError::LaterOwner { newest: SessionId { owner, counter }, .. } => {
-            Opened::LaterOwner { owner, counter }
+            Handshake::LaterOwner { owner, counter }
         }
-        OpenError::LaterIncarnation { newest, watermark, .. } => Opened::LaterIncarnation {
+        OpenError::LaterIncarnation { newest, watermark, .. } => Handshake::LaterIncarnation {
             newest: newest.0,
             holds: watermark.map(|Published { incarnation, position: at }| {
                 (incarnation, at.ledger.get(), at.entry.get())
             }),
         },
-        OpenError::LaterRevision { newest, watermark, .. } => Opened::LaterRevision {
+        OpenError::LaterRevision { newest, watermark, .. } => Handshake::LaterRevision {
             newest: newest.0,
             holds: watermark.map(|at| (at.ledger.get(), at.entry.get())),
         },
     }
 }
 
-impl From<Receipt> for Answer {
+impl From<Receipt> for WireReceipt {
     fn from(receipt: Receipt) -> Self {
         let numbers = |position: Position| (position.ledger.get(), position.entry.get());
         match receipt {
@@ -355,13 +349,13 @@ impl From<Receipt> for Answer {
     }
 }
 
-impl From<Answer> for Receipt {
-    fn from(answer: Answer) -> Self {
+impl From<WireReceipt> for Receipt {
+    fn from(answer: WireReceipt) -> Self {
         match answer {
-            Answer::Published(ledger, entry) => Self::Published(position(ledger, entry)),
-            Answer::Duplicate(ledger, entry) => Self::Duplicate(position(ledger, entry)),
-            Answer::Gap(ledger, entry) => Self::Gap(position(ledger, entry)),
-            Answer::Refused(ledger, entry, message) => {
+            WireReceipt::Published(ledger, entry) => Self::Published(position(ledger, entry)),
+            WireReceipt::Duplicate(ledger, entry) => Self::Duplicate(position(ledger, entry)),
+            WireReceipt::Gap(ledger, entry) => Self::Gap(position(ledger, entry)),
+            WireReceipt::Refused(ledger, entry, message) => {
                 Self::Refused(position(ledger, entry), Refusal { message: message.into() })
             }
         }
@@ -384,8 +378,8 @@ fn encode(sent: &Outgoing<Prepared>) -> Bytes {
     bytes.freeze()
 }
 
-fn decode(mut data: Bytes) -> Result<Outgoing<Prepared>, Broken> {
-    let short = || Broken::Garbage("a send that is too short".into());
+fn decode(mut data: Bytes) -> Result<Outgoing<Prepared>, FramingError> {
+    let short = || FramingError::Invalid("a send that is too short".into());
     if data.len() < SEND_BYTES {
         return Err(short());
     }
@@ -401,9 +395,9 @@ fn decode(mut data: Bytes) -> Result<Outgoing<Prepared>, Broken> {
     Ok(Outgoing { previous: has_previous.then_some(previous), position: at, entry })
 }
 
-/// Sends that are taken at once.
+/// A batch is complete with the send that reaches this.
 const BATCH_BYTES: usize = 1 << 20;
-/// What a send has around its entry.
+/// The size of a send's header.
 const SEND_BYTES: usize = 1 + 4 * 8 + 4 + 4;
 
 #[cfg(test)]

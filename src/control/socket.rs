@@ -1,4 +1,4 @@
-//! The socket of a region.
+//! Binds and connects to a region's Unix socket.
 
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io;
@@ -9,11 +9,11 @@ use std::path::{Path, PathBuf};
 use georepl::Region;
 use tokio::net::{UnixListener, UnixStream};
 
-use crate::control::failure::{Exit, Failure};
+use super::failure::{Exit, Failure};
 
-/// A connection to the process that serves the region; none if nobody does.
+/// Connects to the region's owner. `None` if no process is listening.
 pub(super) async fn connect(directory: &Path) -> Result<Option<UnixStream>, Failure> {
-    let socket = of(directory)?;
+    let socket = path_in(directory)?;
     let connected = match short(&socket) {
         Ok(address) => UnixStream::connect(address.path(&socket)).await,
         Err(error) => Err(error),
@@ -25,7 +25,7 @@ pub(super) async fn connect(directory: &Path) -> Result<Option<UnixStream>, Fail
                 error.kind(),
                 io::ErrorKind::NotFound
                     | io::ErrorKind::ConnectionRefused
-                    // It has ended, and has not heard anything.
+                    // The owner exited before it read anything.
                     | io::ErrorKind::ConnectionReset
                     | io::ErrorKind::NotADirectory
             ) =>
@@ -39,31 +39,30 @@ pub(super) async fn connect(directory: &Path) -> Result<Option<UnixStream>, Fail
     }
 }
 
-/// Where the region of this directory is served; refused if the path is too long for that.
-pub(super) fn of(directory: &Path) -> Result<PathBuf, Failure> {
+/// The path of the socket in a directory. Fails if it is too long for this system.
+pub(super) fn path_in(directory: &Path) -> Result<PathBuf, Failure> {
     let socket = Region::socket_in(directory);
-    if is_long(&unready(&socket)) && !cfg!(target_os = "linux") {
+    if is_long(&staging(&socket)) && !cfg!(target_os = "linux") {
         return Err(Failure::failed(format!(
             "the path of the socket {} is longer than the {PATH_BYTES_MAX} bytes that the system allows; \
-             go to the directory and give a relative path, or move the region",
+             use a relative path from a closer directory, or move the region",
             socket.display()
         )));
     }
     Ok(socket)
 }
 
-/// Binds the socket of a region that this process holds. What a holder that died has left is replaced.
+/// Binds the socket, and replaces what a crashed owner left behind.
 pub(super) fn bind(socket: &Path) -> io::Result<UnixListener> {
-    let unready = unready(socket);
-    let private = unready.parent().expect("it lies in a directory");
-    // Of a holder that died just here. If it cannot be removed, the next step says so.
+    let staging = staging(socket);
+    let private = staging.parent().expect("the path has a parent");
+    // Left by an owner that crashed here. If the removal fails, so does the next step.
     let _ = fs::remove_dir_all(private);
-    // A socket has the permissions that the process gives to whatever it makes, until they are changed. In a directory
-    // that nobody else can enter, nobody connects before that.
+    // A new socket's mode follows the umask. The private directory blocks clients until it is 0600.
     DirBuilder::new().mode(0o700).create(private)?;
-    let listener = UnixListener::bind(short(&unready)?.path(&unready))?;
-    fs::set_permissions(&unready, Permissions::from_mode(0o600))?;
-    fs::rename(&unready, socket)?;
+    let listener = UnixListener::bind(short(&staging)?.path(&staging))?;
+    fs::set_permissions(&staging, Permissions::from_mode(0o600))?;
+    fs::rename(&staging, socket)?;
     fs::remove_dir(private)?;
     Ok(listener)
 }
@@ -71,7 +70,7 @@ pub(super) fn bind(socket: &Path) -> io::Result<UnixListener> {
 /// The address of a socket, however long its path is.
 enum Address {
     Itself,
-    /// By way of its directory, as long as that is open.
+    /// Through the open directory, in `/proc/self/fd`.
     Within {
         _directory: File,
         path: PathBuf,
@@ -91,7 +90,7 @@ fn short(socket: &Path) -> io::Result<Address> {
     if !is_long(socket) {
         return Ok(Address::Itself);
     }
-    let directory = File::open(socket.parent().expect("it lies in a directory"))?;
+    let directory = File::open(socket.parent().expect("the path has a parent"))?;
     let name = socket.file_name().expect("it has a name");
     let path = Path::new("/proc/self/fd").join(directory.as_raw_fd().to_string()).join(name);
     Ok(Address::Within { _directory: directory, path })
@@ -102,11 +101,11 @@ fn is_long(socket: &Path) -> bool {
 }
 
 /// Where the socket is bound at first.
-fn unready(socket: &Path) -> PathBuf {
+fn staging(socket: &Path) -> PathBuf {
     socket.with_extension("new").join("s")
 }
 
-/// Of the address of a socket on all systems, with its last byte 0.
+/// The longest socket path that all systems accept, without the final NUL.
 const PATH_BYTES_MAX: usize = 103;
 
 #[cfg(test)]
@@ -114,10 +113,10 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn socket_is_only_for_its_user_and_takes_the_place_of_what_was_left() {
+    async fn socket_is_only_for_its_user_and_replaces_leftovers() {
         let temporary = tempfile::tempdir().unwrap();
-        let socket = of(temporary.path()).unwrap();
-        let left = unready(&socket);
+        let socket = path_in(temporary.path()).unwrap();
+        let left = staging(&socket);
         fs::create_dir(left.parent().unwrap()).unwrap();
         drop(UnixListener::bind(left).unwrap());
         drop(bind(&socket).unwrap());
@@ -139,7 +138,7 @@ mod tests {
             }
             fs::create_dir_all(&directory).unwrap();
             assert!(connect(&directory).await.unwrap().is_none());
-            let _listener = bind(&of(&directory).unwrap()).unwrap();
+            let _listener = bind(&path_in(&directory).unwrap()).unwrap();
             assert!(connect(&directory).await.unwrap().is_some(), "{bytes}");
         }
     }

@@ -2,7 +2,7 @@
 
 use futures::{StreamExt, stream};
 
-use crate::control::failure::{Exit, Failure};
+use super::failure::{Exit, Failure};
 
 /// Why replication cannot start.
 pub(super) enum NotReady {

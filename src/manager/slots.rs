@@ -1,139 +1,140 @@
-//! Which topics are on their way to which remotes.
-//!
-//! Whoever starts, moves or deletes one claims it first, and has it to itself until the claim is dropped: of two who
-//! begin at once, the second is refused before it has touched anything.
+//! Allows one replication or one offline change at a time for each topic and remote.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use georepl::replicator::Replicator;
+use georepl_replicator::Replicator;
 use parking_lot::Mutex;
 
-use crate::control::failure::{Exit, Failure};
+use super::replication::Replication;
+use crate::error::{Error, ErrorKind};
 
-/// The lanes of a region.
+/// The occupied slots of a region. A slot without a replication is locked by an operation.
 #[derive(Clone, Default)]
-pub(super) struct Lanes(Arc<Mutex<BTreeMap<Key, Lane>>>);
+pub(crate) struct Slots(Arc<Mutex<BTreeMap<Key, Option<Replication>>>>);
 
 /// Topic and remote.
 type Key = (String, String);
 
-#[derive(Clone)]
-enum Lane {
-    /// Something is done to it.
-    Busy,
-    Running(Replicator),
+/// Stands for all remotes of a topic. It is not a valid name, and it sorts first.
+const ALL_REMOTES: &str = "";
+
+/// How an operation may change a replication cursor.
+pub(crate) enum Access {
+    /// Directly, while it holds the slot.
+    Offline { _slot: Slot },
+    /// Through the running replicator.
+    Online(Replicator),
 }
 
-/// What a claim comes to.
-pub(super) enum Claimed {
-    /// Nobody has the lane but who claimed it.
-    Free(Claim),
-    /// A replicator runs, and is the one to ask.
-    Running(Replicator),
-}
-
-/// A lane that is claimed. Free again when this is dropped.
-pub(super) struct Claim {
-    lanes: Lanes,
+/// Frees its slot when dropped.
+pub(crate) struct Slot {
+    slots: Slots,
     key: Key,
 }
 
-impl Lanes {
-    /// Claims the lane of a topic to a remote, unless a replicator runs.
-    pub(super) fn claim(&self, topic: &str, remote: &str) -> Result<Claimed, Failure> {
-        let mut lanes = self.0.lock();
-        let (key, whole) = (key(topic, remote), key(topic, EVERY));
-        if let Some(Lane::Running(replicator)) = lanes.get(&key) {
-            return Ok(Claimed::Running(replicator.clone()));
-        }
-        if lanes.contains_key(&key) || lanes.contains_key(&whole) {
-            let message = format!(
-                "somebody else just starts, stops, moves or deletes {topic} on its way to {remote}; try again"
-            );
-            return Err(Failure::new(Exit::Refused, message));
-        }
-        lanes.insert(key.clone(), Lane::Busy);
-        Ok(Claimed::Free(Claim { lanes: self.clone(), key }))
+impl Slots {
+    /// Occupies a slot for a new replication.
+    pub(super) fn occupy(&self, replication: &Replication) -> Result<Slot, Error> {
+        self.insert(replication.topic(), replication.remote(), Some(replication.clone()))
     }
 
-    /// Claims all lanes of a topic.
-    pub(super) fn claim_all(&self, topic: &str) -> Result<Claim, Failure> {
-        let mut lanes = self.0.lock();
-        let key = key(topic, EVERY);
-        let first = lanes.range(key.clone()..).next();
-        if first.is_some_and(|((found, _), _)| found == topic) {
-            let message = format!("{topic} is being replicated; stop that first");
-            return Err(Failure::new(Exit::Refused, message));
+    /// Returns the running replicator, or else locks the slot.
+    pub(crate) fn access(&self, topic: &str, remote: &str) -> Result<Access, Error> {
+        if let Some(replicator) = self.replicator(topic, remote) {
+            return Ok(Access::Online(replicator));
         }
-        lanes.insert(key.clone(), Lane::Busy);
-        Ok(Claim { lanes: self.clone(), key })
+        let slot = self.insert(topic, remote, None).map_err(|_| in_progress(topic, remote))?;
+        Ok(Access::Offline { _slot: slot })
     }
 
-    /// The replicator that runs, if one does.
-    pub(super) fn running(&self, topic: &str, remote: &str) -> Option<Replicator> {
-        match self.0.lock().get(&key(topic, remote)) {
-            Some(Lane::Running(replicator)) => Some(replicator.clone()),
-            Some(Lane::Busy) | None => None,
+    /// Locks all slots of a topic.
+    pub(crate) fn lock_topic(&self, topic: &str) -> Result<Slot, Error> {
+        let (mut slots, key) = (self.0.lock(), key(topic, ALL_REMOTES));
+        if slots.range(key.clone()..).next().is_some_and(|((found, _), _)| found == topic) {
+            let message = format!("{topic} is being replicated; stop the replication first");
+            return Err(Error::new(ErrorKind::Busy, message));
+        }
+        slots.insert(key.clone(), None);
+        Ok(Slot { slots: self.clone(), key })
+    }
+
+    pub(crate) fn replicator(&self, topic: &str, remote: &str) -> Option<Replicator> {
+        self.replication(topic, remote)?.replicator()
+    }
+
+    pub(super) fn replication(&self, topic: &str, remote: &str) -> Option<Replication> {
+        self.0.lock().get(&key(topic, remote))?.clone()
+    }
+
+    pub(super) fn replications(&self) -> Vec<Replication> {
+        self.0.lock().values().flatten().cloned().collect()
+    }
+
+    fn insert(&self, topic: &str, remote: &str, user: Option<Replication>) -> Result<Slot, Error> {
+        let (mut slots, whole_topic) = (self.0.lock(), key(topic, ALL_REMOTES));
+        let key = key(topic, remote);
+        match slots.get(&key).or_else(|| slots.get(&whole_topic)) {
+            Some(Some(_)) => {
+                let message = format!("{topic} is already being replicated to {remote}");
+                Err(Error::new(ErrorKind::Busy, message))
+            }
+            Some(None) => Err(in_progress(topic, remote)),
+            None => {
+                slots.insert(key.clone(), user);
+                Ok(Slot { slots: self.clone(), key })
+            }
         }
     }
 }
 
-impl Claim {
-    /// From now on others ask this replicator, until the claim is dropped.
-    pub(super) fn run(&self, replicator: Replicator) {
-        self.lanes.0.lock().insert(self.key.clone(), Lane::Running(replicator));
-    }
-}
-
-impl Drop for Claim {
+impl Drop for Slot {
     fn drop(&mut self) {
-        self.lanes.0.lock().remove(&self.key);
+        self.slots.0.lock().remove(&self.key);
     }
 }
-
-/// In the place of a remote: all of them. No region is called so, and it comes before all names.
-const EVERY: &str = "";
 
 fn key(topic: &str, remote: &str) -> Key {
     (topic.to_owned(), remote.to_owned())
+}
+
+fn in_progress(topic: &str, remote: &str) -> Error {
+    let message =
+        format!("another operation is in progress on {topic} (remote {remote}); try again");
+    Error::new(ErrorKind::Busy, message)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn claim(lanes: &Lanes, topic: &str, remote: &str) -> Result<Claim, Exit> {
-        match lanes.claim(topic, remote) {
-            Ok(Claimed::Free(claim)) => Ok(claim),
-            Ok(Claimed::Running(_)) => panic!("no replicator was started"),
-            Err(failure) => Err(failure.exit),
-        }
+    fn lock(slots: &Slots, topic: &str, remote: &str) -> Result<Access, ErrorKind> {
+        slots.access(topic, remote).map_err(|error| error.kind())
     }
 
     #[test]
-    fn second_claim_of_a_lane_is_refused_until_the_first_is_dropped() {
-        let lanes = Lanes::default();
-        let first = claim(&lanes, "a", "east").unwrap();
-        assert_eq!(claim(&lanes, "a", "east").err(), Some(Exit::Refused));
-        let others = [claim(&lanes, "a", "north"), claim(&lanes, "b", "east")];
-        assert!(others.iter().all(Result::is_ok), "other lanes are free");
+    fn second_lock_of_a_slot_is_refused_until_the_first_is_dropped() {
+        let slots = Slots::default();
+        let first = lock(&slots, "a", "east").unwrap();
+        assert_eq!(lock(&slots, "a", "east").err(), Some(ErrorKind::Busy));
+        let others = [lock(&slots, "a", "north"), lock(&slots, "b", "east")];
+        assert!(others.iter().all(Result::is_ok), "other slots are free");
         drop(first);
-        assert!(claim(&lanes, "a", "east").is_ok());
+        assert!(lock(&slots, "a", "east").is_ok());
     }
 
     #[test]
-    fn topic_is_claimed_as_a_whole_or_lane_by_lane() {
-        let lanes = Lanes::default();
-        let lane = claim(&lanes, "b", "east").unwrap();
-        assert_eq!(lanes.claim_all("b").err().map(|failure| failure.exit), Some(Exit::Refused));
-        let (before, after) = (lanes.claim_all("a"), lanes.claim_all("c"));
-        assert!(before.is_ok() && after.is_ok(), "topics beside it are free");
-        drop(lane);
-        let whole = lanes.claim_all("b").unwrap();
-        assert_eq!(claim(&lanes, "b", "east").err(), Some(Exit::Refused));
-        assert!(lanes.claim_all("b").is_err());
+    fn topic_is_locked_as_a_whole_or_slot_by_slot() {
+        let slots = Slots::default();
+        let one = lock(&slots, "b", "east").unwrap();
+        assert_eq!(slots.lock_topic("b").err().map(|error| error.kind()), Some(ErrorKind::Busy));
+        let (before, after) = (slots.lock_topic("a"), slots.lock_topic("c"));
+        assert!(before.is_ok() && after.is_ok(), "neighbouring topics are free");
+        drop(one);
+        let whole = slots.lock_topic("b").unwrap();
+        assert_eq!(lock(&slots, "b", "east").err(), Some(ErrorKind::Busy));
+        assert!(slots.lock_topic("b").is_err());
         drop(whole);
-        assert!(claim(&lanes, "b", "east").is_ok());
+        assert!(lock(&slots, "b", "east").is_ok());
     }
 }

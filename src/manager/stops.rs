@@ -1,37 +1,37 @@
-//! Why the last replicator of a topic stopped. It is noted with the topic, for when none runs.
+//! Why the last replicator of a topic stopped. The record is a topic property, so it survives the process.
 //!
 //! | property of the topic | value |
 //! |---|---|
 //! | `georepl.stopped@REMOTE` | milliseconds since 1970, a space, why |
 //!
-//! There is none once a replicator has come to its end.
+//! A replicator that drains the backlog removes the record.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use georepl::cursor::ManagedLedger;
+use georepl_cursor::ManagedLedger;
 
 /// Why a replicator stopped, and when.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Stop {
+pub(crate) struct Stop {
     at: SystemTime,
-    pub(super) why: String,
+    pub(crate) why: String,
 }
 
 impl Stop {
-    /// What is noted of the last replicator to a remote.
-    pub(super) async fn last(ledger: &ManagedLedger, remote: &str) -> Option<Self> {
+    /// The record for a remote.
+    pub(crate) async fn last(ledger: &ManagedLedger, remote: &str) -> Option<Self> {
         Self::parse(ledger.properties().await.get(&property(remote))?)
     }
 
-    /// The remotes of which something is noted.
-    pub(super) async fn remotes(ledger: &ManagedLedger) -> Vec<String> {
+    /// The remotes that have a record.
+    pub(crate) async fn remotes(ledger: &ManagedLedger) -> Vec<String> {
         let properties = ledger.properties().await;
         let remotes = properties.keys().filter_map(|name| name.strip_prefix(PROPERTY));
         remotes.map(ToOwned::to_owned).collect()
     }
 
-    /// How long ago it was. A clock that was set back makes it none.
-    pub(super) fn ago(&self) -> Duration {
+    /// The age of the record. Zero if the clock was set back.
+    pub(crate) fn ago(&self) -> Duration {
         SystemTime::now().duration_since(self.at).unwrap_or_default()
     }
 
@@ -42,32 +42,32 @@ impl Stop {
     }
 }
 
-/// Notes why a replicator stops, or that nothing is in the way. What cannot be noted is no failure of the replication.
-pub(super) async fn note(ledger: &ManagedLedger, remote: &str, why: Option<&str>) {
+/// Writes or removes the record. A failed write is only logged.
+pub(crate) async fn record(ledger: &ManagedLedger, remote: &str, why: Option<&str>) {
     let property = property(remote);
     let value = why.map(|why| {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         format!("{} {}", now.as_millis(), cut(why))
     });
-    // One that has come to its end, as they mostly do, has nothing to write.
+    // The common case needs no write.
     if value.is_none() && !ledger.properties().await.contains_key(&property) {
         return;
     }
     if let Err(error) = ledger.set_properties([(property, value)]).await {
-        tracing::warn!(topic = ledger.name(), remote, "why it stopped is not noted: {error}");
+        tracing::warn!(topic = ledger.name(), remote, "cannot record the stop reason: {error}");
     }
 }
 
-/// As [`note`], for a failure that recurs with every retry. An unchanged reason is written once a minute.
-pub(super) async fn note_retry(ledger: &ManagedLedger, remote: &str, why: &str) {
+/// As [`record`], for a failure that recurs with every retry. An unchanged reason is written once a minute.
+pub(crate) async fn record_retry(ledger: &ManagedLedger, remote: &str, why: &str) {
     let last = Stop::last(ledger, remote).await;
     if last.is_none_or(|last| last.why != cut(why) || last.ago() > Duration::from_secs(60)) {
-        note(ledger, remote, Some(why)).await;
+        record(ledger, remote, Some(why)).await;
     }
 }
 
-/// A time for people: its largest unit is enough.
-pub(super) fn in_words(time: Duration) -> String {
+/// A duration in its largest unit.
+pub(crate) fn approximate(time: Duration) -> String {
     let seconds = time.as_secs();
     let units = [(86_400, "days"), (3_600, "h"), (60, "min")];
     let unit = units.into_iter().find(|(unit, _)| seconds >= 2 * unit);
@@ -85,43 +85,43 @@ fn cut(why: &str) -> &str {
     &why[..why.floor_char_boundary(WHY_BYTES_MAX)]
 }
 
-/// The remote's words are part of it, and a topic's record is to stay small.
+/// The reason includes text from the remote, and a topic's metadata must stay small.
 const WHY_BYTES_MAX: usize = 1_000;
 
 #[cfg(test)]
 mod tests {
-    use georepl::Region;
-    use georepl::replicator::EmbeddedTopics;
+    use crate::Region;
+    use georepl_replicator::EmbeddedTopics;
 
     use super::*;
 
     #[tokio::test]
-    async fn last_stop_is_noted_for_each_remote_until_one_comes_to_its_end() {
+    async fn last_stop_is_recorded_for_each_remote_until_it_is_cleared() {
         let region = Region::builder().in_memory();
         let topic = region.topic("persistent://public/default/orders").await.unwrap();
         let ledger = topic.ledger();
         let last = async |remote| Stop::last(ledger, remote).await.map(|stop| stop.why);
-        note(ledger, "east", Some("no answer")).await;
-        note(ledger, "north", Some(&"é".repeat(WHY_BYTES_MAX))).await;
+        record(ledger, "east", Some("no answer")).await;
+        record(ledger, "north", Some(&"é".repeat(WHY_BYTES_MAX))).await;
         assert_eq!(last("east").await.as_deref(), Some("no answer"));
         assert_eq!(last("north").await, Some("é".repeat(WHY_BYTES_MAX / 2)));
         assert_eq!(last("south").await, None);
         assert!(Stop::last(ledger, "east").await.unwrap().ago() < Duration::from_secs(3_600));
-        note(ledger, "east", None).await;
+        record(ledger, "east", None).await;
         assert_eq!(last("east").await, None);
         assert!(last("north").await.is_some());
     }
 
     #[test]
-    fn what_is_no_note_is_none() {
+    fn malformed_record_is_ignored() {
         for text in ["", "17", "x y", "-1 why", "99999999999999999999 why"] {
             assert_eq!(Stop::parse(text), None, "{text}");
         }
     }
 
     #[test]
-    fn times_are_told_in_their_largest_unit() {
-        for (seconds, words) in [
+    fn durations_are_shown_in_their_largest_unit() {
+        for (seconds, text) in [
             (0, "0 s"),
             (119, "119 s"),
             (120, "2 min"),
@@ -129,7 +129,7 @@ mod tests {
             (7_200, "2 h"),
             (172_800, "2 days"),
         ] {
-            assert_eq!(in_words(Duration::from_secs(seconds)), words);
+            assert_eq!(approximate(Duration::from_secs(seconds)), text);
         }
     }
 }

@@ -152,7 +152,11 @@ fn second_replication_of_a_topic_is_refused_and_leaves_the_first_alone() {
     assert!(arrives(&site.east, &["one"]));
     let again = ["replicate", "--from", &site.west, "--to", &site.east, "orders"];
     assert_refused(&run(&again), 4, "already");
-    assert_refused(&site.on_west(&["topic", "delete", "orders", "--yes"]), 4, "stop that first");
+    assert_refused(
+        &site.on_west(&["topic", "delete", "orders", "--yes"]),
+        4,
+        "stop the replication first",
+    );
     site.publish(&["two"]);
     assert!(arrives(&site.east, &["one", "two"]));
     terminate(&following);
@@ -211,7 +215,7 @@ fn replication_that_is_refused_begins_no_region() {
     assert_refused(&to(&site.east, "nothing"), 1, "no topic");
     assert!(!Path::new(&site.east).exists());
     let namesake = format!("{}/west", site.east);
-    assert_refused(&to(&namesake, "orders"), 2, "both regions are called west");
+    assert_refused(&to(&namesake, "orders"), 2, "are both named west");
     assert!(!Path::new(&site.east).exists());
 }
 
@@ -278,7 +282,7 @@ fn publisher_that_cannot_take_the_region_over_says_what_is_durable() {
     let outcome = publisher.outcome();
     assert_refused(&outcome, 1, "region.json is missing, but");
     assert_refused(&outcome, 1, "1 lines are in the topic and durable, the last at ");
-    assert_refused(&outcome, 1, "; go on with line 2");
+    assert_refused(&outcome, 1, "; resume at line 2");
     fs::rename(&away, &manifest).expect("they are on one disk");
     assert_eq!(Site::consumed(&site.west), ["one"]);
 }
@@ -296,10 +300,10 @@ fn publisher_that_fails_says_what_is_durable_and_how_to_go_on() {
     assert_refused(
         &publisher.outcome(),
         1,
-        "2 lines are in the topic and durable, the last at 0:1; go on with line 3",
+        "2 lines are in the topic and durable, the last at 0:1; resume at line 3",
     );
     let publish = ["publish", "--region", &site.west, "orders"];
-    assert_refused(&run_with_input(&publish, b"three\n"), 1, "publish all of them again");
+    assert_refused(&run_with_input(&publish, b"three\n"), 1, "resume at line 1");
 }
 
 #[test]
@@ -469,7 +473,7 @@ fn remote_from_an_older_copy_is_noticed_without_a_backlog_and_filled_from_where_
 #[test]
 fn remote_that_lost_what_the_source_has_deleted_is_told_so_by_why_and_by_seek() {
     for (copied, lost) in
-        [(true, "at least 2 entries behind "), (false, "at least 2 entries up to ")]
+        [(true, "at least 2 entries after "), (false, "at least 2 entries up to ")]
     {
         let site = Site::new();
         site.publish(&["one"]);
@@ -487,11 +491,11 @@ fn remote_that_lost_what_the_source_has_deleted_is_told_so_by_why_and_by_seek() 
         }
         let replicate = ["replicate", "--from", &site.west, "--to", &site.east, "orders"];
         let output = run(&replicate);
-        for part in ["the remote lost data", lost, "nothing sends them again"] {
+        for part in ["the remote lost data", lost, "the source has deleted"] {
             assert_refused(&output, 1, part);
         }
         let why = words(&site.on_west(&["why"])).0;
-        assert!(why.contains(lost) && why.contains("nothing sends them again"), "{why}");
+        assert!(why.contains(lost) && why.contains("the source has deleted"), "{why}");
         let seek = ["seek", "orders", "--remote", "east", "--to", "earliest"];
         assert_refused(&site.on_west(&seek), 4, lost);
         for rule in ["--dry-run", "--yes"] {

@@ -12,7 +12,7 @@ use super::{assert_refused, file, georepl, report, run, run_with_input, spawn, w
 fn ended(mut child: Child) -> (Option<i32>, String) {
     let mut said = String::new();
     child.stderr.take().expect("it was piped").read_to_string(&mut said).expect("text");
-    let said = said.lines().filter(|line| !line.contains("ending; a second signal"));
+    let said = said.lines().filter(|line| !line.contains("shutting down; a second signal"));
     let said = said.collect::<Vec<_>>().join("\n");
     (child.wait().expect("it ends").code(), said)
 }
@@ -20,8 +20,8 @@ fn ended(mut child: Child) -> (Option<i32>, String) {
 #[test]
 fn publisher_that_is_interrupted_says_with_which_line_to_go_on() {
     for (lines, rest) in [
-        (&[][..], "no line is in the topic; publish all of them again"),
-        (&["one"], "1 lines are in the topic and durable, the last at 0:0; go on with line 2"),
+        (&[][..], "no line was published; resume at line 1"),
+        (&["one"], "1 lines are in the topic and durable, the last at 0:0; resume at line 2"),
     ] {
         let site = Site::new();
         let mut publisher = Publisher::hold(&site.west, "orders");
@@ -136,9 +136,9 @@ fn largest_line_is_published_and_a_longer_one_is_named_and_not_gone_on_with() {
         1,
         "largest-line is longer than the largest message, 5210048 bytes; 1 lines are in the topic",
     );
-    assert_refused(&output, 1, "split line 2 or leave it out, and publish what is behind line 1");
+    assert_refused(&output, 1, "split or remove line 2, and resume at line 2");
     let output = publish(&line(LARGEST + 1));
-    assert_refused(&output, 1, "split line 1 or leave it out, and publish all of them again");
+    assert_refused(&output, 1, "split or remove line 1, and resume at line 1");
 }
 
 #[cfg(target_os = "linux")]
@@ -152,7 +152,7 @@ fn publisher_whose_answer_cannot_be_written_says_what_is_durable() {
         let args = ["publish", "--region", &site.west, "orders", "--input", path];
         let output = georepl(&[&args, json].concat()).stdout(full).output();
         let output = output.expect("the binary runs");
-        assert_refused(&output, 1, "the answer could not be written: ");
+        assert_refused(&output, 1, "cannot write the report: ");
         assert_refused(&output, 1, "; 2 lines are in the topic and durable, the last at ");
     }
 }
@@ -190,7 +190,7 @@ fn holder_that_does_not_answer_is_named_by_its_region() {
     let stopped = std::process::Command::new("kill").args(["-STOP", &pid]).status();
     assert!(stopped.expect("there is a kill").success());
     let output = site.on_west(&["status"]);
-    assert_refused(&output, 3, &format!("holds the region in {} has not answered", site.west));
+    assert_refused(&output, 3, &format!("owner process of {} has not responded", site.west));
 }
 
 #[test]

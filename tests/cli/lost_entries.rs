@@ -108,7 +108,7 @@ fn lost_entry_is_named_and_with_a_quarantine_the_others_go_on() {
         let release = || {
             site.on_west(&[&["quarantine", "release", "orders", &lost][..], &east[1..]].concat())
         };
-        assert_refused(&release(), 1, "stays in quarantine, for it is not readable");
+        assert_refused(&release(), 1, "stays in quarantine because it is not readable");
         assert_eq!(report(&list())[0], kept);
         drop(server.map(Server::terminate));
         write_over(&site.west, "UNLUCKY", "unlucky");
@@ -313,9 +313,9 @@ fn remote_that_did_not_open_is_named_when_nothing_runs() {
     let clear = ["clear", "orders", "--remote", "east.nowhere"];
     let said = words(&site.on_west(&["why"])).0;
     let forget =
-        "forget that with georepl clear persistent://public/default/orders --remote east.nowhere";
+        "dismiss this with georepl clear persistent://public/default/orders --remote east.nowhere";
     assert!(said.contains(forget), "{said}");
-    assert_refused(&site.on_west(&clear), 4, "give --yes");
+    assert_refused(&site.on_west(&clear), 4, "pass --yes");
     assert_ok(&site.on_west(&[&clear[..], &["--yes"]].concat()));
     assert_ok(&site.on_west(&["why"]));
     assert_refused(&site.on_west(&[&clear[..], &["--yes"]].concat()), 1, "never replicated");

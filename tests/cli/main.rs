@@ -110,7 +110,7 @@ fn demo_with_faults_passes_and_reports_every_figure() {
     assert_eq!(faults.len(), 8);
     for fault in faults {
         let fault = fault["fault"].as_str().expect("a text");
-        let lines = stderr.lines().filter(|line| line.contains(fault) && line.contains("survived"));
+        let lines = stderr.lines().filter(|line| line.contains(fault) && line.contains("recovered"));
         assert!(lines.count() >= 1, "{fault}: {stderr}");
     }
 }
@@ -124,7 +124,7 @@ fn table_shows_every_figure_for_people() {
         "entries",
         "payload bytes",
         "throughput",
-        "duplicates refused by east",
+        "duplicates rejected by east",
         "rewinds",
         "entries sent again",
         "lag p50, ms",
@@ -256,7 +256,7 @@ fn help_has_examples() {
     assert_eq!(output.status.code(), Some(0));
     assert!(stdout.contains("georepl demo --input app.log --no-faults"), "{stdout}");
     let (stdout, _) = words(&run(&["--help"]));
-    assert!(stdout.contains("copy it only while no process holds it"), "{stdout}");
+    assert!(stdout.contains("a directory only while no process owns it"), "{stdout}");
 }
 
 #[test]
@@ -283,11 +283,5 @@ fn report_that_cannot_be_written_is_an_error() {
     let output = georepl(&["demo", "--messages", "300", "--no-faults"]).stdout(full).output();
     let (_, stderr) = words(output.as_ref().expect("the binary runs"));
     assert_eq!(output.expect("the binary runs").status.code(), Some(1), "{stderr}");
-    assert!(
-        stderr
-            .lines()
-            .last()
-            .expect("a line")
-            .starts_with("georepl: the report could not be written")
-    );
+    assert!(stderr.lines().last().expect("a line").starts_with("georepl: cannot write the report"));
 }

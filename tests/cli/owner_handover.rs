@@ -168,7 +168,7 @@ fn replication_that_follows_goes_on_when_the_holder_of_the_source_is_killed() {
     let output = following.wait_with_output().expect("it ends");
     assert_ok(&output);
     let said = words(&output).1;
-    assert!(said.contains("the replication goes on with whoever holds it next, or here"), "{said}");
+    assert!(said.contains("resuming with the next owner, or in this process"), "{said}");
 }
 
 #[test]

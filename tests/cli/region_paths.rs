@@ -27,13 +27,13 @@ fn server_whose_directory_was_renamed_refuses_the_next_request_and_ends() {
     assert_refused(&run(&status), 1, &renamed);
     let (code, said) = ended(server);
     assert_eq!(code, Some(1), "{said}");
-    assert!(said.contains(&renamed) && said.contains("that process ends"), "{said}");
+    assert!(said.contains(&renamed) && said.contains("that process is exiting"), "{said}");
     // Two copies are an answer; the third may have been refused after the rename. Looked at once, the ledger is closed.
     run(&status);
     let check = run(&["ledger", "check", "--region", &moved]);
     let seen = run(&status);
     assert_eq!(seen.status.code(), check.status.code(), "{seen:?} {check:?}");
-    let missing = words(&seen).0.contains("copies are missing of ledgers 0");
+    let missing = words(&seen).0.contains("under-replicated ledgers: 0");
     assert_eq!(missing, check.status.code() == Some(1), "{seen:?} {check:?}");
     assert_eq!(Site::consumed(&moved), ["one"]);
 }
@@ -275,11 +275,11 @@ fn region_with_too_few_bookies_opens_again_by_what_it_says() {
     let output = site.on_west(&["ledger", "check"]);
     let steps = [
         "has 2 of the 3 bookies",
-        "1. put back the files that are only away",
-        "2. if the region still does not open, renew 1 bookie whose files are lost for good, of west-bookie-1, \
+        "1. restore the files that were only moved",
+        "2. if the region still does not open, renew 1 bookie whose files are permanently lost, out of west-bookie-1, \
          west-bookie-2",
         &format!("georepl bookie renew --region {} BOOKIE --yes", site.west),
-        &format!("3. see what has lost copies: georepl ledger check --region {}", site.west),
+        &format!("3. find under-replicated ledgers: georepl ledger check --region {}", site.west),
         "4. renew the others",
     ];
     for step in steps {
@@ -321,7 +321,11 @@ fn entries_that_a_ledger_does_not_have_are_named_with_those_it_has() {
     ] {
         assert_refused(&read(range), 1, &format!("ledger 0 has no entry {missing}: {has}"));
     }
-    assert_refused(&read(&["--first", "2", "--last", "1"]), 2, "comes before the first");
+    assert_refused(
+        &read(&["--first", "2", "--last", "1"]),
+        2,
+        "--last must not be less than --first",
+    );
 }
 
 #[test]

@@ -57,7 +57,7 @@ fn processes_share_a_region_that_one_of_them_serves() {
     assert_eq!(words(&followed).0, "one\ntwo\nthree\n");
     let status = report(&site.on_west(&["status", "--json"]));
     assert_eq!((&status["process"], &status["healthy"]), (&server.child.id().into(), &true.into()));
-    assert_refused(&site.on_west(&["serve"]), 1, "served already");
+    assert_refused(&site.on_west(&["serve"]), 1, "already served");
     let (code, said) = server.terminate();
     assert_eq!(code, Some(0), "{said}");
     assert!(said.contains("closed"), "{said}");
@@ -307,7 +307,7 @@ fn ledger_is_written_read_by_its_password_alone_and_deleted() {
     assert_eq!(by_password("hex").lines().nth(1), Some(&*format!("{ledger}:1 ")));
     let (checked, _) = words(&site.on_west(&["ledger", "check", ledger]));
     assert_eq!(checked.matches("3 of 0 to 2   present").count(), 3, "{checked}");
-    let lost = format!("ledger {ledger} was made for no topic; its 3 entries would be lost");
+    let lost = format!("ledger {ledger} belongs to no topic; its 3 entries would be lost");
     assert_refused(&site.on_west(&["ledger", "delete", ledger]), 4, &lost);
     assert_ok(&site.on_west(&["ledger", "delete", ledger, "--yes"]));
     assert_refused(&read(&["--password", &password]), 1, &format!("no ledger {ledger}"));
@@ -339,7 +339,7 @@ fn ledgers_with_every_digest_are_written_shown_read_and_checked() {
 fn addresses_that_lead_nowhere_are_refused_by_name() {
     let nowhere = "zk://127.0.0.1:1/ledgers";
     assert_refused(&run(&["status", "--region", "zk://host"]), 2, "use zk://host:port");
-    assert_refused(&run(&["demo", "--west", "data/west"]), 2, "write embedded");
+    assert_refused(&run(&["demo", "--west", "data/west"]), 2, "expected embedded");
     assert_refused(&run(&["ledger", "list", "--metadata", nowhere]), 1, nowhere);
     assert_refused(&run(&["bookie", "renew", "b1", "--yes", "--region", nowhere]), 2, nowhere);
 }
@@ -350,10 +350,10 @@ fn every_report_is_shown_to_people_and_as_json() {
     site.publish(&["one"]);
     site.replicate();
     for (args, named) in [
-        (&["status"][..], "region west, held by no other process"),
+        (&["status"][..], "region west, not owned by another process"),
         (&["status"], "west-bookie-4"),
         (&["status", "orders"], "pulsar.repl.east"),
-        (&["why"], "no replicator runs"),
+        (&["why"], "no replicator is running"),
         (&["ledger", "list"], "public/default/persistent/orders"),
         (&["ledger", "check"], "under-replicated"),
         (&["topic", "list"], "persistent://public/default/orders"),
@@ -399,7 +399,7 @@ fn status_shows_people_what_is_theirs_to_see_to() {
     assert_eq!(status["under_replicated_ledgers"], serde_json::json!([0]), "{status}");
     assert_eq!(status["healthy"], false);
     let people = words(&on_east(&[])).0;
-    assert!(people.contains("copies are missing of ledgers 0; see georepl ledger check 0"));
+    assert!(people.contains("under-replicated ledgers: 0; see georepl ledger check 0"));
 }
 
 #[cfg(target_os = "linux")]
@@ -438,7 +438,7 @@ fn garbage_and_later_versions_on_the_socket_are_answered_and_end_there() {
         String::from_utf8_lossy(&answer).into_owned()
     };
     assert!(answered(b"{\"georepl\":99,\"command\":{\"fly\":{}}}\n").contains("version 99"));
-    assert!(answered(b"hello\n").contains("not understood"));
+    assert!(answered(b"hello\n").contains("invalid request"));
     assert!(answered(b"{\"georepl\":1,\"command\":{\"fly\":{}}}\n").contains("fly"));
     let so_far = br#"{"topic":"a","messages":0,"bytes":0}"#;
     let mut request =
@@ -460,7 +460,7 @@ fn demo_keeps_regions_on_disk() {
     let east = format!("{data}/east");
     let kept = run(&["consume", "--region", &east, "earthquakes", "--count", "2"]);
     assert_eq!(words(&kept).0.lines().count(), 2);
-    assert_refused(&run(&args), 1, "another directory");
+    assert_refused(&run(&args), 1, "a directory other than");
     assert_refused(&run(&["demo", "--plant", "lost", "--data", data]), 2, "--data");
 }
 

@@ -44,7 +44,7 @@ fn retention_is_stored_with_the_topic_and_deletes_what_every_cursor_has_acknowle
     assert_refused(&retention(&["--time", "7"]), 2, "such as 7d");
     assert_refused(&retention(&["--size", "10GB"]), 2, "such as 10GiB");
     let ages = ["--time", "30000000000000w", "--size", "1GiB"];
-    assert_refused(&retention(&ages), 2, "write forever");
+    assert_refused(&retention(&ages), 2, "use forever");
 }
 
 #[test]
@@ -88,8 +88,8 @@ fn entry_that_cannot_be_replicated_is_put_aside_and_settled_by_hand() {
         assert_eq!(report(&settle("release", &["--json"]))["done"], true);
         lies("released");
         assert_ok(&settle("discard", &["--yes"]));
-        assert_refused(&settle("release", &[]), 1, "does not lie in quarantine");
-        assert!(words(&quarantine(&["list"])).0.contains("nothing lies in quarantine"));
+        assert_refused(&settle("release", &[]), 1, "is not in quarantine");
+        assert!(words(&quarantine(&["list"])).0.contains("the quarantine is empty"));
         assert_ok(&run(&replicate));
     }
 }
@@ -215,7 +215,7 @@ fn released_entry_is_sent_although_nothing_else_is_to_do_and_told_of_until_then(
         assert_eq!((&status["entries"], &status["first"]), (&json!(1), &json!(at)));
         assert_eq!(status, why);
         let said = words(&site.on_west(&["why"])).0;
-        let hint = format!("1 entry lies in quarantine, {at}; see georepl quarantine list");
+        let hint = format!("1 entry is in quarantine: {at}; see georepl quarantine list");
         assert!(said.contains(&hint), "{said}");
 
         site.replicate();

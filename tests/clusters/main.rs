@@ -261,7 +261,7 @@ fn topic_is_on_one_machine_at_a_time_and_its_processes_share_it() {
     let refused = elsewhere.run(&["consume", "--region", &real, "shared"]);
     assert_refused(&refused, 1, &held);
     let again = here.run(&["serve", "--region", &real]);
-    assert_refused(&again, 1, "is served already");
+    assert_refused(&again, 1, "is already served");
     assert_eq!(here.consumed(&real, "shared"), lines(0, 10));
     let pid = server.0.id().to_string();
     let told = Command::new("kill").args(["-TERM", &pid]).status().expect("there is a kill");
@@ -285,7 +285,7 @@ fn names_of_regions_are_kept_and_a_cluster_without_one_is_left_as_it_is() {
         "there is no BookKeeper cluster at",
     );
     let same = ["replicate", "--from", &real, "--to", &real, "named"];
-    assert_refused(&user.run(&same), 2, "both regions are called real");
+    assert_refused(&user.run(&same), 2, "are both named real");
 }
 
 #[test]
@@ -346,7 +346,7 @@ fn ledger_that_java_left_open_is_recovered() {
     let left = rig().tool(&["write", "--entries", "15", "--password", "s3cret", "--no-close"]);
     let ledger = left["ledger"].to_string();
     let recover = ["ledger", "recover", &ledger, "--metadata", &uri];
-    assert_refused(&user.run(&recover), 4, "whoever writes it would be fenced");
+    assert_refused(&user.run(&recover), 4, "its writer would be fenced");
     let mut command = user.georepl(&[&recover[..], &["--yes", "--json", "--password"]].concat());
     let output = command.arg("env:LEDGER_PASSWORD").env("LEDGER_PASSWORD", "s3cret").output();
     let output = output.expect("the binary runs");
@@ -369,7 +369,7 @@ fn demo_passes_from_a_cluster_and_to_one() {
         let faults = topic_report["faults"].as_array().expect("a list").len();
         // Of bookies there are two, of embedded ones.
         assert_eq!(faults, if sides[0] == "--west" { 6 } else { 8 });
-        assert_refused(&user.run(&args), 1, "is in region real already");
+        assert_refused(&user.run(&args), 1, "already exists in region real");
         user.answer(&["topic", "delete", "--region", &real, topic, "--yes"]);
     }
 }

@@ -1,23 +1,25 @@
-//! The commands on regions.
+//! The commands that work on a region.
 
 use std::num::NonZeroU32;
 use std::path::PathBuf;
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Args, Subcommand};
+use georepl::admin::Quorums;
 
-use super::ledger::{LedgerCommand, quorums};
+use super::common::{Confirmation, Output, RegionArg, ReplicationArgs, location, quorums, topic};
+use super::ledger::LedgerCommand;
 use super::quarantine::QuarantineCommand;
-use super::topic::{TopicCommand, topic};
+use super::topic::TopicCommand;
 use crate::config::{Location, Pulsar, Remote};
-use crate::control::protocol::{Consent, Quorums, Run, Start, Until};
+use crate::control::protocol::Start;
 
-/// A command on a region.
 #[derive(Subcommand)]
 pub(crate) enum RegionCommand {
-    /// Publishes lines, one message each; begins the region if there is none.
+    /// Publish one message per input line.
     ///
-    /// It ends when every line is durable. It waits when storage or a backlog quota says so.
+    /// Creates the region and the topic if needed, and exits when all messages are durable. Waits
+    /// while storage is slow or a backlog quota is exceeded.
     #[command(after_help = "\
 Examples:
   georepl publish --region data/west orders --input orders.log
@@ -25,11 +27,11 @@ Examples:
   georepl publish --region data/west persistent://acme/eu/orders --json < orders.log")]
     Publish {
         #[command(flatten)]
-        place: Place,
-        /// The topic; a short name is one in persistent://public/default
+        at: RegionArg,
+        /// Topic name; a short name is in persistent://public/default
         #[arg(value_parser = topic)]
         topic: String,
-        /// A file with one message a line, `-` for standard input
+        /// File with one message per line, or `-` for standard input
         #[arg(long, value_name = "FILE", default_value = "-")]
         input: PathBuf,
         /// Strip a UTF-8 byte order mark and the \r of CRLF line endings [default: keep them]
@@ -38,7 +40,7 @@ Examples:
         #[command(flatten)]
         output: Output,
     },
-    /// Prints messages, one a line, without leaving a trace.
+    /// Print a topic's messages, one per line, without creating a subscription.
     #[command(after_help = "\
 Examples:
   georepl consume --region data/west orders
@@ -46,14 +48,14 @@ Examples:
   georepl consume --region data/west orders --from 3:17 --count 10 --json")]
     Consume {
         #[command(flatten)]
-        place: Place,
-        /// The topic
+        at: RegionArg,
+        /// Topic name
         #[arg(value_parser = topic)]
         topic: String,
-        /// Where to begin: earliest, latest, or a position such as 3:17
-        #[arg(long, value_name = "PLACE", default_value = "earliest")]
+        /// Start position: earliest, latest, or LEDGER:ENTRY such as 3:17
+        #[arg(long, value_name = "POSITION", default_value = "earliest")]
         from: Start,
-        /// Wait for more at the end, until interrupted
+        /// Wait for new messages until interrupted
         #[arg(long)]
         follow: bool,
         /// Stop after this many messages
@@ -62,22 +64,23 @@ Examples:
         #[command(flatten)]
         output: Output,
     },
-    /// Holds a region and serves the other commands until it is interrupted; begins the region if
-    /// there is none.
-    #[command(after_help = "\
-Examples:
-  georepl serve --region data/west
-Ctrl-C or SIGTERM lets commands that are under way come to their end; a second one cuts them off.")]
+    /// Keep a region open and run other processes' commands on it.
+    ///
+    /// Creates the region if needed. Other georepl commands reach this process through the region's
+    /// Unix socket. Ctrl-C or SIGTERM waits for commands in progress; a second signal exits at once.
+    #[command(after_help = "Examples:\n  georepl serve --region data/west")]
     Serve {
         #[command(flatten)]
-        place: Place,
+        at: RegionArg,
     },
-    /// Replicates topics to another region or to Apache Pulsar, until everything is there.
+    /// Replicate topics to another region or to Apache Pulsar.
     ///
-    /// If another process holds the first region, that process does it. The second region is
-    /// begun if there is none. A topic that fails, or is not there, keeps no other from its end; the
-    /// exit status is 1 then. With --follow a topic that is not there is replicated once it is. If
-    /// none of the topics is there, nothing is begun.
+    /// Exits when the current backlog is replicated, unless --follow is given. Creates a remote
+    /// region if needed. If another process owns the source region, that process does the work;
+    /// Ctrl-C here still stops it.
+    ///
+    /// A failing or missing topic does not affect the others, but the exit code is 1. With --follow,
+    /// a missing topic is replicated once it exists. At least one topic must exist.
     #[command(after_help = "\
 Examples:
   georepl replicate --from data/west --to data/east orders
@@ -85,31 +88,32 @@ Examples:
   georepl replicate --from data/west --to data/east orders --quarantine-after 3
   georepl replicate --from data/west --to zk://zk1:2181,zk2:2181/ledgers#east orders
   georepl replicate --from data/west --to pulsar://east.example:6650#east orders --follow
-A region on Apache BookKeeper may be open on several machines; a topic is open on one of them at a
-time. georepl check --help lists what an address of Pulsar may say.")]
+
+georepl check --help lists the options of a Pulsar address.")]
     Replicate(ReplicateArgs),
-    /// Says what would fail if topics were replicated to Apache Pulsar; sends and creates nothing.
+    /// Check whether a Pulsar cluster is ready for replication.
     ///
-    /// Exit status 1 if something would fail, 3 if the cluster is not reached.
+    /// Sends and creates nothing. Exits with 1 if replication would fail, and with 3 if the cluster
+    /// is unreachable.
     #[command(after_help = "\
 Examples:
   georepl check --to pulsar://east.example:6650
   georepl check --to pulsar://east.example:6650 orders payments
   georepl check --from data/west --to 'pulsar://east.example?admin=http://east.example:8080#east'
 
-Behind `?` in the address, with `&` between them; a PLACE is file:PATH or env:NAME:
-  token=PLACE            the token to log in with
-  ca=PLACE               for pulsar+ssl://, those who vouch for the brokers, in PEM
-  cert=PLACE, key=PLACE  this client's certificate and its key, in PEM
-  admin=URL              the admin API, to check policies and to create topics
-  order=strict           one entry at a time, so that a refused one is never overtaken
-  timeout=SECONDS        for each request, 5 by default
-  listener=NAME          which of the brokers' advertised listeners to use
-  replicator-prefix=P    the brokers' replicatorPrefix, pulsar.repl by default
-  subscription-prefix=P  start of read-back subscription names, the role by default
-  trust-name=true        accept the name after `#` when the cluster cannot confirm it
-  connections=N          the most producer connections to one broker, 64 by default
-Behind `#` the cluster's name; without it the cluster is asked.")]
+A Pulsar address is URL?OPTION&OPTION#CLUSTER. Without #CLUSTER, georepl asks a broker for the
+name. A SECRET is file:PATH or env:NAME.
+  token=SECRET             authentication token
+  ca=SECRET                CA certificates (PEM) for verifying brokers; needed for pulsar+ssl://
+  cert=SECRET, key=SECRET  client certificate and private key (PEM)
+  admin=URL                admin API, for checking policies and creating topics
+  order=strict             one entry in flight, so that none overtakes a rejected entry
+  timeout=SECONDS          request timeout [default: 5]
+  listener=NAME            advertised listener to use
+  replicator-prefix=P      the brokers' replicatorPrefix [default: pulsar.repl]
+  subscription-prefix=P    prefix of read-back subscriptions [default: the role]
+  trust-name=true          accept #CLUSTER even if the cluster cannot confirm it
+  connections=N            maximum producer connections per broker [default: 64]")]
     Check(CheckArgs),
     /// Show or set the ensemble size and quorums of a region's new ledgers.
     ///
@@ -122,160 +126,138 @@ Examples:
   georepl quorums --region zk://zk1:2181/ledgers#west --set 2,2,2")]
     Quorums {
         #[command(flatten)]
-        place: Place,
+        at: RegionArg,
         /// Ensemble size, write quorum and ack quorum
         #[arg(long, value_name = "E,WQ,AQ", value_parser = quorums)]
         set: Option<Quorums>,
         #[command(flatten)]
         output: Output,
     },
-    /// Shows bookies, topics and cursors; exit status 1 if something is missing or has failed.
+    /// Show bookies, topics and cursors. Exits with 1 if any is unhealthy.
     #[command(after_help = "\
 Examples:
   georepl status --region data/west
   georepl status --region data/west orders --json")]
     Status {
         #[command(flatten)]
-        place: Place,
-        /// Only these topics
+        at: RegionArg,
+        /// Topics to show [default: all]
         #[arg(value_name = "TOPIC", value_parser = topic)]
         topics: Vec<String>,
         #[command(flatten)]
         output: Output,
     },
-    /// Says why topics do not get on to their remotes; exit status 1 if one waits for an operator.
+    /// Explain why replication is stalled. Exits with 1 if operator action is needed.
     ///
-    /// Where no replicator runs, it says why the last one stopped, if it did not come to its end.
+    /// If no replicator is running, it shows why the last one stopped.
     #[command(after_help = "\
 Examples:
   georepl why --region data/west
   georepl why --region data/west orders --json")]
     Why {
         #[command(flatten)]
-        place: Place,
-        /// Only these topics
+        at: RegionArg,
+        /// Topics to explain [default: all]
         #[arg(value_name = "TOPIC", value_parser = topic)]
         topics: Vec<String>,
         #[command(flatten)]
         output: Output,
     },
-    /// Prints the state of a topic as JSON, by the names of Pulsar's `topics stats-internal`; without
-    /// one, of all topics by their names.
+    /// Print topic internals as JSON, like `pulsar-admin topics stats-internal`.
+    ///
+    /// Without a topic, prints an object with one field per topic. A topic that does not open has
+    /// an error instead of stats, and the exit code is 1.
     #[command(after_help = "\
 Examples:
   georepl stats-internal --region data/west orders
-  georepl stats-internal --region data/west > topics.json
-Exit status 1 if there is a topic that cannot be opened; it has an error in the place of its state.")]
+  georepl stats-internal --region data/west > topics.json")]
     StatsInternal {
         #[command(flatten)]
-        place: Place,
-        /// Only this topic
+        at: RegionArg,
+        /// Topic name [default: all topics]
         #[arg(value_parser = topic)]
         topic: Option<String>,
         #[command(flatten)]
         output: Output,
     },
-    /// Looks at ledgers, writes, recovers and deletes them.
+    /// Inspect, write, recover and delete ledgers.
+    ///
+    /// On a BookKeeper cluster, these commands cover the ledgers of all clients.
     #[command(subcommand)]
     Ledger(LedgerCommand),
-    /// Replaces bookies whose files are lost.
+    /// Replace a bookie whose file is lost.
     #[command(subcommand)]
     Bookie(BookieCommand),
-    /// Lists, trims and ends topics.
+    /// List, trim, terminate and delete topics, and set their retention.
     #[command(subcommand)]
     Topic(TopicCommand),
-    /// Looks at entries that replication has passed over, and settles what becomes of them.
+    /// List, release and discard entries that replication has quarantined.
     #[command(subcommand)]
     Quarantine(QuarantineCommand),
-    /// Lets the replication to a remote go on from somewhere else.
+    /// Reset a replication cursor to a position.
     #[command(after_help = "\
 Examples:
   georepl seek --region data/west orders --remote east --to 3:17 --dry-run
   georepl seek --region data/west orders --remote east --to earliest --yes")]
     Seek {
         #[command(flatten)]
-        place: Place,
-        /// The topic
-        #[arg(value_parser = topic)]
-        topic: String,
-        /// The remote region's name
-        #[arg(long, value_name = "NAME")]
-        remote: String,
-        /// earliest, latest, or the position of the next entry to replicate, such as 3:17
-        #[arg(long, value_name = "PLACE")]
+        of: ReplicationArgs,
+        /// The next entry to replicate: earliest, latest, or LEDGER:ENTRY such as 3:17
+        #[arg(long, value_name = "POSITION")]
         to: Start,
         #[command(flatten)]
-        rule: Rule,
-        #[command(flatten)]
-        output: Output,
+        confirm: Confirmation,
     },
-    /// Passes over the next entries that are not replicated to a remote.
+    /// Skip the next entries of a replication backlog.
     #[command(after_help = "\
 Examples:
   georepl skip --region data/west orders --remote east 1 --dry-run
   georepl skip --region data/west orders --remote east 1 --yes")]
     Skip {
         #[command(flatten)]
-        place: Place,
-        /// The topic
-        #[arg(value_parser = topic)]
-        topic: String,
-        /// The remote region's name
-        #[arg(long, value_name = "NAME")]
-        remote: String,
-        /// How many entries
+        of: ReplicationArgs,
+        /// Number of entries to skip
         #[arg(value_name = "ENTRIES", value_parser = clap::value_parser!(u64).range(1..))]
         entries: u64,
         #[command(flatten)]
-        rule: Rule,
-        #[command(flatten)]
-        output: Output,
+        confirm: Confirmation,
     },
-    /// Passes over everything that is not replicated to a remote.
+    /// Clear a replication backlog. Its entries are never sent.
     #[command(after_help = "\
 Examples:
   georepl clear --region data/west orders --remote east --dry-run
   georepl clear --region data/west orders --remote east --yes")]
     Clear {
         #[command(flatten)]
-        place: Place,
-        /// The topic
-        #[arg(value_parser = topic)]
-        topic: String,
-        /// The remote region's name
-        #[arg(long, value_name = "NAME")]
-        remote: String,
+        of: ReplicationArgs,
         #[command(flatten)]
-        rule: Rule,
-        #[command(flatten)]
-        output: Output,
+        confirm: Confirmation,
     },
 }
 
 #[derive(Args)]
 pub(crate) struct ReplicateArgs {
-    /// The region that has the topics: a directory, or an address such as zk://host:2181/ledgers
-    #[arg(long, value_name = "PLACE", value_parser = location())]
+    /// Source region: a directory, or a BookKeeper cluster such as zk://host:2181/ledgers
+    #[arg(long, value_name = "REGION", value_parser = location())]
     pub(crate) from: Location,
-    /// Where they are replicated to: a region, likewise, or Apache Pulsar, as pulsar://host:6650
-    #[arg(long, value_name = "PLACE", value_parser = OsStringValueParser::new().try_map(Remote::read))]
+    /// Remote: another region, or a Pulsar cluster such as pulsar://host:6650
+    #[arg(long, value_name = "REMOTE", value_parser = OsStringValueParser::new().try_map(Remote::read))]
     pub(crate) to: Remote,
-    /// The topics
+    /// Topics to replicate
     #[arg(required = true, value_name = "TOPIC", value_parser = topic)]
     pub(crate) topics: Vec<String>,
-    /// Go on with what is published later, until interrupted
+    /// Keep replicating new messages until interrupted
     #[arg(long)]
     pub(crate) follow: bool,
-    /// Put an entry into quarantine that is refused so often in a row, and one that is no message
-    /// or of which no copy is good at once, and go on with the others [default: it blocks them].
-    /// One whose bookies do not answer is waited for in any case
-    #[arg(long, value_name = "TIMES", value_parser = clap::value_parser!(u32).range(1..))]
+    /// Quarantine an entry after N consecutive rejections, and a corrupt entry at once. An entry on
+    /// unreachable bookies is always retried [default: such entries block the topic]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) quarantine_after: Option<u32>,
-    /// Send at most so many entries of each topic in a second
+    /// Maximum entries per second for each topic
     #[arg(long, value_name = "N")]
     pub(crate) rate: Option<NonZeroU32>,
-    /// Create topics that Pulsar does not have, with as many partitions as here; its address
-    /// needs ?admin=URL
+    /// Create missing topics in Pulsar, with the source's partition count. Needs ?admin=URL in the
+    /// address
     #[arg(long)]
     pub(crate) create_topics: bool,
     #[command(flatten)]
@@ -284,92 +266,43 @@ pub(crate) struct ReplicateArgs {
 
 #[derive(Args)]
 pub(crate) struct CheckArgs {
-    /// The cluster, such as pulsar://host:6650
+    /// Pulsar cluster, such as pulsar://host:6650
     #[arg(long, value_name = "ADDRESS")]
     pub(crate) to: Pulsar,
-    /// The region that has the topics. With it, the sizes and schemas of their messages are checked
-    #[arg(long, value_name = "PLACE", value_parser = location())]
+    /// Source region. With it, message sizes and schemas are checked too
+    #[arg(long, value_name = "REGION", value_parser = location())]
     pub(crate) from: Option<Location>,
-    /// The topics [default: all of --from]
+    /// Topics to check [default: all topics of --from]
     #[arg(value_name = "TOPIC", value_parser = topic)]
     pub(crate) topics: Vec<String>,
     #[command(flatten)]
     pub(crate) output: Output,
 }
 
-/// A command on bookies.
 #[derive(Subcommand)]
 pub(crate) enum BookieCommand {
-    /// Lets a bookie whose file is lost begin again, empty; its old file is refused from then on.
+    /// Replace a bookie whose file is lost with an empty one.
     ///
-    /// Nobody may hold the region, and the file must not be there: move a damaged one away, and keep it.
+    /// No process may have the region open, and the file must be absent: move a damaged file away
+    /// and keep it. The region refuses the old file afterwards.
     #[command(after_help = "\
 Examples:
   georepl ledger check --region data/west
   georepl bookie renew --region data/west west-bookie-2 --yes
   georepl ledger check --region data/west
-The first check says whether other bookies hold copies of all that the lost file had, the second
-one what has too few copies now. If so many are lost that the region does not open, nothing can be
-checked before it does: renew just enough of them, check, and renew the others.")]
+
+The first check shows whether other bookies have replicas of all lost entries. The second shows
+what is under-replicated. If too many bookies are lost for the region to open, renew just enough of
+them, run the check, and then renew the others.")]
     Renew {
         #[command(flatten)]
-        place: Place,
-        /// The bookie
+        at: RegionArg,
+        /// Bookie ID, as georepl status shows it
         bookie: String,
-        /// It is meant, although it cannot be undone
+        /// Confirm; this cannot be undone
         #[arg(long)]
         yes: bool,
         #[command(flatten)]
         output: Output,
     },
-}
-
-/// Where the region is.
-#[derive(Args)]
-pub(crate) struct Place {
-    /// The region: a directory, or the address of a cluster of Apache BookKeeper such as
-    /// zk://host:2181/ledgers, with #NAME behind it to begin one there
-    #[arg(long, value_name = "PLACE", value_parser = location())]
-    pub(crate) region: Location,
-}
-
-pub(super) fn location() -> impl TypedValueParser<Value = Location> {
-    OsStringValueParser::new().try_map(Location::read)
-}
-
-/// How the outcome is printed.
-#[derive(Args)]
-pub(crate) struct Output {
-    /// Print JSON
-    #[arg(long)]
-    pub(crate) json: bool,
-}
-
-/// Whether a change is made.
-#[derive(Args)]
-pub(crate) struct Rule {
-    /// Only say what would happen
-    #[arg(long)]
-    dry_run: bool,
-    /// It is meant, although entries are sent again, passed over or deleted
-    #[arg(long)]
-    yes: bool,
-}
-
-impl Rule {
-    pub(crate) fn run(&self) -> Run {
-        if self.dry_run { Run::Dry } else { Run::Real }
-    }
-
-    pub(crate) fn consent(&self) -> Consent {
-        consent(self.yes)
-    }
-}
-
-pub(crate) fn consent(yes: bool) -> Consent {
-    if yes { Consent::Given } else { Consent::Missing }
-}
-
-pub(crate) fn until(follow: bool) -> Until {
-    if follow { Until::Told } else { Until::End }
 }

@@ -1,84 +1,77 @@
-//! The commands on topics.
+//! The `topic` commands.
 
 use clap::{Args, Subcommand};
-use georepl::cursor::check_topic_name;
 
-use super::region::{Output, Place, Rule, consent};
-use crate::control::protocol::{Bound, Consent};
+use super::common::{Confirmation, Output, RegionArg, topic};
+use crate::control::protocol::Bound;
 
-/// A command on topics.
 #[derive(Subcommand)]
 pub(crate) enum TopicCommand {
-    /// Lists all topics.
+    /// List all topics.
     #[command(after_help = "Examples:\n  georepl topic list --region data/west")]
     List {
         #[command(flatten)]
-        place: Place,
+        at: RegionArg,
         #[command(flatten)]
         output: Output,
     },
-    /// Deletes what every cursor has acknowledged and retention has let go.
-    #[command(after_help = "\
-Examples:
-  georepl topic trim --region data/west orders
-Entries stay for ever unless topic retention says otherwise. They go by whole ledgers; the one that
-is being written stays.")]
+    /// Delete ledgers that all cursors have acknowledged and whose retention has expired.
+    ///
+    /// The default retention is unlimited; see georepl topic retention. The current ledger is never
+    /// deleted.
+    #[command(after_help = "Examples:\n  georepl topic trim --region data/west orders")]
     Trim(OneTopic),
-    /// Sets for how long a topic keeps what every cursor has acknowledged, and deletes what is left
-    /// over; without --time and --size, says it.
+    /// Show or set how long a topic keeps acknowledged entries.
+    ///
+    /// An entry expires when it is older than --time, or when the entries after it reach --size.
+    /// Expired entries are deleted in whole ledgers, and the current ledger stays. The setting is
+    /// stored with the topic.
     #[command(after_help = "\
 Examples:
   georepl topic retention --region data/west orders
   georepl topic retention --region data/west orders --time 7d --size 10GiB --dry-run
-  georepl topic retention --region data/west orders --time forever --size unlimited
-Entries go when they are older than the time, or when what follows them has at least the size. They
-go by whole ledgers; the one that is being written stays. What is set is stored with the topic.")]
+  georepl topic retention --region data/west orders --time forever --size unlimited")]
     Retention {
         #[command(flatten)]
         one: OneTopic,
-        /// How long: a number with s, m, h, d or w, 0, or forever [default: as it is]
+        /// Retention time: a number with s, m, h, d or w; 0; or forever [default: unchanged]
         #[arg(long, value_name = "TIME", value_parser = seconds)]
         time: Option<Bound>,
-        /// How much: a number of bytes or one with KiB, MiB, GiB or TiB, or unlimited [default: as it is]
+        /// Retention size: bytes; a number with KiB, MiB, GiB or TiB; or unlimited [default: unchanged]
         #[arg(long, value_name = "SIZE", value_parser = bytes)]
         size: Option<Bound>,
         #[command(flatten)]
-        rule: Rule,
+        confirm: Confirmation,
     },
-    /// Ends a topic for ever: it takes no more messages.
+    /// Terminate a topic, so that it accepts no more messages.
     #[command(after_help = "Examples:\n  georepl topic terminate --region data/west orders --yes")]
-    Terminate(EndedTopic),
-    /// Deletes a topic with its cursors and all it holds.
+    Terminate {
+        #[command(flatten)]
+        one: OneTopic,
+        /// Confirm; this cannot be undone
+        #[arg(long)]
+        yes: bool,
+    },
+    /// Delete a topic with its messages and cursors.
     #[command(after_help = "Examples:\n  georepl topic delete --region data/west orders --yes")]
-    Delete(EndedTopic),
+    Delete {
+        #[command(flatten)]
+        one: OneTopic,
+        /// Confirm; this cannot be undone
+        #[arg(long)]
+        yes: bool,
+    },
 }
 
-/// A topic.
 #[derive(Args)]
 pub(crate) struct OneTopic {
     #[command(flatten)]
-    pub(crate) place: Place,
-    /// The topic
+    pub(crate) at: RegionArg,
+    /// Topic name
     #[arg(value_parser = topic)]
     pub(crate) topic: String,
     #[command(flatten)]
     pub(crate) output: Output,
-}
-
-/// A topic that is to end.
-#[derive(Args)]
-pub(crate) struct EndedTopic {
-    #[command(flatten)]
-    pub(crate) one: OneTopic,
-    /// It is meant, although it cannot be undone
-    #[arg(long)]
-    yes: bool,
-}
-
-impl EndedTopic {
-    pub(crate) fn consent(&self) -> Consent {
-        consent(self.yes)
-    }
 }
 
 fn seconds(text: &str) -> Result<Bound, String> {
@@ -88,10 +81,10 @@ fn seconds(text: &str) -> Result<Bound, String> {
         "0" => Ok(Bound::AtMost(0)),
         text => match scaled(text, &units) {
             Some(Bound::AtMost(seconds)) if seconds > SECONDS_MAX => {
-                Err(format!("the longest is {SECONDS_MAX}s; write forever for more"))
+                Err(format!("the maximum is {SECONDS_MAX}s; use forever for more"))
             }
             Some(bound) => Ok(bound),
-            None => Err("write a number with s, m, h, d or w, such as 7d, or forever".into()),
+            None => Err("expected a number with s, m, h, d or w, such as 7d, or forever".into()),
         },
     }
 }
@@ -101,7 +94,7 @@ fn bytes(text: &str) -> Result<Bound, String> {
     match text {
         "unlimited" => Ok(Bound::None),
         text => scaled(text, &units).ok_or_else(|| {
-            "write a number of bytes, or one with KiB, MiB, GiB or TiB, such as 10GiB, or unlimited".into()
+            "expected a number of bytes, or one with KiB, MiB, GiB or TiB, such as 10GiB, or unlimited".into()
         }),
     }
 }
@@ -118,26 +111,6 @@ fn scaled(text: &str, units: &[(&str, u64)]) -> Option<Bound> {
     number.checked_mul(scale).map(Bound::AtMost)
 }
 
-/// The full name of a topic, as Pulsar completes short ones.
-pub(super) fn topic(text: &str) -> Result<String, String> {
-    let parts: Vec<_> = text.split('/').collect();
-    let name = match parts[..] {
-        _ if text.starts_with("persistent://") && parts.len() >= 5 => text.to_owned(),
-        [name] if !name.is_empty() => format!("persistent://public/default/{name}"),
-        [tenant, namespace, name]
-            if !tenant.ends_with(':') && parts.iter().all(|part| !part.is_empty()) =>
-        {
-            format!("persistent://{tenant}/{namespace}/{name}")
-        }
-        _ => {
-            let forms = "a name, tenant/namespace/name or persistent://tenant/namespace/name";
-            return Err(format!("write {forms}"));
-        }
-    };
-    check_topic_name(&name).map_err(|error| error.to_string())?;
-    Ok(name)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -152,35 +125,9 @@ mod tests {
             assert!(seconds(bad).is_err(), "{bad}");
         }
         assert_eq!(seconds(&format!("{SECONDS_MAX}s")), at_most(SECONDS_MAX));
-        assert!(seconds("30000000000000w").unwrap_err().contains("write forever"));
+        assert!(seconds("30000000000000w").unwrap_err().contains("use forever"));
         for bad in ["", "KiB", "-1", "+1", "10GB", "1.5MiB", "18446744073709551615KiB"] {
             assert!(bytes(bad).is_err(), "{bad}");
         }
-    }
-
-    #[test]
-    fn short_names_of_topics_are_completed_as_in_pulsar() {
-        assert_eq!(topic("orders").unwrap(), "persistent://public/default/orders");
-        assert_eq!(topic("acme/eu/orders").unwrap(), "persistent://acme/eu/orders");
-        assert_eq!(topic("persistent://acme/eu/a/b").unwrap(), "persistent://acme/eu/a/b");
-        for colon in ["a:b/c:d/t", "persistent://a:b/c:d/t"] {
-            assert_eq!(topic(colon).unwrap(), "persistent://a:b/c:d/t");
-        }
-        for bad in [
-            "",
-            "a/b",
-            "/a/b",
-            "persistent:/c/d",
-            "one\ntwo",
-            "persistent://acme",
-            "persistent://acme/eu/",
-            "persistent:///eu/orders",
-            "non-persistent://a/b/c",
-        ] {
-            assert!(topic(bad).is_err(), "{bad}");
-        }
-        let longest = georepl::cursor::NAME_BYTES_MAX - "persistent://public/default/".len();
-        assert_eq!(topic(&"x".repeat(longest)).unwrap().len(), 1_024);
-        assert!(topic(&"x".repeat(longest + 1)).unwrap_err().contains("the limit is 1024"));
     }
 }

@@ -1,25 +1,24 @@
-//! `check`: what would fail at a cluster of Apache Pulsar.
+//! The `check` command.
 
 use georepl::Absent;
 use georepl::replicator::pulsar::{Aspect, Finding, Grade, Needs};
 use serde::Deserialize;
 
-use super::connection::{Talk, ask};
-use super::{Health, show, shown};
+use super::connection::call;
+use super::show;
 use crate::cli::args::CheckArgs;
+use crate::cli::exit::Health;
 use crate::cli::interrupt::Interrupt;
-use crate::control::PATIENCE;
 use crate::control::protocol::Command;
 use crate::control::{Exit, Failure};
 
 pub(super) async fn run(args: CheckArgs, mut interrupt: Interrupt) -> Result<Health, Failure> {
     let CheckArgs { from, to, topics, output } = args;
     let report = match from {
-        // By the process that would replicate, with its environment and its way to the cluster.
+        // The owner would do the replication, so its environment and network are what counts.
         Some(from) => {
             let command = Command::Check { to: to.clone().absolute(), topics };
-            let talk = async |talk: &mut Talk| talk.report().await;
-            ask(&from, Absent::Refuse, PATIENCE, command, interrupt, talk).await?
+            call(&from, Absent::Refuse, command, interrupt).await?
         }
         None => {
             let remote = to.remote(None)?;
@@ -31,11 +30,11 @@ pub(super) async fn run(args: CheckArgs, mut interrupt: Interrupt) -> Result<Hea
             }
         }
     };
-    let found = shown(&report, &output, |out, findings: &Vec<_>| show::findings(out, findings))?;
+    let health = show::print(&report, &output, show::findings)?;
     match Vec::deserialize(report).map_err(Failure::failed)?[..] {
         [Finding { aspect: Aspect::Connection, grade: Grade::Failed, .. }] => {
-            Err(Failure::new(Exit::Unreachable, format!("{} is not reached", to.url())))
+            Err(Failure::new(Exit::Unreachable, format!("{} is unreachable", to.url())))
         }
-        _ => Ok(found),
+        _ => Ok(health),
     }
 }

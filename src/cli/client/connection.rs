@@ -1,4 +1,4 @@
-//! A command on its way to the process that holds a region, and what comes back.
+//! The client's end of a control connection.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -6,182 +6,173 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use georepl::Absent;
 use indicatif::{ProgressBar, ProgressStyle};
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::show;
+use crate::cli::args::Output;
+use crate::cli::exit::Health;
 use crate::cli::interrupt::Interrupt;
 use crate::config::Location;
-use crate::control::framing::{self, Broken, Duplex, Frame, Inbox, Outbox};
+use crate::control::framing::{self, Duplex, Frame, FramingError, Inbox, Outbox};
 use crate::control::protocol::{Command, Purpose, Reply, Request, VERSION};
-use crate::control::{Attached, Host, Ledgers, PAUSE, attach};
-use crate::control::{Exit, Failure};
+use crate::control::{
+    ATTACH_TIMEOUT, Attached, Exit, Failure, LedgerServer, Owner, RETRY_DELAY, attach,
+};
 
-/// A command that was taken.
-pub(super) struct Talk {
-    /// Of the region, as its user gave it.
+/// The buffer of an in-memory connection.
+const DUPLEX_BYTES: usize = 256 << 10;
+
+/// A connection whose command the owner has accepted.
+pub(super) struct Connection {
+    /// The region's address, as the user gave it.
     pub(super) location: Location,
     pub(super) inbox: Inbox,
     pub(super) outbox: Outbox,
     pub(super) interrupt: Interrupt,
-    interrupted: Interrupted,
+    interrupted: bool,
 }
 
-/// Whether the other side was told that no more is wanted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Interrupted {
-    No,
-    Yes,
-}
-
-/// Finds or becomes the process that holds the region, and lets `talk` talk to it. A holder that serves nobody has
-/// `patience` to end.
-pub(super) async fn ask<R>(
-    location: &Location,
-    absent: Absent,
-    patience: Duration,
-    command: Command,
-    interrupt: Interrupt,
-    talk: impl AsyncFnOnce(&mut Talk) -> Result<R, Failure>,
-) -> Result<R, Failure> {
-    let request = Request { georepl: VERSION, command };
-    let begun = Instant::now();
-    let (mut talking, host) = loop {
-        let (here, there) = tokio::io::duplex(DUPLEX_BYTES);
-        let (stream, host): (Box<dyn Duplex>, _) = match (&request.command, location) {
-            // There may be no region, and those of everybody need none.
-            (Command::Ledger(_), Location::Cluster(cluster)) => {
-                tokio::spawn(Ledgers::on(cluster).await?.serve(Box::new(there)));
-                (Box::new(here), None)
-            }
-            _ => match attach(location, absent, patience, Purpose::Command).await? {
-                Attached::Remote(stream) => (Box::new(stream), None),
-                Attached::Local(host) => {
-                    host.serve(Box::new(there));
-                    (Box::new(here), Some(host))
-                }
-            },
-        };
-        match Talk::taken(location, stream, &request, interrupt.clone()).await {
-            Ok(talking) => break (talking, host),
-            Err(NotTaken::Failed(failure)) => {
-                close(host).await?;
-                return Err(failure);
-            }
-            // It was about to end: somebody else will hold the region, or this process.
-            Err(NotTaken::Broken(error)) if host.is_some() || begun.elapsed() > patience => {
-                close(host).await?;
-                return Err(Failure::new(Exit::Unreachable, error));
-            }
-            Err(NotTaken::Broken(_)) => tokio::time::sleep(PAUSE).await,
-        }
-    };
-    let result = talk(&mut talking).await;
-    drop(talking);
-    let closed = close(host).await;
-    let value = result?;
-    closed?;
-    Ok(value)
-}
-
-async fn close(host: Option<Arc<Host>>) -> Result<(), Failure> {
-    match host {
-        Some(host) => host.close().await,
-        None => Ok(()),
-    }
-}
-
-enum NotTaken {
-    Failed(Failure),
-    Broken(Broken),
-}
-
-impl From<Broken> for NotTaken {
-    fn from(error: Broken) -> Self {
-        Self::Broken(error)
-    }
-}
-
-/// What comes back while a command is carried out.
-pub(super) enum Answer {
+/// What the owner sends while it runs a command.
+pub(super) enum Response {
     Data(Bytes),
     Progress(Value),
     Done(Value),
 }
 
-impl Talk {
-    async fn taken(
+/// Runs a command on an existing region and prints its report.
+pub(super) async fn print_response<T: DeserializeOwned>(
+    location: &Location,
+    command: Command,
+    output: &Output,
+    interrupt: Interrupt,
+    format: show::Format<T>,
+) -> Result<Health, Failure> {
+    show::print(&call(location, Absent::Refuse, command, interrupt).await?, output, format)
+}
+
+/// Runs a command that responds with one report.
+pub(super) async fn call(
+    location: &Location,
+    absent: Absent,
+    command: Command,
+    interrupt: Interrupt,
+) -> Result<Value, Failure> {
+    let exchange = async |connection: &mut Connection| connection.report().await;
+    with_connection(location, absent, ATTACH_TIMEOUT, command, interrupt, exchange).await
+}
+
+/// Sends a command to the region's owner and runs `exchange` on the connection. If there is no
+/// owner, this process owns the region until `exchange` returns.
+pub(super) async fn with_connection<R>(
+    location: &Location,
+    absent: Absent,
+    timeout: Duration,
+    command: Command,
+    interrupt: Interrupt,
+    exchange: impl AsyncFnOnce(&mut Connection) -> Result<R, Failure>,
+) -> Result<R, Failure> {
+    let (request, start) = (Request { georepl: VERSION, command }, Instant::now());
+    let (outcome, owner) = loop {
+        let (client, server) = tokio::io::duplex(DUPLEX_BYTES);
+        let (stream, owner): (Box<dyn Duplex>, Option<Arc<Owner>>) =
+            match (&request.command, location) {
+                // A cluster's ledgers need no region.
+                (Command::Ledger(_), Location::Cluster(cluster)) => {
+                    tokio::spawn(LedgerServer::on(cluster).await?.serve(Box::new(server)));
+                    (Box::new(client), None)
+                }
+                _ => match attach(location, absent, timeout, Purpose::Command).await? {
+                    Attached::Remote(stream) => (Box::new(stream), None),
+                    Attached::Local(owner) => {
+                        owner.serve(Box::new(server));
+                        (Box::new(client), Some(owner))
+                    }
+                },
+            };
+        match Connection::open(location, stream, &request, interrupt.clone()).await {
+            Ok(Ok(mut connection)) => break (exchange(&mut connection).await, owner),
+            Ok(Err(refused)) => break (Err(refused), owner),
+            Err(error) if owner.is_some() || start.elapsed() > timeout => {
+                break (Err(error.into()), owner);
+            }
+            // The owner was exiting.
+            Err(_) => tokio::time::sleep(RETRY_DELAY).await,
+        }
+    };
+    let Some(owner) = owner else { return outcome };
+    let closed = owner.close().await;
+    outcome.and_then(|value| closed.map(|()| value))
+}
+
+impl Connection {
+    /// The outer error is a broken connection, which is worth a retry. The inner one is final.
+    async fn open(
         location: &Location,
         stream: Box<dyn Duplex>,
         request: &Request,
         interrupt: Interrupt,
-    ) -> Result<Self, NotTaken> {
-        let taken = async {
-            let (mut inbox, outbox) = framing::ask(stream, request).await?;
-            let word = inbox.next().await?;
-            Ok::<_, Broken>((inbox, outbox, word))
-        };
-        let silent = |_| NotTaken::Failed(framing::silent(location));
-        let (inbox, outbox, word) =
-            tokio::time::timeout(framing::ANSWER, taken).await.map_err(silent)??;
-        match word {
-            Some(Frame::Word(word)) => match framing::parse(&word)? {
-                Reply::Taken => Ok(Self {
-                    location: location.clone(),
-                    inbox,
-                    outbox,
-                    interrupt,
-                    interrupted: Interrupted::No,
-                }),
-                Reply::Failed(failure) => Err(NotTaken::Failed(failure)),
+    ) -> Result<Result<Self, Failure>, FramingError> {
+        let handshake = async {
+            let (mut inbox, outbox) = framing::send_request(stream, request).await?;
+            let Some(Frame::Json(first)) = inbox.next().await? else {
+                return Err(FramingError::Invalid("no response".into()));
+            };
+            let location = location.clone();
+            match framing::parse(&first)? {
+                Reply::Accepted => {
+                    Ok(Ok(Self { location, inbox, outbox, interrupt, interrupted: false }))
+                }
+                Reply::Failed(failure) => Ok(Err(failure)),
                 Reply::Progress(_) | Reply::Done(_) => {
-                    Err(Broken::Garbage("an answer out of turn".into()).into())
+                    Err(FramingError::Invalid("unexpected response".into()))
                 }
-            },
-            Some(_) => Err(Broken::Garbage("data out of turn".into()).into()),
-            None => Err(Broken::Garbage("no answer".into()).into()),
-        }
+            }
+        };
+        let opened = tokio::time::timeout(framing::HANDSHAKE_TIMEOUT, handshake).await;
+        opened.unwrap_or_else(|_| Ok(Err(framing::timed_out(location))))
     }
 
-    /// The report at the end of a command.
+    /// Waits for the final report.
     pub(super) async fn report(&mut self) -> Result<Value, Failure> {
-        self.report_after(|_| {}).await
+        self.report_with(|_| {}).await
     }
 
-    /// The report at the end of a command; `told` has what it says before that on how far it has come.
-    pub(super) async fn report_after(
+    /// Waits for the final report, and passes each progress report to `on_progress`.
+    pub(super) async fn report_with(
         &mut self,
-        mut told: impl FnMut(Value),
+        mut on_progress: impl FnMut(Value),
     ) -> Result<Value, Failure> {
-        let progress = Progress::new();
+        let spinner = Spinner::new();
         loop {
-            match self.answer().await? {
-                Answer::Done(report) => return Ok(report),
-                Answer::Progress(how_far) => {
-                    progress.show(&how_far);
-                    told(how_far);
+            match self.next().await? {
+                Response::Done(report) => return Ok(report),
+                Response::Progress(progress) => {
+                    spinner.show(&progress);
+                    on_progress(progress);
                 }
-                Answer::Data(_) => return Err(Failure::failed("data where none was asked for")),
+                Response::Data(_) => return Err(Failure::failed("unexpected data frame")),
             }
         }
     }
 
-    /// Whether the other side was told that no more is wanted, so that its answer may not be all there is.
+    /// Whether the command was cancelled, so that its report may be incomplete.
     pub(super) fn is_interrupted(&self) -> bool {
-        self.interrupted == Interrupted::Yes
+        self.interrupted
     }
 
-    /// The next answer. When interrupted, it says that no more is wanted, and goes on until the other side is done.
-    pub(super) async fn answer(&mut self) -> Result<Answer, Failure> {
+    /// The next response. After a signal it cancels the command and keeps reading.
+    pub(super) async fn next(&mut self) -> Result<Response, Failure> {
         loop {
-            // Also what an earlier call had left when it was dropped.
-            if self.is_interrupted() {
+            // An earlier call may have been dropped before it flushed.
+            if self.interrupted {
                 let _ = self.outbox.flush().await;
             }
             tokio::select! {
-                answer = answer(&self.location, &mut self.inbox) => return answer,
+                response = next_response(&self.location, &mut self.inbox) => return response,
                 () = self.interrupt.wait() => {
-                    self.interrupted = Interrupted::Yes;
-                    // A connection that is broken will be seen as such.
+                    self.interrupted = true;
+                    // The next read detects a broken connection.
                     let _ = self.outbox.feed(Frame::End).await;
                 }
             }
@@ -189,29 +180,30 @@ impl Talk {
     }
 }
 
-/// The next answer, about the region in this place.
-pub(super) async fn answer(location: &Location, inbox: &mut Inbox) -> Result<Answer, Failure> {
-    let unreachable =
-        |error| Failure::new(Exit::Gone, format!("the region in {location}: {error}"));
-    match inbox.next().await.map_err(unreachable)? {
-        Some(Frame::Data(data)) => Ok(Answer::Data(data)),
-        Some(Frame::Word(word)) => match framing::parse(&word).map_err(unreachable)? {
-            Reply::Progress(how_far) => Ok(Answer::Progress(how_far)),
-            Reply::Done(report) => Ok(Answer::Done(report)),
+pub(super) async fn next_response(
+    location: &Location,
+    inbox: &mut Inbox,
+) -> Result<Response, Failure> {
+    let lost = |error| Failure::new(Exit::Gone, format!("the region in {location}: {error}"));
+    match inbox.next().await.map_err(lost)? {
+        Some(Frame::Data(data)) => Ok(Response::Data(data)),
+        Some(Frame::Json(message)) => match framing::parse(&message).map_err(lost)? {
+            Reply::Progress(progress) => Ok(Response::Progress(progress)),
+            Reply::Done(report) => Ok(Response::Done(report)),
             Reply::Failed(failure) => Err(failure),
-            Reply::Taken => Err(unreachable(Broken::Garbage("taken twice".into()))),
+            Reply::Accepted => Err(lost(FramingError::Invalid("unexpected response".into()))),
         },
         Some(Frame::End) | None => {
-            let message = format!("the process that holds the region in {location} has gone");
+            let message = format!("the owner process of {location} exited unexpectedly");
             Err(Failure::new(Exit::Gone, message))
         }
     }
 }
 
-/// How far a long command has come, for people at a terminal.
-pub(super) struct Progress(ProgressBar);
+/// Shows a command's progress on a terminal.
+pub(super) struct Spinner(ProgressBar);
 
-impl Progress {
+impl Spinner {
     pub(super) fn new() -> Self {
         let bar = ProgressBar::new_spinner();
         let style = ProgressStyle::with_template("{spinner} {msg}");
@@ -219,17 +211,14 @@ impl Progress {
         Self(bar)
     }
 
-    pub(super) fn show(&self, how_far: &Value) {
-        self.0.set_message(show::progress(how_far));
+    pub(super) fn show(&self, progress: &Value) {
+        self.0.set_message(show::progress(progress));
         self.0.tick();
     }
 }
 
-impl Drop for Progress {
+impl Drop for Spinner {
     fn drop(&mut self) {
         self.0.finish_and_clear();
     }
 }
-
-/// Between the two ends of a command in this process.
-const DUPLEX_BYTES: usize = 256 << 10;

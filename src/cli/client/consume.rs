@@ -1,4 +1,4 @@
-//! Entries on their way to standard output.
+//! Prints the entries of `consume` and `ledger read`.
 
 use std::fmt::Write as _;
 use std::io::{self, Write};
@@ -9,13 +9,14 @@ use georepl::cursor::Position;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::connection::{Answer, Talk, ask};
-use super::{Health, interrupted};
+use super::connection::{Connection, Response, with_connection};
+use super::show;
 use crate::cli::args::{EntryForm, Output};
+use crate::cli::exit::Health;
 use crate::cli::interrupt::Interrupt;
 use crate::config::Location;
-use crate::control::protocol::{Command, Consumed, Start, Until};
-use crate::control::{Consumable, ENDING, PATIENCE, decode_entry};
+use crate::control::protocol::{Command, ConsumeRequest, Consumed, Start, Until};
+use crate::control::{ATTACH_TIMEOUT, ConsumedEntry, HANDOVER_TIMEOUT, decode_entry};
 use crate::control::{Exit, Failure, say};
 
 /// How an entry is printed.
@@ -30,29 +31,31 @@ enum Form {
     Hexadecimal,
 }
 
-/// Prints messages. If the process ends that holds the region, it goes on with whoever holds it next, or alone.
+/// Prints messages. If the owner exits, it resumes with the next owner or in this process.
 pub(super) async fn run(
     location: &Location,
-    mut command: Command,
+    mut request: ConsumeRequest,
     output: &Output,
     interrupt: Interrupt,
 ) -> Result<Health, Failure> {
     let mut printer = Printer::new(if output.json { Form::Json } else { Form::Line });
-    let mut patience = PATIENCE;
+    let mut timeout = ATTACH_TIMEOUT;
     loop {
-        printer.begin();
-        let printed = async |talk: &mut Talk| printer.print(talk).await;
-        let (asked, interrupt) = (command.clone(), interrupt.clone());
-        match ask(location, Absent::Refuse, patience, asked, interrupt, printed).await {
-            Err(ended) if printer.may_go_on(&ended, &command) => match printer.rest_of(&command) {
-                Some(rest) => (command, patience) = (rest, ENDING),
-                None => return Err(ended),
-            },
+        printer.reset();
+        let print = async |connection: &mut Connection| printer.print(connection).await;
+        let (command, interrupt) = (Command::Consume(request.clone()), interrupt.clone());
+        match with_connection(location, Absent::Refuse, timeout, command, interrupt, print).await {
+            Err(ended) if printer.can_resume(&ended, &request) => {
+                match printer.remainder(request) {
+                    Some(rest) => (request, timeout) = (rest, HANDOVER_TIMEOUT),
+                    None => return Err(ended),
+                }
+            }
             Err(failure) => return Err(failure),
             Ok(Printed::All) => return Ok(Health::Healthy),
             Ok(Printed::Some(report)) => {
                 let left = Consumed::deserialize(&report).map_err(Failure::failed)?.left;
-                return Ok(interrupted(left));
+                return Ok(show::interrupted(left));
             }
         }
     }
@@ -72,8 +75,10 @@ pub(super) async fn run_stored(
         EntryForm::Raw => Form::Raw,
     };
     let mut printer = Printer::new(if output.json { Form::Json } else { form });
-    let print = async |talk: &mut Talk| printer.print(talk).await;
-    match ask(location, Absent::Refuse, PATIENCE, command, interrupt, print).await? {
+    let print = async |connection: &mut Connection| printer.print(connection).await;
+    match with_connection(location, Absent::Refuse, ATTACH_TIMEOUT, command, interrupt, print)
+        .await?
+    {
         Printed::All => Ok(Health::Healthy),
         Printed::Some(_) => {
             let entries = printer.entries;
@@ -86,7 +91,7 @@ pub(super) async fn run_stored(
 /// Whether there is more than was printed.
 enum Printed {
     All,
-    /// It was interrupted, and the other side says how far it came.
+    /// It was interrupted. The owner's report says what is left.
     Some(Value),
 }
 
@@ -94,64 +99,64 @@ struct Printer {
     form: Form,
     /// Entries printed in this connection.
     entries: u64,
-    /// Where it began, and how many were there, when they were asked for in this connection; none if that was not told.
-    begun: Option<Start>,
+    /// The start and size of this connection's range, once the owner has reported them.
+    start: Option<Start>,
     wanted: Option<u64>,
     last: Option<Position>,
 }
 
 impl Printer {
     fn new(form: Form) -> Self {
-        Self { form, entries: 0, begun: None, wanted: None, last: None }
+        Self { form, entries: 0, start: None, wanted: None, last: None }
     }
 
-    fn begin(&mut self) {
-        (self.entries, self.begun, self.wanted) = (0, None, None);
+    fn reset(&mut self) {
+        (self.entries, self.start, self.wanted) = (0, None, None);
     }
 
-    /// Whether somebody else may have the rest. Reading changes nothing, so a holder that was killed is as good as one
-    /// that has said that it ends; but only if it got on, or this could go on for ever, which only who follows wants.
-    fn may_go_on(&self, failure: &Failure, command: &Command) -> bool {
-        let follows = matches!(command, Command::Consume { until: Until::Told, .. });
+    /// Whether to continue with the next owner. After a crash it requires progress or `--follow`,
+    /// so that a crash loop ends the command.
+    fn can_resume(&self, failure: &Failure, request: &ConsumeRequest) -> bool {
+        let follows = request.until == Until::Stopped;
         match failure.exit {
             Exit::Ended => true,
-            Exit::Gone => self.entries > 0 || (follows && self.begun.is_some()),
+            Exit::Gone => self.entries > 0 || (follows && self.start.is_some()),
             Exit::Failed | Exit::Usage | Exit::Unreachable | Exit::Refused => false,
         }
     }
 
-    /// Prints what comes. Whoever reads it may have seen enough before.
-    async fn print(&mut self, talk: &mut Talk) -> Result<Printed, Failure> {
+    /// Prints entries until the command ends or standard output is closed.
+    async fn print(&mut self, connection: &mut Connection) -> Result<Printed, Failure> {
         let mut out = io::BufWriter::new(io::stdout());
         loop {
-            // What is there is printed at once, however much it is.
-            let ready = talk.answer().now_or_never();
+            // Flush only when no entry is ready.
+            let ready = connection.next().now_or_never();
             let answer = match ready {
                 Some(answer) => answer?,
                 None => {
                     if let Err(error) = out.flush() {
                         return written(error);
                     }
-                    talk.answer().await?
+                    connection.next().await?
                 }
             };
             let printed = match answer {
-                Answer::Data(data) => {
+                Response::Data(data) => {
                     let entry = decode_entry(data).map_err(Failure::failed)?;
                     self.entries += 1;
                     self.last = Some(entry.position);
                     put(&mut out, &entry, self.form)
                 }
-                Answer::Progress(how_far) => {
-                    self.begun = Start::deserialize(&how_far["from"]).ok();
-                    self.wanted = how_far["wanted"].as_u64();
+                Response::Progress(progress) => {
+                    self.start = Start::deserialize(&progress["from"]).ok();
+                    self.wanted = progress["wanted"].as_u64();
                     Ok(())
                 }
-                Answer::Done(report) => {
+                Response::Done(report) => {
                     if let Err(error) = out.flush() {
                         return written(error);
                     }
-                    let interrupted = talk.is_interrupted();
+                    let interrupted = connection.is_interrupted();
                     return Ok(if interrupted { Printed::Some(report) } else { Printed::All });
                 }
             };
@@ -161,15 +166,12 @@ impl Printer {
         }
     }
 
-    /// What is left of a command: what was there when it was first asked for, unless it follows. None if that is not
-    /// known, because the end of the topic that it began at is not.
-    fn rest_of(&self, command: &Command) -> Option<Command> {
-        let Command::Consume { topic, from, count, until } = command.clone() else { return None };
+    /// The request for the rest of the original range. `None` if `latest` was not resolved yet.
+    fn remainder(&self, request: ConsumeRequest) -> Option<ConsumeRequest> {
+        let ConsumeRequest { topic, from, count, until } = request;
         let from = match (self.last, from) {
-            (Some(Position { ledger, entry }), _) => {
-                Start::Behind { ledger: ledger.get(), entry: entry.get() }
-            }
-            (None, from) => match self.begun.unwrap_or(from) {
+            (Some(last), _) => Start::after(last),
+            (None, from) => match self.start.unwrap_or(from) {
                 Start::Latest => return None,
                 from => from,
             },
@@ -177,20 +179,20 @@ impl Printer {
         let wanted = self.wanted.filter(|_| until == Until::End);
         let count = wanted.into_iter().chain(count).min();
         let count = count.map(|count| count.saturating_sub(self.entries));
-        Some(Command::Consume { topic, from, count, until })
+        Some(ConsumeRequest { topic, from, count, until })
     }
 }
 
-/// Whoever read it has seen enough, or the output is full.
+/// A closed pipe is a normal end.
 fn written(error: io::Error) -> Result<Printed, Failure> {
     match error.kind() {
         io::ErrorKind::BrokenPipe => Ok(Printed::All),
-        _ => Err(Failure::failed(format!("the entries could not be written: {error}"))),
+        _ => Err(Failure::failed(format!("cannot write the entries: {error}"))),
     }
 }
 
-fn put(out: &mut impl Write, entry: &Consumable, form: Form) -> io::Result<()> {
-    let Consumable { position, payload } = entry;
+fn put(out: &mut impl Write, entry: &ConsumedEntry, form: Form) -> io::Result<()> {
+    let ConsumedEntry { position, payload } = entry;
     match form {
         Form::Line => {
             out.write_all(payload)?;
@@ -199,7 +201,7 @@ fn put(out: &mut impl Write, entry: &Consumable, form: Form) -> io::Result<()> {
         Form::Raw => out.write_all(payload),
         Form::Json => {
             let position = position.to_string();
-            // Text as text; what is none keeps every byte.
+            // A payload that is not UTF-8 is printed in hexadecimal.
             let entry = match std::str::from_utf8(payload) {
                 Ok(text) => json!({ "position": position, "payload": text }),
                 Err(_) => json!({ "position": position, "payload_hex": hexadecimal(payload) }),

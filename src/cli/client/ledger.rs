@@ -1,62 +1,63 @@
-//! The commands on ledgers.
+//! The `ledger` commands.
 
 use georepl::Absent;
+use georepl::admin::LedgerCheck;
 use serde::Deserialize;
 
-use super::connection::{Talk, ask};
+use super::connection::{Connection, print_response, with_connection};
 use super::input::Input;
-use super::{Health, consume, publish, show, shown, tell};
+use super::{consume, publish, show};
 use crate::cli::args::{LedgerCommand, Output, consent};
+use crate::cli::exit::Health;
 use crate::cli::interrupt::Interrupt;
 use crate::config::Location;
-use crate::control::PATIENCE;
-use crate::control::protocol::{Command, LedgerCheck, OnLedgers};
+use crate::control::ATTACH_TIMEOUT;
+use crate::control::protocol::{Command, LedgerRequest};
 use crate::control::{Exit, Failure, say};
 
 pub(super) async fn run(command: LedgerCommand, interrupt: Interrupt) -> Result<Health, Failure> {
     match command {
-        LedgerCommand::List { place, output } => {
-            let command = Command::Ledger(OnLedgers::List);
-            tell(&place.region, command, &output, interrupt, show::ledgers).await
+        LedgerCommand::List { at, output } => {
+            let command = Command::Ledger(LedgerRequest::List);
+            print_response(&at.region, command, &output, interrupt, show::ledgers).await
         }
-        LedgerCommand::Show { place, ledger, output } => {
-            let command = Command::Ledger(OnLedgers::Record { ledger });
-            tell(&place.region, command, &output, interrupt, show::ledger).await
+        LedgerCommand::Show { at, ledger, output } => {
+            let command = Command::Ledger(LedgerRequest::Metadata { ledger });
+            print_response(&at.region, command, &output, interrupt, show::ledger).await
         }
-        LedgerCommand::Read { place, ledger, first, last, form, password, output } => {
+        LedgerCommand::Read { at, ledger, first, last, form, password, output } => {
             let password = password.fetch_verbatim()?;
-            let command = OnLedgers::Entries { ledger, first, last, password };
+            let command = LedgerRequest::Entries { ledger, first, last, password };
             let command = Command::Ledger(command);
-            consume::run_stored(&place.region, command, form, &output, interrupt).await
+            consume::run_stored(&at.region, command, form, &output, interrupt).await
         }
-        LedgerCommand::Write { place, input, text, quorums, digest, password, output } => {
-            let command = OnLedgers::Write { quorums, digest, password: password.fetch()? };
+        LedgerCommand::Write { at, input, text, quorums, digest, password, output } => {
+            let command = LedgerRequest::Write {
+                quorums,
+                digest: digest.into(),
+                password: password.fetch()?,
+            };
             let command = Command::Ledger(command);
-            publish::run_once(
-                &place.region,
-                command,
-                Input::open(&input, text)?,
-                &output,
-                interrupt,
-            )
-            .await
+            publish::run_once(&at.region, command, Input::open(&input, text)?, &output, interrupt)
+                .await
         }
-        LedgerCommand::Check { place, ledgers, output } => {
-            check(&place.region, ledgers, &output, interrupt).await
+        LedgerCommand::Check { at, ledgers, output } => {
+            check(&at.region, ledgers, &output, interrupt).await
         }
-        LedgerCommand::Recover { place, ledger, assume_intact: intact, yes, password, output } => {
-            if !intact.is_empty() && matches!(place.region, Location::Directory(_)) {
+        LedgerCommand::Recover { at, ledger, assume_intact: intact, yes, password, output } => {
+            if !intact.is_empty() && matches!(at.region, Location::Directory(_)) {
                 let message = "--assume-intact applies only to BookKeeper clusters; \
                                a renewed bookie in a directory is always empty";
                 return Err(Failure::new(Exit::Usage, message));
             }
             let (password, consent) = (password.fetch_verbatim()?, consent(yes));
-            let command = Command::Ledger(OnLedgers::Recover { ledger, password, intact, consent });
-            tell(&place.region, command, &output, interrupt, show::recovered).await
+            let command =
+                Command::Ledger(LedgerRequest::Recover { ledger, password, intact, consent });
+            print_response(&at.region, command, &output, interrupt, show::recovered).await
         }
-        LedgerCommand::Delete { place, ledger, yes, output } => {
-            let command = Command::Ledger(OnLedgers::Delete { ledger, consent: consent(yes) });
-            tell(&place.region, command, &output, interrupt, show::deleted).await
+        LedgerCommand::Delete { at, ledger, yes, output } => {
+            let command = Command::Ledger(LedgerRequest::Delete { ledger, consent: consent(yes) });
+            print_response(&at.region, command, &output, interrupt, show::deleted).await
         }
     }
 }
@@ -67,13 +68,16 @@ async fn check(
     output: &Output,
     interrupt: Interrupt,
 ) -> Result<Health, Failure> {
-    let talk = async |talk: &mut Talk| Ok((talk.report().await?, talk.is_interrupted()));
-    let command = Command::Ledger(OnLedgers::Check { ledgers });
-    let asked = ask(location, Absent::Refuse, PATIENCE, command, interrupt, talk);
-    let (report, interrupted) = asked.await?;
-    let found = shown(&report, output, show::checks)?;
+    let exchange = async |connection: &mut Connection| {
+        Ok((connection.report().await?, connection.is_interrupted()))
+    };
+    let command = Command::Ledger(LedgerRequest::Check { ledgers });
+    let outcome =
+        with_connection(location, Absent::Refuse, ATTACH_TIMEOUT, command, interrupt, exchange);
+    let (report, interrupted) = outcome.await?;
+    let health = show::print(&report, output, show::checks)?;
     if !interrupted {
-        return Ok(found);
+        return Ok(health);
     }
     let ledgers = Vec::<LedgerCheck>::deserialize(&report).map_or(0, |checked| checked.len());
     say(format_args!("interrupted after {ledgers} ledgers; others were not checked"));

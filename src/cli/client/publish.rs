@@ -1,4 +1,4 @@
-//! Lines on their way to a topic.
+//! Sends the input of `publish` and `ledger write`.
 
 use std::collections::VecDeque;
 
@@ -9,15 +9,16 @@ use serde::Deserialize;
 use serde_json::Value;
 use tokio::sync::mpsc;
 
-use super::connection::{Answer, Progress, Talk, answer, ask};
+use super::connection::{Connection, Response, Spinner, next_response, with_connection};
 use super::input::{Cut, Input};
-use super::{Health, show, shown};
+use super::show;
 use crate::cli::args::Output;
+use crate::cli::exit::Health;
 use crate::cli::interrupt::Interrupt;
 use crate::config::Location;
-use crate::control::framing::{Broken, Frame, Inbox, Outbox};
+use crate::control::framing::{Frame, FramingError, Inbox, Outbox};
 use crate::control::protocol::{Command, Published, Rest};
-use crate::control::{ENDING, PATIENCE};
+use crate::control::{ATTACH_TIMEOUT, HANDOVER_TIMEOUT};
 use crate::control::{Exit, Failure};
 
 pub(super) async fn run(
@@ -28,26 +29,27 @@ pub(super) async fn run(
     interrupt: Interrupt,
 ) -> Result<Health, Failure> {
     let mut lines = Lines::new(input.spawn());
-    // As far as the other side has told, for when it tells no more.
+    // The owner's last report.
     let mut known = Published { topic, ..Published::default() };
-    let (mut absent, mut patience) = (Absent::Create, PATIENCE);
+    let (mut absent, mut timeout) = (Absent::Create, ATTACH_TIMEOUT);
     let outcome = loop {
         let command = Command::Publish { so_far: known.clone() };
-        let mut told = false;
-        let publish = async |talk: &mut Talk| {
-            let outcome = published(talk, &mut known, &mut lines).await;
-            told = outcome.is_err();
+        let mut explained = false;
+        let publish = async |connection: &mut Connection| {
+            let outcome = exchange(connection, &mut known, &mut lines).await;
+            explained = outcome.is_err();
             outcome
         };
-        let asked = ask(location, absent, patience, command, interrupt.clone(), publish).await;
-        match asked {
-            // It has told of all that it wrote. The rest is for whoever holds the region next, or for this process.
+        let result =
+            with_connection(location, absent, timeout, command, interrupt.clone(), publish).await;
+        match result {
+            // The owner reported all that it wrote. The next owner, or this process, gets the rest.
             Err(ended) if ended.exit == Exit::Ended => {
-                (absent, patience) = (Absent::Refuse, ENDING);
+                (absent, timeout) = (Absent::Refuse, HANDOVER_TIMEOUT);
             }
-            // The region was not taken over, or not closed: what was written is in the topic all the same.
-            Err(failure) if !told && known.messages > 0 => {
-                let message = format!("{failure}; {}", known.then(Rest::NotWritten));
+            // The takeover or the close failed, but the earlier lines are in the topic.
+            Err(failure) if !explained && known.messages > 0 => {
+                let message = format!("{failure}; {}", known.remedy(Rest::NotWritten));
                 break Err(Failure { message, ..failure });
             }
             outcome => break outcome,
@@ -56,7 +58,7 @@ pub(super) async fn run(
     report(known, outcome, output)
 }
 
-/// Sends lines with a command that is not carried out a second time.
+/// Sends lines with a command that cannot be resumed.
 pub(super) async fn run_once(
     location: &Location,
     command: Command,
@@ -66,13 +68,15 @@ pub(super) async fn run_once(
 ) -> Result<Health, Failure> {
     let mut lines = Lines::new(input.spawn());
     let mut known = Published::default();
-    let publish = async |talk: &mut Talk| published(talk, &mut known, &mut lines).await;
-    let asked = ask(location, Absent::Refuse, PATIENCE, command, interrupt, publish);
-    let outcome = asked.await;
+    let publish =
+        async |connection: &mut Connection| exchange(connection, &mut known, &mut lines).await;
+    let result =
+        with_connection(location, Absent::Refuse, ATTACH_TIMEOUT, command, interrupt, publish);
+    let outcome = result.await;
     report(known, outcome, output)
 }
 
-/// Says what was published, and what was not.
+/// Reports what was published, and what was not.
 fn report(
     mut known: Published,
     outcome: Result<(), Failure>,
@@ -83,9 +87,9 @@ fn report(
         return outcome.map(|()| Health::Healthy);
     }
     let report = serde_json::to_value(&known).expect("a report of text and numbers");
-    let shown = shown(&report, output, show::published);
+    let printed = show::print(&report, output, show::published);
     outcome?;
-    shown.map_err(|failure| Failure {
+    printed.map_err(|failure| Failure {
         message: format!("{failure}; {}", known.durable()),
         ..failure
     })
@@ -93,33 +97,33 @@ fn report(
 
 /// Lines that are not known to be durable, and those that are still to be read.
 struct Lines {
-    /// Sent, or to be sent again. As many as fit between here and there.
-    unanswered: Mutex<VecDeque<Bytes>>,
+    /// Sent, or to be sent again. Bounded by the connection's buffers.
+    unconfirmed: Mutex<VecDeque<Bytes>>,
     source: mpsc::Receiver<Result<Bytes, Cut>>,
     cut: Option<Cut>,
 }
 
 impl Lines {
     fn new(source: mpsc::Receiver<Result<Bytes, Cut>>) -> Self {
-        Self { unanswered: Mutex::default(), source, cut: None }
+        Self { unconfirmed: Mutex::default(), source, cut: None }
     }
 }
 
-/// Sends lines and learns which are durable, both at once, so that neither side waits for the other to read.
-async fn published(
-    talk: &mut Talk,
+/// Sends lines and reads reports concurrently, so that neither side blocks the other.
+async fn exchange(
+    connection: &mut Connection,
     known: &mut Published,
     lines: &mut Lines,
 ) -> Result<(), Failure> {
-    let Talk { location, inbox, outbox, interrupt, .. } = talk;
-    let Lines { unanswered, source, cut } = lines;
+    let Connection { location, inbox, outbox, interrupt, .. } = connection;
+    let Lines { unconfirmed, source, cut } = lines;
     let sending = async {
-        // If it fails, what comes back says why, or that nothing will.
-        let _: Result<(), Broken> = send(unanswered, source, cut, outbox, interrupt).await;
+        // If sending fails, the reading half reports the cause.
+        let _: Result<(), FramingError> = send(unconfirmed, source, cut, outbox, interrupt).await;
         std::future::pending::<Result<(), Failure>>().await
     };
     let outcome = tokio::select! {
-        outcome = learn(location, inbox, known, unanswered) => outcome,
+        outcome = read_reports(location, inbox, known, unconfirmed) => outcome,
         never = sending => never,
     };
     let (failure, rest) = match outcome {
@@ -127,24 +131,24 @@ async fn published(
             Some(Cut { failure, rest }) => (failure, rest),
             None => return Ok(()),
         },
-        // It has said itself how to go on, unless it has gone without a word.
+        // An owner's own error already says how to resume.
         Err(failure) if matches!(failure.exit, Exit::Unreachable | Exit::Gone) => {
             (failure, Rest::InDoubt)
         }
         Err(failure) => return Err(failure),
     };
-    Err(Failure { message: format!("{failure}; {}", known.then(rest)), ..failure })
+    Err(Failure { message: format!("{failure}; {}", known.remedy(rest)), ..failure })
 }
 
-/// Sends what was not answered once more, and then what there is to read.
+/// Resends the unconfirmed lines, and then sends the rest of the input.
 async fn send(
-    unanswered: &Mutex<VecDeque<Bytes>>,
+    unconfirmed: &Mutex<VecDeque<Bytes>>,
     source: &mut mpsc::Receiver<Result<Bytes, Cut>>,
     cut: &mut Option<Cut>,
     outbox: &mut Outbox,
     interrupt: &mut Interrupt,
-) -> Result<(), Broken> {
-    let again: Vec<_> = unanswered.lock().iter().cloned().collect();
+) -> Result<(), FramingError> {
+    let again: Vec<_> = unconfirmed.lock().iter().cloned().collect();
     for line in again {
         outbox.feed(Frame::Data(line)).await?;
     }
@@ -152,10 +156,10 @@ async fn send(
     while cut.is_none() {
         let line = tokio::select! {
             biased;
-            // What was read before is published; what comes later is not read.
+            // Lines that were already sent are still published.
             () = interrupt.wait() => {
                 let failure = Failure::failed("interrupted before the last line");
-                // All of them were taken, and their end was not seen yet.
+                // The input may have ended just before the signal.
                 let ended = source.is_closed() && source.is_empty();
                 *cut = (!ended).then_some(Cut { failure, rest: Rest::NotWritten });
                 break;
@@ -164,7 +168,7 @@ async fn send(
         };
         match line {
             Some(Ok(line)) => {
-                unanswered.lock().push_back(line.clone());
+                unconfirmed.lock().push_back(line.clone());
                 outbox.feed(Frame::Data(line)).await?;
             }
             Some(Err(why)) => *cut = Some(why),
@@ -178,32 +182,32 @@ async fn send(
     outbox.flush().await
 }
 
-/// Learns what is durable, until all is that was sent.
-async fn learn(
+/// Reads reports until all sent lines are durable.
+async fn read_reports(
     location: &Location,
     inbox: &mut Inbox,
     known: &mut Published,
-    unanswered: &Mutex<VecDeque<Bytes>>,
+    unconfirmed: &Mutex<VecDeque<Bytes>>,
 ) -> Result<(), Failure> {
-    let mut note = |report: &Value| {
-        let told = Published::deserialize(report).map_err(Failure::failed)?;
-        let durable = told.messages.saturating_sub(known.messages);
-        let mut unanswered = unanswered.lock();
+    let mut update = |report: &Value| {
+        let reported = Published::deserialize(report).map_err(Failure::failed)?;
+        let durable = reported.messages.saturating_sub(known.messages);
+        let mut unconfirmed = unconfirmed.lock();
         let durable =
-            usize::try_from(durable).map_or(unanswered.len(), |n| n.min(unanswered.len()));
-        unanswered.drain(..durable);
-        *known = told;
+            usize::try_from(durable).map_or(unconfirmed.len(), |n| n.min(unconfirmed.len()));
+        unconfirmed.drain(..durable);
+        *known = reported;
         Ok::<_, Failure>(())
     };
-    let progress = Progress::new();
+    let spinner = Spinner::new();
     loop {
-        match answer(location, inbox).await? {
-            Answer::Done(report) => return note(&report),
-            Answer::Progress(how_far) => {
-                progress.show(&how_far);
-                note(&how_far)?;
+        match next_response(location, inbox).await? {
+            Response::Done(report) => return update(&report),
+            Response::Progress(progress) => {
+                spinner.show(&progress);
+                update(&progress)?;
             }
-            Answer::Data(_) => return Err(Failure::failed("data where none was asked for")),
+            Response::Data(_) => return Err(Failure::failed("unexpected data frame")),
         }
     }
 }

@@ -1,10 +1,11 @@
-//! Renewing a bookie, which is done by this process: nobody else may hold the region.
+//! The `bookie renew` command. It runs in this process, because the region must have no owner.
 
 use georepl::storage::{BookieId, RenewBookieError};
 use georepl::{Region, RenewRegionBookieError};
 
-use super::{Health, show, shown};
+use super::show;
 use crate::cli::args::Output;
+use crate::cli::exit::Health;
 use crate::config::Location;
 use crate::control::protocol::{Consent, Renewed};
 use crate::control::{Exit, Failure};
@@ -18,15 +19,16 @@ pub(super) async fn run(
     let check = format!("georepl ledger check --region {location}");
     if consent == Consent::Missing {
         let message = format!(
-            "bookie {bookie} would begin again, empty, and its old file would be refused for ever; see with {check} that \
-             other bookies hold copies of all it had, and give --yes if that is meant; if so many are lost that the \
-             region does not open, renew just enough of them first, and check then"
+            "bookie {bookie} would be replaced by an empty one, and its old file would be refused \
+             permanently; verify with {check} that other bookies have replicas of its entries (if \
+             the region does not open, renew just enough bookies first); pass --yes to confirm"
         );
         return Err(Failure::new(Exit::Refused, message));
     }
     let Location::Directory(directory) = location else {
-        let message =
-            format!("the bookies of {location} are not the region's own; renew them there");
+        let message = format!(
+            "{location} is a BookKeeper cluster; use BookKeeper's tools to replace its bookies"
+        );
         return Err(Failure::new(Exit::Usage, message));
     };
     let renewed = Region::renew_bookie(directory, &BookieId::from(bookie.as_str())).await;
@@ -37,5 +39,5 @@ pub(super) async fn run(
         error => Failure::failed(error),
     })?;
     let report = serde_json::to_value(Renewed { bookie, next: check });
-    shown(&report.expect("it has only text"), output, show::renewed)
+    show::print(&report.expect("it has only text"), output, show::renewed)
 }

@@ -1,67 +1,61 @@
-//! Holding a region for others.
+//! The `serve` command.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use georepl::Absent;
 
-use super::Health;
+use crate::cli::exit::Health;
 use crate::cli::interrupt::Interrupt;
 use crate::config::Location;
-use crate::control::protocol::{Holder, Purpose};
-use crate::control::{Attached, Host, PATIENCE, attach, holder};
-use crate::control::{Exit, Failure, say};
+use crate::control::protocol::{OwnerInfo, Purpose};
+use crate::control::{ATTACH_TIMEOUT, Attached, Failure, Owner, attach, identify, say};
 
-/// Holds a region until interrupted.
+/// How long to wait for a process that owns the region for one command.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Owns a region until interrupted.
 pub(super) async fn run(location: &Location, mut interrupt: Interrupt) -> Result<Health, Failure> {
-    let taken = tokio::select! {
-        host = take(location) => host?,
+    let owner = tokio::select! {
+        owner = become_owner(location) => owner?,
         () = interrupt.wait() => return Ok(Health::Healthy),
     };
-    say(format_args!("serving the region in {location}; Ctrl-C ends it"));
+    say(format_args!("serving the region in {location}; press Ctrl-C to stop"));
     let misplaced = tokio::select! {
         () = interrupt.wait() => None,
-        misplaced = taken.misplaced() => Some(misplaced),
+        misplaced = owner.misplaced() => Some(misplaced),
     };
-    taken.close().await?;
+    owner.close().await?;
     say("the region is closed");
     misplaced.map_or(Ok(Health::Healthy), Err)
 }
 
-/// Takes hold of the region, and waits for a while if another process has it for a command.
-async fn take(location: &Location) -> Result<Arc<Host>, Failure> {
-    let begun = Instant::now();
-    let mut waiting = None;
+async fn become_owner(location: &Location) -> Result<Arc<Owner>, Failure> {
+    let (start, mut waiting_for) = (Instant::now(), None);
     loop {
-        let stream = match attach(location, Absent::Create, PATIENCE, Purpose::Serve).await? {
-            Attached::Local(host) => return Ok(host),
+        let stream = match attach(location, Absent::Create, ATTACH_TIMEOUT, Purpose::Serve).await? {
+            Attached::Local(owner) => return Ok(owner),
             Attached::Remote(stream) => stream,
         };
-        // None if it has ended meanwhile.
-        if let Some(Holder { process, purpose, .. }) = holder(location, stream).await? {
+        if let Some(OwnerInfo { process, purpose, .. }) = identify(location, stream).await? {
             if purpose == Purpose::Serve {
-                let message =
-                    format!("the region in {location} is served already, by process {process}");
+                let message = format!("{location} is already served by process {process}");
                 return Err(Failure::failed(message));
             }
-            if begun.elapsed() > COMMAND_PATIENCE {
-                let message = format!(
-                    "process {process} still holds the region in {location} for a command after {} s; wait for it to end, \
-                     or interrupt it",
-                    COMMAND_PATIENCE.as_secs()
-                );
-                return Err(Failure::new(Exit::Failed, message));
+            if start.elapsed() > COMMAND_TIMEOUT {
+                return Err(Failure::failed(format!(
+                    "process {process} is still running a command on {location} after {} s; wait \
+                     for it to exit, or interrupt it",
+                    COMMAND_TIMEOUT.as_secs()
+                )));
             }
-            if waiting.replace(process) != Some(process) {
+            if waiting_for.replace(process) != Some(process) {
                 say(format_args!(
-                    "waiting for process {process}, which holds the region in {location} for a command"
+                    "waiting for process {process}, which is running a command on {location}"
                 ));
             }
         }
-        tokio::time::sleep(COMMAND_PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
-
-/// How long a region may be held by a process that carries a command out.
-const COMMAND_PATIENCE: Duration = Duration::from_secs(10);
-const COMMAND_PAUSE: Duration = Duration::from_millis(100);

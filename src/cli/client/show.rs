@@ -1,48 +1,99 @@
-//! Reports for people. JSON needs none of this.
+//! Prints reports as text or JSON, and decides whether they are healthy.
+
+#![expect(clippy::ptr_arg, reason = "a format takes the type that its report is parsed into")]
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 
 use comfy_table::Table;
 use comfy_table::presets::ASCII_BORDERS_ONLY_CONDENSED;
+use georepl::admin::{
+    CursorMove, InternalStats, LedgerCheck, LedgerInfo, QuarantineSummary, QuarantinedEntry,
+    Quorums, Replicas, ReplicationStatus, Status,
+};
+use georepl::cursor::OWN_CURSORS;
 use georepl::replicator::pulsar::{Finding, Grade};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::Health;
-use super::protocol::{
-    Changed, Copies, InQuarantine, Internal, InternalOrError, KeptEntry, LedgerCheck, LedgerEnd,
-    LedgerRecord, Link, Moved, Published, Quorums, Renewed, Replicated, Retained, Settle, Settled,
-    Status,
+use crate::cli::args::Output;
+use crate::cli::exit::Health;
+use crate::control::protocol::{
+    Changed, LedgerEnd, Published, Renewed, Replicated, Retained, Settle, Settled, StatsOrError,
 };
+use crate::control::{Failure, say};
 
+/// Writes a report as text.
+pub(super) type Format<T> = fn(&mut dyn Write, &T) -> Shown;
 type Shown = io::Result<Health>;
 
-/// One line on how far a command has come.
-pub(super) fn progress(how_far: &Value) -> String {
-    if let Some(messages) = how_far["messages"].as_u64() {
+/// Prints a report on standard output. JSON is printed as the owner sent it.
+pub(super) fn print<T: DeserializeOwned>(
+    report: &Value,
+    output: &Output,
+    format: Format<T>,
+) -> Result<Health, Failure> {
+    let mut text = Vec::new();
+    let health = format(&mut text, &parse(report)?).expect("writing to memory succeeds");
+    if output.json {
+        text = format!("{report:#}\n").into_bytes();
+    }
+    let mut out = io::stdout().lock();
+    match out.write_all(&text).and_then(|()| out.flush()) {
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
+            Err(Failure::failed(format!("cannot write the report: {error}")))
+        }
+        _ => Ok(health),
+    }
+}
+
+pub(super) fn parse<T: DeserializeOwned>(report: &Value) -> Result<T, Failure> {
+    T::deserialize(report).map_err(|error| {
+        Failure::failed(format!("invalid response: {error}; the owner runs another version"))
+    })
+}
+
+/// Reports an interruption that left entries unprocessed.
+pub(super) fn interrupted(left: u64) -> Health {
+    if left == 0 {
+        return Health::Healthy;
+    }
+    say(format_args!("interrupted: {left} entries are left"));
+    Health::Unhealthy
+}
+
+/// The name that a value has in JSON.
+fn name(value: impl Serialize) -> String {
+    json!(value).as_str().unwrap_or_default().to_owned()
+}
+
+/// A progress report as one line.
+pub(super) fn progress(progress: &Value) -> String {
+    if let Some(messages) = progress["messages"].as_u64() {
         return format!("{messages} messages published");
     }
-    if let Some(checked) = how_far["checked"].as_u64() {
-        let ledgers = format!("{checked} of {} ledgers checked", how_far["of"]);
-        return match how_far["entries"].as_u64() {
+    if let Some(checked) = progress["checked"].as_u64() {
+        let ledgers = format!("{checked} of {} ledgers checked", progress["of"]);
+        return match progress["entries"].as_u64() {
             Some(entries) => {
-                format!("{ledgers}, and {entries} entries of ledger {}", how_far["ledger"])
+                format!("{ledgers}, and {entries} entries of ledger {}", progress["ledger"])
             }
             None => ledgers,
         };
     }
-    if let Some(looked_at) = how_far["looked_at"].as_u64() {
-        return format!("{looked_at} of {} topics looked at", how_far["of"]);
+    if let Some(looked_at) = progress["looked_at"].as_u64() {
+        return format!("{looked_at} of {} topics inspected", progress["of"]);
     }
-    if let Some(found) = how_far["found"].as_u64() {
-        return format!("{found} entries found, {} written back", how_far["written_back"]);
+    if let Some(found) = progress["found"].as_u64() {
+        return format!("{found} entries found, {} written back", progress["written_back"]);
     }
-    let lanes = how_far["topics"].as_array().into_iter().flatten();
-    let lanes = lanes.map(|lane| {
-        let topic = lane["topic"].as_str().unwrap_or_default();
-        format!("{topic}: {}", lane["why"].as_str().unwrap_or_default())
+    let topics = progress["topics"].as_array().into_iter().flatten();
+    let topics = topics.map(|it| {
+        let topic = it["topic"].as_str().unwrap_or_default();
+        format!("{topic}: {}", it["why"].as_str().unwrap_or_default())
     });
-    lanes.collect::<Vec<_>>().join("; ")
+    topics.collect::<Vec<_>>().join("; ")
 }
 
 pub(super) fn published(out: &mut dyn Write, report: &Published) -> Shown {
@@ -52,7 +103,7 @@ pub(super) fn published(out: &mut dyn Write, report: &Published) -> Shown {
             out,
             "published {messages} messages with {bytes} bytes to {topic}, from {first} to {last}"
         )?,
-        _ => writeln!(out, "published nothing to {topic}: there was no line")?,
+        _ => writeln!(out, "published nothing to {topic}: the input is empty")?,
     }
     Ok(Health::Healthy)
 }
@@ -60,40 +111,38 @@ pub(super) fn published(out: &mut dyn Write, report: &Published) -> Shown {
 pub(super) fn replicated(out: &mut dyn Write, report: &Replicated) -> Shown {
     let Replicated { from, to, topics } = report;
     writeln!(out, "from {from} to {to}:")?;
-    let mut table =
-        table(&["topic", "published", "settled earlier", "filtered", "rewinds", "backlog"]);
-    for lane in topics {
-        let numbers = [lane.published, lane.duplicate, lane.filtered, lane.rewinds, lane.backlog];
-        table.add_row([lane.topic.clone()].into_iter().chain(numbers.map(|n| n.to_string())));
+    let mut table = table(&["topic", "published", "duplicates", "filtered", "rewinds", "backlog"]);
+    for it in topics {
+        let numbers = [it.published, it.duplicate, it.filtered, it.rewinds, it.backlog];
+        table.add_row([it.topic.clone()].into_iter().chain(numbers.map(|n| n.to_string())));
     }
     writeln!(out, "{table}")?;
-    let mut found = Health::Healthy;
-    for lane in topics {
-        if lane.repeats_possible || lane.unresolved_doubts > 0 {
-            let words = "repeats are possible: entries may have arrived twice, because read-back was incomplete";
-            let cause = lane.read_back_problem.as_deref().unwrap_or("see georepl check");
-            writeln!(out, "{}: {words}: {cause}", lane.topic)?;
+    let mut health = Health::Healthy;
+    for it in topics {
+        if it.repeats_possible || it.unresolved_doubts > 0 {
+            let text = "repeats are possible: entries may have arrived twice, because read-back was incomplete";
+            let cause = it.read_back_problem.as_deref().unwrap_or("see georepl check");
+            writeln!(out, "{}: {text}: {cause}", it.topic)?;
         }
-        if lane.out_of_order > 0 {
-            let words = "entries that were refused at first and arrived out of order";
-            writeln!(out, "{}: {words}: {}", lane.topic, lane.out_of_order)?;
+        if it.out_of_order > 0 {
+            let text = "entries that were rejected at first and arrived out of order";
+            writeln!(out, "{}: {text}: {}", it.topic, it.out_of_order)?;
         }
-        if let Some(reason) = &lane.failed {
-            writeln!(out, "{} is not replicated: {reason}", lane.topic)?;
-            found = Health::Unhealthy;
-        } else if lane.backlog > 0 {
-            writeln!(out, "{}: {}", lane.topic, lane.why)?;
+        if let Some(reason) = &it.failed {
+            writeln!(out, "{} is not replicated: {reason}", it.topic)?;
+            health = Health::Unhealthy;
+        } else if it.backlog > 0 {
+            writeln!(out, "{}: {}", it.topic, it.why)?;
         }
     }
-    Ok(found)
+    Ok(health)
 }
 
-pub(super) fn findings(out: &mut dyn Write, findings: &[Finding]) -> Shown {
-    let word = |value: Value| value.as_str().unwrap_or_default().to_owned();
+pub(super) fn findings(out: &mut dyn Write, findings: &Vec<Finding>) -> Shown {
     for about in findings.chunk_by(|a, b| a.topic == b.topic) {
         let mut table = table(&["check", "result", "detail"]);
         for Finding { aspect, grade, detail, .. } in about {
-            table.add_row([word(json!(aspect)), word(json!(grade)), detail.clone()]);
+            table.add_row([name(aspect), name(grade), detail.clone()]);
         }
         writeln!(out, "{}\n{table}", about[0].topic.as_deref().unwrap_or("the cluster"))?;
     }
@@ -102,27 +151,32 @@ pub(super) fn findings(out: &mut dyn Write, findings: &[Finding]) -> Shown {
 }
 
 pub(super) fn status(out: &mut dyn Write, report: &Status) -> Shown {
-    let Status { region, process, healthy, bookies, under_replicated_ledgers, topics, warnings } =
-        report;
+    let Status {
+        region,
+        process,
+        healthy,
+        bookies,
+        under_replicated_ledgers,
+        topics,
+        warnings,
+        ..
+    } = report;
     match process {
-        Some(process) => writeln!(out, "region {region}, held by process {process}")?,
-        None => writeln!(out, "region {region}, held by no other process")?,
+        Some(process) => writeln!(out, "region {region}, owned by process {process}")?,
+        None => writeln!(out, "region {region}, not owned by another process")?,
     }
-    let mut shown = table(&["bookie", "state", "reason"]);
+    let mut rows = table(&["bookie", "state", "reason"]);
     for bookie in bookies {
         let reason = bookie.reason.clone().unwrap_or_default();
-        shown.add_row([&bookie.bookie, &bookie.state, &reason]);
+        rows.add_row([&bookie.bookie, &name(bookie.state), &reason]);
     }
-    writeln!(out, "{shown}")?;
+    writeln!(out, "{rows}")?;
     if !under_replicated_ledgers.is_empty() {
         let ledgers: Vec<_> = under_replicated_ledgers.iter().map(ToString::to_string).collect();
         let ledgers = ledgers.join(" ");
-        writeln!(
-            out,
-            "copies are missing of ledgers {ledgers}; see georepl ledger check {ledgers}"
-        )?;
+        writeln!(out, "under-replicated ledgers: {ledgers}; see georepl ledger check {ledgers}")?;
     }
-    let mut shown = table(&[
+    let mut rows = table(&[
         "topic",
         "state",
         "entries",
@@ -136,27 +190,30 @@ pub(super) fn status(out: &mut dyn Write, report: &Status) -> Shown {
         let state = with_reason(&topic.state, topic.reason.as_deref());
         let mut first =
             [topic.topic.clone(), state, topic.entries.to_string(), topic.bytes.to_string()];
-        // What a topic keeps for itself is nobody's backlog.
-        let mut cursors = topic.cursors.iter().filter(|cursor| !cursor.is_own()).peekable();
+        // Internal cursors are shown only if they have a problem.
+        let cursors = topic.cursors.iter();
+        let mut cursors = cursors
+            .filter(|it| !it.cursor.starts_with(OWN_CURSORS) || it.reason.is_some())
+            .peekable();
         if cursors.peek().is_none() {
-            shown.add_row(first.clone());
+            rows.add_row(first.clone());
         }
         for cursor in cursors {
-            let mark_delete = cursor.mark_delete.clone().unwrap_or_else(|| "none".to_owned());
-            // In its place, why it is not known.
+            let mark_delete =
+                cursor.mark_delete.map_or_else(|| "none".to_owned(), |at| at.to_string());
             let backlog = match (cursor.backlog, cursor.reason.as_deref()) {
                 (Some(backlog), reason) => with_reason(&backlog.to_string(), reason),
                 (None, reason) => reason.unwrap_or_default().to_owned(),
             };
             let quarantine = cursor.quarantine.as_ref();
-            let quarantine = quarantine.map_or_else(String::new, |lies| lies.entries.to_string());
+            let quarantine = quarantine.map_or_else(String::new, |it| it.entries.to_string());
             let rest = [cursor.cursor.clone(), mark_delete, backlog, quarantine];
-            shown.add_row(first.clone().into_iter().chain(rest));
-            // Said once.
+            rows.add_row(first.clone().into_iter().chain(rest));
+            // Only the first row has these columns.
             first = Default::default();
         }
     }
-    writeln!(out, "{shown}")?;
+    writeln!(out, "{rows}")?;
     for warning in warnings {
         writeln!(out, "warning: {warning}")?;
     }
@@ -168,62 +225,62 @@ pub(super) fn quorums(out: &mut dyn Write, Quorums { ensemble, write, ack }: &Qu
     Ok(Health::Healthy)
 }
 
-pub(super) fn why(out: &mut dyn Write, links: &Vec<Link>) -> Shown {
-    if links.is_empty() {
+pub(super) fn why(out: &mut dyn Write, statuses: &Vec<ReplicationStatus>) -> Shown {
+    if statuses.is_empty() {
         writeln!(out, "no topic is replicated; see georepl replicate --help")?;
     }
-    for Link { topic, remote, why, quarantine, .. } in links {
-        let lane = match remote {
+    for ReplicationStatus { topic, remote, why, quarantine, .. } in statuses {
+        let it = match remote {
             Some(remote) => format!("{topic} to {remote}"),
             None => topic.clone(),
         };
-        writeln!(out, "{lane}: {why}")?;
+        writeln!(out, "{it}: {why}")?;
         match quarantine {
             None => {}
-            Some(InQuarantine { entries: 1, first, list }) => {
-                writeln!(out, "{lane}: 1 entry lies in quarantine, {first}; see {list}")?;
+            Some(QuarantineSummary { entries: 1, first, list, .. }) => {
+                writeln!(out, "{it}: 1 entry is in quarantine: {first}; see {list}")?;
             }
-            Some(InQuarantine { entries, first, list }) => {
+            Some(QuarantineSummary { entries, first, list, .. }) => {
                 writeln!(
                     out,
-                    "{lane}: {entries} entries lie in quarantine, from {first} on; see {list}"
+                    "{it}: {entries} entries are in quarantine, starting at {first}; see {list}"
                 )?;
             }
         }
     }
-    let stuck = links.iter().any(|link| link.stuck);
+    let stuck = statuses.iter().any(|status| status.stuck);
     Ok(if stuck { Health::Unhealthy } else { Health::Healthy })
 }
 
-pub(super) fn internal(_: &mut dyn Write, report: &Internal) -> Shown {
+pub(super) fn stats(_: &mut dyn Write, report: &InternalStats) -> Shown {
     Ok(if report.unopened_cursors.is_empty() { Health::Healthy } else { Health::Unhealthy })
 }
 
-pub(super) fn all_internal(_: &mut dyn Write, all: &BTreeMap<String, InternalOrError>) -> Shown {
+pub(super) fn all_stats(_: &mut dyn Write, all: &BTreeMap<String, StatsOrError>) -> Shown {
     let bad = all.values().any(|one| match one {
-        InternalOrError::Known(state) => !state.unopened_cursors.is_empty(),
-        InternalOrError::Unknown { .. } => true,
+        StatsOrError::Stats(state) => !state.unopened_cursors.is_empty(),
+        StatsOrError::Error { .. } => true,
     });
     Ok(if bad { Health::Unhealthy } else { Health::Healthy })
 }
 
-pub(super) fn ledgers(out: &mut dyn Write, records: &Vec<LedgerRecord>) -> Shown {
+pub(super) fn ledgers(out: &mut dyn Write, ledgers: &Vec<LedgerInfo>) -> Shown {
     let mut table = table(&["ledger", "state", "entries", "bytes", "fragments", "belongs to"]);
-    for record in records {
+    for info in ledgers {
         let number = |number: Option<u64>| number.map_or_else(String::new, |n| n.to_string());
-        let cursor = record.custom.get("pulsar/cursor").map(|name| format!(", cursor {name}"));
-        let owner = record.custom.get("pulsar/managed-ledger").cloned().unwrap_or_default();
+        let cursor = info.custom.get("pulsar/cursor").map(|name| format!(", cursor {name}"));
+        let owner = info.custom.get("pulsar/managed-ledger").cloned().unwrap_or_default();
         table.add_row([
-            record.ledger.to_string(),
-            with_reason(&record.state, record.reason.as_deref()),
-            number(record.entries),
-            number(record.bytes),
-            record.ensembles.len().to_string(),
+            info.ledger.to_string(),
+            with_reason(&info.state, info.reason.as_deref()),
+            number(info.entries),
+            number(info.bytes),
+            info.ensembles.len().to_string(),
             owner + &cursor.unwrap_or_default(),
         ]);
     }
     writeln!(out, "{table}")?;
-    let bad = records.iter().any(|record| record.reason.is_some());
+    let bad = ledgers.iter().any(|info| info.reason.is_some());
     Ok(if bad { Health::Unhealthy } else { Health::Healthy })
 }
 
@@ -232,23 +289,23 @@ fn with_reason(state: &str, reason: Option<&str>) -> String {
     reason.map_or_else(|| state.to_owned(), |reason| format!("{state}: {reason}"))
 }
 
-pub(super) fn ledger(out: &mut dyn Write, record: &LedgerRecord) -> Shown {
-    let LedgerRecord { ledger, state, quorums, .. } = record;
+pub(super) fn ledger(out: &mut dyn Write, info: &LedgerInfo) -> Shown {
+    let LedgerInfo { ledger, state, quorums, .. } = info;
     writeln!(out, "ledger {ledger}, {state}")?;
     if let Some(Quorums { ensemble, write, ack }) = quorums {
-        writeln!(out, "ensemble of {ensemble}, write quorum {write}, ack quorum {ack}")?;
+        writeln!(out, "ensemble size {ensemble}, write quorum {write}, ack quorum {ack}")?;
     }
-    if let (Some(format), Some(digest)) = (&record.format, &record.digest) {
-        writeln!(out, "record {format}, digest {digest}")?;
+    if let (Some(format), Some(digest)) = (&info.format, &info.digest) {
+        writeln!(out, "metadata format {format}, digest {digest}")?;
     }
-    if let (Some(entries), Some(bytes)) = (record.entries, record.bytes) {
+    if let (Some(entries), Some(bytes)) = (info.entries, info.bytes) {
         writeln!(out, "{entries} entries with {bytes} bytes")?;
     }
-    for (key, value) in &record.custom {
+    for (key, value) in &info.custom {
         writeln!(out, "{key}: {value}")?;
     }
     let mut table = table(&["from entry", "bookies"]);
-    for ensemble in &record.ensembles {
+    for ensemble in &info.ensembles {
         table.add_row([ensemble.first_entry.to_string(), ensemble.bookies.join(", ")]);
     }
     writeln!(out, "{table}")?;
@@ -256,8 +313,7 @@ pub(super) fn ledger(out: &mut dyn Write, record: &LedgerRecord) -> Shown {
 }
 
 pub(super) fn checks(out: &mut dyn Write, checks: &Vec<LedgerCheck>) -> Shown {
-    let mut table =
-        table(&["ledger", "state", "entries", "under-replicated", "copies not present"]);
+    let mut table = table(&["ledger", "state", "entries", "under-replicated", "missing replicas"]);
     for check in checks {
         table.add_row([
             check.ledger.to_string(),
@@ -273,34 +329,34 @@ pub(super) fn checks(out: &mut dyn Write, checks: &Vec<LedgerCheck>) -> Shown {
     Ok(if bad { Health::Unhealthy } else { Health::Healthy })
 }
 
-/// Where the copies of a ledger are.
+/// Where the replicas of a ledger are.
 fn fragments(out: &mut dyn Write, check: &LedgerCheck) -> io::Result<()> {
     if check.fragments.is_empty() {
         return Ok(());
     }
     writeln!(out, "ledger {}:", check.ledger)?;
-    let mut table = table(&["fragment", "state", "bookie", "entries", "copies"]);
+    let mut table = table(&["fragment", "state", "bookie", "entries", "replicas"]);
     for fragment in &check.fragments {
         let last = fragment.last_entry.map_or_else(String::new, |last| last.to_string());
         let closed = if fragment.closed { "closed" } else { "open" };
-        let mut begins = [format!("{} to {last}", fragment.first_entry), closed.to_owned()];
-        if fragment.copies.is_empty() {
+        let mut first = [format!("{} to {last}", fragment.first_entry), closed.to_owned()];
+        if fragment.replicas.is_empty() {
             let bookies = fragment.bookies.join(", ");
-            table.add_row(begins.clone().into_iter().chain([bookies, "none".to_owned()]));
+            table.add_row(first.clone().into_iter().chain([bookies, "none".to_owned()]));
         }
-        for copies in &fragment.copies {
-            let Copies { bookie, first_entry, last_entry, entries, state } = copies;
+        for replicas in &fragment.replicas {
+            let Replicas { bookie, first_entry, last_entry, entries, state, .. } = replicas;
             let which = format!("{entries} of {first_entry} to {last_entry}");
-            table.add_row(begins.into_iter().chain([bookie.clone(), which, state.clone()]));
-            // Said once.
-            begins = Default::default();
+            table.add_row(first.into_iter().chain([bookie.clone(), which, state.clone()]));
+            // Only the first row has these columns.
+            first = Default::default();
         }
     }
     writeln!(out, "{table}")
 }
 
-pub(super) fn deleted(out: &mut dyn Write, record: &LedgerRecord) -> Shown {
-    writeln!(out, "ledger {} is deleted; its bookies drop its entries later", record.ledger)?;
+pub(super) fn deleted(out: &mut dyn Write, info: &LedgerInfo) -> Shown {
+    writeln!(out, "ledger {} is deleted; the bookies reclaim its space later", info.ledger)?;
     Ok(Health::Healthy)
 }
 
@@ -311,53 +367,66 @@ pub(super) fn recovered(out: &mut dyn Write, end: &LedgerEnd) -> Shown {
 
 pub(super) fn renewed(out: &mut dyn Write, report: &Renewed) -> Shown {
     let Renewed { bookie, next } = report;
-    writeln!(out, "bookie {bookie} begins again, empty, with the next command; now run {next}")?;
+    writeln!(
+        out,
+        "bookie {bookie} is replaced by an empty one when the region next opens; now run {next}"
+    )?;
     Ok(Health::Healthy)
 }
 
-pub(super) fn topics(out: &mut dyn Write, topics: &[String]) -> Shown {
+pub(super) fn topics(out: &mut dyn Write, topics: &Vec<String>) -> Shown {
     topics.iter().try_for_each(|topic| writeln!(out, "{topic}"))?;
     Ok(Health::Healthy)
 }
 
-pub(super) fn moved(out: &mut dyn Write, report: &Moved) -> Shown {
-    let Moved { topic, remote, done, passed_over, sent_again, may_repeat, given_up, gone, backlog } =
-        report;
+pub(super) fn moved(out: &mut dyn Write, report: &CursorMove) -> Shown {
+    let CursorMove {
+        topic,
+        remote,
+        done,
+        skipped,
+        sent_again,
+        may_repeat,
+        given_up,
+        unrecoverable,
+        backlog,
+        ..
+    } = report;
     let would = if *done { "" } else { "would be " };
     writeln!(
         out,
-        "{topic} to {remote}: {passed_over} entries {would}passed over, {sent_again} {would}sent again, \
+        "{topic} to {remote}: {skipped} entries {would}skipped, {sent_again} {would}sent again, \
          backlog {would}{backlog}"
     )?;
     if *may_repeat > 0 {
-        writeln!(out, "up to {may_repeat} that are under way may arrive twice")?;
+        writeln!(out, "up to {may_repeat} entries in flight may arrive twice")?;
     }
     if *given_up > 0 {
-        writeln!(out, "{given_up} that the remote has lost {would}given up")?;
+        writeln!(out, "{given_up} entries that the remote has lost {would}given up")?;
     }
-    gone.iter().try_for_each(|gone| writeln!(out, "{gone}"))?;
+    unrecoverable.iter().try_for_each(|unrecoverable| writeln!(out, "{unrecoverable}"))?;
     Ok(Health::Healthy)
 }
 
 pub(super) fn retained(out: &mut dyn Write, report: &Retained) -> Shown {
     let Retained { topic, seconds, bytes, done, deleted_ledgers, deleted_entries } = report;
-    let time = seconds.map_or_else(|| "for ever".to_owned(), |time| format!("for {time} s"));
+    let time = seconds.map_or_else(|| "forever".to_owned(), |time| format!("for {time} s"));
     let bytes = bytes.map_or_else(String::new, |bytes| format!(", up to {bytes} bytes"));
     let deleted = if *done { "deleted" } else { "would be deleted" };
     writeln!(
         out,
-        "{topic}: what every cursor has acknowledged stays {time}{bytes}; \
+        "{topic}: acknowledged entries are retained {time}{bytes}; \
          {deleted_entries} entries in {deleted_ledgers} ledgers {deleted}"
     )?;
     Ok(Health::Healthy)
 }
 
-pub(super) fn quarantine(out: &mut dyn Write, entries: &[KeptEntry]) -> Shown {
+pub(super) fn quarantine(out: &mut dyn Write, entries: &Vec<QuarantinedEntry>) -> Shown {
     if entries.is_empty() {
-        writeln!(out, "nothing lies in quarantine")?;
+        writeln!(out, "the quarantine is empty")?;
     }
-    entries.iter().try_for_each(|KeptEntry { position, state, reason }| {
-        writeln!(out, "{position} {}", with_reason(state, reason.as_deref()))
+    entries.iter().try_for_each(|QuarantinedEntry { position, state, reason, .. }| {
+        writeln!(out, "{position} {}", with_reason(&name(state), reason.as_deref()))
     })?;
     Ok(Health::Healthy)
 }
@@ -366,8 +435,8 @@ pub(super) fn settled(out: &mut dyn Write, report: &Settled) -> Shown {
     let Settled { topic, remote, position, how, done } = report;
     let would = if *done { "" } else { "would be " };
     let what = match how {
-        Settle::Release => "released, and is sent before anything else",
-        Settle::Discard => "given up, and is never sent",
+        Settle::Release => "released; it is sent ahead of the backlog",
+        Settle::Discard => "discarded; it is never sent",
     };
     writeln!(out, "{topic} to {remote}: {position} {would}{what}")?;
     Ok(Health::Healthy)
@@ -390,17 +459,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn how_far_a_command_has_come_is_told_in_its_own_terms() {
+    fn each_kind_of_progress_has_its_own_line() {
         let entries = json!({ "checked": 1, "of": 2, "ledger": 7, "entries": 640 });
-        for (how_far, words) in [
+        for (report, text) in [
             (json!({ "messages": 3, "bytes": 9 }), "3 messages published"),
             (json!({ "checked": 1, "of": 2 }), "1 of 2 ledgers checked"),
             (entries, "1 of 2 ledgers checked, and 640 entries of ledger 7"),
             (json!({ "found": 5, "written_back": 4 }), "5 entries found, 4 written back"),
-            (json!({ "looked_at": 32, "of": 10_000 }), "32 of 10000 topics looked at"),
+            (json!({ "looked_at": 32, "of": 10_000 }), "32 of 10000 topics inspected"),
             (json!({ "topics": [{ "topic": "a", "why": "b" }] }), "a: b"),
         ] {
-            assert_eq!(progress(&how_far), words);
+            assert_eq!(progress(&report), text);
         }
     }
 }

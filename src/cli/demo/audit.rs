@@ -52,7 +52,7 @@ pub(crate) struct Audit {
 /// The audit could not be done.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AuditError {
-    #[error("the audit does not find the ledgers: {0}")]
+    #[error("the audit cannot find the ledgers: {0}")]
     Ledgers(#[from] ledgers::Error),
     #[error("the audit cannot open ledger {ledger} of {region}: {error}")]
     Open { region: String, ledger: LedgerId, error: OpenError },
@@ -129,7 +129,7 @@ impl Audit {
             if number < expected {
                 self.repeated += 1;
                 let region = region.name();
-                self.note(format_args!("message {number} is again in {region}, at {position}"));
+                self.note(format_args!("message {number} is repeated in {region}, at {position}"));
                 continue;
             }
             self.lost_at_source(region, expected..number);
@@ -158,7 +158,7 @@ impl Audit {
             let position = message.position;
             let Some(&place) = places.get(&message.id) else {
                 self.foreign += 1;
-                self.note(format_args!("{position} of {target} is nowhere at the source"));
+                self.note(format_args!("{position} of {target} is not at the source"));
                 continue;
             };
             let original = &from.messages[place];

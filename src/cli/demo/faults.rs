@@ -12,8 +12,8 @@ use georepl::replicator::{Accounting, Reason, ReleaseOrder, State};
 use serde::Serialize;
 
 use super::east::East;
-use super::lane::{Lane, LaneError};
 use super::ledgers;
+use super::pipeline::{Pipeline, PipelineError, STALL, Stalled};
 use super::wire::{Refused, Repeat};
 
 /// What was done, and how it was survived.
@@ -26,15 +26,6 @@ pub(crate) struct Survived {
     pub(crate) refused: Refused,
     /// Of the topic's ledgers in both regions, by their records.
     pub(crate) ensemble_changes: u64,
-}
-
-/// Something did not happen in [`STALL`].
-#[derive(Debug, thiserror::Error)]
-#[error("{topic}: waited {} s for {what}; {why}", STALL.as_secs())]
-pub(crate) struct Stalled {
-    topic: String,
-    what: &'static str,
-    why: String,
 }
 
 /// What the faults of a script are done to.
@@ -89,131 +80,141 @@ pub(crate) const MESSAGES_MIN: u64 = 10 * SEGMENTS;
 const SEGMENTS: u64 = Fault::ALL.len() as u64 + 1;
 
 /// Lets the traffic through piece by piece, with a fault in each.
-pub(crate) async fn run(lane: &Lane, seed: u64, scope: Scope) -> Result<Vec<Survived>, LaneError> {
-    let mut segments = segments(lane.messages, seed).into_iter();
+pub(crate) async fn run(
+    pipeline: &Pipeline,
+    seed: u64,
+    scope: Scope,
+) -> Result<Vec<Survived>, PipelineError> {
+    let mut segments = segments(pipeline.messages, seed).into_iter();
     let warm_up = segments.next().expect("there is a segment before the faults");
-    lane.let_through(warm_up.end);
+    pipeline.let_through(warm_up.end);
     // The rewind of the start belongs to no fault.
-    let begun = || lane.cursor.mark_delete_offset() > Offset::ZERO;
-    until(lane, "the first acknowledgement", begun).await?;
+    let begun = || pipeline.cursor.mark_delete_offset() > Offset::ZERO;
+    until(pipeline, "the first acknowledgement", begun).await?;
     let mut survived = Vec::new();
-    let faults = Fault::ALL.into_iter().filter(|fault| fault.is_in(scope, &lane.regions.east));
+    let faults = Fault::ALL.into_iter().filter(|fault| fault.is_in(scope, &pipeline.regions.east));
     for (fault, traffic) in faults.zip(segments) {
-        let before = Counts::of(lane).await?;
-        let fault = inject(lane, fault, traffic).await?;
-        let end = lane.west.ledger().end();
-        let acknowledged = || lane.cursor.mark_delete_offset() >= end;
-        until(lane, "what was published until the fault to be acknowledged", acknowledged).await?;
-        let after = Counts::of(lane).await?;
+        let before = Counts::of(pipeline).await?;
+        let fault = inject(pipeline, fault, traffic).await?;
+        let end = pipeline.west.ledger().end();
+        let acknowledged = || pipeline.cursor.mark_delete_offset() >= end;
+        until(pipeline, "the backlog to drain after a fault", acknowledged).await?;
+        let after = Counts::of(pipeline).await?;
         survived.push(Survived::new(fault, &before, &after));
-        lane.tell(survived.last().expect("it was just pushed"));
+        let name = pipeline.topic.rsplit('/').next().unwrap_or_default();
+        let last = survived.last().expect("it was just pushed");
+        pipeline.display.line(&format!("{name}: {last}"));
     }
     Ok(survived)
 }
 
-async fn inject(lane: &Lane, fault: Fault, traffic: Range<u64>) -> Result<String, LaneError> {
+async fn inject(
+    pipeline: &Pipeline,
+    fault: Fault,
+    traffic: Range<u64>,
+) -> Result<String, PipelineError> {
     let through = traffic.end;
     Ok(match fault {
-        Fault::CutLink => cut_link(lane, through).await?,
-        Fault::RefuseHead => refuse_head(lane, through).await?,
-        Fault::LateReceipts => late_receipts(lane, traffic).await?,
-        Fault::StopWhileWaiting => stop_while_waiting(lane, traffic).await?,
-        Fault::RepeatSends => repeat_sends(lane, through).await?,
-        Fault::CutLinkAgain => cut_link_again(lane, through).await?,
-        Fault::KillBookie => bookies::kill(lane, traffic).await?,
-        Fault::HangBookie => bookies::hang(lane, traffic).await?,
+        Fault::CutLink => cut_link(pipeline, through).await?,
+        Fault::RefuseHead => refuse_head(pipeline, through).await?,
+        Fault::LateReceipts => late_receipts(pipeline, traffic).await?,
+        Fault::StopWhileWaiting => stop_while_waiting(pipeline, traffic).await?,
+        Fault::RepeatSends => repeat_sends(pipeline, through).await?,
+        Fault::CutLinkAgain => cut_link_again(pipeline, through).await?,
+        Fault::KillBookie => bookies::kill(pipeline, traffic).await?,
+        Fault::HangBookie => bookies::hang(pipeline, traffic).await?,
     })
 }
 
-async fn cut_link(lane: &Lane, through: u64) -> Result<String, Stalled> {
-    let lost = cut(lane, through).await?;
-    Ok(format!("cut the link with {lost} receipts in flight"))
+async fn cut_link(pipeline: &Pipeline, through: u64) -> Result<String, Stalled> {
+    let lost = cut(pipeline, through).await?;
+    Ok(format!("dropped the connection with {lost} receipts in flight"))
 }
 
 /// Receipts are held back first, so that some are certainly lost with the link.
-async fn cut(lane: &Lane, through: u64) -> Result<u64, Stalled> {
-    let before = lane.faults.counts();
-    lane.faults.hold_receipts();
-    lane.let_through(through);
-    let held = lane.faults.until(|counts| counts.receipts_held > before.receipts_held);
-    within(lane, "receipts in flight", held).await?;
-    lane.faults.cut_link();
-    lane.faults.release_receipts(ReleaseOrder::Given);
-    Ok(lane.faults.counts().receipts_lost - before.receipts_lost)
+async fn cut(pipeline: &Pipeline, through: u64) -> Result<u64, Stalled> {
+    let before = pipeline.faults.counts();
+    pipeline.faults.hold_receipts();
+    pipeline.let_through(through);
+    let held = pipeline.faults.until(|counts| counts.receipts_held > before.receipts_held);
+    within(pipeline, "receipts in flight", held).await?;
+    pipeline.faults.cut_link();
+    pipeline.faults.release_receipts(ReleaseOrder::Given);
+    Ok(pipeline.faults.counts().receipts_lost - before.receipts_lost)
 }
 
 /// The window is empty first, so that what is sent next is its head.
-async fn refuse_head(lane: &Lane, through: u64) -> Result<String, Stalled> {
-    drained(lane).await?;
-    let before = lane.faults.counts().entries_refused;
-    lane.faults.refuse_next(1);
-    lane.let_through(through);
-    let refused = lane.faults.until(|counts| counts.entries_refused > before);
-    within(lane, "a refusal", refused).await?;
-    Ok("refused the entry at the head of the pipeline".to_owned())
+async fn refuse_head(pipeline: &Pipeline, through: u64) -> Result<String, Stalled> {
+    drained(pipeline).await?;
+    let before = pipeline.faults.counts().entries_refused;
+    pipeline.faults.refuse_next(1);
+    pipeline.let_through(through);
+    let refused = pipeline.faults.until(|counts| counts.entries_refused > before);
+    within(pipeline, "a refusal", refused).await?;
+    Ok("rejected the first entry in flight".to_owned())
 }
 
-async fn late_receipts(lane: &Lane, traffic: Range<u64>) -> Result<String, Stalled> {
-    drained(lane).await?;
-    let before = lane.faults.counts().receipts_held;
-    lane.faults.hold_receipts();
+async fn late_receipts(pipeline: &Pipeline, traffic: Range<u64>) -> Result<String, Stalled> {
+    drained(pipeline).await?;
+    let before = pipeline.faults.counts().receipts_held;
+    pipeline.faults.hold_receipts();
     let some = (traffic.end - traffic.start).min(LATE_RECEIPTS);
-    lane.let_through(traffic.end);
-    let held = lane.faults.until(|counts| counts.receipts_held >= before + some);
-    let held = within(lane, "receipts to hold back", held).await?.receipts_held - before;
-    lane.faults.release_receipts(ReleaseOrder::Reversed);
-    Ok(format!("held at least {held} receipts back and gave them in reverse"))
+    pipeline.let_through(traffic.end);
+    let held = pipeline.faults.until(|counts| counts.receipts_held >= before + some);
+    let held = within(pipeline, "receipts to hold back", held).await?.receipts_held - before;
+    pipeline.faults.release_receipts(ReleaseOrder::Reversed);
+    Ok(format!("delayed at least {held} receipts and delivered them in reverse order"))
 }
 
 /// The publisher has paused at the end of its segment, so the read really waits.
-async fn stop_while_waiting(lane: &Lane, traffic: Range<u64>) -> Result<String, Stalled> {
-    drained(lane).await?;
-    let waiting = || lane.replicator.why().reason == Reason::WaitingForEntries;
-    until(lane, "a waiting read", waiting).await?;
-    let mut state = lane.replicator.watch();
-    lane.replicator.stop();
+async fn stop_while_waiting(pipeline: &Pipeline, traffic: Range<u64>) -> Result<String, Stalled> {
+    drained(pipeline).await?;
+    let waiting = || pipeline.replicator.why().reason == Reason::WaitingForEntries;
+    until(pipeline, "a waiting read", waiting).await?;
+    let mut state = pipeline.replicator.watch();
+    pipeline.replicator.stop();
     let stopped = state.wait_for(|state| *state == State::Stopped);
-    within(lane, "the stop", stopped).await?.expect("the replicator outlives its lane");
+    within(pipeline, "the stop", stopped).await?.expect("the replicator outlives its pipeline");
     // Entries come while it is stopped, as they would have woken the read.
-    lane.let_through(traffic.end);
-    let more = || lane.west.ledger().end().get() > traffic.start;
-    until(lane, "entries while it is stopped", more).await?;
-    lane.replicator.start();
+    pipeline.let_through(traffic.end);
+    let more = || pipeline.west.ledger().end().get() > traffic.start;
+    until(pipeline, "entries while it is stopped", more).await?;
+    pipeline.replicator.start();
     Ok("stopped the replicator while a read was waiting, and started it again".to_owned())
 }
 
 /// The network delivers a batch twice.
-async fn repeat_sends(lane: &Lane, through: u64) -> Result<String, Stalled> {
-    let before = lane.wire.refused().duplicates;
-    lane.wire.repeat_next(Repeat::AtOnce);
-    lane.let_through(through);
-    let refused = lane.wire.until(|refused| refused.duplicates > before);
-    within(lane, "duplicates that east refuses", refused).await?;
+async fn repeat_sends(pipeline: &Pipeline, through: u64) -> Result<String, Stalled> {
+    let before = pipeline.wire.refused().duplicates;
+    pipeline.wire.repeat_next(Repeat::AtOnce);
+    pipeline.let_through(through);
+    let refused = pipeline.wire.until(|refused| refused.duplicates > before);
+    within(pipeline, "duplicates that east refuses", refused).await?;
     Ok("delivered a batch of sends twice".to_owned())
 }
 
 /// The window is empty first, so that something is sent before the link is cut.
-async fn cut_link_again(lane: &Lane, through: u64) -> Result<String, Stalled> {
-    drained(lane).await?;
-    let (opens, late) = (lane.faults.counts().opens_failed, lane.wire.refused().late);
-    lane.wire.repeat_next(Repeat::InNextSession);
-    lane.faults.fail_opens(1);
-    let lost = cut(lane, through).await?;
-    let reopened = lane.faults.until(|counts| counts.opens_failed > opens);
-    within(lane, "the attempt to connect that fails", reopened).await?;
-    let refused = lane.wire.until(|refused| refused.late > late);
-    within(lane, "late sends that east refuses", refused).await?;
+async fn cut_link_again(pipeline: &Pipeline, through: u64) -> Result<String, Stalled> {
+    drained(pipeline).await?;
+    let (opens, late) = (pipeline.faults.counts().opens_failed, pipeline.wire.refused().late);
+    pipeline.wire.repeat_next(Repeat::InNextSession);
+    pipeline.faults.fail_opens(1);
+    let lost = cut(pipeline, through).await?;
+    let reopened = pipeline.faults.until(|counts| counts.opens_failed > opens);
+    within(pipeline, "the attempt to connect that fails", reopened).await?;
+    let refused = pipeline.wire.until(|refused| refused.late > late);
+    within(pipeline, "late sends that east refuses", refused).await?;
     Ok(format!(
-        "cut the link with {lost} receipts in flight, failed an attempt to reconnect, and \
+        "dropped the connection with {lost} receipts in flight, failed an attempt to reconnect, and \
          delivered old sends once the new session was open"
     ))
 }
 
 /// Everything that may be published by now is published and acknowledged.
-pub(crate) async fn drained(lane: &Lane) -> Result<(), Stalled> {
-    let allowed = lane.allowed();
-    let done = || lane.cursor.mark_delete_offset().get() >= allowed;
-    until(lane, "an empty backlog", done).await
+pub(crate) async fn drained(pipeline: &Pipeline) -> Result<(), Stalled> {
+    let allowed = pipeline.allowed();
+    let done = || pipeline.cursor.mark_delete_offset().get() >= allowed;
+    until(pipeline, "an empty backlog", done).await
 }
 
 /// What a fault may move.
@@ -224,9 +225,10 @@ struct Counts {
 }
 
 impl Counts {
-    async fn of(lane: &Lane) -> Result<Self, LaneError> {
-        let ensemble_changes = ledgers::ensemble_changes(&lane.regions, &lane.topic).await?;
-        let (accounting, refused) = (lane.replicator.accounting(), lane.wire.refused());
+    async fn of(pipeline: &Pipeline) -> Result<Self, PipelineError> {
+        let ensemble_changes =
+            ledgers::ensemble_changes(&pipeline.regions, &pipeline.topic).await?;
+        let (accounting, refused) = (pipeline.replicator.accounting(), pipeline.wire.refused());
         Ok(Self { accounting, refused, ensemble_changes })
     }
 }
@@ -250,12 +252,12 @@ impl std::fmt::Display for Survived {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Self { fault, rewinds, sent_again, refused, ensemble_changes } = self;
         let Refused { duplicates, late } = refused;
-        write!(f, "{fault}; survived: rewinds {rewinds}, sent again {sent_again}")?;
+        write!(f, "{fault}; recovered: rewinds {rewinds}, sent again {sent_again}")?;
         if *duplicates > 0 {
-            write!(f, ", {duplicates} duplicates refused by east")?;
+            write!(f, ", {duplicates} duplicates rejected by east")?;
         }
         if *late > 0 {
-            write!(f, ", {late} late sends refused by east")?;
+            write!(f, ", {late} late sends rejected by east")?;
         }
         if *ensemble_changes > 0 {
             write!(f, ", ensemble changes {ensemble_changes}")?;
@@ -282,18 +284,18 @@ fn segments(messages: u64, seed: u64) -> Vec<Range<u64>> {
 
 /// Waits for a condition that nobody announces.
 async fn until(
-    lane: &Lane,
+    pipeline: &Pipeline,
     what: &'static str,
     condition: impl Fn() -> bool,
 ) -> Result<(), Stalled> {
     // Counted in polls, because a process that was stopped and continued has waited for nothing.
-    let (mut last, mut waited) = (lane.progress(), Duration::ZERO);
+    let (mut last, mut waited) = (pipeline.progress(), Duration::ZERO);
     while !condition() {
-        let progress = lane.progress();
+        let progress = pipeline.progress();
         if progress != last {
             (last, waited) = (progress, Duration::ZERO);
         } else if waited > STALL {
-            return Err(stalled(lane, what));
+            return Err(stalled(pipeline, what));
         }
         tokio::time::sleep(POLL).await;
         waited += POLL;
@@ -302,29 +304,27 @@ async fn until(
 }
 
 async fn within<T>(
-    lane: &Lane,
+    pipeline: &Pipeline,
     what: &'static str,
     future: impl Future<Output = T>,
 ) -> Result<T, Stalled> {
-    let patience = async {
+    let timeout = async {
         for _ in 0..STALL.as_secs() {
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
     };
     tokio::select! {
         result = future => Ok(result),
-        () = patience => Err(stalled(lane, what)),
+        () = timeout => Err(stalled(pipeline, what)),
     }
 }
 
-fn stalled(lane: &Lane, what: &'static str) -> Stalled {
-    Stalled { topic: lane.topic.clone(), what, why: lane.replicator.why().to_string() }
+fn stalled(pipeline: &Pipeline, what: &'static str) -> Stalled {
+    Stalled { topic: pipeline.topic.clone(), what, why: pipeline.replicator.why().to_string() }
 }
 
 /// Enough to be out of order, and few enough for the window even at the largest message.
 const LATE_RECEIPTS: u64 = 2;
-/// Nothing that is waited for takes longer without progress, unless it is broken.
-const STALL: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(1);
 
 #[cfg(test)]

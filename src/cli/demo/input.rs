@@ -26,15 +26,15 @@ pub(crate) struct Input(Vec<Bytes>);
 pub(crate) enum InputError {
     #[error("cannot read {name}: {error}")]
     Unreadable { name: String, error: io::Error },
-    #[error("{name} is empty: give at least one line to publish")]
+    #[error("{name} is empty; it needs at least one line")]
     Empty { name: String },
     #[error(
-        "line {line} of {name} is longer than the largest message, {LINE_BYTES_MAX} bytes: split it"
+        "line {line} of {name} is longer than the largest message, {LINE_BYTES_MAX} bytes; split it"
     )]
     LineTooLong { name: String, line: usize },
     #[error(
-        "{name} is larger than {bytes_max} bytes, which are kept in memory, with {LINE_BYTES} \
-         counted for each line: give a part of it"
+        "{name} needs more than {bytes_max} bytes of memory, including {LINE_BYTES} per line; \
+         use a smaller input"
     )]
     TooLarge { name: String, bytes_max: usize },
 }

@@ -23,17 +23,17 @@ pub(crate) struct Ledgers {
 /// The ledgers of a topic could not be examined.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
-    #[error("the record of {topic} cannot be read: {error}")]
+    #[error("cannot read the metadata of {topic}: {error}")]
     Topic { topic: String, error: MetadataError },
-    #[error("the record of {topic} is not understood: {error}")]
+    #[error("invalid metadata of {topic}: {error}")]
     TopicFormat { topic: String, error: RecordError },
-    #[error("the record of ledger {ledger} of {region} cannot be read: {error}")]
+    #[error("cannot read the metadata of ledger {ledger} in {region}: {error}")]
     Ledger { region: String, ledger: LedgerId, error: MetadataError },
-    #[error("ledger {ledger} of {region} is listed and has no record")]
+    #[error("ledger {ledger} of {region} is listed but has no metadata")]
     NoRecord { region: String, ledger: LedgerId },
-    #[error("the record of ledger {ledger} of {region} is not understood: {error}")]
+    #[error("invalid metadata of ledger {ledger} in {region}: {error}")]
     LedgerFormat { region: String, ledger: LedgerId, error: FormatError },
-    #[error("ledger {ledger} of {region} cannot be checked: {error}")]
+    #[error("cannot check ledger {ledger} in {region}: {error}")]
     Check { region: String, ledger: LedgerId, error: CheckError },
 }
 

@@ -5,11 +5,12 @@ mod audit;
 mod east;
 mod faults;
 mod input;
-mod lane;
 mod ledgers;
+mod pipeline;
 mod plant;
 mod progress;
 mod report;
+mod run;
 mod wire;
 
 use std::io::{self, Write};
@@ -27,10 +28,11 @@ use self::audit::{Audit, AuditError};
 use self::east::East;
 use self::faults::Scope;
 use self::input::{Input, InputError};
-use self::lane::{Lane, LaneError, Outcome, Weather};
 use self::ledgers::Ledgers;
+use self::pipeline::{Pipeline, PipelineError};
 use self::progress::Progress;
 use self::report::{Report, TopicReport};
+use self::run::{FaultPlan, Outcome};
 use crate::cli::args::{Damage, DemoArgs, FarSide, Side};
 use crate::cli::interrupt::Interrupt;
 use crate::config::Cluster;
@@ -52,16 +54,14 @@ pub(crate) enum Error {
     #[error(transparent)]
     Input(#[from] InputError),
     #[error(
-        "{messages} messages in a topic are too few for every fault to meet traffic: \
-         give --messages {} or more for each topic, or --no-faults",
+        "{messages} messages per topic are too few to inject every fault; \
+         use at least {} per topic with --messages, or --no-faults",
         faults::MESSAGES_MIN
     )]
     TooFewMessages { messages: u64 },
-    #[error(
-        "--plant changes what bookies in memory hold: leave --data and an --east elsewhere out"
-    )]
+    #[error("--plant needs east in memory; do not combine it with --data or --east")]
     PlantElsewhere,
-    #[error("{topic} is in region {region} already: {then}")]
+    #[error("{topic} already exists in region {region}; {then}")]
     Used { topic: String, region: Arc<str>, then: String },
     #[error(transparent)]
     Open(#[from] OpenRegionError),
@@ -69,21 +69,21 @@ pub(crate) enum Error {
     Connect(#[from] Failure),
     #[error("{cluster}: {error}")]
     Cluster { cluster: Cluster, error: ClusterError },
-    #[error("both regions are called {0}; names tell clusters apart")]
+    #[error("the source and the remote are both named {0}; cluster names must differ")]
     SameName(Arc<str>),
-    #[error("the topics of region {region} cannot be listed: {error}")]
+    #[error("cannot list the topics of region {region}: {error}")]
     Topics { region: Arc<str>, error: MetadataError },
-    #[error("--plant needs two messages in the first topic: give --messages {needed} or more")]
+    #[error("--plant needs two messages in the first topic; use --messages {needed} or more")]
     TooFewToPlant { needed: u64 },
     #[error(transparent)]
-    Lane(#[from] LaneError),
+    Pipeline(#[from] PipelineError),
     #[error(transparent)]
     Close(#[from] CloseRegionError),
     #[error(transparent)]
     Audit(#[from] AuditError),
     #[error(transparent)]
     Ledgers(#[from] ledgers::Error),
-    #[error("no signals: {0}")]
+    #[error("cannot install signal handlers: {0}")]
     Signals(io::Error),
     #[error(
         "interrupted: {published} messages were published and {acknowledged} of them acknowledged; \
@@ -91,7 +91,7 @@ pub(crate) enum Error {
         .kept.as_deref().map_or_else(String::new, look_at)
     )]
     Interrupted { published: u64, acknowledged: u64, kept: Option<PathBuf> },
-    #[error("the report could not be written: {0}")]
+    #[error("cannot write the report: {0}")]
     Output(io::Error),
 }
 
@@ -122,7 +122,7 @@ impl Regions {
                 (Side::Embedded, Some(data)) => {
                     let directory = data.join(name);
                     let region = settings.name(name).open(&directory).await?;
-                    let then = |_: &str| format!("give another directory than {}", data.display());
+                    let then = |_: &str| format!("use a directory other than {}", data.display());
                     unused(topics, region, then).await
                 }
                 (Side::Embedded, None) => Ok(settings.name(name).in_memory()),
@@ -163,8 +163,9 @@ async fn on_cluster(
         },
     };
     let region = opened.map_err(|error| Error::Cluster { cluster: cluster.clone(), error })?;
-    let then =
-        |topic: &str| format!("georepl topic delete --region {cluster} {topic} --yes removes it");
+    let then = |topic: &str| {
+        format!("delete it with georepl topic delete --region {cluster} {topic} --yes")
+    };
     unused(topics, region, then).await
 }
 
@@ -209,12 +210,12 @@ pub(crate) async fn run(args: &DemoArgs) -> Result<Verdict, Error> {
 
 async fn replicate(args: &DemoArgs, progress: &Progress) -> Result<Report, Error> {
     let share = args.messages / args.topics;
-    let weather = match args.no_faults {
-        true => Weather::Fair,
+    let plan = match args.no_faults {
+        true => FaultPlan::None,
         false if share < faults::MESSAGES_MIN => {
             return Err(Error::TooFewMessages { messages: share });
         }
-        false => Weather::Faults { seed: args.seed },
+        false => FaultPlan::Seeded { seed: args.seed },
     };
     if args.plant.is_some() && share < PLANT_MESSAGES_MIN {
         return Err(Error::TooFewToPlant { needed: PLANT_MESSAGES_MIN * args.topics });
@@ -228,17 +229,17 @@ async fn replicate(args: &DemoArgs, progress: &Progress) -> Result<Report, Error
     let mut interrupt = Interrupt::listen().map_err(Error::Signals)?;
     let names = topics(args);
     let regions = Regions::open(args, &names, ManagedLedgerConfig::default()).await?;
-    let mut lanes = Vec::new();
+    let mut pipelines = Vec::new();
     for (n, name) in (0..).zip(names) {
         let messages = share + u64::from(n < args.messages % args.topics);
-        lanes.push(Lane::open(regions.clone(), name, messages, progress.clone()).await?);
+        pipelines.push(Pipeline::open(regions.clone(), name, messages, progress.clone()).await?);
     }
     let outcomes = tokio::select! {
-        outcomes = run_all(args, &lanes, &input, weather) => outcomes,
-        never = progress.follow(&lanes) => match never {},
-        () = interrupt.wait() => return Err(give_up(args, &regions, &lanes, progress).await),
+        outcomes = run_all(args, &pipelines, &input, plan) => outcomes,
+        never = progress.follow(|| totals(&pipelines)) => match never {},
+        () = interrupt.wait() => return Err(give_up(args, &regions, &pipelines, progress).await),
     };
-    progress.show(&lanes);
+    progress.show(totals(&pipelines));
     progress.finish();
     let outcomes = outcomes?;
     for region in regions.both() {
@@ -248,38 +249,48 @@ async fn replicate(args: &DemoArgs, progress: &Progress) -> Result<Report, Error
         progress.line(&plant_in(east, damage).await?);
     }
     progress.line(match regions.east {
-        East::Region(_) => "both regions are closed; reading every entry from the bookies of both",
-        East::Pulsar { .. } => {
-            "west is closed; reading every entry from its bookies and from Pulsar"
-        }
+        East::Region(_) => "both regions are closed; auditing every entry on their bookies",
+        East::Pulsar { .. } => "west is closed; auditing every entry on its bookies and in Pulsar",
     });
     let mut topics = Vec::new();
-    for (lane, outcome) in lanes.into_iter().zip(outcomes) {
-        topics.push(examine(lane, outcome).await?);
+    for (pipeline, outcome) in pipelines.into_iter().zip(outcomes) {
+        topics.push(examine(pipeline, outcome).await?);
     }
     Ok(Report::new(topics))
 }
 
-/// All lanes at once; the first error ends them all.
+/// Entries published, replicated and acknowledged, over all topics.
+fn totals(pipelines: &[Pipeline]) -> [u64; 3] {
+    let add = |sum: [u64; 3], counts: [u64; 3]| [0, 1, 2].map(|at| sum[at] + counts[at]);
+    pipelines.iter().map(Pipeline::progress).fold([0; 3], add)
+}
+
+/// All pipelines at once; the first error ends them all.
 async fn run_all(
     args: &DemoArgs,
-    lanes: &[Lane],
+    pipelines: &[Pipeline],
     input: &Input,
-    weather: Weather,
-) -> Result<Vec<Outcome>, LaneError> {
+    plan: FaultPlan,
+) -> Result<Vec<Outcome>, PipelineError> {
     // West's bookies are lost once and not once a topic, or there would soon be none to write to.
     let first = match args.west {
         Side::Embedded => Scope::Region,
         Side::Cluster(_) => Scope::Topic,
     };
     let scopes = std::iter::once(first).chain(std::iter::repeat(Scope::Topic));
-    let runs = lanes.iter().zip(scopes).map(|(lane, scope)| lane.run(input, weather, scope));
+    let runs =
+        pipelines.iter().zip(scopes).map(|(pipeline, scope)| pipeline.run(input, plan, scope));
     futures::future::try_join_all(runs).await
 }
 
 /// Settles what was sent, and closes both regions.
-async fn give_up(args: &DemoArgs, regions: &Regions, lanes: &[Lane], progress: &Progress) -> Error {
-    futures::future::join_all(lanes.iter().map(Lane::stop)).await;
+async fn give_up(
+    args: &DemoArgs,
+    regions: &Regions,
+    pipelines: &[Pipeline],
+    progress: &Progress,
+) -> Error {
+    futures::future::join_all(pipelines.iter().map(Pipeline::stop)).await;
     progress.finish();
     for region in regions.both() {
         if let Err(error) = region.close().await {
@@ -287,11 +298,7 @@ async fn give_up(args: &DemoArgs, regions: &Regions, lanes: &[Lane], progress: &
         }
     }
     // Not before: a batch may have been on its way to the bookies.
-    let (mut published, mut acknowledged) = (0, 0);
-    for [in_west, _, done] in lanes.iter().map(Lane::progress) {
-        published += in_west;
-        acknowledged += done;
-    }
+    let [published, _, acknowledged] = totals(pipelines);
     Error::Interrupted { published, acknowledged, kept: args.data.clone() }
 }
 
@@ -306,14 +313,14 @@ fn look_at(data: &Path) -> String {
     )
 }
 
-async fn examine(lane: Lane, outcome: Outcome) -> Result<TopicReport, Error> {
-    let Regions { west, east } = &lane.regions;
+async fn examine(pipeline: Pipeline, outcome: Outcome) -> Result<TopicReport, Error> {
+    let Regions { west, east } = &pipeline.regions;
     // The one thing that is asked of what ran: cursors are not stored yet, so there is nowhere else
     // to read it. The audit only uses it to divide the entries it reads itself.
-    let mark_delete = lane.cursor.mark_delete_position();
-    let audit = Audit::run(west, east, &lane.topic, lane.messages, mark_delete).await?;
-    let ledgers = Ledgers::examine(&lane.regions, &lane.topic).await?;
-    Ok(TopicReport::new(lane.topic, outcome, audit, ledgers))
+    let mark_delete = pipeline.cursor.mark_delete_position();
+    let audit = Audit::run(west, east, &pipeline.topic, pipeline.messages, mark_delete).await?;
+    let ledgers = Ledgers::examine(&pipeline.regions, &pipeline.topic).await?;
+    Ok(TopicReport::new(pipeline.topic, outcome, audit, ledgers))
 }
 
 /// Damages the first topic somewhere in its first ledger.

@@ -24,13 +24,13 @@ pub(crate) fn plant(bookies: &MemoryBookies, at: Position, damage: Damage) -> St
         }
         Damage::Doubled => {
             replace(bookies, next, &payload(bookies, at));
-            format!("stored {at} again in the place of {next}")
+            format!("overwrote {next} with {at}")
         }
         Damage::Swapped => {
             let (first, second) = (payload(bookies, at), payload(bookies, next));
             replace(bookies, at, &second);
             replace(bookies, next, &first);
-            format!("let {at} and {next} change places")
+            format!("swapped {at} and {next}")
         }
     }
 }

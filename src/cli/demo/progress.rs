@@ -8,8 +8,6 @@ use std::time::Duration;
 
 use indicatif::{HumanCount, MultiProgress, ProgressBar, ProgressState, ProgressStyle};
 
-use super::lane::Lane;
-
 /// Clones show on the same terminal.
 #[derive(Clone)]
 pub(crate) enum Progress {
@@ -57,22 +55,17 @@ impl Progress {
         }
     }
 
-    /// Shows how far the lanes are, for ever.
-    pub(crate) async fn follow(&self, lanes: &[Lane]) -> Infallible {
+    /// Shows the counts periodically.
+    pub(crate) async fn follow(&self, counts: impl Fn() -> [u64; 3]) -> Infallible {
         loop {
             let pause = if let Self::Bars { .. } = self { BARS_INTERVAL } else { LINES_INTERVAL };
             tokio::time::sleep(pause).await;
-            self.show(lanes);
+            self.show(counts());
         }
     }
 
-    /// Shows how far the lanes are.
-    pub(crate) fn show(&self, lanes: &[Lane]) {
-        let sum = |sum: [u64; 3], lane: &Lane| {
-            let progress = lane.progress();
-            [0, 1, 2].map(|at| sum[at] + progress[at])
-        };
-        let progress = lanes.iter().fold([0; 3], sum);
+    /// Shows the published, replicated and acknowledged counts.
+    pub(crate) fn show(&self, progress: [u64; 3]) {
         match self {
             Self::Bars { bars, .. } => {
                 bars.iter().zip(progress).for_each(|(bar, at)| bar.set_position(at));

@@ -10,8 +10,8 @@ use serde::Serialize;
 use super::Verdict;
 use super::audit::Audit;
 use super::faults::Survived;
-use super::lane::Outcome;
 use super::ledgers::Ledgers;
+use super::run::Outcome;
 use super::wire::Refused;
 
 /// The outcome of a demo.
@@ -118,13 +118,13 @@ impl TopicReport {
             ("repeated", audit.repeated, BOOKIES),
             ("out of order", audit.out_of_order, BOOKIES),
             ("unreadable", audit.unreadable, BOOKIES),
-            ("foreign", audit.foreign, BOOKIES),
+            ("unexpected", audit.foreign, BOOKIES),
             ("backlog", audit.backlog, BOOKIES_AND_CURSOR),
             ("ack holes", audit.ack_holes, BOOKIES_AND_CURSOR),
             ("ensemble changes", ledgers.ensemble_changes, RECORDS),
             ("under-replicated fragments", ledgers.under_replicated_fragments, UNREPAIRED),
-            ("duplicates refused by east", refused.duplicates, WIRE),
-            ("late sends refused by east", refused.late, WIRE),
+            ("duplicates rejected by east", refused.duplicates, WIRE),
+            ("late sends rejected by east", refused.late, WIRE),
             ("rewinds", self.rewinds, REPLICATOR),
             ("entries sent again", self.sent_again, REPLICATOR),
         ] {
@@ -150,8 +150,8 @@ impl fmt::Display for Throughput {
 
 const BOOKIES: &str = "bookies";
 const BOOKIES_AND_CURSOR: &str = "bookies, cursor";
-const RECORDS: &str = "ledger records";
+const RECORDS: &str = "ledger metadata";
 /// No fault of the run: nothing copies what a bookie has lost until there is AutoRecovery.
 const UNREPAIRED: &str = "bookies, not repaired yet";
-const WIRE: &str = "wire to east";
+const WIRE: &str = "connection to east";
 const REPLICATOR: &str = "replicator";

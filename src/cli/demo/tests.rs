@@ -54,14 +54,14 @@ async fn failed_bookies_change_an_ensemble_also_when_ledgers_fill_at_that_moment
     // Less than what is let through when a bookie hangs.
     let ledgers = ManagedLedgerConfig { ledger_entries_max: 200, ..Default::default() };
     let regions = Regions::in_memory(&ledgers);
-    let lane = Lane::open(regions, topic(0), 5_000, Progress::Hidden).await.unwrap();
-    let weather = Weather::Faults { seed: 1 };
-    let outcome = lane.run(&Input::open(None).unwrap(), weather, Scope::Region).await.unwrap();
+    let pipeline = Pipeline::open(regions, topic(0), 5_000, Progress::Hidden).await.unwrap();
+    let plan = FaultPlan::Seeded { seed: 1 };
+    let outcome = pipeline.run(&Input::open(None).unwrap(), plan, Scope::Region).await.unwrap();
     let [.., hung, killed] = &outcome.survived[..] else { panic!("it has all faults") };
     for lost in [hung, killed] {
         assert!(lost.ensemble_changes >= 1, "{lost}");
     }
-    let topic = examine(lane, outcome).await.unwrap();
+    let topic = examine(pipeline, outcome).await.unwrap();
     assert_eq!(Report::new(vec![topic]).verdict, Verdict::Passed);
 }
 

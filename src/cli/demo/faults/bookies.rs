@@ -10,17 +10,20 @@ use georepl::storage::bookie_rules::Mode;
 use georepl::storage::fault::Fault;
 use georepl::storage::{BookieError, BookieId, Instance, LedgerId, RegisteredBookie};
 
-use super::super::lane::{Lane, LaneError};
 use super::super::ledgers;
+use super::super::pipeline::{Pipeline, PipelineError};
 use super::{POLL, drained, stalled, until, within};
 
 /// A bookie that the topic is written to goes away in the middle of the traffic. In memory it comes
 /// back without anything it held; on disk it has only been cut off, since its file is kept.
-pub(super) async fn kill(lane: &Lane, traffic: Range<u64>) -> Result<String, LaneError> {
-    lane.let_through(traffic.start + (traffic.end - traffic.start) / 2);
-    let some = || lane.west.ledger().end().get() > traffic.start;
-    until(lane, "entries before the bookie is killed", some).await?;
-    let west = &lane.regions.west;
+pub(super) async fn kill(
+    pipeline: &Pipeline,
+    traffic: Range<u64>,
+) -> Result<String, PipelineError> {
+    pipeline.let_through(traffic.start + (traffic.end - traffic.start) / 2);
+    let some = || pipeline.west.ledger().end().get() > traffic.start;
+    until(pipeline, "entries before the bookie is killed", some).await?;
+    let west = &pipeline.regions.west;
     match west.memory() {
         Some(Memory { bookies, registry }) => {
             let instance =
@@ -37,58 +40,63 @@ pub(super) async fn kill(lane: &Lane, traffic: Range<u64>) -> Result<String, Lan
                 bookies.up(bookie);
                 come_back(bookie);
             };
-            let bookie = until_noticed(lane, traffic.end, kill, revive).await?;
+            let bookie = until_noticed(pipeline, traffic.end, kill, revive).await?;
             bookies.wipe(&bookie, Instance(instance(&bookie).0 + 1));
             come_back(&bookie);
-            lane.let_through(traffic.end);
-            Ok(format!("killed {bookie} under load, and let it come back empty"))
+            pipeline.let_through(traffic.end);
+            Ok(format!("killed {bookie} under load, and restarted it empty"))
         }
         None => {
             let unreachable = Fault::Answer(BookieError::Unreachable);
             let cut = |bookie: &BookieId| west.transport().inject(bookie, unreachable);
             let heal = |bookie: &BookieId| west.transport().heal(bookie);
-            let bookie = until_noticed(lane, traffic.end, cut, heal).await?;
+            let bookie = until_noticed(pipeline, traffic.end, cut, heal).await?;
             heal(&bookie);
-            lane.let_through(traffic.end);
-            Ok(format!("cut {bookie} off under load, and let it come back with what it held"))
+            pipeline.let_through(traffic.end);
+            Ok(format!("disconnected {bookie} under load, and reconnected it with its data"))
         }
     }
 }
 
 /// A bookie that the topic is written to takes everything and answers nothing. It stays
 /// registered, so that only its silence tells.
-pub(super) async fn hang(lane: &Lane, traffic: Range<u64>) -> Result<String, LaneError> {
-    drained(lane).await?;
-    let transport = lane.regions.west.transport();
+pub(super) async fn hang(
+    pipeline: &Pipeline,
+    traffic: Range<u64>,
+) -> Result<String, PipelineError> {
+    drained(pipeline).await?;
+    let transport = pipeline.regions.west.transport();
     let hang = |bookie: &BookieId| transport.inject(bookie, Fault::LoseResponses);
     let heal = |bookie: &BookieId| transport.heal(bookie);
-    let bookie = until_noticed(lane, traffic.end, hang, heal).await?;
+    let bookie = until_noticed(pipeline, traffic.end, hang, heal).await?;
     heal(&bookie);
-    lane.let_through(traffic.end);
-    Ok(format!("let {bookie} hang until its silence was noticed"))
+    pipeline.let_through(traffic.end);
+    Ok(format!("made {bookie} hang until its requests timed out"))
 }
 
 /// Fails a bookie that the topic is written to, under a part of the traffic, until its ledger is
 /// written to other bookies. A ledger may be full, and closed with the others' answers, before it
-/// notices; then the bookie is mended, and one of the next ledger fails.
+/// notices; then the bookie is repaired, and one of the next ledger fails.
 async fn until_noticed(
-    lane: &Lane,
+    pipeline: &Pipeline,
     traffic_end: u64,
     fail: impl Fn(&BookieId),
-    mend: impl Fn(&BookieId),
-) -> Result<BookieId, LaneError> {
+    repair: impl Fn(&BookieId),
+) -> Result<BookieId, PipelineError> {
     loop {
-        let left = traffic_end - lane.allowed();
+        let left = traffic_end - pipeline.allowed();
         if left == 0 {
-            return Err(stalled(lane, "a ledger that notices that its bookie has failed").into());
+            return Err(
+                stalled(pipeline, "a ledger that notices that its bookie has failed").into()
+            );
         }
-        let member = Member::of_ensemble(lane).await?;
+        let member = Member::of_ensemble(pipeline).await?;
         fail(&member.bookie);
         // Never all of it, so that there is some for the next ledger.
-        lane.let_through(lane.allowed() + left.div_ceil(2).min(BURST_MESSAGES));
-        match member.until_done_without(lane).await? {
+        pipeline.let_through(pipeline.allowed() + left.div_ceil(2).min(BURST_MESSAGES));
+        match member.until_done_without(pipeline).await? {
             Done::EnsembleChanged => return Ok(member.bookie),
-            Done::LedgerFull => mend(&member.bookie),
+            Done::LedgerFull => repair(&member.bookie),
         }
     }
 }
@@ -107,20 +115,21 @@ enum Done {
 }
 
 impl Member {
-    async fn of_ensemble(lane: &Lane) -> Result<Self, LaneError> {
-        let west = &lane.regions.west;
-        let ledger = ledgers::last(west, &lane.topic).await?.expect("an open topic has a ledger");
+    async fn of_ensemble(pipeline: &Pipeline) -> Result<Self, PipelineError> {
+        let west = &pipeline.regions.west;
+        let ledger =
+            ledgers::last(west, &pipeline.topic).await?.expect("an open topic has a ledger");
         let ensemble = ledgers::last_ensemble(west, ledger).await?;
         let bookie = ensemble.into_iter().next().expect("an ensemble has members");
         Ok(Self { ledger, bookie })
     }
 
-    async fn until_done_without(&self, lane: &Lane) -> Result<Done, LaneError> {
-        let west = &lane.regions.west;
+    async fn until_done_without(&self, pipeline: &Pipeline) -> Result<Done, PipelineError> {
+        let west = &pipeline.regions.west;
         let done_without = async {
             loop {
                 // The list first: what is found in the record of a ledger that is over is final.
-                let last = ledgers::last(west, &lane.topic).await?;
+                let last = ledgers::last(west, &pipeline.topic).await?;
                 if !ledgers::last_ensemble(west, self.ledger).await?.contains(&self.bookie) {
                     return Ok(Done::EnsembleChanged);
                 }
@@ -130,7 +139,7 @@ impl Member {
                 tokio::time::sleep(POLL).await;
             }
         };
-        within(lane, "an ensemble without the bookie", done_without).await?
+        within(pipeline, "an ensemble without the bookie", done_without).await?
     }
 }
 

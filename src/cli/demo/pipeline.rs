@@ -1,26 +1,25 @@
-//! One topic on its way from west to east: publisher, replicator, link with faults.
+//! One topic from west to east: its publisher, its replicator, and a connection that can fail.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use georepl::cursor::{ManagedCursor, OpenCursorError, StartAt};
 use georepl::replicator::message::{MessageMetadata, compose};
 use georepl::replicator::{
-    Accounting, EmbeddedTopic, EmbeddedTopics, FaultyRemote, NewReplicatorError, PublishError,
-    RemoteFaults, Replicator, ReplicatorConfig,
+    EmbeddedTopic, EmbeddedTopics, FaultyRemote, NewReplicatorError, PublishError, RemoteFaults,
+    Replicator, ReplicatorConfig,
 };
 use tokio::sync::watch;
 
 use super::Regions;
-use super::faults::{self, Scope, Stalled, Survived};
 use super::input::Input;
 use super::ledgers;
 use super::progress::Progress;
-use super::wire::{Refused, Tap, Wire};
+use super::wire::{Tap, Wire};
 
 /// A topic, and everything that moves it.
-pub(crate) struct Lane {
+pub(crate) struct Pipeline {
     pub(crate) topic: String,
     pub(crate) messages: u64,
     pub(crate) regions: Regions,
@@ -31,34 +30,29 @@ pub(crate) struct Lane {
     pub(crate) faults: RemoteFaults,
     pub(crate) wire: Tap,
     pub(crate) replicator: Replicator,
-    progress: Progress,
+    pub(crate) display: Progress,
     /// How many messages may be published by now.
     gate: watch::Sender<u64>,
 }
 
-/// What the lane says of itself; the audit says what is true.
-#[derive(Debug)]
-pub(crate) struct Outcome {
-    pub(crate) survived: Vec<Survived>,
-    pub(crate) accounting: Accounting,
-    pub(crate) refused: Refused,
-    /// From the first message let through to the last acknowledged.
-    pub(crate) elapsed: Duration,
-}
+/// The demo fails after this long without progress.
+pub(super) const STALL: Duration = Duration::from_secs(60);
 
-/// Whether faults are injected, and where.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Weather {
-    Fair,
-    Faults { seed: u64 },
-}
-
-/// Why a lane did not come to its end.
+/// Something did not happen in [`STALL`].
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum LaneError {
-    #[error("the topic does not open: {0}")]
+#[error("{topic}: waited {} s for {what}; {why}", STALL.as_secs())]
+pub(crate) struct Stalled {
+    pub(super) topic: String,
+    pub(super) what: &'static str,
+    pub(super) why: String,
+}
+
+/// Why a pipeline failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PipelineError {
+    #[error("cannot open the topic: {0}")]
     Topic(Arc<str>),
-    #[error("the cursor does not open: {0}")]
+    #[error("cannot open the cursor: {0}")]
     Cursor(#[from] OpenCursorError),
     #[error(transparent)]
     Replicator(#[from] NewReplicatorError),
@@ -70,17 +64,17 @@ pub(crate) enum LaneError {
     Ledgers(#[from] ledgers::Error),
 }
 
-impl Lane {
+impl Pipeline {
     pub(crate) async fn open(
         regions: Regions,
         topic: String,
         messages: u64,
-        progress: Progress,
-    ) -> Result<Self, LaneError> {
+        display: Progress,
+    ) -> Result<Self, PipelineError> {
         let Regions { west, east } = &regions;
-        let local = west.topic(&topic).await.map_err(LaneError::Topic)?;
+        let local = west.topic(&topic).await.map_err(PipelineError::Topic)?;
         let remote = match east.region() {
-            Some(east) => Some(east.topic(&topic).await.map_err(LaneError::Topic)?),
+            Some(east) => Some(east.topic(&topic).await.map_err(PipelineError::Topic)?),
             None => None,
         };
         let name = format!("pulsar.repl.{}", east.name());
@@ -103,49 +97,23 @@ impl Lane {
             faults,
             wire,
             replicator,
-            progress,
+            display,
             gate,
         })
     }
 
-    /// Publishes everything and waits until it is acknowledged.
-    pub(crate) async fn run(
-        &self,
-        input: &Input,
-        weather: Weather,
-        scope: Scope,
-    ) -> Result<Outcome, LaneError> {
-        self.replicator.start();
-        let begun = Instant::now();
-        let script = async {
-            let survived = match weather {
-                Weather::Fair => Vec::new(),
-                Weather::Faults { seed } => faults::run(self, seed, scope).await?,
-            };
-            self.let_through(self.messages);
-            faults::drained(self).await?;
-            Ok(survived)
-        };
-        let publish = async { self.publish(input).await.map_err(LaneError::from) };
-        let ((), survived) = tokio::try_join!(publish, script)?;
-        let elapsed = begun.elapsed();
-        let (accounting, refused) = (self.replicator.accounting(), self.wire.refused());
-        self.stop().await;
-        Ok(Outcome { survived, accounting, refused, elapsed })
-    }
-
-    /// Settles what was sent.
+    /// Stops the replicator after the entries in flight.
     pub(crate) async fn stop(&self) {
         self.replicator.shutdown(SHUTDOWN).await;
     }
 
     /// Publishes in batches, and pauses where the gate is closed.
-    async fn publish(&self, input: &Input) -> Result<(), PublishError> {
+    pub(super) async fn publish(&self, input: &Input) -> Result<(), PublishError> {
         let mut gate = self.gate.subscribe();
         let mut next = 0;
         while next < self.messages {
             let open = gate.wait_for(|allowed| *allowed > next).await;
-            let allowed = *open.expect("the gate lives as long as the lane");
+            let allowed = *open.expect("the gate lives as long as the pipeline");
             let (mut batch, mut bytes) = (Vec::new(), 0);
             while next < allowed && batch.len() < BATCH_ENTRIES_MAX && bytes < BATCH_BYTES {
                 let payload = input.message(next);
@@ -174,11 +142,6 @@ impl Lane {
         let replicated = self.east.as_ref().map_or(acknowledged, |east| east.ledger().end());
         [self.west.ledger().end(), replicated, acknowledged].map(|at| at.get())
     }
-
-    pub(crate) fn tell(&self, survived: &Survived) {
-        let (_, name) = self.topic.rsplit_once('/').unwrap_or(("", &self.topic));
-        self.progress.line(&format!("{name}: {survived}"));
-    }
 }
 
 fn frame(number: u64, payload: &Bytes) -> Bytes {
@@ -196,5 +159,5 @@ fn frame(number: u64, payload: &Bytes) -> Bytes {
 const BATCH_ENTRIES_MAX: usize = 256;
 /// A batch is complete with the message that reaches this.
 const BATCH_BYTES: usize = 1 << 20;
-/// At the end nothing is open and it takes no time; a lane that is stopped before waits for its receipts.
+/// At the end nothing is open and it takes no time; a pipeline that is stopped before waits for its receipts.
 const SHUTDOWN: Duration = Duration::from_secs(10);

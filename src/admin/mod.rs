@@ -1,0 +1,172 @@
+//! Inspects and repairs a region: status, stall reasons, cursor moves, quarantine, topics, ledgers.
+//!
+//! An operation that can lose or repeat data takes a [`Mode`]. Reports serialize to the JSON that
+//! the `georepl` command prints. Topics are given by their full names.
+
+mod cursors;
+mod ledgers;
+mod mode;
+mod pulsar;
+mod quarantine;
+mod status;
+mod text;
+mod topics;
+mod why;
+
+use std::fmt;
+use std::sync::Arc;
+
+use futures::{FutureExt, StreamExt, stream};
+use georepl_cursor::{ManagedCursor, ManagedLedger};
+use georepl_replicator::EmbeddedTopic;
+
+pub use self::cursors::{CursorMove, resolve_position};
+pub use self::ledgers::{
+    Ensemble, FragmentCheck, LedgerCheck, LedgerInfo, Ledgers, Quorums, Replicas,
+};
+pub use self::mode::Mode;
+pub use self::quarantine::{QuarantineState, QuarantineSummary, QuarantinedEntry};
+pub use self::status::{
+    BookieState, BookieStatus, CursorStatus, InternalStats, Status, TopicStatus,
+};
+pub use self::topics::RetentionChange;
+pub use self::why::ReplicationStatus;
+use crate::error::{Error, ErrorKind};
+use crate::manager::{Manager, lookup};
+use crate::region::Region;
+
+/// The number of topics that an operation inspects concurrently.
+const CONCURRENT_TOPICS: usize = 32;
+
+/// The administration of one region. Clones are cheap.
+///
+/// It is built from the region's [`Manager`], because a change to a cursor has to go through the
+/// replicator that is using it. Operations work the same whether or not a replication runs.
+#[derive(Clone)]
+pub struct Admin {
+    manager: Manager,
+    address: Arc<str>,
+    on_progress: Option<Arc<dyn Fn(usize, usize) + Send + Sync>>,
+}
+
+impl Admin {
+    /// The administration of the manager's region.
+    pub fn new(manager: Manager) -> Self {
+        Self { manager, address: "<region>".into(), on_progress: None }
+    }
+
+    /// Sets the region's address for the `georepl` commands that reports suggest.
+    #[must_use]
+    pub fn address(self, address: impl ToString) -> Self {
+        Self { address: address.to_string().into(), ..self }
+    }
+
+    /// Calls `report(done, total)` whenever an operation on several topics completes one.
+    #[must_use]
+    pub fn on_progress(self, report: impl Fn(usize, usize) + Send + Sync + 'static) -> Self {
+        Self { on_progress: Some(Arc::new(report)), ..self }
+    }
+
+    /// The region's manager.
+    pub fn manager(&self) -> &Manager {
+        &self.manager
+    }
+
+    /// The region.
+    pub fn region(&self) -> &Arc<Region> {
+        self.manager.region()
+    }
+
+    /// Opens an existing topic for writing, which takes ownership of it.
+    ///
+    /// # Errors
+    /// [`ErrorKind::NotFound`], or the topic does not open.
+    pub async fn open_topic(&self, topic: &str) -> Result<EmbeddedTopic, Error> {
+        lookup::open_topic(self.region(), topic).await
+    }
+
+    /// Opens an existing topic for reading, without taking ownership.
+    ///
+    /// # Errors
+    /// [`ErrorKind::NotFound`], or the topic does not open.
+    pub async fn inspect_topic(&self, topic: &str) -> Result<ManagedLedger, Error> {
+        let view = self.region().inspect_topic(topic).await.map_err(Error::other)?;
+        view.ok_or_else(|| lookup::no_such_topic(self.region(), topic))
+    }
+
+    /// A dry run does not take ownership of the topic.
+    async fn topic_for(&self, topic: &str, mode: Mode) -> Result<ManagedLedger, Error> {
+        match mode {
+            Mode::DryRun => self.inspect_topic(topic).await,
+            Mode::Guarded | Mode::Force => Ok(self.open_topic(topic).await?.ledger().clone()),
+        }
+    }
+
+    /// The remote's existing cursor.
+    async fn cursor_for(
+        &self,
+        topic: &str,
+        remote: &str,
+        mode: Mode,
+    ) -> Result<Arc<ManagedCursor>, Error> {
+        let ledger = self.topic_for(topic, mode).await?;
+        if !ledger.cursors().contains(&lookup::cursor_name(remote)) {
+            let message = format!("{topic} was never replicated to {remote}; see georepl status");
+            return Err(Error::new(ErrorKind::NotFound, message));
+        }
+        match mode {
+            Mode::DryRun => lookup::inspect_cursor(&ledger, remote).await,
+            Mode::Guarded | Mode::Force => lookup::open_cursor(&ledger, remote).await,
+        }
+    }
+
+    /// Runs `inspect` for each of the topics, or for all if none is given, and keeps their order. A
+    /// slow topic delays no other, and topics that must be opened share disk syncs.
+    async fn for_topics<F: Future>(
+        &self,
+        topics: &[String],
+        inspect: impl Fn(String) -> F,
+    ) -> Result<Vec<F::Output>, Error> {
+        let topics = if topics.is_empty() { self.topics().await? } else { topics.to_vec() };
+        let total = topics.len();
+        let pending = topics.into_iter().enumerate();
+        let pending = pending.map(|(index, topic)| inspect(topic).map(move |done| (index, done)));
+        let mut pending = stream::iter(pending).buffer_unordered(CONCURRENT_TOPICS);
+        let mut results = Vec::with_capacity(total);
+        while let Some(result) = pending.next().await {
+            results.push(result);
+            self.on_progress.iter().for_each(|report| report(results.len(), total));
+        }
+        results.sort_unstable_by_key(|(index, _)| *index);
+        Ok(results.into_iter().map(|(_, result)| result).collect())
+    }
+}
+
+impl fmt::Debug for Admin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Admin").field("region", self.region().name()).finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::Notify;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn slow_topic_delays_no_other_and_keeps_its_place() {
+        let admin = Admin::new(Manager::new(Arc::new(Region::builder().in_memory())));
+        let names: Vec<_> = (0..5 * CONCURRENT_TOPICS).map(|n| n.to_string()).collect();
+        let (last, reached_last) = (names.last().unwrap().clone(), Notify::new());
+        let results = admin.for_topics(&names, async |name| {
+            match &name {
+                first if *first == names[0] => reached_last.notified().await,
+                name if *name == last => reached_last.notify_one(),
+                _ => {}
+            }
+            name
+        });
+        assert_eq!(results.now_or_never(), Some(Ok(names.clone())));
+    }
+}

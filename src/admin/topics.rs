@@ -1,0 +1,110 @@
+//! Lists, trims, terminates and deletes topics, and sets their retention.
+
+use georepl_cursor::{Expired, Position, Retention};
+
+use super::Admin;
+use super::mode::Mode;
+use crate::error::{Error, ErrorKind};
+
+/// A topic's retention after a change, and what the change deletes.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct RetentionChange {
+    /// The new retention.
+    pub retention: Retention,
+    /// The ledgers and entries that it no longer retains.
+    pub deleted: Expired,
+}
+
+impl Admin {
+    /// The full names of all topics, sorted.
+    ///
+    /// # Errors
+    /// The metadata store fails.
+    pub async fn topics(&self) -> Result<Vec<String>, Error> {
+        self.region().topics().await.map_err(Error::other)
+    }
+
+    /// Deletes the ledgers that all cursors have acknowledged and that retention does not keep.
+    /// Returns their number.
+    ///
+    /// # Errors
+    /// [`ErrorKind::NotFound`], or the storage fails.
+    pub async fn trim(&self, topic: &str) -> Result<u64, Error> {
+        let ledgers = self.open_topic(topic).await?.ledger().trim().await.map_err(Error::other)?;
+        self.region().return_space().await;
+        Ok(ledgers)
+    }
+
+    /// Changes how long a topic keeps acknowledged entries, and deletes what has expired. A dry run
+    /// with an empty `change` returns the current retention.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Unconfirmed`] if entries would be deleted, or [`ErrorKind::NotFound`].
+    pub async fn update_retention(
+        &self,
+        topic: &str,
+        change: impl FnOnce(&mut Retention),
+        mode: Mode,
+    ) -> Result<RetentionChange, Error> {
+        let ledger = self.topic_for(topic, mode).await?;
+        let mut retention = ledger.retention();
+        change(&mut retention);
+        let deleted = ledger.expired(&retention);
+        if deleted.entries > 0 {
+            mode.guard(format!("{} entries of {topic} would be deleted", deleted.entries))?;
+        }
+        if mode.applies() {
+            let topic = self.open_topic(topic).await?;
+            self.region().set_retention(&topic, retention).await.map_err(Error::other)?;
+            self.region().return_space().await;
+        }
+        Ok(RetentionChange { retention, deleted })
+    }
+
+    /// Terminates a topic, so that it never accepts a message again. Returns its last position.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Unconfirmed`] or [`ErrorKind::NotFound`].
+    pub async fn terminate(&self, topic: &str, mode: Mode) -> Result<Option<Position>, Error> {
+        let ledger = self.topic_for(topic, mode).await?;
+        mode.guard(format!("{topic} would never accept a message again"))?;
+        match mode.applies() {
+            true => ledger.terminate().await.map_err(Error::other),
+            false => Ok(ledger.last_confirmed()),
+        }
+    }
+
+    /// Deletes a topic with its cursors. Returns the number of its entries, or `None` if the topic
+    /// does not open; it is deleted in that case too.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Unconfirmed`], [`ErrorKind::NotFound`], or [`ErrorKind::Busy`] while the topic
+    /// is being replicated.
+    pub async fn delete(&self, topic: &str, mode: Mode) -> Result<Option<u64>, Error> {
+        let entries = match self.topic_for(topic, mode).await {
+            Ok(ledger) => {
+                let entries = ledger.end().since(ledger.start());
+                mode.guard(format!("{topic} has {entries} entries, which would be lost"))?;
+                Some(entries)
+            }
+            Err(error) if error.kind() == ErrorKind::NotFound => return Err(error),
+            Err(error) => {
+                let cost =
+                    format!("{topic} does not open, and all its data would be lost ({error})");
+                mode.guard(cost)?;
+                None
+            }
+        };
+        if mode.applies() {
+            let (region, _slot) = (self.region(), self.manager.slots().lock_topic(topic)?);
+            if entries.is_some() {
+                region.delete_topic(&self.open_topic(topic).await?).await.map_err(Error::other)?;
+            } else {
+                region.delete_unopened_topic(topic).await.map_err(Error::other)?;
+            }
+            region.return_space().await;
+        }
+        Ok(entries)
+    }
+}

@@ -1,0 +1,81 @@
+//! The client of `replicate`. It resumes with the next owner when the source's owner exits.
+
+use std::collections::BTreeMap;
+use std::io::{self, IsTerminal};
+
+use georepl::Absent;
+use georepl::manager::Progress;
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::connection::{Connection, with_connection};
+use super::show;
+use crate::cli::args::{ReplicateArgs, until};
+use crate::cli::exit::Health;
+use crate::cli::interrupt::Interrupt;
+use crate::config::Remote;
+use crate::control::protocol::{Command, ReplicateRequest, Replicated};
+use crate::control::{ATTACH_TIMEOUT, Exit, Failure, HANDOVER_TIMEOUT, say};
+
+pub(super) async fn run(args: ReplicateArgs, interrupt: Interrupt) -> Result<Health, Failure> {
+    let ReplicateArgs { from, to, topics, follow, quarantine_after, rate, create_topics, output } =
+        args;
+    if create_topics && !matches!(&to, Remote::Pulsar(address) if address.has_admin()) {
+        let message = "--create-topics needs a Pulsar address with ?admin=http://host:8080";
+        return Err(Failure::new(Exit::Usage, message));
+    }
+    // The owner process has another working directory.
+    let (to, until) = (to.absolute(), until(follow));
+    let request = ReplicateRequest { to, topics, until, quarantine_after, rate, create_topics };
+    let (mut timeout, mut logged) = (ATTACH_TIMEOUT, BTreeMap::new());
+    // What earlier owners have replicated.
+    let mut earlier: Option<Replicated> = None;
+    let (mut report, interrupted) = loop {
+        let (mut accepted, mut latest) = (false, Value::Null);
+        let exchange = async |connection: &mut Connection| {
+            accepted = true;
+            let on_progress = |progress| {
+                log_stalls(&progress, &mut logged);
+                latest = progress;
+            };
+            Ok((connection.report_with(on_progress).await?, connection.is_interrupted()))
+        };
+        let (command, interrupt) = (Command::Replicate(request.clone()), interrupt.clone());
+        match with_connection(&from, Absent::Refuse, timeout, command, interrupt, exchange).await {
+            Err(failure) if failure.exit == Exit::Ended => {}
+            // Only `--follow` outlasts a killed owner. Otherwise a crash loop would never end.
+            Err(failure) if failure.exit == Exit::Gone && accepted && follow => {
+                say(format_args!("{failure}; resuming with the next owner, or in this process"));
+            }
+            result => break result?,
+        }
+        timeout = HANDOVER_TIMEOUT;
+        if let Ok(mut part) = Replicated::deserialize(latest) {
+            earlier.iter().for_each(|earlier| part.include(earlier));
+            earlier = Some(part);
+        }
+    };
+    let mut total: Replicated = show::parse(&report)?;
+    if let Some(earlier) = earlier {
+        total.include(&earlier);
+        report = serde_json::to_value(&total).map_err(Failure::failed)?;
+    }
+    let health = show::print(&report, &output, show::replicated)?;
+    // With `--follow`, an interruption is the normal end.
+    if !interrupted || follow {
+        return Ok(health);
+    }
+    Ok(health.max(show::interrupted(total.topics.iter().map(|topic| topic.backlog).sum())))
+}
+
+/// Without a terminal there is no progress line, so each stall gets one line in the log. `logged`
+/// has each topic's published count at its last stall.
+fn log_stalls(progress: &Value, logged: &mut BTreeMap<String, u64>) {
+    let topics = progress["topics"].as_array().into_iter().flatten();
+    let topics = topics.filter(|topic| topic["retrying"] == true && !io::stderr().is_terminal());
+    for Progress { topic, published, why, .. } in topics.flat_map(Progress::deserialize) {
+        if logged.insert(topic.clone(), published) != Some(published) {
+            say(format_args!("{topic}: {why}"));
+        }
+    }
+}

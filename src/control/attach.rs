@@ -1,0 +1,164 @@
+//! Connects to a region's owner process, or makes this process the owner.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use georepl::{Absent, ClusterError, MissingBookie, OpenRegionError, Region};
+use tokio::net::UnixStream;
+
+use super::failure::{Exit, Failure, say};
+use super::framing::{self, Frame, FramingError};
+use super::lock_file::LockFile;
+use super::owner::{DRAIN_TIMEOUT, Handler, Owner, RETRY_DELAY};
+use super::protocol::{Command, OwnerInfo, Purpose, Reply, Request, VERSION};
+use super::socket;
+use crate::config::{Cluster, Location};
+
+/// How long to wait for an owner that has locked the region but is not listening.
+pub(crate) const ATTACH_TIMEOUT: Duration = Duration::from_secs(3);
+/// The same wait after an owner has announced its shutdown.
+pub(crate) const HANDOVER_TIMEOUT: Duration = DRAIN_TIMEOUT.saturating_add(ATTACH_TIMEOUT);
+
+/// Access to a region.
+pub(crate) enum Attached {
+    /// Another process owns it.
+    Remote(UnixStream),
+    /// This process owns it.
+    Local(Arc<Owner>),
+}
+
+enum OpenFailure {
+    /// Another process has the lock.
+    Locked(String),
+    Other(Failure),
+}
+
+impl From<Failure> for OpenFailure {
+    fn from(failure: Failure) -> Self {
+        Self::Other(failure)
+    }
+}
+
+pub(super) async fn connect_or_open(
+    location: &Location,
+    absent: Absent,
+    timeout: Duration,
+    purpose: Purpose,
+    handler: Handler,
+) -> Result<Attached, Failure> {
+    let start = Instant::now();
+    loop {
+        if let Some(stream) = socket::connect(&location.seat()).await? {
+            return Ok(Attached::Remote(stream));
+        }
+        match open(location, absent, purpose).await {
+            Ok((region, lock_file)) => {
+                region.missing().iter().for_each(say);
+                let owner = Owner::listen(region, location, lock_file, purpose, handler)?;
+                return Ok(Attached::Local(owner));
+            }
+            // The owner may be starting or exiting.
+            Err(OpenFailure::Locked(_)) if start.elapsed() < timeout => {
+                tokio::time::sleep(RETRY_DELAY).await
+            }
+            Err(OpenFailure::Locked(why)) => {
+                let message = format!("{why}; it is not listening on the region's socket");
+                return Err(Failure::new(Exit::Unreachable, message));
+            }
+            Err(OpenFailure::Other(failure)) => return Err(failure),
+        }
+    }
+}
+
+/// Asks the owner who it is. `None` if it is exiting.
+pub(crate) async fn identify(
+    location: &Location,
+    stream: UnixStream,
+) -> Result<Option<OwnerInfo>, Failure> {
+    let request = Request { georepl: VERSION, command: Command::Owner };
+    let response = async {
+        let (mut inbox, _outbox) = framing::send_request(Box::new(stream), &request).await?;
+        while let Some(Frame::Json(message)) = inbox.next().await? {
+            match framing::parse(&message)? {
+                Reply::Accepted | Reply::Progress(_) => {}
+                Reply::Done(info) => return Ok(Some(Ok(info))),
+                Reply::Failed(failure) => return Ok(Some(Err(failure))),
+            }
+        }
+        Ok::<_, FramingError>(None)
+    };
+    match tokio::time::timeout(framing::HANDSHAKE_TIMEOUT, response).await {
+        Ok(Ok(Some(info))) => serde_json::from_value(info?).map(Some).map_err(Failure::failed),
+        Ok(Ok(None) | Err(FramingError::Connection(_))) => Ok(None),
+        Ok(Err(error)) => Err(error.into()),
+        Err(_) => Err(framing::timed_out(location)),
+    }
+}
+
+async fn open(
+    location: &Location,
+    absent: Absent,
+    purpose: Purpose,
+) -> Result<(Region, Option<LockFile>), OpenFailure> {
+    match location {
+        Location::Directory(path) => Ok((open_directory(path, absent, purpose).await?, None)),
+        Location::Cluster(cluster) => {
+            let locked = || format!("another process uses {location}; stop that one first");
+            let lock_file = LockFile::acquire(&location.seat())?;
+            let lock_file = lock_file.ok_or_else(|| OpenFailure::Locked(locked()))?;
+            Ok((open_cluster(cluster, absent).await?, Some(lock_file)))
+        }
+    }
+}
+
+async fn open_directory(
+    directory: &Path,
+    absent: Absent,
+    purpose: Purpose,
+) -> Result<Region, OpenFailure> {
+    let builder = match purpose {
+        Purpose::Serve => Region::builder(),
+        Purpose::Command => Region::builder().defer_cleanup(),
+    };
+    let builder = builder.ledgers(Location::directory_ledger_config());
+    builder.absent(absent).open(directory).await.map_err(|error| match error {
+        OpenRegionError::InUse { .. } => OpenFailure::Locked(error.to_string()),
+        OpenRegionError::TooFewBookies { opened, needed, ref missing, .. } => {
+            let steps = recovery_steps(directory, needed - opened, missing);
+            Failure::failed(format!("{error}; {steps}")).into()
+        }
+        error => Failure::failed(error).into(),
+    })
+}
+
+async fn open_cluster(cluster: &Cluster, absent: Absent) -> Result<Region, Failure> {
+    let storage = cluster.connect().await?;
+    let builder = Region::builder().ledgers(cluster.ledger_config()).absent(absent);
+    let builder = match cluster.name() {
+        Some(name) => builder.name(name),
+        None => builder,
+    };
+    builder.on(&storage).await.map_err(|error| match error {
+        ClusterError::NoName => Failure::new(
+            Exit::Usage,
+            format!("{cluster} has no region yet; to create one, give it a name: {cluster}#NAME"),
+        ),
+        error => Failure::failed(format!("{cluster}: {error}")),
+    })
+}
+
+/// What to do about a region that has too few bookies to open.
+fn recovery_steps(directory: &Path, lacking: usize, missing: &[MissingBookie]) -> String {
+    let at = directory.display();
+    let names: Vec<_> = missing.iter().map(|missing| missing.bookie.to_string()).collect();
+    let bookies = if lacking == 1 { "bookie" } else { "bookies" };
+    format!(
+        "1. restore the files that were only moved, and free space if the disk is full; 2. if the \
+         region still does not open, renew {lacking} {bookies} whose files are permanently lost, \
+         out of {}: georepl bookie renew --region {at} BOOKIE --yes (entries stored only there \
+         are lost); 3. find under-replicated ledgers: georepl ledger check --region {at}; 4. renew \
+         the others",
+        names.join(", ")
+    )
+}

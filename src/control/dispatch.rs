@@ -1,0 +1,167 @@
+//! Maps each command to an operation of the library.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use georepl::admin::{Admin, Mode, Quorums, RetentionChange};
+use georepl::cursor::Retention;
+use georepl::storage::QuorumSizes;
+use georepl::{Absent, Error};
+use serde_json::{Value, json};
+
+use super::attach::{Attached, connect_or_open};
+use super::failure::Failure;
+use super::framing::{Duplex, Inbox, Outbox};
+use super::ledgers::LedgerServer;
+use super::owner::Owner;
+use super::protocol::{
+    Bound, Changed, Command, Move, OwnerInfo, Purpose, Retained, Run, Settle, Settled,
+    StatsOrError, position,
+};
+use super::request::{self, Accepted, ProgressSender, cancellable, report};
+use super::{consume, publish, pulsar, replicate, session};
+use crate::config::Location;
+
+/// Connects to the region's owner process, or makes this process the owner. Waits up to `timeout`
+/// for an owner that is starting or exiting.
+pub(crate) async fn attach(
+    location: &Location,
+    absent: Absent,
+    timeout: Duration,
+    purpose: Purpose,
+) -> Result<Attached, Failure> {
+    connect_or_open(location, absent, timeout, purpose, serve).await
+}
+
+pub(super) fn serve(owner: Arc<Owner>, stream: Box<dyn Duplex>) -> BoxFuture<'static, ()> {
+    async move {
+        let accepted = request::accept(stream, || owner.in_place()).await;
+        let Some(Accepted { command, mut inbox, mut outbox }) = accepted else { return };
+        let outcome = execute(&owner, command, &mut inbox, &mut outbox).await;
+        request::respond(&mut outbox, outcome).await;
+    }
+    .boxed()
+}
+
+async fn execute(
+    owner: &Owner,
+    command: Command,
+    inbox: &mut Inbox,
+    outbox: &mut Outbox,
+) -> Result<Value, Failure> {
+    let progress = ProgressSender::default();
+    let sender = progress.clone();
+    let admin = &owner.admin.clone().on_progress(move |done, total| {
+        sender.send_replace(json!({ "looked_at": done, "of": total }));
+    });
+    Ok(match command {
+        Command::Owner => report(OwnerInfo {
+            region: owner.region().name().to_string(),
+            process: std::process::id(),
+            purpose: owner.purpose,
+        }),
+        Command::Publish { so_far } => report(publish::run(owner, so_far, inbox, outbox).await?),
+        Command::Consume(request) => report(consume::run(owner, request, inbox, outbox).await?),
+        Command::Replicate(request) => report(replicate::run(owner, request, inbox, outbox).await?),
+        Command::Receive(request) => report(session::serve(owner, request, inbox, outbox).await?),
+        Command::Ledger(command) => LedgerServer::of(admin).execute(command, inbox, outbox).await?,
+        Command::Check { to, topics } => {
+            let check = Box::pin(pulsar::check(admin, &to, &topics));
+            cancellable(inbox, outbox, &progress, check).await?
+        }
+        Command::Status { topics } => {
+            cancellable(inbox, outbox, &progress, admin.status(&topics)).await?
+        }
+        Command::Why { topics } => {
+            cancellable(inbox, outbox, &progress, admin.why(&topics)).await?
+        }
+        Command::StatsInternal { topic } => {
+            cancellable(inbox, outbox, &progress, admin.internal_stats(&topic)).await?
+        }
+        Command::AllStatsInternal => {
+            cancellable(inbox, outbox, &progress, all_stats(admin)).await?
+        }
+        Command::Move { topic, remote, how, run, consent } => {
+            let mode = run.mode(consent);
+            report(match how {
+                Move::Seek(to) => admin.seek(&topic, &remote, to.at(), mode).await?,
+                Move::Skip(entries) => admin.skip(&topic, &remote, entries, mode).await?,
+                Move::Clear => admin.clear_backlog(&topic, &remote, mode).await?,
+            })
+        }
+        Command::Quarantine { topic, remote } => report(admin.quarantined(&topic, &remote).await?),
+        Command::Settle { topic, remote, ledger, entry, how, run, consent } => {
+            let (at, mode) = (position(ledger, entry), run.mode(consent));
+            match how {
+                Settle::Release => admin.release(&topic, &remote, at, mode).await?,
+                Settle::Discard => admin.discard(&topic, &remote, at, mode).await?,
+            }
+            report(Settled { topic, remote, position: at.to_string(), how, done: run == Run::Real })
+        }
+        Command::Quorums { set } => {
+            if let Some(Quorums { ensemble, write, ack }) = set {
+                let sizes = QuorumSizes::new(ensemble, write, ack).map_err(Error::invalid)?;
+                owner.region().set_quorums(sizes).await.map_err(Failure::failed)?;
+            }
+            report(Quorums::from(owner.region().quorums()))
+        }
+        Command::Topics => report(admin.topics().await?),
+        Command::Retention { topic, seconds, bytes, run, consent } => {
+            report(retention(admin, topic, seconds, bytes, run.mode(consent)).await?)
+        }
+        Command::TrimTopic { topic } => {
+            let what = format!("deleted {} ledgers", admin.trim(&topic).await?);
+            report(Changed { topic, what })
+        }
+        Command::TerminateTopic { topic, consent } => {
+            let what = match admin.terminate(&topic, consent.mode()).await? {
+                Some(last) => format!("terminated after {last}"),
+                None => "terminated while empty".to_owned(),
+            };
+            report(Changed { topic, what })
+        }
+        Command::DeleteTopic { topic, consent } => {
+            let what = match admin.delete(&topic, consent.mode()).await? {
+                Some(entries) => format!("deleted with {entries} entries"),
+                None => "deleted without opening it".to_owned(),
+            };
+            report(Changed { topic, what })
+        }
+    })
+}
+
+async fn all_stats(admin: &Admin) -> Result<BTreeMap<String, StatsOrError>, Error> {
+    let stats = admin.all_internal_stats().await?.into_iter().map(|(topic, stats)| match stats {
+        Ok(stats) => (topic, StatsOrError::Stats(Box::new(stats))),
+        Err(error) => (topic, StatsOrError::Error { error: error.to_string() }),
+    });
+    Ok(stats.collect())
+}
+
+/// A request that changes nothing only reports the retention.
+async fn retention(
+    admin: &Admin,
+    topic: String,
+    seconds: Option<Bound>,
+    bytes: Option<Bound>,
+    mode: Mode,
+) -> Result<Retained, Error> {
+    let mode = if seconds.or(bytes).is_some() { mode } else { Mode::DryRun };
+    let change = |retention: &mut Retention| {
+        retention.time = seconds.map_or(retention.time, |it| it.limit().map(Duration::from_secs));
+        retention.bytes = bytes.map_or(retention.bytes, Bound::limit);
+    };
+    let RetentionChange { retention, deleted, .. } =
+        admin.update_retention(&topic, change, mode).await?;
+    Ok(Retained {
+        topic,
+        seconds: retention.time.map(|time| time.as_secs()),
+        bytes: retention.bytes,
+        done: mode != Mode::DryRun,
+        deleted_ledgers: deleted.ledgers,
+        deleted_entries: deleted.entries,
+    })
+}

@@ -1,0 +1,67 @@
+//! Classifies a replicator's wait reason.
+
+use std::time::Duration;
+
+use georepl_replicator::{Reason, StopReason, Wake, Why};
+
+/// A shorter stall is not recorded, so that a brief outage costs no metadata writes.
+const PROLONGED_AFTER: Duration = Duration::from_secs(5);
+/// These take about three seconds.
+const PROLONGED_REFUSALS: u32 = 5;
+
+/// The reason as text, with a hint if the remote is full.
+pub(crate) fn describe(why: &Why) -> String {
+    match is_remote_full(why) {
+        true => format!(
+            "{why}; if the remote is a region, run georepl status there to see which cursors have a backlog"
+        ),
+        false => why.to_string(),
+    }
+}
+
+/// Whether an operator has to act, at the source or at the remote.
+pub(crate) fn needs_operator(why: &Why) -> bool {
+    waits_for_operator(why) || is_remote_full(why)
+}
+
+/// Whether an operator has to act at the source, and a plain start would not help.
+pub(super) fn is_blocked(why: &Why) -> bool {
+    waits_for_operator(why) && !can_start(why)
+}
+
+/// Whether the replicator is stopped and can be started again.
+pub(super) fn can_start(why: &Why) -> bool {
+    matches!(&why.reason, Reason::Stopped(reason) if reason.may_restart())
+}
+
+/// Whether the replicator has been retrying or waiting long enough to report it.
+pub(super) fn is_prolonged(why: &Why) -> bool {
+    until_prolonged(why).is_some_and(|left| left.is_zero())
+}
+
+/// The time until the current reason counts as prolonged. `None` if time alone does not make it so.
+pub(super) fn until_prolonged(why: &Why) -> Option<Duration> {
+    let retries = match &why.reason {
+        Reason::Connecting { failures, .. } => *failures > 0,
+        // Each attempt resets `since`.
+        Reason::Refused { times, .. } => {
+            return (*times >= PROLONGED_REFUSALS).then_some(Duration::ZERO);
+        }
+        Reason::RemoteNotWritable { .. }
+        | Reason::ReadFailed { .. }
+        | Reason::TransactionOpen { .. } => true,
+        Reason::Storing { failed } => failed.is_some(),
+        _ => false,
+    };
+    retries.then(|| PROLONGED_AFTER.saturating_sub(why.since))
+}
+
+fn is_remote_full(why: &Why) -> bool {
+    matches!(why.reason, Reason::RemoteNotWritable { .. })
+}
+
+/// Data loss on either side counts even without a backlog. A deliberate stop does not.
+fn waits_for_operator(why: &Why) -> bool {
+    let deliberate = can_start(why) || why.reason == Reason::Stopped(StopReason::Drained);
+    why.wake == Wake::Operator && (why.backlog > 0 || !deliberate)
+}
