@@ -182,11 +182,11 @@ async fn topic_that_blocks_is_recorded_while_the_others_are_followed() {
     let mut client = Client::replicate(&west, &to, &TOPICS, Until::Stopped).await;
     // The reason survives a kill from here on.
     let recorded = until(async || stop_reason(orders.ledger()).await).await;
-    assert!(recorded.contains("is not readable"), "{recorded:?}");
+    assert!(recorded.contains("is unreadable"), "{recorded:?}");
     arrive(&east, TOPICS[1], 1).await;
     client.interrupt().await;
     let topics = client.report().await.topics;
-    assert!(topics[0].failed.as_ref().unwrap().contains("is not readable"), "{topics:?}");
+    assert!(topics[0].failed.as_ref().unwrap().contains("is unreadable"), "{topics:?}");
     assert_eq!((&topics[1].failed, topics[1].backlog), (&None, 0));
     let payments = west.region().topic(TOPICS[1]).await.unwrap();
     assert_eq!(stop_reason(payments.ledger()).await, None);
@@ -231,10 +231,10 @@ async fn remote_at_its_quota_is_named_with_the_quota_and_what_to_do() {
         let client = Client::replicate(&west, &to, &TOPICS[..1], Until::End).await;
         let status = until(async || {
             let statuses = west.admin.why(&[TOPICS[0].to_owned()]).await.unwrap();
-            statuses.into_iter().find(|status| status.why.contains("its quota is 1"))
+            statuses.into_iter().find(|status| status.why.contains("the quota is 1"))
         })
         .await;
-        for part in ["1 entry behind: ", TOPICS[0], "let its slowest cursor acknowledge more"] {
+        for part in ["1 entry behind: ", TOPICS[0], "let the slowest cursor catch up"] {
             assert!(status.why.contains(part), "{status:?}");
         }
         if beyond == BeyondQuota::Hold {

@@ -110,7 +110,8 @@ fn demo_with_faults_passes_and_reports_every_figure() {
     assert_eq!(faults.len(), 8);
     for fault in faults {
         let fault = fault["fault"].as_str().expect("a text");
-        let lines = stderr.lines().filter(|line| line.contains(fault) && line.contains("recovered"));
+        let lines =
+            stderr.lines().filter(|line| line.contains(fault) && line.contains("recovered"));
         assert!(lines.count() >= 1, "{fault}: {stderr}");
     }
 }

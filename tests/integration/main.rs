@@ -3,4 +3,6 @@
 mod clocks_and_disk_limits;
 mod conformance;
 mod durability;
+mod imports;
+mod operations;
 mod slow_disk;
