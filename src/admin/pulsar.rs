@@ -66,7 +66,7 @@ impl Admin {
                 at = entry.offset.plus(1);
                 let position = entry.position;
                 add(&mut needs, entry, remote, &splicer).map_err(|error| {
-                    Error::other(format!("{position} of {} is not readable: {error}", needs.topic))
+                    Error::other(format!("{position} of {} is unreadable: {error}", needs.topic))
                 })?;
             }
         }

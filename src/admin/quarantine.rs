@@ -108,7 +108,7 @@ impl Admin {
         let (access, cursor) = self.find_quarantined(topic, remote, position, mode).await?;
         if let Err(error) = cursor.ledger().read_at(position).await {
             return Err(Error::other(format!(
-                "{position} of {topic} stays in quarantine because it is not readable: {error}; \
+                "{position} of {topic} stays in quarantine because it is unreadable: {error}; \
                  restore its bookies and release it again, or discard it"
             )));
         }
@@ -171,7 +171,7 @@ async fn store(cursor: &ManagedCursor, change: Change) -> Result<(), Error> {
 
 async fn defect(ledger: &ManagedLedger, position: Position) -> Option<String> {
     match ledger.read_at(position).await {
-        Err(error) => Some(format!("the entry is not readable: {error}")),
+        Err(error) => Some(format!("the entry is unreadable: {error}")),
         Ok(entry) => {
             let parsed = Frame::parse(entry.payload).and_then(|frame| frame.facts().map(drop));
             parsed.err().map(|error| format!("the entry is not a valid message: {error}"))

@@ -100,7 +100,7 @@ fn replication_that_is_interrupted_says_what_is_left_and_why() {
         let why = lane["why"].as_str().expect("a text");
         assert!(why.starts_with("2 entries behind: ") && why.contains("bookie"), "{why}");
         let later = words(&site.on_west(&["why"])).0;
-        let parts = ["no replicator runs; the last one stopped ", "bookie"];
+        let parts = ["no replicator is running; the last one stopped ", "bookie"];
         assert!(parts.iter().all(|part| later.contains(part)), "{later}");
         move_bookies(&away, &site.east);
         assert_eq!(east.terminate().0, Some(0));

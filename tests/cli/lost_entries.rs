@@ -103,12 +103,15 @@ fn lost_entry_is_named_and_with_a_quarantine_the_others_go_on() {
         assert_eq!((&kept["position"], &kept["state"]), (&lost[..].into(), &"quarantined".into()));
         assert!(kept["reason"].as_str().is_some_and(|why| why.contains("any replica")), "{kept}");
         let people = words(&site.on_west(&[&["quarantine", "list"], &east[..]].concat())).0;
-        assert!(people.starts_with(&format!("{lost} quarantined: it is not readable")), "{people}");
+        assert!(
+            people.starts_with(&format!("{lost} quarantined: the entry is unreadable")),
+            "{people}"
+        );
 
         let release = || {
             site.on_west(&[&["quarantine", "release", "orders", &lost][..], &east[1..]].concat())
         };
-        assert_refused(&release(), 1, "stays in quarantine because it is not readable");
+        assert_refused(&release(), 1, "stays in quarantine because it is unreadable");
         assert_eq!(report(&list())[0], kept);
         drop(server.map(Server::terminate));
         write_over(&site.west, "UNLUCKY", "unlucky");
@@ -206,7 +209,7 @@ fn topic_whose_last_ledger_was_deleted_before_it_was_closed_is_named_and_can_be_
     let site = Site::new();
     publish_and_be_killed(&site, &["one"]);
     let delete = ["ledger", "delete", "0"];
-    let lost = "topic persistent://public/default/orders lists ledger 0; all its entries";
+    let lost = "topic persistent://public/default/orders uses ledger 0; all its entries";
     assert_refused(&site.on_west(&delete), 4, lost);
     assert_ok(&site.on_west(&[&delete[..], &["--yes"]].concat()));
     let gone = "ledger 0 of topic persistent://public/default/orders does not exist";
@@ -298,7 +301,7 @@ fn remote_that_did_not_open_is_named_when_nothing_runs() {
         assert!(stopped.contains(Path::new(&site.east).to_str().expect("text")), "{stopped}");
     }
     let people = words(&site.on_west(&["why"])).0;
-    assert!(people.contains("no replicator runs; the last one stopped"), "{people}");
+    assert!(people.contains("no replicator is running; the last one stopped"), "{people}");
 
     // When it opens, it is as if nothing had been.
     fs::remove_file(&site.east).expect("it is there");

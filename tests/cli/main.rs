@@ -239,7 +239,7 @@ fn wrong_command_line_is_told_whole_and_where_the_help_is() {
     };
     said(
         &["publish"],
-        "the following required arguments were not provided: --region <PLACE> <TOPIC>; see georepl publish --help",
+        "the following required arguments were not provided: --region <REGION> <TOPIC>; see georepl publish --help",
     );
     said(&["ledger", "show", "--region", "x"], "<LEDGER>; see georepl ledger show --help");
     said(

@@ -310,7 +310,7 @@ fn entries_that_a_ledger_does_not_have_are_named_with_those_it_has() {
         [lines(&[]), lines(&["--first", "2"]), lines(&["--first", "1", "--last", "1"])],
         [3, 1, 1]
     );
-    let has = "it has 0 to 2";
+    let has = "its confirmed entries are 0 to 2";
     for (range, missing) in [
         (&["--first", "3"][..], 3),
         (&["--last", "7"], 7),

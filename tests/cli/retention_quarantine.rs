@@ -30,7 +30,7 @@ fn retention_is_stored_with_the_topic_and_deletes_what_every_cursor_has_acknowle
     assert_eq!(Site::consumed(&site.west), ["one", "two", "three", "four"]);
     let (stdout, _) = words(&retention(&["--time", "0", "--size", "1GiB", "--yes"]));
     assert!(
-        stdout.contains("stays for 0 s, up to 1073741824 bytes; 2 entries in 2 ledgers deleted"),
+        stdout.contains("retained for 0 s, up to 1073741824 bytes; 2 entries in 2 ledgers deleted"),
         "{stdout}"
     );
     assert_eq!(Site::consumed(&site.west), ["three", "four"], "east needs them");
@@ -82,7 +82,7 @@ fn entry_that_cannot_be_replicated_is_put_aside_and_settled_by_hand() {
         };
         assert_refused(&settle("discard", &[]), 4, "would never be replicated");
         let dry = words(&settle("discard", &["--dry-run"])).0;
-        assert!(dry.contains("would be given up"), "{dry}");
+        assert!(dry.contains("would be discarded"), "{dry}");
         assert_ok(&settle("release", &["--dry-run"]));
         lies("quarantined");
         assert_eq!(report(&settle("release", &["--json"]))["done"], true);

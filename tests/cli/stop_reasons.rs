@@ -49,7 +49,7 @@ fn loss_at_the_remote_is_accepted_by_no_seek_that_was_not_meant() {
     for (to, given_up, sent_again) in [("latest", 1, 0), (third, 0, 1), ("earliest", 0, 3)] {
         let told = seek(to, "--dry-run");
         let people = words(&told).0;
-        let shown = format!("{given_up} that the remote has lost would be given up");
+        let shown = format!("{given_up} entries that the remote has lost would be given up");
         assert_eq!(people.contains(&shown), given_up > 0, "{people}");
         let json = ["seek", "orders", "--remote", "east", "--to", to, "--dry-run", "--json"];
         let report = report(&site.on_west(&json));
@@ -91,7 +91,7 @@ fn remote_that_lost_data_is_still_named_when_no_replicator_runs() {
     let stopped = link["stopped"].as_str().expect("a text");
     assert!(stopped.contains("the remote lost data") && stopped.contains("seek"), "{stopped}");
     for part in [
-        "no replicator runs; the last one stopped ",
+        "no replicator is running; the last one stopped ",
         &format!(" ago: {stopped}; run georepl replicate"),
         &format!("--from {} --to <address of east> persistent://public/default/orders", site.west),
     ] {

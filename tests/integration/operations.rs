@@ -111,7 +111,7 @@ async fn invalid_and_conflicting_starts_are_refused() {
     let start = |topic, remote| kind(pair.admin.manager().start(topic, remote, Options::new()));
     let itself = Remote::region(pair.admin.region().clone());
     let unnamed = Remote::new("", Arc::new(EmbeddedRemote::new(pair.east.clone())));
-    for (topic, remote) in [(ORDERS, &itself), (ORDERS, &unnamed), ("orders", &pair.remote)] {
+    for (topic, remote) in [(ORDERS, &itself), (ORDERS, &unnamed), ("two\nlines", &pair.remote)] {
         assert_eq!(start(topic, remote), Some(ErrorKind::InvalidInput), "{topic} {remote:?}");
     }
     let first = pair.start(Options::new().until_drained());

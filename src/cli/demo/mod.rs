@@ -55,7 +55,7 @@ pub(crate) enum Error {
     Input(#[from] InputError),
     #[error(
         "{messages} messages per topic are too few to inject every fault; \
-         use at least {} per topic with --messages, or --no-faults",
+         use --messages {} or more for each topic, or --no-faults",
         faults::MESSAGES_MIN
     )]
     TooFewMessages { messages: u64 },
