@@ -21,7 +21,7 @@ use super::failure::Failure;
 use super::owner::{Handler, Owner, RETRY_DELAY};
 use super::protocol::{Purpose, ReplicateRequest};
 use super::startup::NotReady;
-use super::{pulsar, session};
+use super::{pulsar, session, socket};
 use crate::config::{self, Location};
 
 /// A remote, and the region that this process may have opened for it.
@@ -60,6 +60,8 @@ impl Target {
             config::Remote::Region(location) => {
                 // Do not create a region only to refuse it.
                 name_if_created(location).map(check).transpose()?;
+                // Retrying cannot fix an unusable socket path, such as a symlink loop.
+                socket::connect(&location.seat()).await.map_err(NotReady::Fatal)?;
                 let region = RemoteRegion::connect(location.clone(), source.handler).await?;
                 let region = Arc::new(region);
                 (Remote::new(region.name.as_str(), region.clone()), Some(region))
