@@ -137,6 +137,8 @@ async fn topic_whose_cursor_was_closed_under_it_is_followed_by_another_replicato
     for topic in TOPICS {
         arrive(&east, topic, 1).await;
     }
+    // Without its receipt, the next replicator would count the entry as a duplicate.
+    west.admin.manager().replication(TOPICS[0], "east").unwrap().drained().await.unwrap();
     let log = west.admin.open_topic(TOPICS[0]).await.unwrap();
     let cursor = ManagedCursor::open(log.ledger(), "pulsar.repl.east", StartAt::Earliest);
     // As when its topic is opened again after a failed write.

@@ -16,16 +16,16 @@ type Imports = BTreeMap<Name, Vec<Name>>;
 type Graph = BTreeMap<Name, BTreeSet<Name>>;
 
 fn read_modules(directory: &Path, module: &[String], imports: &mut Imports) {
-    for file in fs::read_dir(directory).unwrap() {
-        let path = file.unwrap().path();
-        let stem = path.file_stem().unwrap().to_str().unwrap();
+    for file in fs::read_dir(directory).expect("src/ is readable") {
+        let path = file.expect("src/ is readable").path();
+        let stem = path.file_stem().and_then(|stem| stem.to_str()).expect("a UTF-8 name");
         let mut name = module.to_vec();
         name.extend((!["mod", "lib", "main"].contains(&stem)).then(|| stem.to_owned()));
         if stem == "tests" {
         } else if path.is_dir() {
             read_modules(&path, &name, imports);
         } else if path.extension().is_some_and(|extension| extension == "rs") {
-            let paths = paths_in(&fs::read_to_string(path).unwrap(), &name);
+            let paths = paths_in(&fs::read_to_string(path).expect("UTF-8"), &name);
             imports.entry(name).or_default().extend(paths);
         }
     }
@@ -35,12 +35,13 @@ fn read_modules(directory: &Path, module: &[String], imports: &mut Imports) {
 /// item of `module`, which makes no edge.
 fn paths_in(source: &str, module: &[String]) -> Vec<Name> {
     let lines = source.lines().take_while(|line| *line != "mod tests {");
-    let code = lines.map(|line| line.split("//").next().unwrap()).collect::<Vec<_>>().join(" ");
+    let code =
+        lines.map(|line| line.split("//").next().unwrap_or(line)).collect::<Vec<_>>().join(" ");
     let is_path = |c: char| c.is_alphanumeric() || c == '_' || c == ':';
     let (mut prefixes, mut paths) = (vec![String::new()], Vec::new());
     for token in code.split_inclusive(|c| !is_path(c)) {
         let text = token.trim_end_matches(|c| !is_path(c));
-        let path = format!("{}{text}", prefixes.last().unwrap());
+        let path = format!("{}{text}", prefixes[prefixes.len() - 1]);
         if token.ends_with("::{") {
             prefixes.push(path);
             continue;
@@ -66,7 +67,8 @@ fn paths_in(source: &str, module: &[String]) -> Vec<Name> {
 
 /// The module that defines an item. It follows the re-exports of submodules.
 fn definition<'a>(imports: &'a Imports, path: &'a [String]) -> &'a [String] {
-    let length = (0..=path.len()).rfind(|length| imports.contains_key(&path[..*length])).unwrap();
+    let length =
+        (0..=path.len()).rfind(|length| imports.contains_key(&path[..*length])).unwrap_or(0);
     let (module, item) = (&path[..length], path.get(length));
     let is_source = |it: &&Name| {
         it.len() > length + 1 && it.last() == item && imports.contains_key(&it[..=length])

@@ -37,26 +37,26 @@ impl Pair {
     }
 
     fn start(&self, options: Options) -> Replication {
-        self.admin.manager().start(ORDERS, &self.remote, options).unwrap()
+        self.admin.manager().start(ORDERS, &self.remote, options).expect("it starts")
     }
 
     async fn publish(&self) -> Position {
-        let topic = self.admin.region().topic(ORDERS).await.unwrap();
-        topic.publish(compose(&MessageMetadata::default(), b"order")).await.unwrap()
+        let topic = self.admin.region().topic(ORDERS).await.expect("the topic opens");
+        topic.publish(compose(&MessageMetadata::default(), b"order")).await.expect("it is stored")
     }
 
     /// Appends an entry that is not a valid message.
     async fn poison(&self) -> Position {
-        let topic = self.admin.region().topic(ORDERS).await.unwrap();
-        topic.ledger().append("garbage".into()).await.unwrap()
+        let topic = self.admin.region().topic(ORDERS).await.expect("the topic opens");
+        topic.ledger().append("garbage".into()).await.expect("it is stored")
     }
 
     async fn copied(&self) -> u64 {
-        self.east.topic(ORDERS).await.unwrap().ledger().end().get()
+        self.east.topic(ORDERS).await.expect("the topic opens").ledger().end().get()
     }
 
     async fn why(&self) -> ReplicationStatus {
-        self.admin.why(&[]).await.unwrap().pop().unwrap_or_default()
+        self.admin.why(&[]).await.expect("a report").pop().unwrap_or_default()
     }
 }
 
@@ -70,7 +70,10 @@ async fn until(condition: impl AsyncFn() -> bool) {
 }
 
 async fn drained(replication: &Replication) {
-    timeout(Duration::from_secs(300), replication.drained()).await.unwrap().unwrap();
+    timeout(Duration::from_secs(300), replication.drained())
+        .await
+        .expect("it drains")
+        .expect("it runs");
 }
 
 fn kind<T>(result: Result<T, Error>) -> Option<ErrorKind> {

@@ -141,7 +141,7 @@ impl Ledgers {
             mode.guard(format!("ledger {ledger} is open, and its writer would be fenced"))?;
         }
         let reader = if mode.applies() {
-            let intact = assume_intact.iter().cloned().collect();
+            let intact = assume_intact.to_vec();
             let recovery = self.client.recover_assuming_intact(ledger, password, intact, progress);
             recovery.await.map_err(Error::other)?
         } else {
