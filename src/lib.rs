@@ -11,6 +11,8 @@
 //! | [`Region`] | Opens a set of topics in memory, in a directory or on BookKeeper |
 //! | [`Manager`] | Starts, stops and restarts replications to a [`Remote`](manager::Remote) |
 //! | [`Admin`] | Reports status and stall reasons; seeks, skips and deletes behind data-loss guards |
+//!
+//! The default features are `cli` (the binary), `zookeeper` (regions on BookKeeper) and `pulsar` (Pulsar as a remote).
 
 pub mod admin;
 mod error;

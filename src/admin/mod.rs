@@ -6,6 +6,7 @@
 mod cursors;
 mod ledgers;
 mod mode;
+#[cfg(feature = "pulsar")]
 mod pulsar;
 mod quarantine;
 mod status;

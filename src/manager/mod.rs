@@ -6,6 +6,7 @@
 pub(crate) mod lookup;
 pub(crate) mod loss;
 mod options;
+#[cfg(feature = "pulsar")]
 pub(crate) mod pulsar;
 mod remote;
 mod replication;
@@ -22,6 +23,7 @@ use georepl_cursor::check_topic_name;
 use georepl_replicator::ReplicatorConfig;
 
 pub use self::options::Options;
+#[cfg(feature = "pulsar")]
 pub use self::pulsar::PulsarTarget;
 pub use self::remote::Remote;
 pub use self::replication::{Progress, Replication};
