@@ -7,7 +7,7 @@ use georepl::storage::net::{TlsClient, TlsIdentity};
 use georepl::storage::{BookKeeperConfig, BookKeeperConnector, DigestAuth, MetadataServiceUri};
 
 use super::address::SecretOptions;
-use super::secret::Reference;
+use super::secret::{Reference, Secret};
 
 const LOGIN: &str = "login";
 const SASL: &str = "sasl";
@@ -75,7 +75,7 @@ impl Access {
         }
         if let Some(pem) = self.pem(ZOOKEEPER_TLS)? {
             connector = connector
-                .zookeeper_tls(pem.ca.as_bytes(), pem.identity())
+                .zookeeper_tls(pem.ca.expose().as_bytes(), pem.identity())
                 .map_err(Error::invalid)?;
         }
         if let Some(bytes) = self.frame_bytes_max {
@@ -88,8 +88,8 @@ impl Access {
         let mut config = BookKeeperConfig::new(uri);
         config.metadata.digest_auth = self.login(LOGIN, Reference::fetch)?;
         if let Some(pem) = self.pem(BOOKIE_TLS)? {
-            let client =
-                TlsClient::new(pem.ca.as_bytes(), pem.identity()).map_err(Error::invalid)?;
+            let client = TlsClient::new(pem.ca.expose().as_bytes(), pem.identity())
+                .map_err(Error::invalid)?;
             config.bookies.tls = Some(match &self.bookie_name {
                 Some(name) => client.with_server_name(name).map_err(Error::invalid)?,
                 None => client,
@@ -101,11 +101,11 @@ impl Access {
     fn login(
         &self,
         option: &str,
-        fetch: fn(&Reference, &str) -> Result<String, Error>,
+        fetch: fn(&Reference, &str) -> Result<Secret, Error>,
     ) -> Result<Option<DigestAuth>, Error> {
         let Some(reference) = self.secrets.get(option) else { return Ok(None) };
         let login = fetch(reference, "login")?;
-        let (user, password) = login.split_once(':').ok_or_else(|| {
+        let (user, password) = login.expose().split_once(':').ok_or_else(|| {
             Error::invalid(format!("the login in {reference} must have the form user:password"))
         })?;
         Ok(Some(DigestAuth { user: user.to_owned(), password: password.to_owned() }))
@@ -133,14 +133,14 @@ impl Access {
 
 /// The contents of one set of TLS files.
 struct Pem {
-    ca: String,
-    identity: Option<(String, String)>,
+    ca: Secret,
+    identity: Option<(Secret, Secret)>,
 }
 
 impl Pem {
     fn identity(&self) -> Option<TlsIdentity<'_>> {
         let (chain, key) = self.identity.as_ref()?;
-        Some(TlsIdentity { chain_pem: chain.as_bytes(), key_pem: key.as_bytes() })
+        Some(TlsIdentity { chain_pem: chain.expose().as_bytes(), key_pem: key.expose().as_bytes() })
     }
 }
 

@@ -8,4 +8,4 @@ mod secret;
 
 pub(crate) use self::location::{Cluster, Location, directory, own_directory, user};
 pub(crate) use self::remote::{Pulsar, Remote};
-pub(crate) use self::secret::{Reference, strip_bom_and_cr};
+pub(crate) use self::secret::{Reference, Secret};

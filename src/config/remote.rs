@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use georepl::Error;
 use georepl::replicator::pulsar::{
-    Order, PulsarConfig, PulsarOptions, PulsarRemote, SchemaSource, Secret, Tls,
+    self, Order, PulsarConfig, PulsarOptions, PulsarRemote, SchemaSource, Tls,
 };
 use serde::{Deserialize, Serialize};
 
@@ -86,10 +86,11 @@ impl Pulsar {
     fn config(&self) -> Result<PulsarConfig, Error> {
         let secret = |name: &str| {
             let Some(place) = self.secrets.get(name) else { return Ok(None) };
-            let text = place.fetch(name)?;
+            let secret = place.fetch(name)?;
+            // The client reads a file again for each connection, so that it can be rotated.
             Ok::<_, Error>(Some(match place {
-                Reference::File(path) => Secret::File(path.clone()),
-                Reference::Environment(_) => Secret::Text(text.into()),
+                Reference::File(path) => pulsar::Secret::File(path.clone()),
+                Reference::Environment(_) => pulsar::Secret::Text(secret.expose().into()),
             }))
         };
         let identity = secret(CERT)?.zip(secret(KEY)?);

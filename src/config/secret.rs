@@ -6,6 +6,30 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use georepl::Error;
+use serde::{Deserialize, Serialize};
+
+/// A password, token or key. It has no `Display`, and `Debug` hides it.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub(crate) struct Secret(String);
+
+impl Secret {
+    pub(crate) fn expose(&self) -> &str {
+        &self.0
+    }
+
+    /// Removes what Windows editors add to a one-line file.
+    pub(crate) fn without_bom_and_cr(&self) -> Self {
+        let text = self.0.strip_prefix('\u{feff}').unwrap_or(&self.0);
+        Self(text.strip_suffix('\r').unwrap_or(text).to_owned())
+    }
+}
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Secret(..)")
+    }
+}
 
 /// Where a secret is, written `file:PATH` or `env:NAME`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,17 +42,17 @@ pub(crate) enum Reference {
 
 impl Reference {
     /// Reads the secret. `what` names it in an error.
-    pub(crate) fn fetch(&self, what: &str) -> Result<String, Error> {
-        let text = self.fetch_verbatim(what)?;
+    pub(crate) fn fetch(&self, what: &str) -> Result<Secret, Error> {
+        let secret = self.fetch_verbatim(what)?;
         Ok(match self {
-            Self::File(_) => strip_bom_and_cr(&text).to_owned(),
-            Self::Environment(_) => text,
+            Self::File(_) => secret.without_bom_and_cr(),
+            Self::Environment(_) => secret,
         })
     }
 
     /// Keeps a file's byte order mark and final `\r`. Version 0.1.0 did so, and they are part of
     /// the ACLs and ledger passwords that it stored.
-    pub(crate) fn fetch_verbatim(&self, what: &str) -> Result<String, Error> {
+    pub(crate) fn fetch_verbatim(&self, what: &str) -> Result<Secret, Error> {
         let text = match self {
             Self::File(path) => fs::read_to_string(path)
                 .map(|text| text.strip_suffix('\n').unwrap_or(&text).to_owned())
@@ -38,7 +62,7 @@ impl Reference {
             Self::Environment(name) => std::env::var(name)
                 .map_err(|error| format!("cannot read the {what} from ${name}: {error}")),
         };
-        text.map_err(|message| Error::invalid(message))
+        text.map(Secret).map_err(|message| Error::invalid(message))
     }
 
     /// Makes a file path absolute, for a process with another working directory.
@@ -48,12 +72,6 @@ impl Reference {
             Self::Environment(_) => self,
         }
     }
-}
-
-/// Removes what Windows editors add to a one-line file.
-pub(crate) fn strip_bom_and_cr(text: &str) -> &str {
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    text.strip_suffix('\r').unwrap_or(text)
 }
 
 impl FromStr for Reference {
@@ -89,8 +107,9 @@ mod tests {
         let path = temporary.path().join("password");
         fs::write(&path, "s3cret\n").unwrap();
         let place: Reference = format!("file:{}", path.display()).parse().unwrap();
-        assert_eq!(place.fetch("password").unwrap(), "s3cret");
-        assert!(!format!("{place:?} {place}").contains("s3cret"));
+        let secret = place.fetch("password").unwrap();
+        assert_eq!(secret.expose(), "s3cret");
+        assert!(!format!("{place:?} {place} {secret:?}").contains("s3cret"));
         let missing: Reference = "env:GEOREPL_NOBODY_SETS_THIS".parse().unwrap();
         let refused = missing.fetch("password").unwrap_err();
         assert_eq!(refused.kind(), georepl::ErrorKind::InvalidInput);

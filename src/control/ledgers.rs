@@ -15,9 +15,9 @@ use tokio::sync::watch;
 use super::consume::encode_at;
 use super::failure::{Exit, Failure};
 use super::framing::{Duplex, Frame, Inbox, Outbox};
-use super::protocol::{Command, LedgerEnd, LedgerRequest, Secret};
+use super::protocol::{Command, LedgerEnd, LedgerRequest};
 use super::request::{self, Accepted, ProgressSender, cancellable, report, with_progress};
-use crate::config::{Cluster, strip_bom_and_cr};
+use crate::config::{Cluster, Secret};
 
 /// Entries per read. Each can have 5 MiB, and their sizes are unknown in advance.
 const READ_ENTRIES: u64 = 8;
@@ -154,15 +154,15 @@ impl LedgerServer {
     ) -> Result<Password, Error> {
         let metadata = self.ledgers.metadata(ledger).await?;
         Ok(match given {
-            Some(Secret(text)) if !metadata.admits(&text.as_str().into()) => {
-                strip_bom_and_cr(&text).into()
+            Some(secret) if !metadata.admits(&secret.expose().into()) => {
+                secret.without_bom_and_cr().expose().into()
             }
             given => self.password(given),
         })
     }
 
     fn password(&self, given: Option<Secret>) -> Password {
-        given.map_or_else(|| self.default_password.clone(), |Secret(text)| text.as_str().into())
+        given.map_or_else(|| self.default_password.clone(), |secret| secret.expose().into())
     }
 }
 

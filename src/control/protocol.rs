@@ -1,6 +1,5 @@
 //! The messages of the control protocol. Most reports are the library's own types.
 
-use std::fmt;
 use std::num::NonZeroU32;
 
 use georepl::admin::{InternalStats, Mode, Quorums};
@@ -11,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::failure::Failure;
-use crate::config::{Pulsar, Remote};
+use crate::config::{Pulsar, Remote, Secret};
 
 /// The protocol version. An owner refuses newer requests, so raise it with every new field that an
 /// older owner must not ignore.
@@ -175,17 +174,6 @@ pub(crate) enum LedgerRequest {
         ledger: u64,
         consent: Consent,
     },
-}
-
-/// Text that `Debug` hides.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(transparent)]
-pub(crate) struct Secret(pub(crate) String);
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Secret(..)")
-    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand, ValueEnum};
 
 use super::common::{Output, location, quorums};
-use crate::config::{Location, Reference};
-use crate::control::protocol::{Digest, Secret};
+use crate::config::{Location, Reference, Secret};
+use crate::control::protocol::Digest;
 use georepl::Error;
 use georepl::admin::Quorums;
 
@@ -184,11 +184,11 @@ impl From<DigestArg> for Digest {
 impl PasswordOption {
     /// Fetches the password of an existing ledger, whose metadata decides on the stripping.
     pub(crate) fn fetch_verbatim(self) -> Result<Option<Secret>, Error> {
-        self.password.map(|secret| secret.fetch_verbatim("password").map(Secret)).transpose()
+        self.password.map(|secret| secret.fetch_verbatim("password")).transpose()
     }
 
     /// Fetches the password for a new ledger.
     pub(crate) fn fetch(self) -> Result<Option<Secret>, Error> {
-        self.password.map(|secret| secret.fetch("password").map(Secret)).transpose()
+        self.password.map(|secret| secret.fetch("password")).transpose()
     }
 }
