@@ -3,6 +3,7 @@
 //! Records of ledgers travel between ZooKeeper and a store in memory by the Java tool, byte for byte.
 
 mod answers;
+mod autorecovery;
 mod batches;
 mod matrix;
 mod outages;
