@@ -14,6 +14,7 @@ mod orphans;
 mod owners;
 mod quorums;
 mod renewal;
+mod repair;
 mod tenure;
 mod topics;
 mod trimming;

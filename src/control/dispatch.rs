@@ -22,7 +22,7 @@ use super::protocol::{
     StatsOrError, position,
 };
 use super::request::{self, Accepted, ProgressSender, cancellable, report};
-use super::{consume, publish, pulsar, replicate, session};
+use super::{autorecovery, consume, publish, pulsar, replicate, session};
 use crate::config::Location;
 
 /// Connects to the region's owner process, or makes this process the owner. Waits up to `timeout`
@@ -68,6 +68,11 @@ async fn execute(
         Command::Replicate(request) => report(replicate::run(owner, request, inbox, outbox).await?),
         Command::Receive(request) => report(session::serve(owner, request, inbox, outbox).await?),
         Command::Ledger(command) => LedgerServer::of(admin).execute(command, inbox, outbox).await?,
+        Command::AutoRecovery(request) => {
+            let shutdown = owner.closing().map(|()| owner.shut_down("run the command again"));
+            Box::pin(autorecovery::run(owner.region().client(), request, inbox, outbox, shutdown))
+                .await?
+        }
         Command::Check { to, topics } => {
             let check = Box::pin(pulsar::check(admin, &to, &topics));
             cancellable(inbox, outbox, &progress, check).await?

@@ -12,6 +12,7 @@ use georepl::{Error, ErrorKind};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
+use super::autorecovery;
 use super::consume::encode_at;
 use super::failure::{Exit, Failure};
 use super::framing::{Duplex, Frame, Inbox, Outbox};
@@ -52,6 +53,10 @@ impl LedgerServer {
         let Some(Accepted { command, mut inbox, mut outbox }) = accepted else { return };
         let outcome = match command {
             Command::Ledger(command) => self.execute(command, &mut inbox, &mut outbox).await,
+            Command::AutoRecovery(request) => {
+                let (client, never) = (self.ledgers.client(), std::future::pending());
+                Box::pin(autorecovery::run(client, request, &mut inbox, &mut outbox, never)).await
+            }
             _ => Err(Failure::new(Exit::Usage, "only ledger commands work without a region")),
         };
         request::respond(&mut outbox, outcome).await;

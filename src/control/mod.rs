@@ -4,6 +4,7 @@
 //! in-memory connection. The operations themselves are in `georepl::admin` and `georepl::manager`.
 
 mod attach;
+pub(crate) mod autorecovery;
 mod consume;
 mod dispatch;
 mod failure;

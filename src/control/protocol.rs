@@ -9,6 +9,7 @@ use georepl::storage::{DigestType, EntryId, LedgerId};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::autorecovery::RecoveryRequest;
 use super::failure::Failure;
 use crate::config::{Pulsar, Remote, Secret};
 
@@ -57,6 +58,7 @@ pub(crate) enum Command {
     },
     AllStatsInternal,
     Ledger(LedgerRequest),
+    AutoRecovery(RecoveryRequest),
     Move {
         topic: String,
         remote: String,
@@ -426,7 +428,7 @@ impl Run {
 }
 
 impl Bound {
-    pub(super) fn limit(self) -> Option<u64> {
+    pub(crate) fn limit(self) -> Option<u64> {
         match self {
             Self::None => None,
             Self::AtMost(limit) => Some(limit),

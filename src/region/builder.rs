@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use georepl_cursor::ManagedLedgerConfig;
 use georepl_replicator::EmbeddedTopicConfig;
+use georepl_storage::autorecovery;
 use georepl_storage::fault::FaultTransport;
 use georepl_storage::{
     BookieId, ClientConfig, DurableConfig, EmbeddedStore, LocalMetadataStore, MemoryBookieRegistry,
@@ -16,7 +17,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 use super::cluster::{self, ClusterError};
 use super::directory::{Absent, Directory, HeldDisk, Manifest, Wanted};
 use super::error::{MissingBookie, OpenRegionError};
-use super::handle::{Ground, Memory, Region, Settings};
+use super::handle::{Ground, Memory, Region, Repair, Settings};
 use super::owners::Owners;
 use super::tenure::Tenure;
 use super::{identity, quorums};
@@ -115,6 +116,17 @@ impl RegionBuilder {
     #[must_use]
     pub fn defer_cleanup(mut self) -> Self {
         self.settings.defer_cleanup = true;
+        self
+    }
+
+    /// Runs [AutoRecovery](autorecovery) in the background with these settings, or with `None` not at all. It starts
+    /// 5 s after the garbage collection.
+    ///
+    /// By default only a region in a directory runs it, at up to 32 MiB/s and with a daily check of every entry. On a
+    /// cluster it repairs the ledgers of all clients.
+    #[must_use]
+    pub fn auto_recovery(mut self, options: Option<autorecovery::Options>) -> Self {
+        self.settings.repair = options.map_or(Repair::Off, Repair::On);
         self
     }
 

@@ -10,12 +10,13 @@ use georepl_cursor::{
     topic_exists, topics,
 };
 use georepl_replicator::{EmbeddedTopic, EmbeddedTopicConfig, EmbeddedTopics};
+use georepl_storage::autorecovery::{self, AutoRecovery};
 use georepl_storage::fault::FaultTransport;
 use georepl_storage::{
     BookieRegistry, ClientConfig, EmbeddedStore, LedgerClient, MemoryBookieRegistry, MemoryBookies,
     MetadataError, MetadataStore, QuorumSizes, RegisteredBookie,
 };
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
 use super::directory::{self, HeldDisk, Misplaced};
@@ -24,7 +25,7 @@ use super::owners::Claimed;
 use super::tenure::Tenure;
 use super::topics::Topics;
 use super::trimming::{Aging, aged_after, note_time, trim_periodically};
-use super::{binding, cluster, orphans};
+use super::{binding, cluster, orphans, repair};
 
 /// A region. Its topics are made when they are first asked for, and kept. After a storage outage a topic
 /// resumes by itself, and its handles and cursors stay valid. On a cluster, a topic that another process has had while
@@ -60,6 +61,9 @@ pub struct Region {
     pub(super) memory: Option<Memory>,
     /// Starts the cleanup after earlier processes.
     pub(super) cleanup: Arc<Notify>,
+    /// Starts the background repair.
+    pub(super) writing: watch::Sender<bool>,
+    pub(super) recovery: Arc<AutoRecovery>,
     pub(super) registry: Arc<dyn BookieRegistry>,
     pub(super) transport: Arc<FaultTransport>,
     pub(super) store: Arc<dyn MetadataStore>,
@@ -91,6 +95,16 @@ pub(super) struct Settings {
     pub(super) ledgers: ManagedLedgerConfig,
     pub(super) topics: EmbeddedTopicConfig,
     pub(super) defer_cleanup: bool,
+    pub(super) repair: Repair,
+}
+
+/// Whether a region runs AutoRecovery.
+#[derive(Clone, Debug, Default)]
+pub(super) enum Repair {
+    #[default]
+    OnlyInDirectory,
+    Off,
+    On(autorecovery::Options),
 }
 
 /// The bookies of a region in memory, for audits, planted damage and faults.
@@ -143,8 +157,21 @@ impl Region {
         if let Tenure::Claims(owners) = &tenure {
             tasks.spawn(owners.clone().keep(Arc::downgrade(&topics)));
         }
+        let options = match (&settings.repair, &tenure) {
+            (Repair::On(options), _) => Some(options.clone()),
+            (Repair::OnlyInDirectory, Tenure::Directory(_)) => Some(repair::directory_options()),
+            (Repair::OnlyInDirectory | Repair::Off, _) => None,
+        };
+        let recovery =
+            Arc::new(AutoRecovery::new(client.clone(), options.clone().unwrap_or_default()));
+        let writing = watch::Sender::new(!settings.defer_cleanup);
+        if options.is_some() {
+            tasks.spawn(repair::run(Arc::downgrade(&recovery), writing.subscribe()));
+        }
         Self {
             name,
+            writing,
+            recovery,
             quorums: settings.ledgers.sizes.into(),
             unsaved_binding: None.into(),
             topic_opened: Notify::new(),
@@ -167,6 +194,7 @@ impl Region {
     /// Does the writes that the opening left out for the sake of inspections.
     async fn before_write(&self) -> Result<(), Arc<str>> {
         self.cleanup.notify_one();
+        self.writing.send_replace(true);
         let mut unsaved = self.unsaved_binding.lock().await;
         if let Some(binding) = &*unsaved {
             cluster::bind(&*self.store, binding).await.map_err(message)?;
@@ -233,6 +261,12 @@ impl Region {
     /// The way to the bookies, for faults on it.
     pub fn transport(&self) -> &FaultTransport {
         &self.transport
+    }
+
+    /// Lists and repairs under-replicated ledgers. A region in a directory also runs it in the background; see
+    /// [`RegionBuilder::auto_recovery`](super::RegionBuilder::auto_recovery).
+    pub fn auto_recovery(&self) -> &AutoRecovery {
+        &self.recovery
     }
 
     /// Opens read handles on the region's ledgers.
@@ -364,7 +398,12 @@ impl Region {
     /// [`CloseRegionError`] of the first topic that was not closed; all were tried.
     pub async fn close(&self) -> Result<(), CloseRegionError> {
         let mut tasks = std::mem::take(&mut *self.tasks.lock());
+        let was_repairing = *self.writing.borrow() && self.writing.receiver_count() > 0;
         tasks.shutdown().await;
+        // A repair that was aborted has left its lock behind.
+        if was_repairing && let Err(error) = self.recovery.sweep_locks().await {
+            tracing::debug!("cannot release the repair locks: {error}");
+        }
         let closing = self.topics.places().into_iter().map(async |place| {
             // One that is being opened is waited for.
             let open = place.lock().await.clone();

@@ -1,5 +1,6 @@
 //! The binary as its user meets it: exit status, standard output and standard error.
 
+mod autorecovery;
 mod failed_commands;
 mod input;
 mod inspection;
@@ -104,7 +105,7 @@ fn demo_with_faults_passes_and_reports_every_figure() {
     assert!(number(&topic["refused"]["duplicates"]) >= 1);
     assert!(number(&topic["refused"]["late"]) >= 1);
     assert!(number(&topic["ledgers"]["ensemble_changes"]) >= 2, "a bookie killed, one hung");
-    assert!(number(&topic["ledgers"]["under_replicated_fragments"]) >= 1, "the killed one's");
+    assert_eq!(topic["ledgers"]["under_replicated_fragments"], 0, "the killed bookie is refilled");
     let faults = topic["faults"].as_array().expect("a list");
     let (_, stderr) = words(&output);
     assert_eq!(faults.len(), 8);

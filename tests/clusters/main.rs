@@ -2,6 +2,7 @@
 
 mod above_lac;
 mod access;
+mod autorecovery;
 mod cookies;
 mod flapping;
 mod large_entries;

@@ -1,5 +1,6 @@
 //! The command line's arguments and help.
 
+mod autorecovery;
 mod common;
 mod demo;
 mod ledger;
@@ -9,6 +10,7 @@ mod topic;
 
 use clap::{Parser, Subcommand};
 
+pub(crate) use self::autorecovery::{DecommissionArgs, RecoveryCommand, Target};
 pub(crate) use self::common::{Confirmation, Output, ReplicationArgs, consent, until};
 pub(crate) use self::demo::{Damage, DemoArgs, FarSide, Side};
 pub(crate) use self::ledger::{EntryForm, LedgerCommand};

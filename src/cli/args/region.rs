@@ -7,6 +7,7 @@ use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use georepl::admin::Quorums;
 
+use super::autorecovery::{DecommissionArgs, RecoveryCommand, Target};
 use super::common::{Confirmation, Output, RegionArg, ReplicationArgs, location, quorums, topic};
 use super::ledger::LedgerCommand;
 use super::quarantine::QuarantineCommand;
@@ -185,9 +186,12 @@ Examples:
     /// On a BookKeeper cluster, these commands cover the ledgers of all clients.
     #[command(subcommand)]
     Ledger(LedgerCommand),
-    /// Replace a bookie whose file is lost.
+    /// List, decommission and renew bookies.
     #[command(subcommand)]
     Bookie(BookieCommand),
+    /// Restore lost and corrupt replicas.
+    #[command(subcommand)]
+    Autorecovery(RecoveryCommand),
     /// List, trim, terminate and delete topics, and set their retention.
     #[command(subcommand)]
     Topic(TopicCommand),
@@ -281,6 +285,17 @@ pub(crate) struct CheckArgs {
 
 #[derive(Subcommand)]
 pub(crate) enum BookieCommand {
+    /// List the bookies, their state and how many ledgers use each.
+    #[command(after_help = "Examples:\n  georepl bookie list --metadata zk://zk1:2181/ledgers")]
+    List(Target),
+    /// Move every replica off a stopped bookie. Exits with 1 if ledgers block that.
+    ///
+    /// On a BookKeeper cluster it then deletes the bookie's cookie. Run it again to resume.
+    #[command(after_help = "\
+Examples:
+  georepl bookie decommission --metadata zk://zk1:2181/ledgers bookie3:3181 --dry-run
+  georepl bookie decommission --metadata zk://zk1:2181/ledgers bookie3:3181 --yes")]
+    Decommission(DecommissionArgs),
     /// Replace a bookie whose file is lost with an empty one.
     ///
     /// No process may have the region open, and the file must be absent: move a damaged file away
@@ -289,11 +304,11 @@ pub(crate) enum BookieCommand {
 Examples:
   georepl ledger check --region data/west
   georepl bookie renew --region data/west west-bookie-2 --yes
-  georepl ledger check --region data/west
+  georepl autorecovery run --region data/west --once
 
-The first check shows whether other bookies have replicas of all lost entries. The second shows
-what is under-replicated. If too many bookies are lost for the region to open, renew just enough of
-them, run the check, and then renew the others.")]
+The check shows whether other bookies have replicas of all lost entries, and the last command copies
+them back. If too many bookies are lost for the region to open, renew just enough of them, run the
+check, and then renew the others.")]
     Renew {
         #[command(flatten)]
         at: RegionArg,

@@ -103,7 +103,7 @@ fn bytes(text: &str) -> Result<Bound, String> {
 const SECONDS_MAX: u64 = u64::MAX / 1_000;
 
 /// A number with the first of these units that it ends with.
-fn scaled(text: &str, units: &[(&str, u64)]) -> Option<Bound> {
+pub(super) fn scaled(text: &str, units: &[(&str, u64)]) -> Option<Bound> {
     let unit = |(name, scale): &(&str, u64)| Some((text.strip_suffix(name)?, *scale));
     let (number, scale) = units.iter().find_map(unit)?;
     let digits = !number.is_empty() && number.bytes().all(|byte| byte.is_ascii_digit());

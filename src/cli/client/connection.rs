@@ -78,7 +78,7 @@ pub(super) async fn with_connection<R>(
         let (stream, owner): (Box<dyn Duplex>, Option<Arc<Owner>>) =
             match (&request.command, location) {
                 // A cluster's ledgers need no region.
-                (Command::Ledger(_), Location::Cluster(cluster)) => {
+                (Command::Ledger(_) | Command::AutoRecovery(_), Location::Cluster(cluster)) => {
                     tokio::spawn(LedgerServer::on(cluster).await?.serve(Box::new(server)));
                     (Box::new(client), None)
                 }

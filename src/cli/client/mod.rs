@@ -1,5 +1,6 @@
 //! Sends a command to the region's owner process, which may be this one, and prints the response.
 
+mod autorecovery;
 mod check;
 mod connection;
 mod consume;
@@ -61,6 +62,11 @@ pub(crate) async fn run(command: RegionCommand, interrupt: Interrupt) -> Result<
         On::Bookie(BookieCommand::Renew { at, bookie, yes, output }) => {
             renew::run(&at.region, bookie, consent(yes), &output).await
         }
+        On::Bookie(BookieCommand::List(on)) => autorecovery::list_bookies(on, interrupt).await,
+        On::Bookie(BookieCommand::Decommission(args)) => {
+            autorecovery::decommission(args, interrupt).await
+        }
+        On::Autorecovery(command) => autorecovery::run(command, interrupt).await,
         On::Topic(command) => topic(command, interrupt).await,
         On::Quarantine(command) => quarantine(command, interrupt).await,
         On::Seek { of, to, confirm } => move_cursor(of, Move::Seek(to), &confirm, interrupt).await,

@@ -447,7 +447,7 @@ pub(super) fn changed(out: &mut dyn Write, report: &Changed) -> Shown {
     Ok(Health::Healthy)
 }
 
-fn table(header: &[&str]) -> Table {
+pub(super) fn table(header: &[&str]) -> Table {
     let mut table = Table::new();
     table.load_style(ASCII_BORDERS_ONLY_CONDENSED);
     table.set_header(header);

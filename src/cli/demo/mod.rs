@@ -20,7 +20,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use georepl::cursor::{ManagedLedgerConfig, Position};
 use georepl::replicator::EmbeddedTopicConfig;
-use georepl::storage::{ClientConfig, EntryId, MetadataError};
+use georepl::storage::{ClientConfig, EntryId, MetadataError, autorecovery};
 use georepl::{Absent, CloseRegionError, ClusterError, OpenRegionError, Region, RegionBuilder};
 use serde::Serialize;
 
@@ -42,7 +42,7 @@ use crate::control::Failure;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Verdict {
-    /// Nothing is missing, repeated, out of order or unacknowledged.
+    /// Nothing is missing, repeated, out of order, unacknowledged or under-replicated.
     Passed,
     /// Something is.
     Failed,
@@ -79,6 +79,8 @@ pub(crate) enum Error {
     Pipeline(#[from] PipelineError),
     #[error(transparent)]
     Close(#[from] CloseRegionError),
+    #[error(transparent)]
+    Repair(#[from] autorecovery::Error),
     #[error(transparent)]
     Audit(#[from] AuditError),
     #[error(transparent)]
@@ -242,9 +244,7 @@ async fn replicate(args: &DemoArgs, progress: &Progress) -> Result<Report, Error
     progress.show(totals(&pipelines));
     progress.finish();
     let outcomes = outcomes?;
-    for region in regions.both() {
-        region.close().await?;
-    }
+    close_and_repair(&regions, progress).await?;
     if let (Some(damage), Some(east)) = (args.plant, regions.east.region()) {
         progress.line(&plant_in(east, damage).await?);
     }
@@ -257,6 +257,29 @@ async fn replicate(args: &DemoArgs, progress: &Progress) -> Result<Report, Error
         topics.push(examine(pipeline, outcome).await?);
     }
     Ok(Report::new(topics))
+}
+
+/// Closes both regions, and restores the replicas that the faults have cost.
+async fn close_and_repair(regions: &Regions, progress: &Progress) -> Result<(), Error> {
+    for region in regions.both() {
+        region.close().await?;
+        // A cluster's bookies had no faults, and its other ledgers are not the demo's.
+        if region.memory().is_none() && region.socket().is_none() {
+            continue;
+        }
+        let repairs = region.auto_recovery().run_once(|_| {}).await?;
+        let (name, ledgers) = (region.name(), repairs.repaired.len());
+        if ledgers > 0 {
+            progress.line(&format!(
+                "AutoRecovery restored the replicas of {ledgers} ledgers in {name}"
+            ));
+        }
+        for (ledger, blocker) in repairs.blocked {
+            progress
+                .line(&format!("AutoRecovery cannot repair ledger {ledger} in {name}: {blocker}"));
+        }
+    }
+    Ok(())
 }
 
 /// Entries published, replicated and acknowledged, over all topics.

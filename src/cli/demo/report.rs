@@ -69,7 +69,9 @@ impl TopicReport {
 
 impl Report {
     pub(crate) fn new(topics: Vec<TopicReport>) -> Self {
-        let passed = topics.iter().all(|topic| topic.audit.passed());
+        let passed = topics
+            .iter()
+            .all(|topic| topic.audit.passed() && topic.ledgers.under_replicated_fragments == 0);
         let verdict = if passed { Verdict::Passed } else { Verdict::Failed };
         // They begin together, so the slowest took as long as all of them.
         let seconds = topics.iter().map(|topic| topic.throughput.seconds).fold(0.0, f64::max);
@@ -99,6 +101,9 @@ impl Report {
                 out,
                 "PASSED: nothing is missing, repeated, out of order or unacknowledged."
             ),
+            Verdict::Failed if self.topics.iter().all(|topic| topic.audit.passed()) => {
+                writeln!(out, "FAILED: fragments are under-replicated, see above.")
+            }
             Verdict::Failed => writeln!(out, "FAILED: the regions differ, see above."),
         }
     }
@@ -122,7 +127,7 @@ impl TopicReport {
             ("backlog", audit.backlog, BOOKIES_AND_CURSOR),
             ("ack holes", audit.ack_holes, BOOKIES_AND_CURSOR),
             ("ensemble changes", ledgers.ensemble_changes, RECORDS),
-            ("under-replicated fragments", ledgers.under_replicated_fragments, UNREPAIRED),
+            ("under-replicated fragments", ledgers.under_replicated_fragments, BOOKIES),
             ("duplicates rejected by east", refused.duplicates, WIRE),
             ("late sends rejected by east", refused.late, WIRE),
             ("rewinds", self.rewinds, REPLICATOR),
@@ -151,7 +156,5 @@ impl fmt::Display for Throughput {
 const BOOKIES: &str = "bookies";
 const BOOKIES_AND_CURSOR: &str = "bookies, cursor";
 const RECORDS: &str = "ledger metadata";
-/// No fault of the run: nothing copies what a bookie has lost until there is AutoRecovery.
-const UNREPAIRED: &str = "bookies, not repaired yet";
 const WIRE: &str = "connection to east";
 const REPLICATOR: &str = "replicator";

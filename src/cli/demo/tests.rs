@@ -42,9 +42,9 @@ async fn every_fault_is_survived() {
         (refused.duplicates, refused.late),
         (repeated.refused.duplicates, cut_again.refused.late)
     );
-    // Each spare takes over once, and only what the killed bookie held is lost.
+    // Each spare takes over once, and AutoRecovery restores what the killed bookie held.
     let ledgers = topic.ledgers;
-    assert_eq!((ledgers.ensemble_changes, ledgers.under_replicated_fragments), (2, 1));
+    assert_eq!((ledgers.ensemble_changes, ledgers.under_replicated_fragments), (2, 0));
 }
 
 /// A ledger that is full is closed with the answers of the bookies that are well, and has not
@@ -61,8 +61,11 @@ async fn failed_bookies_change_an_ensemble_also_when_ledgers_fill_at_that_moment
     for lost in [hung, killed] {
         assert!(lost.ensemble_changes >= 1, "{lost}");
     }
-    let topic = examine(pipeline, outcome).await.unwrap();
-    assert_eq!(Report::new(vec![topic]).verdict, Verdict::Passed);
+    close_and_repair(&pipeline.regions, &Progress::Hidden).await.unwrap();
+    let mut report = Report::new(vec![examine(pipeline, outcome).await.unwrap()]);
+    assert_eq!(report.verdict, Verdict::Passed);
+    report.topics[0].ledgers.under_replicated_fragments = 1;
+    assert_eq!(Report::new(report.topics).verdict, Verdict::Failed);
 }
 
 #[tokio::test(flavor = "multi_thread")]
