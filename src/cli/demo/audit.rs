@@ -1,6 +1,6 @@
-//! What the bookies of both regions hold, compared entry by entry.
+//! Compares both regions' stored entries.
 //!
-//! The audit trusts no counter of what ran before. The topic's record in the metadata store names
+//! The audit trusts no counter of what ran before. The topic's metadata names
 //! its ledgers, new read handles open them, every entry is read, and the sequences of message number
 //! and content are compared. What divides them into acknowledged and not is given: mark-delete.
 
@@ -45,7 +45,7 @@ pub(crate) struct Audit {
     pub(crate) unreadable: u64,
     /// At the target and not at the source.
     pub(crate) foreign: u64,
-    /// The first of them, in words.
+    /// Describes the first problems.
     pub(crate) findings: Vec<String>,
 }
 
@@ -324,7 +324,7 @@ impl fmt::Display for Shown {
 
 /// Entries read at once. Large enough to spread the cost of a call; in memory they are shared.
 const READ_ENTRIES: u64 = 256;
-/// Findings kept in words. All are counted.
+/// Only this many problems are described. All are counted.
 const FINDINGS_MAX: usize = 20;
 /// Longer lags count as this one, an hour.
 const LAG_MS_MAX: u64 = 3_600_000;

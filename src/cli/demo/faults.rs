@@ -24,14 +24,14 @@ pub(crate) struct Survived {
     /// Without those that the watermark of the next session answered for.
     pub(crate) sent_again: u64,
     pub(crate) refused: Refused,
-    /// Of the topic's ledgers in both regions, by their records.
+    /// Of the topic's ledgers in both regions, from their metadata.
     pub(crate) ensemble_changes: u64,
 }
 
 /// What the faults of a script are done to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Scope {
-    /// The topic's link and its replicator.
+    /// The topic's connection and its replicator.
     Topic,
     /// Those, and the bookies of west, which it shares with all other topics.
     Region,
@@ -131,7 +131,7 @@ async fn cut_link(pipeline: &Pipeline, through: u64) -> Result<String, Stalled> 
     Ok(format!("dropped the connection with {lost} receipts in flight"))
 }
 
-/// Receipts are held back first, so that some are certainly lost with the link.
+/// Receipts are held back first, so that some are certainly lost with the connection.
 async fn cut(pipeline: &Pipeline, through: u64) -> Result<u64, Stalled> {
     let before = pipeline.faults.counts();
     pipeline.faults.hold_receipts();
@@ -282,7 +282,7 @@ fn segments(messages: u64, seed: u64) -> Vec<Range<u64>> {
     (1..=SEGMENTS).map(&mut segment).collect()
 }
 
-/// Waits for a condition that nobody announces.
+/// Polls a condition.
 async fn until(
     pipeline: &Pipeline,
     what: &'static str,

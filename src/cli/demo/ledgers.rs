@@ -1,5 +1,4 @@
-//! The ledgers of a topic, as their records in the metadata store and their copies on the bookies
-//! tell of them.
+//! Reads the metadata and checks the replicas of a topic's ledgers.
 
 use georepl::Region;
 use georepl::cursor::{ListedLedger, RecordError, TopicRecord};
@@ -14,9 +13,9 @@ use super::Regions;
 /// What became of a topic's ledgers in both regions.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(crate) struct Ledgers {
-    /// By the ensembles in the ledgers' records.
+    /// Counted in the ledgers' metadata.
     pub(crate) ensemble_changes: u64,
-    /// Fragments with an entry that has fewer undamaged copies than the write quorum.
+    /// Fragments with an entry that has fewer intact replicas than the write quorum.
     pub(crate) under_replicated_fragments: u64,
 }
 
@@ -38,7 +37,7 @@ pub(crate) enum Error {
 }
 
 impl Ledgers {
-    /// Asks the bookies for every copy of every entry of a topic.
+    /// Checks every replica of every entry of a topic.
     pub(crate) async fn examine(regions: &Regions, topic: &str) -> Result<Self, Error> {
         let ensemble_changes = ensemble_changes(regions, topic).await?;
         let mut under_replicated_fragments = 0;
@@ -82,12 +81,12 @@ pub(crate) async fn last_ensemble(
     Ok(metadata(region, ledger).await?.last_ensemble().1.to_vec())
 }
 
-/// The ledgers of a topic as its record lists them, oldest first.
+/// The ledgers of a topic as its metadata lists them, oldest first.
 pub(crate) async fn listed(region: &Region, topic: &str) -> Result<Vec<ListedLedger>, Error> {
     let named = || topic.to_owned();
     let stored = region.store().get(&record_key(topic)).await;
     let stored = stored.map_err(|error| Error::Topic { topic: named(), error })?;
-    // No record is the record of a topic without ledgers.
+    // A topic without metadata has no ledgers.
     let value = stored.map(|stored| stored.value).unwrap_or_default();
     let record = TopicRecord::decode(&value);
     let record = record.map_err(|error| Error::TopicFormat { topic: named(), error })?;
@@ -106,8 +105,8 @@ async fn metadata(region: &Region, ledger: LedgerId) -> Result<LedgerMetadata, E
     })
 }
 
-/// Where Pulsar keeps a topic's record, worked out anew and not asked of what is audited. The
-/// demo's names need no encoding.
+/// Pulsar's metadata key for a topic, computed independently of the audited code. The demo's names
+/// need no encoding.
 fn record_key(topic: &str) -> String {
     let name = topic.strip_prefix("persistent://").unwrap_or(topic);
     let (namespace, name) = name.rsplit_once('/').unwrap_or(("", name));

@@ -1,5 +1,5 @@
-//! Two regions in this process, a topic replicated between them while the link and bookies fail,
-//! and an audit of what their bookies hold afterwards.
+//! Replicates between two regions while the connection and the bookies fail, and then audits
+//! the stored entries.
 
 mod audit;
 mod east;
@@ -38,7 +38,7 @@ use crate::cli::interrupt::Interrupt;
 use crate::config::Cluster;
 use crate::control::Failure;
 
-/// What the audit says.
+/// The audit's result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Verdict {
@@ -141,7 +141,7 @@ impl Regions {
         Ok(Self { west: Arc::new(west), east })
     }
 
-    /// Those whose bookies can be asked: Pulsar's cannot.
+    /// The regions whose bookies the demo can read, which excludes Pulsar.
     pub(crate) fn both(&self) -> Vec<&Region> {
         [&*self.west].into_iter().chain(self.east.region()).collect()
     }
@@ -204,7 +204,7 @@ pub(crate) async fn run(args: &DemoArgs) -> Result<Verdict, Error> {
     let written = if args.json { report.write_json(&mut out) } else { report.write_text(&mut out) };
     match written.and_then(|()| out.flush()) {
         Ok(()) => Ok(report.verdict),
-        // Whoever read the report has seen enough; the verdict stands.
+        // A closed pipe does not change the verdict.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(report.verdict),
         Err(error) => Err(Error::Output(error)),
     }
@@ -239,7 +239,7 @@ async fn replicate(args: &DemoArgs, progress: &Progress) -> Result<Report, Error
     let outcomes = tokio::select! {
         outcomes = run_all(args, &pipelines, &input, plan) => outcomes,
         never = progress.follow(|| totals(&pipelines)) => match never {},
-        () = interrupt.wait() => return Err(give_up(args, &regions, &pipelines, progress).await),
+        () = interrupt.wait() => return Err(stop_early(args, &regions, &pipelines, progress).await),
     };
     progress.show(totals(&pipelines));
     progress.finish();
@@ -306,8 +306,8 @@ async fn run_all(
     futures::future::try_join_all(runs).await
 }
 
-/// Settles what was sent, and closes both regions.
-async fn give_up(
+/// Waits for the entries in flight, and closes both regions.
+async fn stop_early(
     args: &DemoArgs,
     regions: &Regions,
     pipelines: &[Pipeline],
@@ -320,7 +320,7 @@ async fn give_up(
             return error.into();
         }
     }
-    // Not before: a batch may have been on its way to the bookies.
+    // Counted after the close, because an append may have been in flight.
     let [published, _, acknowledged] = totals(pipelines);
     Error::Interrupted { published, acknowledged, kept: args.data.clone() }
 }
@@ -338,8 +338,7 @@ fn look_at(data: &Path) -> String {
 
 async fn examine(pipeline: Pipeline, outcome: Outcome) -> Result<TopicReport, Error> {
     let Regions { west, east } = &pipeline.regions;
-    // The one thing that is asked of what ran: cursors are not stored yet, so there is nowhere else
-    // to read it. The audit only uses it to divide the entries it reads itself.
+    // The only value that the audit takes from the run. It separates the acknowledged entries.
     let mark_delete = pipeline.cursor.mark_delete_position();
     let audit = Audit::run(west, east, &pipeline.topic, pipeline.messages, mark_delete).await?;
     let ledgers = Ledgers::examine(&pipeline.regions, &pipeline.topic).await?;
@@ -392,9 +391,8 @@ fn settings(ledgers: ManagedLedgerConfig) -> RegionBuilder {
     Region::builder().bookies(BOOKIES).client(client).ledgers(ledgers).topics(topics)
 }
 
-/// Three for an ensemble and a spare. The bookie that hung takes the place of the one that is killed
-/// after it, once it has answered; the killed one comes back in another life, in which a ledger that
-/// knew it never uses it again.
+/// An ensemble of three, and a spare. The bookie that hung replaces the one that is killed later.
+/// The killed one returns with a new instance ID, so it cannot rejoin its old ledgers.
 const BOOKIES: usize = 4;
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Damage on purpose, so that one can see the audit catch it.
 //!
-//! It is done to every copy, well sealed, so that no other copy and no digest can tell.
+//! Every replica is changed and gets a valid digest, so that only the audit can detect it.
 
 use bytes::Bytes;
 use georepl::cursor::Position;
@@ -8,7 +8,7 @@ use georepl::storage::{Digester, Entry, EntryId, MemoryBookies};
 
 use crate::cli::args::Damage;
 
-/// Damages the entry at `at`, and the one after it unless it is only lost. Says what was done.
+/// Damages the entry at `at`, and the one after it unless it is only lost. Returns a description.
 ///
 /// # Panics
 /// When one of them is not there.

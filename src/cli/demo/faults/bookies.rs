@@ -1,6 +1,6 @@
 //! The faults of west's bookies.
 //!
-//! One after the other, because with two bookies lost at once an ack quorum of 2 out of 3 copies
+//! One after the other, because with two bookies lost at once an ack quorum of 2 out of 3 replicas
 //! may be out of reach. All topics of west live through them.
 
 use std::ops::Range;
@@ -128,7 +128,7 @@ impl Member {
         let west = &pipeline.regions.west;
         let done_without = async {
             loop {
-                // The list first: what is found in the record of a ledger that is over is final.
+                // Read the list first, because a closed ledger's metadata is final.
                 let last = ledgers::last(west, &pipeline.topic).await?;
                 if !ledgers::last_ensemble(west, self.ledger).await?.contains(&self.bookie) {
                     return Ok(Done::EnsembleChanged);
