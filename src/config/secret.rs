@@ -62,7 +62,7 @@ impl Reference {
             Self::Environment(name) => std::env::var(name)
                 .map_err(|error| format!("cannot read the {what} from ${name}: {error}")),
         };
-        text.map(Secret).map_err(|message| Error::invalid(message))
+        text.map(Secret).map_err(Error::invalid)
     }
 
     /// Makes a file path absolute, for a process with another working directory.
