@@ -1,14 +1,16 @@
 //! The front door: create, open and delete ledgers.
 
 mod delete;
+mod replicas;
 mod writer;
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use fastrand::Rng;
-use tokio::sync::watch;
+use tokio::sync::{OnceCell, watch};
 
 use crate::check::{self, CheckError, CheckReport};
 use crate::config::ClientConfig;
@@ -38,6 +40,7 @@ const ATTEMPTS_MAX: usize = 16;
 pub struct LedgerClient {
     core: Arc<Core>,
     registry: Arc<dyn BookieRegistry>,
+    repair_timeout: Duration,
 }
 
 /// What a new ledger is to be.
@@ -128,8 +131,16 @@ impl LedgerClient {
         config: ClientConfig,
     ) -> Self {
         let leases = store.writer_leases();
+        let repair_timeout = config.request_timeout.saturating_mul(3);
         let core = Core { transport, store, config, clock: Clock::new(), leases };
-        Self { core: Arc::new(core), registry }
+        Self { core: Arc::new(core), registry, repair_timeout }
+    }
+
+    /// Sets how long a close or a recovery may spend on restoring missing replicas. After that the ledger stays marked
+    /// for [AutoRecovery](crate::autorecovery). With zero it is only marked. The default is three request timeouts.
+    #[must_use]
+    pub fn with_repair_timeout(self, repair_timeout: Duration) -> Self {
+        Self { repair_timeout, ..self }
     }
 
     /// The settings it was given.
@@ -190,7 +201,7 @@ impl LedgerClient {
         };
         let config = write::Config { ledger, record: Arc::new(metadata), version, limits };
         let writing = write::start(config, self.core.clone(), &self.registry, lease, sink);
-        Ok(LedgerWriter { core: self.core.clone(), ledger, writing })
+        Ok(LedgerWriter { client: self.clone(), ledger, writing, repaired: OnceCell::new() })
     }
 
     /// Opens a ledger to read what is confirmed, without recovering it. Changes nothing on bookies or in the store.
@@ -218,6 +229,8 @@ impl LedgerClient {
     /// Every acknowledged entry is found, and so may be entries that were not acknowledged, but only right behind the
     /// others. Cancel-safe: a recovery that is dropped or fails leaves the ledger in recovery, and may be repeated here
     /// or elsewhere, also by several at once; all learn the same end.
+    ///
+    /// The recovery that closes the ledger also restores missing replicas, as [`LedgerWriter::close`] does.
     ///
     /// # Errors
     /// [`recover::Error`]; on doubt a ledger is not closed.
@@ -257,9 +270,16 @@ impl LedgerClient {
         progress: &watch::Sender<recover::Progress>,
     ) -> Result<LedgerReader, recover::Error> {
         let registry = &*self.registry;
-        let recovered =
+        let (recovered, written) =
             recover::run(&self.core, registry, ledger, password.clone(), intact, progress).await?;
-        let record = (Arc::unwrap_or_clone(recovered.record), recovered.version);
+        let mut record = (Arc::unwrap_or_clone(recovered.record), recovered.version);
+        if recovered.closed_by != recover::ClosedBy::Another
+            && Box::pin(self.restore_after_recovery(ledger, &record.0, written)).await
+            && let Ok(repaired) = self.core.record(ledger).await
+            && repaired.1 > record.1
+        {
+            record = repaired;
+        }
         let reader = LedgerReader::open(self.core.clone(), ledger, password, record).await;
         Ok(reader.expect("a closed ledger is opened without asking a bookie"))
     }

@@ -209,7 +209,7 @@ impl Inner {
         if self.state.lock().current.as_ref().is_some_and(|last| last.ending == Ending::Recovery) {
             return self.recovered_end(ledger).await.map_err(|error| self.unrecovered(error));
         }
-        match writer.close().await {
+        match writer.close_without_repair().await {
             Ok(end) => Ok(end),
             Err(LedgerCloseError::Fenced { .. }) => Err(self.fenced()),
             Err(LedgerCloseError::ClosedElsewhere(elsewhere)) => {

@@ -110,7 +110,7 @@ impl AutoRecovery {
         }
     }
 
-    async fn release_own(&self, ledger: LedgerId) -> Result<(), MetadataError> {
+    pub(super) async fn release_own(&self, ledger: LedgerId) -> Result<(), MetadataError> {
         let key = lock_key(ledger);
         match self.get_latest(&key).await? {
             Some(found) if found.value == self.owner() => self.delete(&key, found.version).await,

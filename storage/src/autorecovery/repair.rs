@@ -3,13 +3,21 @@
 //! The markers are read under the lock and removed by that version, so a loss that is published
 //! during the repair survives it.
 
-use super::AutoRecovery;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures::FutureExt;
+use tokio::task::JoinHandle;
+use tokio::time::sleep;
+
 use super::copy::{Outcome, Purpose};
 use super::lock::Lock;
 use super::meters::Meters;
 use super::plan::{Job, Ledger, Plan, Task};
 use super::report::{Blocker, Repaired};
 use super::store::WRITES_MAX;
+use super::{AutoRecovery, Options};
+use crate::client::LedgerClient;
 use crate::id::{BookieId, EntryId, LedgerId};
 use crate::marks::{self, Mark};
 use crate::metadata::underreplication::{Marker, marker_key};
@@ -22,6 +30,9 @@ use crate::time::Time;
 
 /// An attempt plans again after it has closed the ledger, lost a target or found more damage.
 const PASSES_MAX: usize = 6;
+
+/// One a second. A store that is unreachable for longer has ended the session, and with it the lock.
+const RELEASE_ATTEMPTS: usize = 60;
 
 /// No key has this version.
 const NO_VERSION: Version = Version(0);
@@ -95,19 +106,37 @@ impl AutoRecovery {
     /// # Errors
     /// What keeps the ledger under-replicated. Its markers then remain.
     pub async fn repair(&self, ledger: LedgerId) -> Result<Repaired, Blocker> {
-        self.repair_until(ledger, Vec::new(), std::future::pending()).await
+        self.attempt(ledger, Task::default(), &mut History::default(), std::future::pending()).await
     }
 
-    /// Like [`repair`](Self::repair), and also restores `shortfalls`. When `stop` completes, it
-    /// releases the lock and returns [`Blocker::Interrupted`].
-    pub(crate) async fn repair_until(
-        &self,
+    /// Repairs a ledger that was just closed, unless AutoRecovery is disabled. It also restores
+    /// `suspects`, on a spare if their bookie is in `failed`. It is a task of its own, so that a
+    /// cancelled close still releases the lock.
+    pub(crate) fn spawn_repair(
+        client: LedgerClient,
         ledger: LedgerId,
-        shortfalls: Vec<Shortfall>,
-        stop: impl Future<Output = ()>,
-    ) -> Result<Repaired, Blocker> {
-        let task = Task { suspects: shortfalls, ..Task::default() };
-        self.attempt(ledger, task, &mut History::default(), stop).await
+        suspects: Vec<Shortfall>,
+        failed: BTreeSet<BookieId>,
+        timeout: Duration,
+    ) -> JoinHandle<Result<Repaired, String>> {
+        let recovery = Self::new(client, Options::default());
+        tokio::spawn(async move {
+            let (task, stop) = (Task { suspects, failed, ..Task::default() }, sleep(timeout));
+            recovery.require_enabled().await.map_err(|error| error.to_string())?;
+            let repaired = recovery.attempt(ledger, task, &mut History::default(), stop).await;
+            // No daemon sweeps the locks of this instance, and its session outlives it.
+            if recovery.shared.lock_in_doubt.notified().now_or_never().is_some() {
+                tokio::spawn(async move {
+                    for _ in 0..RELEASE_ATTEMPTS {
+                        sleep(recovery.options().poll_interval).await;
+                        if recovery.release_own(ledger).await.is_ok() {
+                            break;
+                        }
+                    }
+                });
+            }
+            repaired.map_err(|blocker| blocker.to_string())
+        })
     }
 
     pub(super) async fn attempt(
@@ -244,7 +273,9 @@ impl Repair<'_> {
     async fn fence(&self, metadata: &LedgerMetadata) -> Result<(), Blocker> {
         let ledger = self.ledger;
         tracing::warn!(%ledger, "closing an open ledger whose writer did not replace a lost bookie");
-        match Box::pin(self.recovery.client.recover(ledger, metadata.password())).await {
+        // This attempt holds the lock, and its next pass repairs what the recovery marks.
+        let client = self.recovery.client.clone().with_repair_timeout(Duration::ZERO);
+        match Box::pin(client.recover(ledger, metadata.password())).await {
             Ok(_) => self.recovery.shared.meters.fenced.increment(1),
             Err(recover::Error::NoSuchLedger { .. }) => {}
             Err(error) => return Err(Blocker::Recovery(error.to_string())),

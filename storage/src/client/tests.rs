@@ -7,6 +7,7 @@ mod marks;
 mod racks;
 mod recovery;
 mod seeds;
+mod write_quorum;
 
 use std::time::Duration;
 

@@ -4,18 +4,22 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use tokio::sync::OnceCell;
 
+use super::LedgerClient;
 use crate::id::{EntryId, LedgerId};
 use crate::metadata::{LedgerEnd, LedgerMetadata};
-use crate::read::{Core, LedgerReader};
+use crate::read::LedgerReader;
 use crate::shortfall::Shortfall;
 use crate::write::{self, CloseError, WriterStats, Writing};
 
 /// The one writer of a ledger. Dropping it stops the ledger's task and leaves the ledger open.
 pub struct LedgerWriter {
-    pub(super) core: Arc<Core>,
+    pub(super) client: LedgerClient,
     pub(super) ledger: LedgerId,
     pub(super) writing: Writing,
+    /// Set when a close has tried to repair the shortfalls.
+    pub(super) repaired: OnceCell<()>,
 }
 
 impl LedgerWriter {
@@ -73,7 +77,7 @@ impl LedgerWriter {
     #[must_use]
     pub fn reader(&self) -> LedgerReader {
         LedgerReader::of_writer(
-            self.core.clone(),
+            self.client.core.clone(),
             self.ledger,
             self.writing.report().record,
             self.writing.lac().clone(),
@@ -83,12 +87,26 @@ impl LedgerWriter {
     /// Closes the ledger: refuses further appends, waits until those before are decided, and writes the end into the
     /// record. After a failed append too the ledger is closed at its last confirmed entry, unless it is fenced.
     ///
+    /// When it returns, every entry has its write quorum of replicas, or the ledger is marked for
+    /// [AutoRecovery](crate::autorecovery). The repair takes at most the [repair timeout](LedgerClient::with_repair_timeout).
+    ///
     /// May be called again and by several at once; all learn the same end. If the future is dropped, appends stay
     /// refused, and whether the ledger is closed is unknown until it is called again.
     ///
     /// # Errors
     /// [`CloseError`].
     pub async fn close(&self) -> Result<LedgerEnd, CloseError> {
+        let end = self.close_without_repair().await?;
+        let repair = || Box::pin(self.client.restore_after_close(self.ledger, self.shortfalls()));
+        self.repaired.get_or_init(repair).await;
+        Ok(end)
+    }
+
+    /// Like [`close`](Self::close), but only marks missing replicas. For a rollover, during which appends wait.
+    ///
+    /// # Errors
+    /// [`CloseError`].
+    pub async fn close_without_repair(&self) -> Result<LedgerEnd, CloseError> {
         self.writing.close(self.ledger).await
     }
 }

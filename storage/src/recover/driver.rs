@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use fastrand::Rng;
 use tokio::sync::watch;
+use tokio::time::timeout_at;
 
-use super::{ClosedBy, Config, Error, Input, Machine, Output, Progress, Recovered};
+use super::{ClosedBy, Config, Error, Input, Machine, Output, Progress, Recovered, WriteBacks};
 use crate::entry::Password;
 use crate::exchange::RecordExchange;
 use crate::id::{BookieId, LedgerId};
@@ -19,6 +20,9 @@ use crate::transport::{CompletionSink, Response};
 /// a data centre brings more than it costs.
 const ENTRIES_IN_FLIGHT_MAX: usize = 256;
 
+/// After the close, a recovery waits this fraction of the request timeout for acks beyond the ack quorum.
+const LAST_ACKS_SHARE: u32 = 5;
+
 type Registry = watch::Receiver<Arc<[RegisteredBookie]>>;
 
 /// Recovers a ledger. Cancel-safe: the next recovery starts from what is stored.
@@ -29,7 +33,7 @@ pub(crate) async fn run(
     password: Password,
     intact: Vec<BookieId>,
     progress: &watch::Sender<Progress>,
-) -> Result<Recovered, Error> {
+) -> Result<(Recovered, WriteBacks), Error> {
     let mut rng = Rng::new();
     let config = Config {
         ledger,
@@ -45,18 +49,26 @@ pub(crate) async fn run(
     let mailbox = Arc::new(Mailbox::<Response>::new());
     let sink: Arc<dyn CompletionSink> = mailbox.clone();
     let mut exchange = RecordExchange::new(core.clone(), ledger);
-    let mut asked = None;
+    let (mut asked, mut written) = (None, WriteBacks::default());
     let mut responses = Vec::new();
     loop {
         while let Some(output) = machine.poll_output() {
             match output {
                 Output::Submit { bookie, mut requests } => {
-                    core.transport.submit(&bookie, &mut requests, &sink)
+                    written.on_submit(&bookie, &requests);
+                    core.transport.submit(&bookie, &mut requests, &sink);
                 }
                 Output::Record(question) => asked = Some(question),
                 Output::Closed(recovered) => {
                     report(ledger, &machine, &recovered);
-                    return Ok(recovered);
+                    let deadline = core.clock.now() + core.config.request_timeout / LAST_ACKS_SHARE;
+                    let deadline = core.clock.instant(deadline);
+                    while !written.is_settled()
+                        && timeout_at(deadline, mailbox.recv_into(&mut responses)).await.is_ok()
+                    {
+                        written.on_responses(&std::mem::take(&mut responses));
+                    }
+                    return Ok((recovered, written));
                 }
                 Output::Failed(error) => {
                     tracing::warn!(%ledger, "ledger recovery failed: {error}");
@@ -87,6 +99,7 @@ pub(crate) async fn run(
             biased;
             received = mailbox.recv_into(&mut responses) => {
                 received.expect("a recovery's mailbox is not closed");
+                written.on_responses(&responses);
                 machine.handle(core.clock.now(), Input::Responses(&mut responses));
                 // With bookies that answer at once this may never wait; others want to run as well.
                 tokio::task::coop::consume_budget().await;

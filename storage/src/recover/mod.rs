@@ -6,6 +6,8 @@ mod existence;
 mod fencing;
 mod machine;
 mod request;
+#[cfg(feature = "io")]
+mod unacknowledged;
 mod write_back;
 
 use std::sync::Arc;
@@ -16,7 +18,7 @@ use crate::metadata::{LedgerMetadata, LengthIs, Version};
 use crate::replica::{Answers, ReplicaError};
 
 #[cfg(feature = "io")]
-pub(crate) use driver::run;
+pub(crate) use self::{driver::run, unacknowledged::WriteBacks};
 pub use machine::{Config, Input, Machine, Output};
 
 /// How far a recovery has come.

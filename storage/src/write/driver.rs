@@ -287,7 +287,7 @@ impl Driver {
     async fn run(mut self) {
         let inbox: Arc<dyn CompletionSink> = self.inbox.clone();
         let (mut appends, mut responses) = (Vec::new(), Vec::new());
-        let mut pacer = Pacer::new();
+        let (mut pacer, mut lost_members) = (Pacer::new(), 0);
         // One timer for the life of the task. It is armed for the first deadline and left alone while that moves
         // later; when it fires early it is armed again. A busy ledger touches it once per interval.
         let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
@@ -327,7 +327,13 @@ impl Driver {
                     return;
                 }
             }
+            // A member that is back gets later entries. Without a marker, a recovery could not find the gap before them.
+            let lost = self.machine.stats().lost_members;
+            let is_back = lost < mem::replace(&mut lost_members, lost) && self.question.is_none();
             pacer.feed(now, &mut self.machine, &mut appends, since_last_add);
+            if is_back {
+                self.mark().await;
+            }
             let said = self.drain(&inbox);
             if let ControlFlow::Break(()) = self.settle(said).await {
                 return;

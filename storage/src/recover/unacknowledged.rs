@@ -1,0 +1,66 @@
+//! The write-backs of a recovery that no bookie has acknowledged. The machine stops tracking them at the ack quorum.
+
+use std::collections::BTreeMap;
+
+use crate::id::{BookieId, EntryId};
+use crate::metadata::{LedgerMetadata, LedgerState};
+use crate::shortfall::Shortfall;
+use crate::transport::{Request, RequestBody, RequestId, Response, ResponseBody};
+
+#[derive(Debug, Default)]
+pub(crate) struct WriteBacks {
+    first: Option<EntryId>,
+    in_flight: BTreeMap<(BookieId, RequestId), EntryId>,
+    failed: BTreeMap<(BookieId, RequestId), EntryId>,
+}
+
+impl WriteBacks {
+    pub(super) fn on_submit(&mut self, bookie: &BookieId, requests: &[Request]) {
+        for Request { id, body, .. } in requests {
+            if let RequestBody::Add { entry, .. } = body {
+                let (key, entry) = ((bookie.clone(), *id), entry.entry());
+                self.first = Some(self.first.map_or(entry, |first| first.min(entry)));
+                self.failed.remove(&key);
+                self.in_flight.insert(key, entry);
+            }
+        }
+    }
+
+    pub(super) fn on_responses(&mut self, responses: &[Response]) {
+        for Response { id, bookie, result, .. } in responses {
+            if let Some((key, entry)) = self.in_flight.remove_entry(&(bookie.clone(), *id))
+                && *result != Ok(ResponseBody::Added)
+            {
+                self.failed.insert(key, entry);
+            }
+        }
+    }
+
+    pub(super) fn is_settled(&self) -> bool {
+        self.in_flight.is_empty()
+    }
+
+    /// The first entry that was written back, or the end of the closed ledger if none was.
+    pub(crate) fn first(&self, closed: &LedgerMetadata) -> EntryId {
+        self.first.map_or_else(|| end(closed), |first| first.min(end(closed)))
+    }
+
+    /// The unacknowledged write-backs to bookies that the closed ledger names for them.
+    pub(crate) fn shortfalls(&self, closed: &LedgerMetadata) -> Vec<Shortfall> {
+        let mut shortfalls = Vec::new();
+        for ((bookie, _), entry) in self.in_flight.iter().chain(&self.failed) {
+            if *entry < end(closed) && closed.ensemble_of(*entry).contains(bookie) {
+                Shortfall::note(&mut shortfalls, bookie, *entry, *entry);
+            }
+        }
+        shortfalls
+    }
+}
+
+/// The entry after the last one.
+fn end(closed: &LedgerMetadata) -> EntryId {
+    match closed.state() {
+        LedgerState::Closed(end) => EntryId::following(end.last_entry),
+        LedgerState::Open | LedgerState::InRecovery => EntryId::FIRST,
+    }
+}
