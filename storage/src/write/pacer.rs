@@ -82,12 +82,12 @@ impl Pacer {
         };
         self.wake_at = None;
         if machine.is_writing() {
-            self.send(now, machine, appends, &active_until);
+            self.send(now, machine, appends, active_until);
         } else {
             self.queue = VecDeque::new();
             appends.clear();
         }
-        if self.may_close(now, machine, grace, &active_until) {
+        if self.may_close(now, machine, grace, active_until) {
             self.close = Close::NotRequested;
             machine.handle(now, Input::Close);
         }

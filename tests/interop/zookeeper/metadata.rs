@@ -198,7 +198,7 @@ async fn a_value_that_zookeeper_would_not_take_is_refused_and_the_session_goes_o
     store.put("topics/a", largest.clone().into(), Expected::Absent).await.expect("it fits");
     let larger = store.put("topics/b", vec![7; 1_040_001].into(), Expected::Absent).await;
     let Err(MetadataError::Unavailable { reason, .. }) = larger else { panic!("{larger:?}") };
-    assert!(reason.contains("1000001"), "{reason}");
+    assert!(reason.contains("1040001"), "{reason}");
     let found = store.get("topics/a").await.expect("ZooKeeper is there").expect("a key");
     assert_eq!(found.value, largest);
 }
