@@ -4,7 +4,9 @@ use std::ops::RangeInclusive;
 
 use georepl::Error;
 use georepl::storage::net::{TlsClient, TlsIdentity};
-use georepl::storage::{BookKeeperConfig, BookKeeperConnector, DigestAuth, MetadataServiceUri};
+use georepl::storage::{
+    BookKeeperConfig, BookKeeperConnector, DigestAuth, MetadataServiceUri, Placement,
+};
 
 use super::address::SecretOptions;
 use super::secret::{Reference, Secret};
@@ -15,15 +17,16 @@ const SASL: &str = "sasl";
 const ZOOKEEPER_TLS: [&str; 3] = ["zk-ca", "zk-cert", "zk-key"];
 const BOOKIE_TLS: [&str; 3] = ["bookie-ca", "bookie-cert", "bookie-key"];
 const BOOKIE_NAME: &str = "bookie-name";
+const RACKS: &str = "racks";
 const FRAME_SIZE: &str = "bookie-frame-size";
 
 /// The upper bound keeps an entry within one message on the control socket.
 const FRAME_SIZES: RangeInclusive<usize> = 1 << 10..=120 << 20;
 
-/// The options whose values are secret references.
-const SECRETS: [&str; 8] = {
+/// The options whose values are read from a file or an environment variable.
+const SECRETS: [&str; 9] = {
     let ([a, b, c], [d, e, f]) = (ZOOKEEPER_TLS, BOOKIE_TLS);
-    [LOGIN, SASL, a, b, c, d, e, f]
+    [LOGIN, SASL, a, b, c, d, e, f, RACKS]
 };
 
 /// How to connect to a cluster. The process that connects reads the secrets.
@@ -77,6 +80,12 @@ impl Access {
             connector = connector
                 .zookeeper_tls(pem.ca.expose().as_bytes(), pem.identity())
                 .map_err(Error::invalid)?;
+        }
+        if let Some(reference) = self.secrets.get(RACKS) {
+            let placement = Placement::from_pulsar_json(reference.fetch(RACKS)?.as_bytes());
+            connector = connector.placement(
+                placement.map_err(|error| Error::invalid(format!("{reference}: {error}")))?,
+            );
         }
         if let Some(bytes) = self.frame_bytes_max {
             connector = connector.frame_bytes_max(bytes);
@@ -188,6 +197,18 @@ mod tests {
             assert!(refused.contains(because), "{text}: {refused}");
             assert!(!refused.contains("s3cret"), "{refused}");
         }
+    }
+
+    #[test]
+    fn racks_file_must_be_in_pulsars_format() {
+        let uri: MetadataServiceUri = "zk://a/ledgers".parse().unwrap();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let access = read(&format!("racks=file:{}", file.path().display())).unwrap();
+        std::fs::write(&file, "bk1:3181=/rack1").unwrap();
+        let refused = access.connector(uri.clone()).unwrap_err().to_string();
+        assert!(refused.contains("invalid rack metadata"), "{refused}");
+        std::fs::write(&file, r#"{"default": {"bk1:3181": {"rack": "/rack1"}}}"#).unwrap();
+        assert!(access.connector(uri).is_ok());
     }
 
     #[test]

@@ -12,8 +12,8 @@ use georepl_replicator::{
     ReplicatorConfig,
 };
 use georepl_storage::{
-    BookieId, ClientConfig, Disk, DurableBookies, DurableConfig, LedgerClient, LedgerId,
-    LocalMetadataStore, MetadataStore,
+    BookieId, BookieTransport, ClientConfig, Disk, DurableBookies, DurableConfig, LedgerClient,
+    LedgerId, LocalMetadataStore, MetadataStore,
 };
 use georepl_tests::throttle::SlowDisk;
 use tempfile::TempDir;
@@ -119,4 +119,17 @@ async fn large_backlog_is_replicated_at_10_25_and_60_megabytes_per_second() {
     for rate in [10, 25, 60] {
         replicate(rate, 100_000, 1_024).await;
     }
+}
+
+#[tokio::test]
+async fn region_sees_the_progress_of_its_bookies() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let region = Region::open(directory.path().join("west")).await.expect("it is new");
+    let topic = region.topic("persistent://public/default/orders").await.expect("it opens");
+    publish(&topic, 1, 10).await;
+    let ledger = georepl_tests::entries(topic.ledger()).await[0].position.ledger;
+    let metadata = region.client().metadata(ledger).await.expect("it exists");
+    let (transport, bookies) = (region.transport(), metadata.last_ensemble().1);
+    assert!(bookies.iter().filter_map(|bookie| transport.since_last_add(bookie)).count() >= 2);
+    assert!(bookies.iter().any(|bookie| transport.since_last_read(bookie).is_some()));
 }

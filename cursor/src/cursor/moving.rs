@@ -6,6 +6,7 @@ use super::keeping::{ACKED_RANGES_MAX, Holes};
 use super::{ManagedCursor, StartAt};
 use crate::chain::Chain;
 use crate::machine::{MarkDeleteRefused, Rewound};
+use crate::managed_ledger::{ChangeError, Refusal};
 use crate::position::{Offset, Place, Position};
 use crate::progress::Progress;
 use crate::snapshots::PersistError;
@@ -184,7 +185,22 @@ impl ManagedCursor {
             rewound
         };
         self.persist().await?;
+        if self.snapshots.is_some() {
+            self.check_topic_owner().await?;
+        }
         Ok(rewound)
+    }
+
+    /// A new owner fences a cursor only when it opens it. Until then it trims by the position that it read at the takeover.
+    async fn check_topic_owner(&self) -> Result<(), PersistError> {
+        let cursor = self.name().into();
+        match self.ledger.still_owned().await {
+            Ok(()) | Err(ChangeError::Refused(Refusal::Closed { .. })) => Ok(()),
+            Err(ChangeError::Refused(_)) => Err(PersistError::Fenced { cursor }),
+            Err(other) => {
+                Err(PersistError::Unavailable { cursor, reason: other.to_string().into() })
+            }
+        }
     }
 
     fn offset_at(&self, to: StartAt) -> Offset {

@@ -1,8 +1,9 @@
 //! A transport with faults.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 
@@ -61,6 +62,8 @@ pub struct FaultTransport {
 struct Faults {
     active: Mutex<HashMap<BookieId, Fault>>,
     held: Mutex<BTreeMap<BookieId, Vec<Held>>>,
+    /// Bookies for which a request may never get a response. Their progress must not extend timeouts.
+    lossy: Mutex<HashSet<BookieId>>,
 }
 
 /// What is on its way to or from a bookie, and whom the response is for.
@@ -84,6 +87,9 @@ impl FaultTransport {
 
     /// Gives a bookie a fault, instead of the one it has. Requests that are under way have theirs already.
     pub fn inject(&self, bookie: &BookieId, fault: Fault) {
+        if !matches!(fault, Fault::Answer(_) | Fault::DuplicateResponses | Fault::CorruptReads) {
+            self.faults.lossy.lock().insert(bookie.clone());
+        }
         self.faults.active.lock().insert(bookie.clone(), fault);
     }
 
@@ -164,6 +170,14 @@ impl BookieTransport for FaultTransport {
                 self.inner.submit(bookie, batch, &sink);
             }
         }
+    }
+
+    fn since_last_add(&self, bookie: &BookieId) -> Option<Duration> {
+        self.inner.since_last_add(bookie).filter(|_| !self.faults.lossy.lock().contains(bookie))
+    }
+
+    fn since_last_read(&self, bookie: &BookieId) -> Option<Duration> {
+        self.inner.since_last_read(bookie).filter(|_| !self.faults.lossy.lock().contains(bookie))
     }
 }
 

@@ -135,3 +135,17 @@ async fn data_ledger_that_a_cursor_lists_is_not_fenced_or_deleted() {
     ManagedCursor::remove(&topic, "c").await.unwrap();
     assert_eq!(append(&topic, 1).await[0].ledger, ledger);
 }
+
+#[tokio::test(start_paused = true)]
+async fn superseded_owner_cannot_seek_back_to_what_the_new_owner_may_trim() {
+    let region = Region::new();
+    let old = region.topic().await;
+    append(&old, 2).await;
+    let cursor = ManagedCursor::open(&old, "east", StartAt::Latest).await.unwrap();
+    let _new = in_other_process(&region, ManagedLedgerConfig::default()).await;
+    let error = cursor.reset(StartAt::Earliest, |_| {}).await.unwrap_err();
+    assert!(
+        matches!(error, crate::MarkDeleteError::NotStored(crate::PersistError::Fenced { .. })),
+        "{error}"
+    );
+}
