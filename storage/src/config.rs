@@ -58,6 +58,14 @@ pub enum RecoveryStart {
     LastKey,
 }
 
+#[cfg(feature = "io")]
+impl ClientConfig {
+    /// How long a close or a recovery waits for a silent bookie beyond the ack quorum.
+    pub(crate) fn silence_max(&self) -> Duration {
+        self.request_timeout / 2
+    }
+}
+
 impl Default for ClientConfig {
     fn default() -> Self {
         Self {

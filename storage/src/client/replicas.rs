@@ -33,7 +33,7 @@ impl LedgerClient {
             return;
         }
         let last = shortfalls.iter().map(|short| (short.bookie.clone(), short.last)).collect();
-        let Probed { failed, .. } = self.probe(ledger, &last).await;
+        let Probed { failed, .. } = self.probe(ledger, &last, BTreeSet::new()).await;
         self.restore(ledger, shortfalls, failed).await;
     }
 
@@ -59,7 +59,8 @@ impl LedgerClient {
         for Shortfall { bookie, last, .. } in &shortfalls {
             probes.entry(bookie.clone()).or_insert(*last);
         }
-        let Probed { lacking, failed } = self.probe(ledger, &probes).await;
+        let silent = written.silent(self.core.clock.now(), self.core.config.silence_max());
+        let Probed { lacking, failed } = self.probe(ledger, &probes, silent).await;
         for (bookie, last) in sent_by_writer.iter().filter(|(bookie, _)| lacking.contains(bookie)) {
             Shortfall::note(&mut shortfalls, bookie, EntryId::FIRST, *last);
         }
@@ -94,7 +95,13 @@ impl LedgerClient {
         }
     }
 
-    async fn probe(&self, ledger: LedgerId, entries: &BTreeMap<BookieId, EntryId>) -> Probed {
+    /// Does not wait again for the bookies in `silent`.
+    async fn probe(
+        &self,
+        ledger: LedgerId,
+        entries: &BTreeMap<BookieId, EntryId>,
+        silent: BTreeSet<BookieId>,
+    ) -> Probed {
         let (core, mailbox) = (&self.core, Arc::new(Mailbox::<Response>::new()));
         let sink: Arc<dyn CompletionSink> = mailbox.clone();
         for (bookie, entry) in entries {
@@ -108,9 +115,9 @@ impl LedgerClient {
         let all: BTreeSet<_> = entries.keys().cloned().collect();
         let mut probed = Probed { lacking: all.clone(), failed: all.clone() };
         let (mut waiting, mut responses) = (all, Vec::new());
-        let timeout = core.config.request_timeout / 2;
+        let timeout = core.config.silence_max();
         let deadline = core.clock.instant(core.clock.now() + timeout);
-        while !waiting.is_empty()
+        while !waiting.is_subset(&silent)
             && tokio::time::timeout_at(deadline, mailbox.recv_into(&mut responses)).await.is_ok()
         {
             for Response { bookie, result, .. } in responses.drain(..) {

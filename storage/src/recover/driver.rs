@@ -20,9 +20,6 @@ use crate::transport::{CompletionSink, Response};
 /// a data centre brings more than it costs.
 const ENTRIES_IN_FLIGHT_MAX: usize = 256;
 
-/// After the close, a recovery waits this fraction of the request timeout for acks beyond the ack quorum.
-const LAST_ACKS_SHARE: u32 = 5;
-
 type Registry = watch::Receiver<Arc<[RegisteredBookie]>>;
 
 /// Recovers a ledger. Cancel-safe: the next recovery starts from what is stored.
@@ -55,15 +52,16 @@ pub(crate) async fn run(
         while let Some(output) = machine.poll_output() {
             match output {
                 Output::Submit { bookie, mut requests } => {
-                    written.on_submit(&bookie, &requests);
+                    written.on_submit(core.clock.now(), &bookie, &requests);
                     core.transport.submit(&bookie, &mut requests, &sink);
                 }
                 Output::Record(question) => asked = Some(question),
                 Output::Closed(recovered) => {
                     report(ledger, &machine, &recovered);
-                    let deadline = core.clock.now() + core.config.request_timeout / LAST_ACKS_SHARE;
-                    let deadline = core.clock.instant(deadline);
-                    while !written.is_settled()
+                    let closed_at = core.clock.now();
+                    while let Some(deadline) =
+                        written.deadline(closed_at, core.config.silence_max())
+                        && let deadline = core.clock.instant(deadline)
                         && timeout_at(deadline, mailbox.recv_into(&mut responses)).await.is_ok()
                     {
                         written.on_responses(&std::mem::take(&mut responses));

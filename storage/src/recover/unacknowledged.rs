@@ -1,10 +1,12 @@
 //! The write-backs of a recovery that no bookie has acknowledged. The machine stops tracking them at the ack quorum.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use crate::id::{BookieId, EntryId};
 use crate::metadata::{LedgerMetadata, LedgerState};
 use crate::shortfall::Shortfall;
+use crate::time::Time;
 use crate::transport::{Request, RequestBody, RequestId, Response, ResponseBody};
 
 #[derive(Debug, Default)]
@@ -12,10 +14,13 @@ pub(crate) struct WriteBacks {
     first: Option<EntryId>,
     in_flight: BTreeMap<(BookieId, RequestId), EntryId>,
     failed: BTreeMap<(BookieId, RequestId), EntryId>,
+    /// When each bookie got its first request, or `None` once it has responded to any.
+    silent_since: BTreeMap<BookieId, Option<Time>>,
 }
 
 impl WriteBacks {
-    pub(super) fn on_submit(&mut self, bookie: &BookieId, requests: &[Request]) {
+    pub(super) fn on_submit(&mut self, now: Time, bookie: &BookieId, requests: &[Request]) {
+        self.silent_since.entry(bookie.clone()).or_insert(Some(now));
         for Request { id, body, .. } in requests {
             if let RequestBody::Add { entry, .. } = body {
                 let (key, entry) = ((bookie.clone(), *id), entry.entry());
@@ -28,6 +33,7 @@ impl WriteBacks {
 
     pub(super) fn on_responses(&mut self, responses: &[Response]) {
         for Response { id, bookie, result, .. } in responses {
+            self.silent_since.insert(bookie.clone(), None);
             if let Some((key, entry)) = self.in_flight.remove_entry(&(bookie.clone(), *id))
                 && *result != Ok(ResponseBody::Added)
             {
@@ -36,8 +42,19 @@ impl WriteBacks {
         }
     }
 
-    pub(super) fn is_settled(&self) -> bool {
-        self.in_flight.is_empty()
+    /// Until when to wait for the acks in flight: `grace` after the close, or after the first request to a silent bookie.
+    pub(super) fn deadline(&self, closed_at: Time, grace: Duration) -> Option<Time> {
+        let since = |(bookie, _): &(BookieId, _)| self.silent_since[bookie].unwrap_or(closed_at);
+        self.in_flight.keys().map(since).max().map(|since| since + grace)
+    }
+
+    /// The bookies that have not responded to any request for `grace`.
+    pub(crate) fn silent(&self, now: Time, grace: Duration) -> BTreeSet<BookieId> {
+        let silent = self
+            .silent_since
+            .iter()
+            .filter(|(_, since)| since.is_some_and(|since| since + grace <= now));
+        silent.map(|(bookie, _)| bookie.clone()).collect()
     }
 
     /// The first entry that was written back, or the end of the closed ledger if none was.

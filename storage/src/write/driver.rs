@@ -287,7 +287,7 @@ impl Driver {
     async fn run(mut self) {
         let inbox: Arc<dyn CompletionSink> = self.inbox.clone();
         let (mut appends, mut responses) = (Vec::new(), Vec::new());
-        let (mut pacer, mut lost_members) = (Pacer::new(), 0);
+        let (mut pacer, mut stats) = (Pacer::new(), WriterStats::default());
         // One timer for the life of the task. It is armed for the first deadline and left alone while that moves
         // later; when it fires early it is armed again. A busy ledger touches it once per interval.
         let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
@@ -328,8 +328,10 @@ impl Driver {
                 }
             }
             // A member that is back gets later entries. Without a marker, a recovery could not find the gap before them.
-            let lost = self.machine.stats().lost_members;
-            let is_back = lost < mem::replace(&mut lost_members, lost) && self.question.is_none();
+            let before = mem::replace(&mut stats, self.machine.stats());
+            let is_back = stats.lost_members < before.lost_members
+                && stats.ensemble_changes == before.ensemble_changes
+                && self.question.is_none();
             pacer.feed(now, &mut self.machine, &mut appends, since_last_add);
             if is_back {
                 self.mark().await;

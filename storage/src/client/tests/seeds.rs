@@ -54,7 +54,9 @@ async fn seed_001_an_entry_at_its_ack_quorum_survives_a_change_a_dead_writer_and
         drop(writer);
         cluster.transport.heal(&bookie(missed));
         cluster.bookies.down(&bookie(down));
-        let reader = cluster.recover(ledger).await.expect("one bookie is down");
+        let only_marks = cluster.client.clone().with_repair_timeout(Duration::ZERO);
+        let reader = only_marks.recover(ledger, &options().password).await;
+        let reader = reader.expect("one bookie is down");
         assert_eq!(reader.last_add_confirmed(), Some(EntryId(1)));
         assert_eq!(contents(&reader).await, payloads(2), "b{down} was down");
 
@@ -62,7 +64,12 @@ async fn seed_001_an_entry_at_its_ack_quorum_survives_a_change_a_dead_writer_and
         let report = cluster.client.check(ledger, |_| ()).await.expect("the others are up");
         let entry = EntryId(0);
         let shortfall = Shortfall { bookie: bookie(missed), first: entry, last: entry };
-        assert_eq!(report.marked, crate::marks::Mark::Shortfalls(vec![shortfall]));
+        let crate::marks::Mark::Shortfalls(mut marked) = report.marked else {
+            panic!("{report:?}")
+        };
+        // The recovery marks the bookie that is down.
+        marked.retain(|other| down == missed || other.bookie != bookie(down));
+        assert_eq!(marked, [shortfall]);
         assert!(report.fragments[0].entries_under_replicated > 0);
     }
 }
