@@ -214,9 +214,21 @@ impl Oracle {
         };
         let ok = rank(before) <= rank(record);
         self.check(truth, ok, format_args!("S2: {:?} after {:?}", record.state(), before.state()));
-        if let LedgerState::Closed(_) = before.state() {
-            let ok = before.state() == record.state() && before.ensembles() == record.ensembles();
-            return self.check(truth, ok, format_args!("S3: the end was changed to {record:?}"));
+        if let LedgerState::Closed(end) = before.state() {
+            let ok = before.state() == record.state()
+                && before.ensembles().keys().eq(record.ensembles().keys());
+            self.check(truth, ok, format_args!("S3: the end was changed to {record:?}"));
+            // The repair after a close may replace members, but only by bookies that it has filled.
+            for entry in (0..EntryId::following(end.last_entry).0).map(EntryId) {
+                for slot in record.sizes().write_set(entry) {
+                    let new = &record.ensemble_of(entry)[slot.index()];
+                    let ok = *new == before.ensemble_of(entry)[slot.index()]
+                        || truth.lost.contains(&(new.clone(), entry))
+                        || self.holds(truth, new, entry);
+                    self.check(truth, ok, format_args!("S3: replacement {new} lacks {entry}"));
+                }
+            }
+            return;
         }
         let (last_key, _) = before.last_ensemble();
         let ok = before
