@@ -82,7 +82,8 @@ impl Access {
                 .map_err(Error::invalid)?;
         }
         if let Some(reference) = self.secrets.get(RACKS) {
-            let placement = Placement::from_pulsar_json(reference.fetch(RACKS)?.as_bytes());
+            let placement =
+                Placement::from_pulsar_json(reference.fetch(RACKS)?.expose().as_bytes());
             connector = connector.placement(
                 placement.map_err(|error| Error::invalid(format!("{reference}: {error}")))?,
             );
