@@ -298,3 +298,43 @@ async fn the_java_worker_repairs_what_our_auditor_marks() {
     cluster.rig.run(&["shell", "whoisauditor"]);
     stop.await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn seed_001_close_and_recovery_restore_the_replica_of_a_bookie_that_timed_out() {
+    let cluster = Cluster::new(4).await;
+    let run = async |recover: bool| {
+        let transport = Arc::new(FaultTransport::new(cluster.storage.transport().clone()));
+        let config = ClientConfig { request_timeout: Duration::from_secs(15), ..patient_client() };
+        let client = cluster.storage.client_through(transport.clone(), config);
+        let client = client.with_repair_timeout(2 * ANSWERED_WITHIN);
+        let (writer, mut told) = create(&client).await;
+        let ledger = writer.id();
+        writer.append(payloads(7, 0..100, 100)).expect("it is open");
+        confirmed(&mut told, 99).await;
+        let third = writer.metadata().last_ensemble().1[2].clone();
+        transport.inject(&third, Fault::LoseRequests);
+        writer.append(payloads(7, [100], 100)).expect("it is open");
+        confirmed(&mut told, 100).await;
+        if recover {
+            drop(writer);
+            transport.heal(&third);
+            client.recover(ledger, &password()).await.expect("all bookies are up");
+        } else {
+            writer.close().await.expect("two bookies respond");
+            assert!(!cluster.members(ledger).await.contains(&third));
+        }
+        let report = cluster.client.check(ledger, |_| {}).await.expect("the bookies are up");
+        assert_eq!(report.under_replicated().count(), 0, "{report:?}");
+        ledger
+    };
+    let (closed, recovered) = tokio::join!(run(false), run(true));
+    assert_eq!(cluster.client.marked().await.unwrap(), []);
+    let mut java = cluster.rig.serve();
+    for ledger in [closed, recovered] {
+        assert_read(
+            &mut java,
+            &format!("read --ledger {ledger} --password secret --verify-seed 7"),
+            101,
+        );
+    }
+}
