@@ -163,7 +163,7 @@ async fn a_mark_that_the_store_does_not_take_is_tried_again_at_the_close() {
     tokio::time::sleep(Duration::from_secs(6)).await;
     assert_eq!(writer.stats().ensemble_changes, 1, "the change does not wait for the mark");
     assert_eq!(marks(&cluster).await, 0);
-    writer.close().await.expect("an open ledger");
+    writer.close_without_repair().await.expect("an open ledger");
     let expected = Shortfall { bookie: lost, ..of(1, 0, 0) };
     assert_eq!(marked(&cluster, writer.id()).await, Mark::Shortfalls(vec![expected]));
 }
