@@ -126,7 +126,7 @@ impl RegionBuilder {
     /// cluster it repairs the ledgers of all clients.
     #[must_use]
     pub fn auto_recovery(mut self, options: Option<autorecovery::Options>) -> Self {
-        self.settings.repair = options.map_or(Repair::Off, Repair::On);
+        self.settings.repair = options.map(Box::new).map_or(Repair::Off, Repair::On);
         self
     }
 

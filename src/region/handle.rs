@@ -104,7 +104,7 @@ pub(super) enum Repair {
     #[default]
     OnlyInDirectory,
     Off,
-    On(autorecovery::Options),
+    On(Box<autorecovery::Options>),
 }
 
 /// The bookies of a region in memory, for audits, planted damage and faults.
@@ -158,7 +158,7 @@ impl Region {
             tasks.spawn(owners.clone().keep(Arc::downgrade(&topics)));
         }
         let options = match (&settings.repair, &tenure) {
-            (Repair::On(options), _) => Some(options.clone()),
+            (Repair::On(options), _) => Some((**options).clone()),
             (Repair::OnlyInDirectory, Tenure::Directory(_)) => Some(repair::directory_options()),
             (Repair::OnlyInDirectory | Repair::Off, _) => None,
         };

@@ -15,7 +15,7 @@ use super::lock::Lock;
 use super::meters::Meters;
 use super::plan::{Job, Ledger, Plan, Task};
 use super::report::{Blocker, Repaired};
-use super::store::WRITES_MAX;
+use super::store::{WRITES_MAX, if_authorized};
 use super::{AutoRecovery, Options};
 use crate::client::LedgerClient;
 use crate::id::{BookieId, EntryId, LedgerId};
@@ -169,8 +169,8 @@ impl AutoRecovery {
 
     pub(super) async fn markers(&self, ledger: LedgerId) -> Result<Markers, MetadataError> {
         let key = marker_key(ledger);
-        let (auditor, writer) =
-            futures::try_join!(self.get(&key), marks::read(self.core(), ledger))?;
+        let (auditor, writer) = futures::join!(self.get(&key), marks::read(self.core(), ledger));
+        let (auditor, writer) = (auditor?, if_authorized(writer)?.unwrap_or((Mark::None, None)));
         let auditor =
             auditor.map(|found| (Marker::decode(&found.value).map_err(drop), found.version));
         Ok(Markers { auditor, writer })
@@ -236,7 +236,8 @@ impl Repair<'_> {
         let failed_before = self.task.failed.len();
         let (finished, damage) = self.copy(&metadata, &task, jobs, &mut failure).await;
         if !damage.is_empty() {
-            marks::add(recovery.core(), id, &damage).await?;
+            if_authorized(marks::add(recovery.core(), id, &damage).await)?;
+            self.task.suspects.extend_from_slice(&damage);
         }
         let Some(metadata) = self.commit((metadata, version), &finished).await? else {
             return Ok(None);

@@ -154,8 +154,8 @@ impl AutoRecovery {
     /// The ledgers with a marker of an auditor or of their writer. On ZooKeeper this can include a
     /// ledger whose marker left only its parent znode behind.
     pub(super) async fn marked(&self) -> Result<BTreeSet<LedgerId>, MetadataError> {
-        let (names, by_writers) =
-            futures::try_join!(self.children(MARKERS), marks::all(self.core()))?;
+        let (names, by_writers) = futures::join!(self.children(MARKERS), marks::all(self.core()));
+        let (names, by_writers) = (names?, if_authorized(by_writers)?.unwrap_or_default());
         Ok(names.iter().filter_map(|name| format::ledger_of(name)).chain(by_writers).collect())
     }
 
@@ -244,6 +244,16 @@ impl AutoRecovery {
         }
         self.shared.changed.notify_one();
         Ok(())
+    }
+}
+
+/// Writers' markers belong to their region's login. A worker with another login does without them.
+pub(super) fn if_authorized<T>(
+    result: Result<T, MetadataError>,
+) -> Result<Option<T>, MetadataError> {
+    match result {
+        Err(MetadataError::NotAuthorized { .. }) => Ok(None),
+        result => result.map(Some),
     }
 }
 

@@ -278,6 +278,18 @@ async fn unreadable_markers_and_metadata_and_deleted_ledgers_do_not_stop_the_oth
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_worker_without_access_to_the_regions_keys_still_repairs() {
+    let cluster = Cluster::new(4);
+    let ledger = cluster.ledger(&Spec::on(&[1, 2, 3]));
+    cluster.corrupt(1, ledger, 7);
+    cluster.kill(3);
+    let daemon = cluster.daemon();
+    daemon.session.script(|_, key| key.starts_with("underreplicated").then_some(Trouble::Refuse));
+    cluster.repaired(ledger).await;
+    daemon.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_rate_limit_covers_all_ledgers_together() {
     let cluster = Cluster::new(4);
     for _ in 0..4 {

@@ -32,6 +32,8 @@ pub(super) enum Trouble {
     Delay(Duration),
     /// The request fails and changes nothing.
     Fail,
+    /// The ACL forbids the request.
+    Refuse,
     /// The request succeeds, and its caller gets an error.
     LoseResponse,
     /// The session expires before the request, which runs in the next one.
@@ -87,6 +89,7 @@ impl Session {
         match trouble {
             Some(Trouble::Delay(delay)) => sleep(delay).await,
             Some(Trouble::Fail) => return Err(lost()),
+            Some(Trouble::Refuse) => return Err(MetadataError::NotAuthorized { key: key.into() }),
             Some(Trouble::Expire) => self.expire(),
             Some(Trouble::LoseResponse) | None => {}
         }
