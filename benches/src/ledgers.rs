@@ -69,8 +69,17 @@ impl Appender {
     /// # Errors
     /// If it cannot be created.
     pub async fn create(client: &LedgerClient) -> Result<Self, Failed> {
+        Self::create_with(client, ledger_options().sizes).await
+    }
+
+    /// Creates a ledger with these quorums.
+    ///
+    /// # Errors
+    /// If it cannot be created.
+    pub async fn create_with(client: &LedgerClient, sizes: QuorumSizes) -> Result<Self, Failed> {
         let (sink, confirmed) = watch::channel(Ok(0));
-        let writer = client.create(ledger_options(), Arc::new(Sink(sink))).await?;
+        let options = LedgerOptions { sizes, ..ledger_options() };
+        let writer = client.create(options, Arc::new(Sink(sink))).await?;
         Ok(Self { writer, sent: 0, confirmed })
     }
 
