@@ -26,6 +26,11 @@ impl Activity {
         }
     }
 
+    /// Counts the bookie as completing adds for `span` from now, or until it records one.
+    pub(crate) fn busy_for(&self, span: Duration) {
+        *self.add.lock() = Some(Instant::now() + span);
+    }
+
     pub(crate) fn since_last_add(&self) -> Option<Duration> {
         self.add.lock().map(|at| at.elapsed())
     }

@@ -103,6 +103,12 @@ async fn replication_slows_down_to_the_disk() {
     replicate(10, 2_000, 15_000).await;
 }
 
+/// One commit takes longer than the request timeout.
+#[tokio::test(flavor = "multi_thread")]
+async fn large_messages_fail_no_bookie() {
+    replicate(5, 2, 5_000_000).await;
+}
+
 /// Together the topics queue much more than a request timeout of work.
 #[tokio::test(flavor = "multi_thread")]
 async fn burst_of_many_topics_fails_no_bookie() {

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 
 use super::ANSWER_BYTES_MAX;
-use super::commit_limit::CommitLimit;
+use super::commit_limit::{CommitLimit, allowance};
 use super::serving::{Ask, Bookie, Standing, Stop};
 use super::space::Freed;
 use super::tables::{Snapshot, Turn};
@@ -110,7 +110,9 @@ impl Bookie {
         let answers = if asks.iter().any(changes_something) {
             let ((count, bytes), started) =
                 (limit.take(asks.iter().map(Ask::bytes)), Instant::now());
+            self.activity.busy_for(allowance(bytes));
             let answers = self.commit(&asks[..count]);
+            self.activity.busy_for(Duration::ZERO);
             limit.on_commit(bytes, started.elapsed());
             answers
         } else {

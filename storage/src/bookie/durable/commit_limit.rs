@@ -11,6 +11,14 @@ const BYTES_MIN: usize = 1 << 20;
 /// Bounds the first commit after a disk has slowed down.
 const BYTES_MAX: usize = 8 << 20;
 
+/// A commit counts as progress for as long as it would take at this rate, because one large entry cannot be split.
+const BYTES_PER_SECOND_MIN: f64 = 512.0 * 1024.0;
+
+/// How long a commit of this size may take before its bookie is silent.
+pub(super) fn allowance(bytes: usize) -> Duration {
+    Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND_MIN)
+}
+
 /// The bytes of requests after which a commit takes no more.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CommitLimit(usize);
