@@ -117,15 +117,25 @@ impl Admin {
             Access::Online(replicator) => replicator.accounting().open,
             Access::Offline { .. } => 0,
         };
-        let report = named(plan(&cursor, how, in_flight)?);
+        let end = cursor.ledger().end();
+        let mut report = named(plan(&cursor, how, in_flight)?);
         guard(&report, mode)?;
         if !mode.applies() {
             return Ok(report);
         }
-        match &access {
+        // The guard has seen that nothing is skipped. That must also hold for entries published since.
+        let how = match (mode, how) {
+            (Mode::Guarded, Move::Skip(_) | Move::Clear) => Move::Skip(0),
+            (Mode::Guarded, Move::Seek(StartAt::Latest)) => {
+                Move::Seek(position_at(cursor.ledger(), end))
+            }
+            _ => how,
+        };
+        let skipped = match &access {
             Access::Online(replicator) => move_online(replicator, how).await?,
             Access::Offline { .. } => move_offline(&cursor, remote, how).await?,
-        }
+        };
+        report.skipped = report.skipped.max(skipped);
         let CursorMove { skipped, sent_again, given_up, .. } = report;
         tracing::warn!(
             topic,
@@ -165,6 +175,15 @@ pub fn resolve_position(topic: &ManagedLedger, at: Position) -> Result<Offset, E
         let deleted = first
             .map_or_else(String::new, |first| format!(" any more; its first entry is {first}"));
         Error::invalid(format!("topic {} has no entry {at}{deleted}", topic.name()))
+    })
+}
+
+/// A position that means `offset` however the topic grows.
+fn position_at(topic: &ManagedLedger, offset: Offset) -> StartAt {
+    let previous =
+        offset.get().checked_sub(1).and_then(|last| topic.position_of(Offset::new(last)));
+    previous.map_or(StartAt::Earliest, |at| {
+        StartAt::Position(Position::new(at.ledger, at.entry.next()))
     })
 }
 
@@ -221,24 +240,25 @@ fn guard(report: &CursorMove, mode: Mode) -> Result<(), Error> {
     if costs.is_empty() { Ok(()) } else { mode.guard(costs.join("; ")) }
 }
 
-async fn move_online(replicator: &Replicator, how: Move) -> Result<(), Error> {
+/// Returns the number of entries that a skip or clear has skipped.
+async fn move_online(replicator: &Replicator, how: Move) -> Result<u64, Error> {
     match how {
+        Move::Skip(0) => Ok(0),
         Move::Skip(entries) => replicator.skip(entries).await,
         Move::Clear => replicator.clear().await,
-        Move::Seek(to) => replicator.seek(to).await,
+        Move::Seek(to) => replicator.seek(to).await.map(|_| 0),
     }
-    .map(drop)
     .map_err(Error::other)
 }
 
-async fn move_offline(cursor: &ManagedCursor, remote: &str, how: Move) -> Result<(), Error> {
-    match how {
-        Move::Skip(entries) => cursor.skip(entries).await.map(drop),
-        Move::Clear => cursor.clear_backlog().await.map(drop),
+async fn move_offline(cursor: &ManagedCursor, remote: &str, how: Move) -> Result<u64, Error> {
+    let skipped = match how {
+        Move::Skip(entries) => cursor.skip(entries).await,
+        Move::Clear => cursor.clear_backlog().await,
         Move::Seek(to) => {
             // The remote must not take resent positions for duplicates.
             let seek = Change::seek(to, &cursor.progress());
-            cursor.reset(to, |progress| seek.apply(progress)).await.map(drop)
+            cursor.reset(to, |progress| seek.apply(progress)).await.map(|_| 0)
         }
     }
     .map_err(Error::other)?;
@@ -247,7 +267,7 @@ async fn move_offline(cursor: &ManagedCursor, remote: &str, how: Move) -> Result
     if matches!(how, Move::Seek(_)) || progress.newest_incarnation <= progress.incarnation {
         stops::record(cursor.ledger(), remote, None).await;
     }
-    Ok(())
+    Ok(skipped)
 }
 
 #[cfg(test)]

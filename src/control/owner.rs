@@ -102,6 +102,7 @@ impl Owner {
         if tokio::time::timeout(DRAIN_TIMEOUT, drained).await.is_err() {
             connections.shutdown().await;
         }
+        self.admin.manager().shutdown().await;
         self.region().close().await.map_err(Failure::failed)
     }
 

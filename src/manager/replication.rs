@@ -50,6 +50,8 @@ pub struct Progress {
     pub duplicate: u64,
     /// Entries that were not meant for this remote.
     pub filtered: u64,
+    /// Entries that were set aside in quarantine.
+    pub quarantined: u64,
     /// Entries that the remote stored after later ones.
     pub out_of_order: u64,
     /// How often entries were resent although the remote may already have had them.
@@ -78,6 +80,7 @@ impl Progress {
         self.published += earlier.published;
         self.duplicate += earlier.duplicate;
         self.filtered += earlier.filtered;
+        self.quarantined += earlier.quarantined;
         self.out_of_order += earlier.out_of_order;
         self.unresolved_doubts += earlier.unresolved_doubts;
         self.repeats_possible |= earlier.repeats_possible;
@@ -127,7 +130,7 @@ impl Replication {
     /// outages and restarts, so put a timeout around it. Cancel-safe.
     ///
     /// # Errors
-    /// The replication was stopped or has failed for good.
+    /// The replication was stopped or has failed for good, or either side has lost data.
     pub async fn drained(&self) -> Result<(), Error> {
         let mut state = self.0.state.subscribe();
         loop {
@@ -139,7 +142,10 @@ impl Replication {
                     return Err(Error::other(self.progress().failed.unwrap_or_else(stopped)));
                 }
                 (None, Some(replicator)) => tokio::select! {
-                    Ok(()) = replicator.drained() => return Ok(()),
+                    Some(verified) = async {
+                        replicator.drained().await.ok()?;
+                        Some(stall::handshake(&replicator).await)
+                    } => return verified.map_err(Error::other),
                     _ = state.changed() => {}
                 },
                 (None, None) => drop(state.changed().await),
@@ -209,6 +215,7 @@ impl State {
             published: counts.published,
             duplicate: counts.duplicate,
             filtered: counts.filtered(),
+            quarantined: counts.quarantined,
             out_of_order: counts.out_of_order,
             unresolved_doubts: counts.unresolved_doubts,
             repeats_possible: counts.unresolved_doubts > 0,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use georepl_replicator::{Reason, StopReason, Wake, Why};
+use georepl_replicator::{Reason, Replicator, State, StopReason, Wake, Why};
 
 /// A shorter stall is not recorded, so that a brief outage costs no metadata writes.
 const PROLONGED_AFTER: Duration = Duration::from_secs(5);
@@ -27,6 +27,23 @@ pub(crate) fn needs_operator(why: &Why) -> bool {
 /// Whether an operator has to act at the source, and a plain start would not help.
 pub(super) fn is_blocked(why: &Why) -> bool {
     waits_for_operator(why) && !can_start(why)
+}
+
+/// Waits for the remote's first response, which reveals data loss on either side even without a
+/// backlog. Returns the reason if the replicator is blocked.
+pub(super) async fn handshake(replicator: &Replicator) -> Result<(), String> {
+    let mut state = replicator.watch();
+    loop {
+        let started = *state.borrow_and_update() == State::Started;
+        let why = replicator.why();
+        if is_blocked(&why) {
+            return Err(why.to_string());
+        }
+        if started || why.reason == Reason::Stopped(StopReason::Drained) {
+            return Ok(());
+        }
+        state.changed().await.expect("the replicator owns the sender");
+    }
 }
 
 /// Whether the replicator is stopped and can be started again.

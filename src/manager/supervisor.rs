@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use georepl_cursor::{ManagedCursor, ManagedLedger};
-use georepl_replicator::{Reason, Replicator, ReplicatorConfig, State, StopReason, Why};
+use georepl_replicator::{Reason, Replicator, ReplicatorConfig, StopReason, Why};
 use tokio::time::sleep;
 
 use super::options::Options;
@@ -200,22 +200,9 @@ impl Supervisor {
     }
 }
 
-/// Waits for the backlog, and for the remote's first response: it reveals data loss on either side
-/// even if there is no backlog.
 async fn drain(replicator: &Replicator) -> Outcome {
     if let Err(ended) = replicator.drained().await {
         return Outcome::Crashed(ended.reason.to_string());
     }
-    let mut state = replicator.watch();
-    loop {
-        let started = *state.borrow_and_update() == State::Started;
-        let why = replicator.why();
-        if stall::is_blocked(&why) {
-            return Outcome::Blocked(why.to_string());
-        }
-        if started || why.reason == Reason::Stopped(StopReason::Drained) {
-            return Outcome::Drained;
-        }
-        state.changed().await.expect("the replicator owns the sender");
-    }
+    stall::handshake(replicator).await.map_or_else(Outcome::Blocked, |()| Outcome::Drained)
 }

@@ -255,3 +255,40 @@ async fn topic_changes_only_when_forced() {
     assert_eq!(admin.delete(ORDERS, Mode::Force).await, Ok(Some(2)));
     assert_eq!(kind(admin.delete(ORDERS, Mode::Force).await), Some(ErrorKind::NotFound));
 }
+
+#[tokio::test(start_paused = true)]
+async fn guarded_move_skips_nothing_that_is_published_meanwhile() {
+    let pair = Pair::new();
+    pair.publish().await;
+    let replication = pair.start(Options::new());
+    let mut published = 1;
+    for (delay, kind) in (0..8).flat_map(|delay| (0..3).map(move |kind| (delay, kind))) {
+        drained(&replication).await;
+        let guarded = async {
+            for _ in 0..delay {
+                tokio::task::yield_now().await;
+            }
+            match kind {
+                0 => pair.admin.clear_backlog(ORDERS, "east", Mode::Guarded).await,
+                1 => pair.admin.skip(ORDERS, "east", 5, Mode::Guarded).await,
+                _ => pair.admin.seek(ORDERS, "east", StartAt::Latest, Mode::Guarded).await,
+            }
+        };
+        let (_, moved) = tokio::join!(pair.publish(), guarded);
+        assert_eq!(moved.map_or(0, |moved| moved.skipped), 0);
+        published += 1;
+        drained(&replication).await;
+        assert!(pair.copied().await >= published, "move {kind} after {delay} yields");
+        published = pair.copied().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn drained_fails_when_the_remote_has_lost_what_it_confirmed() {
+    let pair = Pair::new();
+    pair.publish().await;
+    pair.start(Options::new().until_drained()).finished().await;
+    let empty = Remote::region(Arc::new(Region::builder().name("east").in_memory()));
+    let replication = pair.admin.manager().start(ORDERS, &empty, Options::new()).unwrap();
+    assert!(timeout(HOUR, replication.drained()).await.unwrap().is_err());
+}

@@ -41,10 +41,10 @@ pub struct PulsarConfig {
     pub read_back_timeout: Duration,
 }
 
-/// Whom to trust and who to be, in PEM. The name in a server's certificate is always checked.
+/// TLS settings, in PEM. The host name in a server's certificate is always verified.
 #[derive(Clone, Debug)]
 pub struct Tls {
-    /// Those who vouch for the servers.
+    /// CA certificates for verifying the servers.
     pub authorities: Secret,
     /// This client's certificate and its key, for servers that ask.
     pub identity: Option<(Secret, Secret)>,
@@ -53,7 +53,7 @@ pub struct Tls {
 /// A token, a certificate or a key. It is never shown.
 #[derive(Clone)]
 pub enum Secret {
-    /// Itself.
+    /// The value.
     Text(Arc<str>),
     /// Its file, which is read for every connection and whenever a broker asks again: replace the file to rotate it.
     File(PathBuf),

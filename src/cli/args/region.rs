@@ -250,7 +250,7 @@ pub(crate) struct ReplicateArgs {
     /// Topics to replicate
     #[arg(required = true, value_name = "TOPIC", value_parser = topic)]
     pub(crate) topics: Vec<String>,
-    /// Keep replicating new messages until interrupted
+    /// Keep replicating new messages. With a single topic, exit if it needs an operator
     #[arg(long)]
     pub(crate) follow: bool,
     /// Quarantine an entry after N consecutive rejections, and a corrupt entry at once. An entry on

@@ -124,6 +124,11 @@ pub(super) fn replicated(out: &mut dyn Write, report: &Replicated) -> Shown {
             let cause = it.read_back_problem.as_deref().unwrap_or("see georepl check");
             writeln!(out, "{}: {text}: {cause}", it.topic)?;
         }
+        if it.quarantined > 0 {
+            let text =
+                "entries that were quarantined and not replicated (see georepl quarantine list)";
+            writeln!(out, "{}: {text}: {}", it.topic, it.quarantined)?;
+        }
         if it.out_of_order > 0 {
             let text = "entries that were rejected at first and arrived out of order";
             writeln!(out, "{}: {text}: {}", it.topic, it.out_of_order)?;
