@@ -90,8 +90,15 @@ async fn add_all(core: &Core, key: &str, shortfalls: &[Shortfall]) -> Result<(),
     let mut attempts = 1..ATTEMPTS_MAX;
     loop {
         let found = core.store.get(key).await?;
-        // What cannot be understood is replaced: the new list is what is known.
         let known = found.as_ref().and_then(|found| Shortfall::decode(&found.value));
+        if let (Some(found), None) = (&found, &known) {
+            // An unreadable marker makes the repair verify every replica. The new version keeps a running repair from removing it.
+            match core.store.put(key, found.value.clone(), Expected::Version(found.version)).await {
+                Ok(_) => return Ok(()),
+                Err(error) => attempts.next().map(|_| ()).ok_or(error)?,
+            }
+            continue;
+        }
         let mut list = known.clone().unwrap_or_default();
         for Shortfall { bookie, first, last } in shortfalls {
             Shortfall::note(&mut list, bookie, *first, *last);

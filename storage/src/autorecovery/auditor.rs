@@ -15,7 +15,7 @@ use super::daemon::View;
 use super::losses::{Losses, Scope};
 use super::plan::{Job, Ledger, Task};
 use super::report::{Blocker, Error, Phase, Progress};
-use super::store::last_check;
+use super::store::{Settings, last_check};
 use crate::backoff::Backoff;
 use crate::id::{BookieId, EntryId, LedgerId};
 use crate::metadata::{LedgerMetadata, LedgerState, MetadataError};
@@ -36,9 +36,11 @@ pub(super) type Findings<T> = BTreeMap<LedgerId, Result<T, Blocker>>;
 impl AutoRecovery {
     /// Audits and checks whenever this instance is the auditor and AutoRecovery is enabled.
     pub(super) async fn audit_while_elected(&self, mut view: watch::Receiver<View>) {
+        let mut losses = Losses::new(Duration::ZERO);
+        losses.on_bookies(self.now(), &self.registered(), []);
         while view.wait_for(View::is_auditing).await.is_ok() {
             let duties = futures::future::join(
-                self.keep_auditing(view.clone()),
+                self.keep_auditing(view.clone(), &mut losses),
                 self.keep_checking(view.clone()),
             );
             tokio::select! {
@@ -49,26 +51,31 @@ impl AutoRecovery {
         }
     }
 
-    async fn keep_auditing(&self, mut view: watch::Receiver<View>) {
+    async fn keep_auditing(&self, mut view: watch::Receiver<View>, losses: &mut Losses) {
         let mut registry = self.registry();
         registry.mark_changed();
-        let mut settings = view.borrow().settings;
-        let mut losses = Losses::new(settings.delay);
+        let Settings { delay, mut delay_version, .. } = view.borrow().settings;
+        losses.resume(delay);
+        let mut on_settings = |losses: &mut Losses, latest: Settings| {
+            if latest.delay_version > delay_version {
+                delay_version = latest.delay_version;
+                losses.on_delay(self.now(), latest.delay);
+            }
+        };
         let mut failures = 0;
         loop {
             tokio::select! {
                 biased;
                 Ok(()) = registry.changed() => {
+                    // An operator may set the delay and stop a bookie within one poll interval.
+                    if let Ok(latest) = self.settings().await {
+                        on_settings(losses, latest);
+                    }
                     // Without cookies, the periodic audit still finds a bookie that was never seen.
                     let cookies = self.cookies().await.unwrap_or_default();
                     losses.on_bookies(self.now(), &registry.borrow_and_update(), cookies);
                 }
-                Ok(()) = view.changed() => {
-                    let latest = view.borrow_and_update().settings;
-                    if std::mem::replace(&mut settings, latest).delay_version != latest.delay_version {
-                        losses.on_delay(self.now(), latest.delay);
-                    }
-                }
+                Ok(()) = view.changed() => on_settings(losses, view.borrow_and_update().settings),
                 () = self.sleep_until(Some(losses.audit_at())) => {
                     let scope = losses.start_audit(self.now());
                     let complete = is_complete("audit", self.audit(&scope, &mut |_| {}).await);

@@ -46,6 +46,13 @@ impl Losses {
         }
     }
 
+    /// Starts over after a pause in auditing, but still notices a bookie that was wiped meanwhile.
+    pub(super) fn resume(&mut self, delay: Duration) {
+        let (instances, wiped) =
+            (std::mem::take(&mut self.instances), std::mem::take(&mut self.wiped));
+        *self = Self { instances, wiped, ..Self::new(delay) };
+    }
+
     /// `cookies` reveal bookies that this auditor never saw registered.
     pub(super) fn on_bookies(
         &mut self,

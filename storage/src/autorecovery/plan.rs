@@ -94,6 +94,9 @@ impl Job {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Plan {
     pub(super) jobs: Vec<Job>,
+    /// Jobs that start above the LAC of an open ledger, and continue while the target lacks what
+    /// others have. The writer may have acknowledged those entries.
+    pub(super) tails: Vec<Job>,
     /// The ledger has to be closed because of this member of the ensemble at this key.
     pub(super) fence: Option<(EntryId, BookieId)>,
     /// The first problem that the jobs leave.
@@ -256,6 +259,11 @@ impl<'a> Ledger<'a> {
                 if let Some(lac) = lac.filter(|lac| *lac >= first && !failed) {
                     let range = Some((first, last.min(lac)));
                     plan.jobs.push(self.job(fragment, slot, own.clone(), range));
+                }
+                // Without a recorded instance, the member may have been wiped.
+                if last == UNBOUNDED && !failed && self.metadata.instance_of(member).is_none() {
+                    let range = Some((first.max(EntryId::following(lac)), UNBOUNDED));
+                    plan.tails.push(self.job(fragment, slot, own.clone(), range));
                 }
                 let is_unconfirmed = |suspect: &Shortfall| {
                     suspect.bookie == *member

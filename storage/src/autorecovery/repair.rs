@@ -59,6 +59,12 @@ impl Markers {
         self.auditor.is_some() || self.writer.1.is_some()
     }
 
+    /// Whether the auditor's marker names the bookie, or may name it.
+    fn reports(&self, bookie: &BookieId) -> bool {
+        let names = |marker: &Marker| marker.replicas.contains(bookie);
+        self.auditor.as_ref().is_some_and(|(marker, _)| marker.as_ref().map_or(true, names))
+    }
+
     fn is_placement(&self) -> bool {
         matches!(&self.auditor, Some((Ok(marker), _)) if marker.replicas.is_empty())
     }
@@ -217,10 +223,12 @@ impl Repair<'_> {
                 Err(error) => failure = Some(Blocker::Recovery(error.to_string())),
             }
         }
-        let Plan { jobs, fence, blocked } = ledger.plan(&task, stored_lac);
-        // A writer's marker never leads to fencing: the auditor applies the lost-bookie delay.
+        let Plan { jobs, tails, fence, blocked } = ledger.plan(&task, stored_lac);
+        // Only the auditor's report leads to fencing, because the auditor applies the lost-bookie delay.
         // Neither is a writer in this process fenced, which is known to be alive.
-        let may_fence = (markers.auditor.is_some() || task.evacuate.is_some())
+        let is_reported =
+            |bookie| markers.reports(bookie) || task.evacuate.as_ref() == Some(bookie);
+        let may_fence = metadata.last_ensemble().1.iter().any(is_reported)
             && !recovery.core().leases.has_writer(id);
         let blocked =
             blocked.or_else(|| (fence.is_some() && !may_fence).then_some(Blocker::StillOpen));
@@ -235,6 +243,9 @@ impl Repair<'_> {
 
         let failed_before = self.task.failed.len();
         let (finished, damage) = self.copy(&metadata, &task, jobs, &mut failure).await;
+        for tail in tails {
+            failure = failure.or(self.copy_tail(&metadata, &tail).await.err());
+        }
         if !damage.is_empty() {
             if_authorized(marks::add(recovery.core(), id, &damage).await)?;
             self.task.suspects.extend_from_slice(&damage);
@@ -273,6 +284,9 @@ impl Repair<'_> {
 
     async fn fence(&self, metadata: &LedgerMetadata) -> Result<(), Blocker> {
         let ledger = self.ledger;
+        if !self.recovery.settings().await?.enabled {
+            return Err(Blocker::Interrupted);
+        }
         tracing::warn!(%ledger, "closing an open ledger whose writer did not replace a lost bookie");
         // This attempt holds the lock, and its next pass repairs what the recovery marks.
         let client = self.recovery.client.clone().with_repair_timeout(Duration::ZERO);
@@ -310,6 +324,22 @@ impl Repair<'_> {
             }
         }
         (finished, damage)
+    }
+
+    /// Copies entry by entry, until the target already has one or no bookie has it. Like a
+    /// recovery's write-back, this adds only bytes that the writer has sent to that slot.
+    async fn copy_tail(&mut self, metadata: &LedgerMetadata, tail: &Job) -> Result<(), Blocker> {
+        let entries = tail.range.into_iter().flat_map(|(first, last)| first.get()..=last.get());
+        for entry in entries.map(EntryId).filter(|entry| metadata.sizes().stores(tail.slot, *entry))
+        {
+            let outcome = self.run_job(metadata, &tail.narrowed(entry)).await;
+            match outcome.failure {
+                None if outcome.entries_written > 0 => {}
+                None | Some(Blocker::UnreadableEntry { .. }) => break,
+                Some(blocker) => return Err(blocker),
+            }
+        }
+        Ok(())
     }
 
     async fn run_job(&mut self, metadata: &LedgerMetadata, job: &Job) -> Outcome {

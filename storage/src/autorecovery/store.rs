@@ -64,6 +64,10 @@ impl AutoRecovery {
     pub async fn set_lost_bookie_delay(&self, delay: Duration) -> Result<(), Error> {
         // Java parses an int.
         let seconds = delay.as_secs().min(i32::MAX as u64);
+        // Writing the same value again would trigger an audit.
+        if self.settings().await?.delay.as_secs() == seconds {
+            return Ok(());
+        }
         Ok(self.update(DELAY, |_| seconds.to_string().into()).await?)
     }
 

@@ -1,6 +1,6 @@
 //! Gives a ledger its write quorum of replicas when it is closed or recovered.
 //!
-//! The ledger is marked first, so AutoRecovery finishes whatever the repair here leaves.
+//! The ledger is marked before the repair, so AutoRecovery finishes whatever the repair here leaves.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -42,6 +42,8 @@ async fn a_rolling_restart_within_the_delay_moves_nothing() {
     for (back, next) in [(3, 2), (2, 1)] {
         cluster.start(back);
         cluster.kill(next);
+        sleep(Duration::from_secs(5)).await;
+        cluster.recovery().set_lost_bookie_delay(10 * MINUTE).await.unwrap();
         sleep(9 * MINUTE).await;
     }
     assert_eq!(cluster.ensembles(ledger), [[1, 2, 3]]);

@@ -319,3 +319,57 @@ async fn large_entries_shrink_the_window_and_a_stop_releases_the_lock() {
     assert_eq!(cluster.leftovers(), [marker_key(ledger)]);
     assert_eq!(recovery.status().await.unwrap().auditor, None);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_wiped_bookie_in_an_open_java_ledger_also_gets_the_entries_above_the_lac() {
+    for (entries, write_quorum) in [(1, 3), (20, 3), (20, 2)] {
+        let cluster = Cluster::new(3);
+        let ledger =
+            cluster.ledger(&Spec { entries, write_quorum, closed: false, ..Spec::on(&[1, 2, 3]) });
+        let before = cluster.bookies.entries(&b(2), ledger);
+        let (daemon, admin) = (cluster.daemon(), cluster.recovery());
+        sleep(MINUTE).await;
+        // The auditor remembers the instance through a maintenance window.
+        admin.set_enabled(false).await.unwrap();
+        sleep(MINUTE).await;
+        cluster.wipe(2);
+        admin.set_enabled(true).await.unwrap();
+        sleep(MINUTE).await;
+        assert_eq!(cluster.bookies.entries(&b(2), ledger), before);
+        assert_eq!(
+            (cluster.metadata(ledger).state(), cluster.is_marked(ledger)),
+            (LedgerState::Open, false)
+        );
+        daemon.stop().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_bookie_within_a_delay_that_was_just_set_causes_no_fencing() {
+    let cluster = Cluster::new(5);
+    let ensembles = vec![(0, vec![1, 2, 3]), (5, vec![1, 2, 4])];
+    let ledger = cluster.ledger(&Spec { ensembles, closed: false, ..Spec::on(&[1, 2, 3]) });
+    let daemon = cluster.daemon();
+    sleep(MINUTE + Duration::from_millis(300)).await;
+    cluster.recovery().set_lost_bookie_delay(10 * MINUTE).await.unwrap();
+    cluster.kill(4);
+    cluster.mark(ledger, &[3]);
+    sleep(9 * MINUTE).await;
+    assert_eq!(cluster.metadata(ledger).state(), LedgerState::Open);
+    daemon.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_single_run_fences_no_writer_after_autorecovery_was_disabled() {
+    let cluster = Cluster::new(4);
+    let ledger = cluster.ledger(&Spec { closed: false, ..Spec::on(&[1, 2, 3]) });
+    cluster.kill(3);
+    let (recovery, admin) = (cluster.recovery(), cluster.recovery());
+    let disable = async {
+        sleep(Duration::from_secs(10)).await;
+        admin.set_enabled(false).await.unwrap();
+    };
+    let (report, ()) = tokio::join!(recovery.run_once(|_| {}), disable);
+    assert_eq!(codes(&report.unwrap()), [(ledger, "interrupted")]);
+    assert_eq!(cluster.metadata(ledger).state(), LedgerState::Open);
+}

@@ -284,6 +284,7 @@ async fn a_damaged_mark_is_named_by_the_check_and_not_none() {
     let writer = cluster.written(1).await;
     let key = mark_key(writer.id());
     cluster.store.put(&key, "x".into(), Expected::Absent).await.expect("no mark yet");
+    crate::marks::add(&cluster.client.core, writer.id(), &[of(3, 0, 0)]).await.expect("in memory");
     let report = cluster.client.check(writer.id(), |_| ()).await.expect("all bookies are up");
     assert_eq!((report.marked, report.fragments.len()), (Mark::Unreadable, 1));
 }
