@@ -48,10 +48,10 @@ impl Location {
     }
 
     /// The directory of the owner process's lock file and control socket.
-    pub(crate) fn seat(&self) -> PathBuf {
+    pub(crate) fn socket_directory(&self) -> PathBuf {
         match self {
             Self::Directory(directory) => directory.clone(),
-            Self::Cluster(cluster) => cluster.seat(),
+            Self::Cluster(cluster) => cluster.socket_directory(),
         }
     }
 
@@ -88,7 +88,7 @@ impl Cluster {
     }
 
     /// The same directory for all addresses of a cluster, private to this user.
-    fn seat(&self) -> PathBuf {
+    fn socket_directory(&self) -> PathBuf {
         let digest = Sha256::digest(self.uri.to_string());
         let name: String = digest[..8].iter().map(|byte| format!("{byte:02x}")).collect();
         own_directory().join(name)
@@ -193,11 +193,17 @@ mod tests {
 
     #[test]
     fn cluster_has_one_seat_whatever_its_region_is_called() {
-        let seat = |text: &str| read(text).seat();
-        assert_eq!(seat("zk://a/ledgers#west"), seat("zk://a:2181/ledgers"));
-        assert_eq!(seat("zk://a/ledgers?login=env:LOGIN"), seat("zk://a/ledgers"));
-        assert_ne!(seat("zk://a/ledgers"), seat("zk://b/ledgers"));
-        assert_eq!(seat("data/west"), Path::new("data/west"));
+        let socket_directory = |text: &str| read(text).socket_directory();
+        assert_eq!(
+            socket_directory("zk://a/ledgers#west"),
+            socket_directory("zk://a:2181/ledgers")
+        );
+        assert_eq!(
+            socket_directory("zk://a/ledgers?login=env:LOGIN"),
+            socket_directory("zk://a/ledgers")
+        );
+        assert_ne!(socket_directory("zk://a/ledgers"), socket_directory("zk://b/ledgers"));
+        assert_eq!(socket_directory("data/west"), Path::new("data/west"));
     }
 
     #[test]

@@ -49,7 +49,7 @@ pub(super) async fn connect_or_open(
 ) -> Result<Attached, Failure> {
     let start = Instant::now();
     loop {
-        if let Some(stream) = socket::connect(&location.seat()).await? {
+        if let Some(stream) = socket::connect(&location.socket_directory()).await? {
             return Ok(Attached::Remote(stream));
         }
         match open(location, absent, purpose).await {
@@ -105,7 +105,7 @@ async fn open(
         Location::Directory(path) => Ok((open_directory(path, absent, purpose).await?, None)),
         Location::Cluster(cluster) => {
             let locked = || format!("another process uses {location}; stop that one first");
-            let lock_file = LockFile::acquire(&location.seat())?;
+            let lock_file = LockFile::acquire(&location.socket_directory())?;
             let lock_file = lock_file.ok_or_else(|| OpenFailure::Locked(locked()))?;
             Ok((open_cluster(cluster, absent).await?, Some(lock_file)))
         }

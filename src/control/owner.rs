@@ -54,7 +54,7 @@ impl Owner {
         purpose: Purpose,
         handler: Handler,
     ) -> Result<Arc<Self>, Failure> {
-        let socket = socket::path_in(&location.seat())?;
+        let socket = socket::path_in(&location.socket_directory())?;
         let listener = socket::bind(&socket).map_err(|error| {
             Failure::failed(format!("cannot listen on {}: {error}", socket.display()))
         })?;

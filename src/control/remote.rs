@@ -61,7 +61,7 @@ impl Target {
                 // Do not create a region only to refuse it.
                 name_if_created(location).map(check).transpose()?;
                 // Retrying cannot fix an unusable socket path, such as a symlink loop.
-                socket::connect(&location.seat()).await.map_err(NotReady::Fatal)?;
+                socket::connect(&location.socket_directory()).await.map_err(NotReady::Fatal)?;
                 let region = RemoteRegion::connect(location.clone(), source.handler).await?;
                 let region = Arc::new(region);
                 (Remote::new(region.name.as_str(), region.clone()), Some(region))
