@@ -1,6 +1,5 @@
 //! The `autorecovery` commands, `bookie list` and `bookie decommission`.
 
-use std::num::{NonZeroU64, NonZeroUsize};
 use std::time::{Duration, SystemTime};
 
 use georepl::storage::autorecovery::{self, AutoRecovery, Decommission, Options, Phase, Progress};
@@ -11,42 +10,8 @@ use serde_json::{Value, json};
 
 use super::failure::{Exit, Failure};
 use super::framing::{Inbox, Outbox};
+use super::protocol::RecoveryRequest;
 use super::request::{ProgressSender, report, with_progress};
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub(crate) enum RecoveryRequest {
-    Run {
-        once: bool,
-        check: bool,
-        repair_placement: bool,
-        limits: RepairLimits,
-    },
-    Status,
-    List,
-    Enable(bool),
-    Delay {
-        seconds: u64,
-    },
-    Trigger {
-        check: bool,
-    },
-    Bookies,
-    Decommission {
-        bookie: String,
-        dry_run: bool,
-        drain: bool,
-        delete_cookie: bool,
-        limits: RepairLimits,
-    },
-}
-
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct RepairLimits {
-    pub(crate) bytes_per_second: Option<NonZeroU64>,
-    pub(crate) concurrency: NonZeroUsize,
-    pub(crate) grace_seconds: u64,
-}
 
 /// Times are milliseconds since 1970.
 #[derive(Serialize, Deserialize)]

@@ -1,6 +1,6 @@
 //! The messages of the control protocol. Most reports are the library's own types.
 
-use std::num::NonZeroU32;
+use std::num::{NonZeroU32, NonZeroU64, NonZeroUsize};
 
 use georepl::admin::{InternalStats, Mode, Quorums};
 use georepl::cursor::{ParsePositionError, Position, StartAt};
@@ -9,7 +9,6 @@ use georepl::storage::{DigestType, EntryId, LedgerId};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::autorecovery::RecoveryRequest;
 use super::failure::Failure;
 use crate::config::{Pulsar, Remote, Secret};
 
@@ -479,4 +478,39 @@ impl std::str::FromStr for Start {
 
 pub(super) fn position(ledger: u64, entry: u64) -> Position {
     Position::new(LedgerId(ledger), EntryId(entry))
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum RecoveryRequest {
+    Run {
+        once: bool,
+        check: bool,
+        repair_placement: bool,
+        limits: RepairLimits,
+    },
+    Status,
+    List,
+    Enable(bool),
+    Delay {
+        seconds: u64,
+    },
+    Trigger {
+        check: bool,
+    },
+    Bookies,
+    Decommission {
+        bookie: String,
+        dry_run: bool,
+        drain: bool,
+        delete_cookie: bool,
+        limits: RepairLimits,
+    },
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct RepairLimits {
+    pub(crate) bytes_per_second: Option<NonZeroU64>,
+    pub(crate) concurrency: NonZeroUsize,
+    pub(crate) grace_seconds: u64,
 }

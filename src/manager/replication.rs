@@ -144,7 +144,8 @@ impl Replication {
                 (None, Some(replicator)) => tokio::select! {
                     Some(verified) = async {
                         replicator.drained().await.ok()?;
-                        Some(stall::handshake(&replicator).await)
+                        let verified = stall::handshake(&replicator).await;
+                        (!stall::has_crashed(&replicator.why())).then_some(verified)
                     } => return verified.map_err(Error::other),
                     _ = state.changed() => {}
                 },

@@ -46,6 +46,12 @@ pub(super) async fn handshake(replicator: &Replicator) -> Result<(), String> {
     }
 }
 
+/// Whether only a new replicator can continue.
+pub(super) const fn has_crashed(why: &Why) -> bool {
+    use StopReason::{CursorClosed, Failed, LaterOwner};
+    matches!(why.reason, Reason::Stopped(CursorClosed | LaterOwner(_) | Failed(_)))
+}
+
 /// Whether the replicator is stopped and can be started again.
 pub(super) fn can_start(why: &Why) -> bool {
     matches!(&why.reason, Reason::Stopped(reason) if reason.may_restart())

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use georepl_cursor::{ManagedCursor, ManagedLedger};
-use georepl_replicator::{Reason, Replicator, ReplicatorConfig, StopReason, Why};
+use georepl_replicator::{Reason, Replicator, ReplicatorConfig, Why};
 use tokio::time::sleep;
 
 use super::options::Options;
@@ -168,9 +168,7 @@ impl Supervisor {
                     replicator.start();
                     recorded.clone()
                 }
-                Reason::Stopped(
-                    StopReason::CursorClosed | StopReason::LaterOwner(_) | StopReason::Failed(_),
-                ) => return Outcome::Crashed(why.to_string()),
+                _ if stall::has_crashed(&why) => return Outcome::Crashed(why.to_string()),
                 reason if stall::is_blocked(&why) => match self.options.stop_when_blocked {
                     true => return Outcome::Blocked(why.to_string()),
                     false => Some(reason.clone()),

@@ -7,8 +7,8 @@ use clap::{Args, Subcommand};
 use super::common::Output;
 use super::ledger::LedgerRegionArg;
 use super::topic::scaled;
-use crate::control::autorecovery::RepairLimits;
 use crate::control::protocol::Bound;
+use crate::control::protocol::RepairLimits;
 
 #[derive(Subcommand)]
 pub(crate) enum RecoveryCommand {

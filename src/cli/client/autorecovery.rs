@@ -15,9 +15,9 @@ use crate::cli::exit::Health;
 use crate::cli::interrupt::Interrupt;
 use crate::config::Location;
 use crate::control::autorecovery::{
-    ListedBookie, ListedLedger, RecoveryRequest, RecoveryStatus, RepairReport, millis,
+    ListedBookie, ListedLedger, RecoveryStatus, RepairReport, millis,
 };
-use crate::control::protocol::Command;
+use crate::control::protocol::{Command, RecoveryRequest};
 use crate::control::{ATTACH_TIMEOUT, Exit, Failure, say};
 
 pub(super) async fn run(command: RecoveryCommand, interrupt: Interrupt) -> Result<Health, Failure> {
