@@ -366,9 +366,10 @@ async fn west_unloads() {
 async fn both_sides_begin_anew_with_entries_in_doubt() {
     for scene in Scene::both(&SHARED).await {
         let replicator = scene.begin(50).await;
-        scene.link("swallow 300");
-        scene.west.publish(300, 50).await;
-        until(&replicator, || scene.link("seen")["SEND_RECEIPT"] == 303).await;
+        // Without receipts, the send limit stays at its initial 256 entries.
+        scene.link("swallow 250");
+        scene.west.publish(250, 50).await;
+        until(&replicator, || scene.link("seen")["SEND_RECEIPT"] == 253).await;
         replicator.shutdown(Duration::ZERO).await;
         for from in [1_000, 1_040] {
             scene.admin("unload TOPIC");
@@ -377,7 +378,7 @@ async fn both_sides_begin_anew_with_entries_in_doubt() {
         scene.admin("unload TOPIC");
         scene.west.publish(1, 50).await;
         drained(&scene.west.start().await).await;
-        assert_eq!(scene.east(), Vec::from_iter((0..303).chain(1_000..1_080).chain([303])));
+        assert_eq!(scene.east(), Vec::from_iter((0..253).chain(1_000..1_080).chain([253])));
     }
 }
 

@@ -96,8 +96,8 @@ final class Proxy {
                 }
                 client.setTcpNoDelay(true);
                 server.setTcpNoDelay(true);
-                daemon(() -> carry(client, server));
-                daemon(() -> carry(server, client));
+                daemon(() -> carry(client, server, true));
+                daemon(() -> carry(server, client, false));
             } catch (IOException e) {
                 // The broker is down; the client sees its connection end.
                 sockets.forEach(Proxy::quiet);
@@ -105,7 +105,8 @@ final class Proxy {
         }
     }
 
-    private void carry(Socket from, Socket to) {
+    /** The limit applies on the client's side, so that the client sees a large frame move. */
+    private void carry(Socket from, Socket to, boolean isUpload) {
         try {
             DataInputStream in = new DataInputStream(new BufferedInputStream(from.getInputStream(), 1 << 16));
             OutputStream out = to.getOutputStream();
@@ -116,13 +117,17 @@ final class Proxy {
                 for (int at = 0; at < size; at += 1 << 14) {
                     int piece = Math.min(1 << 14, size - at);
                     in.readFully(frame, 4 + at, piece);
-                    if (bytesPerSecond > 0) {
+                    if (isUpload && bytesPerSecond > 0) {
                         LockSupport.parkNanos(reserve(piece));
                     }
                 }
                 byte[] passed = pass(frame);
-                if (passed != null) {
-                    out.write(passed);
+                for (int at = 0; passed != null && at < passed.length; at += 1 << 14) {
+                    int piece = Math.min(1 << 14, passed.length - at);
+                    if (!isUpload && bytesPerSecond > 0) {
+                        LockSupport.parkNanos(reserve(piece));
+                    }
+                    out.write(passed, at, piece);
                 }
             }
         } catch (IOException e) {
