@@ -35,9 +35,9 @@ fn another_replicator_prefix_fails_check_and_replicate_until_it_is_set() {
     let route =
         format!("{topic} --from west --to {}?timeout=60", CUSTOM.servers.variable("EAST_BROKER"));
     assert_eq!(shell.check(&route, 1, "failed"), ["produce"]);
-    let report = &shell.json(&format!("replicate {route}"), 1)["topics"][0];
-    assert!(report["failed"].as_str().unwrap().contains("replicatorPrefix"), "{report}");
-    assert_eq!(report["backlog"], 5);
+    let [_, said] = shell.run(&format!("replicate {route}"), 1);
+    assert!(said.contains("replicatorPrefix"), "{said}");
+    assert_eq!(shell.json("why --region west", 1)[0]["backlog"], 5);
     for command in ["check", "replicate"] {
         shell.run(&format!("{command} {route}&replicator-prefix=geo.repl"), 0);
     }
