@@ -58,7 +58,7 @@ async fn logins_are_checked_and_tokens_and_certificates_are_rotated() {
     guarded.check_names_what_is_wrong();
     guarded.subscriptions_start_with_the_role().await;
     guarded.token_is_refreshed_expires_and_is_renewed().await;
-    guarded.certificates_are_rotated().await;
+    Box::pin(guarded.certificates_are_rotated()).await;
 }
 
 impl Guarded {
