@@ -123,7 +123,6 @@ fn status(out: &mut dyn Write, status: &RecoveryStatus) -> io::Result<Health> {
     Ok(Health::Healthy)
 }
 
-#[expect(clippy::ptr_arg, reason = "a format takes the type that its report is parsed into")]
 fn ledgers(out: &mut dyn Write, ledgers: &Vec<ListedLedger>) -> io::Result<Health> {
     if ledgers.is_empty() {
         writeln!(out, "no ledger is known to be under-replicated")?;
@@ -139,7 +138,6 @@ fn ledgers(out: &mut dyn Write, ledgers: &Vec<ListedLedger>) -> io::Result<Healt
     writeln!(out, "{table}").map(|()| Health::Unhealthy)
 }
 
-#[expect(clippy::ptr_arg, reason = "a format takes the type that its report is parsed into")]
 fn bookies(out: &mut dyn Write, bookies: &Vec<ListedBookie>) -> io::Result<Health> {
     let mut table = table(&["bookie", "state", "ledgers"]);
     for ListedBookie { bookie, state, ledgers } in bookies {
