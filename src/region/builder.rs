@@ -151,7 +151,7 @@ impl RegionBuilder {
         Region { memory: Some(memory), ..region }
     }
 
-    /// Opens the region in a directory, or begins one there. It is held until the last handle to the region, to its
+    /// Opens the region in a directory, or creates one there. It is held until the last handle to the region, to its
     /// topics and to their ledgers is dropped; meanwhile nobody else can open it.
     ///
     /// Bookies whose files cannot be opened are done without if enough are left for the ensemble of a ledger,
@@ -193,7 +193,7 @@ impl RegionBuilder {
     }
 
     /// Opens the region on a cluster, or begins one there. Several processes may have it open; each topic has one owner
-    /// at a time, which is whoever opened it first: others are refused by its name ([`TopicHeld`](super::TopicHeld))
+    /// at a time, the process that opened it first. Others get an error that names the owner ([`TopicHeld`](super::TopicHeld))
     /// until it is closed, or its session has ended.
     ///
     /// What a topic holds is where Apache Pulsar would keep it. A cluster that brokers of Pulsar serve is refused. Do not

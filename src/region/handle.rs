@@ -424,12 +424,12 @@ impl EmbeddedTopics for Region {
         let failed = match &*place {
             None => None,
             Some(topic) => match topic.ledger().lasting_refusal() {
-                // The claim may have ended with its session. Whoever has one now is fencing this owner off.
+                // The ownership lease may have expired with its session. A new owner then fences this one.
                 None | Some(Refusal::Terminated { .. }) => {
                     if self.tenure.has_kept(name).await? {
                         return Ok(topic.clone());
                     }
-                    // Somebody may have had the topic meanwhile, and what this handle knows of it is old.
+                    // Another process may have owned the topic meanwhile, so this handle may be stale.
                     place.take()
                 }
                 Some(Refusal::Fenced { .. }) if matches!(self.tenure, Tenure::Claims(_)) => {
@@ -481,7 +481,7 @@ impl EmbeddedTopics for Region {
                     note_time(&aging, aged_after(topic.ledger().retention()));
                     *place = Some(topic.clone());
                 }
-                // Others may have more luck. A claim without an answer may have landed; somebody else's is left alone.
+                // Lets other processes try. A request that timed out may have created the lease; another owner's stays.
                 Err(_) => tenure.release(&name).await,
             }
             opened
@@ -499,7 +499,7 @@ async fn open_topic(
     let log = ManagedLedger::open(name, client, store, settings.ledgers).await.map_err(message)?;
     let opened = EmbeddedTopic::open(log.clone(), settings.topics).await.map_err(message);
     if let Err(error) = &opened {
-        // What is to be mended is why it was not opened.
+        // The caller gets the error of the open, because that is the cause.
         if let Err(unclosed) = log.close().await {
             return Err(message(format!(
                 "{error}; closing its managed ledger also failed: {unclosed}"

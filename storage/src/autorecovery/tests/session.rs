@@ -160,7 +160,7 @@ impl Session {
         metadata: &LedgerMetadata,
         is_reported: impl Fn(&BookieId, &EntryId) -> bool,
     ) {
-        // A worker cannot know of damage after its last look, and the auditor marks that anew.
+        // A worker cannot know of damage after its last read. The auditor marks that again.
         let damaged = *self.cluster.last_damage.lock();
         let is_older = self.locked_at.lock().get(&ledger).is_none_or(|locked| damaged < *locked);
         if metadata.sizes().write() == 1 || !is_older {
