@@ -157,7 +157,14 @@ impl AutoRecovery {
             }
             self.report(ledger, &lost).await
         };
-        let findings = self.scan(Phase::Audit, progress, audit).await?;
+        let mut findings = self.scan(Phase::Audit, progress, audit).await?;
+        for ledger in self.recorded_losses().await? {
+            if let Ok(None) = self.latest_metadata(ledger).await {
+                self.clear_loss(ledger).await?;
+            } else if let Some(bookie) = self.recorded_loss(ledger).await? {
+                findings.insert(ledger, Err(Blocker::SingleReplica { bookie }));
+            }
+        }
         let is_at_risk =
             |found: &&Result<_, _>| matches!(found, Err(Blocker::SingleReplica { .. }));
         let at_risk = findings.values().filter(is_at_risk).count();
@@ -175,7 +182,10 @@ impl AutoRecovery {
         &self,
         progress: &mut (impl FnMut(Progress) + Send),
     ) -> Result<Findings<()>, Error> {
-        let check = |id, metadata| async move { self.check_ledger(id, &metadata).await };
+        let losses = &self.recorded_losses().await?;
+        let check = |id, metadata| async move {
+            self.check_ledger(id, &metadata, losses.contains(&id)).await
+        };
         Ok(self.scan(Phase::Check, progress, check).await?)
     }
 
@@ -183,8 +193,10 @@ impl AutoRecovery {
         &self,
         id: LedgerId,
         metadata: &LedgerMetadata,
+        has_loss: bool,
     ) -> Result<Option<()>, Blocker> {
         let ledger = Ledger { id, metadata, bookies: &self.bookies_now() };
+        let every_entry = has_loss || self.options().check_every_entry;
         let mut task = Task::default();
         ledger.members().into_iter().for_each(|bookie| task.suspect_all_of(bookie));
         let mut stored_lac = None;
@@ -195,7 +207,7 @@ impl AutoRecovery {
         }
         let (mut damaged, mut unverified) = (BTreeSet::new(), None);
         for job in ledger.plan(&task, stored_lac).jobs.iter().filter(|job| job.is_in_place()) {
-            for part in self.sample(metadata, job) {
+            for part in sample(metadata, job, every_entry) {
                 let outcome = self.transfer(id, metadata, &part, Purpose::Check).await;
                 damaged.extend(outcome.damaged.iter().map(|_| job.member().clone()));
                 unverified = unverified.or(outcome.failure);
@@ -204,20 +216,17 @@ impl AutoRecovery {
         self.shared.meters.ledgers_checked.increment(1);
         // The replicas of a ledger that was deleted meanwhile are rightly gone.
         if !damaged.is_empty() && self.latest_metadata(id).await?.is_some() {
-            self.report(ledger, &Vec::from_iter(damaged)).await?;
+            self.report(ledger, &Vec::from_iter(damaged.clone())).await?;
+        }
+        // A wiped bookie reports no LAC, so a check of its open ledger reads nothing.
+        let is_verified = damaged.is_empty()
+            && unverified.is_none()
+            && ledger.lost_single_replica().is_none()
+            && (stored_lac.is_some() || !ledger.needs_lac(&task));
+        if has_loss && is_verified {
+            self.clear_loss(id).await?;
         }
         unverified.map_or(Ok(None), Err)
-    }
-
-    /// The parts of a job that a check reads.
-    fn sample(&self, metadata: &LedgerMetadata, job: &Job) -> Vec<Job> {
-        let Some((first, last)) = job.range.filter(|_| !self.options().check_every_entry) else {
-            return vec![job.clone()];
-        };
-        let entries = (first.get()..=last.get()).map(EntryId);
-        let mut stored = entries.filter(|entry| metadata.sizes().stores(job.slot, *entry));
-        let ends = [stored.next(), stored.next_back()];
-        ends.into_iter().flatten().map(|entry| job.narrowed(entry)).collect()
     }
 
     /// Publishes a marker for `missing`, unless no other replica can exist.
@@ -229,6 +238,9 @@ impl AutoRecovery {
         let Some(bookie) = missing.first() else { return Ok(None) };
         if ledger.metadata.sizes().write() == 1 {
             self.shared.meters.single_replica_skipped.increment(1);
+            if let Some(damaged) = missing.iter().find(|bookie| !ledger.is_lost(bookie)) {
+                self.record_loss(ledger.id, damaged).await?;
+            }
             return Err(Blocker::SingleReplica { bookie: bookie.clone() });
         }
         self.publish(ledger.id, missing).await?;
@@ -277,6 +289,17 @@ impl AutoRecovery {
         }
         Ok(findings)
     }
+}
+
+/// The parts of a job that a check reads.
+fn sample(metadata: &LedgerMetadata, job: &Job, every_entry: bool) -> Vec<Job> {
+    let Some((first, last)) = job.range.filter(|_| !every_entry) else {
+        return vec![job.clone()];
+    };
+    let entries = (first.get()..=last.get()).map(EntryId);
+    let mut stored = entries.filter(|entry| metadata.sizes().stores(job.slot, *entry));
+    let ends = [stored.next(), stored.next_back()];
+    ends.into_iter().flatten().map(|entry| job.narrowed(entry)).collect()
 }
 
 /// Logs what a scan could not do. Returns `false` if repeating it soon may do more.

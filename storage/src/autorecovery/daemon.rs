@@ -84,10 +84,9 @@ impl AutoRecovery {
         mut progress: impl FnMut(Progress) + Send,
     ) -> Result<Report, Error> {
         self.require_enabled().await?;
-        let mut skipped: Findings<()> = self.audit(&Scope::default(), &mut progress).await?;
-        if check {
-            skipped.extend(self.check(&mut progress).await?);
-        }
+        // The check comes first, because it clears the losses that an operator has repaired.
+        let mut skipped = if check { self.check(&mut progress).await? } else { Findings::new() };
+        skipped.extend(self.audit(&Scope::default(), &mut progress).await?);
         let mut report = Report::default();
         self.settle(&self.marked().await?, &Task::default(), &mut report, &mut progress).await;
         report

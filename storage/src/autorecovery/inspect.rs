@@ -96,7 +96,8 @@ impl AutoRecovery {
             std::future::ready(Ok(has_lost.then_some(())))
         };
         let found = Box::pin(self.scan(Phase::Audit, &mut progress, visit)).await?;
-        let ledgers: BTreeSet<_> = found.into_keys().chain(self.marked().await?).collect();
+        let mut ledgers: BTreeSet<_> = found.into_keys().chain(self.marked().await?).collect();
+        ledgers.extend(self.recorded_losses().await?);
         let describe = |ledger| async move {
             self.describe(ledger).await.unwrap_or_else(|blocker| {
                 Some(UnderReplicated::new(ledger, blocker.code(), blocker.to_string()))
@@ -110,6 +111,13 @@ impl AutoRecovery {
         let markers = self.markers(id).await?;
         let Some((metadata, _)) = self.latest_metadata(id).await? else { return Ok(None) };
         let ledger = Ledger { id, metadata: &metadata, bookies: &self.bookies_now() };
+        if metadata.sizes().write() == 1
+            && let Some(bookie) = self.recorded_loss(id).await?
+        {
+            let blocker = Blocker::SingleReplica { bookie: bookie.clone() };
+            let row = UnderReplicated::new(id, blocker.code(), blocker.to_string());
+            return Ok(Some(UnderReplicated { missing: vec![bookie], ..row }));
+        }
         let task = markers.extend(Task::default(), ledger);
         let is_missing = |bookie: &&BookieId| {
             ledger.is_lost(bookie) || task.suspects.iter().any(|found| found.bookie == **bookie)

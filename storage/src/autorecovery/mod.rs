@@ -30,6 +30,7 @@ mod report;
 // Drivers.
 mod auditor;
 mod daemon;
+mod data_loss;
 mod decommission;
 mod election;
 mod inspect;

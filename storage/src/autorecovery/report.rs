@@ -12,7 +12,7 @@ use crate::replica::{Answers, ReplicaError};
 pub enum Blocker {
     /// The write quorum is 1, and the bookie with the only replica is lost. Not retried.
     #[error(
-        "possible data loss: the write quorum is 1 and {bookie} had the only replica; bring that bookie back, restore a backup or delete the ledger"
+        "possible data loss: the write quorum is 1 and {bookie} had the only replica; bring that bookie back with its data, restore a backup or delete the ledger"
     )]
     SingleReplica {
         /// The lost bookie.

@@ -220,7 +220,7 @@ impl AutoRecovery {
         }
     }
 
-    async fn remove(&self, key: &str) -> Result<(), MetadataError> {
+    pub(super) async fn remove(&self, key: &str) -> Result<(), MetadataError> {
         if let Some(found) = self.get_latest(key).await? {
             self.delete(key, found.version).await?;
             self.shared.changed.notify_one();
@@ -229,7 +229,7 @@ impl AutoRecovery {
     }
 
     /// Writes what `change` makes of a key's value, by compare-and-set.
-    async fn update(
+    pub(super) async fn update(
         &self,
         key: &str,
         change: impl Fn(Option<&Bytes>) -> Bytes,

@@ -172,9 +172,17 @@ impl Cluster {
     }
 
     pub(super) fn daemon_with(&self, options: Options) -> Daemon {
+        self.spawn(options, |recovery, stopped| async move { recovery.run(stopped.map(drop)).await })
+    }
+
+    /// Runs `work` with its own session, as another process would.
+    pub(super) fn spawn<F: Future<Output = ()> + Send + 'static>(
+        &self,
+        options: Options,
+        work: impl FnOnce(AutoRecovery, oneshot::Receiver<()>) -> F,
+    ) -> Daemon {
         let ((recovery, session), (stop, stopped)) = (self.session(options), oneshot::channel());
-        let running = recovery.clone();
-        let task = tokio::spawn(async move { running.run(stopped.map(drop)).await });
+        let task = tokio::spawn(work(recovery.clone(), stopped));
         Daemon { recovery, session, stop, task }
     }
 

@@ -154,3 +154,35 @@ async fn seed_002_a_single_replica_whose_bookie_is_back_is_verified() {
     assert_eq!(cluster.recovery().repair(ledger).await, Ok(Repaired::Healthy));
     assert_eq!(cluster.leftovers(), [""; 0]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn seed_002_a_corrupt_or_wiped_single_replica_is_listed_until_it_is_restored_or_deleted() {
+    let cluster = Cluster::new(3);
+    let corrupt = cluster.ledger(&Spec::on(&[1]));
+    let wiped = cluster.ledger(&Spec::on(&[2]));
+    let open = cluster.ledger(&Spec { closed: false, ..Spec::on(&[2]) });
+    cluster.ledger(&Spec::on(&[3]));
+    let listed = async || {
+        let rows = cluster.recovery().list(|_| {}).await.unwrap();
+        assert!(rows.iter().all(|row| row.code == "single-replica"), "{rows:?}");
+        rows.into_iter().map(|row| (row.ledger, row.missing)).collect::<Vec<_>>()
+    };
+    cluster.corrupt(1, corrupt, 9);
+    let daemon = cluster.daemon_with(Options { check_every_entry: true, ..Options::default() });
+    until("the corruption is listed", async || listed().await.len() == 1).await;
+    cluster.wipe(2);
+    until("the wipe is listed", async || listed().await.len() == 3).await;
+    daemon.stop().await;
+
+    // A check of the first and last entries alone would miss entry 9.
+    let report = cluster.recovery().check_and_run_once(|_| {}).await.unwrap();
+    assert_eq!(codes(&report), [corrupt, wiped, open].map(|ledger| (ledger, "single-replica")));
+    assert_eq!(cluster.recovery().run_once(|_| {}).await.unwrap().blocked, report.blocked);
+    assert_eq!(listed().await, [(corrupt, vec![b(1)]), (wiped, vec![b(2)]), (open, vec![b(2)])]);
+
+    (0..20).for_each(|entry| cluster.add(wiped, &cluster.metadata(wiped), entry, 16).unwrap());
+    cluster.client().delete(corrupt).await.unwrap();
+    let report = cluster.recovery().check_and_run_once(|_| {}).await.unwrap();
+    assert_eq!(codes(&report), [(open, "single-replica")]);
+    assert_eq!(cluster.children("possible-data-loss"), [open.name()]);
+}

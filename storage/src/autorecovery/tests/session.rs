@@ -146,12 +146,22 @@ impl Session {
                 }
                 assert_ne!(new.end, FragmentEnd::Unknown, "R3: ledger {ledger} is open");
                 // The recorded instance reveals a wipe after the copy.
-                if instance.is_none() || instance == self.cluster.bookies.instance(member) {
+                // Without one, as in a Java client's ledger, the auditor marks the ledger again.
+                let is_intact = match instance {
+                    Some(_) => instance == self.cluster.bookies.instance(member),
+                    None => self.is_undamaged_since_lock(ledger),
+                };
+                if is_intact {
                     let missing = self.cluster.missing(ledger, after, new, slot);
                     assert_eq!(missing, [], "R1: {member} lacks entries of ledger {ledger}");
                 }
             }
         }
+    }
+
+    fn is_undamaged_since_lock(&self, ledger: LedgerId) -> bool {
+        let damaged = *self.cluster.last_damage.lock();
+        self.locked_at.lock().get(&ledger).is_none_or(|locked| damaged < *locked)
     }
 
     fn check_unmarked(
@@ -161,9 +171,7 @@ impl Session {
         is_reported: impl Fn(&BookieId, &EntryId) -> bool,
     ) {
         // A worker cannot know of damage after its last read. The auditor marks that again.
-        let damaged = *self.cluster.last_damage.lock();
-        let is_older = self.locked_at.lock().get(&ledger).is_none_or(|locked| damaged < *locked);
-        if metadata.sizes().write() == 1 || !is_older {
+        if metadata.sizes().write() == 1 || !self.is_undamaged_since_lock(ledger) {
             return;
         }
         for fragment in fragments(metadata) {

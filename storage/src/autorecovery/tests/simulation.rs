@@ -1,4 +1,4 @@
-//! The shipped daemon against a writer, a recovery, a deletion, a second daemon and faults.
+//! The shipped daemon against a writer, a recovery, a deletion, a decommission, a second daemon and faults.
 //!
 //! The oracle checks each change. Once the faults stop, every ledger has to become whole, no marker
 //! or lock may remain, and the daemons have to fall idle.
@@ -19,9 +19,28 @@ enum Event {
     WipeTarget,
 }
 
-/// Repeats one repair with each event at each of its metadata requests.
+/// Who repairs the ledger.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Actor {
+    Daemon,
+    Decommission,
+}
+
+const REMOVE: Decommission = Decommission { dry_run: false, drain: false, delete_cookie: true };
+
 #[tokio::test(start_paused = true)]
 async fn every_fault_at_every_step_of_a_repair_ends_whole_and_unlocked() {
+    strike_every_step(Actor::Daemon).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_fault_at_every_step_of_a_decommission_leaves_it_resumable() {
+    strike_every_step(Actor::Decommission).await;
+}
+
+/// Repeats one repair with each event at each of its metadata requests, for a ledger that records
+/// bookie instances and for a Java client's.
+async fn strike_every_step(actor: Actor) {
     let troubles = [Trouble::Fail, Trouble::LoseResponse, Trouble::Expire].map(Event::Store);
     let others = [
         Event::Crash,
@@ -31,20 +50,22 @@ async fn every_fault_at_every_step_of_a_repair_ends_whole_and_unlocked() {
         Event::WipeTarget,
     ];
     for event in troubles.into_iter().chain(others) {
-        let mut step = 0;
-        while strike(event, step).await {
-            step += 1;
+        for instances in [true, false] {
+            let mut step = 0;
+            while Box::pin(strike(actor, instances, event, step)).await {
+                step += 1;
+            }
+            assert!(step > 20, "{event:?} struck at only {step} steps");
         }
-        assert!(step > 20, "{event:?} struck at only {step} steps");
     }
 }
 
 /// Returns whether the repair had that many steps.
-async fn strike(event: Event, step: usize) -> bool {
+async fn strike(actor: Actor, instances: bool, event: Event, step: usize) -> bool {
     let cluster = Cluster::new(4);
     let ensembles = vec![(0, vec![1, 2, 3]), (8, vec![3, 2, 1])];
     let ledger =
-        cluster.ledger(&Spec { ensembles, closed: false, instances: true, ..Spec::on(&[1, 2, 3]) });
+        cluster.ledger(&Spec { ensembles, closed: false, instances, ..Spec::on(&[1, 2, 3]) });
     cluster.kill(3);
     sleep(MINUTE).await;
     let options = Options {
@@ -52,7 +73,14 @@ async fn strike(event: Event, step: usize) -> bool {
         check_interval: None,
         ..Options::default()
     };
-    let mut daemon = cluster.daemon_with(options.clone());
+    let daemon = match actor {
+        Actor::Daemon => cluster.daemon_with(options.clone()),
+        Actor::Decommission => cluster.spawn(options.clone(), |recovery, stopped| async move {
+            // A fault may fail it. The second run below must then succeed.
+            let _ = recovery.decommission(&b(3), REMOVE, |_| {}).await;
+            let _ = stopped.await;
+        }),
+    };
     let struck = Arc::new(Notify::new());
     let (mut steps, strike) = (0.., struck.clone());
     daemon.session.script(move |_, key| {
@@ -68,11 +96,7 @@ async fn strike(event: Event, step: usize) -> bool {
     });
     let has_struck = tokio::time::timeout(MINUTE, struck.notified()).await.is_ok();
     match event {
-        Event::Store(_) => {}
-        Event::Crash => {
-            daemon.crash().await;
-            daemon = cluster.daemon_with(options);
-        }
+        Event::Store(_) | Event::Crash => {}
         Event::DeleteLedger => cluster.client().delete(ledger).await.unwrap(),
         Event::RecoverLedger => {
             drop(cluster.client().recover(ledger, &"secret".into()).await.unwrap())
@@ -84,7 +108,27 @@ async fn strike(event: Event, step: usize) -> bool {
         }
         Event::WipeTarget => cluster.wipe(4),
     }
-    converge(&cluster, &[ledger], vec![daemon]).await;
+    match (actor, event) {
+        (_, Event::Crash) => daemon.crash().await,
+        (Actor::Decommission, _) => daemon.stop().await,
+        (Actor::Daemon, _) => {
+            converge(&cluster, &[ledger], vec![daemon]).await;
+            return has_struck;
+        }
+    }
+    if actor == Actor::Decommission {
+        if cluster.get("cookies/b3").is_some() {
+            let (recovery, _) = cluster.session(options.clone());
+            let report = recovery.decommission(&b(3), REMOVE, |_| {}).await.unwrap();
+            assert_eq!((codes(&report), report.cookie_deleted), (vec![], true));
+        }
+        let members = cluster.try_metadata(ledger).map(|_| cluster.ensembles(ledger).concat());
+        assert!(!members.unwrap_or_default().contains(&3), "the cookie was deleted too early");
+    }
+    // No auditor saw the wipe, so only a check finds it in a Java client's ledger.
+    let needs_check = !instances && matches!(event, Event::WipeTarget);
+    let options = if needs_check { Options::default() } else { options };
+    converge(&cluster, &[ledger], vec![cluster.daemon_with(options)]).await;
     has_struck
 }
 
@@ -112,6 +156,7 @@ async fn simulate(seed: u64) {
         vec![troubled_daemon(&cluster, &mut rng), troubled_daemon(&cluster, &mut rng)];
     // Only this bookie loses data, so every acknowledged entry keeps a replica.
     let victim = rng.usize(1..=6);
+    let mut decommissions = Vec::new();
     for _ in 0..40 {
         let (bookie, ledger) = (rng.usize(1..=6), ledgers[rng.usize(..ledgers.len())]);
         let client = cluster.client();
@@ -139,6 +184,14 @@ async fn simulate(seed: u64) {
                 drop(tokio::spawn(async move { client.recover(ledger, &"secret".into()).await }))
             }
             12 if ledger != writer.id() && rng.bool() => client.delete(ledger).await.unwrap(),
+            13 => {
+                let (recovery, session) = cluster.session(Options::default());
+                decommissions.push(tokio::spawn(async move {
+                    // A running bookie is refused.
+                    let _ = recovery.decommission(&b(bookie), REMOVE, |_| {}).await;
+                    session.expire();
+                }));
+            }
             _ => drop(writer.append(vec!["entry".into(); rng.usize(1..10)])),
         }
         let longest = if rng.bool() { 200 } else { 6000 };
@@ -151,6 +204,8 @@ async fn simulate(seed: u64) {
         }
     }
     daemons.iter().for_each(|daemon| daemon.session.script(|_, _| None));
+    let ended = tokio::time::timeout(60 * MINUTE, futures::future::try_join_all(decommissions));
+    ended.await.expect("a decommission always ends").expect("the oracle accepts every change");
     // The writer may have been fenced.
     let _ = writer.close().await;
     for ledger in ledgers.iter().filter(|ledger| cluster.try_metadata(**ledger).is_some()) {
@@ -176,7 +231,7 @@ fn random_spec(rng: &mut Rng) -> Spec {
     let mut ensembles = [0, 7, 20].map(ensemble).to_vec();
     ensembles.truncate(rng.usize(1..=3));
     let (write_quorum, closed) = (rng.usize(2..=size), rng.bool());
-    Spec { ensembles, write_quorum, closed, instances: true, ..Spec::on(&[]) }
+    Spec { ensembles, write_quorum, closed, instances: rng.bool(), ..Spec::on(&[]) }
 }
 
 fn troubled_daemon(cluster: &Cluster, rng: &mut Rng) -> Daemon {
