@@ -475,7 +475,7 @@ impl ManagedCursor {
     }
 
     async fn fetch(&self, fetch: &Fetch) -> Result<Vec<Entry>, ReadFailed> {
-        let read = self.ledger.read(fetch.id.from, fetch.to, fetch.bytes).await;
+        let read = self.ledger.read_cached(fetch.id.from, fetch.to, fetch.bytes).await;
         read.map_err(|error| {
             let lost = error.lost().map(|lost| lost.at);
             ReadFailed { message: error.to_string().into(), lost }

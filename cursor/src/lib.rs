@@ -41,6 +41,9 @@ mod owned_ledgers;
 mod stats;
 
 #[cfg(feature = "io")]
+mod entry_cache;
+
+#[cfg(feature = "io")]
 mod managed_ledger;
 
 #[cfg(feature = "io")]
@@ -65,6 +68,8 @@ pub use cursor::{
     ACKED_RANGES_MAX, DeleteError, ManagedCursor, MarkDeleteError, OpenCursorError,
     ReadEntriesError, ReadSink,
 };
+#[cfg(feature = "io")]
+pub use entry_cache::EntryCache;
 #[cfg(feature = "io")]
 pub use listing::{topic_exists, topics};
 #[cfg(feature = "io")]

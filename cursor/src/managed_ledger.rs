@@ -35,7 +35,7 @@ mod trimming;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
@@ -62,6 +62,7 @@ pub(crate) use trimming::has_in_record;
 pub use trimming::{BacklogQuota, BeyondQuota, Expired, Retention};
 
 use crate::chain::{Chain, LedgerState};
+use crate::entry_cache::TopicCache;
 use crate::names::{InvalidName, cursor_key};
 use crate::owned_ledgers::OwnedLedgers;
 use crate::position::{Offset, Place, Position};
@@ -131,6 +132,9 @@ struct Inner {
     state: Mutex<State>,
     record: tokio::sync::Mutex<Recorded>,
     handles: Handles,
+    cache: OnceLock<TopicCache>,
+    /// Whether a cursor has been opened that reads the entries. Nothing is cached before that.
+    has_readers: AtomicBool,
     /// By name.
     cursors: Mutex<BTreeMap<String, Registration>>,
     /// What some cursor holds back may have become less.
@@ -509,6 +513,10 @@ impl Inner {
         count: u64,
         replies: &mut Replies,
     ) {
+        if let Some(cache) = self.cache.get().filter(|_| self.has_readers.load(Ordering::Relaxed)) {
+            let payloads = state.queue.oldest_sent(count as usize);
+            cache.insert(state.chain.end(), Position::new(ledger, first), payloads);
+        }
         let bytes = state.queue.confirm(ledger, first, count as usize, replies);
         state.chain.confirm(count, bytes);
         // Published before anybody is woken: a cursor that begins to wait after this sees the end, one that began

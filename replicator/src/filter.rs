@@ -3,9 +3,10 @@
 use std::fmt;
 
 use bytes::Bytes;
-use georepl_cursor::Position;
+use georepl_cursor::{Position, Progress};
+use georepl_storage::{EntryId, LedgerId};
 
-use crate::message::{Facts, Marker};
+use crate::message::{Facts, Marker, Relay};
 
 /// Why an entry is not sent. In the order in which the protocol looks at them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -63,6 +64,72 @@ pub fn decide(facts: &Facts<'_>, remote: &str) -> Verdict {
     }
 }
 
+/// Which entries a replicator sends beyond those that [`decide`] accepts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Scope {
+    /// Whether entries of other clusters are forwarded.
+    pub forward: bool,
+    /// The entries of all clusters before this position refill the remote.
+    pub restore_before: Option<Position>,
+}
+
+/// The cursor properties that store [`Scope::restore_before`].
+const RESTORE_BEFORE: [&str; 2] = ["restore.ledger", "restore.entry"];
+
+impl Scope {
+    /// How a region rejects the first entry of a restore that could repeat its messages.
+    pub const NOT_EMPTY: &str = "a restore needs an empty topic, and this one has messages; delete it at the remote, or replicate without restoring";
+
+    /// The scope of a cursor. A restore is stored with the cursor, so any replicator completes it.
+    pub fn of(progress: &Progress, forward: bool) -> Self {
+        let [ledger, entry] =
+            RESTORE_BEFORE.map(|name| progress.others.get(name).map(|id| id.cast_unsigned()));
+        let position = |(ledger, entry)| Position::new(LedgerId(ledger), EntryId(entry));
+        Self { forward, restore_before: ledger.zip(entry).map(position) }
+    }
+
+    /// Records a restore of the entries up to `last`. Store it together with a seek.
+    pub fn begin_restore(progress: &mut Progress, last: Option<Position>) {
+        let before = last.map_or([0, 0], |last| [last.ledger.get(), last.entry.get() + 1]);
+        for (name, id) in RESTORE_BEFORE.into_iter().zip(before) {
+            progress.others.insert(name.to_owned(), id.cast_signed());
+        }
+    }
+
+    /// Removes the record of a restore.
+    pub fn cancel_restore(progress: &mut Progress) {
+        progress.others.retain(|name, _| !RESTORE_BEFORE.contains(&name.as_str()));
+    }
+
+    /// How to send the entry at `position` from the cluster `local` to `remote`. `None` leaves the
+    /// entry to [`decide`].
+    ///
+    /// Forwarding cannot loop: each hop adds its name to the message, and no cluster forwards a
+    /// message that names itself or the remote.
+    #[inline]
+    pub fn relay(
+        &self,
+        facts: &Facts<'_>,
+        position: Position,
+        local: &str,
+        remote: &str,
+    ) -> Option<Relay> {
+        // A marker names positions that mean nothing after another hop.
+        if (!self.forward && self.restore_before.is_none()) || facts.marker().is_some() {
+            return None;
+        }
+        let path = || facts.replicated_from().into_iter().chain(facts.via());
+        if self.restore_before.is_some_and(|end| position < end) {
+            let belongs = facts.is_meant_for(remote) || path().any(|name| name == remote);
+            return belongs.then_some(Relay::Restore);
+        }
+        let is_onward =
+            facts.replicated_from().is_some() && path().all(|name| name != local && name != remote);
+        (self.forward && is_onward && facts.is_meant_for(remote)).then_some(Relay::Forward)
+    }
+}
+
 /// Where a broker hears of the markers of replicated subscriptions that a remote has sent to a topic.
 pub trait MarkerHook: fmt::Debug + Send + Sync {
     /// Takes the marker at `position` and its payload, before it is acknowledged.
@@ -82,7 +149,86 @@ pub fn marker_from(facts: &Facts<'_>, remote: &str) -> Option<Marker> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::message::{Frame, MessageMetadata, compose};
+    use crate::message::{Frame, MessageMetadata, Splicer, compose};
+
+    fn at(entry: u64) -> Position {
+        Position::new(LedgerId(7), EntryId(entry))
+    }
+
+    /// The copy that `remote` stores, if `local` sends the entry.
+    fn send(scope: Scope, entry: &Frame, local: &str, remote: &str) -> Option<Frame> {
+        let (facts, splicer) = (entry.facts().unwrap(), Splicer::new(local));
+        let sent = match scope.relay(&facts, at(5), local, remote) {
+            Some(relay) => splicer.relay(&facts, at(5), relay),
+            None if decide(&facts, remote) == Verdict::Send => splicer.splice(&facts, at(5)),
+            None => return None,
+        };
+        let copy = Frame::parse([sent.head, sent.payload].concat().into()).unwrap();
+        copy.verify().unwrap();
+        assert_eq!(copy.facts().unwrap().sender(), Some(local));
+        Some(copy)
+    }
+
+    fn message(from: Option<&str>, to: &[&str]) -> Frame {
+        let metadata = MessageMetadata {
+            replicated_from: from.map(str::to_owned),
+            replicate_to: to.iter().map(|&cluster| cluster.to_owned()).collect(),
+            ..MessageMetadata::default()
+        };
+        Frame::parse(compose(&metadata, b"payload")).unwrap()
+    }
+
+    #[test]
+    fn forwarding_ends_in_every_topology_of_four_clusters_and_never_returns_to_the_origin() {
+        const NAMES: [&str; 4] = ["a", "b", "c", "d"];
+        let scope = Scope { forward: true, ..Scope::default() };
+        let links: Vec<_> =
+            (0..16).map(|n| (n / 4, n % 4)).filter(|(from, to)| from != to).collect();
+        for topology in 0..1_u32 << links.len() {
+            let (mut stored, mut copies) = (vec![(0, message(None, &[]))], 0);
+            while let Some((cluster, entry)) = stored.pop() {
+                let active = links.iter().enumerate().filter(|(bit, _)| topology >> bit & 1 == 1);
+                for (_, &(_, to)) in active.filter(|(_, link)| link.0 == cluster) {
+                    let Some(copy) = send(scope, &entry, NAMES[cluster], NAMES[to]) else {
+                        continue;
+                    };
+                    assert_eq!(copy.facts().unwrap().replicated_from(), Some("a"));
+                    copies += 1;
+                    // The full mesh has 15 paths that visit no cluster twice.
+                    assert!(to != 0 && copies <= 15, "topology {topology:b}");
+                    stored.push((to, copy));
+                }
+            }
+            assert!(topology.count_ones() < 12 || copies == 15);
+        }
+    }
+
+    #[test]
+    fn a_restore_keeps_origins_respects_replicate_to_and_does_not_echo() {
+        let mut progress = Progress::default();
+        Scope::begin_restore(&mut progress, Some(at(5)));
+        let stored = Progress::from_properties(progress.to_properties()).unwrap();
+        let restore = Scope::of(&stored, false);
+        let table: [(Option<&str>, &[&str], Option<&str>); 6] = [
+            (None, &[], Some("east")),
+            (Some("west"), &[], Some("west")),
+            (Some("north"), &[], Some("north")),
+            (Some("west"), &["east"], Some("west")),
+            (Some("north"), &["east"], None),
+            (None, &["__local__"], None),
+        ];
+        for (from, to, origin) in table {
+            let copy = send(restore, &message(from, to), "east", "west");
+            let facts = copy.as_ref().map(|copy| copy.facts().unwrap());
+            assert_eq!(facts.and_then(|facts| facts.replicated_from()), origin, "{from:?} {to:?}");
+            assert!(facts.is_none_or(|facts| facts.is_restored()));
+            let forward = Scope { forward: true, ..Scope::default() };
+            assert!(copy.and_then(|copy| send(forward, &copy, "west", "east")).is_none());
+        }
+        Scope::begin_restore(&mut progress, Some(at(4)));
+        let later = send(Scope::of(&progress, false), &message(Some("west"), &[]), "east", "west");
+        assert!(later.is_none(), "the restore ends before this entry");
+    }
 
     #[test]
     fn entries_go_to_the_remotes_they_are_meant_for_unless_they_came_by_replication() {

@@ -39,6 +39,11 @@ mod window;
 mod machine;
 mod port;
 
+#[cfg(feature = "io")]
+mod partition;
+#[cfg(feature = "io")]
+mod schema;
+
 mod producer;
 
 #[cfg(feature = "pulsar")]
@@ -65,8 +70,10 @@ pub use producer::{
     CHECKPOINT_BYTES, CHECKPOINT_ENTRIES, EmbeddedRemote, EmbeddedTopic, EmbeddedTopicConfig,
     EmbeddedTopics, EventSink, FaultCounts, FaultyRemote, InvalidSource, KEEPER, OpenTopicError,
     OpenedSession, Opening, Prepared, PublishError, ReleaseOrder, RemoteFaults, RemoteProducer,
-    RemoteSession, SessionEvent, SessionEvents, WallClock,
+    RemoteSession, SessionEvent, SessionEvents, WallClock, WithSchemas,
 };
+#[cfg(feature = "io")]
+pub use schema::{EmbeddedSchemas, Schema, SchemaError, SchemaSource};
 pub use session::{
     Incarnation, Irregularities, OpenError, Outgoing, Receipt, Refusal, Revision, SessionId,
     Source, Watermark,

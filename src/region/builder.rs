@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use georepl_cursor::ManagedLedgerConfig;
+use georepl_cursor::{EntryCache, ManagedLedgerConfig};
 use georepl_replicator::EmbeddedTopicConfig;
 use georepl_storage::autorecovery;
 use georepl_storage::fault::FaultTransport;
@@ -17,7 +17,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 use super::cluster::{self, ClusterError};
 use super::directory::{Absent, Directory, HeldDisk, Manifest, Wanted};
 use super::error::{MissingBookie, OpenRegionError};
-use super::handle::{Ground, Memory, Region, Repair, Settings};
+use super::handle::{Cache, Ground, Memory, Region, Repair, Settings};
 use super::owners::Owners;
 use super::tenure::Tenure;
 use super::{identity, quorums};
@@ -108,6 +108,14 @@ impl RegionBuilder {
     #[must_use]
     pub fn topics(mut self, topics: EmbeddedTopicConfig) -> Self {
         self.settings.topics = topics;
+        self
+    }
+
+    /// The cache from which tailing cursors read. Regions can share one, and a capacity of 0 turns it off. By default the
+    /// regions of one builder share 32 MiB.
+    #[must_use]
+    pub fn entry_cache(mut self, cache: EntryCache) -> Self {
+        self.settings.cache = Cache(cache);
         self
     }
 

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use georepl_cursor::{
-    ChangeError, CloseError, DeleteError, ManagedLedger, ManagedLedgerConfig, Refusal, Retention,
-    topic_exists, topics,
+    ChangeError, CloseError, DeleteError, EntryCache, ManagedLedger, ManagedLedgerConfig, Refusal,
+    Retention, topic_exists, topics,
 };
-use georepl_replicator::{EmbeddedTopic, EmbeddedTopicConfig, EmbeddedTopics};
+use georepl_replicator::{EmbeddedSchemas, EmbeddedTopic, EmbeddedTopicConfig, EmbeddedTopics};
 use georepl_storage::autorecovery::{self, AutoRecovery};
 use georepl_storage::fault::FaultTransport;
 use georepl_storage::{
@@ -96,6 +96,17 @@ pub(super) struct Settings {
     pub(super) topics: EmbeddedTopicConfig,
     pub(super) defer_cleanup: bool,
     pub(super) repair: Repair,
+    pub(super) cache: Cache,
+}
+
+/// The entry cache that a region's topics share.
+#[derive(Clone, Debug)]
+pub(super) struct Cache(pub(super) EntryCache);
+
+impl Default for Cache {
+    fn default() -> Self {
+        Self(EntryCache::new(32 << 20))
+    }
 }
 
 /// Whether a region runs AutoRecovery.
@@ -419,6 +430,10 @@ impl Region {
 
 #[async_trait]
 impl EmbeddedTopics for Region {
+    fn schemas(&self) -> Option<EmbeddedSchemas> {
+        Some(EmbeddedSchemas::new(self.store()))
+    }
+
     async fn topic(&self, name: &str) -> Result<EmbeddedTopic, Arc<str>> {
         let mut place = self.topics.hold(name).await.map_err(message)?;
         let failed = match &*place {
@@ -497,6 +512,7 @@ async fn open_topic(
     settings: Settings,
 ) -> Result<EmbeddedTopic, Arc<str>> {
     let log = ManagedLedger::open(name, client, store, settings.ledgers).await.map_err(message)?;
+    log.set_entry_cache(&settings.cache.0);
     let opened = EmbeddedTopic::open(log.clone(), settings.topics).await.map_err(message);
     if let Err(error) = &opened {
         // The caller gets the error of the open, because that is the cause.

@@ -8,6 +8,7 @@ use crate::machine::MarkDeleteRefused;
 use crate::records::CursorRecord;
 use crate::testing::{Region, Silence, append};
 
+mod caching;
 mod counting;
 mod deleting;
 mod ending;

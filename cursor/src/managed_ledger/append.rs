@@ -143,6 +143,11 @@ impl Queue {
         self.sent.len()
     }
 
+    /// The oldest `count` entries that were sent and are not confirmed.
+    pub(super) fn oldest_sent(&self, count: usize) -> Vec<Bytes> {
+        self.sent.iter().take(count).cloned().collect()
+    }
+
     /// Lets what was sent and not confirmed wait for the next ledger, before all that waits already. The one it was
     /// sent to must have ended without it, or it would be in the topic twice.
     pub(super) fn take_back(&mut self) {

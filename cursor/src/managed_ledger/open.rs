@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use georepl_storage::{
@@ -195,6 +195,8 @@ impl StoredTopic {
             state: Mutex::new(state),
             record: tokio::sync::Mutex::new(recorded),
             handles: Handles::default(),
+            cache: OnceLock::new(),
+            has_readers: AtomicBool::new(false),
             cursors: Mutex::new(cursors.unwrap_or_default()),
             floor_moved: Notify::new(),
             trimming: AtomicBool::new(false),

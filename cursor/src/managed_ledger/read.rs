@@ -10,6 +10,7 @@ use tokio::sync::OnceCell;
 
 use super::error::ReadError;
 use super::{Door, Inner, ManagedLedger};
+use crate::entry_cache::EntryCache;
 use crate::position::{Offset, Position};
 
 /// An entry of a topic.
@@ -82,6 +83,28 @@ impl ManagedLedger {
             return Err(ReadError::BeyondEnd { topic, from, end });
         }
         Ok(entries)
+    }
+
+    /// Lets this topic's cursors read new entries from `cache`. Only the first call has an effect.
+    /// [`read`](Self::read) and [`read_at`](Self::read_at) always read from the bookies.
+    pub fn set_entry_cache(&self, cache: &EntryCache) {
+        self.0.cache.get_or_init(|| cache.for_topic());
+    }
+
+    /// Like [`read`](Self::read), but from the cache if it has the entry at `from`.
+    pub(crate) async fn read_cached(
+        &self,
+        from: Offset,
+        to: Offset,
+        bytes_max: u64,
+    ) -> Result<Vec<Entry>, ReadError> {
+        let Some(cache) = self.0.cache.get() else { return self.read(from, to, bytes_max).await };
+        let entry = |position, offset, payload| Entry { position, offset, payload };
+        let cached = cache.read((from, to), bytes_max, entry);
+        if !cached.is_empty() {
+            return Ok(cached);
+        }
+        self.read(from, to, bytes_max).await.inspect(|read| cache.count_misses(read.len()))
     }
 
     /// Reads one entry. Cancel-safe.

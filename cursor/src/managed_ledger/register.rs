@@ -175,6 +175,7 @@ impl ManagedLedger {
                 return false;
             }
             cursors.insert(name.to_owned(), Registration { cursor, floor });
+            self.0.has_readers.fetch_or(!name.starts_with(OWN_CURSORS), Ordering::Relaxed);
         }
         // Until its state was found, it may have held back more: it moves no more if it has acknowledged all.
         self.0.let_go();
@@ -236,6 +237,9 @@ impl Inner {
     /// needs is deleted.
     pub(super) fn let_go(self: &Arc<Self>) {
         self.floor_moved.notify_waiters();
+        if let Some(cache) = self.cache.get().filter(|_| self.has_readers.load(Ordering::Relaxed)) {
+            cache.remove_before(self.backlog_start());
+        }
         if self.trim_is_due() && !self.trimming.swap(true, Ordering::AcqRel) {
             self.delete_in_task(trim_while_due(Arc::downgrade(self)));
         }

@@ -56,6 +56,9 @@ impl ManagedLedger {
             let _register = inner.cursors.lock();
             inner.state.lock().door = Door::Closed;
         }
+        if let Some(cache) = inner.cache.get() {
+            cache.clear();
+        }
         let cursors = inner.registered_by_name().map(|(_, cursor)| cursor.closed());
         // At once, so that none waits for the others' bookies.
         futures::future::join_all(cursors).await;

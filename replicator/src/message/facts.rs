@@ -11,6 +11,7 @@ pub struct Facts<'a> {
     has_replicate_to: bool,
     in_transaction: bool,
     has_properties: bool,
+    has_extensions: bool,
     outline: Outline<'a>,
 }
 
@@ -113,6 +114,7 @@ impl<'a> Facts<'a> {
             has_replicate_to: false,
             in_transaction: false,
             has_properties: false,
+            has_extensions: false,
             outline: Outline::plain(frame.checksum()),
         };
         let mut missing = REQUIRED;
@@ -134,6 +136,7 @@ impl<'a> Facts<'a> {
         match (field.number, &field.value) {
             (PUBLISH_TIME, Value::Varint(_)) => {}
             (PROPERTIES, _) => self.has_properties = true,
+            (VIA..=SCHEMA, _) => self.has_extensions = true,
             (MARKER_TYPE | NUM_MESSAGES_IN_BATCH, Value::Varint(_))
             | (NUM_CHUNKS_FROM_MSG | SCHEMA_VERSION, _) => self.outline.take(field),
             (REPLICATED_FROM, Value::Bytes(value)) => {
@@ -165,6 +168,39 @@ impl<'a> Facts<'a> {
     /// The cluster it was replicated from; none where it was published.
     pub fn replicated_from(&self) -> Option<&'a str> {
         self.replicated_from
+    }
+
+    /// The clusters that forwarded or restored it, in order.
+    pub fn via(&self) -> impl Iterator<Item = &'a str> + use<'a> {
+        self.extensions(VIA).filter_map(|name| std::str::from_utf8(name).ok())
+    }
+
+    /// The cluster that sent it here. It differs from [`replicated_from`](Self::replicated_from)
+    /// if the message was forwarded or restored.
+    #[inline]
+    pub fn sender(&self) -> Option<&'a str> {
+        let origin = self.replicated_from?;
+        Some(if self.has_extensions { self.via().last().unwrap_or(origin) } else { origin })
+    }
+
+    /// Whether a restore sent it here.
+    #[inline]
+    pub fn is_restored(&self) -> bool {
+        self.has_extensions && self.extensions(RESTORED).next().is_some()
+    }
+
+    /// The encoded schema that its sender has attached.
+    #[cfg(feature = "io")]
+    pub(crate) fn attached_schema(&self) -> Option<&'a [u8]> {
+        self.extensions(SCHEMA).last()
+    }
+
+    fn extensions(&self, number: u32) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        let metadata = if self.has_extensions { self.frame.metadata_bytes() } else { &[] };
+        Fields(metadata).flatten().filter_map(move |field| match field.value {
+            Value::Bytes(value) if field.number == number => Some(value),
+            _ => None,
+        })
     }
 
     /// Whether it is meant for `cluster`: it names it, or names no cluster at all.
@@ -220,13 +256,23 @@ impl<'a> Facts<'a> {
     pub(super) fn travels_whole(&self) -> bool {
         let names_position =
             self.has_properties && self.fields().any(|field| field.is_source_position());
-        !self.in_transaction && !names_position
+        !self.in_transaction && !self.has_extensions && !names_position
     }
 
-    /// The metadata without a transaction's id and a source position, in pieces.
+    /// The metadata without the schema's version and an attached schema, in pieces.
+    #[cfg(feature = "io")]
+    pub(super) fn without_schema(&self) -> impl Iterator<Item = &'a [u8]> {
+        self.fields()
+            .filter(|field| !matches!(field.number, SCHEMA_VERSION | SCHEMA))
+            .map(|field| field.encoded)
+    }
+
+    /// The metadata without a transaction's id, a source position and our extensions, in pieces.
     pub(super) fn travelling(&self) -> impl Iterator<Item = &'a [u8]> {
         self.fields()
-            .filter(|field| !matches!(field.number, TXNID_LEAST_BITS | TXNID_MOST_BITS))
+            .filter(|field| {
+                !matches!(field.number, TXNID_LEAST_BITS | TXNID_MOST_BITS | VIA..=SCHEMA)
+            })
             .filter(|field| !field.is_source_position())
             .map(|field| field.encoded)
     }
@@ -367,5 +413,11 @@ const MARKER_TYPE: u32 = 20;
 const TXNID_LEAST_BITS: u32 = 22;
 const TXNID_MOST_BITS: u32 = 23;
 const NUM_CHUNKS_FROM_MSG: u32 = 27;
+// Our extensions, which Pulsar stores and ignores. They are not properties, because applications
+// copy those into new messages.
+pub(super) const VIA: u32 = 1000;
+/// Has an empty value.
+pub(super) const RESTORED: u32 = 1001;
+pub(super) const SCHEMA: u32 = 1002;
 /// Producer name, sequence id and publish time, as bits.
 const REQUIRED: u64 = 1 << 1 | 1 << 2 | 1 << PUBLISH_TIME;

@@ -28,5 +28,7 @@ pub use metadata::{
     BrokerEntryMetadata, Compression, EncryptionKey, MessageMetadata, Origin, Property,
     SOURCE_POSITION_PROPERTY,
 };
-pub use splice::{Spliced, Splicer, with_schema_version};
+pub use splice::{Relay, Spliced, Splicer, with_schema_version};
+#[cfg(feature = "io")]
+pub(crate) use splice::{with_attached_schema, with_local_schema};
 pub use stamp::Unstamped;

@@ -7,7 +7,7 @@ use georepl_cursor::Position;
 use prost::encoding::{self, WireType, string};
 
 use super::checksum::joined;
-use super::facts::{Facts, PROPERTIES, REPLICATED_FROM, SCHEMA_VERSION};
+use super::facts::{Facts, PROPERTIES, REPLICATED_FROM, RESTORED, SCHEMA_VERSION, VIA};
 use super::frame::{Frame, HEADER_BYTES, begin_message, seal};
 use super::metadata::SOURCE_POSITION_PROPERTY;
 
@@ -20,6 +20,16 @@ pub struct Spliced {
     pub payload: Bytes,
     /// CRC32C of the stored entry.
     pub stored_checksum: u32,
+}
+
+/// Why an entry is sent with its origin kept.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Relay {
+    /// It is passed on to the next cluster of a chain.
+    Forward,
+    /// It refills a cluster that has lost its data.
+    Restore,
 }
 
 /// Turns the stored entries of one cluster into what is sent.
@@ -37,6 +47,8 @@ pub struct Spliced {
 pub struct Splicer {
     /// `replicated_from`, encoded.
     origin: Vec<u8>,
+    /// The same name as a `via` field.
+    via: Vec<u8>,
 }
 
 thread_local! {
@@ -51,9 +63,12 @@ impl Splicer {
 
     /// For entries that are sent from the cluster `origin`.
     pub fn new(origin: &str) -> Self {
-        let mut encoded = Vec::new();
-        string::encode(REPLICATED_FROM, &origin.to_owned(), &mut encoded);
-        Self { origin: encoded }
+        let field = |number| {
+            let mut encoded = Vec::new();
+            string::encode(number, &origin.to_owned(), &mut encoded);
+            encoded
+        };
+        Self { origin: field(REPLICATED_FROM), via: field(VIA) }
     }
 
     /// The message to send for the entry at `source`.
@@ -64,13 +79,36 @@ impl Splicer {
     #[inline(always)]
     pub fn splice(&self, facts: &Facts<'_>, source: Position) -> Spliced {
         assert!(facts.replicated_from().is_none(), "the filter passes entries from elsewhere");
+        Self::append(facts, source, &self.origin)
+    }
+
+    /// Like [`splice`](Self::splice) for any entry. The message keeps its `replicated_from`, and
+    /// names this cluster as its [sender](Facts::sender).
+    pub fn relay(&self, facts: &Facts<'_>, source: Position, relay: Relay) -> Spliced {
+        let mut route = Vec::new();
+        if facts.replicated_from().is_none() {
+            route.extend_from_slice(&self.origin);
+        }
+        match relay {
+            Relay::Forward => {
+                facts.via().for_each(|name| string::encode(VIA, &name.to_owned(), &mut route));
+            }
+            Relay::Restore => string::encode(RESTORED, &String::new(), &mut route),
+        }
+        route.extend_from_slice(&self.via);
+        Self::append(facts, source, &route)
+    }
+
+    /// Appends the source position and the encoded fields `route` to the metadata.
+    #[inline(always)]
+    fn append(facts: &Facts<'_>, source: Position, route: &[u8]) -> Spliced {
         let payload = facts.frame().payload();
         let (mut ledger, mut entry) = (itoa::Buffer::new(), itoa::Buffer::new());
         let (ledger, entry) =
             (ledger.format(source.ledger.get()), entry.format(source.entry.get()));
         let (checksum, bytes) = (payload_checksum(facts.frame(), &payload), payload.len());
         let metadata = facts.frame().metadata_bytes();
-        let room = metadata.len() + POSITION_BYTES_MAX + self.origin.len();
+        let room = metadata.len() + POSITION_BYTES_MAX + route.len();
         let head = carve(room, (checksum, bytes), |head| {
             if facts.travels_whole() {
                 head.extend_from_slice(metadata);
@@ -78,7 +116,7 @@ impl Splicer {
                 facts.travelling().for_each(|field| head.extend_from_slice(field));
             }
             put_position(ledger, entry, head);
-            head.extend_from_slice(&self.origin);
+            head.extend_from_slice(route);
         });
         let stored_checksum = joined(crc32c::crc32c(facts.frame().head()), checksum, bytes);
         Spliced { head, payload, stored_checksum }
@@ -104,11 +142,32 @@ const _: () = assert!(POSITION_BYTES_MAX < 128);
 
 /// The head of a spliced message with the version that its schema has at the remote.
 pub fn with_schema_version(head: &Frame, payload: &[u8], version: &Bytes) -> Bytes {
-    let metadata = head.metadata_bytes();
-    let room = metadata.len() + encoding::bytes::encoded_len(SCHEMA_VERSION, version);
+    with_field(head, payload, [head.metadata_bytes()], (SCHEMA_VERSION, version))
+}
+
+/// The head of a spliced message with its encoded schema attached, for a remote region.
+#[cfg(feature = "io")]
+pub(crate) fn with_attached_schema(head: &Frame, payload: &[u8], schema: &Bytes) -> Bytes {
+    with_field(head, payload, [head.metadata_bytes()], (super::facts::SCHEMA, schema))
+}
+
+/// The head of a received message with this region's version of its schema, and nothing attached.
+#[cfg(feature = "io")]
+pub(crate) fn with_local_schema(facts: &Facts<'_>, payload: &[u8], version: &Bytes) -> Bytes {
+    with_field(facts.frame(), payload, facts.without_schema(), (SCHEMA_VERSION, version))
+}
+
+/// A head with the `kept` parts of the metadata, and one more field.
+fn with_field<'a>(
+    head: &Frame,
+    payload: &[u8],
+    kept: impl IntoIterator<Item = &'a [u8]>,
+    (number, value): (u32, &Bytes),
+) -> Bytes {
+    let room = head.metadata_bytes().len() + encoding::bytes::encoded_len(number, value);
     carve(room, (payload_checksum(head, payload), payload.len()), |head| {
-        head.extend_from_slice(metadata);
-        encoding::bytes::encode(SCHEMA_VERSION, version, head);
+        kept.into_iter().for_each(|part| head.extend_from_slice(part));
+        encoding::bytes::encode(number, value, head);
     })
 }
 

@@ -32,6 +32,7 @@ pub(super) use serving::{BATCH_BYTES_MAX, next_batch};
 use super::remote::{OpenedSession, Opening, RemoteProducer, SessionEvents};
 use super::target::{self, Target};
 use crate::message::{BrokerEntryMetadata, Frame, FrameError, Origin, Unstamped};
+use crate::schema::EmbeddedSchemas;
 use crate::session::{Incarnation, OpenError, Revision, SessionId, Watermark};
 use keeping::Keeper;
 
@@ -211,6 +212,7 @@ impl EmbeddedTopic {
         &self,
         opening: Opening,
         events: SessionEvents,
+        schemas: Option<EmbeddedSchemas>,
     ) -> Result<OpenedSession, OpenError> {
         let Opening { source, session, incarnation, revision } = opening;
         let unreachable =
@@ -231,7 +233,7 @@ impl EmbeddedTopic {
             Asked::Answered(watermark) => watermark,
             Asked::Waits(receiver) => receiver.await.expect("every waiting opening is answered")?,
         };
-        let session = serving::start(self, source.cluster, incarnation, epoch, events);
+        let session = serving::start(self, source.cluster, incarnation, epoch, events, schemas);
         Ok(OpenedSession { watermark, session })
     }
 
@@ -395,6 +397,11 @@ pub trait EmbeddedTopics: Send + Sync {
     /// # Errors
     /// What is wrong, for people.
     async fn topic(&self, name: &str) -> Result<EmbeddedTopic, Arc<str>>;
+
+    /// Where the schemas that other regions send are registered. By default they are not.
+    fn schemas(&self) -> Option<EmbeddedSchemas> {
+        None
+    }
 }
 
 /// An embedded region as a remote.
@@ -424,7 +431,10 @@ impl RemoteProducer for EmbeddedRemote {
         events: SessionEvents,
     ) -> Result<OpenedSession, OpenError> {
         let topic = self.topics.topic(&opening.source.topic).await;
-        topic.map_err(OpenError::Unreachable)?.open_session(opening, events).await
+        topic
+            .map_err(OpenError::Unreachable)?
+            .open_session(opening, events, self.topics.schemas())
+            .await
     }
 }
 

@@ -6,6 +6,8 @@ mod embedded;
 mod faulty;
 #[cfg(feature = "io")]
 mod remote;
+#[cfg(feature = "io")]
+mod schemas;
 pub mod target;
 #[cfg(test)]
 #[cfg(feature = "io")]
@@ -25,3 +27,5 @@ pub use remote::{
     EventSink, OpenedSession, Opening, Prepared, RemoteProducer, RemoteSession, SessionEvent,
     SessionEvents,
 };
+#[cfg(feature = "io")]
+pub use schemas::WithSchemas;

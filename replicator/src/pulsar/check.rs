@@ -8,7 +8,7 @@ use hyper::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use super::address::{root, topic_parts};
+use super::address::topic_parts;
 use super::admin::{Admin, topic_path};
 use super::cluster::{Cluster, shape};
 use super::connection::Connection;
@@ -18,6 +18,7 @@ use super::producer::{Schemas, require_positions, schema_at, source_schema, try_
 use super::read_back;
 use super::subscription::Subscriber;
 use super::wire::{Schema, ServerError};
+use crate::partition::root;
 
 /// What is to be sent to a topic, as far as that is known.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

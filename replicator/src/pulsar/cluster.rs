@@ -7,13 +7,14 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use tokio::sync::{OnceCell, Semaphore};
 
-use super::address::{Address, BROKER, partition_of, root, topic_parts};
+use super::address::{Address, BROKER, topic_parts};
 use super::config::PulsarConfig;
 use super::connection::{Connection, Route};
 use super::error::PulsarError;
 use super::options::PulsarOptions;
 use super::pool::Pool;
 use super::wire::{self, LookupKind, Packets, ServerError};
+use crate::partition::{partition_of, root};
 
 pub(super) struct Cluster {
     pub(super) config: Arc<PulsarConfig>,

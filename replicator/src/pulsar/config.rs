@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 use super::address::{ADMIN, Address, BROKER};
 use super::error::PulsarError;
 use super::machine::Order;
-use super::schema::SchemaSource;
+use crate::schema::SchemaSource;
 
 /// The settings of a [`PulsarRemote`](super::PulsarRemote).
 #[derive(Clone, Debug)]

@@ -34,7 +34,6 @@ mod address;
 mod machine;
 mod options;
 mod pool;
-mod schema;
 
 mod config;
 
@@ -62,7 +61,6 @@ use async_trait::async_trait;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-pub use self::address::partition_of;
 use self::admin::Admin;
 pub use self::check::{Aspect, Finding, Grade, Needs};
 use self::cluster::{Cluster, partitions, shape};
@@ -73,12 +71,13 @@ use self::lane::Lane;
 pub use self::machine::Order;
 pub use self::options::PulsarOptions;
 pub use self::reader::Reader;
-pub use self::schema::{EmbeddedSchemas, SchemaError, SchemaSource};
 use self::session::Session;
 use self::subscription::Subscriber;
 pub use self::wire::{MessageId, Schema};
 use crate::limits::Limits;
+pub use crate::partition::partition_of;
 use crate::producer::{OpenedSession, Opening, RemoteProducer, SessionEvents};
+pub use crate::schema::{EmbeddedSchemas, SchemaError, SchemaSource};
 use crate::session::{OpenError, SessionId, Source};
 
 /// A cluster of Apache Pulsar. One serves any number of topics, on a bounded number of connections to each broker.

@@ -238,7 +238,7 @@ fn starts(end: MessageId) -> impl Iterator<Item = MessageId> {
 /// The source position and the checksum of an entry that came from `cluster` and is whole.
 fn copy_from(cluster: &str, entry: Bytes) -> Option<(Position, u32)> {
     let frame = Frame::parse(entry).ok()?;
-    frame.facts().ok()?.replicated_from().filter(|from| *from == cluster)?;
+    frame.facts().ok()?.sender().filter(|from| *from == cluster)?;
     frame.verify().ok()?;
     let properties = frame.metadata().ok()?.properties;
     let position = properties.iter().find(|property| property.key == SOURCE_POSITION_PROPERTY)?;

@@ -190,7 +190,7 @@ impl Found {
         }
         let Some(origin) = stamp.and_then(|stamp| stamp.origin) else { return };
         let facts = frame.as_ref().ok().and_then(|frame| frame.facts().ok());
-        if let Some(cluster) = facts.and_then(|facts| facts.replicated_from()) {
+        if let Some(cluster) = facts.and_then(|facts| facts.sender()) {
             self.stored(cluster, origin);
         }
     }

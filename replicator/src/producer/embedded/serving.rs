@@ -11,9 +11,12 @@ use georepl_storage::Mailbox;
 use tokio::sync::mpsc;
 
 use super::{Checked, EmbeddedTopic, check};
+use crate::filter::Scope;
 use crate::message::{FrameError, Origin, Unstamped};
 use crate::producer::remote::{Prepared, RemoteSession, SessionEvents};
+use crate::producer::schemas::Receiver;
 use crate::producer::target::{Answered, Verdict};
+use crate::schema::{EmbeddedSchemas, SchemaError};
 use crate::session::{Incarnation, Outgoing, Receipt, Refusal};
 
 /// Serves a session that was opened, on the current runtime, until it is dropped.
@@ -23,11 +26,12 @@ pub(super) fn start(
     incarnation: Incarnation,
     epoch: u64,
     events: SessionEvents,
+    schemas: Option<EmbeddedSchemas>,
 ) -> Box<dyn RemoteSession> {
     let inbox = Arc::new(Mailbox::new());
     let topic = topic.clone();
     let serving = Serving { topic, cluster, incarnation, epoch, events, inbox: inbox.clone() };
-    tokio::spawn(serving.run());
+    tokio::spawn(serving.run(Receiver::new(schemas)));
     Box::new(EmbeddedSession { inbox })
 }
 
@@ -76,25 +80,36 @@ enum Over {
     Dropped,
     /// The topic takes no appends.
     Failed(AppendError),
+    /// A schema could not be registered.
+    Schema(SchemaError),
+}
+
+/// An entry that may be stored.
+struct Accepted {
+    entry: Checked,
+    /// Of the source's entry.
+    checksum: u32,
+    has_schema: bool,
+    is_restored: bool,
 }
 
 impl Serving {
     /// Runs until the session is dropped, or until it is lost. What was submitted before is decided
     /// if the topic takes it at once, and else given up.
-    async fn run(self) {
+    async fn run(self, schemas: Receiver) {
         // Bounded by the topic's byte budget and the replicator's window.
         let (decided, decisions) = mpsc::unbounded_channel();
-        tokio::join!(self.take_sends(decided), self.answer(decisions));
+        tokio::join!(self.take_sends(decided, schemas), self.answer(decisions));
         // A session that was lost may be held for a while; what it submits goes nowhere.
         self.inbox.close();
     }
 
-    async fn take_sends(&self, decided: mpsc::UnboundedSender<Decided>) {
+    async fn take_sends(&self, decided: mpsc::UnboundedSender<Decided>, mut schemas: Receiver) {
         let mut sends = Vec::new();
         while self.inbox.recv_into(&mut sends).await.is_ok() {
             let mut rest = std::mem::take(&mut sends).into_iter();
             while !rest.as_slice().is_empty() {
-                match self.decide(next_batch(&mut rest)).await {
+                match self.decide(next_batch(&mut rest), &mut schemas).await {
                     // Nobody answers any more: the session was lost.
                     Ok(decision) => match decided.send(decision) {
                         Ok(()) => {}
@@ -104,6 +119,7 @@ impl Serving {
                         return self.events.lost("the source opened a newer session");
                     }
                     Err(Over::Dropped) => return,
+                    Err(Over::Schema(error)) => return self.events.lost(error.to_string()),
                     Err(Over::Failed(error)) => {
                         self.topic.0.append_failed(self.epoch, &error);
                         return self.events.lost(error.to_string());
@@ -150,11 +166,30 @@ impl Serving {
     }
 
     /// Session check, watermark rule and append are one step under the topic's lock.
-    async fn decide(&self, batch: Vec<Outgoing<Prepared>>) -> Result<Decided, Over> {
+    async fn decide(
+        &self,
+        batch: Vec<Outgoing<Prepared>>,
+        schemas: &mut Receiver,
+    ) -> Result<Decided, Over> {
         let inner = &*self.topic.0;
-        let bytes = batch.iter().map(|sent| sent.entry.frame_bytes() + Unstamped::ROOM_BYTES).sum();
-        let mut buffer = BytesMut::with_capacity(bytes);
-        let checked: Vec<_> = batch.into_iter().map(|sent| self.check(&mut buffer, sent)).collect();
+        let size = |entry: &Prepared| entry.frame_bytes() + Unstamped::ROOM_BYTES;
+        let mut buffer = BytesMut::with_capacity(batch.iter().map(|sent| size(&sent.entry)).sum());
+        let (mut checked, mut bytes) = (Vec::with_capacity(batch.len()), 0);
+        for Outgoing { previous, position, mut entry } in batch {
+            let mut result = self.check(&mut buffer, &entry);
+            if result.as_ref().is_ok_and(|accepted| accepted.has_schema) {
+                let localized = Box::pin(schemas.localize(inner.ledger.name(), &mut entry)).await;
+                if localized.map_err(Over::Schema)? {
+                    result = self.check(&mut buffer, &entry);
+                }
+            }
+            bytes += size(&entry);
+            checked.push(Outgoing {
+                previous,
+                position,
+                entry: self.check_size(&entry).and(result),
+            });
+        }
         let permit = self.reserve(bytes as u64).await?;
 
         let mut receipts = Vec::with_capacity(checked.len());
@@ -166,15 +201,26 @@ impl Serving {
         }
         let broker_timestamp = inner.timestamp_ms();
         for Outgoing { previous, position, entry } in checked {
-            let (checksum, entry) = match entry {
-                Ok(good) => good,
+            let has_messages = state.index > 0;
+            let inbound = state.sources.get_mut(&self.cluster).expect("a source stays known");
+            // The topic may hold the originals of what a restore sends.
+            let would_repeat = |accepted: &Accepted| {
+                accepted.is_restored
+                    && previous.is_none()
+                    && has_messages
+                    && inbound.target.watermark().is_none()
+            };
+            let entry = entry.and_then(|it| {
+                if would_repeat(&it) { Err(Scope::NOT_EMPTY.into()) } else { Ok(it) }
+            });
+            let Accepted { entry, checksum, .. } = match entry {
+                Ok(accepted) => accepted,
                 // It is not offered, so it leaves no trace, and what follows it meets a gap.
-                Err(refusal) => {
-                    receipts.push(Receipt::Refused(position, refusal));
+                Err(message) => {
+                    receipts.push(Receipt::Refused(position, Refusal { message: message.into() }));
                     continue;
                 }
             };
-            let inbound = state.sources.get_mut(&self.cluster).expect("a source stays known");
             let session = self.events.session();
             receipts.push(match inbound.target.offer(session, previous, position, checksum) {
                 Verdict::Take => {
@@ -205,35 +251,30 @@ impl Serving {
         Origin { incarnation: self.incarnation.0, ledger, entry, checksum }
     }
 
-    fn check(
-        &self,
-        buffer: &mut BytesMut,
-        sent: Outgoing<Prepared>,
-    ) -> Outgoing<Result<(u32, Checked), Refusal>> {
-        let Outgoing { previous, position, entry } = sent;
-        let checksum = entry.checksum;
-        let entry = match self.checked(buffer, entry) {
-            Ok(checked) => Ok((checksum, checked)),
-            Err(message) => Err(Refusal { message: message.into() }),
-        };
-        Outgoing { previous, position, entry }
-    }
-
-    /// The entry, or what is wrong with it.
-    fn checked(&self, buffer: &mut BytesMut, entry: Prepared) -> Result<Checked, String> {
+    fn check_size(&self, entry: &Prepared) -> Result<(), String> {
         let bytes_max = self.topic.0.ledger.entry_bytes_max() - Unstamped::ROOM_BYTES;
         let bytes = entry.frame_bytes();
         if bytes > bytes_max {
             return Err(format!("a message of {bytes} bytes exceeds the limit of {bytes_max}"));
         }
+        Ok(())
+    }
+
+    /// The entry, or what is wrong with it.
+    fn check(&self, buffer: &mut BytesMut, entry: &Prepared) -> Result<Accepted, String> {
         let words = |error: FrameError| error.to_string();
-        let (frame, message) = check(buffer, entry.head, &entry.payload).map_err(words)?;
+        let (frame, message) = check(buffer, entry.head.clone(), &entry.payload).map_err(words)?;
         let facts = message.facts().map_err(words)?;
         // By this name the entry is known again when the topic is opened.
-        if facts.replicated_from() != Some(&*self.cluster) {
+        if facts.sender() != Some(&*self.cluster) {
             return Err(format!("the message's replicated_from is not {}", self.cluster));
         }
-        Ok(Checked { frame, messages: facts.messages() })
+        Ok(Accepted {
+            entry: Checked { frame, messages: facts.messages() },
+            checksum: entry.checksum,
+            has_schema: !facts.schema_version().is_empty(),
+            is_restored: facts.is_restored(),
+        })
     }
 
     async fn answer(&self, mut decisions: mpsc::UnboundedReceiver<Decided>) {

@@ -6,7 +6,7 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use crate::message::Property;
+pub use crate::schema::Schema;
 
 /// The number of a command's type is also that of its field in the envelope.
 macro_rules! commands {
@@ -513,19 +513,6 @@ impl MessageId {
     pub fn is_entry(self) -> bool {
         self.ledger_id >= 0 && self.entry_id >= 0
     }
-}
-
-/// A schema; `kind` is the number of its type in Pulsar's protocol, such as 2 for JSON and 4 for Avro.
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct Schema {
-    #[prost(string, required, tag = 1)]
-    pub name: String,
-    #[prost(bytes = "bytes", required, tag = 3)]
-    pub data: Bytes,
-    #[prost(int32, required, tag = 4)]
-    pub kind: i32,
-    #[prost(message, repeated, tag = 5)]
-    pub properties: Vec<Property>,
 }
 
 /// What to do with the broker that a lookup names.

@@ -172,7 +172,10 @@ impl Cluster {
     }
 
     pub(super) fn daemon_with(&self, options: Options) -> Daemon {
-        self.spawn(options, |recovery, stopped| async move { recovery.run(stopped.map(drop)).await })
+        self.spawn(
+            options,
+            |recovery, stopped| async move { recovery.run(stopped.map(drop)).await },
+        )
     }
 
     /// Runs `work` with its own session, as another process would.

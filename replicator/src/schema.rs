@@ -9,8 +9,25 @@ use georepl_cursor::key_name;
 use georepl_storage::{Expected, MetadataError, MetadataStore};
 use prost::Message;
 
-use super::address::root;
-use super::wire::Schema;
+use crate::message::Property;
+use crate::partition::root;
+
+/// A schema in the form of Pulsar's protocol.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct Schema {
+    /// Its name.
+    #[prost(string, required, tag = 1)]
+    pub name: String,
+    /// Its definition.
+    #[prost(bytes = "bytes", required, tag = 3)]
+    pub data: Bytes,
+    /// The number of its type, such as 2 for JSON and 4 for Avro.
+    #[prost(int32, required, tag = 4)]
+    pub kind: i32,
+    /// Its properties.
+    #[prost(message, repeated, tag = 5)]
+    pub properties: Vec<Property>,
+}
 
 /// The schema registry of the source cluster.
 #[async_trait]
@@ -25,7 +42,7 @@ pub trait SchemaSource: fmt::Debug + Send + Sync {
 
 /// A schema could not be read or stored.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("cannot get the schemas of {topic} from the source: {reason}")]
+#[error("cannot read or store the schemas of {topic}: {reason}")]
 pub struct SchemaError {
     /// Whose.
     pub topic: String,
