@@ -229,6 +229,7 @@ impl ManagedCursor {
         if !ledger.register(name, opened.registered(), Some(opened.floor())) {
             return Err(OpenCursorError::LedgerClosed { cursor });
         }
+        ledger.set_stored_mark_delete(name, &opened.registered(), opened.mark_delete_offset());
         opened.see_termination();
         Ok(opened)
     }

@@ -76,7 +76,7 @@ pub use listing::{topic_exists, topics};
 pub use managed_ledger::{
     AppendBatch, AppendError, AppendPermit, BacklogFull, BacklogQuota, BeyondQuota, ChangeError,
     CloseError, Entry, Expired, Lost, ManagedLedger, ManagedLedgerConfig, OpenError, ROLLOVER_AGE,
-    ReadError, Refusal, Retention, StoredTopic,
+    ReadError, Refusal, Retention, StoredTopic, WeakManagedLedger,
 };
 #[cfg(feature = "io")]
 pub use names::{InvalidName, NAME_BYTES_MAX, OWN_CURSORS, check_topic_name, key_name};

@@ -22,6 +22,7 @@
 //! cannot, and what it ends without goes to the next ledger, in order.
 
 mod append;
+mod backlog;
 mod capacity;
 mod config;
 mod error;
@@ -49,6 +50,7 @@ use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::task::JoinSet;
 
 pub use append::{AppendBatch, AppendPermit};
+pub use backlog::WeakManagedLedger;
 pub use config::ManagedLedgerConfig;
 pub use error::{
     AppendError, BacklogFull, ChangeError, CloseError, Lost, OpenError, ReadError, Refusal,
@@ -135,6 +137,7 @@ struct Inner {
     cache: OnceLock<TopicCache>,
     /// Whether a cursor has been opened that reads the entries. Nothing is cached before that.
     has_readers: AtomicBool,
+    measured: backlog::Measured,
     /// By name.
     cursors: Mutex<BTreeMap<String, Registration>>,
     /// What some cursor holds back may have become less.

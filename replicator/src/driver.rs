@@ -3,9 +3,11 @@
 //! Everything that happens is put into one mailbox; a turn takes what is there, hands it to the
 //! machine and carries the outputs out. An idle replicator is one parked task and no timer.
 
+mod builder;
 mod commands;
 mod link;
 mod look_ahead;
+mod report;
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -13,9 +15,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use georepl_cursor::{
-    Entry, ManagedCursor, MarkDeleteError, MarkDeleteRefused, Offset, PersistError, Position,
-    ReadError, ReadFailed, ReadId, ReadLimits, ReadOutcome, ReadRefused, ReadSink, ReadStart,
-    Rewound,
+    Entry, ManagedCursor, MarkDeleteRefused, Offset, PersistError, Position, ReadFailed, ReadId,
+    ReadLimits, ReadOutcome, ReadRefused, ReadSink, ReadStart, Rewound,
 };
 use georepl_storage::{Advice, Clock, Mailbox, MetadataError, Time};
 use parking_lot::Mutex;
@@ -26,12 +27,15 @@ use crate::config::{ConfigError, ReplicatorConfig};
 use crate::filter::{PassReason, Verdict, decide, marker_from};
 use crate::machine::{Accounting, Held, Input, Machine, State, Stop};
 use crate::message::{Frame, FrameError, Splicer};
+use crate::metrics::ReplicationMetrics;
 use crate::port::{CursorPort, run};
 use crate::producer::{EventSink, Prepared, RemoteProducer, RemoteSession, Routing, SessionEvent};
 use crate::session::SessionId;
-use crate::stats::{Meters, ReplicatorStats};
+use crate::source::{Fetched, LogSource, SourceError};
+use crate::stats::Rates;
 use crate::why::{StopReason, Why};
 use crate::window::{Content, Delivered};
+pub use builder::{BuildError, ReplicatorBuilder};
 use link::Link;
 use look_ahead::LookAhead;
 
@@ -105,12 +109,13 @@ impl Drop for Handle {
 struct Shared {
     routing: Arc<Routing>,
     config: ReplicatorConfig,
-    cursor: Arc<ManagedCursor>,
+    source: Arc<dyn LogSource>,
     /// The version with which this replicator has taken the cursor.
     taken: Mutex<u64>,
     clock: Clock,
     machine: Mutex<Machine<Prepared>>,
-    meters: Mutex<Meters>,
+    rates: Mutex<Rates>,
+    metrics: ReplicationMetrics,
     /// Bounded by the window, the reads in flight and one opening; commands are the caller's.
     events: Mailbox<Event>,
     state: watch::Sender<State>,
@@ -123,8 +128,8 @@ enum Event {
     Read { id: ReadId, outcome: ReadOutcome<Entry> },
     Opened { id: SessionId, held: Held, session: Box<dyn RemoteSession> },
     RemoteProgress(SessionId),
-    Stored(Result<(), MarkDeleteError>),
-    Fetched(Result<Entry, ReadError>),
+    Stored(Result<(), SourceError>),
+    Fetched(Position, Result<Fetched, SourceError>),
     Command { command: Command, reply: oneshot::Sender<Result<u64, CommandRefused>> },
     Shutdown { until: Time, stopped: oneshot::Sender<()> },
 }
@@ -136,6 +141,8 @@ impl Replicator {
     ///
     /// If the future is dropped, the cursor may have been taken over and nothing else has
     /// happened: call it again. Must be called within a runtime.
+    ///
+    /// [`Replicator::builder`] takes other sources and more settings.
     ///
     /// # Errors
     /// [`NewReplicatorError`].
@@ -149,23 +156,7 @@ impl Replicator {
         if cursor.progress().incarnation == 0 {
             cursor.store_progress(|progress| progress.incarnation = 1).await?;
         }
-        let progress = cursor.progress();
-        let owner = progress.sessions_after + taken;
-        let machine = Machine::new(config.limits.clone(), config.poison, owner, &progress);
-        let shared = Arc::new(Shared {
-            routing: Arc::new(Routing::new(config.remote_cluster.clone())),
-            meters: Mutex::new(meters(&config)),
-            clock: Clock::new(),
-            machine: Mutex::new(machine),
-            events: Mailbox::new(),
-            state: watch::Sender::new(State::Stopped),
-            turned: Notify::new(),
-            taken: Mutex::new(taken),
-            config,
-            cursor,
-        });
-        tokio::spawn(Task::new(Arc::clone(&shared), remote).run());
-        Ok(Self { handle: Arc::new(Handle { shared }) })
+        Ok(Self::builder(config).spawn(cursor, taken, remote))
     }
 
     /// Starts it. No effect when it runs, or when it ended for good (see [`Replicator::why`]).
@@ -191,7 +182,7 @@ impl Replicator {
     /// Why nothing moves, or what it does just now.
     pub fn why(&self) -> Why {
         let shared = self.shared();
-        let backlog = shared.cursor.backlog();
+        let backlog = shared.source.backlog();
         shared.machine.lock().why(shared.clock.now(), backlog)
     }
 
@@ -205,17 +196,6 @@ impl Replicator {
     /// What became of the entries that were read.
     pub fn accounting(&self) -> Accounting {
         self.shared().machine.lock().accounting()
-    }
-
-    /// The figures of the reference's `topics stats`, by its names.
-    pub fn stats(&self) -> ReplicatorStats {
-        let shared = self.shared();
-        let (accounting, connected) = {
-            let machine = shared.machine.lock();
-            (machine.accounting(), machine.connected())
-        };
-        let (now, backlog) = (shared.clock.now(), shared.cursor.backlog());
-        shared.meters.lock().stats(now, &accounting, backlog, connected)
     }
 
     /// Waits until every entry that the topic holds at the call is acknowledged, which this
@@ -232,7 +212,7 @@ impl Replicator {
     /// [`Ended`], when it ended for good before that.
     pub async fn drained(&self) -> Result<(), Ended> {
         let shared = self.shared();
-        let end = shared.cursor.ledger().end();
+        let last = shared.last_position().await?;
         loop {
             // Made before the cursor is asked: a turn that ends in between is not missed.
             let turned = shared.turned.notified();
@@ -240,7 +220,7 @@ impl Replicator {
                 let machine = shared.machine.lock();
                 (machine.progress().releases(), machine.ended().cloned())
             };
-            if shared.cursor.mark_delete_offset() >= end && !releases {
+            if last.is_none_or(|last| shared.source.is_acknowledged(last)) && !releases {
                 return Ok(());
             }
             if let Some(reason) = ended {
@@ -260,7 +240,7 @@ impl Replicator {
         shared.events.push(Event::Shutdown { until, stopped: reply });
         // An error says that the task has ended, and then it is stopped too.
         let _ = stopped.await;
-        Leftover { backlog: shared.cursor.backlog() }
+        Leftover { backlog: shared.source.backlog() }
     }
 
     fn input(&self, input: Input<Prepared>) {
@@ -308,10 +288,6 @@ fn unreadable(position: Position, message: Arc<str>) -> Delivered<Prepared> {
     Delivered { position, bytes: 0, content: Content::Unreadable(message) }
 }
 
-fn meters(config: &ReplicatorConfig) -> Meters {
-    Meters::new(&config.local_cluster, &config.remote_cluster, &config.topic)
-}
-
 struct Task {
     /// Part of the task from its making on, since a task may be dropped before its first turn.
     _obituary: Obituary,
@@ -324,6 +300,10 @@ struct Task {
     replies: VecDeque<oneshot::Sender<Result<u64, CommandRefused>>>,
     /// What was acknowledged before the change that is being stored.
     changed_from: Offset,
+    /// See [`LogSource::reads_uncommitted`].
+    reads_uncommitted: bool,
+    /// What the metrics have counted.
+    reported: Accounting,
 }
 
 /// Whatever ends the task, also a panic in the remote's code or the end of the runtime: nobody is
@@ -354,6 +334,8 @@ impl Task {
         let obituary = Obituary(Arc::clone(&shared));
         Self {
             _obituary: obituary,
+            reads_uncommitted: shared.source.reads_uncommitted(),
+            reported: Accounting::default(),
             shared,
             link,
             splicer,
@@ -368,8 +350,7 @@ impl Task {
         loop {
             let wake = self.shared.wake();
             let undecided = self.shared.machine.lock().undecided();
-            ahead = undecided
-                .map(|stretch| LookAhead::over(stretch, ahead, self.shared.cursor.ledger()));
+            ahead = undecided.map(|stretch| LookAhead::over(stretch, ahead, &*self.shared.source));
             // All waits are cancel-safe: what was not taken stays in the mailbox.
             tokio::select! {
                 biased;
@@ -410,12 +391,7 @@ impl Task {
                 return self.shared.machine.lock().remote_progressed(now, session);
             }
             Event::Stored(stored) => self.stored(stored),
-            Event::Fetched(Ok(entry)) => Input::Fetched(Ok(self.deliver(entry))),
-            Event::Fetched(Err(error)) => {
-                let message: Arc<str> = error.to_string().into();
-                let lost = error.lost().map(|lost| unreadable(lost.at, message.clone()));
-                Input::Fetched(lost.ok_or(message))
-            }
+            Event::Fetched(position, fetched) => Input::Fetched(self.fetched(position, fetched)),
             Event::Command { command, reply } => {
                 self.replies.push_back(reply);
                 Input::Command(command)
@@ -445,7 +421,9 @@ impl Task {
     fn prepare(&self, id: ReadId, outcome: ReadOutcome<Entry>) -> ReadOutcome<Delivered<Prepared>> {
         match outcome {
             ReadOutcome::Entries(entries) => {
-                ReadOutcome::Entries(entries.into_iter().map(|entry| self.deliver(entry)).collect())
+                self.shared.metrics.record_read(id.from, &entries);
+                let deliver = |entry: Entry| self.deliver(entry.position, entry.payload);
+                ReadOutcome::Entries(entries.into_iter().map(deliver).collect())
             }
             ReadOutcome::Cancelled => ReadOutcome::Cancelled,
             ReadOutcome::Superseded => ReadOutcome::Superseded,
@@ -453,7 +431,7 @@ impl Task {
             ReadOutcome::Closed => ReadOutcome::Closed,
             // What time does not mend is an entry like one that is not understood, with others behind it.
             ReadOutcome::Failed(ReadFailed { lost: Some(position), message })
-                if self.shared.cursor.pass_over(id) =>
+                if self.shared.source.pass_lost(id) =>
             {
                 ReadOutcome::Entries(vec![unreadable(position, message)])
             }
@@ -463,8 +441,7 @@ impl Task {
 
     /// What cannot be understood is neither published nor passed over; it is named.
     #[inline(always)]
-    fn deliver(&self, entry: Entry) -> Delivered<Prepared> {
-        let Entry { position, payload, .. } = entry;
+    fn deliver(&self, position: Position, payload: bytes::Bytes) -> Delivered<Prepared> {
         let bytes = payload.len() as u64;
         let content = self
             .content(position, payload)
@@ -497,7 +474,7 @@ impl Task {
             }
             Verdict::Send | Verdict::Pass(_) => {
                 let entry = Prepared::new(self.splicer.splice(&facts, position));
-                if facts.is_in_transaction() {
+                if facts.is_in_transaction() && self.reads_uncommitted {
                     Content::Undecided(entry)
                 } else {
                     Content::Send(entry)
@@ -505,17 +482,24 @@ impl Task {
             }
         })
     }
-
-    fn report(&self) {
-        let shared = &self.shared;
-        let accounting = shared.machine.lock().accounting();
-        let backlog = shared.cursor.backlog();
-        shared.meters.lock().turn(shared.clock.now(), &accounting, backlog);
-        shared.turned.notify_waiters();
-    }
 }
 
 impl Shared {
+    /// Retries while the source is unavailable.
+    async fn last_position(&self) -> Result<Option<Position>, Ended> {
+        let mut failures = 0_u32;
+        loop {
+            match self.source.last_position().await {
+                Ok(last) => return Ok(last),
+                Err(SourceError::Unavailable(_)) => failures = failures.saturating_add(1),
+                Err(SourceError::Closed(_)) => {
+                    return Err(Ended { reason: StopReason::CursorClosed });
+                }
+            }
+            tokio::time::sleep(self.config.limits.read_backoff.delay(failures)).await;
+        }
+    }
+
     /// When the machine is to be woken, and what that must not go beyond.
     fn wake(&self) -> Option<(Time, Option<Time>)> {
         let machine = self.machine.lock();
@@ -554,15 +538,15 @@ struct Reader<'a> {
 impl CursorPort for Reader<'_> {
     fn read_or_wait(&mut self, limits: ReadLimits) -> Result<ReadStart, ReadRefused> {
         let sink: Arc<dyn ReadSink> = self.shared.clone();
-        self.shared.cursor.submit_read(limits, sink)
+        self.shared.source.read(limits, sink)
     }
 
     fn cancel_pending_read(&mut self) -> bool {
-        self.shared.cursor.cancel_pending_read()
+        self.shared.source.cancel_read()
     }
 
     fn rewind(&mut self) -> Rewound {
-        self.shared.cursor.rewind()
+        self.shared.source.rewind()
     }
 
     fn acknowledge(
@@ -570,11 +554,11 @@ impl CursorPort for Reader<'_> {
         through: Offset,
         last_published: Option<Position>,
     ) -> Result<(), MarkDeleteRefused> {
-        self.shared.cursor.acknowledge(through, last_published)
+        self.shared.source.acknowledge(through, last_published)
     }
 
     fn change(&mut self, change: Change) {
-        *self.changed_from = self.shared.cursor.mark_delete_offset();
+        *self.changed_from = self.shared.source.acknowledged();
         commands::change(self.shared, change);
     }
 

@@ -10,6 +10,8 @@
 //! | Replicate to Apache Pulsar | `pulsar::PulsarRemote` |
 //! | Replicate to a region in this process | [`EmbeddedRemote`] |
 //! | Replicate to another system | [`RemoteProducer`] |
+//! | Replicate from your own log | [`source`], [`ReplicatorBuilder`] |
+//! | Export metrics | [`metrics`] |
 //! | Build and parse Pulsar messages | [`message`] |
 //!
 //! # Features
@@ -50,6 +52,12 @@ mod producer;
 pub mod pulsar;
 
 #[cfg(feature = "io")]
+pub mod source;
+
+#[cfg(feature = "io")]
+pub mod metrics;
+
+#[cfg(feature = "io")]
 mod stats;
 
 #[cfg(feature = "io")]
@@ -58,7 +66,7 @@ mod driver;
 pub use change::{Change, Command, CommandRefused, Poison};
 pub use config::{ConfigError, ReplicatorConfig};
 #[cfg(feature = "io")]
-pub use driver::{Ended, Leftover, NewReplicatorError, Replicator};
+pub use driver::{BuildError, Ended, Leftover, NewReplicatorError, Replicator, ReplicatorBuilder};
 pub use filter::{MarkerHook, PassReason};
 pub use georepl_storage::Backoff;
 pub use limits::{Limits, LimitsError};

@@ -1,7 +1,7 @@
 //! Carries a machine's outputs out: the only place that calls the cursor and the remote.
 //!
 //! The driver and the exploration both run this, so what is explored is what ships. A broker with
-//! a log of its own supplies the calls of [`CursorPort`].
+//! its own log implements `source::LogSource`, which the driver adapts to [`CursorPort`].
 
 use georepl_cursor::{
     MarkDeleteRefused, Offset, Position, ReadLimits, ReadRefused, ReadStart, Rewound,

@@ -22,6 +22,7 @@ use crate::metadata::{
     Expected, Grant, InvalidMetadata, LedgerMetadata, MetadataError, MetadataStore, Version,
     encode, ledger_key,
 };
+use crate::meters::Meters;
 use crate::placement::NotEnoughBookies;
 use crate::quorum::QuorumSizes;
 use crate::read::{Core, LacUnknown, LedgerReader, RecordError};
@@ -132,7 +133,8 @@ impl LedgerClient {
     ) -> Self {
         let leases = store.writer_leases();
         let repair_timeout = config.request_timeout.saturating_mul(3);
-        let core = Core { transport, store, config, clock: Clock::new(), leases };
+        let core =
+            Core { transport, store, config, clock: Clock::new(), leases, meters: Meters::new() };
         Self { core: Arc::new(core), registry, repair_timeout }
     }
 
@@ -189,6 +191,7 @@ impl LedgerClient {
         };
         let requested = self.core.clock.now();
         let (grant, version) = self.store_new(&metadata).await?;
+        self.core.meters.ledgers_created.increment(1);
         let ledger = grant.ledger();
         let lease = LeaseGuard::new(self.core.clone(), grant, requested);
         let ClientConfig { request_timeout, add_quorum_timeout, .. } = self.core.config;

@@ -29,6 +29,9 @@ mod id;
 #[cfg(feature = "io")]
 mod mailbox;
 
+#[cfg(feature = "io")]
+mod meters;
+
 mod config;
 
 mod error;

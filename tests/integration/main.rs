@@ -4,5 +4,6 @@ mod clocks_and_disk_limits;
 mod conformance;
 mod durability;
 mod imports;
+mod metrics;
 mod operations;
 mod slow_disk;

@@ -11,6 +11,8 @@ pub mod explore;
 #[cfg(feature = "interop")]
 pub mod proxy;
 
+pub mod recorder;
+
 pub mod released;
 
 #[cfg(feature = "interop")]

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use georepl_storage::{Backoff, MetadataError};
+use metrics::{counter, histogram};
 
 use super::{ManagedCursor, State};
 use crate::managed_ledger::{ChangeError, Refusal};
@@ -284,6 +285,7 @@ impl ManagedCursor {
         let snapshots = self.snapshots.as_ref().expect("only a cursor with a record is kept");
         let mut attempt = 1_u32;
         loop {
+            let started = tokio::time::Instant::now();
             let (taken, stored) = {
                 let mut snapshots = snapshots.lock().await;
                 let mut taken = self.capture();
@@ -295,6 +297,7 @@ impl ManagedCursor {
                 };
                 (taken, stored)
             };
+            histogram!("georepl_cursor_persist_latency_seconds").record(started.elapsed());
             let fenced = matches!(stored, Err(PersistError::Fenced { .. }));
             self.note(&taken, &stored);
             if fenced {
@@ -374,6 +377,11 @@ impl ManagedCursor {
     }
 
     fn note(&self, taken: &Captured, result: &Result<(), PersistError>) {
+        counter!("georepl_cursor_persists_total").increment(1);
+        counter!("georepl_cursor_persist_failures_total").increment(result.is_err().into());
+        if result.is_ok() {
+            self.ledger.set_stored_mark_delete(&self.name, &self.registered(), taken.mark_delete);
+        }
         self.stored.send_modify(|stored| {
             stored.attempts += 1;
             stored.failure = result.as_ref().err().cloned();

@@ -197,6 +197,7 @@ impl StoredTopic {
             handles: Handles::default(),
             cache: OnceLock::new(),
             has_readers: AtomicBool::new(false),
+            measured: Default::default(),
             cursors: Mutex::new(cursors.unwrap_or_default()),
             floor_moved: Notify::new(),
             trimming: AtomicBool::new(false),

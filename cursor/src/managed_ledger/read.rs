@@ -25,9 +25,9 @@ pub struct Entry {
 }
 
 /// What to ask storage for next.
-struct Plan {
+pub(super) struct Plan {
     ledger: LedgerId,
-    first: EntryId,
+    pub(super) first: EntryId,
     last: EntryId,
     /// The last that the ledger has.
     ledger_last: EntryId,
@@ -76,11 +76,7 @@ impl ManagedLedger {
             }
         }
         if entries.is_empty() {
-            let (topic, start, end) = (self.0.topic.clone(), self.start(), self.end());
-            if from < start {
-                return Err(ReadError::Trimmed { topic, from, start });
-            }
-            return Err(ReadError::BeyondEnd { topic, from, end });
+            return Err(self.out_of_range(from));
         }
         Ok(entries)
     }
@@ -107,6 +103,14 @@ impl ManagedLedger {
         self.read(from, to, bytes_max).await.inspect(|read| cache.count_misses(read.len()))
     }
 
+    pub(super) fn out_of_range(&self, from: Offset) -> ReadError {
+        let (topic, start, end) = (self.0.topic.clone(), self.start(), self.end());
+        match from < start {
+            true => ReadError::Trimmed { topic, from, start },
+            false => ReadError::BeyondEnd { topic, from, end },
+        }
+    }
+
     /// Reads one entry. Cancel-safe.
     ///
     /// # Errors
@@ -121,7 +125,12 @@ impl ManagedLedger {
 
 impl Inner {
     /// The next step of a read; none when no entry is left in the range.
-    fn plan(&self, at: Offset, to: Offset, bytes_left: u64) -> Result<Option<Plan>, ReadError> {
+    pub(super) fn plan(
+        &self,
+        at: Offset,
+        to: Offset,
+        bytes_left: u64,
+    ) -> Result<Option<Plan>, ReadError> {
         let state = self.state.lock();
         if state.door == Door::Closed {
             return Err(ReadError::Closed { topic: self.topic.clone() });
@@ -156,13 +165,17 @@ impl Inner {
         }
     }
 
-    async fn read_ledger(&self, plan: &Plan) -> Result<Vec<(EntryId, Bytes)>, ReadError> {
-        let reader = match &plan.reader {
-            Some(reader) => reader.clone(),
+    pub(super) async fn reader(&self, plan: &Plan) -> Result<Arc<LedgerReader>, ReadError> {
+        match &plan.reader {
+            Some(reader) => Ok(reader.clone()),
             None => {
-                self.handles.get(self, plan.ledger).await.map_err(|error| self.gone(plan, error))?
+                self.handles.get(self, plan.ledger).await.map_err(|error| self.gone(plan, error))
             }
-        };
+        }
+    }
+
+    async fn read_ledger(&self, plan: &Plan) -> Result<Vec<(EntryId, Bytes)>, ReadError> {
+        let reader = self.reader(plan).await?;
         match reader.read_readable(plan.first, plan.last).await {
             Ok(entries) => Ok(entries.into_iter().map(|entry| (entry.id, entry.payload)).collect()),
             Err(error) => {

@@ -44,6 +44,8 @@ pub(super) struct Registration {
     cursor: Weak<dyn Registered>,
     /// The first entry that must stay in the topic for it, as far as is stored; none for a reader.
     floor: Option<Offset>,
+    /// The persisted mark-delete position. Quarantined entries may keep the floor below it.
+    mark_delete: Option<Offset>,
 }
 
 impl Registration {
@@ -88,14 +90,16 @@ pub(super) fn listed(
     chain: &Chain,
 ) -> BTreeMap<String, Registration> {
     let register = |(name, record): (&String, &Bytes)| {
-        let floor = Some(floor_of(name, record, chain).unwrap_or_else(|| chain.start()));
-        (name.clone(), Registration { cursor: Weak::<Nobody>::new(), floor })
+        let unknown = || (chain.start(), chain.start());
+        let (floor, mark_delete) = floor_of(name, record, chain).unwrap_or_else(unknown);
+        let (floor, mark_delete) = (Some(floor), Some(mark_delete));
+        (name.clone(), Registration { cursor: Weak::<Nobody>::new(), floor, mark_delete })
     };
     stored.iter().map(register).collect()
 }
 
-/// What must stay for a cursor by its record; none when that does not tell.
-fn floor_of(child: &str, record: &[u8], chain: &Chain) -> Option<Offset> {
+/// What must stay for a cursor by its record, and its mark-delete position; none when that does not tell.
+fn floor_of(child: &str, record: &[u8], chain: &Chain) -> Option<(Offset, Offset)> {
     let state = match CursorRecord::decode(record) {
         Ok(CursorRecord { cursor_ledger: None, state, .. }) => state,
         Ok(_) => return None,
@@ -111,7 +115,7 @@ fn floor_of(child: &str, record: &[u8], chain: &Chain) -> Option<Offset> {
     let progress = Progress::from_properties(state.properties).ok()?;
     let kept = progress.kept.into_keys().next();
     let kept = kept.map(|kept| chain.locate(Place::before(kept)).offset());
-    Some(kept.map_or(acknowledged, |kept| kept.min(acknowledged)))
+    Some((kept.map_or(acknowledged, |kept| kept.min(acknowledged)), acknowledged))
 }
 
 impl ManagedLedger {
@@ -154,6 +158,25 @@ impl ManagedLedger {
         durable.map(|(name, _)| name.clone()).collect()
     }
 
+    /// The offset of the first entry that a cursor has not durably acknowledged; `None` if there is no such cursor. It
+    /// needs no I/O. For a cursor that was not closed before a crash, it is the start of the topic until the cursor is opened.
+    pub fn stored_mark_delete(&self, cursor: &str) -> Option<Offset> {
+        self.0.cursors.lock().get(cursor)?.mark_delete
+    }
+
+    pub(crate) fn set_stored_mark_delete(
+        &self,
+        name: &str,
+        cursor: &Weak<dyn Registered>,
+        to: Offset,
+    ) {
+        if let Some(known) = self.0.cursors.lock().get_mut(name)
+            && known.cursor.ptr_eq(cursor)
+        {
+            known.mark_delete = Some(to);
+        }
+    }
+
     /// The cursor of this name, if it is open.
     pub(crate) fn registered(&self, name: &str) -> Option<Arc<dyn Registered>> {
         self.0.cursors.lock().get(name)?.cursor.upgrade()
@@ -174,8 +197,8 @@ impl ManagedLedger {
             if self.0.state.lock().door == Door::Closed {
                 return false;
             }
-            cursors.insert(name.to_owned(), Registration { cursor, floor });
             self.0.has_readers.fetch_or(!name.starts_with(OWN_CURSORS), Ordering::Relaxed);
+            cursors.insert(name.to_owned(), Registration { cursor, floor, mark_delete: floor });
         }
         // Until its state was found, it may have held back more: it moves no more if it has acknowledged all.
         self.0.let_go();

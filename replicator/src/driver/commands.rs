@@ -3,14 +3,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use georepl_cursor::{Kept, MarkDeleteError, PersistError, Position, StartAt};
+use georepl_cursor::{Kept, Position, Progress, StartAt};
 use tokio::sync::oneshot;
 
-use super::{Event, Replicator, ReplicatorConfig, Shared, Task};
+use super::{Event, Replicator, ReplicatorConfig, Shared, Task, unreadable};
 use crate::change::{Change, Command, CommandRefused};
 use crate::machine::Input;
 use crate::producer::Prepared;
+use crate::source::{Fetched, SourceError};
 use crate::why::StopReason;
+use crate::window::Delivered;
 
 impl Replicator {
     /// Goes on from another place, back or forth, running or not, in a new incarnation: behind the
@@ -84,17 +86,30 @@ impl Replicator {
 }
 
 impl Task {
-    pub(super) fn stored(&self, stored: Result<(), MarkDeleteError>) -> Input<Prepared> {
+    pub(super) fn stored(&self, stored: Result<(), SourceError>) -> Input<Prepared> {
         match stored {
             Ok(()) => {
-                let acknowledged = self.shared.cursor.mark_delete_offset().get();
+                let acknowledged = self.shared.source.acknowledged().get();
                 Input::Stored(Ok(acknowledged.saturating_sub(self.changed_from.get())))
             }
-            Err(MarkDeleteError::NotStored(error @ PersistError::Unavailable { .. })) => {
-                Input::Stored(Err(error.to_string().into()))
+            Err(SourceError::Unavailable(message)) => Input::Stored(Err(message)),
+            Err(SourceError::Closed(_)) => Input::CursorClosed,
+        }
+    }
+
+    /// Prepares an entry that was released from quarantine. An error is retried.
+    pub(super) fn fetched(
+        &self,
+        position: Position,
+        fetched: Result<Fetched, SourceError>,
+    ) -> Result<Delivered<Prepared>, Arc<str>> {
+        match fetched {
+            Ok(Fetched::Entry(payload)) => Ok(self.deliver(position, payload)),
+            Ok(Fetched::Lost(message)) => Ok(unreadable(position, message)),
+            Ok(Fetched::Trimmed | Fetched::Absent) => {
+                Err(format!("topic {} has no entry {position}", self.shared.config.topic).into())
             }
-            // Closed, or taken by somebody else.
-            Err(_) => Input::CursorClosed,
+            Err(SourceError::Unavailable(message) | SourceError::Closed(message)) => Err(message),
         }
     }
 }
@@ -105,13 +120,11 @@ pub(super) fn change(shared: &Arc<Shared>, change: Change) {
     tracing::info!(%topic, remote = %remote_cluster, ?change, "applying a cursor change");
     let shared = Arc::clone(shared);
     tokio::spawn(async move {
-        let cursor = &shared.cursor;
+        let apply = |progress: &mut Progress| change.apply(progress);
         let stored = match change {
-            Change::Seek { to, .. } => {
-                cursor.reset(to, |progress| change.apply(progress)).await.map(drop)
-            }
-            Change::Skip(entries) => cursor.skip(entries).await.map(drop),
-            _ => cursor.store_progress(|progress| change.apply(progress)).await.map_err(Into::into),
+            Change::Seek { to, .. } => shared.source.seek(to, &apply).await,
+            Change::Skip(entries) => shared.source.skip(entries).await,
+            _ => shared.source.store(&apply).await,
         };
         shared.events.push(Event::Stored(stored));
     });
@@ -120,7 +133,7 @@ pub(super) fn change(shared: &Arc<Shared>, change: Change) {
 pub(super) fn persist(shared: &Arc<Shared>) {
     let shared = Arc::clone(shared);
     tokio::spawn(async move {
-        let stored = shared.cursor.persist().await.map_err(Into::into);
+        let stored = shared.source.store(&|_| {}).await;
         shared.events.push(Event::Stored(stored));
     });
 }
@@ -128,7 +141,7 @@ pub(super) fn persist(shared: &Arc<Shared>) {
 pub(super) fn fetch(shared: &Arc<Shared>, position: Position) {
     let shared = Arc::clone(shared);
     tokio::spawn(async move {
-        let fetched = shared.cursor.ledger().read_at(position).await;
-        shared.events.push(Event::Fetched(fetched));
+        let fetched = shared.source.fetch(position).await;
+        shared.events.push(Event::Fetched(position, fetched));
     });
 }

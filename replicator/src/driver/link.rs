@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use georepl_cursor::{ManagedCursor, Progress, Published, ReadError};
-use georepl_storage::MetadataError;
+use georepl_cursor::{Position, Progress, Published};
+use georepl_storage::Time;
 use tokio::task::JoinHandle;
 
 use super::{Event, Shared};
@@ -13,6 +13,7 @@ use crate::producer::{
     EventSink, OpenedSession, Opening, Prepared, RemoteProducer, RemoteSession, SessionEvents,
 };
 use crate::session::{Incarnation, OpenError, Outgoing, Revision, SessionId, Source, Watermark};
+use crate::source::{Fetched, LogSource, SourceError};
 
 /// The session that is open or being opened; at most one of each.
 ///
@@ -26,6 +27,8 @@ pub(super) struct Link {
     /// For the open session.
     unsent: Vec<Outgoing<Prepared>>,
     given_up: Vec<Box<dyn RemoteSession>>,
+    /// The last entry of the batch whose latency is being measured, and when it was sent.
+    pub(super) timed: Option<(Position, Time)>,
 }
 
 impl Link {
@@ -37,6 +40,7 @@ impl Link {
             session: None,
             unsent: Vec::new(),
             given_up: Vec::new(),
+            timed: None,
         }
     }
 
@@ -53,9 +57,10 @@ impl Link {
     /// Calls the remote.
     pub(super) fn flush(&mut self) {
         self.given_up.clear();
-        if !self.unsent.is_empty()
+        if let Some(last) = self.unsent.last()
             && let Some((_, session)) = &mut self.session
         {
+            self.timed.get_or_insert_with(|| (last.position, self.shared.clock.now()));
             session.submit(std::mem::take(&mut self.unsent));
         }
     }
@@ -101,6 +106,7 @@ impl RemotePort<Prepared> for Link {
         if let Some((_, closed)) = self.session.take_if(|(open, _)| *open == session) {
             self.given_up.push(closed);
             self.unsent.clear();
+            self.timed = None;
         }
     }
 }
@@ -136,7 +142,7 @@ async fn opened(shared: &Arc<Shared>, remote: &dyn RemoteProducer, opening: Open
     events.routing = Some(shared.routing.clone());
     match remote.open(opening, events).await {
         Ok(OpenedSession { watermark, session }) => {
-            match check(&shared.cursor, incarnation, watermark).await {
+            match check(&*shared.source, incarnation, watermark).await {
                 Ok(mut held) => {
                     if !remote.keeps_watermark() {
                         held = held.or_confirmed(shared.machine.lock().progress());
@@ -145,7 +151,7 @@ async fn opened(shared: &Arc<Shared>, remote: &dyn RemoteProducer, opening: Open
                     Event::Opened { id, held, session }
                 }
                 // Not the remote's failure, and nothing that time would mend.
-                Err(Unchecked { error: ReadError::Closed { .. }, .. }) => {
+                Err(Unchecked { error: SourceError::Closed(_), .. }) => {
                     Event::Input(Input::CursorClosed)
                 }
                 Err(unchecked) => failed(OpenError::Unreachable(unchecked.to_string().into())),
@@ -158,7 +164,7 @@ async fn opened(shared: &Arc<Shared>, remote: &dyn RemoteProducer, opening: Open
                 Event::Input(Input::SetBack { session: id, owner })
             }
             Ok(None) => failed(error),
-            Err(message) => failed(OpenError::Unreachable(message.into())),
+            Err(error) => failed(OpenError::Unreachable(error.to_string().into())),
         },
         Err(OpenError::LaterIncarnation { newest, .. }) if newest.0 > NUMBER_MAX => {
             let message = format!("the remote reported the invalid incarnation {}", newest.0);
@@ -181,14 +187,14 @@ async fn opened(shared: &Arc<Shared>, remote: &dyn RemoteProducer, opening: Open
 
 /// Notes what an opening tells, for a seek by whoever has the cursor next. Mostly that is nothing new. If it is not stored,
 /// the next opening is answered in the same way.
-async fn note(shared: &Shared, note: impl Fn(&mut Progress)) {
-    let before = shared.cursor.progress();
+async fn note(shared: &Shared, note: impl Fn(&mut Progress) + Sync) {
+    let before = shared.source.progress();
     let mut noted = before.clone();
     note(&mut noted);
     if noted == before {
         return;
     }
-    if let Err(unstored) = shared.cursor.store_progress(note).await {
+    if let Err(unstored) = shared.source.store(&note).await {
         tracing::warn!("cannot persist the remote's watermark: {unstored}");
     }
 }
@@ -196,24 +202,17 @@ async fn note(shared: &Shared, note: impl Fn(&mut Progress)) {
 /// Puts the cursor's sessions after one that the remote knows, if this replicator still owns the
 /// cursor: then that one is of a later state of the source than the one it was put back to, and nobody
 /// will follow it there. Returns the owner from now on; none if there is a later one.
-async fn follow(shared: &Shared, newest: SessionId) -> Result<Option<u64>, String> {
-    let (cursor, taken) = (&shared.cursor, *shared.taken.lock());
-    let before = cursor.progress().sessions_after;
+async fn follow(shared: &Shared, newest: SessionId) -> Result<Option<u64>, SourceError> {
+    let (source, taken) = (&shared.source, *shared.taken.lock());
+    let before = source.progress().sessions_after;
     if newest.owner > NUMBER_MAX {
         return Ok(None);
     }
-    let version = match cursor.keep_ownership(taken).await {
-        Ok(Some(version)) => version,
-        Ok(None) | Err(MetadataError::VersionConflict { .. } | MetadataError::NotFound { .. }) => {
-            return Ok(None);
-        }
-        Err(error) => return Err(error.to_string()),
-    };
+    let Some(version) = source.reacquire(taken).await? else { return Ok(None) };
     *shared.taken.lock() = version;
     let after = before.max(newest.owner);
     // Before any session that relies on it: the next owner begins from what is stored.
-    let stored = cursor.store_progress(|progress| progress.sessions_after = after).await;
-    stored.map_err(|error| error.to_string())?;
+    source.store(&|progress| progress.sessions_after = after).await?;
     Ok(Some(after + version))
 }
 
@@ -224,14 +223,14 @@ const NUMBER_MAX: u64 = 1 << 62;
 #[derive(Debug, thiserror::Error)]
 #[error("cannot read the source entry at the remote's watermark {watermark}: {error}")]
 struct Unchecked {
-    watermark: georepl_cursor::Position,
-    error: ReadError,
+    watermark: Position,
+    error: SourceError,
 }
 
 /// A source that lost data may have used a position again for another entry; going on would leave
 /// the two logs apart for good. Of an earlier incarnation that was found before this one began.
 async fn check(
-    cursor: &ManagedCursor,
+    source: &dyn LogSource,
     incarnation: Incarnation,
     watermark: Option<Watermark>,
 ) -> Result<Held, Unchecked> {
@@ -244,20 +243,15 @@ async fn check(
         let before = Held::Before(Published { incarnation: sent_in.0, position });
         return Ok(if known { before } else { Held::Foreign(position) });
     }
-    let confirmed = cursor.progress().published();
-    match cursor.ledger().read_at(position).await {
-        Ok(own) if crc32c::crc32c(&own.payload) == checksum => Ok(Held::Through(Some(position))),
-        // What was replicated may have been deleted here; there is nothing to compare it with.
-        Err(ReadError::NoSuchEntry { .. }) if cursor.ledger().is_trimmed(position) => {
-            Ok(Held::Through(Some(position)))
-        }
-        // Nor is there when it is lost here. That it was replicated is what the cursor's record says as well, or nobody but
-        // an operator can tell any more.
-        Err(error) if error.lost().is_some() && confirmed < Some(position) => {
-            Ok(Held::Foreign(position))
-        }
-        Err(error) if error.lost().is_some() => Ok(Held::Through(Some(position))),
-        Ok(_) | Err(ReadError::NoSuchEntry { .. }) => Ok(Held::Foreign(position)),
-        Err(error) => Err(Unchecked { watermark: position, error }),
-    }
+    let confirmed = source.progress().published();
+    let own = source.fetch(position).await;
+    let agrees = match own.map_err(|error| Unchecked { watermark: position, error })? {
+        Fetched::Entry(own) => crc32c::crc32c(&own) == checksum,
+        // There is nothing to compare with.
+        Fetched::Trimmed => true,
+        // Only the cursor can still confirm that this entry was replicated.
+        Fetched::Lost(_) => confirmed >= Some(position),
+        Fetched::Absent => false,
+    };
+    Ok(if agrees { Held::Through(Some(position)) } else { Held::Foreign(position) })
 }

@@ -5,21 +5,19 @@ use std::ops::RangeInclusive;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use georepl_cursor::{
-    Entry, ManagedCursor, ManagedLedger, Position, ReadEntriesError, ReadFailed, ReadLimits,
-    ReadRefused, StartAt,
-};
+use georepl_cursor::{Entry, Position, ReadEntriesError, ReadFailed, ReadLimits, ReadRefused};
 
 use crate::limits::Limits;
 use crate::machine::Input;
 use crate::message::Frame;
+use crate::source::{LogSource, Scan};
 use crate::transactions::Search;
 use crate::why::TransactionEnd;
 
 pub(super) struct LookAhead {
     search: Search,
     /// None if the topic is closed.
-    reader: Option<Arc<ManagedCursor>>,
+    reader: Option<Arc<dyn Scan>>,
     /// Kept between turns: a read that is dropped rewinds its reader.
     read: Option<Read>,
     /// Reads in a row that have failed.
@@ -35,11 +33,11 @@ impl LookAhead {
     pub(super) fn over(
         stretch: RangeInclusive<Position>,
         current: Option<Box<Self>>,
-        topic: &ManagedLedger,
+        source: &dyn LogSource,
     ) -> Box<Self> {
         let first = *stretch.start();
         current.filter(|current| current.search.covers(first)).unwrap_or_else(|| {
-            let reader = ManagedCursor::reader(topic, StartAt::Position(first)).ok();
+            let reader = source.scan(first);
             let search = Search::new(stretch);
             Box::new(Self { search, reader, read: None, failures: 0, missed: None })
         })
@@ -74,7 +72,6 @@ impl LookAhead {
             }
             Err(ReadEntriesError::Failed(ReadFailed { lost: Some(lost), .. })) => {
                 this.missed.get_or_insert(lost);
-                reader.seek(StartAt::Position(Position::new(lost.ledger, lost.entry.next())));
                 None
             }
             Err(ReadEntriesError::Closed | ReadEntriesError::Refused(ReadRefused::Closed)) => {
@@ -85,7 +82,7 @@ impl LookAhead {
         this.failures = if failed.is_some() { this.failures.saturating_add(1) } else { 0 };
         let unless_missed = |end| this.missed.map_or(end, TransactionEnd::Unreadable);
         let others = match failed {
-            None if reader.read_position() < reader.ledger().end() => TransactionEnd::Sought(None),
+            None if !reader.is_at_end() => TransactionEnd::Sought(None),
             None => unless_missed(TransactionEnd::Awaited),
             Some(
                 ReadEntriesError::Terminated
@@ -97,13 +94,13 @@ impl LookAhead {
     }
 }
 
-fn read(reader: Arc<ManagedCursor>, failures: u32, limits: &Limits) -> Read {
+fn read(reader: Arc<dyn Scan>, failures: u32, limits: &Limits) -> Read {
     let pause = (failures > 0).then(|| limits.read_backoff.delay(failures));
     let limits = ReadLimits { entries: limits.read_entries, bytes: limits.read_bytes };
     Box::pin(async move {
         if let Some(pause) = pause {
             tokio::time::sleep(pause).await;
         }
-        reader.read_entries_or_wait(limits).await
+        reader.next(limits).await
     })
 }

@@ -99,6 +99,17 @@ impl Frame {
             .map_err(|e| undecodable("broker entry metadata", e))
     }
 
+    /// When the broker stored the entry or, without that, when its producer published it. In milliseconds since 1970;
+    /// `None` if neither is set.
+    pub fn timestamp_ms(&self) -> Option<u64> {
+        #[derive(Message)]
+        struct PublishTime(#[prost(uint64, tag = "3")] u64);
+
+        let stored = self.broker_entry_metadata().ok().flatten().and_then(|it| it.broker_timestamp);
+        let published = || PublishTime::decode(self.metadata_bytes()).ok().map(|time| time.0);
+        stored.or_else(published).filter(|time| *time > 0)
+    }
+
     /// The metadata's bytes.
     pub fn metadata_bytes(&self) -> &[u8] {
         &self.bytes[self.layout.metadata..self.layout.payload]

@@ -17,6 +17,7 @@ mod checksum;
 mod facts;
 mod frame;
 mod metadata;
+mod plain;
 mod splice;
 mod stamp;
 #[cfg(test)]
@@ -28,6 +29,9 @@ pub use metadata::{
     BrokerEntryMetadata, Compression, EncryptionKey, MessageMetadata, Origin, Property,
     SOURCE_POSITION_PROPERTY,
 };
+#[cfg(feature = "io")]
+pub(crate) use plain::unix_time_ms;
+pub use plain::{DecodeError, Message};
 pub use splice::{Relay, Spliced, Splicer, with_schema_version};
 #[cfg(feature = "io")]
 pub(crate) use splice::{with_attached_schema, with_local_schema};

@@ -52,6 +52,8 @@ pub(super) struct Range {
     unsent: Vec<usize>,
     /// No read needs anything before this, unless it is answered.
     due: Option<Time>,
+    /// The ledger's payload bytes up to and including the entry that was found last.
+    pub(super) length: u64,
 }
 
 /// Which time the write sets are gone over.
@@ -108,6 +110,7 @@ impl Range {
             waiting: 0,
             unsent,
             due: None,
+            length: 0,
         }
     }
 
@@ -181,6 +184,7 @@ impl Range {
             // A good copy is one whoever it comes from.
             Ok(found) => {
                 self.waiting -= 1;
+                self.length = found.length();
                 self.reads[index].state = ReadState::Found(found.take_payload());
             }
             Err(_) if *self.replica(index, replica) != response.bookie => {}

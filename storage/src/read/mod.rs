@@ -254,12 +254,39 @@ impl LedgerReader {
         }
     }
 
+    /// Reads one entry. Returns its payload, and the payload bytes of the ledger's entries before it.
+    ///
+    /// # Errors
+    /// [`ReadError`].
+    pub async fn read_with_byte_offset(&self, entry: EntryId) -> Result<(Bytes, u64), ReadError> {
+        let range = self.fetch_range(entry, entry).await?;
+        let length = range.length;
+        let (mut entries, rest) = range.into_entries();
+        rest?;
+        let payload = entries.swap_remove(0).payload;
+        let before = length.saturating_sub(payload.len() as u64);
+        Ok((payload, before))
+    }
+
     /// The entries up to the first that cannot be read, and why that is.
     async fn read_range(
         &self,
         first: EntryId,
         last: EntryId,
     ) -> Result<(Vec<LedgerEntry>, Result<(), ReadError>), ReadError> {
+        let Core { clock, meters, .. } = &*self.core;
+        let started = clock.now();
+        let range = self.fetch_range(first, last).await;
+        let (entries, rest) =
+            range.inspect_err(|_| meters.read_errors.increment(1))?.into_entries();
+        meters.read_latency.record(clock.now().saturating_since(started));
+        meters.read_entries.increment(entries.len() as u64);
+        meters.read_bytes.increment(entries.iter().map(|entry| entry.payload.len() as u64).sum());
+        meters.read_errors.increment(rest.is_err().into());
+        Ok((entries, rest))
+    }
+
+    async fn fetch_range(&self, first: EntryId, last: EntryId) -> Result<Range, ReadError> {
         if first > last {
             return Err(ReadError::EmptyRange { first, last });
         }
@@ -284,7 +311,7 @@ impl LedgerReader {
             range.retry_moved(self.refresh().await?);
             self.fetch(&mut range).await;
         }
-        Ok(range.into_entries())
+        Ok(range)
     }
 
     async fn fetch(&self, range: &mut Range) {

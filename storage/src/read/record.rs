@@ -10,6 +10,7 @@ use crate::metadata::{
     self, FormatError, LedgerMetadata, MetadataError, MetadataStore, Version, Versioned,
     WriterLeases, ledger_key,
 };
+use crate::meters::Meters;
 use crate::time::Clock;
 use crate::transport::BookieTransport;
 
@@ -24,6 +25,7 @@ pub(crate) struct Core {
     pub(crate) config: ClientConfig,
     pub(crate) clock: Clock,
     pub(crate) leases: WriterLeases,
+    pub(crate) meters: Meters,
 }
 
 impl Core {

@@ -131,6 +131,8 @@ pub(crate) fn start(
         report: report.clone(),
         sink: Some(sink),
         marked: Vec::new(),
+        accepted: 0,
+        timed: None,
         closed: closed_tx,
     };
     tokio::spawn(driver.run());
@@ -271,6 +273,10 @@ struct Driver {
     sink: Option<Arc<dyn AppendSink>>,
     /// The shortfalls that the ledger is marked for.
     marked: Vec<Shortfall>,
+    /// The number of appends that were taken from the inbox.
+    accepted: u64,
+    /// The entry whose latency is being measured, and when it was taken.
+    timed: Option<(EntryId, Time)>,
     closed: watch::Sender<Option<Result<LedgerEnd, CloseError>>>,
 }
 
@@ -305,6 +311,7 @@ impl Driver {
             };
             let idle = appends.is_empty() && responses.is_empty();
             let mut now = self.core.clock.now();
+            self.count(now, &appends);
             if !idle && !self.lease.covers(now) {
                 let receive = |all: &mut Vec<_>| all.append(&mut self.inbox.state.lock().responses);
                 self.lease.admit(&mut responses, receive).await;
@@ -367,6 +374,16 @@ impl Driver {
         }
     }
 
+    fn count(&mut self, now: Time, appends: &[Bytes]) {
+        if !appends.is_empty() {
+            let meters = &self.core.meters;
+            meters.appended_entries.increment(appends.len() as u64);
+            meters.appended_bytes.increment(appends.iter().map(|it| it.len() as u64).sum());
+            self.accepted += appends.len() as u64;
+            self.timed.get_or_insert((EntryId(self.accepted - 1), now));
+        }
+    }
+
     /// Tells the machine whom the registry lists, if that changed. The order is by lot, so that many ledgers that lose
     /// one bookie do not all move to the same other one.
     fn feed_bookies(&mut self) {
@@ -411,6 +428,10 @@ impl Driver {
                     }));
                 }
                 Output::Confirmed { through } => {
+                    if let Some((_, since)) = self.timed.take_if(|(entry, _)| *entry <= through) {
+                        let latency = self.core.clock.now().saturating_since(since);
+                        self.core.meters.append_latency.record(latency);
+                    }
                     // Readers first: who hears of an entry may read it.
                     self.lac.raise(Some(through));
                     if let Some(sink) = &self.sink {
@@ -420,9 +441,11 @@ impl Driver {
                 Output::EnsembleChanged { key, members } => {
                     let members: Vec<_> = members.iter().map(BookieId::as_str).collect();
                     tracing::info!(ledger = %self.ledger, %key, ?members, "changed the ensemble");
+                    self.core.meters.ensemble_changes.increment(1);
                 }
                 Output::Failed(error) => {
                     tracing::warn!(ledger = %self.ledger, "the ledger writer failed: {error}");
+                    self.core.meters.write_failures.increment(1);
                     // Appends are refused before anybody hears of the end.
                     self.inbox.refuse(error.clone());
                     said.failed = Some(error);

@@ -1,0 +1,113 @@
+//! Creates a replicator.
+
+use std::sync::Arc;
+
+use georepl_storage::{Advice, Clock, Mailbox};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
+
+use super::{Handle, Replicator, Shared, Task};
+use crate::config::{ConfigError, ReplicatorConfig};
+use crate::machine::{Machine, State};
+use crate::metrics::{Metrics, ReplicationMetrics};
+use crate::producer::{RemoteProducer, Routing};
+use crate::source::{LogSource, SourceError};
+use crate::stats::Rates;
+
+/// Creates a [`Replicator`] from any source to any remote. See [`Replicator::builder`].
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct ReplicatorBuilder {
+    config: ReplicatorConfig,
+    metrics: Option<ReplicationMetrics>,
+}
+
+/// Why [`ReplicatorBuilder::build`] failed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum BuildError {
+    /// A name or a limit is invalid.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// The source could not persist its new owner.
+    #[error("cannot take ownership of the cursor: {0}")]
+    Source(#[from] SourceError),
+}
+
+impl BuildError {
+    /// Whether to retry, reopen the source or give up.
+    pub const fn advice(&self) -> Advice {
+        match self {
+            Self::Config(error) => error.advice(),
+            Self::Source(error) => error.advice(),
+        }
+    }
+}
+
+impl Replicator {
+    /// Starts building a replicator with any [`LogSource`] or with optional settings.
+    pub fn builder(config: ReplicatorConfig) -> ReplicatorBuilder {
+        ReplicatorBuilder { config, metrics: None }
+    }
+}
+
+impl ReplicatorBuilder {
+    /// Reports to the metrics of a replication that outlives this replicator. By default the replicator has its own, and
+    /// always its own `topic` label.
+    pub fn metrics(mut self, metrics: ReplicationMetrics) -> Self {
+        self.metrics = Some(metrics);
+        self
+    }
+
+    /// Takes ownership of `source`, and returns a stopped replicator with a task on the current runtime. Shut down an
+    /// earlier replicator of the same source first.
+    ///
+    /// If the future is dropped, only the ownership may have changed. Build again.
+    ///
+    /// # Errors
+    /// [`BuildError`].
+    pub async fn build(
+        self,
+        source: Arc<dyn LogSource>,
+        remote: Arc<dyn RemoteProducer>,
+    ) -> Result<Replicator, BuildError> {
+        self.config.validate()?;
+        let taken = source.acquire().await?;
+        if source.progress().incarnation == 0 {
+            source.store(&|progress| progress.incarnation = 1).await?;
+        }
+        Ok(self.spawn(source, taken, remote))
+    }
+
+    /// Starts the task for a source that was acquired as the owner `taken`.
+    pub(super) fn spawn(
+        self,
+        source: Arc<dyn LogSource>,
+        taken: u64,
+        remote: Arc<dyn RemoteProducer>,
+    ) -> Replicator {
+        let config = self.config;
+        let progress = source.progress();
+        let owner = progress.sessions_after + taken;
+        let machine = Machine::new(config.limits.clone(), config.poison, owner, &progress);
+        let metrics = self.metrics.unwrap_or_else(|| {
+            Metrics::new().replication(&config.local_cluster, &config.remote_cluster, &config.topic)
+        });
+        let shared = Arc::new(Shared {
+            routing: Arc::new(Routing::new(config.remote_cluster.clone())),
+            rates: Mutex::new(Rates::default()),
+            metrics,
+            clock: Clock::new(),
+            machine: Mutex::new(machine),
+            events: Mailbox::new(),
+            state: watch::Sender::new(State::Stopped),
+            turned: Notify::new(),
+            taken: Mutex::new(taken),
+            config,
+            source,
+        });
+        shared.metrics.attach(Arc::<Shared>::downgrade(&shared));
+        tokio::spawn(Task::new(Arc::clone(&shared), remote).run());
+        Replicator { handle: Arc::new(Handle { shared }) }
+    }
+}
