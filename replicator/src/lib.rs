@@ -9,8 +9,9 @@
 //! | Find out why replication is stalled | [`Why`], [`Reason`], [`ReplicatorStats`] |
 //! | Replicate to Apache Pulsar | `pulsar::PulsarRemote` |
 //! | Replicate to a region in this process | [`EmbeddedRemote`] |
-//! | Replicate to another system | [`RemoteProducer`] |
+//! | Replicate to another system | [`LogRemote`], [`RemoteProducer`] |
 //! | Replicate from your own log | [`source`], [`ReplicatorBuilder`] |
+//! | Test your own source or remote | [`conformance`] |
 //! | Export metrics | [`metrics`] |
 //! | Build and parse Pulsar messages | [`message`] |
 //!
@@ -46,6 +47,9 @@ mod partition;
 #[cfg(feature = "io")]
 mod schema;
 
+#[cfg(feature = "io")]
+mod checkpoint;
+
 mod producer;
 
 #[cfg(feature = "pulsar")]
@@ -63,6 +67,9 @@ mod stats;
 #[cfg(feature = "io")]
 mod driver;
 
+#[cfg(feature = "io")]
+pub mod conformance;
+
 pub use change::{Change, Command, CommandRefused, Poison};
 pub use config::{ConfigError, ReplicatorConfig};
 #[cfg(feature = "io")]
@@ -76,9 +83,10 @@ pub use producer::target;
 #[cfg(feature = "io")]
 pub use producer::{
     CHECKPOINT_BYTES, CHECKPOINT_ENTRIES, EmbeddedRemote, EmbeddedTopic, EmbeddedTopicConfig,
-    EmbeddedTopics, EventSink, FaultCounts, FaultyRemote, InvalidSource, KEEPER, OpenTopicError,
-    OpenedSession, Opening, Prepared, PublishError, ReleaseOrder, RemoteFaults, RemoteProducer,
-    RemoteSession, SessionEvent, SessionEvents, WallClock, WithSchemas,
+    EmbeddedTopics, EventSink, FaultCounts, FaultyRemote, InvalidSource, KEEPER, LogRemote,
+    LogWriter, OpenTopicError, OpenedSession, Opening, Prepared, PublishError, ReleaseOrder,
+    RemoteFaults, RemoteProducer, RemoteSession, SessionEvent, SessionEvents, WallClock,
+    WithSchemas,
 };
 #[cfg(feature = "io")]
 pub use schema::{EmbeddedSchemas, Schema, SchemaError, SchemaSource};

@@ -6,4 +6,5 @@ mod durability;
 mod imports;
 mod metrics;
 mod operations;
+mod plain_log;
 mod slow_disk;

@@ -4,6 +4,7 @@
 mod backup_restore;
 mod damage;
 mod disk_errors;
+mod file_log;
 mod kills;
 
 use std::fs;

@@ -8,6 +8,8 @@ pub mod conformance;
 
 pub mod explore;
 
+pub mod memory_log;
+
 #[cfg(feature = "interop")]
 pub mod proxy;
 

@@ -27,7 +27,8 @@ use tokio::sync::{Notify, oneshot};
 pub use keeping::{CHECKPOINT_BYTES, CHECKPOINT_ENTRIES, InvalidSource, KEEPER};
 pub use opening::OpenTopicError;
 #[cfg(test)]
-pub(super) use serving::{BATCH_BYTES_MAX, next_batch};
+pub(super) use serving::BATCH_BYTES_MAX;
+pub(super) use serving::next_batch;
 
 use super::remote::{OpenedSession, Opening, RemoteProducer, SessionEvents};
 use super::target::{self, Target};

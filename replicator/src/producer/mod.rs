@@ -5,6 +5,8 @@ mod embedded;
 #[cfg(feature = "io")]
 mod faulty;
 #[cfg(feature = "io")]
+mod log;
+#[cfg(feature = "io")]
 mod remote;
 #[cfg(feature = "io")]
 mod schemas;
@@ -22,6 +24,8 @@ pub use embedded::{
 };
 #[cfg(feature = "io")]
 pub use faulty::{FaultCounts, FaultyRemote, ReleaseOrder, RemoteFaults};
+#[cfg(feature = "io")]
+pub use log::{LogRemote, LogWriter};
 #[cfg(feature = "io")]
 pub use remote::{
     EventSink, OpenedSession, Opening, Prepared, RemoteProducer, RemoteSession, SessionEvent,

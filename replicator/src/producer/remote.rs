@@ -7,13 +7,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use async_trait::async_trait;
 use bytes::Bytes;
 
-use crate::message::Spliced;
+use crate::message::{DecodeError, Message, Spliced};
 use crate::session::{
     Incarnation, Irregularities, OpenError, Outgoing, Receipt, Revision, SessionId, Source,
     Watermark,
 };
 
 /// A remote cluster.
+///
+/// [`LogRemote`](crate::LogRemote) implements it for a log of plain messages, and
+/// [`check_remote`](crate::conformance::check_remote) tests an implementation.
 ///
 /// One of your own keeps a [`Target`](crate::target::Target) per source: it has the rules of sessions and watermarks.
 /// This one holds what it is sent in memory, where an append is durable at once.
@@ -198,6 +201,14 @@ impl Prepared {
     pub fn new(spliced: Spliced) -> Self {
         let Spliced { head, payload, stored_checksum } = spliced;
         Self { head, payload, checksum: stored_checksum }
+    }
+
+    /// Verifies the entry and decodes it into plain messages.
+    ///
+    /// # Errors
+    /// [`DecodeError`]; answer it with [`Receipt::Refused`].
+    pub fn messages(&self) -> Result<Vec<Message>, DecodeError> {
+        Message::decode([&self.head[..], &self.payload].concat().into())
     }
 
     /// The frame's size in bytes.

@@ -2,4 +2,5 @@
 
 mod bookies;
 mod metadata;
+mod replication;
 mod storage;
