@@ -12,11 +12,13 @@
 //! | [`Manager`] | Starts, stops and restarts replications to a [`Remote`](manager::Remote) |
 //! | [`Admin`] | Reports status and stall reasons; seeks, skips and deletes behind data-loss guards |
 //!
-//! The default features are `cli` (the binary), `zookeeper` (regions on BookKeeper) and `pulsar` (Pulsar as a remote).
+//! The default features are `cli` (the binary), `peer` (replication over TCP), `zookeeper` (regions on BookKeeper) and `pulsar` (Pulsar as a remote).
 
 pub mod admin;
 mod error;
 pub mod manager;
+#[cfg(feature = "peer")]
+pub mod peer;
 mod region;
 
 pub use georepl_cursor as cursor;

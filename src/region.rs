@@ -5,6 +5,7 @@
 mod binding;
 mod builder;
 mod cluster;
+mod copies;
 mod directory;
 mod error;
 mod handle;

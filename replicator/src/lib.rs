@@ -8,6 +8,7 @@
 //! | Start, stop, seek and skip | [`Replicator`], [`ReplicatorConfig`], [`Limits`] |
 //! | Find out why replication is stalled | [`Why`], [`Reason`], [`ReplicatorStats`] |
 //! | Replicate to Apache Pulsar | `pulsar::PulsarRemote` |
+//! | Replicate to a region on another machine | `peer::PeerRemote`, `peer::PeerListener` |
 //! | Replicate to a region in this process | [`EmbeddedRemote`] |
 //! | Replicate to another system | [`LogRemote`], [`RemoteProducer`] |
 //! | Replicate from your own log | [`source`], [`ReplicatorBuilder`] |
@@ -19,6 +20,7 @@
 //!
 //! - `io` (default): everything that needs tokio. Without it, only the state [`Machine`] and the message format are
 //!   built.
+//! - `peer` (default): the client and listener of the peer protocol.
 //! - `pulsar` (default): the Pulsar client.
 
 // Each module imports only from the modules listed before it.
@@ -52,6 +54,13 @@ mod checkpoint;
 
 mod producer;
 
+#[cfg(feature = "io")]
+pub mod verify;
+
+#[cfg(any(feature = "peer", feature = "pulsar"))]
+mod endpoint;
+#[cfg(feature = "peer")]
+pub mod peer;
 #[cfg(feature = "pulsar")]
 pub mod pulsar;
 

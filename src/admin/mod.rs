@@ -12,6 +12,7 @@ mod quarantine;
 mod status;
 mod text;
 mod topics;
+mod verify;
 mod why;
 
 use std::fmt;

@@ -1,4 +1,4 @@
-//! The syntax that BookKeeper and Pulsar addresses share: `URL?option=value&option=value#name`.
+//! The syntax that BookKeeper, Pulsar and peer addresses share: `URL?option=value&option=value#name`.
 //!
 //! An error never repeats an option's value or an unknown option's name, because either may be a secret.
 
@@ -41,6 +41,17 @@ pub(super) fn write_suffix(
         write!(f, "{}{option}", if index == 0 { '?' } else { '&' })?;
     }
     name.map_or(Ok(()), |name| write!(f, "#{name}"))
+}
+
+/// Checks the cluster name after the `#`.
+pub(super) fn check_name(name: Option<&str>) -> Result<(), String> {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-:._".contains(c);
+    if name.is_some_and(|name| name.is_empty() || !name.chars().all(is_allowed)) {
+        return Err(
+            "invalid cluster name after the `#`; use letters, digits and `-:._`, and put options before it".into()
+        );
+    }
+    Ok(())
 }
 
 /// The text before `://`, unless that is part of a longer path.

@@ -1,4 +1,4 @@
-//! The address of a remote: a region or a Pulsar cluster.
+//! The address of a remote: a region, a peer or a Pulsar cluster.
 
 use std::ffi::OsString;
 use std::fmt;
@@ -10,19 +10,22 @@ use std::time::Duration;
 
 use georepl::Error;
 use georepl::replicator::pulsar::{
-    self, Order, PulsarConfig, PulsarOptions, PulsarRemote, SchemaSource, Tls,
+    Order, PulsarConfig, PulsarOptions, PulsarRemote, SchemaSource, Tls,
 };
 use serde::{Deserialize, Serialize};
 
-use super::address::{Address, Malformed, SecretOptions, has_scheme, scheme, write_suffix};
+use super::address::{
+    Address, Malformed, SecretOptions, check_name, has_scheme, scheme, write_suffix,
+};
 use super::location::Location;
-use super::secret::Reference;
+use super::peer::Peer;
 
 /// The destination of a replication.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub(crate) enum Remote {
     Pulsar(Pulsar),
+    Peer(Peer),
     Region(Location),
 }
 
@@ -41,9 +44,10 @@ pub(crate) struct Pulsar {
 
 impl Remote {
     pub(crate) fn read(text: OsString) -> Result<Self, Malformed> {
-        match text.to_str().filter(|text| has_scheme(text, "pulsar")) {
-            Some(text) => text.parse().map(Self::Pulsar),
-            None => PathBuf::from(text).try_into().map(Self::Region),
+        match text.to_str() {
+            Some(text) if has_scheme(text, "pulsar") => text.parse().map(Self::Pulsar),
+            Some(text) if has_scheme(text, "georepl") => text.parse().map(Self::Peer),
+            _ => PathBuf::from(text).try_into().map(Self::Region),
         }
     }
 
@@ -51,6 +55,7 @@ impl Remote {
     pub(crate) fn absolute(self) -> Self {
         match self {
             Self::Pulsar(pulsar) => Self::Pulsar(pulsar.absolute()),
+            Self::Peer(peer) => Self::Peer(peer.absolute()),
             Self::Region(location) => Self::Region(location.absolute()),
         }
     }
@@ -84,15 +89,7 @@ impl Pulsar {
     }
 
     fn config(&self) -> Result<PulsarConfig, Error> {
-        let secret = |name: &str| {
-            let Some(place) = self.secrets.get(name) else { return Ok(None) };
-            let secret = place.fetch(name)?;
-            // The client reads a file again for each connection, so that it can be rotated.
-            Ok::<_, Error>(Some(match place {
-                Reference::File(path) => pulsar::Secret::File(path.clone()),
-                Reference::Environment(_) => pulsar::Secret::Text(secret.expose().into()),
-            }))
-        };
+        let secret = |name| self.secrets.get(name).map(|at| at.rotating(name)).transpose();
         let identity = secret(CERT)?.zip(secret(KEY)?);
         let mut config = PulsarConfig {
             admin_url: self.admin.clone(),
@@ -147,13 +144,7 @@ impl Pulsar {
             None => return Err(forms.into()),
         }
         self.secrets.check_tls([CA, CERT, KEY], self.url.starts_with("pulsar+ssl:"))?;
-        let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-:._".contains(c);
-        if self.name().is_some_and(|name| name.is_empty() || !name.chars().all(is_allowed)) {
-            return Err(
-                "invalid cluster name after the `#`; use letters, digits and `-:._`, and put options before it".into()
-            );
-        }
-        Ok(())
+        check_name(self.name())
     }
 }
 

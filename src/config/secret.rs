@@ -5,7 +5,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::str::FromStr;
 
-use georepl::Error;
+use georepl::{Error, peer};
 use serde::{Deserialize, Serialize};
 
 /// A password, token or key. It has no `Display`, and `Debug` hides it.
@@ -63,6 +63,15 @@ impl Reference {
                 .map_err(|error| format!("cannot read the {what} from ${name}: {error}")),
         };
         text.map(Secret).map_err(Error::invalid)
+    }
+
+    /// The secret for a client or listener, which reads a file again for each connection.
+    pub(crate) fn rotating(&self, what: &str) -> Result<peer::Secret, Error> {
+        let secret = self.fetch(what)?;
+        Ok(match self {
+            Self::File(path) => peer::Secret::File(path.clone()),
+            Self::Environment(_) => peer::Secret::Text(secret.expose().into()),
+        })
     }
 
     /// Makes a file path absolute, for a process with another working directory.

@@ -8,6 +8,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use georepl::admin::{Admin, Mode, Quorums, RetentionChange};
 use georepl::cursor::Retention;
+use georepl::replicator::Source;
 use georepl::storage::QuorumSizes;
 use georepl::{Absent, Error};
 use serde_json::{Value, json};
@@ -22,7 +23,7 @@ use super::protocol::{
     StatsOrError, position,
 };
 use super::request::{self, Accepted, ProgressSender, cancellable, report};
-use super::{autorecovery, consume, publish, pulsar, replicate, session};
+use super::{autorecovery, consume, publish, pulsar, replicate, session, verify};
 use crate::config::Location;
 
 /// Connects to the region's owner process, or makes this process the owner. Waits up to `timeout`
@@ -67,6 +68,13 @@ async fn execute(
         Command::Consume(request) => report(consume::run(owner, request, inbox, outbox).await?),
         Command::Replicate(request) => report(replicate::run(owner, request, inbox, outbox).await?),
         Command::Receive(request) => report(session::serve(owner, request, inbox, outbox).await?),
+        Command::Verify { to, topics } => {
+            Box::pin(verify::run(owner, (to, topics), inbox, outbox)).await?
+        }
+        Command::Copies { cluster, topic } => {
+            let source = Source { cluster: cluster.into(), topic: topic.into() };
+            report(verify::send_copies(owner, source, outbox).await?)
+        }
         Command::Ledger(command) => LedgerServer::of(admin).execute(command, inbox, outbox).await?,
         Command::AutoRecovery(request) => {
             let shutdown = owner.closing().map(|()| owner.shut_down("run the command again"));

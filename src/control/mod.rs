@@ -12,6 +12,7 @@ pub(crate) mod framing;
 mod ledgers;
 mod lock_file;
 mod owner;
+mod peer;
 pub(crate) mod protocol;
 mod publish;
 mod pulsar;
@@ -21,6 +22,7 @@ mod request;
 mod session;
 mod socket;
 mod startup;
+mod verify;
 
 pub(crate) use attach::{ATTACH_TIMEOUT, Attached, HANDOVER_TIMEOUT, identify};
 pub(crate) use consume::{ConsumedEntry, decode as decode_entry};

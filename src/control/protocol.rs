@@ -5,6 +5,7 @@ use std::num::{NonZeroU32, NonZeroU64, NonZeroUsize};
 use georepl::admin::{InternalStats, Mode, Quorums};
 use georepl::cursor::{ParsePositionError, Position, StartAt};
 use georepl::manager::Progress;
+use georepl::replicator::verify::Report;
 use georepl::storage::{DigestType, EntryId, LedgerId};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -46,6 +47,15 @@ pub(crate) enum Command {
         topics: Vec<String>,
     },
     Receive(SessionRequest),
+    Verify {
+        to: Remote,
+        topics: Vec<String>,
+    },
+    /// The digests of a cluster's entries come back as data frames.
+    Copies {
+        cluster: String,
+        topic: String,
+    },
     Status {
         topics: Vec<String>,
     },
@@ -123,6 +133,22 @@ pub(crate) struct ReplicateRequest {
     pub(crate) rate: Option<NonZeroU32>,
     #[serde(default)]
     pub(crate) create_topics: bool,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Verified {
+    pub(crate) from: String,
+    pub(crate) to: String,
+    pub(crate) topics: Vec<VerifiedTopic>,
+}
+
+/// Has either a report or an error.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct VerifiedTopic {
+    pub(crate) topic: String,
+    #[serde(flatten)]
+    pub(crate) report: Option<Report>,
+    pub(crate) error: Option<String>,
 }
 
 /// Opens a replication session from another cluster.

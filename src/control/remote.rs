@@ -21,7 +21,7 @@ use super::failure::Failure;
 use super::owner::{Handler, Owner, RETRY_DELAY};
 use super::protocol::{Purpose, ReplicateRequest};
 use super::startup::NotReady;
-use super::{pulsar, session, socket};
+use super::{peer, pulsar, session, socket};
 use crate::config::{self, Location};
 
 /// A remote, and the region that this process may have opened for it.
@@ -65,6 +65,9 @@ impl Target {
                 let region = RemoteRegion::connect(location.clone(), source.handler).await?;
                 let region = Arc::new(region);
                 (Remote::new(region.name.as_str(), region.clone()), Some(region))
+            }
+            config::Remote::Peer(to) => {
+                (peer::connect(source.region().name(), to, request.until).await?, None)
             }
             config::Remote::Pulsar(to) => {
                 (pulsar::connect(&source.admin, to, request).await?, None)
@@ -183,6 +186,7 @@ pub(super) fn likely_name(remote: &config::Remote) -> String {
         config::Remote::Region(location) => {
             name_in(location).map_or_else(|| location.to_string(), ToOwned::to_owned)
         }
+        config::Remote::Peer(to) => to.name().unwrap_or_else(|| to.url()).to_owned(),
         config::Remote::Pulsar(to) => to.name().unwrap_or_else(|| to.url()).to_owned(),
     }
 }

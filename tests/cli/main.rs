@@ -7,6 +7,7 @@ mod inspection;
 mod interrupts;
 mod lost_entries;
 mod owner_handover;
+mod peers;
 mod region_paths;
 mod regions;
 mod retention_quarantine;

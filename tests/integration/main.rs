@@ -6,5 +6,6 @@ mod durability;
 mod imports;
 mod metrics;
 mod operations;
+mod peers;
 mod plain_log;
 mod slow_disk;

@@ -147,3 +147,16 @@ fn cluster_that_is_not_there_or_not_meant_is_one_error() {
         assert!(!said.contains("s3cret"), "{said}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn verify_compares_a_region_with_the_broker() {
+    let (shell, broker) = (Shell::new(), Broker::start().await);
+    let route = format!("--from west --to {}?timeout=60#east orders", broker.url());
+    let verify = |status| shell.json(&format!("verify {route}"), status)["topics"][0].clone();
+    shell.publish("orders");
+    assert_eq!(verify(1)["backlog"], 5);
+    shell.run(&format!("replicate {route}"), 0);
+    assert_eq!(verify(0)["matched"], 5);
+    broker.state().topics.get_mut("persistent://public/default/orders").unwrap().swap(1, 2);
+    assert_eq!(verify(1)["reordered"], 1);
+}

@@ -1,6 +1,62 @@
-//! Certificates that rcgen cannot write.
+//! Certificates for tests.
 
-use rcgen::{Certificate, KeyPair, SigningKey};
+use rcgen::{
+    BasicConstraints, Certificate, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair,
+    SanType, SigningKey, date_time_ymd,
+};
+
+/// A certificate authority with a new key.
+pub struct Authority(CertifiedIssuer<'static, KeyPair>);
+
+impl Authority {
+    /// # Panics
+    /// If no key can be generated.
+    #[must_use]
+    pub fn new() -> Self {
+        let mut params = CertificateParams::default();
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.distinguished_name.push(DnType::CommonName, format!("CA {}", fastrand::u64(..)));
+        let key = KeyPair::generate().expect("a key");
+        Self(CertifiedIssuer::self_signed(params, key).expect("the key can sign"))
+    }
+
+    /// Its certificate.
+    #[must_use]
+    pub fn pem(&self) -> String {
+        self.0.pem()
+    }
+
+    /// A certificate and its key in PEM, for DNS names, IP addresses and `urn:` URIs.
+    #[must_use]
+    pub fn issue(&self, names: &[&str]) -> (String, String) {
+        self.sign(names, CertificateParams::default())
+    }
+
+    /// Like [`Authority::issue`], but the certificate expired in 2001.
+    #[must_use]
+    pub fn issue_expired(&self, names: &[&str]) -> (String, String) {
+        let mut params = CertificateParams::default();
+        params.not_after = date_time_ymd(2001, 1, 1);
+        self.sign(names, params)
+    }
+
+    fn sign(&self, names: &[&str], mut params: CertificateParams) -> (String, String) {
+        let name = |name: &&str| match (name.parse(), (*name).try_into().expect("ASCII")) {
+            (Ok(address), _) => SanType::IpAddress(address),
+            (_, uri) if name.starts_with("urn:") => SanType::URI(uri),
+            (_, dns) => SanType::DnsName(dns),
+        };
+        params.subject_alt_names = names.iter().map(name).collect();
+        let key = KeyPair::generate().expect("a key");
+        (params.signed_by(&key, &self.0).expect("the key can sign").pem(), key.serialize_pem())
+    }
+}
+
+impl Default for Authority {
+    fn default() -> Self {
+        Self::new()
+    }
+}
 
 /// Signs a certificate again as X.509 version 1 and returns it in PEM. OpenSSL 3.0 writes that
 /// version for `openssl x509 -req` without extensions.

@@ -8,6 +8,7 @@ pub mod conformance;
 
 pub mod explore;
 
+pub mod link;
 pub mod memory_log;
 
 #[cfg(feature = "interop")]

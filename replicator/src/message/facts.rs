@@ -277,6 +277,26 @@ impl<'a> Facts<'a> {
             .map(|field| field.encoded)
     }
 
+    /// The metadata fields that are the same at the source and at every remote.
+    #[cfg(feature = "io")]
+    pub(crate) fn invariant_fields(&self) -> impl Iterator<Item = &'a [u8]> {
+        self.travelling().filter(|encoded| {
+            let field = Fields(encoded).read();
+            field.is_ok_and(|field| !matches!(field.number, REPLICATED_FROM | SCHEMA_VERSION))
+        })
+    }
+
+    /// The position that a replicated entry had in the cluster that sent it.
+    #[cfg(feature = "io")]
+    pub(crate) fn source_position(&self) -> Option<georepl_cursor::Position> {
+        let property = self.fields().filter(Field::is_source_position).last()?;
+        let Value::Bytes(property) = property.value else { return None };
+        match Fields(property).flatten().find(|part| part.number == 2)?.value {
+            Value::Bytes(value) => std::str::from_utf8(value).ok()?.parse().ok(),
+            Value::Varint(_) | Value::Fixed => None,
+        }
+    }
+
     /// The value of a field that few entries have; 0 without it.
     fn number(&self, number: u32) -> u64 {
         self.fields().fold(0, |before, field| match field.value {

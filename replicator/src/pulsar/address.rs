@@ -1,65 +1,15 @@
 //! Names of servers and of topics.
 
-use std::fmt;
-
-use hyper::http::uri::Authority;
-
-use super::error::{PulsarError, one_line};
-
-/// A server.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Address {
-    pub(super) host: String,
-    pub(super) port: u16,
-    pub(super) tls: bool,
-}
-
-/// The scheme and the usual port, without TLS and with it.
-pub(super) struct Schemes([(&'static str, u16); 2]);
+use super::error::PulsarError;
+pub(super) use crate::endpoint::Address;
+use crate::endpoint::{InvalidAddress, Schemes};
 
 pub(super) const BROKER: Schemes = Schemes([("pulsar", 6650), ("pulsar+ssl", 6651)]);
 pub(super) const ADMIN: Schemes = Schemes([("http", 80), ("https", 443)]);
 
-/// No host has them, and what stands beside them is not repeated.
-const BESIDE_SECRETS: [char; 4] = ['@', '?', '&', '='];
-
-impl Schemes {
-    /// The servers of `scheme://host:port,host:port`, at least one.
-    pub(super) fn read(&self, url: &str) -> Result<Vec<Address>, PulsarError> {
-        let Self([(plain, _), (secure, _)]) = self;
-        let read = || {
-            let (scheme, hosts) =
-                url.split_once("://").filter(|_| !url.contains(BESIDE_SECRETS))?;
-            let (_, usual) = self.0.iter().find(|(known, _)| *known == scheme)?;
-            let address = |text: &str| {
-                let authority: Authority = text.parse().ok()?;
-                let host = Some(authority.host()).filter(|host| !host.is_empty())?;
-                let port = match text.strip_prefix(host)? {
-                    "" => *usual,
-                    port => port.strip_prefix(':')?.parse().ok().filter(|port| *port > 0)?,
-                };
-                let host = host.trim_matches(['[', ']']).to_owned();
-                Some(Address { host, port, tls: scheme == *secure })
-            };
-            hosts.trim_end_matches('/').split(',').map(address).collect::<Option<_>>()
-        };
-        read().ok_or_else(|| {
-            let shown = if url.contains(BESIDE_SECRETS) {
-                "(hidden, because it may contain credentials)".into()
-            } else {
-                one_line(url)
-            };
-            PulsarError::Config(format!(
-                "invalid address {shown}; use {plain}://host:port or {secure}://host:port"
-            ))
-        })
-    }
-}
-
-impl fmt::Display for Address {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { host, port, .. } = self;
-        if host.contains(':') { write!(f, "[{host}]:{port}") } else { write!(f, "{host}:{port}") }
+impl From<InvalidAddress> for PulsarError {
+    fn from(error: InvalidAddress) -> Self {
+        Self::Config(error.to_string())
     }
 }
 

@@ -1,7 +1,5 @@
 //! How a Pulsar cluster is reached, and what it is shown.
 
-use std::fmt;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +9,7 @@ use tokio::net::TcpStream;
 use super::address::{ADMIN, Address, BROKER};
 use super::error::PulsarError;
 use super::machine::Order;
+use crate::endpoint::Secret;
 use crate::schema::SchemaSource;
 
 /// The settings of a [`PulsarRemote`](super::PulsarRemote).
@@ -48,15 +47,6 @@ pub struct Tls {
     pub authorities: Secret,
     /// This client's certificate and its key, for servers that ask.
     pub identity: Option<(Secret, Secret)>,
-}
-
-/// A token, a certificate or a key. It is never shown.
-#[derive(Clone)]
-pub enum Secret {
-    /// The value.
-    Text(Arc<str>),
-    /// Its file, which is read for every connection and whenever a broker asks again: replace the file to rotate it.
-    File(PathBuf),
 }
 
 impl PulsarConfig {
@@ -113,7 +103,7 @@ impl PulsarConfig {
 
     pub(super) async fn token(&self) -> Result<Option<String>, PulsarError> {
         let Some(token) = &self.token else { return Ok(None) };
-        Ok(Some(token.read("token").await?.trim().to_owned()))
+        Ok(Some(read(token, "token").await?.trim().to_owned()))
     }
 
     /// A stream to a server. It has no timeout of its own.
@@ -151,9 +141,11 @@ fn no_authorities(server: &Address) -> PulsarError {
 
 impl Tls {
     async fn client(&self) -> Result<TlsClient, PulsarError> {
-        let authorities = self.authorities.read("CA bundle").await?;
+        let authorities = read(&self.authorities, "CA bundle").await?;
         let identity = match &self.identity {
-            Some((chain, key)) => Some((chain.read("certificate").await?, key.read("key").await?)),
+            Some((chain, key)) => {
+                Some((read(chain, "certificate").await?, read(key, "key").await?))
+            }
             None => None,
         };
         let identity = identity.as_ref().map(|(chain, key)| TlsIdentity {
@@ -165,28 +157,8 @@ impl Tls {
     }
 }
 
-impl Secret {
-    async fn read(&self, what: &str) -> Result<String, PulsarError> {
-        match self {
-            Self::Text(text) => Ok(text.to_string()),
-            Self::File(path) => tokio::fs::read_to_string(path)
-                .await
-                .map(|text| text.trim_start_matches('\u{feff}').to_owned())
-                .map_err(|error| {
-                    PulsarError::Config(format!(
-                        "cannot read the {what} from {}: {error}",
-                        path.display()
-                    ))
-                }),
-        }
-    }
-}
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Text(_) => f.write_str("Text(..)"),
-            Self::File(path) => f.debug_tuple("File").field(path).finish(),
-        }
-    }
+async fn read(secret: &Secret, what: &'static str) -> Result<String, PulsarError> {
+    let secret = secret.clone();
+    let text = tokio::task::spawn_blocking(move || secret.read(what)).await;
+    text.unwrap_or_else(|error| Err(error.to_string())).map_err(PulsarError::Config)
 }

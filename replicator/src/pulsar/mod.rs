@@ -39,6 +39,7 @@ mod config;
 
 mod admin;
 mod connection;
+mod copies;
 
 mod cluster;
 mod name;
@@ -64,7 +65,7 @@ use tokio::sync::watch;
 use self::admin::Admin;
 pub use self::check::{Aspect, Finding, Grade, Needs};
 use self::cluster::{Cluster, partitions, shape};
-pub use self::config::{PulsarConfig, Secret, Tls};
+pub use self::config::{PulsarConfig, Tls};
 use self::connection::Connection;
 pub use self::error::{PulsarError, Remedy};
 use self::lane::Lane;
@@ -74,6 +75,7 @@ pub use self::reader::Reader;
 use self::session::Session;
 use self::subscription::Subscriber;
 pub use self::wire::{MessageId, Schema};
+pub use crate::endpoint::Secret;
 use crate::limits::Limits;
 pub use crate::partition::partition_of;
 use crate::producer::{OpenedSession, Opening, RemoteProducer, SessionEvents};

@@ -81,6 +81,7 @@ fn far_side(text: &str) -> Result<FarSide, String> {
     match Remote::read(text.into()).map_err(|malformed| malformed.to_string())? {
         Remote::Pulsar(address) => Ok(FarSide::Pulsar(address)),
         Remote::Region(_) => side(text).map(FarSide::Region),
+        Remote::Peer(_) => Err("the demo cannot use a peer; see georepl replicate --help".into()),
     }
 }
 

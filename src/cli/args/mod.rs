@@ -4,9 +4,11 @@ mod autorecovery;
 mod common;
 mod demo;
 mod ledger;
+mod peer;
 mod quarantine;
 mod region;
 mod topic;
+mod verify;
 
 use clap::{Parser, Subcommand};
 
@@ -14,9 +16,11 @@ pub(crate) use self::autorecovery::{DecommissionArgs, RecoveryCommand, Target};
 pub(crate) use self::common::{Confirmation, Output, ReplicationArgs, consent, until};
 pub(crate) use self::demo::{Damage, DemoArgs, FarSide, Side};
 pub(crate) use self::ledger::{EntryForm, LedgerCommand};
+pub(crate) use self::peer::ListenArgs;
 pub(crate) use self::quarantine::{QuarantineCommand, QuarantinedEntry};
 pub(crate) use self::region::{BookieCommand, CheckArgs, RegionCommand, ReplicateArgs};
 pub(crate) use self::topic::{OneTopic, TopicCommand};
+pub(crate) use self::verify::VerifyArgs;
 
 /// Geo-replication for message brokers.
 #[derive(Parser)]
@@ -49,5 +53,5 @@ Exit codes:
   0  success
   1  the command failed, or found something unhealthy
   2  invalid arguments
-  3  the region's owner process or Pulsar is unreachable
+  3  the region's owner process or the remote is unreachable
   4  refused: data would be lost or repeated without --yes, or the topic is busy";

@@ -10,8 +10,10 @@ use georepl::admin::Quorums;
 use super::autorecovery::{DecommissionArgs, RecoveryCommand, Target};
 use super::common::{Confirmation, Output, RegionArg, ReplicationArgs, location, quorums, topic};
 use super::ledger::LedgerCommand;
+use super::peer::{self, ListenArgs};
 use super::quarantine::QuarantineCommand;
 use super::topic::TopicCommand;
+use super::verify::{self, VerifyArgs};
 use crate::config::{Location, Pulsar, Remote};
 use crate::control::protocol::Start;
 
@@ -69,10 +71,14 @@ Examples:
     ///
     /// Creates the region if needed. Other georepl commands reach this process through the region's
     /// Unix socket. Ctrl-C or SIGTERM waits for commands in progress; a second signal exits at once.
-    #[command(after_help = "Examples:\n  georepl serve --region data/west")]
+    ///
+    /// With --listen, regions on other machines can replicate to this one. That port accepts no commands.
+    #[command(after_help = peer::HELP)]
     Serve {
         #[command(flatten)]
         at: RegionArg,
+        #[command(flatten)]
+        listen: ListenArgs,
     },
     /// Replicate topics to another region or to Apache Pulsar.
     ///
@@ -89,9 +95,18 @@ Examples:
   georepl replicate --from data/west --to data/east orders --quarantine-after 3
   georepl replicate --from data/west --to zk://zk1:2181,zk2:2181/ledgers#east orders
   georepl replicate --from data/west --to pulsar://east.example:6650#east orders --follow
+  georepl replicate --from data/west --to georepl://127.0.0.1:7650#east orders --follow
 
-georepl check --help lists the options of a Pulsar address.")]
+georepl serve --help lists the options of a georepl:// address, and georepl check --help those of a
+Pulsar address.")]
     Replicate(ReplicateArgs),
+    /// Compare topics with their copies at a remote. Exits with 1 if they differ.
+    ///
+    /// Reads both sides and names missing, repeated, reordered and different entries by position.
+    /// Entries that either side has trimmed are reported as not comparable. It covers normal
+    /// replication, not restored or forwarded entries.
+    #[command(after_help = verify::EXAMPLES)]
+    Verify(VerifyArgs),
     /// Check whether a Pulsar cluster is ready for replication.
     ///
     /// Sends and creates nothing. Exits with 1 if replication would fail, and with 3 if the cluster
@@ -244,7 +259,7 @@ pub(crate) struct ReplicateArgs {
     /// Source region: a directory, or a BookKeeper cluster such as zk://host:2181/ledgers
     #[arg(long, value_name = "REGION", value_parser = location())]
     pub(crate) from: Location,
-    /// Remote: another region, or a Pulsar cluster such as pulsar://host:6650
+    /// Remote: another region, a peer such as georepl://host:7650, or Pulsar at pulsar://host:6650
     #[arg(long, value_name = "REMOTE", value_parser = OsStringValueParser::new().try_map(Remote::read))]
     pub(crate) to: Remote,
     /// Topics to replicate

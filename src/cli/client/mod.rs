@@ -11,6 +11,7 @@ mod renew;
 mod replicate;
 mod serve;
 mod show;
+mod verify;
 
 use georepl::Absent;
 use serde_json::Value;
@@ -37,7 +38,8 @@ pub(crate) async fn run(command: RegionCommand, interrupt: Interrupt) -> Result<
             let request = ConsumeRequest { topic, from, count, until: until(follow) };
             consume::run(&at.region, request, &output, interrupt).await
         }
-        On::Serve { at } => serve::run(&at.region, interrupt).await,
+        On::Serve { at, listen } => serve::run(&at.region, &listen, interrupt).await,
+        On::Verify(args) => verify::run(args, interrupt).await,
         On::Replicate(args) => replicate::run(args, interrupt).await,
         On::Check(args) => check::run(args, interrupt).await,
         On::Status { at, topics, output } => status(&at.region, topics, &output, interrupt).await,

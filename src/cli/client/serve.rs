@@ -3,8 +3,10 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::future::OptionFuture;
 use georepl::Absent;
 
+use crate::cli::args::ListenArgs;
 use crate::cli::exit::Health;
 use crate::cli::interrupt::Interrupt;
 use crate::config::Location;
@@ -16,16 +18,32 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Owns a region until interrupted.
-pub(super) async fn run(location: &Location, mut interrupt: Interrupt) -> Result<Health, Failure> {
+pub(super) async fn run(
+    location: &Location,
+    listen: &ListenArgs,
+    mut interrupt: Interrupt,
+) -> Result<Health, Failure> {
+    let config = listen.config()?;
     let owner = tokio::select! {
         owner = become_owner(location) => owner?,
         () = interrupt.wait() => return Ok(Health::Healthy),
     };
+    let listener = OptionFuture::from(config.map(|config| owner.listen_for_peers(config))).await;
+    let listener = match listener.transpose() {
+        Ok(listener) => listener,
+        Err(failure) => return owner.close().await.and(Err(failure)),
+    };
+    if let Some(listener) = &listener {
+        say(format_args!("listening for peers on {}", listener.local_addr()));
+    }
     say(format_args!("serving the region in {location}; press Ctrl-C to stop"));
     let misplaced = tokio::select! {
         () = interrupt.wait() => None,
         misplaced = owner.misplaced() => Some(misplaced),
     };
+    if let Some(listener) = listener {
+        listener.close().await;
+    }
     owner.close().await?;
     say("the region is closed");
     misplaced.map_or(Ok(Health::Healthy), Err)

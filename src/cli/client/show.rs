@@ -85,6 +85,10 @@ pub(super) fn progress(progress: &Value) -> String {
     if let Some(looked_at) = progress["looked_at"].as_u64() {
         return format!("{looked_at} of {} topics inspected", progress["of"]);
     }
+    if let Some(compared) = progress["compared"].as_u64() {
+        let (verified, topics) = (&progress["verified"], &progress["of"]);
+        return format!("{compared} entries compared; {verified} of {topics} topics done");
+    }
     if let Some(found) = progress["found"].as_u64() {
         return format!("{found} entries found, {} written back", progress["written_back"]);
     }

@@ -20,11 +20,12 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use georepl::cursor::{ManagedLedgerConfig, Position};
 use georepl::replicator::EmbeddedTopicConfig;
+use georepl::replicator::verify::VerifyError;
 use georepl::storage::{ClientConfig, EntryId, MetadataError, autorecovery};
 use georepl::{Absent, CloseRegionError, ClusterError, OpenRegionError, Region, RegionBuilder};
 use serde::Serialize;
 
-use self::audit::{Audit, AuditError};
+use self::audit::Audit;
 use self::east::East;
 use self::faults::Scope;
 use self::input::{Input, InputError};
@@ -81,8 +82,8 @@ pub(crate) enum Error {
     Close(#[from] CloseRegionError),
     #[error(transparent)]
     Repair(#[from] autorecovery::Error),
-    #[error(transparent)]
-    Audit(#[from] AuditError),
+    #[error("the audit failed: {0}")]
+    Audit(#[from] VerifyError),
     #[error(transparent)]
     Ledgers(#[from] ledgers::Error),
     #[error("cannot install signal handlers: {0}")]

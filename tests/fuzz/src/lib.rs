@@ -6,11 +6,13 @@
 
 mod connection;
 mod frames;
+mod peer;
 mod seeds;
 mod stored;
 
 pub use connection::connection;
 pub use frames::{v2_frames, v3_frames};
+pub use peer::peer_frames;
 pub use stored::{ledger_metadata, topic_records, znodes};
 
 /// Something that takes bytes from outside.
@@ -25,13 +27,14 @@ pub struct Target {
 }
 
 /// All of them.
-pub const TARGETS: [Target; 6] = [
+pub const TARGETS: [Target; 7] = [
     Target { name: "v2_frames", run: v2_frames, seeds: seeds::v2_frames },
     Target { name: "v3_frames", run: v3_frames, seeds: seeds::v3_frames },
     Target { name: "connection", run: connection, seeds: seeds::connections },
     Target { name: "ledger_metadata", run: ledger_metadata, seeds: seeds::ledger_metadata },
     Target { name: "znodes", run: znodes, seeds: seeds::znodes },
     Target { name: "topic_records", run: topic_records, seeds: seeds::topic_records },
+    Target { name: "peer_frames", run: peer_frames, seeds: peer::seeds },
 ];
 
 /// No input is longer. What is read has no part that only a longer one would reach, and long ones are slow.

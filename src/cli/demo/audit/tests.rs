@@ -2,34 +2,43 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use georepl::cursor::ManagedLedgerConfig;
 use georepl::replicator::EmbeddedTopics;
-use georepl::replicator::message::{MessageMetadata, compose};
+use georepl::replicator::message::{MessageMetadata, Splicer, compose};
+use georepl::storage::{EntryId, LedgerId};
 
 use super::*;
 use crate::cli::args::Damage;
+use crate::cli::demo::ledgers;
 use crate::cli::demo::plant::plant;
 
 const TOPIC: &str = "persistent://public/default/orders";
 const MESSAGES: u64 = 10;
 
-/// A region with ten messages in ledgers of four, closed.
-async fn region(name: &str) -> Region {
+/// A closed region with these frames in ledgers of four, and their positions.
+async fn region(name: &str, frames: Vec<Bytes>) -> (Region, Vec<Position>) {
     let ledgers = ManagedLedgerConfig { ledger_entries_max: 4, ..Default::default() };
     let region = Region::builder().name(name).ledgers(ledgers).in_memory();
-    let frame = |n: u64| {
-        let metadata = MessageMetadata {
-            producer_name: "test".to_owned(),
-            sequence_id: n,
-            ..MessageMetadata::default()
-        };
-        // Payloads repeat, as the demo's do.
-        compose(&metadata, format!("order {}", n % 3).as_bytes())
-    };
-    let topic = region.topic(TOPIC).await.unwrap();
-    topic.publish_batch((0..MESSAGES).map(frame).collect()).await.unwrap();
+    let positions = region.topic(TOPIC).await.unwrap().publish_batch(frames).await.unwrap();
     region.close().await.unwrap();
-    region
+    (region, positions)
+}
+
+fn message(number: u64) -> Bytes {
+    let metadata = MessageMetadata {
+        producer_name: "test".to_owned(),
+        sequence_id: number,
+        ..MessageMetadata::default()
+    };
+    // Payloads repeat, as the demo's do.
+    compose(&metadata, format!("order {}", number % 3).as_bytes())
+}
+
+fn replicated((number, position): (u64, Position)) -> Bytes {
+    let frame = Frame::parse(message(number)).unwrap();
+    let sent = Splicer::new("west").splice(&frame.facts().unwrap(), position);
+    [sent.head, sent.payload].concat().into()
 }
 
 async fn ledger_ids(region: &Region) -> Vec<LedgerId> {
@@ -46,7 +55,8 @@ struct Regions {
 
 impl Regions {
     async fn new() -> Arc<Self> {
-        let (west, east) = (region("west").await, region("east").await);
+        let (west, positions) = region("west", (0..MESSAGES).map(message).collect()).await;
+        let (east, _) = region("east", (0..).zip(positions).map(replicated).collect()).await;
         let ledger = ledger_ids(&east).await[1];
         Arc::new(Self { west, east: Arc::new(east), ledger })
     }

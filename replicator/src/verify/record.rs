@@ -1,0 +1,96 @@
+//! What the comparison knows about an entry.
+
+use georepl_cursor::Position;
+use sha2::{Digest as _, Sha256};
+
+use crate::message::Facts;
+
+/// The SHA-256 of an entry's payload and of the metadata that replication does not change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Digest(pub [u8; 32]);
+
+impl Digest {
+    pub(super) fn of(facts: &Facts<'_>) -> Self {
+        let (mut digest, payload) = (Sha256::new(), facts.frame().payload());
+        digest.update((payload.len() as u64).to_be_bytes());
+        digest.update(payload);
+        facts.invariant_fields().for_each(|field| digest.update(field));
+        Self(digest.finalize().into())
+    }
+}
+
+/// An entry of the source that is meant for the remote.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Original {
+    /// Its position.
+    pub position: Position,
+    /// Its content.
+    pub digest: Digest,
+    /// What its absence from the remote means.
+    pub expectation: Expectation,
+    /// When the source stored it, in milliseconds since 1970.
+    pub stored_ms: Option<u64>,
+}
+
+/// Whether the remote should have an entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Expectation {
+    /// The replicator has acknowledged it.
+    Acknowledged,
+    /// It is after the mark-delete position.
+    Backlog,
+    /// It belongs to a transaction, which may have been aborted.
+    Transactional,
+}
+
+/// An entry of the remote that came from the source.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Copied {
+    /// The source position that it names.
+    pub source: Position,
+    /// Its position at the remote.
+    pub position: Position,
+    /// Its content.
+    pub digest: Digest,
+    /// When the remote stored it, in milliseconds since 1970.
+    pub stored_ms: Option<u64>,
+}
+
+/// One step of a scan through a topic.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Item<T> {
+    /// The next entry.
+    Entry(T),
+    /// Retention may have deleted entries between the previous item and the next.
+    Trimmed,
+    /// Consecutive entries of one ledger are lost or corrupt.
+    Unreadable {
+        /// The first of them.
+        first: Position,
+        /// The last of them.
+        last: Position,
+        /// The cause.
+        reason: String,
+    },
+}
+
+/// Why a comparison could not be completed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum VerifyError {
+    /// The remote did not respond.
+    #[error("{0}")]
+    Unreachable(String),
+    /// A topic could not be read.
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl VerifyError {
+    /// A [`VerifyError::Failed`] with this message.
+    pub fn failed(message: impl ToString) -> Self {
+        Self::Failed(message.to_string())
+    }
+}

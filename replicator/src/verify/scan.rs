@@ -1,0 +1,197 @@
+//! Reads topics in batches and drives the comparison.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryStreamExt};
+use georepl_cursor::{ManagedLedger, Offset, Position, ReadError};
+
+use super::comparison::Comparison;
+use super::record::{Copied, Digest, Expectation, Item, Original, VerifyError};
+use super::report::Report;
+use crate::filter::{Verdict, decide};
+use crate::message::{Facts, Frame, FrameError};
+use crate::session::Source;
+
+/// A topic's items in order, in batches of bounded size. A batch may be empty.
+pub type Scan<T> = BoxStream<'static, Result<Vec<Item<T>>, VerifyError>>;
+
+/// An entry's position and its stored bytes.
+pub type Stored = (Position, Bytes);
+
+const READ_ENTRIES: u64 = 1000;
+const READ_BYTES: u64 = 1 << 20;
+
+/// A remote that can list what it has received.
+#[async_trait]
+pub trait CopyReader: Send + Sync {
+    /// Scans the copies from `source`, up to the topic's current end. Creates nothing; a topic that
+    /// does not exist is empty.
+    ///
+    /// # Errors
+    /// [`VerifyError`].
+    async fn copies(&self, source: &Source) -> Result<Scan<Copied>, VerifyError>;
+}
+
+/// Scans a topic up to its current end. It uses no cursor, so it does not delay trimming.
+pub fn scan_topic(topic: ManagedLedger) -> Scan<Stored> {
+    let (start, end) = (topic.start(), topic.end());
+    let batches = stream::try_unfold(start, move |from| {
+        let topic = topic.clone();
+        async move {
+            if from >= end {
+                return Ok(None);
+            }
+            let (mut items, next) = Box::pin(read(&topic, from, end)).await?;
+            if from == start && items.first().is_some_and(follows_trimmed_entries) {
+                items.insert(0, Item::Trimmed);
+            }
+            Ok(Some((items, next)))
+        }
+    });
+    batches.boxed()
+}
+
+/// Reads one batch, and returns the offset after it.
+async fn read(
+    topic: &ManagedLedger,
+    from: Offset,
+    end: Offset,
+) -> Result<(Vec<Item<Stored>>, Offset), VerifyError> {
+    match topic.read(from, end.min(from.plus(READ_ENTRIES)), READ_BYTES).await {
+        Ok(entries) => {
+            let next = from.plus(entries.len() as u64);
+            let items =
+                entries.into_iter().map(|entry| Item::Entry((entry.position, entry.payload)));
+            Ok((items.collect(), next))
+        }
+        Err(ReadError::Trimmed { start, .. }) => Ok((vec![Item::Trimmed], start)),
+        // The ledger was deleted during the read.
+        Err(_) if topic.start() > from => Ok((vec![Item::Trimmed], topic.start())),
+        Err(error) => {
+            let lost = error.lost().ok_or_else(|| VerifyError::failed(&error))?;
+            let (first, last) = (lost.at, Position::new(lost.at.ledger, lost.last));
+            let next = from.plus(last.entry.next().get() - first.entry.get());
+            Ok((vec![Item::Unreadable { first, last, reason: error.to_string() }], next))
+        }
+    }
+}
+
+/// Whether the message index of a topic's first entry shows that earlier entries existed.
+fn follows_trimmed_entries(first: &Item<Stored>) -> bool {
+    let Item::Entry((_, bytes)) = first else { return false };
+    let earlier_messages = || {
+        let frame = Frame::parse(bytes.clone()).ok()?;
+        let last_index = frame.broker_entry_metadata().ok()??.index?;
+        Some(last_index >= frame.facts().ok()?.messages().into())
+    };
+    earlier_messages() == Some(true)
+}
+
+/// The source's entries that are meant for `remote`. Positions before its first entry count as trimmed.
+pub fn originals(
+    source: Scan<Stored>,
+    remote: Arc<str>,
+    mark_delete: Option<Position>,
+) -> Scan<Original> {
+    let entries = summarize(source, move |position, facts| {
+        let expectation = if facts.is_in_transaction() {
+            Expectation::Transactional
+        } else if Some(position) <= mark_delete {
+            Expectation::Acknowledged
+        } else {
+            Expectation::Backlog
+        };
+        (decide(facts, &remote) == Verdict::Send).then(|| Original {
+            position,
+            digest: Digest::of(facts),
+            expectation,
+            stored_ms: stored_ms(facts),
+        })
+    });
+    stream::iter([Ok(vec![Item::Trimmed])]).chain(entries).boxed()
+}
+
+/// The remote's entries that `cluster` published and sent directly.
+pub fn copies(remote: Scan<Stored>, cluster: Arc<str>) -> Scan<Copied> {
+    summarize(remote, move |position, facts| {
+        if facts.replicated_from() != Some(&*cluster) || facts.via().next().is_some() {
+            return None;
+        }
+        let source = facts.source_position()?;
+        Some(Copied { source, position, digest: Digest::of(facts), stored_ms: stored_ms(facts) })
+    })
+}
+
+fn stored_ms(facts: &Facts<'_>) -> Option<u64> {
+    facts.frame().broker_entry_metadata().ok()??.broker_timestamp
+}
+
+/// Checks each entry and applies `summary`. Skips markers, which Pulsar hides from its readers.
+fn summarize<T: Send + 'static>(
+    scan: Scan<Stored>,
+    summary: impl Fn(Position, &Facts<'_>) -> Option<T> + Send + 'static,
+) -> Scan<T> {
+    let entry = move |position, bytes| -> Result<Option<T>, FrameError> {
+        let frame = Frame::parse(bytes)?;
+        frame.verify()?;
+        let facts = frame.facts()?;
+        Ok(if facts.marker().is_some() { None } else { summary(position, &facts) })
+    };
+    let item = move |item| match item {
+        Item::Entry((position, bytes)) => match entry(position, bytes) {
+            Ok(summary) => summary.map(Item::Entry),
+            Err(error) => Some(Item::Unreadable {
+                first: position,
+                last: position,
+                reason: error.to_string(),
+            }),
+        },
+        Item::Trimmed => Some(Item::Trimmed),
+        Item::Unreadable { first, last, reason } => Some(Item::Unreadable { first, last, reason }),
+    };
+    scan.map_ok(move |batch| batch.into_iter().filter_map(&item).collect()).boxed()
+}
+
+/// Compares two scans. `source_end` is the position of the source's last entry. `on_pair` gets each
+/// original with its first copy.
+///
+/// # Errors
+/// The first error of either scan.
+pub async fn compare(
+    originals: Scan<Original>,
+    source_end: Option<Position>,
+    mut copies: Scan<Copied>,
+    mut on_pair: impl FnMut(&Original, &Copied),
+) -> Result<Report, VerifyError> {
+    let mut comparison = Comparison::new(source_end);
+    let (mut originals, mut pending) = (originals.fuse(), VecDeque::new());
+    while let Some(batch) = copies.try_next().await? {
+        for item in batch {
+            while comparison.needs_original(&item) {
+                if let Some(original) = pending.pop_front() {
+                    comparison.original(original);
+                } else if let Some(batch) = originals.try_next().await? {
+                    pending = batch.into();
+                } else {
+                    break;
+                }
+            }
+            let copy = if let Item::Entry(copy) = &item { Some(*copy) } else { None };
+            if let Some((original, copy)) = comparison.copy(item).zip(copy) {
+                on_pair(&original, &copy);
+            }
+        }
+        // Cached reads never wait, and the caller may want to cancel.
+        tokio::task::yield_now().await;
+    }
+    pending.into_iter().for_each(|original| comparison.original(original));
+    while let Some(batch) = originals.try_next().await? {
+        batch.into_iter().for_each(|original| comparison.original(original));
+        tokio::task::yield_now().await;
+    }
+    Ok(comparison.finish())
+}

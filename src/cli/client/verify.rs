@@ -1,0 +1,76 @@
+//! The `verify` command.
+
+use std::io::{self, Write};
+
+use super::connection::print_response;
+use super::show::{Format, table};
+use crate::cli::args::VerifyArgs;
+use crate::cli::exit::Health;
+use crate::cli::interrupt::Interrupt;
+use crate::control::Failure;
+use crate::control::protocol::{Command, Verified, VerifiedTopic};
+
+pub(super) async fn run(args: VerifyArgs, interrupt: Interrupt) -> Result<Health, Failure> {
+    let VerifyArgs { from, to, topics, ignore_backlog, output } = args;
+    let format: Format<Verified> = if ignore_backlog {
+        |out, report| show(out, report, true)
+    } else {
+        |out, report| show(out, report, false)
+    };
+    let command = Command::Verify { to: to.absolute(), topics };
+    print_response(&from, command, &output, interrupt, format).await
+}
+
+fn show(out: &mut dyn Write, report: &Verified, ignore_backlog: bool) -> io::Result<Health> {
+    let Verified { from, to, topics } = report;
+    let mut table = table(&[
+        "topic",
+        "matched",
+        "missing",
+        "backlog",
+        "repeated",
+        "reordered",
+        "different",
+        "unexpected",
+        "unreadable",
+        "not comparable",
+    ]);
+    let (mut lines, mut failed) = (Vec::new(), 0);
+    for VerifiedTopic { topic, report, error } in topics {
+        let mut note = |line: &str| lines.push(format!("{topic}: {line}"));
+        let Some(it) = report else {
+            note(error.as_deref().unwrap_or_default());
+            failed += 1;
+            continue;
+        };
+        let counts = [
+            it.matched,
+            it.missing,
+            it.backlog,
+            it.repeated,
+            it.reordered,
+            it.different,
+            it.unexpected,
+            it.unreadable,
+            it.trimmed_at_source + it.trimmed_at_remote + it.transactional,
+        ];
+        table.add_row([topic.clone()].into_iter().chain(counts.map(|count| count.to_string())));
+        it.findings.iter().for_each(|finding| note(&finding.describe(from, to)));
+        if it.findings_truncated {
+            note("further findings are counted but not listed");
+        }
+        if it.transactional > 0 {
+            let count = it.transactional;
+            note(&format!("{count} transactional entries are not in {to}; they may be aborted"));
+        }
+        failed += usize::from(it.faults() > 0 || it.backlog > 0 && !ignore_backlog);
+    }
+    writeln!(out, "from {from} to {to}:\n{table}")?;
+    lines.iter().try_for_each(|line| writeln!(out, "{line}"))?;
+    if failed > 0 {
+        writeln!(out, "{failed} of {} topics failed the comparison", topics.len())?;
+        return Ok(Health::Unhealthy);
+    }
+    writeln!(out, "no differences in the comparable entries")?;
+    Ok(Health::Healthy)
+}

@@ -1,0 +1,113 @@
+//! Replication between regions on different machines.
+//!
+//! ```
+//! use std::sync::Arc;
+//!
+//! use georepl::Region;
+//! use georepl::peer::{self, ListenerConfig, PeerConfig, PeerRemote};
+//!
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! let east = Arc::new(Region::builder().name("east").in_memory());
+//! let listener = peer::listen(east, ListenerConfig::new("127.0.0.1:0".parse()?)).await?;
+//!
+//! // In the other process:
+//! let client = PeerRemote::new(PeerConfig::new(format!("georepl://{}", listener.local_addr())))?;
+//! let remote = georepl::manager::Remote::new(client.name("west").await?, Arc::new(client));
+//! assert_eq!(remote.name(), "east");
+//! # Ok(())
+//! # }
+//! ```
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+pub use georepl_replicator::peer::*;
+use georepl_replicator::verify::{Copied, CopyReader, Scan, VerifyError};
+use georepl_replicator::{
+    EmbeddedRemote, OpenError, OpenedSession, Opening, Outgoing, Prepared, RemoteProducer,
+    RemoteSession, SessionEvents, Source,
+};
+use georepl_storage::BookieTransport;
+
+use crate::error::{Error, ErrorKind};
+use crate::region::Region;
+
+/// Lets peers replicate into `region`. Close the listener before the region.
+///
+/// # Errors
+/// [`ErrorKind::InvalidInput`] for invalid settings, or the address cannot be bound.
+pub async fn listen(region: Arc<Region>, config: ListenerConfig) -> Result<PeerListener, Error> {
+    Ok(PeerListener::bind(Arc::new(RegionDestination(region)), config).await?)
+}
+
+struct RegionDestination(Arc<Region>);
+
+/// Ends its session when the region's files are moved, because later writes would be lost.
+struct GuardedSession {
+    region: Arc<Region>,
+    session: Box<dyn RemoteSession>,
+    events: SessionEvents,
+}
+
+fn check_in_place(region: &Region) -> Result<(), Arc<str>> {
+    let name = region.name();
+    let message = |_| format!("the files of region {name} were moved or removed; put them back");
+    region.misplaced().map(message).map_or(Ok(()), |message| Err(message.into()))
+}
+
+impl Destination for RegionDestination {
+    fn name(&self) -> &str {
+        self.0.name()
+    }
+
+    fn since_last_write(&self) -> Option<Duration> {
+        let (bookies, transport) = (self.0.registered(), self.0.transport());
+        bookies.iter().filter_map(|bookie| transport.since_last_add(&bookie.id)).min()
+    }
+}
+
+#[async_trait]
+impl RemoteProducer for RegionDestination {
+    async fn open(
+        &self,
+        opening: Opening,
+        events: SessionEvents,
+    ) -> Result<OpenedSession, OpenError> {
+        let region = self.0.clone();
+        check_in_place(&region).map_err(OpenError::NotWritable)?;
+        let OpenedSession { watermark, session } =
+            EmbeddedRemote::new(region.clone()).open(opening, events.clone()).await?;
+        Ok(OpenedSession {
+            watermark,
+            session: Box::new(GuardedSession { region, session, events }),
+        })
+    }
+}
+
+#[async_trait]
+impl CopyReader for RegionDestination {
+    async fn copies(&self, source: &Source) -> Result<Scan<Copied>, VerifyError> {
+        self.0.copies(source).await
+    }
+}
+
+impl RemoteSession for GuardedSession {
+    fn submit(&mut self, batch: Vec<Outgoing<Prepared>>) {
+        match check_in_place(&self.region) {
+            Ok(()) => self.session.submit(batch),
+            Err(message) => self.events.lost(message),
+        }
+    }
+}
+
+impl From<PeerError> for Error {
+    fn from(error: PeerError) -> Self {
+        match error {
+            PeerError::Config(_) => Self::invalid(error),
+            PeerError::Unreachable(_) => Self::new(ErrorKind::Unreachable, error),
+            _ => Self::other(error),
+        }
+    }
+}
