@@ -5,6 +5,7 @@
 
 mod builder;
 mod commands;
+mod flow_control;
 mod link;
 mod look_ahead;
 mod report;
@@ -36,6 +37,7 @@ use crate::stats::Rates;
 use crate::why::{StopReason, Why};
 use crate::window::{Content, Delivered};
 pub use builder::{BuildError, ReplicatorBuilder};
+use flow_control::FlowControl;
 use link::Link;
 use look_ahead::LookAhead;
 
@@ -289,6 +291,8 @@ fn unreadable(position: Position, message: Arc<str>) -> Delivered<Prepared> {
 }
 
 struct Task {
+    /// Dropped first, so that its memory is returned before anyone learns that the task has ended.
+    flow: FlowControl,
     /// Part of the task from its making on, since a task may be dropped before its first turn.
     _obituary: Obituary,
     shared: Arc<Shared>,
@@ -328,11 +332,12 @@ impl Drop for Obituary {
 }
 
 impl Task {
-    fn new(shared: Arc<Shared>, remote: Arc<dyn RemoteProducer>) -> Self {
+    fn new(shared: Arc<Shared>, remote: Arc<dyn RemoteProducer>, flow: FlowControl) -> Self {
         let splicer = Splicer::new(&shared.config.local_cluster);
         let link = Link::new(Arc::clone(&shared), remote);
         let obituary = Obituary(Arc::clone(&shared));
         Self {
+            flow,
             _obituary: obituary,
             reads_uncommitted: shared.source.reads_uncommitted(),
             reported: Accounting::default(),
@@ -358,6 +363,7 @@ impl Task {
                 () = sleep(self.shared.clock, wake), if wake.is_some() => {
                     events.push(Event::Input(Input::Tick));
                 }
+                () = self.flow.ready() => events.push(Event::Input(Input::Tick)),
                 // The others cannot starve it: while it is waited for nothing is sent, and the window fills.
                 found = LookAhead::next(ahead.as_deref_mut(), &self.shared.config.limits) => {
                     events.push(Event::Input(found));
@@ -378,6 +384,7 @@ impl Task {
         let input = match event {
             Event::Input(input) => input,
             Event::Read { id, outcome } => {
+                self.flow.before_read(&self.shared.machine, id, &outcome);
                 Input::ReadCompleted { id, outcome: self.prepare(id, outcome) }
             }
             Event::Opened { id, held, session } => {
@@ -405,7 +412,12 @@ impl Task {
         let mut cursor = Reader { shared: &self.shared, replies, changed_from };
         let state = {
             let mut machine = self.shared.machine.lock();
-            run(&mut machine, self.shared.clock.now(), input, &mut cursor, &mut self.link);
+            self.flow.before_input(&mut machine);
+            let (now, mut next) = (self.shared.clock.now(), Some(input));
+            while let Some(input) = next {
+                run(&mut machine, now, input, &mut cursor, &mut self.link);
+                next = self.flow.after_input(&mut machine).then_some(Input::Tick);
+            }
             machine.state()
         };
         self.link.flush();

@@ -6,6 +6,7 @@
 //! | To | Use |
 //! |---|---|
 //! | Start, stop, seek and skip | [`Replicator`], [`ReplicatorConfig`], [`Limits`] |
+//! | Share bandwidth and memory among replicators | [`RateLimiter`], [`MemoryBudget`] |
 //! | Find out why replication is stalled | [`Why`], [`Reason`], [`ReplicatorStats`] |
 //! | Replicate to Apache Pulsar | `pulsar::PulsarRemote` |
 //! | Replicate to a region on another machine | `peer::PeerRemote`, `peer::PeerListener` |
@@ -31,6 +32,7 @@ pub mod filter;
 mod session;
 
 mod limits;
+mod rate;
 mod why;
 
 mod change;
@@ -44,6 +46,8 @@ mod window;
 mod machine;
 mod port;
 
+#[cfg(feature = "io")]
+mod budget;
 #[cfg(feature = "io")]
 mod partition;
 #[cfg(feature = "io")]
@@ -79,6 +83,8 @@ mod driver;
 #[cfg(feature = "io")]
 pub mod conformance;
 
+#[cfg(feature = "io")]
+pub use budget::{MemoryBudget, MemoryShare, MemoryUsage};
 pub use change::{Change, Command, CommandRefused, Poison};
 pub use config::{ConfigError, ReplicatorConfig};
 #[cfg(feature = "io")]
@@ -86,7 +92,9 @@ pub use driver::{BuildError, Ended, Leftover, NewReplicatorError, Replicator, Re
 pub use filter::{MarkerHook, PassReason};
 pub use georepl_storage::Backoff;
 pub use limits::{Limits, LimitsError};
-pub use machine::{Accounting, Held, Input, Machine, Output, State, Stop};
+pub use machine::{
+    Accounting, Held, Input, Machine, MemoryDemand, Output, SendPermit, State, Stop,
+};
 pub use port::{CursorPort, RemotePort, run};
 pub use producer::target;
 #[cfg(feature = "io")]
@@ -98,6 +106,8 @@ pub use producer::{
     WithSchemas,
 };
 #[cfg(feature = "io")]
+pub use rate::{Rate, RateLimiter};
+#[cfg(feature = "io")]
 pub use schema::{EmbeddedSchemas, Schema, SchemaError, SchemaSource};
 pub use session::{
     Incarnation, Irregularities, OpenError, Outgoing, Receipt, Refusal, Revision, SessionId,
@@ -105,5 +115,7 @@ pub use session::{
 };
 #[cfg(feature = "io")]
 pub use stats::ReplicatorStats;
-pub use why::{Reason, RewindReason, RewindReasons, StopReason, TransactionEnd, Wake, Why};
+pub use why::{
+    Diagnosis, Reason, RewindReason, RewindReasons, StopReason, TransactionEnd, Wait, Wake, Why,
+};
 pub use window::{Content, Delivered, Settled, Window};

@@ -20,6 +20,9 @@
 //! Every failure ends its session, so within one session a position is sent at most once and an
 //! answer can never be mistaken for the answer to another attempt.
 //!
+//! Two rewinds need no new session: [`Machine::reread`] releases memory, and a sweep
+//! (`flow/expiry.rs`) acknowledges expired entries while the remote is down.
+//!
 //! The cursor is not the replicator's own: an operator skips with it, another reader rewinds it or
 //! reads from it, another replicator takes it over. A read that does not begin where the window
 //! ends shows it, and is answered by the procedure too.
@@ -39,10 +42,10 @@
 //!
 //! 1. Only a settled prefix of the window is acknowledged.
 //! 2. An entry is settled by this session's answer for exactly its position, by the watermark a
-//!    session opened with, or by a recorded reason. By nothing else.
+//!    session opened with, by the filter or the TTL, or by a recorded reason. By nothing else.
 //! 3. Entries are sent in order, each once per session, each with the position sent before it.
 //! 4. Only a read that begins at the window's tail enters the window: no gap, no overlap.
-//! 5. read = published + duplicate + filtered + quarantined + discarded + rewound + open.
+//! 5. read = published + duplicate + filtered + quarantined + discarded + expired + rewound + open.
 //! 6. A stopped machine wants nothing: no timer, no read, no session.
 
 mod accounting;
@@ -50,6 +53,7 @@ mod changes;
 mod events;
 mod flow;
 mod interface;
+mod settings;
 mod transactions;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -62,14 +66,16 @@ use georepl_storage::Time;
 pub use accounting::Accounting;
 use changes::Changing;
 use flow::Flow;
+pub use flow::{MemoryDemand, SendPermit};
 #[cfg(feature = "io")]
 pub(crate) use interface::note_disagreement;
 pub use interface::{Held, Input, Output, State, Stop};
+use settings::{ReadNotes, Settings};
 
 use crate::change::{Command, Poison};
 use crate::limits::Limits;
 use crate::session::{Incarnation, Revision, SessionId};
-use crate::why::{Reason, RewindReason, StopReason, Wake, Why};
+use crate::why::{Diagnosis, Reason, RewindReason, StopReason, Wait, Wake, Why};
 use crate::window::{Settled, Window};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -84,6 +90,8 @@ enum Life<E> {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Machine<E> {
     limits: Limits,
+    settings: Settings,
+    next_read: ReadNotes,
     poison: Poison,
     /// As it is stored with the cursor, or will be.
     progress: Progress,
@@ -106,6 +114,8 @@ impl<E> Machine<E> {
         let others = BTreeMap::new();
         Self {
             limits,
+            settings: Settings::default(),
+            next_read: ReadNotes::default(),
             poison,
             progress: Progress { incarnation, others, ..progress.clone() },
             last_session: SessionId { owner, counter: 0 },
@@ -141,10 +151,11 @@ impl<E> Machine<E> {
             Input::Decided { outcomes, through, others } => {
                 self.on_decided(outcomes, through, others)
             }
-            Input::Tick => {}
+            Input::Tick => self.run_timer(now),
             Input::Failed(message) => self.stop(StopReason::Failed(message)),
         }
         self.advance(now);
+        self.set_timer(now);
         let reason = self.reason().name();
         if reason != self.reason_since.0 {
             self.reason_since = (reason, now);
@@ -201,19 +212,30 @@ impl<E> Machine<E> {
 
     /// Why nothing moves, given a backlog of so many entries.
     pub fn why(&self, now: Time, backlog: u64) -> Why {
-        let (reason, wake) = match &self.life {
-            Life::Stopped(_) => (self.reason(), Wake::Operator),
-            Life::Changing(changing) => (self.reason(), changing.wake(now)),
-            // A read that waits at the end of the topic was woken when there is more than was read.
-            Life::Running(flow)
-                if flow.reason() == Reason::WaitingForEntries
-                    && backlog > flow.window.len() as u64 =>
-            {
-                (Reason::Reading, Wake::Read)
+        self.diagnose(now, backlog).why
+    }
+
+    /// Like [`Machine::why`], with the reasons that [`Reason`] cannot express.
+    pub fn diagnose(&self, now: Time, backlog: u64) -> Diagnosis {
+        let (reason, wake, wait) = match &self.life {
+            Life::Stopped(_) => (self.reason(), Wake::Operator, None),
+            Life::Changing(changing) => (self.reason(), changing.wake(now), None),
+            Life::Running(flow) => {
+                let has_unread = backlog > flow.window.len() as u64;
+                match (self.reason(), flow.wait()) {
+                    // A new entry has woken the read that waited at the end of the topic.
+                    (Reason::WaitingForEntries, _) if has_unread => {
+                        (Reason::Reading, Wake::Read, None)
+                    }
+                    (_, Some(Wait::Memory)) if !has_unread => {
+                        (Reason::WaitingForEntries, Wake::Append, None)
+                    }
+                    (reason, wait) => (reason, flow.wake(now), wait),
+                }
             }
-            Life::Running(flow) => (self.reason(), flow.wake(now)),
         };
-        Why { reason, since: now.saturating_since(self.reason_since.1), wake, backlog }
+        let since = now.saturating_since(self.reason_since.1);
+        Diagnosis { why: Why { reason, since, wake, backlog }, wait }
     }
 
     /// Why it ended for good, if it did: no start has an effect any more.
@@ -310,7 +332,7 @@ impl<E> Machine<E> {
     fn on_start(&mut self, now: Time) {
         match &mut self.life {
             Life::Stopped(reason) if reason.may_restart() => {
-                self.life = Life::Running(Box::new(Flow::starting(now)));
+                self.life = Life::Running(Box::new(Flow::starting(now, self.settings)));
             }
             Life::Changing(changing) => changing.start(),
             Life::Stopped(_) | Life::Running(_) => {}
@@ -365,6 +387,17 @@ impl<E> Machine<E> {
         };
         let first = flow.await_rewind(reason, now + self.limits.read_timeout);
         if first && flow.has_reads() {
+            self.outputs.push_back(Output::CancelRead);
+        }
+    }
+
+    /// Drops the unsent entries and reads them again. The session stays, so the rewind waits for
+    /// the receipts of the entries in flight instead of a handshake.
+    fn reread(&mut self, now: Time) {
+        let Life::Running(flow) = &mut self.life else {
+            return;
+        };
+        if flow.await_reread(now + self.limits.read_timeout) && flow.has_reads() {
             self.outputs.push_back(Output::CancelRead);
         }
     }
@@ -459,6 +492,11 @@ impl<E> Machine<E> {
         let before = flow.window.head();
         let published_before = self.progress.last_published;
         while let Some((position, bytes, how)) = flow.window.pop_settled() {
+            // The window holds an expired entry as discarded. Only an operator's discard is recorded.
+            if how == Settled::Discarded && !self.progress.discarded.contains(&position) {
+                self.accounting.expired += 1;
+                continue;
+            }
             self.accounting.settled(how, bytes);
             if matches!(how, Settled::Published | Settled::Duplicate) {
                 self.progress.note_published(position);

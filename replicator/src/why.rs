@@ -1,5 +1,7 @@
 //! Why a backlog does not move, and what will move it.
 
+mod diagnosis;
+
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,6 +9,7 @@ use std::time::Duration;
 use georepl_cursor::{Position, Published};
 
 use crate::session::{Incarnation, SessionId};
+pub use diagnosis::{Diagnosis, Wait};
 
 /// Why a replicator is stopped.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -121,6 +124,11 @@ impl RewindReasons {
     /// Whether the reason is among them.
     pub fn contains(self, reason: RewindReason) -> bool {
         self.0 & (1 << reason as u8) != 0
+    }
+
+    /// A rewind without a reason follows no failure.
+    pub(crate) fn is_empty(self) -> bool {
+        self.0 == 0
     }
 }
 
@@ -299,6 +307,7 @@ impl fmt::Display for Reason {
             Self::RemoteNotWritable { message } => {
                 write!(f, "the remote is not accepting writes: {message}")
             }
+            Self::Rewinding(reasons) if reasons.is_empty() => write!(f, "rewinding the cursor"),
             Self::Rewinding(reasons) => write!(f, "rewinding the cursor ({reasons})"),
             Self::Refused { position, times, message } => {
                 let times = counted(*times, "time", "times");

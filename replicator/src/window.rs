@@ -53,7 +53,7 @@ pub enum Settled {
     Passed(PassReason),
     /// It was passed over, and is kept for an operator.
     Quarantined,
-    /// It was passed over, and an operator gave it up.
+    /// It was passed over, and an operator gave it up. Or it has expired.
     Discarded,
 }
 
@@ -62,6 +62,8 @@ enum Status<E> {
     Ready(E),
     Undecided(E),
     Unreadable(Arc<str>),
+    /// It was ready or undecided. A rewind will read it again.
+    Dropped,
     Sent,
     Settled(Settled),
 }
@@ -205,6 +207,29 @@ impl<E> Window<E> {
             self.slots = VecDeque::new();
         }
         Some((slot.position, slot.bytes, how))
+    }
+
+    /// Frees the entries that were not sent. The window can send nothing afterwards.
+    pub(crate) fn drop_unsent(&mut self) {
+        for slot in self.slots.iter_mut().skip(self.next) {
+            if matches!(slot.status, Status::Ready(_) | Status::Undecided(_)) {
+                slot.status = Status::Dropped;
+            }
+        }
+    }
+
+    /// The entries that can be sent next, with their positions and stored sizes.
+    pub(crate) fn ready(&self) -> impl Iterator<Item = (Position, u64, &E)> {
+        let unsent = self.slots.iter().skip(self.next);
+        unsent.filter(|slot| !matches!(slot.status, Status::Settled(_))).map_while(|slot| {
+            let Status::Ready(entry) = &slot.status else { return None };
+            Some((slot.position, slot.bytes, entry))
+        })
+    }
+
+    /// How many entries sending has not reached.
+    pub(crate) fn unsent(&self) -> usize {
+        self.slots.len() - self.next
     }
 
     /// The first entry.

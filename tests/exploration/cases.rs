@@ -1,6 +1,6 @@
 //! Faults that happened to others, each as a short script, and then run to the end without faults.
 
-use crate::world::{Action, Bounds, Fault, Persistence, Rules, World};
+use crate::world::{Action, Bounds, Fault, FlowControl, Persistence, Rules, World};
 use Action::{
     Answer, Append, Arrive, EmptyRead, HangRead, LinkLost, Read, ReadError, Refuse, Retry, Start,
     Stop, TakeCompletion, Timeout,
@@ -27,6 +27,7 @@ const BOUNDS: Bounds = Bounds {
     orders: 0,
     poison: Poison::Block,
     persistence: Persistence::AtOnce,
+    flow: FlowControl::OFF,
     rules: Rules::All,
     kinds: &[
         Fault::Refuse,
@@ -187,4 +188,22 @@ fn b58_read_that_brings_no_entries_is_retried_later() {
     assert!(!may(&world, Read(0)), "not at once");
     play(&mut world, &[Retry, Read(0), TakeCompletion]);
     finish(world);
+}
+
+/// Pulsar closed an idle producer but kept its waiting read. The next publish completed that read
+/// while the producer restarted, and the read moved the cursor past entries that nobody sent.
+#[test]
+fn b01_publish_after_an_idle_close_skips_nothing() {
+    let flow = FlowControl { idle: true, ..FlowControl::OFF };
+    let mut idle = started(Bounds { present: 0, flow, ..BOUNDS });
+    play(&mut idle, &[Retry]);
+    assert!(idle.is_idle());
+    play(&mut idle, &[Append, Append, Read(0), Append, TakeCompletion]);
+    assert_eq!((idle.in_window(), idle.asked()), (0, vec![]), "no read before the rewind");
+    play(&mut idle, &[Append, Arrive(0), Answer(0)]);
+    finish(idle);
+
+    let mut closed_after_the_append = started(Bounds { present: 0, flow, ..BOUNDS });
+    play(&mut closed_after_the_append, &[Append, Read(0), Retry, Append]);
+    finish(closed_after_the_append);
 }

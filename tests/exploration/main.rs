@@ -3,6 +3,7 @@
 #![expect(unreachable_pub, reason = "a test's modules are read here, not exported")]
 
 mod cases;
+mod flow_control;
 
 mod world;
 
@@ -10,7 +11,7 @@ use std::io::Write as _;
 
 use georepl_replicator::Poison;
 use georepl_tests::explore::{Report, Violation, explore};
-use world::{Bounds, Fault, Order, Persistence, Rules, World, mark};
+use world::{Bounds, Fault, FlowControl, Order, Persistence, Rules, World, mark};
 
 const BOUNDS: Bounds = Bounds {
     entries: 4,
@@ -31,6 +32,7 @@ const BOUNDS: Bounds = Bounds {
     orders: 0,
     poison: Poison::Block,
     persistence: Persistence::AtOnce,
+    flow: FlowControl::OFF,
     kinds: &[],
     rules: Rules::All,
 };

@@ -6,6 +6,7 @@
 //! late, and answers of older sessions too; answers arrive in any order.
 
 mod bounds;
+mod flow_control;
 mod outside;
 mod owner;
 mod ports;
@@ -25,6 +26,8 @@ use georepl_replicator::{
 use georepl_storage::{EntryId, LedgerId, Time};
 
 pub use bounds::{Action, Bounds, Fault};
+use flow_control::Control;
+pub use flow_control::FlowControl;
 use georepl_tests::explore;
 pub use outside::Outside;
 use outside::Topic;
@@ -125,6 +128,8 @@ pub struct World {
     unanswered: Option<(Position, Duration)>,
     filter: usize,
     unreadable: u8,
+    /// Entries (bits) that are older than the TTL.
+    expired: u8,
     faults: u8,
     stops: u8,
     /// Entries that the decision on them passed over: the last one, or for those that a session
@@ -176,13 +181,14 @@ impl World {
         };
         let mut cursor = Cursor::new(Offset::ZERO, Offset::new(bounds.present.into()));
         *cursor.progress_mut() = begun(Progress::default());
+        let replicator = Replicator::new(limits.clone(), bounds.poison, 1, &Progress::default());
         Self {
             bounds,
             cursor,
             storage: Vec::new(),
             mailbox: VecDeque::new(),
             open_reads: BTreeSet::new(),
-            replicator: Replicator::new(limits.clone(), bounds.poison, 1, &Progress::default()),
+            replicator: bounds.flow.configure(replicator),
             limits,
             now: Time::ZERO,
             sent: Vec::new(),
@@ -213,6 +219,7 @@ impl World {
             unanswered: None,
             filter: 0,
             unreadable: bounds.unreadable,
+            expired: 0,
             faults: bounds.faults,
             stops: bounds.stops,
             passed: 0,
@@ -302,6 +309,7 @@ impl World {
 
     fn take_completion(&mut self) -> Result<(), String> {
         let (id, outcome) = self.mailbox.pop_front().expect("enabled when there is one");
+        self.before_completion(id, &outcome);
         let outcome = match outcome {
             ReadOutcome::Entries(entries) => {
                 ReadOutcome::Entries(entries.into_iter().map(|entry| self.decide(entry)).collect())
@@ -426,7 +434,7 @@ impl World {
         if self.is_aborted(at) {
             self.breaks(format!("S20: {entry} is stored although its transaction was aborted"));
         }
-        let excused = self.passed | self.skipped | self.stored.kept();
+        let excused = self.passed | self.expired | self.skipped | self.stored.kept();
         let lower_missing = (0..at).find(|&lower| !self.holds(lower) && excused >> lower & 1 == 0);
         if let Some(lower) = lower_missing {
             self.breaks(format!("S8: {entry} is stored although {lower} is not and has no reason"));
@@ -517,6 +525,7 @@ impl World {
             && self.in_progress.is_empty()
             && self.stored.is_settled()
             && self.replicator.undecided().is_none()
+            && !self.wants_memory()
             && self.retry_is_next() != Some(true)
     }
 
@@ -646,6 +655,7 @@ impl explore::World for World {
         }
         actions.extend(self.outside_actions().into_iter().map(Action::Outside));
         actions.extend(self.owner_actions().into_iter().map(Action::Owner));
+        actions.extend(self.control_actions().map(Action::Control));
         actions
     }
 
@@ -658,6 +668,7 @@ impl explore::World for World {
             | Action::Durable
             | Action::Answer(_)
             | Action::Retry
+            | Action::Control(Control::Grant)
             | Action::Outside(Outside::Restore)
             | Action::Owner(Owner::Persist | Owner::Fetched) => true,
             Action::EndTransaction(at) => {
@@ -734,6 +745,7 @@ impl explore::World for World {
             }
             Action::Outside(action) => self.outside(action)?,
             Action::Owner(action) => self.own(action),
+            Action::Control(action) => self.control(action)?,
         }
         let changed = self.effects.changes > 0;
         self.check(rewinding_before)?;

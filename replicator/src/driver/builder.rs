@@ -6,6 +6,7 @@ use georepl_storage::{Advice, Clock, Mailbox};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
+use super::flow_control::{FlowControl, FlowSettings};
 use super::{Handle, Replicator, Shared, Task};
 use crate::config::{ConfigError, ReplicatorConfig};
 use crate::machine::{Machine, State};
@@ -20,6 +21,7 @@ use crate::stats::Rates;
 pub struct ReplicatorBuilder {
     config: ReplicatorConfig,
     metrics: Option<ReplicationMetrics>,
+    pub(super) flow: FlowSettings,
 }
 
 /// Why [`ReplicatorBuilder::build`] failed.
@@ -47,7 +49,7 @@ impl BuildError {
 impl Replicator {
     /// Starts building a replicator with any [`LogSource`] or with optional settings.
     pub fn builder(config: ReplicatorConfig) -> ReplicatorBuilder {
-        ReplicatorBuilder { config, metrics: None }
+        ReplicatorBuilder { config, metrics: None, flow: FlowSettings::default() }
     }
 }
 
@@ -90,6 +92,7 @@ impl ReplicatorBuilder {
         let progress = source.progress();
         let owner = progress.sessions_after + taken;
         let machine = Machine::new(config.limits.clone(), config.poison, owner, &progress);
+        let machine = self.flow.configure(machine);
         let metrics = self.metrics.unwrap_or_else(|| {
             Metrics::new().replication(&config.local_cluster, &config.remote_cluster, &config.topic)
         });
@@ -107,7 +110,7 @@ impl ReplicatorBuilder {
             source,
         });
         shared.metrics.attach(Arc::<Shared>::downgrade(&shared));
-        tokio::spawn(Task::new(Arc::clone(&shared), remote).run());
+        tokio::spawn(Task::new(Arc::clone(&shared), remote, FlowControl::new(self.flow)).run());
         Replicator { handle: Arc::new(Handle { shared }) }
     }
 }

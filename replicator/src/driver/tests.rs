@@ -23,6 +23,7 @@ use crate::session::{Incarnation, OpenError, Outgoing, Receipt, Revision, Source
 use crate::why::{Reason, Wake};
 
 mod changing;
+mod flow_control;
 mod lost;
 mod paced;
 mod transactions;

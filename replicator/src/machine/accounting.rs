@@ -27,6 +27,8 @@ pub struct Accounting {
     pub quarantined: u64,
     /// Acknowledged although it was not sent, because an operator had given it up in quarantine.
     pub discarded: u64,
+    /// Acknowledged because they were older than the message TTL.
+    pub expired: u64,
     /// Taken back by a rewind, a stop or a change, to be read again.
     pub rewound: u64,
     /// Read and not yet any of these.
@@ -63,7 +65,7 @@ impl Accounting {
     /// Whether every entry read is accounted for.
     pub fn balances(&self) -> bool {
         let settled = self.published + self.duplicate + self.filtered();
-        let passed_over = self.quarantined + self.discarded;
+        let passed_over = self.quarantined + self.discarded + self.expired;
         self.read == settled + passed_over + self.rewound + self.open
     }
 

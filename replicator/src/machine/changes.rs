@@ -171,7 +171,7 @@ impl<E> Machine<E> {
             self.outputs.push_back(Output::Answered(Ok(acknowledged)));
         }
         self.life = match then {
-            Then::Start => Life::Running(Box::new(Flow::starting(now))),
+            Then::Start => Life::Running(Box::new(Flow::starting(now, self.settings))),
             Then::Rest(reason) => Life::Stopped(reason),
         };
         self.take_commands();

@@ -6,6 +6,7 @@ use georepl_cursor::{ReadId, ReadOutcome, ReadRefused, ReadStart};
 use georepl_storage::Time;
 
 use super::interface::note_disagreement;
+use super::settings::ReadNotes;
 use super::{Held, Life, Machine, Output};
 use crate::session::{OpenError, Receipt, SessionId};
 use crate::why::{Reason, RewindReason, StopReason};
@@ -34,6 +35,7 @@ impl<E> Machine<E> {
                 flow.read_failed(now, message, &self.limits);
             }
         }
+        self.on_sweep_read_answered();
     }
 
     pub(super) fn on_read_completed(
@@ -42,6 +44,7 @@ impl<E> Machine<E> {
         id: ReadId,
         outcome: ReadOutcome<Delivered<E>>,
     ) {
+        let ReadNotes { expired, denied } = std::mem::take(&mut self.next_read);
         let Life::Running(flow) = &mut self.life else {
             return;
         };
@@ -50,20 +53,26 @@ impl<E> Machine<E> {
             return;
         }
         match outcome {
+            ReadOutcome::Closed => self.stop(StopReason::CursorClosed),
+            _ if flow.is_sweeping() => self.on_sweep_read_completed(id, outcome, &expired),
+            ReadOutcome::Terminated => flow.log_ended(id.from),
+            _ if flow.is_idle() => self.resume(now),
             // The rewind will read it again.
             ReadOutcome::Entries(_) | ReadOutcome::Failed(_) if flow.is_rewinding() => {}
             ReadOutcome::Entries(entries) if entries.is_empty() => {
                 flow.read_failed(now, "a storage read returned no entries".into(), &self.limits);
             }
             ReadOutcome::Entries(_) if id.from != flow.window.tail() => self.cursor_moved(now),
+            ReadOutcome::Entries(entries) if denied => {
+                flow.expect_first_of(&entries);
+                self.reread(now);
+            }
             ReadOutcome::Entries(entries) => {
                 self.accounting.read += entries.len() as u64;
-                flow.delivered(entries, &self.progress);
+                flow.delivered(entries, &expired, &self.progress);
             }
             ReadOutcome::Cancelled | ReadOutcome::Superseded => {}
             ReadOutcome::Failed(failed) => flow.read_failed(now, failed.message, &self.limits),
-            ReadOutcome::Terminated => flow.log_ended(id.from),
-            ReadOutcome::Closed => self.stop(StopReason::CursorClosed),
         }
         // What it waits behind was taken by another reader, or is about to be read again.
         if let Life::Running(flow) = &self.life

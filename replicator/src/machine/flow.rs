@@ -1,11 +1,14 @@
 //! What a running replicator knows: its session, its rewind, its window and its reads.
 
+mod expiry;
+mod memory;
 mod pace;
 mod reading;
 mod reasons;
 mod send_limit;
 mod sending;
 mod timeouts;
+mod timer;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,9 +16,15 @@ use std::sync::Arc;
 use georepl_cursor::{Generation, Offset, Position, ReadId, ReadLimits};
 use georepl_storage::Time;
 
+use self::expiry::Sweep;
+use self::memory::Memory;
+pub use self::memory::MemoryDemand;
 use self::pace::Pace;
+pub use self::pace::SendPermit;
 use self::send_limit::SendLimit;
 use self::timeouts::Expiries;
+use self::timer::Timer;
+use super::settings::Settings;
 use super::until;
 use crate::limits::Limits;
 use crate::session::{Receipt, SessionId};
@@ -40,6 +49,8 @@ enum Session {
         id: SessionId,
         failures: u32,
     },
+    /// The idle timeout closed the session. Only a waiting read remains.
+    Idle,
     /// The remote and the source disagree on what was published. An operator decides.
     Blocked(Reason),
 }
@@ -110,6 +121,13 @@ struct RefusedHead {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Flow<E> {
+    settings: Settings,
+    timer: Option<Timer>,
+    memory: Memory,
+    permit: Option<SendPermit>,
+    sweep: Option<Sweep>,
+    /// Only this entry is read until it is sent or acknowledged.
+    probe: Option<Offset>,
     session: Session,
     rewinding: Option<Rewinding>,
     pub(super) window: Window<E>,
@@ -140,10 +158,16 @@ pub(super) struct Flow<E> {
 
 /// Coming and going.
 impl<E> Flow<E> {
-    pub(super) fn starting(now: Time) -> Self {
+    pub(super) fn starting(now: Time, settings: Settings) -> Self {
         let mut reasons = RewindReasons::default();
         reasons.insert(RewindReason::Start);
         Self {
+            settings,
+            timer: None,
+            memory: Memory::default(),
+            permit: None,
+            sweep: None,
+            probe: None,
             session: Session::Closed { open_at: now, failures: 0, last: None },
             rewinding: Some(Rewinding { reasons, drain_until: now }),
             window: Window::new(Offset::ZERO),
@@ -181,7 +205,8 @@ impl<E> Flow<E> {
 
     /// Nothing is unanswered, or no answer can come any more in this session.
     pub(super) fn settled_or_stuck(&self) -> bool {
-        self.first_unanswered().is_none() || self.open_session().is_none() || self.is_rewinding()
+        let has_failed = self.is_rewinding() && !self.is_rereading();
+        self.first_unanswered().is_none() || self.open_session().is_none() || has_failed
     }
 
     pub(super) fn is_drained(&self) -> bool {
@@ -221,7 +246,7 @@ impl<E> Flow<E> {
                 once(failures);
                 *id = session(*id);
             }
-            Session::Blocked(_) => {}
+            Session::Idle | Session::Blocked(_) => {}
         }
         let retries = [self.read_retry.as_mut(), self.refused.as_mut().map(|r| &mut r.retry)];
         once(&mut self.read_failures);
@@ -234,6 +259,7 @@ impl<E> Flow<E> {
         }
         self.rewinding.iter_mut().for_each(|rewinding| shift(&mut rewinding.drain_until));
         self.awaited.iter_mut().for_each(|awaited| shift(&mut awaited.until));
+        self.timer.iter_mut().for_each(|timer| shift(&mut timer.at));
         let times = [&mut self.read_due, &mut self.stop_at];
         times.into_iter().flatten().for_each(shift);
     }
@@ -251,7 +277,7 @@ impl<E> Flow<E> {
     pub(super) fn any_session(&self) -> Option<SessionId> {
         match self.session {
             Session::Open { id, .. } | Session::Opening { id, .. } => Some(id),
-            Session::Closed { .. } | Session::Blocked(_) => None,
+            Session::Closed { .. } | Session::Idle | Session::Blocked(_) => None,
         }
     }
 
@@ -268,7 +294,7 @@ impl<E> Flow<E> {
         let failures = self.failures();
         let last = match &mut self.session {
             Session::Closed { last, .. } => last.take(),
-            Session::Opening { .. } | Session::Open { .. } | Session::Blocked(_) => None,
+            _ => None,
         };
         self.session = Session::Opening { id, until, failures, last };
     }
@@ -281,10 +307,13 @@ impl<E> Flow<E> {
         self.window.settle_through(watermark);
         self.releasing = Releasing::Nothing;
         self.awaited = None;
+        self.permit = None;
+        self.end_sweep();
     }
 
     pub(super) fn block(&mut self, now: Time, reason: Reason) {
-        *self = Self { session: Session::Blocked(reason), rewinding: None, ..Self::starting(now) };
+        let fresh = Self::starting(now, self.settings);
+        *self = Self { session: Session::Blocked(reason), rewinding: None, ..fresh };
     }
 
     /// The session is gone; the next is opened after a delay that grows with the failures.
@@ -413,7 +442,7 @@ impl<E> Flow<E> {
             Session::Closed { failures, .. }
             | Session::Opening { failures, .. }
             | Session::Open { failures, .. } => failures,
-            Session::Blocked(_) => 0,
+            Session::Idle | Session::Blocked(_) => 0,
         }
     }
 }
@@ -431,12 +460,30 @@ impl<E> Flow<E> {
 
     /// Adds a reason. True when it is the first, so that the procedure begins.
     pub(super) fn await_rewind(&mut self, reason: RewindReason, drain_until: Time) -> bool {
+        let first = self.await_reread(drain_until);
+        self.rewinding.iter_mut().for_each(|rewinding| rewinding.reasons.insert(reason));
+        first
+    }
+
+    /// The same without a failure as the reason.
+    pub(super) fn await_reread(&mut self, drain_until: Time) -> bool {
         let first = self.rewinding.is_none();
-        let fresh = Rewinding { reasons: RewindReasons::default(), drain_until };
-        self.rewinding.get_or_insert(fresh).reasons.insert(reason);
+        self.rewinding.get_or_insert(Rewinding { reasons: RewindReasons::default(), drain_until });
         self.read_retry = None;
         self.read_due = None;
+        self.end_sweep();
+        self.window.drop_unsent();
         first
+    }
+
+    /// Whether a rewind is pending although nothing has failed.
+    fn is_rereading(&self) -> bool {
+        self.rewinding.is_some_and(|rewinding| rewinding.reasons.is_empty())
+    }
+
+    /// The session stays, so its entries in flight must be confirmed before the rewind.
+    fn rereads_after_receipts(&self) -> bool {
+        self.is_rereading() && self.first_unanswered().is_some()
     }
 
     /// Reads are drained and the old session is fenced.
@@ -444,10 +491,15 @@ impl<E> Flow<E> {
         self.rewinding.is_some_and(|r| self.reads.is_empty() || r.drain_until <= now)
             && self.open_session().is_some()
             && self.stop_at.is_none()
+            && !self.rereads_after_receipts()
     }
 
     pub(super) fn rewound(&mut self, read_position: Offset) {
-        self.rewinding = None;
+        self.probe = (self.is_rereading() || self.is_sweeping()).then_some(read_position);
+        match &mut self.sweep {
+            Some(sweep) => *sweep = Sweep::Reading,
+            None => self.rewinding = None,
+        }
         self.window = Window::new(read_position);
         self.previous = self.known;
         self.reads.clear();

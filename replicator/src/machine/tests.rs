@@ -768,5 +768,6 @@ fn remote_topic_that_is_terminated_is_not_tried_again_until_somebody_seeks() {
 }
 
 mod backpressure;
+mod flow_control;
 mod losses;
 mod telling;

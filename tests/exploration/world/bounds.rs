@@ -2,6 +2,7 @@
 
 use georepl_replicator::Poison;
 
+use super::flow_control::{Control, FlowControl};
 use super::outside::Outside;
 use super::owner::{Order, Owner, Persistence};
 use super::rules::Rules;
@@ -38,6 +39,7 @@ pub struct Bounds {
     pub orders: u8,
     pub poison: Poison,
     pub persistence: Persistence,
+    pub flow: FlowControl,
     /// Which faults may happen.
     pub kinds: &'static [Fault],
     pub rules: Rules,
@@ -88,6 +90,8 @@ pub enum Fault {
     PersistFails,
     /// The source is put back from an older copy.
     PutBack,
+    /// The memory budget has no room for the entries of a waiting read.
+    NoMemory,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -134,4 +138,5 @@ pub enum Action {
     Timeout,
     Outside(Outside),
     Owner(Owner),
+    Control(Control),
 }

@@ -253,7 +253,8 @@ impl World {
         self.version += 1;
         let owner = progress.sessions_after + self.version;
         let (limits, poison) = (self.limits.clone(), self.bounds.poison);
-        self.replicator = Replicator::new(limits, poison, owner, &progress);
+        self.replicator =
+            self.bounds.flow.configure(Replicator::new(limits, poison, owner, &progress));
         // They reach nobody any more, whatever their session is called.
         self.answers.clear();
         self.dead = None;

@@ -46,6 +46,10 @@ pub mod mark {
     pub const GIVEN_UP: u32 = 1 << 21;
     pub const SET_BACK: u32 = 1 << 22;
     pub const CURSOR_BEHIND: u32 = 1 << 23;
+    pub const IDLE: u32 = 1 << 24;
+    pub const IDLE_WITH_ENTRIES: u32 = 1 << 25;
+    pub const SWEEPING: u32 = 1 << 26;
+    pub const REREADING: u32 = 1 << 27;
 }
 
 impl World {
@@ -61,7 +65,9 @@ impl World {
         self.check_receipts()?;
         self.check_named()?;
         self.check_window(rewinding)?;
-        if rewinding_before && rewinding && (effects.reads > 0 || effects.sends > 0) {
+        self.check_flow_control()?;
+        let swept = self.may_have_swept();
+        if rewinding_before && rewinding && (effects.reads > 0 && !swept || effects.sends > 0) {
             return Err("S13: something was read or sent while a rewind was awaited".into());
         }
         // A cursor found closed ends the replicator in the step of its rewind.
@@ -70,15 +76,15 @@ impl World {
             || session.is_none()
             || self.target.open_session() == session
             || self.is_outdone();
-        if effects.rewinds > 0 && !fenced {
+        if effects.rewinds > 0 && !fenced && !swept {
             return Err("S13: rewound before the old session's sends were settled".into());
         }
         if !self.replicator.accounting().balances() {
             return Err(format!("accounting: {:?}", self.replicator.accounting()));
         }
         self.check_reason()?;
-        let one_rewind =
-            effects.rewinds == 0 || effects.rewinds == 1 && std::mem::take(&mut self.failed);
+        let one_rewind = effects.rewinds == 0
+            || effects.rewinds == 1 && (swept || std::mem::take(&mut self.failed));
         match self.bounds.rules {
             Rules::All if !one_rewind => Err("S13: two rewinds for one burst of failures".into()),
             Rules::All => self.check_tidy(),
@@ -150,7 +156,8 @@ impl World {
         let open = self.replicator.connected() && !self.is_rewinding();
         let waits_for_nothing = self.replicator.outstanding_reads().next().is_none()
             && self.replicator.window().is_some_and(|window| window.unanswered() == 0);
-        if open && waits_for_nothing && self.retry_is_next() == Some(false) {
+        let holds_stalled = self.bounds.flow.budget && self.in_window() > 1;
+        if open && waits_for_nothing && !holds_stalled && self.retry_is_next() == Some(false) {
             return Err("L8: a timeout runs although nothing is awaited".into());
         }
         if explore::World::is_goal(self) && self.replicator.wake_at().is_some() {
@@ -168,7 +175,8 @@ impl World {
         for entry in 0..self.mark_delete() {
             let kept = self.cursor.progress().kept.contains_key(&position(entry));
             let ordered = self.skipped | self.acknowledged_by_order;
-            let excused = kept || (self.passed | ordered | self.lost) >> entry & 1 == 1;
+            let excused =
+                kept || (self.passed | self.expired | ordered | self.lost) >> entry & 1 == 1;
             if !self.holds(entry) && !excused {
                 return Err(format!(
                     "S1: {entry} is acknowledged, but not published and without a reason"
@@ -266,6 +274,13 @@ impl World {
             (!self.cursor.progress().discarded.is_empty(), mark::GIVEN_UP),
             (self.cursor.progress().sessions_after > 0, mark::SET_BACK),
             (matches!(why, Reason::CursorBehind { .. }), mark::CURSOR_BEHIND),
+            (self.is_idle(), mark::IDLE),
+            (self.is_idle() && self.cursor.backlog() > 0, mark::IDLE_WITH_ENTRIES),
+            (self.replicator.is_sweeping(), mark::SWEEPING),
+            (
+                self.is_rewinding() && matches!(why, Reason::AwaitingReceipts { .. }),
+                mark::REREADING,
+            ),
         ]
         .into_iter()
         .filter_map(|(holds, mark)| holds.then_some(mark))

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use georepl_cursor::{Offset, Progress, ReadId, ReadLimits, ReadStart};
+use georepl_cursor::{Offset, Position, Progress, ReadId, ReadLimits, ReadStart};
 use georepl_storage::Time;
 
-use super::{Asking, Flow, Outstanding, Retry};
+use super::{Asking, Flow, Outstanding, Retry, Sweep};
 use crate::limits::Limits;
 use crate::window::{Delivered, Settled};
 
@@ -28,17 +28,17 @@ impl<E> Flow<E> {
     /// The next read, if there is room for it. Nothing is read for a handful of free places:
     /// reads stay large while the window is full, and an empty window is filled at once.
     pub(in crate::machine) fn next_read(&mut self, limits: &Limits) -> Option<ReadLimits> {
+        let granted = self.memory.take_grant();
+        self.probe.take_if(|probe| *probe != self.window.head() || self.window.unanswered() > 0);
         let idle = self.asking == Asking::Nothing
-            && self.rewinding.is_none()
-            && self.stop_at.is_none()
-            && self.open_session().is_some()
+            && (self.may_send().is_some() || self.sweep == Some(Sweep::Reading))
+            && (self.probe.is_none() || self.window.is_empty())
             && self.reads.len() < self.reads_max(limits)
             && self.read_retry.is_none();
         if !idle || self.send_limit.pauses_reads(&self.window) {
             return None;
         }
-        let reserved: u64 = self.reads.iter().map(|read| u64::from(read.limits.entries)).sum();
-        let used = self.window.len() as u64 + reserved;
+        let used = self.window.len() as u64 + self.requested_entries();
         let free = u64::from(limits.window_entries).saturating_sub(used);
         let reserved_bytes: u64 = self.reads.iter().map(|read| read.limits.bytes).sum();
         let free_bytes = limits.window_bytes.saturating_sub(self.window.bytes() + reserved_bytes);
@@ -46,17 +46,27 @@ impl<E> Flow<E> {
         if free < enough || free_bytes == 0 {
             return None;
         }
-        let entries_max = if self.read_failures > 0 { 1 } else { limits.read_entries };
+        let entries_max = if self.reads_singly() { 1 } else { limits.read_entries };
         let entries = u32::try_from(free).unwrap_or(u32::MAX).min(entries_max);
-        let read = ReadLimits { entries, bytes: free_bytes.min(limits.read_bytes) };
+        let mut read = ReadLimits { entries, bytes: free_bytes.min(limits.read_bytes) };
+        if self.settings.has_budget {
+            read = self.within_budget(read, granted, limits)?;
+        }
         self.asking = Asking::For(read);
         Some(read)
     }
 
-    /// After a failure one entry is asked for, alone, until one comes: what storage cannot give
-    /// in bulk it may give singly, and an overloaded one is not pressed.
+    pub(super) fn requested_entries(&self) -> u64 {
+        self.reads.iter().map(|read| u64::from(read.limits.entries)).sum()
+    }
+
+    /// After a failure, storage may still serve a single entry, and it may be overloaded.
+    fn reads_singly(&self) -> bool {
+        self.read_failures > 0 || self.probe.is_some()
+    }
+
     fn reads_max(&self, limits: &Limits) -> usize {
-        if self.read_failures > 0 { 1 } else { limits.reads_in_flight as usize }
+        if self.reads_singly() || self.is_sweeping() { 1 } else { limits.reads_in_flight as usize }
     }
 
     /// Whether the read begins where the window ends, as far as that can be told already.
@@ -125,8 +135,10 @@ impl<E> Flow<E> {
     pub(in crate::machine) fn delivered(
         &mut self,
         entries: Vec<Delivered<E>>,
+        expired: &[Position],
         progress: &Progress,
     ) {
+        self.expect_more_like(&entries);
         self.read_failures = 0;
         for entry in entries {
             let (held, passes) = (
@@ -137,8 +149,12 @@ impl<E> Flow<E> {
                 Some(Settled::Quarantined)
             } else if progress.discarded.contains(&entry.position) {
                 Some(Settled::Discarded)
+            } else if passes {
+                None
+            } else if held {
+                Some(Settled::Duplicate)
             } else {
-                (held && !passes).then_some(Settled::Duplicate)
+                expired.binary_search(&entry.position).is_ok().then_some(Settled::Discarded)
             };
             self.window.push(entry, settled);
         }

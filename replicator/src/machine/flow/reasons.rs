@@ -7,7 +7,7 @@ use georepl_storage::Time;
 
 use super::{Asking, Flow, RefusedHead, Releasing, Retry, Session};
 use crate::machine::until;
-use crate::why::{Reason, RewindReason, TransactionEnd, Wake};
+use crate::why::{Reason, RewindReason, TransactionEnd, Wait, Wake};
 
 impl<E> Flow<E> {
     pub(in crate::machine) fn open_due(&self) -> Option<Time> {
@@ -30,7 +30,8 @@ impl<E> Flow<E> {
             Session::Closed { open_at, .. } if self.stop_at.is_none() => Some(open_at),
             _ => None,
         };
-        let drain = self.rewinding.filter(|_| self.has_reads() && self.open_session().is_some());
+        let drains = self.has_reads() && !self.rereads_after_receipts();
+        let drain = self.rewinding.filter(|_| drains && self.open_session().is_some());
         let times = [
             open_at,
             self.open_due(),
@@ -41,6 +42,7 @@ impl<E> Flow<E> {
             self.held_back().map(|refused| refused.retry.at),
             self.stop_at,
             self.paced_until(),
+            self.timer.map(|timer| timer.at),
         ];
         times.into_iter().flatten().min()
     }
@@ -99,7 +101,10 @@ impl<E> Flow<E> {
             Session::Closed { failures, last, .. } | Session::Opening { failures, last, .. } => {
                 return Reason::Connecting { failures: *failures, last: last.clone() };
             }
-            Session::Open { .. } | Session::Blocked(_) => {}
+            Session::Open { .. } | Session::Idle | Session::Blocked(_) => {}
+        }
+        if let Some(first) = self.first_unanswered().filter(|_| self.is_rereading()) {
+            return Reason::AwaitingReceipts { entries: self.window.unanswered().max(1), first };
         }
         if let Some(rewinding) = self.rewinding {
             return Reason::Rewinding(rewinding.reasons);
@@ -124,15 +129,26 @@ impl<E> Flow<E> {
             let end = searched.map_or(TransactionEnd::Sought(None), |(_, end)| end);
             return Reason::TransactionOpen { position, end };
         }
-        if self.paced_until().is_some() {
+        if self.paced_until().is_some() || self.awaits_permit() {
             return Reason::RateLimited;
         }
         match self.asking {
             _ if self.reads_in_storage() > 0 => Reason::Reading,
             Asking::Waiting => Reason::WaitingForEntries,
             Asking::For(_) => Reason::Reading,
+            _ if self.awaits_memory() => Reason::Reading,
             // Behind the last entry it is drained, and stops.
             Asking::Nothing | Asking::Ended(_) => Reason::Unexplained,
+        }
+    }
+
+    /// The exact reason, where [`Flow::reason`] is only the nearest match.
+    pub(in crate::machine) fn wait(&self) -> Option<Wait> {
+        match self.reason() {
+            Reason::WaitingForEntries if self.is_idle() => Some(Wait::Idle),
+            Reason::Reading if self.awaits_memory() => Some(Wait::Memory),
+            Reason::RateLimited if self.awaits_permit() => Some(Wait::RateLimiter),
+            _ => None,
         }
     }
 
@@ -169,6 +185,7 @@ impl<E> Flow<E> {
                 TransactionEnd::Unreadable(_) | TransactionEnd::Never => Wake::Operator,
             },
             Reason::RateLimited => Wake::Timer(after(self.paced_until())),
+            Reason::Reading if self.awaits_memory() => Wake::Read,
             Reason::Reading => Wake::Storage(after(self.read_due)),
             Reason::Storing { .. } | Reason::Releasing { .. } => Wake::Read,
             Reason::WaitingForEntries => Wake::Append,

@@ -27,7 +27,10 @@ impl<E> Flow<E> {
         while let Some(position) = self.window.next_ready()
             && self.send_limit.admits(&self.window)
         {
-            if self.holds_back(position, now) || !self.pace.admit(now, limits.entries_per_second) {
+            if self.holds_back(position, now)
+                || !self.is_permitted(position)
+                || !self.pace.admit(now, limits.entries_per_second)
+            {
                 break;
             }
             let entry = self.window.send_next();
