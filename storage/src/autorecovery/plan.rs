@@ -328,6 +328,13 @@ impl<'a> Ledger<'a> {
                 .is_some_and(|now| now.instance == job.target.instance)
     }
 
+    /// Whether the job's slot names its target, and the target was wiped after the job began.
+    pub(super) fn names_wiped_target(self, job: &Job) -> bool {
+        self.metadata.ensemble_of(job.fragment)[job.slot.index()] == job.target.id
+            && (self.registered(&job.target.id))
+                .is_some_and(|now| now.instance != job.target.instance)
+    }
+
     /// The metadata after the finished jobs, which may have been planned on an older version. A
     /// job is dropped if its slot has changed, or if its target has been lost since.
     pub(super) fn commit(self, finished: &[Job]) -> LedgerMetadata {

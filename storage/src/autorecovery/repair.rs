@@ -253,6 +253,14 @@ impl Repair<'_> {
         let Some(metadata) = self.commit((metadata, version), &finished).await? else {
             return Ok(None);
         };
+        let ledger = Ledger { id, metadata: &metadata, bookies: &recovery.bookies_now() };
+        // The auditor may have noticed a wipe before the metadata named that bookie. If the ledger
+        // records no instances, only this attempt knows.
+        let wiped = finished.iter().filter(|job| ledger.names_wiped_target(job));
+        let wiped: Vec<_> = wiped.map(|job| job.target.id.clone()).collect();
+        if !wiped.is_empty() {
+            recovery.publish(id, &wiped).await?;
+        }
         if !damage.is_empty() || self.task.failed.len() > failed_before {
             return Ok(None);
         }
@@ -265,7 +273,6 @@ impl Repair<'_> {
             return Err(blocker);
         }
         // A bookie may have been lost during the copy, or the commit may have dropped a job.
-        let ledger = Ledger { id, metadata: &metadata, bookies: &recovery.bookies_now() };
         let is_complete = finished.iter().all(|job| ledger.has(job))
             && ledger.plan(&Task { suspects: Vec::new(), ..task }, None) == Plan::default();
         let repaired = if self.changed { Repaired::Restored } else { Repaired::Healthy };

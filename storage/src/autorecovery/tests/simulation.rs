@@ -125,7 +125,7 @@ async fn strike(actor: Actor, instances: bool, event: Event, step: usize) -> boo
         let members = cluster.try_metadata(ledger).map(|_| cluster.ensembles(ledger).concat());
         assert!(!members.unwrap_or_default().contains(&3), "the cookie was deleted too early");
     }
-    // No auditor saw the wipe, so only a check finds it in a Java client's ledger.
+    // No auditor was running during the wipe, so only a check finds it in a Java client's ledger.
     let needs_check = !instances && matches!(event, Event::WipeTarget);
     let options = if needs_check { Options::default() } else { options };
     converge(&cluster, &[ledger], vec![cluster.daemon_with(options)]).await;
