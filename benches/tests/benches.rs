@@ -138,3 +138,12 @@ fn topics_opens_and_idles() {
     assert_eq!(figure(&report, "topics"), 5.0);
     assert!(figure(&report, "all topics opened in") > 0.0);
 }
+
+#[test]
+fn peer_measures_two_processes_beside_a_bare_socket() {
+    let report =
+        report(env!("CARGO_BIN_EXE_peer"), &["--rounds", "1", "--entries", "500", "--tls"]);
+    assert_eq!(rates(&report).len(), 6);
+    assert!(figure(&report, "lag p50, georepl") > 0.0);
+    assert!((0.0..1.0).contains(&figure(&report, "share of the link, whole run, RAW")));
+}

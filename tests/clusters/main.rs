@@ -152,6 +152,10 @@ fn topics_are_replicated_from_a_cluster_and_to_one() {
     user.publish(&east, "in", &lines(0, 300));
     user.answer(&["replicate", "--from", &east, "--to", &real, "in"]);
     assert_eq!(user.consumed(&real, "in"), lines(0, 300));
+    for (from, to, topic, entries) in [(&real, &east, "out", 600), (&east, &real, "in", 300)] {
+        let verified = user.report(&["verify", "--from", from, "--to", to, topic]);
+        assert_eq!(verified["topics"][0]["matched"], entries);
+    }
     let internal = user.answer(&["stats-internal", "--region", &real, "in"]);
     let internal: Value = serde_json::from_str(&internal).expect("it is JSON");
     assert_eq!(internal["numberOfEntries"], 300);

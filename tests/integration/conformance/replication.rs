@@ -7,11 +7,13 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use georepl::cursor::{ManagedCursor, ManagedLedger, ManagedLedgerConfig, Position, StartAt};
+use georepl::peer::{Destination, ListenerConfig, PeerConfig, PeerListener, PeerRemote};
 use georepl::replicator::conformance::{
     Failures, RemoteFixture, SourceFixture, check_remote, check_source,
 };
 use georepl::replicator::message::Message;
 use georepl::replicator::source::{LogCursor, LogSource};
+use georepl::replicator::verify::{Copied, CopyReader, Scan, VerifyError};
 use georepl::replicator::{
     EmbeddedRemote, EmbeddedTopic, EmbeddedTopicConfig, EmbeddedTopics, Incarnation, LogRemote,
     LogWriter, OpenError, OpenedSession, Opening, Outgoing, Prepared, RemoteProducer,
@@ -264,4 +266,51 @@ async fn broken_remotes_fail_the_check_of_their_rule() {
     ] {
         assert_fails(check_remote(&Logs { flaw: Some(flaw), ..Logs::default() }).await, check);
     }
+}
+
+/// The same ledgers behind a peer listener.
+struct BehindPeer(Ledgers, Mutex<Vec<PeerListener>>);
+
+struct East(Arc<dyn RemoteProducer>);
+
+impl Destination for East {
+    fn name(&self) -> &str {
+        "east"
+    }
+}
+
+#[async_trait]
+impl RemoteProducer for East {
+    async fn open(&self, it: Opening, events: SessionEvents) -> Result<OpenedSession, OpenError> {
+        self.0.open(it, events).await
+    }
+}
+
+#[async_trait]
+impl CopyReader for East {
+    async fn copies(&self, _: &Source) -> Result<Scan<Copied>, VerifyError> {
+        Err(VerifyError::failed("the suite compares no digests"))
+    }
+}
+
+#[async_trait]
+impl RemoteFixture for BehindPeer {
+    async fn open(&self) -> Arc<dyn RemoteProducer> {
+        let east = Arc::new(East(RemoteFixture::open(&self.0).await));
+        let listener = PeerListener::bind(east, ListenerConfig::new(([127, 0, 0, 1], 0).into()));
+        let listener = listener.await.expect("a port is free");
+        let mut config = PeerConfig::new(format!("georepl://{}", listener.local_addr()));
+        config.request_timeout = self.timeout();
+        self.1.lock().push(listener);
+        Arc::new(PeerRemote::new(config).expect("it is valid"))
+    }
+
+    async fn stored(&self, topic: &str) -> Vec<Message> {
+        self.0.stored(topic).await
+    }
+}
+
+#[tokio::test]
+async fn peer_remote_is_a_remote() {
+    check_remote(&BehindPeer(Ledgers::new(), Mutex::default())).await.unwrap();
 }

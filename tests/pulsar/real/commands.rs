@@ -33,6 +33,7 @@ fn topics_are_created_with_their_partitions_and_each_run_goes_on_where_the_last_
     shell.publish(&topics[1]);
     shell.run(&replicate, 0);
     assert_eq!(topics.map(|topic| SHARED.numbers("east", &topic).len()), [5, 10, 5]);
+    assert_eq!(shell.json(&format!("verify {route}"), 0)["topics"][1]["matched"], 10);
     assert_eq!(shell.check(&route, 0, "warning"), [""; 0]);
 
     shell.publish(&root);
