@@ -9,7 +9,7 @@
 //! | Item | Job |
 //! |---|---|
 //! | [`Region`] | Opens a set of topics in memory, in a directory or on BookKeeper |
-//! | [`Manager`] | Starts, stops and restarts replications to a [`Remote`](manager::Remote) |
+//! | [`Manager`] | Replicates the topics that its [`Rules`](manager::Rules) match to each [`Remote`](manager::Remote) |
 //! | [`Admin`] | Reports status and stall reasons; seeks, skips and deletes behind data-loss guards |
 //!
 //! The default features are `cli` (the binary), `peer` (replication over TCP), `zookeeper` (regions on BookKeeper) and `pulsar` (Pulsar as a remote).

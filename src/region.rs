@@ -7,7 +7,9 @@ mod builder;
 mod cluster;
 mod copies;
 mod directory;
+mod discovery;
 mod error;
+mod events;
 mod handle;
 mod identity;
 mod inspect;
@@ -26,6 +28,7 @@ pub use directory::{Absent, Misplaced};
 pub use error::{
     CloseRegionError, FailedBookie, MissingBookie, OpenRegionError, RenewRegionBookieError,
 };
+pub(crate) use events::TopicEvent;
 pub use handle::{Memory, Region};
 pub use owners::TopicHeld;
 pub use quorums::SetQuorumsError;

@@ -121,6 +121,17 @@ fn idle_finds_what_replicators_keep() {
 }
 
 #[test]
+fn manager_measures_memory_fairness_and_lag() {
+    let run = |scenario| {
+        let arguments = [scenario, "--topics", "200", "--rounds", "1", "--backlog", "4"];
+        report(env!("CARGO_BIN_EXE_manager"), &arguments)
+    };
+    assert!(figure(&run("idle"), "allocated per idle replication") < 12_000.0);
+    assert!(figure(&run("dead"), "peak use of the budget") > 0.0);
+    assert!(figure(&run("quiet"), "lag p99") > 0.0);
+}
+
+#[test]
 fn link_measures_the_same_each_time() {
     let of = || report(env!("CARGO_BIN_EXE_link"), &["--sizes", "1024", "--mebibytes", "2"]);
     let first = of();

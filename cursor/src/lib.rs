@@ -71,7 +71,7 @@ pub use cursor::{
 #[cfg(feature = "io")]
 pub use entry_cache::EntryCache;
 #[cfg(feature = "io")]
-pub use listing::{topic_exists, topics};
+pub use listing::{topic_exists, topics, topics_assuming};
 #[cfg(feature = "io")]
 pub use managed_ledger::{
     AppendBatch, AppendError, AppendPermit, BacklogFull, BacklogQuota, BeyondQuota, ChangeError,
@@ -79,7 +79,7 @@ pub use managed_ledger::{
     ReadError, Refusal, Retention, StoredTopic, WeakManagedLedger,
 };
 #[cfg(feature = "io")]
-pub use names::{InvalidName, NAME_BYTES_MAX, OWN_CURSORS, check_topic_name, key_name};
+pub use names::{InvalidName, NAME_BYTES_MAX, OWN_CURSORS, check_topic_name, full_name, key_name};
 #[cfg(feature = "io")]
 pub use snapshots::{LoadError, PersistError, RECORD_RANGES_MAX, SNAPSHOTS_PER_LEDGER_MAX};
 

@@ -12,15 +12,28 @@ use crate::names::{check_key, name_of, persistence_path, topic_key};
 /// # Errors
 /// [`MetadataError`].
 pub async fn topics(store: &dyn MetadataStore) -> Result<Vec<String>, MetadataError> {
+    topics_assuming(store, &|_| false).await
+}
+
+/// As [`topics`], without reading the records of the names that `is_topic` accepts. If it knows all topics, the listing
+/// costs one request per namespace.
+///
+/// # Errors
+/// [`MetadataError`].
+pub async fn topics_assuming(
+    store: &dyn MetadataStore,
+    is_topic: &(dyn Fn(&str) -> bool + Sync),
+) -> Result<Vec<String>, MetadataError> {
     let mut names = Vec::new();
     let mut folders = vec![String::new()];
     while let Some(folder) = folders.pop() {
         for child in store.children(topic_key(&folder).trim_end_matches('/')).await? {
             let path = if folder.is_empty() { child } else { format!("{folder}/{child}") };
-            match store.get(&topic_key(&path)).await? {
+            let name = name_of(&path);
+            match is_topic(&name) || store.get(&topic_key(&path)).await?.is_some() {
                 // What lies below a topic is its cursors.
-                Some(_) => names.push(name_of(&path)),
-                None => folders.push(path),
+                true => names.push(name),
+                false => folders.push(path),
             }
         }
     }

@@ -130,6 +130,8 @@ struct Inner {
     view: Option<BTreeMap<String, Bytes>>,
     /// The topic started to close, or an attempt to resume appends ended.
     lifecycle: Notify,
+    /// The end moved, or the topic stopped taking appends.
+    activity: Notify,
     budget: Arc<Semaphore>,
     state: Mutex<State>,
     record: tokio::sync::Mutex<Recorded>,

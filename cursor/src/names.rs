@@ -74,6 +74,14 @@ pub fn key_name(topic: &str) -> Result<String, InvalidName> {
     persistence_path(topic).map(|path| encoded(&path))
 }
 
+/// A topic's name as a listing returns it: the same for all that mean the same topic.
+///
+/// # Errors
+/// [`InvalidName`].
+pub fn full_name(topic: &str) -> Result<String, InvalidName> {
+    persistence_path(topic).map(|path| name_of(&path))
+}
+
 /// The name of the topic whose managed ledger is `path`.
 pub(crate) fn name_of(path: &str) -> String {
     match path.split('/').collect::<Vec<_>>()[..] {

@@ -1,5 +1,7 @@
 //! Moves a replication cursor: seek, skip and clear.
 
+use std::time::SystemTime;
+
 use georepl_cursor::{ManagedCursor, ManagedLedger, Offset, Position, Progress, StartAt};
 use georepl_replicator::{Change, Replicator};
 use georepl_storage::EntryId;
@@ -8,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::Admin;
 use super::mode::Mode;
 use crate::error::Error;
-use crate::manager::slots::Access;
+use crate::manager::start::{Start, position_at};
 use crate::manager::stops::{self, Stop};
 use crate::manager::{lookup, loss};
 
@@ -53,7 +55,7 @@ impl Admin {
     /// [`Unconfirmed`](crate::ErrorKind::Unconfirmed) if entries would be skipped or resent,
     /// [`NotFound`](crate::ErrorKind::NotFound) if the topic or the cursor does not exist,
     /// [`InvalidInput`](crate::ErrorKind::InvalidInput) if the topic has no such position, and
-    /// [`Busy`](crate::ErrorKind::Busy) while the replication starts or stops.
+    /// [`Busy`](crate::ErrorKind::Busy) while another operation changes the cursor.
     pub async fn seek(
         &self,
         topic: &str,
@@ -62,6 +64,25 @@ impl Admin {
         mode: Mode,
     ) -> Result<CursorMove, Error> {
         self.move_cursor(topic, remote, Move::Seek(to), mode).await
+    }
+
+    /// Seeks to the first entry that was published at or after `time`.
+    ///
+    /// It is a binary search on the time at which this region stored each entry, or on the
+    /// producer's publish time for an entry without that. Where the clock was set back, the result
+    /// is one of the entries at which the timestamps cross `time`.
+    ///
+    /// # Errors
+    /// As for [`seek`](Self::seek).
+    pub async fn seek_to_time(
+        &self,
+        topic: &str,
+        remote: &str,
+        time: SystemTime,
+        mode: Mode,
+    ) -> Result<CursorMove, Error> {
+        let to = Start::Time(time).resolve(&self.topic_for(topic, mode).await?).await?;
+        self.seek(topic, remote, to, mode).await
     }
 
     /// Skips the next entries of the backlog.
@@ -99,7 +120,7 @@ impl Admin {
         mode: Mode,
     ) -> Result<CursorMove, Error> {
         // Taken first, so that the cursor is not one that a replication is closing.
-        let access = self.manager.slots().access(topic, remote)?;
+        let access = self.manager.slots().access(topic, remote).await?;
         let named = |report| CursorMove {
             topic: topic.to_owned(),
             remote: remote.to_owned(),
@@ -113,10 +134,7 @@ impl Admin {
             }
             cursor => cursor?,
         };
-        let in_flight = match &access {
-            Access::Online(replicator) => replicator.accounting().open,
-            Access::Offline { .. } => 0,
-        };
+        let in_flight = access.replicator().map_or(0, |it| it.accounting().open);
         let end = cursor.ledger().end();
         let mut report = named(plan(&cursor, how, in_flight)?);
         guard(&report, mode)?;
@@ -131,9 +149,12 @@ impl Admin {
             }
             _ => how,
         };
-        let skipped = match &access {
-            Access::Online(replicator) => move_online(replicator, how).await?,
-            Access::Offline { .. } => move_offline(&cursor, remote, how).await?,
+        let skipped = match access.replicator() {
+            Some(replicator) => move_online(replicator, how).await?,
+            None => {
+                access.announce_change();
+                move_offline(&cursor, remote, how).await?
+            }
         };
         report.skipped = report.skipped.max(skipped);
         let CursorMove { skipped, sent_again, given_up, .. } = report;
@@ -151,8 +172,7 @@ impl Admin {
     /// Removes the stop record of a remote that has no cursor. Returns whether there is one.
     async fn forget_unreached(&self, topic: &str, remote: &str, mode: Mode) -> Result<bool, Error> {
         let ledger = &self.topic_for(topic, mode).await?;
-        let has_cursor = ledger.cursors().contains(&lookup::cursor_name(remote));
-        if has_cursor || Stop::last(ledger, remote).await.is_none() {
+        if lookup::has_cursor(ledger, remote) || Stop::last(ledger, remote).await.is_none() {
             return Ok(false);
         }
         mode.guard(format!("{topic} would no longer be reported as waiting for {remote}"))?;
@@ -175,15 +195,6 @@ pub fn resolve_position(topic: &ManagedLedger, at: Position) -> Result<Offset, E
         let deleted = first
             .map_or_else(String::new, |first| format!(" any more; its first entry is {first}"));
         Error::invalid(format!("topic {} has no entry {at}{deleted}", topic.name()))
-    })
-}
-
-/// A position that means `offset` however the topic grows.
-fn position_at(topic: &ManagedLedger, offset: Offset) -> StartAt {
-    let previous =
-        offset.get().checked_sub(1).and_then(|last| topic.position_of(Offset::new(last)));
-    previous.map_or(StartAt::Earliest, |at| {
-        StartAt::Position(Position::new(at.ledger, at.entry.next()))
     })
 }
 

@@ -9,6 +9,7 @@ mod mode;
 #[cfg(feature = "pulsar")]
 mod pulsar;
 mod quarantine;
+mod remotes;
 mod status;
 mod text;
 mod topics;
@@ -28,12 +29,13 @@ pub use self::ledgers::{
 };
 pub use self::mode::Mode;
 pub use self::quarantine::{QuarantineState, QuarantineSummary, QuarantinedEntry};
+pub use self::remotes::{RemoteChange, RemoteSummary, Remotes};
 pub use self::status::{
     BookieState, BookieStatus, CursorStatus, InternalStats, Status, TopicStatus,
 };
 pub use self::topics::RetentionChange;
 pub use self::why::ReplicationStatus;
-use crate::error::{Error, ErrorKind};
+use crate::error::Error;
 use crate::manager::{Manager, lookup};
 use crate::region::Region;
 
@@ -82,7 +84,7 @@ impl Admin {
     /// Opens an existing topic for writing, which takes ownership of it.
     ///
     /// # Errors
-    /// [`ErrorKind::NotFound`], or the topic does not open.
+    /// [`NotFound`](crate::ErrorKind::NotFound), or the topic does not open.
     pub async fn open_topic(&self, topic: &str) -> Result<EmbeddedTopic, Error> {
         lookup::open_topic(self.region(), topic).await
     }
@@ -90,10 +92,15 @@ impl Admin {
     /// Opens an existing topic for reading, without taking ownership.
     ///
     /// # Errors
-    /// [`ErrorKind::NotFound`], or the topic does not open.
+    /// [`NotFound`](crate::ErrorKind::NotFound), or the topic does not open.
     pub async fn inspect_topic(&self, topic: &str) -> Result<ManagedLedger, Error> {
         let view = self.region().inspect_topic(topic).await.map_err(Error::other)?;
         view.ok_or_else(|| lookup::no_such_topic(self.region(), topic))
+    }
+
+    /// Whether a topic that does not open belongs to another process that shares the rules' work.
+    async fn is_owned_elsewhere(&self, topic: &str) -> bool {
+        self.manager.has_rules() && self.region().other_owner(topic).await.is_some()
     }
 
     /// A dry run does not take ownership of the topic.
@@ -112,9 +119,8 @@ impl Admin {
         mode: Mode,
     ) -> Result<Arc<ManagedCursor>, Error> {
         let ledger = self.topic_for(topic, mode).await?;
-        if !ledger.cursors().contains(&lookup::cursor_name(remote)) {
-            let message = format!("{topic} was never replicated to {remote}; see georepl status");
-            return Err(Error::new(ErrorKind::NotFound, message));
+        if !lookup::has_cursor(&ledger, remote) {
+            return Err(lookup::never_replicated(topic, remote));
         }
         match mode {
             Mode::DryRun => lookup::inspect_cursor(&ledger, remote).await,

@@ -113,9 +113,9 @@ impl Admin {
             )));
         }
         if mode.applies() {
-            match &access {
-                Access::Online(it) => it.release(position).await.map_err(Error::other)?,
-                Access::Offline { .. } => store(&cursor, Change::Release(position)).await?,
+            match access.replicator() {
+                Some(it) => it.release(position).await.map_err(Error::other)?,
+                None => store(&access, &cursor, Change::Release(position)).await?,
             }
             tracing::warn!(topic, remote, %position, "an operator released a quarantined entry");
         }
@@ -136,9 +136,9 @@ impl Admin {
         let (access, cursor) = self.find_quarantined(topic, remote, position, mode).await?;
         mode.guard(format!("{position} would never be replicated to {remote}"))?;
         if mode.applies() {
-            match &access {
-                Access::Online(it) => it.discard(position).await.map_err(Error::other)?,
-                Access::Offline { .. } => store(&cursor, Change::Discard(position)).await?,
+            match access.replicator() {
+                Some(it) => it.discard(position).await.map_err(Error::other)?,
+                None => store(&access, &cursor, Change::Discard(position)).await?,
             }
             tracing::warn!(topic, remote, %position, "an operator discarded a quarantined entry");
         }
@@ -153,7 +153,7 @@ impl Admin {
         mode: Mode,
     ) -> Result<(Access, Arc<ManagedCursor>), Error> {
         // Taken first, so that the cursor is not one that a replication is closing.
-        let access = self.manager.slots().access(topic, remote)?;
+        let access = self.manager.slots().access(topic, remote).await?;
         let cursor = self.cursor_for(topic, remote, mode).await?;
         if !cursor.progress().kept.contains_key(&position) {
             let message = format!(
@@ -165,7 +165,8 @@ impl Admin {
     }
 }
 
-async fn store(cursor: &ManagedCursor, change: Change) -> Result<(), Error> {
+async fn store(access: &Access, cursor: &ManagedCursor, change: Change) -> Result<(), Error> {
+    access.announce_change();
     cursor.store_progress(|progress| change.apply(progress)).await.map_err(Error::other)
 }
 

@@ -9,9 +9,10 @@ use serde::{Deserialize, Serialize};
 use super::quarantine::QuarantineSummary;
 use super::{Admin, text};
 use crate::error::Error;
-use crate::manager::lookup;
+use crate::manager::{Replication, State, lookup, pause};
 
-const HEALTHY_TOPIC_STATES: [&str; 3] = ["LedgerOpened", "ClosingLedger", "Terminated"];
+const HEALTHY_TOPIC_STATES: [&str; 4] =
+    ["LedgerOpened", "ClosingLedger", "Terminated", "OwnedElsewhere"];
 
 /// The health of a region.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -68,7 +69,8 @@ pub enum BookieState {
 pub struct TopicStatus {
     /// The topic's full name.
     pub topic: String,
-    /// Pulsar's name for the managed ledger's state, or `Unopened`.
+    /// Pulsar's name for the managed ledger's state, `Unopened`, or `OwnedElsewhere` if rules are in
+    /// force and another process owns the topic.
     pub state: String,
     /// Why the topic does not open or rejects appends.
     pub reason: Option<String>,
@@ -95,8 +97,10 @@ pub struct CursorStatus {
     pub backlog: Option<u64>,
     /// Why the cursor does not open, or why its replication needs an operator.
     pub reason: Option<String>,
-    /// Whether a replicator is using the cursor.
+    /// Whether a replication is using the cursor, or is idle and waits for entries.
     pub replicating: bool,
+    /// Whether an operator has paused the replication.
+    pub paused: bool,
     /// Quarantined entries of a replication cursor.
     pub quarantine: Option<QuarantineSummary>,
 }
@@ -203,7 +207,9 @@ impl Admin {
         let topic = match self.inspect_topic(&name).await {
             Ok(topic) => topic,
             Err(error) => {
-                let (state, reason) = ("Unopened".to_owned(), Some(error.to_string()));
+                let elsewhere = self.is_owned_elsewhere(&name).await;
+                let state = if elsewhere { "OwnedElsewhere" } else { "Unopened" };
+                let (state, reason) = (state.to_owned(), Some(error.to_string()));
                 return (TopicStatus { topic: name, state, reason, ..Default::default() }, None);
             }
         };
@@ -227,15 +233,20 @@ impl Admin {
 
     async fn cursor_status(&self, topic: &ManagedLedger, name: String) -> CursorStatus {
         let (remote, mut status) = (lookup::remote_of(&name), CursorStatus::default());
-        let running = |remote| self.manager.slots().replicator(topic.name(), remote).is_some();
-        status.replicating = remote.is_some_and(running);
+        if let Some(remote) = remote {
+            let running =
+                |it: Replication| it.why().is_some() || it.snapshot().state == State::Idle;
+            status.replicating =
+                self.manager.replication(topic.name(), remote).is_some_and(running);
+            status.paused = pause::paused_for(topic, remote).await.is_some();
+        }
         match ManagedCursor::inspect(topic, &name).await {
             Ok(cursor) => {
                 if let Some(remote) = remote {
                     let entries = cursor.progress().kept;
                     status.quarantine =
                         QuarantineSummary::new(&self.address, topic.name(), remote, &entries);
-                    status.reason = self.blocker(&cursor, remote).await;
+                    status.reason = self.blocker(&cursor, remote, status.paused).await;
                 }
                 status.mark_delete = cursor.mark_delete_position();
                 status.backlog = Some(cursor.backlog());

@@ -5,6 +5,7 @@ use georepl_cursor::{Expired, Position, Retention};
 use super::Admin;
 use super::mode::Mode;
 use crate::error::{Error, ErrorKind};
+use crate::manager::Replication;
 
 /// A topic's retention after a change, and what the change deletes.
 #[derive(Clone, Copy, Debug)]
@@ -80,7 +81,7 @@ impl Admin {
     ///
     /// # Errors
     /// [`ErrorKind::Unconfirmed`], [`ErrorKind::NotFound`], or [`ErrorKind::Busy`] while the topic
-    /// is being replicated.
+    /// is being replicated. The replications of rules are stopped instead.
     pub async fn delete(&self, topic: &str, mode: Mode) -> Result<Option<u64>, Error> {
         let entries = match self.topic_for(topic, mode).await {
             Ok(ledger) => {
@@ -97,7 +98,12 @@ impl Admin {
             }
         };
         if mode.applies() {
-            let (region, _slot) = (self.region(), self.manager.slots().lock_topic(topic)?);
+            let (_slot, replications) = self.manager.slots().lock_topic(topic)?;
+            replications.iter().for_each(Replication::stop);
+            for replication in replications {
+                replication.finished().await;
+            }
+            let region = self.region();
             if entries.is_some() {
                 region.delete_topic(&self.open_topic(topic).await?).await.map_err(Error::other)?;
             } else {

@@ -1,6 +1,7 @@
 //! Explains why replications are stalled.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use georepl_cursor::{ManagedCursor, ManagedLedger};
 use serde::{Deserialize, Serialize};
@@ -9,7 +10,7 @@ use super::Admin;
 use super::quarantine::QuarantineSummary;
 use crate::error::Error;
 use crate::manager::stops::{self, Stop};
-use crate::manager::{lookup, loss, stall};
+use crate::manager::{Replication, Snapshot, State, lookup, loss, pause, stall};
 
 /// The state of one topic's replication to one remote.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -22,8 +23,7 @@ pub struct ReplicationStatus {
     pub remote: Option<String>,
     /// `None` if the topic or the cursor does not open.
     pub backlog: Option<u64>,
-    /// A stable name: a [`Reason::name`](crate::replicator::Reason::name), `not-running` or
-    /// `not-opened`.
+    /// A stable name: a [`Snapshot::reason`](crate::manager::Snapshot::reason).
     pub reason: String,
     /// How long the reason has applied.
     pub since_seconds: f64,
@@ -33,6 +33,8 @@ pub struct ReplicationStatus {
     pub stuck: bool,
     /// If no replicator runs: why the last one stopped before it had drained the backlog.
     pub stopped: Option<String>,
+    /// The stable name of that reason, such as `unreadable`, if it was recorded.
+    pub stopped_reason: Option<String>,
     /// Quarantined entries. They block nothing.
     pub quarantine: Option<QuarantineSummary>,
 }
@@ -56,7 +58,13 @@ impl Admin {
         };
         let topic = match self.inspect_topic(&name).await {
             Ok(topic) => topic,
-            Err(error) => return vec![ReplicationStatus { topic: name, ..not_opened(error) }],
+            Err(error) => {
+                let mut status = ReplicationStatus { topic: name, ..not_opened(error) };
+                if self.is_owned_elsewhere(&status.topic).await {
+                    (status.reason, status.stuck) = ("owned-elsewhere".to_owned(), false);
+                }
+                return vec![status];
+            }
         };
         let cursors = topic.cursors();
         let with_cursor = cursors.iter().filter_map(|cursor| lookup::remote_of(cursor));
@@ -83,26 +91,43 @@ impl Admin {
         topic: &ManagedLedger,
         remote: &str,
     ) -> Result<ReplicationStatus, Error> {
-        let running = self.manager.slots().replicator(topic.name(), remote);
+        let replication = self.manager.replication(topic.name(), remote);
         let cursor = lookup::inspect_cursor(topic, remote).await?;
-        let lost = loss::unresolved(&cursor);
-        let (status, quarantine) = match running {
-            None => {
-                let status = self.not_running(topic, remote, cursor.backlog(), lost).await;
-                (status, cursor.progress().kept)
+        let (backlog, lost) = (cursor.backlog(), loss::unresolved(&cursor));
+        let running = replication.as_ref().and_then(Replication::replicator);
+        let quarantine =
+            running.as_ref().map_or_else(|| cursor.progress().kept, |it| it.quarantine());
+        let behind = format!("{backlog} {} behind", entries(backlog));
+        let status = |reason: &str, since: Duration, stuck: bool, why| ReplicationStatus {
+            backlog: Some(backlog),
+            reason: reason.to_owned(),
+            since_seconds: since.as_secs_f64(),
+            stuck: stuck || lost.is_some(),
+            why: with_loss(why, lost.clone()),
+            ..ReplicationStatus::default()
+        };
+        let status = match (running, pause::paused_for(topic, remote).await, replication) {
+            (Some(replicator), ..) => {
+                let it = replicator.diagnose();
+                let stuck = stall::needs_operator(&it.why);
+                let status = status(it.name(), it.why.since, stuck, stall::describe(&it));
+                ReplicationStatus { backlog: Some(it.why.backlog), ..status }
             }
-            Some(replicator) => {
-                let why = replicator.why();
-                let status = ReplicationStatus {
-                    backlog: Some(why.backlog),
-                    reason: why.reason.name().to_owned(),
-                    since_seconds: why.since.as_secs_f64(),
-                    stuck: stall::needs_operator(&why) || lost.is_some(),
-                    why: with_loss(stall::describe(&why), lost),
-                    ..ReplicationStatus::default()
-                };
-                (status, replicator.quarantine())
+            (None, Some(since), _) => {
+                let (name, region, cause) = (topic.name(), &self.address, pause::describe(remote));
+                status(
+                    "paused",
+                    since,
+                    false,
+                    format!("{behind}: {cause} --region {region} {name}"),
+                )
             }
+            (None, None, Some(replication)) => {
+                let Snapshot { state, reason, since, .. } = replication.snapshot();
+                let why = format!("{behind}: {}", replication.progress().why);
+                status(reason, since, state == State::Retrying, why)
+            }
+            (None, None, None) => self.not_running(topic, remote, backlog, lost.clone()).await,
         };
         Ok(ReplicationStatus {
             quarantine: QuarantineSummary::new(&self.address, topic.name(), remote, &quarantine),
@@ -128,12 +153,14 @@ impl Admin {
     ) -> ReplicationStatus {
         let stop = Stop::last(topic, remote).await;
         let ago = stop.as_ref().map(Stop::ago).unwrap_or_default();
-        let last = stop.as_ref().map_or_else(String::new, |Stop { why, .. }| {
-            format!("; the last one stopped {} ago: {why}", stops::approximate(ago))
+        let last = stop.as_ref().map_or_else(String::new, |Stop { why, reason, .. }| {
+            let name =
+                reason.as_ref().map_or_else(String::new, |name| format!("with reason {name} "));
+            format!("; the last one stopped {name}{} ago: {why}", stops::approximate(ago))
         });
         let stuck = backlog > 0 || stop.is_some() || lost.is_some();
         let (last, name, from) = (with_loss(last, lost), topic.name(), &self.address);
-        let entries = if backlog == 1 { "entry" } else { "entries" };
+        let entries = entries(backlog);
         ReplicationStatus {
             backlog: Some(backlog),
             reason: "not-running".to_owned(),
@@ -143,19 +170,26 @@ impl Admin {
                 "{backlog} {entries} behind: no replicator is running{last}; run georepl replicate \
                  --from {from} --to <address of {remote}> {name}"
             ),
+            stopped_reason: stop.as_ref().and_then(|stop| stop.reason.clone()),
             stopped: stop.map(|stop| stop.why),
             ..ReplicationStatus::default()
         }
     }
 
     /// What an operator has to resolve before this cursor's replication can continue.
-    pub(super) async fn blocker(&self, cursor: &ManagedCursor, remote: &str) -> Option<String> {
+    pub(super) async fn blocker(
+        &self,
+        cursor: &ManagedCursor,
+        remote: &str,
+        paused: bool,
+    ) -> Option<String> {
         let ledger = cursor.ledger();
         let reason = match self.manager.slots().replicator(ledger.name(), remote) {
             Some(replicator) => {
                 let why = replicator.why();
                 stall::needs_operator(&why).then(|| why.reason.to_string())
             }
+            None if paused => None,
             None => Stop::last(ledger, remote).await.map(|stop| stop.why),
         };
         match reason {
@@ -163,6 +197,10 @@ impl Admin {
             None => loss::unresolved(cursor),
         }
     }
+}
+
+const fn entries(count: u64) -> &'static str {
+    if count == 1 { "entry" } else { "entries" }
 }
 
 /// Appends the remote's data loss, unless the message already states it.

@@ -11,7 +11,7 @@ use super::failure::{Exit, Failure, say};
 use super::framing::{self, Frame, FramingError};
 use super::lock_file::LockFile;
 use super::owner::{DRAIN_TIMEOUT, Handler, Owner, RETRY_DELAY};
-use super::protocol::{Command, OwnerInfo, Purpose, Reply, Request, VERSION};
+use super::protocol::{Command, OwnerInfo, Purpose, Reply, Request};
 use super::socket;
 use crate::config::{Cluster, Location};
 
@@ -76,7 +76,7 @@ pub(crate) async fn identify(
     location: &Location,
     stream: UnixStream,
 ) -> Result<Option<OwnerInfo>, Failure> {
-    let request = Request { georepl: VERSION, command: Command::Owner };
+    let request = Request::new(Command::Owner);
     let response = async {
         let (mut inbox, _outbox) = framing::send_request(Box::new(stream), &request).await?;
         while let Some(Frame::Json(message)) = inbox.next().await? {

@@ -22,7 +22,7 @@ use super::protocol::{
     Bound, Changed, Command, Move, OwnerInfo, Purpose, Retained, Run, Settle, Settled,
     StatsOrError, position,
 };
-use super::request::{self, Accepted, ProgressSender, cancellable, report};
+use super::request::{self, Accepted, ProgressSender, cancellable, report, with_progress};
 use super::{autorecovery, consume, publish, pulsar, replicate, session, verify};
 use crate::config::Location;
 
@@ -101,6 +101,7 @@ async fn execute(
             let mode = run.mode(consent);
             report(match how {
                 Move::Seek(to) => admin.seek(&topic, &remote, to.at(), mode).await?,
+                Move::SeekTime(time) => admin.seek_to_time(&topic, &remote, time, mode).await?,
                 Move::Skip(entries) => admin.skip(&topic, &remote, entries, mode).await?,
                 Move::Clear => admin.clear_backlog(&topic, &remote, mode).await?,
             })
@@ -120,6 +121,18 @@ async fn execute(
                 owner.region().set_quorums(sizes).await.map_err(Failure::failed)?;
             }
             report(Quorums::from(owner.region().quorums()))
+        }
+        Command::Remotes => cancellable(inbox, outbox, &progress, admin.remotes()).await?,
+        Command::RemoveRemote { remote, topics, run, consent } => {
+            let remove = admin.remove_remote(&remote, &topics, run.mode(consent)).boxed();
+            report(with_progress(outbox, progress.subscribe(), Value::clone, remove).await?)
+        }
+        Command::Pause { remote, topics, paused } => {
+            let change = match paused {
+                true => admin.pause_remote(&remote, &topics).boxed(),
+                false => admin.resume_remote(&remote, &topics).boxed(),
+            };
+            report(with_progress(outbox, progress.subscribe(), Value::clone, change).await?)
         }
         Command::Topics => report(admin.topics().await?),
         Command::Retention { topic, seconds, bytes, run, consent } => {

@@ -1,10 +1,12 @@
 //! The messages of the control protocol. Most reports are the library's own types.
 
+use std::collections::HashMap;
 use std::num::{NonZeroU32, NonZeroU64, NonZeroUsize};
+use std::time::{Duration, SystemTime};
 
 use georepl::admin::{InternalStats, Mode, Quorums};
 use georepl::cursor::{ParsePositionError, Position, StartAt};
-use georepl::manager::Progress;
+use georepl::manager::{self, Progress};
 use georepl::replicator::verify::Report;
 use georepl::storage::{DigestType, EntryId, LedgerId};
 use serde::{Deserialize, Serialize};
@@ -13,15 +15,32 @@ use serde_json::Value;
 use super::failure::Failure;
 use crate::config::{Pulsar, Remote, Secret};
 
-/// The protocol version. An owner refuses newer requests, so raise it with every new field that an
-/// older owner must not ignore.
-pub(crate) const VERSION: u64 = 4;
+/// The newest protocol version. An owner refuses newer requests, so raise it with every new field
+/// that an older owner must not ignore.
+pub(crate) const VERSION: u64 = 5;
 
 /// The first line of a connection.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Request {
     pub(crate) georepl: u64,
     pub(crate) command: Command,
+}
+
+impl Request {
+    /// A request that needs nothing of version 5 has version 4, so that an older owner serves it.
+    pub(crate) fn new(command: Command) -> Self {
+        let is_new = match &command {
+            Command::Replicate(request) => request.settings != ReplicateSettings::default(),
+            Command::Move { how: Move::SeekTime(_), .. }
+            | Command::Verify { .. }
+            | Command::Copies { .. }
+            | Command::Remotes
+            | Command::RemoveRemote { .. }
+            | Command::Pause { .. } => true,
+            _ => false,
+        };
+        Self { georepl: if is_new { VERSION } else { 4 }, command }
+    }
 }
 
 /// The part of a request that all versions share.
@@ -74,6 +93,19 @@ pub(crate) enum Command {
         how: Move,
         run: Run,
         consent: Consent,
+    },
+    Remotes,
+    RemoveRemote {
+        remote: String,
+        topics: Vec<String>,
+        run: Run,
+        consent: Consent,
+    },
+    /// Pauses or resumes.
+    Pause {
+        remote: String,
+        topics: Vec<String>,
+        paused: bool,
     },
     Topics,
     Quorums {
@@ -133,6 +165,44 @@ pub(crate) struct ReplicateRequest {
     pub(crate) rate: Option<NonZeroU32>,
     #[serde(default)]
     pub(crate) create_topics: bool,
+    /// Since version 5.
+    #[serde(default)]
+    pub(crate) settings: ReplicateSettings,
+}
+
+/// `None` stands for the default. Rates are per second.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct ReplicateSettings {
+    /// Globs for full topic names. They replace the request's topics.
+    pub(crate) patterns: Vec<String>,
+    pub(crate) start: InitialPosition,
+    pub(crate) ttl: Option<Duration>,
+    pub(crate) byte_rate: Option<u64>,
+    pub(crate) remote_rate: Option<u64>,
+    pub(crate) remote_byte_rate: Option<u64>,
+    pub(crate) idle_timeout: Option<Duration>,
+    pub(crate) memory_budget: Option<u64>,
+}
+
+/// Where a replication without a cursor starts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum InitialPosition {
+    #[default]
+    Earliest,
+    Latest,
+    Time(SystemTime),
+}
+
+impl From<InitialPosition> for manager::Start {
+    fn from(position: InitialPosition) -> Self {
+        match position {
+            InitialPosition::Earliest => Self::Earliest,
+            InitialPosition::Latest => Self::Latest,
+            InitialPosition::Time(time) => Self::Time(time),
+        }
+    }
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -251,6 +321,7 @@ pub(crate) enum Run {
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Move {
     Seek(Start),
+    SeekTime(SystemTime),
     Skip(u64),
     Clear,
 }
@@ -426,8 +497,9 @@ impl Published {
 impl Replicated {
     /// Adds what earlier owners of the source have replicated.
     pub(crate) fn include(&mut self, earlier: &Self) {
+        let earlier: HashMap<_, _> = earlier.topics.iter().map(|it| (&it.topic, it)).collect();
         for progress in &mut self.topics {
-            if let Some(earlier) = earlier.topics.iter().find(|it| it.topic == progress.topic) {
+            if let Some(earlier) = earlier.get(&progress.topic) {
                 progress.include(earlier);
             }
         }

@@ -1,20 +1,24 @@
 //! The `replicate` command. It starts replications, reports their progress, and stops them when its
 //! client leaves.
 
+mod group;
+mod selection;
+
 use std::collections::HashSet;
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
-use georepl::Error;
-use georepl::manager::{Manager, Options, Progress, Remote, Replication};
+use georepl::manager::{Manager, Options, Progress, Rate, Remote};
 use georepl::replicator::Poison;
 
+use self::group::{Group, not_started};
+use self::selection::Selection;
 use super::failure::{Exit, Failure};
 use super::framing::{Inbox, Outbox};
 use super::owner::Owner;
-use super::protocol::{ReplicateRequest, Replicated, Reply, Until};
+use super::protocol::{InitialPosition, ReplicateRequest, Replicated, Reply, Until};
 use super::remote::{Target, likely_name};
-use super::request::{PROGRESS_INTERVAL, report};
+use super::request::report;
 use super::startup::{CONCURRENT_TOPICS, NotReady, first_success};
 
 const CONNECT_RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -28,13 +32,24 @@ pub(super) async fn run(
 ) -> Result<Replicated, Failure> {
     let mut seen = HashSet::new();
     request.topics.retain(|topic| seen.insert(topic.clone()));
-    let target = tokio::select! {
-        target = Box::pin(connect(owner, &request, outbox)) => target?,
+    let manager = owner.admin.manager();
+    let prepare = async {
+        let selection = select(manager, &mut request).await?;
+        Ok::<_, Failure>((selection, connect(owner, &request, outbox).await?))
+    };
+    let (selection, target) = tokio::select! {
+        prepared = Box::pin(prepare) => prepared?,
         () = inbox.end() => return Err(Failure::failed(NOT_STARTED)),
         () = owner.closing() => return Err(owner.shut_down("run the command again")),
     };
-    let mut group = Group::start(owner.admin.manager(), &target.remote, &request);
+    let remote = request.remote_rate().into_iter().fold(target.remote.clone(), Remote::rate);
+    let (budget, budget_before) = (request.settings.memory_budget, manager.memory_usage().limit);
+    budget.into_iter().for_each(|bytes| manager.set_memory_budget(bytes));
+    let mut group = Group::start(manager, &remote, &request, selection);
     let outcome = group.follow(owner, inbox, outbox).await;
+    if budget == Some(manager.memory_usage().limit) {
+        manager.set_memory_budget(budget_before);
+    }
     let closed = target.close().await;
     outcome.and(closed)?;
     let report = group.report();
@@ -44,6 +59,33 @@ pub(super) async fn run(
         }
         _ => Ok(report),
     }
+}
+
+/// Sets the request's topics from its patterns. With `--follow` it waits for the first match.
+async fn select(
+    manager: &Manager,
+    request: &mut ReplicateRequest,
+) -> Result<Option<Selection>, Failure> {
+    let patterns = &request.settings.patterns;
+    if patterns.is_empty() {
+        return Ok(None);
+    }
+    let mut selection = Selection::new(manager, patterns)?;
+    request.topics = selection.next().await?;
+    while request.topics.is_empty() {
+        if request.until == Until::End {
+            let patterns = patterns.join(" or ");
+            return Err(Failure::failed(format!(
+                "no topic matches {patterns}; see georepl topic list, or wait for one with --follow"
+            )));
+        }
+        request.topics = selection.next().await.unwrap_or_default();
+        if request.settings.start == InitialPosition::Latest {
+            // These topics did not exist when the command started.
+            request.settings.start = InitialPosition::Earliest;
+        }
+    }
+    Ok(Some(selection))
 }
 
 /// Finds the remote, with retries under `--follow`. A failure is reported as progress, and recorded
@@ -102,101 +144,28 @@ async fn record(manager: &Manager, topics: &[String], remote: &str, not_ready: &
     }
 }
 
-fn not_started(topic: &str, why: &str) -> Progress {
-    let mut progress = Progress::default();
-    (progress.topic, progress.why) = (topic.to_owned(), why.to_owned());
-    progress
-}
-
-/// The replications of one command. Dropping it stops them.
-struct Group<'a> {
-    manager: &'a Manager,
-    remote: &'a Remote,
-    options: Options,
-    until: Until,
-    /// An error means that the manager refused the topic, usually because it is busy.
-    topics: Vec<(&'a str, Result<Replication, Error>)>,
-}
-
-impl<'a> Group<'a> {
-    fn start(manager: &'a Manager, remote: &'a Remote, request: &'a ReplicateRequest) -> Self {
-        let ReplicateRequest { topics, until, quarantine_after, rate, .. } = request;
+impl ReplicateRequest {
+    fn options(&self) -> Options {
+        let Self { topics, until, quarantine_after, rate, settings, .. } = self;
         let options = match until {
             Until::End => Options::new().until_drained(),
+            Until::Stopped if !settings.patterns.is_empty() => Options::new().until_deleted(),
             Until::Stopped if topics.len() == 1 => Options::new().stop_when_blocked(),
             // A blocked topic shows in the progress and in `why` while the others continue.
             Until::Stopped => Options::new(),
         };
-        let poison = quarantine_after.map_or(Poison::Block, |after| Poison::Quarantine { after });
-        let options = rate.map_or(options, |rate| options.rate(rate)).poison(poison);
-        let topics = topics.iter().map(|topic| (&**topic, manager.start(topic, remote, options)));
-        Self { manager, remote, options, until: *until, topics: topics.collect() }
+        let options = rate.map_or(options, |rate| options.entry_rate(rate));
+        let options = settings.idle_timeout.map_or(options, |it| options.idle_timeout(Some(it)));
+        options
+            .poison(quarantine_after.map_or(Poison::Block, |after| Poison::Quarantine { after }))
+            .start(settings.start.into())
+            .ttl(settings.ttl.unwrap_or_default())
+            .rate(Rate::UNLIMITED.bytes(settings.byte_rate.unwrap_or(0)))
     }
 
-    /// Reports progress until all replications have finished, the client leaves, or the owner
-    /// shuts down.
-    async fn follow(
-        &mut self,
-        owner: &Owner,
-        inbox: &mut Inbox,
-        outbox: &mut Outbox,
-    ) -> Result<(), Failure> {
-        if let (None, Some((_, Err(refused)))) = (self.started().next(), self.topics.first()) {
-            return Err(refused.clone().into());
-        }
-        let outcome = loop {
-            let retries =
-                self.until == Until::Stopped && self.started().count() < self.topics.len();
-            tokio::select! {
-                () = self.finished(), if !retries => return Ok(()),
-                () = inbox.end() => break Ok(()),
-                () = owner.closing() => break Err(owner.shut_down("run the command again")),
-                () = tokio::time::sleep(PROGRESS_INTERVAL) => {}
-            }
-            for (topic, refused) in self.topics.iter_mut().filter(|it| retries && it.1.is_err()) {
-                *refused = self.manager.start(topic, self.remote, self.options);
-            }
-            if let Err(error) = outbox.send(&Reply::Progress(report(self.report()))).await {
-                break Err(error.into());
-            }
-        };
-        self.started().for_each(Replication::stop);
-        self.finished().await;
-        if outcome.is_err() {
-            // The client adds these counts to those of the next owner.
-            let _ = outbox.send(&Reply::Progress(report(self.report()))).await;
-        }
-        outcome
-    }
-
-    fn started(&self) -> impl Iterator<Item = &Replication> {
-        self.topics.iter().flat_map(|(_, started)| started)
-    }
-
-    async fn finished(&self) {
-        for (_, started) in &self.topics {
-            if let Ok(replication) = started {
-                replication.finished().await;
-            }
-        }
-    }
-
-    fn report(&self) -> Replicated {
-        let topics = self.topics.iter().map(|(topic, started)| match started {
-            Ok(replication) => replication.progress(),
-            Err(refused) => {
-                let mut progress = not_started(topic, &refused.to_string());
-                progress.failed = Some(refused.to_string());
-                progress
-            }
-        });
-        let (from, to) = (self.manager.region().name().to_string(), self.remote.name().to_owned());
-        Replicated { from, to, topics: topics.collect() }
-    }
-}
-
-impl Drop for Group<'_> {
-    fn drop(&mut self) {
-        self.started().for_each(Replication::stop);
+    fn remote_rate(&self) -> Option<Rate> {
+        let (messages, bytes) = (self.settings.remote_rate, self.settings.remote_byte_rate);
+        let rate = Rate::UNLIMITED.messages(messages.unwrap_or(0)).bytes(bytes.unwrap_or(0));
+        messages.or(bytes).map(|_| rate)
     }
 }

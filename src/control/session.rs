@@ -26,7 +26,7 @@ use tokio::sync::mpsc;
 use super::failure::Failure;
 use super::framing::{self, Frame, FramingError, Inbox, Outbox};
 use super::owner::Owner;
-use super::protocol::{Command, Reply, Request, SessionRequest, VERSION, position};
+use super::protocol::{Command, Reply, Request, SessionRequest, position};
 
 /// The remote's response to the opening of a session.
 #[derive(Debug, Serialize, Deserialize)]
@@ -228,7 +228,7 @@ async fn handshake(
         incarnation: incarnation.0,
         revision: revision.0,
     });
-    let request = Request { georepl: VERSION, command };
+    let request = Request::new(command);
     let (mut inbox, outbox) =
         framing::send_request(Box::new(stream), &request).await.map_err(text)?;
     match next_json(&mut inbox).await.map_err(text)? {

@@ -15,9 +15,7 @@ use tempfile::TempDir;
 use tokio::task::JoinHandle;
 
 use super::framing::{self, Outbox};
-use super::protocol::{
-    Command, Purpose, ReplicateRequest, Replicated, Reply, Request, Until, VERSION,
-};
+use super::protocol::{Command, Purpose, ReplicateRequest, Replicated, Reply, Request, Until};
 use super::{ATTACH_TIMEOUT, Attached, Exit, Owner, attach, dispatch};
 use crate::config::{Location, Remote};
 
@@ -84,8 +82,9 @@ impl Client {
             quarantine_after: None,
             rate: None,
             create_topics: false,
+            settings: Default::default(),
         });
-        let request = Request { georepl: VERSION, command };
+        let request = Request::new(command);
         let (mut inbox, outbox) = framing::send_request(Box::new(here), &request).await.unwrap();
         let replies = tokio::spawn(async move {
             let mut replies = Vec::new();

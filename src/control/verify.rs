@@ -16,7 +16,7 @@ use super::attach::{ATTACH_TIMEOUT, Attached, connect_or_open, identify};
 use super::failure::{Exit, Failure};
 use super::framing::{self, Frame, Inbox, Outbox};
 use super::owner::Owner;
-use super::protocol::{Command, Purpose, Reply, Request, VERSION, Verified, VerifiedTopic};
+use super::protocol::{Command, Purpose, Reply, Request, Verified, VerifiedTopic};
 use super::request::{ProgressSender, cancellable};
 use super::socket;
 use crate::config::{Location, Remote};
@@ -169,7 +169,7 @@ impl CopyReader for OwnedElsewhere {
             socket::connect(&self.0.socket_directory()).await.map_err(VerifyError::failed)?;
         let stream = stream.ok_or_else(|| VerifyError::Unreachable(exited(&self.0)))?;
         let (cluster, topic) = (source.cluster.to_string(), source.topic.to_string());
-        let request = Request { georepl: VERSION, command: Command::Copies { cluster, topic } };
+        let request = Request::new(Command::Copies { cluster, topic });
         let sent = framing::send_request(Box::new(stream), &request).await;
         let (mut inbox, outbox) = sent.map_err(VerifyError::failed)?;
         next_copies(&self.0, &mut inbox).await?;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use georepl_cursor::{ManagedCursor, ManagedLedger, StartAt};
 use georepl_replicator::EmbeddedTopic;
 
+use super::start::Start;
 use crate::error::{Error, ErrorKind};
 use crate::region::Region;
 
@@ -32,12 +33,31 @@ pub(crate) fn no_such_topic(region: &Region, name: &str) -> Error {
     Error::new(ErrorKind::NotFound, message)
 }
 
+pub(crate) fn never_replicated(topic: &str, remote: &str) -> Error {
+    let message = format!("{topic} was never replicated to {remote}; see georepl status");
+    Error::new(ErrorKind::NotFound, message)
+}
+
 /// Opens the remote's cursor. A new one starts at the first entry.
 pub(crate) async fn open_cursor(
     ledger: &ManagedLedger,
     remote: &str,
 ) -> Result<Arc<ManagedCursor>, Error> {
-    ManagedCursor::open(ledger, &cursor_name(remote), StartAt::Earliest).await.map_err(Error::other)
+    open_cursor_at(ledger, remote, Start::Earliest).await
+}
+
+pub(super) async fn open_cursor_at(
+    ledger: &ManagedLedger,
+    remote: &str,
+    start: Start,
+) -> Result<Arc<ManagedCursor>, Error> {
+    let start =
+        if has_cursor(ledger, remote) { StartAt::Earliest } else { start.resolve(ledger).await? };
+    ManagedCursor::open(ledger, &cursor_name(remote), start).await.map_err(Error::other)
+}
+
+pub(crate) fn has_cursor(ledger: &ManagedLedger, remote: &str) -> bool {
+    ledger.cursors().contains(&cursor_name(remote))
 }
 
 /// The remote's cursor, for reading only.

@@ -2,35 +2,60 @@
 //!
 //! A *replication* copies one topic to one remote. It is a task that opens the topic, runs a
 //! [`Replicator`](crate::replicator::Replicator), and replaces the replicator when it fails.
+//! [`Manager::apply`] runs the replications that a set of [`Rules`] requires, and
+//! [`Manager::start`] starts a single one.
 
+mod context;
+mod discovery;
 pub(crate) mod lookup;
 pub(crate) mod loss;
+mod monitor;
 mod options;
+mod pattern;
+pub(crate) mod pause;
+mod progress;
 #[cfg(feature = "pulsar")]
 pub(crate) mod pulsar;
+mod reconciler;
 mod remote;
 mod replication;
+mod rules;
 pub(crate) mod slots;
 pub(crate) mod stall;
+pub(crate) mod start;
 pub(crate) mod stops;
 mod supervisor;
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
-use futures::future::join_all;
-use georepl_cursor::check_topic_name;
-use georepl_replicator::ReplicatorConfig;
+use georepl_replicator::MemoryUsage;
+pub use georepl_replicator::Rate;
+use georepl_replicator::metrics::Metrics;
+pub use georepl_replicator::metrics::ReplicationState as State;
+use parking_lot::Mutex;
 
+use self::context::Context;
+pub use self::discovery::TopicWatch;
 pub use self::options::Options;
+pub use self::pattern::Pattern;
+pub use self::progress::{Counters, Progress, Snapshot};
 #[cfg(feature = "pulsar")]
 pub use self::pulsar::PulsarTarget;
+pub use self::reconciler::Applied;
+use self::reconciler::Reconciler;
 pub use self::remote::Remote;
-pub use self::replication::{Progress, Replication};
+pub use self::replication::Replication;
+use self::replication::STOP_TIMEOUT;
+pub use self::rules::{Policy, Route, Rule, Rules};
 use self::slots::Slots;
-use self::supervisor::Supervisor;
+pub use self::start::Start;
 use crate::error::Error;
 use crate::region::Region;
+
+const SCAN_INTERVAL: Duration = Duration::from_secs(5);
+const SCAN_INTERVAL_MIN: Duration = Duration::from_millis(10);
 
 /// Supervises the replications of one region. Create one manager per region and clone it.
 ///
@@ -40,25 +65,110 @@ use crate::region::Region;
 pub struct Manager(Arc<Inner>);
 
 struct Inner {
-    region: Arc<Region>,
-    slots: Slots,
+    context: Arc<Context>,
+    scan_interval: Arc<Mutex<Duration>>,
+    /// It runs from the first `apply` until the shutdown.
+    reconciler: Mutex<Option<Reconciler>>,
 }
 
 impl Manager {
     /// A manager without replications.
     pub fn new(region: Arc<Region>) -> Self {
-        Self(Arc::new(Inner { region, slots: Slots::default() }))
+        Self(Arc::new(Inner {
+            context: Arc::new(Context::new(region)),
+            scan_interval: Arc::new(Mutex::new(SCAN_INTERVAL)),
+            reconciler: Mutex::default(),
+        }))
     }
 
     /// The source region.
     pub fn region(&self) -> &Arc<Region> {
-        &self.0.region
+        &self.0.context.region
+    }
+
+    /// Replaces the remotes and rules. From then on the manager replicates every topic that they
+    /// match, including topics that are created later.
+    ///
+    /// A replication restarts only if its options or its remote have changed, and a changed rate
+    /// needs no restart. To keep a remote, pass a clone of the earlier [`Remote`]. A replication
+    /// that no rule requires any more stops and keeps its cursor.
+    ///
+    /// It returns when the existing topics have their replications. It does not wait for a topic to
+    /// open or for a remote. If the future is dropped, the rules take effect all the same.
+    ///
+    /// # Errors
+    /// [`InvalidInput`](crate::ErrorKind::InvalidInput) as for [`Rules::validate`]; the earlier
+    /// rules then stay in force. It also fails if the manager is shut down meanwhile.
+    pub async fn apply(&self, rules: Rules) -> Result<Applied, Error> {
+        self.check(&rules)?;
+        let spawn = || Reconciler::spawn(self.0.context.clone(), self.watch_topics());
+        let applied = self.0.reconciler.lock().get_or_insert_with(spawn).request(Some(rules));
+        applied.await.map_err(|_| Error::other("the manager has shut down"))
+    }
+
+    /// Validates rules without applying them.
+    ///
+    /// # Errors
+    /// As for [`Rules::validate`].
+    pub fn check(&self, rules: &Rules) -> Result<(), Error> {
+        rules.validate(self.region().name())
+    }
+
+    /// Applies the current rules again. Call it when the [`Policy`] has changed. It returns after
+    /// the replications that are no longer required have finished.
+    pub async fn refresh(&self) -> Applied {
+        let applied = self.0.reconciler.lock().as_ref().map(|it| it.request(None));
+        let Some(applied) = applied else { return Applied::default() };
+        applied.await.unwrap_or_default()
+    }
+
+    /// Restricts the rules to the topics that the filter accepts, so that several processes can
+    /// divide a region on BookKeeper. The replications of other topics stop, but the region keeps
+    /// those topics open. The filter must not block.
+    pub fn set_topic_filter(&self, accepts: impl Fn(&str) -> bool + Send + Sync + 'static) {
+        *self.0.context.filter.lock() = Some(Arc::new(accepts));
+        if let Some(reconciler) = &*self.0.reconciler.lock() {
+            drop(reconciler.request(None));
+        }
+    }
+
+    /// Sets how often a region on BookKeeper is listed, to find the topics of other processes. The
+    /// default is 5 s. It takes effect after the next listing.
+    pub fn set_scan_interval(&self, interval: Duration) {
+        *self.0.scan_interval.lock() = interval.max(SCAN_INTERVAL_MIN);
+    }
+
+    /// Follows the region's topics, for a caller that starts replications itself.
+    pub fn watch_topics(&self) -> TopicWatch {
+        TopicWatch::new(self.region().clone(), self.0.scan_interval.clone())
+    }
+
+    /// Sets the bytes that all replications together may hold in memory. The default is 256 MiB.
+    /// Each remote gets an equal share.
+    pub fn set_memory_budget(&self, bytes: u64) {
+        self.0.context.budget.resize(bytes);
+    }
+
+    /// The memory budget and its use.
+    pub fn memory_usage(&self) -> MemoryUsage {
+        self.0.context.budget.usage()
+    }
+
+    /// Changes the rate limit that all topics to a remote share, until the next
+    /// [`apply`](Self::apply). It has no effect on a remote without rules or replications.
+    pub fn set_remote_rate(&self, remote: &str, rate: Rate) {
+        self.0.context.quota(remote).limiter.set(rate);
+    }
+
+    /// The metrics of the replications.
+    pub fn metrics(&self) -> &Metrics {
+        &self.0.context.metrics
     }
 
     /// Starts replicating a topic, given by its full name, on the current tokio runtime.
     ///
-    /// The replication resumes at the remote's cursor, or at the first entry if there is none yet.
-    /// The topic need not exist yet.
+    /// The replication resumes at the remote's cursor, or at [`Options::start`] if there is none
+    /// yet. The topic need not exist yet.
     ///
     /// # Errors
     /// - [`Busy`](crate::ErrorKind::Busy) if the topic is already replicated to this remote, or an
@@ -71,36 +181,49 @@ impl Manager {
         remote: &Remote,
         options: Options,
     ) -> Result<Replication, Error> {
-        let region = self.region().clone();
-        check_topic_name(topic).map_err(Error::invalid)?;
-        self.check_remote_name(remote.name())?;
-        let mut config = ReplicatorConfig::new(region.name().clone(), remote.name(), topic);
-        config.poison = options.poison;
-        config.limits = remote.limits.clone();
-        config.limits.entries_per_second = options.rate.or(config.limits.entries_per_second);
-        config.validate().map_err(Error::invalid)?;
-        let replication = Replication::new(topic, remote.name());
-        let slot = self.0.slots.occupy(&replication)?;
-        let (remote, handle) = (remote.clone(), replication.clone());
-        Supervisor { region, remote, config, options, replication }.spawn(slot);
-        Ok(handle)
+        let quota = self.0.context.quota(remote.name());
+        remote.rate.into_iter().for_each(|rate| quota.limiter.set(rate));
+        self.0.context.start(topic.into(), remote, options)
     }
 
     /// The replication of a topic to a remote, unless there is none or it has finished.
     pub fn replication(&self, topic: &str, remote: &str) -> Option<Replication> {
-        self.0.slots.replication(topic, remote)
+        self.slots().replication(topic, remote)
     }
 
     /// The replications that have not finished, sorted by topic and remote.
     pub fn replications(&self) -> Vec<Replication> {
-        self.0.slots.replications()
+        self.slots().replications()
     }
 
-    /// Stops all replications and waits for them. Call it before [`Region::close`].
+    /// The state of all [`replications`](Self::replications). It does no I/O.
+    pub fn snapshot(&self) -> Vec<Snapshot> {
+        self.replications().iter().map(Replication::snapshot).collect()
+    }
+
+    /// Drops the rules, stops all replications and waits for them. Entries in flight get 10 s.
+    /// Call it before [`Region::close`].
     pub async fn shutdown(&self) {
-        let replications = self.replications();
-        replications.iter().for_each(Replication::stop);
-        join_all(replications.iter().map(Replication::finished)).await;
+        self.shutdown_within(STOP_TIMEOUT).await;
+    }
+
+    /// As [`shutdown`](Self::shutdown), with another timeout for the entries in flight.
+    pub async fn shutdown_within(&self, timeout: Duration) {
+        let stop_all = || {
+            let replications = self.replications();
+            replications.iter().for_each(|replication| replication.stop_within(timeout));
+            replications
+        };
+        // First, because the reconciler's end stops its replications with the default timeout.
+        stop_all();
+        let reconciler = self.0.reconciler.lock().take();
+        if let Some(Reconciler { task, .. }) = reconciler {
+            task.abort();
+            let _ = task.await;
+        }
+        for replication in stop_all() {
+            replication.finished().await;
+        }
     }
 
     /// Checks that a remote does not have the region's own name.
@@ -108,12 +231,7 @@ impl Manager {
     /// # Errors
     /// [`InvalidInput`](crate::ErrorKind::InvalidInput) if it has.
     pub fn check_remote_name(&self, remote: &str) -> Result<(), Error> {
-        if remote == &**self.region().name() {
-            return Err(Error::invalid(format!(
-                "the source and the remote are both named {remote}; cluster names must differ"
-            )));
-        }
-        Ok(())
+        Remote::check_name(self.region().name(), remote)
     }
 
     /// Records why a replication could not be started, so that [`Admin::why`] reports it. Use it
@@ -127,13 +245,18 @@ impl Manager {
     }
 
     pub(crate) fn slots(&self) -> &Slots {
-        &self.0.slots
+        &self.0.context.slots
+    }
+
+    /// Whether rules are in force. Topics that other processes own are expected then.
+    pub(crate) fn has_rules(&self) -> bool {
+        self.0.reconciler.lock().is_some()
     }
 }
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        self.slots.replications().iter().for_each(Replication::stop);
+        self.context.slots.replications().iter().for_each(Replication::stop);
     }
 }
 

@@ -1,24 +1,48 @@
 //! The settings of one replication.
 
 use std::num::NonZeroU32;
+use std::time::Duration;
 
-use georepl_replicator::Poison;
+use georepl_replicator::{Limits, Poison, Rate};
+
+use super::start::Start;
 
 /// The settings of one replication. By default it follows the topic until it is stopped, and
-/// restarts one second after a failure.
-#[derive(Clone, Copy, Debug)]
+/// restarts after a failure.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use]
 pub struct Options {
     pub(super) until_drained: bool,
+    pub(super) until_deleted: bool,
     pub(super) stop_when_blocked: bool,
+    pub(super) start: Start,
     pub(super) poison: Poison,
-    pub(super) rate: Option<NonZeroU32>,
+    pub(super) rate: Rate,
+    /// Zero turns it off.
+    pub(super) ttl: Duration,
+    /// Zero turns it off.
+    pub(super) idle_timeout: Duration,
+    entry_rate: Option<NonZeroU32>,
+    window_bytes: Option<u64>,
+    window_entries: Option<u32>,
 }
 
 impl Options {
     /// The default settings.
     pub fn new() -> Self {
-        Self { until_drained: false, stop_when_blocked: false, poison: Poison::Block, rate: None }
+        Self {
+            until_drained: false,
+            until_deleted: false,
+            stop_when_blocked: false,
+            start: Start::Earliest,
+            poison: Poison::Block,
+            rate: Rate::UNLIMITED,
+            ttl: Duration::ZERO,
+            idle_timeout: Duration::from_secs(60),
+            entry_rate: None,
+            window_bytes: None,
+            window_entries: None,
+        }
     }
 
     /// Finishes when the current backlog is replicated, or at the first failure that needs a
@@ -27,9 +51,26 @@ impl Options {
         Self { until_drained: true, stop_when_blocked: true, ..self }
     }
 
+    /// Finishes when the topic does not exist, and lets [`Admin::delete`](crate::Admin::delete)
+    /// delete it. By default the replication waits for a missing topic and prevents its deletion.
+    pub fn until_deleted(self) -> Self {
+        Self { until_deleted: true, ..self }
+    }
+
     /// Fails when the replication needs an operator. By default it waits for one.
     pub fn stop_when_blocked(self) -> Self {
         Self { stop_when_blocked: true, ..self }
+    }
+
+    /// Where to start if the topic has no cursor for the remote yet.
+    pub fn start(self, start: Start) -> Self {
+        Self { start, ..self }
+    }
+
+    /// These options for a topic that was created after its replication was requested. All its
+    /// entries are new, so [`Start::Latest`] becomes [`Start::Earliest`].
+    pub fn for_new_topic(self) -> Self {
+        if self.start == Start::Latest { self.start(Start::Earliest) } else { self }
     }
 
     /// What to do with an entry that cannot be published. By default it blocks the topic.
@@ -37,9 +78,49 @@ impl Options {
         Self { poison, ..self }
     }
 
-    /// Limits the entries sent per second.
-    pub fn rate(self, entries_per_second: NonZeroU32) -> Self {
-        Self { rate: Some(entries_per_second), ..self }
+    /// Skips messages that are older than this, and counts them as expired. Off by default.
+    pub fn ttl(self, ttl: Duration) -> Self {
+        Self { ttl, ..self }
+    }
+
+    /// Limits this topic's messages and bytes per second. A change needs no restart.
+    pub fn rate(self, rate: Rate) -> Self {
+        Self { rate, ..self }
+    }
+
+    /// Limits the entries sent per second. A batch of messages is one entry.
+    pub fn entry_rate(self, entries_per_second: NonZeroU32) -> Self {
+        Self { entry_rate: Some(entries_per_second), ..self }
+    }
+
+    /// After this time without a backlog, the replication closes its session and its cursor until
+    /// the next publish. The default is 60 s. `None` or zero keeps them open.
+    pub fn idle_timeout(self, timeout: Option<Duration>) -> Self {
+        Self { idle_timeout: timeout.unwrap_or_default(), ..self }
+    }
+
+    /// Overrides the remote's [`Limits::window_bytes`].
+    pub fn window_bytes(self, bytes: u64) -> Self {
+        Self { window_bytes: Some(bytes), ..self }
+    }
+
+    /// Overrides the remote's [`Limits::window_entries`].
+    pub fn window_entries(self, entries: u32) -> Self {
+        Self { window_entries: Some(entries), ..self }
+    }
+
+    pub(super) fn limits(&self, of_remote: &Limits) -> Limits {
+        Limits {
+            entries_per_second: self.entry_rate.or(of_remote.entries_per_second),
+            window_bytes: self.window_bytes.unwrap_or(of_remote.window_bytes),
+            window_entries: self.window_entries.unwrap_or(of_remote.window_entries),
+            ..of_remote.clone()
+        }
+    }
+
+    /// The rate changes live, and the start does not apply to an existing cursor.
+    pub(super) fn needs_restart(&self, running: &Self) -> bool {
+        *running != Self { rate: running.rate, start: running.start, ..*self }
     }
 }
 

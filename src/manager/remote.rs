@@ -4,9 +4,12 @@ use std::fmt;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use georepl_replicator::{EmbeddedRemote, Limits, RemoteProducer};
+use georepl_replicator::{
+    EmbeddedRemote, Limits, MemoryShare, Rate, RateLimiter, RemoteProducer, ReplicatorConfig,
+};
 use tokio::sync::Semaphore;
 
+use super::options::Options;
 use crate::error::Error;
 use crate::region::Region;
 
@@ -16,12 +19,25 @@ const CONCURRENT_STARTS: usize = 32;
 /// A named cluster to replicate to. Use the same value, or clones of it, for all topics.
 #[derive(Clone)]
 pub struct Remote {
-    name: Arc<str>,
+    pub(super) name: Arc<str>,
     pub(super) provisional_name: Option<Arc<str>>,
     pub(super) producer: Arc<dyn RemoteProducer>,
-    pub(super) limits: Limits,
+    limits: Arc<Limits>,
+    pub(super) rate: Option<Rate>,
     pub(super) diagnostics: Option<Arc<dyn Diagnostics>>,
-    pub(super) starts: Arc<Semaphore>,
+}
+
+/// What all replications to one remote share.
+pub(super) struct Quota {
+    pub(super) limiter: RateLimiter,
+    pub(super) memory: MemoryShare,
+    pub(super) starts: Semaphore,
+}
+
+impl Quota {
+    pub(super) fn new(memory: MemoryShare) -> Self {
+        Self { limiter: RateLimiter::default(), memory, starts: Semaphore::new(CONCURRENT_STARTS) }
+    }
 }
 
 /// What a remote can report about a topic outside a session.
@@ -41,9 +57,9 @@ impl Remote {
             name: name.into(),
             provisional_name: None,
             producer,
-            limits: Limits::default(),
+            limits: Arc::default(),
+            rate: None,
             diagnostics: None,
-            starts: Arc::new(Semaphore::new(CONCURRENT_STARTS)),
         }
     }
 
@@ -55,7 +71,13 @@ impl Remote {
     /// Sets the window sizes and timeouts of the replicators.
     #[must_use]
     pub fn limits(self, limits: Limits) -> Self {
-        Self { limits, ..self }
+        Self { limits: Arc::new(limits), ..self }
+    }
+
+    /// Limits the messages and bytes per second of all topics together. A change needs no restart.
+    #[must_use]
+    pub fn rate(self, rate: Rate) -> Self {
+        Self { rate: Some(rate), ..self }
     }
 
     /// Sets the name that [`record_start_failure`](super::Manager::record_start_failure) was given
@@ -68,6 +90,34 @@ impl Remote {
     /// The cluster name.
     pub fn name(&self) -> &str {
         &self.name
+    }
+
+    /// Whether a replication to `other` can continue as one to this remote.
+    pub(super) fn is_same(&self, other: &Self) -> bool {
+        self.name == other.name
+            && Arc::ptr_eq(&self.producer, &other.producer)
+            && self.limits == other.limits
+    }
+
+    pub(super) fn config(&self, region: &str, topic: &str, options: &Options) -> ReplicatorConfig {
+        let mut config = ReplicatorConfig::new(region, self.name.clone(), topic);
+        (config.poison, config.limits) = (options.poison, options.limits(&self.limits));
+        config
+    }
+
+    /// Checks the names and the limits.
+    pub(super) fn check(&self, region: &str, options: &Options) -> Result<(), Error> {
+        Self::check_name(region, &self.name)?;
+        self.config(region, "any topic", options).validate().map_err(Error::invalid)
+    }
+
+    pub(super) fn check_name(region: &str, remote: &str) -> Result<(), Error> {
+        if remote == region {
+            return Err(Error::invalid(format!(
+                "the source and the remote are both named {remote}; cluster names must differ"
+            )));
+        }
+        Ok(())
     }
 }
 

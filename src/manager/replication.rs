@@ -1,33 +1,73 @@
-//! The handle of a replication, and its progress.
+//! The handle of a replication, and the state that it shares with its supervisor.
+
+mod report;
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
-use georepl_replicator::{Replicator, Why};
-use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
+use georepl_cursor::{ManagedLedger, Offset};
+use georepl_replicator::metrics::{ReplicationMetrics, ReplicationState};
+use georepl_replicator::{Diagnosis, Rate, RateLimiter, Replicator, Why};
+use tokio::sync::{Mutex, OwnedMutexGuard, watch};
+use tokio::time::Instant;
 
+use super::progress::{Counters, Progress};
 use super::remote::Diagnostics;
 use super::stall;
 use crate::error::Error;
+
+/// How long a stop waits for receipts. The next start resolves what is still in flight then.
+pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A handle to one topic's replication to one remote. Dropping it does not stop the replication.
 #[derive(Clone)]
 pub struct Replication(Arc<Shared>);
 
 struct Shared {
-    topic: String,
-    remote: String,
+    topic: Arc<str>,
+    remote: Arc<str>,
+    until_deleted: bool,
+    limiter: RateLimiter,
     state: watch::Sender<State>,
-    stop: watch::Sender<bool>,
+    /// An operation holds it while it changes the cursor, and the supervisor while it starts or
+    /// parks a replicator.
+    turn: Arc<Mutex<()>>,
+}
+
+struct State {
+    phase: Phase,
+    since: Instant,
+    /// The sum over the replicators that have ended.
+    counters: Counters,
+    /// What the last replicator left behind.
+    last: Last,
+    /// `None` after the finish, so that a handle does not keep the replication in the gauges.
+    metrics: Option<ReplicationMetrics>,
+    /// An operation has changed the cursor or the pause record, and the supervisor must read them.
+    reload: bool,
+    /// How long the requested stop may wait for receipts.
+    stop: Option<Duration>,
+    finish: Option<Finish>,
 }
 
 #[derive(Default)]
-struct State {
-    /// The sum over the replicators that have ended.
-    totals: Progress,
-    current: Option<(Replicator, Option<Arc<dyn Diagnostics>>)>,
-    finish: Option<Finish>,
+struct Last {
+    why: String,
+    backlog: u64,
+    quarantine: usize,
+    read_back_problem: Option<String>,
+}
+
+pub(super) enum Phase {
+    Starting,
+    Running(Replicator, Option<Arc<dyn Diagnostics>>),
+    /// Everything before the offset is replicated, and the cursor is closed.
+    Idle(ManagedLedger, Offset),
+    Paused(ManagedLedger, Offset),
+    OwnedElsewhere(String),
+    Failed(String),
+    Stopped,
 }
 
 /// How a replication finished.
@@ -35,61 +75,6 @@ struct State {
 pub(super) enum Finish {
     Drained,
     StoppedOrFailed,
-}
-
-/// What a replication has done since it was started, including before restarts.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-#[non_exhaustive]
-pub struct Progress {
-    /// The topic's full name.
-    pub topic: String,
-    /// Entries that the remote stored.
-    pub published: u64,
-    /// Entries that the remote already had.
-    pub duplicate: u64,
-    /// Entries that were not meant for this remote.
-    pub filtered: u64,
-    /// Entries that were set aside in quarantine.
-    pub quarantined: u64,
-    /// Entries that the remote stored after later ones.
-    pub out_of_order: u64,
-    /// How often entries were resent although the remote may already have had them.
-    pub unresolved_doubts: u64,
-    /// Whether the remote may have stored some entries twice.
-    pub repeats_possible: bool,
-    /// Why read-back was incomplete or unavailable.
-    pub read_back_problem: Option<String>,
-    /// Entries that were sent more than once.
-    pub sent_again: u64,
-    /// How often the cursor was rewound.
-    pub rewinds: u64,
-    /// Entries that are not acknowledged.
-    pub backlog: u64,
-    /// What the replication is doing or waiting for.
-    pub why: String,
-    /// Whether it has been retrying for several seconds.
-    pub retrying: bool,
-    /// The last failure. A successful restart clears it.
-    pub failed: Option<String>,
-}
-
-impl Progress {
-    /// Adds the counters of an earlier run.
-    pub fn include(&mut self, earlier: &Self) {
-        self.published += earlier.published;
-        self.duplicate += earlier.duplicate;
-        self.filtered += earlier.filtered;
-        self.quarantined += earlier.quarantined;
-        self.out_of_order += earlier.out_of_order;
-        self.unresolved_doubts += earlier.unresolved_doubts;
-        self.repeats_possible |= earlier.repeats_possible;
-        if self.read_back_problem.is_none() {
-            self.read_back_problem.clone_from(&earlier.read_back_problem);
-        }
-        self.sent_again += earlier.sent_again;
-        self.rewinds += earlier.rewinds;
-    }
 }
 
 impl Replication {
@@ -103,44 +88,56 @@ impl Replication {
         &self.0.remote
     }
 
-    /// The current counters and state.
-    pub fn progress(&self) -> Progress {
-        self.0.state.borrow().progress()
-    }
-
-    /// The replicator's wait reason. `None` while no replicator runs; see [`Progress::failed`].
+    /// The replicator's wait reason. `None` while no replicator runs, for example when the
+    /// replication is idle or paused; [`snapshot`](Self::snapshot) covers those states.
     pub fn why(&self) -> Option<Why> {
         self.replicator().as_ref().map(Replicator::why)
     }
 
+    /// Changes the topic's rate limit.
+    pub fn set_rate(&self, rate: Rate) {
+        self.0.limiter.set(rate);
+    }
+
     /// Requests a stop. The replication waits up to 10 s for the entries in flight, and then
     /// persists its cursor. Use [`finished`](Self::finished) to wait for that.
+    ///
+    /// The manager restarts a replication that a rule requires. Change the rules, or
+    /// [`pause`](crate::Admin::pause) it.
     pub fn stop(&self) {
-        self.0.stop.send_replace(true);
+        self.stop_within(STOP_TIMEOUT);
+    }
+
+    /// Whether the replication has stopped, drained or failed for good.
+    pub fn has_finished(&self) -> bool {
+        self.0.state.borrow().finish.is_some()
     }
 
     /// Waits until the replication has stopped, drained or failed for good. Cancel-safe.
     pub async fn finished(&self) -> Progress {
-        let mut state = self.0.state.subscribe();
-        let finished = state.wait_for(|state| state.finish.is_some()).await;
-        finished.expect("this handle owns the sender").progress()
+        self.wait_for(|state| state.finish).await;
+        self.progress()
     }
 
     /// Waits until the remote has every entry that the topic held at the call. It waits through
-    /// outages and restarts, so put a timeout around it. Cancel-safe.
+    /// outages, pauses and restarts, so put a timeout around it. Cancel-safe.
     ///
     /// # Errors
     /// The replication was stopped or has failed for good, or either side has lost data.
     pub async fn drained(&self) -> Result<(), Error> {
         let mut state = self.0.state.subscribe();
         loop {
-            let finish = state.borrow_and_update().finish;
+            let (finish, is_idle) = {
+                let state = state.borrow_and_update();
+                (state.finish, state.is_idle())
+            };
             match (finish, self.replicator()) {
                 (Some(Finish::Drained), _) => return Ok(()),
                 (Some(Finish::StoppedOrFailed), _) => {
                     let stopped = || "the replication was stopped".to_owned();
                     return Err(Error::other(self.progress().failed.unwrap_or_else(stopped)));
                 }
+                (None, _) if is_idle => return Ok(()),
                 (None, Some(replicator)) => tokio::select! {
                     Some(verified) = async {
                         replicator.drained().await.ok()?;
@@ -155,81 +152,178 @@ impl Replication {
     }
 
     pub(crate) fn replicator(&self) -> Option<Replicator> {
-        self.0.state.borrow().current.as_ref().map(|(replicator, _)| replicator.clone())
+        match &self.0.state.borrow().phase {
+            Phase::Running(replicator, _) => Some(replicator.clone()),
+            _ => None,
+        }
     }
 
-    pub(super) fn new(topic: &str, remote: &str) -> Self {
-        let totals = Progress { topic: topic.to_owned(), ..Progress::default() };
+    /// Makes the supervisor read the cursor and the pause record again. The caller has the turn.
+    pub(crate) fn reload(&self) {
+        self.0.state.send_modify(|state| state.reload = true);
+    }
+
+    /// Waits until the supervisor has acted on [`reload`](Self::reload).
+    pub(crate) async fn reloaded(&self) {
+        self.wait_for(|state| (!state.reload || state.finish.is_some()).then_some(())).await;
+    }
+
+    pub(super) fn new(
+        (topic, remote): (Arc<str>, Arc<str>),
+        metrics: ReplicationMetrics,
+        limiter: RateLimiter,
+        until_deleted: bool,
+    ) -> Self {
+        metrics.set_state(Phase::Starting.state(), Phase::Starting.reason());
+        let state = watch::Sender::new(State {
+            phase: Phase::Starting,
+            since: Instant::now(),
+            counters: Counters::default(),
+            last: Last::default(),
+            metrics: Some(metrics),
+            reload: false,
+            stop: None,
+            finish: None,
+        });
         Self(Arc::new(Shared {
-            topic: topic.to_owned(),
-            remote: remote.to_owned(),
-            state: watch::Sender::new(State { totals, ..State::default() }),
-            stop: watch::Sender::new(false),
+            topic,
+            remote,
+            until_deleted,
+            limiter,
+            state,
+            turn: Arc::default(),
         }))
     }
 
-    pub(super) async fn stop_requested(&self) {
-        // This handle owns the sender.
-        let _ = self.0.stop.subscribe().wait_for(|stop| *stop).await;
+    pub(super) fn allows_deletion(&self) -> bool {
+        self.0.until_deleted
     }
 
-    pub(super) fn attach(&self, replicator: Replicator, diagnostics: Option<Arc<dyn Diagnostics>>) {
+    pub(super) fn limiter(&self) -> RateLimiter {
+        self.0.limiter.clone()
+    }
+
+    pub(super) fn metrics(&self) -> ReplicationMetrics {
+        self.0.state.borrow().metrics.clone().expect("the supervisor has not finished")
+    }
+
+    pub(super) async fn turn(&self) -> OwnedMutexGuard<()> {
+        self.0.turn.clone().lock_owned().await
+    }
+
+    pub(super) fn stop_within(&self, timeout: Duration) {
+        self.0.state.send_if_modified(|state| {
+            let is_first = state.stop.is_none();
+            state.stop.get_or_insert(timeout);
+            is_first
+        });
+    }
+
+    pub(super) async fn stop_requested(&self) {
+        self.wait_for(|state| state.stop).await;
+    }
+
+    pub(super) fn stop_timeout(&self) -> Duration {
+        self.0.state.borrow().stop.unwrap_or(STOP_TIMEOUT)
+    }
+
+    pub(super) async fn reload_requested(&self) {
+        self.wait_for(|state| state.reload.then_some(())).await;
+    }
+
+    /// Ends an attempt to start. It has read the cursor and the pause record, or it has failed and
+    /// will be repeated.
+    pub(super) fn started(&self, phase: Phase) {
         self.0.state.send_modify(|state| {
-            state.current = Some((replicator, diagnostics));
-            state.totals.failed = None;
+            state.reload = false;
+            state.enter(phase);
         });
     }
 
     /// Adds the replicator's counters to the totals. `why` is its reason before it was shut down.
-    pub(super) fn detach(&self, why: &Why) {
+    pub(super) fn detach(&self, why: &Diagnosis, next: Phase) {
         self.0.state.send_modify(|state| {
-            state.totals = Progress { why: stall::describe(why), ..state.progress() };
-            state.current = None;
+            state.last.why = stall::describe(why);
+            state.last.backlog = why.why.backlog;
+            state.take_totals(self.topic());
+            state.enter(next);
         });
     }
 
-    pub(super) fn fail(&self, reason: String) {
-        tracing::warn!(
-            topic = self.topic(),
-            remote = self.remote(),
-            "replication failed: {reason}"
-        );
+    pub(super) fn set_quarantine(&self, entries: usize) {
+        self.0.state.send_modify(|state| state.last.quarantine = entries);
+    }
+
+    pub(super) fn count_restart(&self) {
+        self.0.state.send_modify(|state| state.counters.restarts += 1);
+    }
+
+    /// `failure` replaces the last failure.
+    pub(super) fn finish(&self, finish: Finish, failure: Option<String>) {
         self.0.state.send_modify(|state| {
-            state.totals.why.clone_from(&reason);
-            state.totals.failed = Some(reason);
+            let Progress { why, backlog, failed, .. } = state.progress(self.topic(), self.remote());
+            (state.last.why, state.last.backlog) = (why, backlog);
+            state.take_totals(self.topic());
+            state.enter(failure.or(failed).map_or(Phase::Stopped, Phase::Failed));
+            (state.finish, state.metrics) = (Some(finish), None);
         });
     }
 
-    pub(super) fn finish(&self, finish: Finish) {
-        self.0.state.send_modify(|state| {
-            *state = State { totals: state.progress(), current: None, finish: Some(finish) };
-        });
+    async fn wait_for<T>(&self, condition: impl Fn(&State) -> Option<T>) {
+        // This handle owns the sender.
+        let _ = self.0.state.subscribe().wait_for(|state| condition(state).is_some()).await;
     }
 }
 
 impl State {
-    fn progress(&self) -> Progress {
-        let Some((replicator, diagnostics)) = &self.current else { return self.totals.clone() };
-        let (counts, why, topic) = (replicator.accounting(), replicator.why(), &self.totals.topic);
-        let mut progress = Progress {
-            topic: topic.clone(),
-            published: counts.published,
-            duplicate: counts.duplicate,
-            filtered: counts.filtered(),
-            quarantined: counts.quarantined,
-            out_of_order: counts.out_of_order,
-            unresolved_doubts: counts.unresolved_doubts,
-            repeats_possible: counts.unresolved_doubts > 0,
-            read_back_problem: diagnostics.as_ref().and_then(|it| it.read_back_problem(topic)),
-            sent_again: counts.sent_again,
-            rewinds: counts.rewinds,
-            backlog: why.backlog,
-            why: stall::describe(&why),
-            retrying: stall::is_prolonged(&why),
-            failed: None,
-        };
-        progress.include(&self.totals);
-        progress
+    fn enter(&mut self, phase: Phase) {
+        if std::mem::discriminant(&self.phase) != std::mem::discriminant(&phase) {
+            self.since = Instant::now();
+        }
+        if let Some(metrics) = &self.metrics {
+            metrics.set_state(phase.state(), phase.reason());
+        }
+        self.phase = phase;
+    }
+
+    /// Call it before the replicator is dropped.
+    fn take_totals(&mut self, topic: &str) {
+        let Phase::Running(replicator, diagnostics) = &self.phase else { return };
+        self.counters = self.counters.plus(&replicator.accounting());
+        self.last.quarantine = replicator.quarantine().len();
+        let problem = diagnostics.as_ref().and_then(|it| it.read_back_problem(topic));
+        self.last.read_back_problem = problem.or_else(|| self.last.read_back_problem.take());
+    }
+
+    /// Whether it is parked and has no reason to wake up.
+    fn is_idle(&self) -> bool {
+        let Phase::Idle(topic, acknowledged) = &self.phase else { return false };
+        !self.reload && topic.is_quiet_at(*acknowledged)
+    }
+}
+
+impl Phase {
+    /// The state that applies while no replicator provides one.
+    const fn state(&self) -> ReplicationState {
+        match self {
+            Self::Starting | Self::Running(..) => ReplicationState::Starting,
+            Self::Idle(..) => ReplicationState::Idle,
+            Self::Paused(..) => ReplicationState::Paused,
+            Self::OwnedElsewhere(_) => ReplicationState::OwnedElsewhere,
+            Self::Failed(_) => ReplicationState::Retrying,
+            Self::Stopped => ReplicationState::Stopped,
+        }
+    }
+
+    const fn reason(&self) -> &'static str {
+        match self {
+            Self::Starting | Self::Running(..) => "starting",
+            Self::Idle(..) => "idle",
+            Self::Paused(..) => "paused",
+            Self::OwnedElsewhere(_) => "owned-elsewhere",
+            Self::Failed(_) => "not-opened",
+            Self::Stopped => "not-running",
+        }
     }
 }
 

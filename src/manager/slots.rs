@@ -1,30 +1,47 @@
-//! Allows one replication or one offline change at a time for each topic and remote.
+//! Allows one replication, and one change of its cursor at a time, for each topic and remote.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use georepl_replicator::Replicator;
 use parking_lot::Mutex;
+use tokio::sync::{OwnedMutexGuard, mpsc};
 
 use super::replication::Replication;
 use crate::error::{Error, ErrorKind};
 
-/// The occupied slots of a region. A slot without a replication is locked by an operation.
+/// How long an operation waits for another one, or for a replicator to start or stop.
+const TURN_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The occupied slots of a region.
 #[derive(Clone, Default)]
-pub(crate) struct Slots(Arc<Mutex<BTreeMap<Key, Option<Replication>>>>);
+pub(crate) struct Slots(Arc<Mutex<Table>>);
+
+#[derive(Default)]
+struct Table {
+    /// A slot without a replication is locked by an operation.
+    slots: BTreeMap<Key, Option<Replication>>,
+    /// Receives the topic of each slot that becomes free.
+    freed: Option<mpsc::UnboundedSender<Arc<str>>>,
+}
 
 /// Topic and remote.
-type Key = (String, String);
+type Key = (Arc<str>, Arc<str>);
 
 /// Stands for all remotes of a topic. It is not a valid name, and it sorts first.
 const ALL_REMOTES: &str = "";
 
-/// How an operation may change a replication cursor.
+/// The right to change a replication cursor.
 pub(crate) enum Access {
-    /// Directly, while it holds the slot.
-    Offline { _slot: Slot },
-    /// Through the running replicator.
-    Online(Replicator),
+    /// No replication exists, and none can start.
+    Unused { _slot: Slot },
+    /// The supervisor neither starts nor parks a replicator.
+    Supervised {
+        replication: Replication,
+        replicator: Option<Replicator>,
+        _turn: OwnedMutexGuard<()>,
+    },
 }
 
 /// Frees its slot when dropped.
@@ -33,30 +50,77 @@ pub(crate) struct Slot {
     key: Key,
 }
 
-impl Slots {
-    /// Occupies a slot for a new replication.
-    pub(super) fn occupy(&self, replication: &Replication) -> Result<Slot, Error> {
-        self.insert(replication.topic(), replication.remote(), Some(replication.clone()))
-    }
-
-    /// Returns the running replicator, or else locks the slot.
-    pub(crate) fn access(&self, topic: &str, remote: &str) -> Result<Access, Error> {
-        if let Some(replicator) = self.replicator(topic, remote) {
-            return Ok(Access::Online(replicator));
+impl Access {
+    /// The replicator that changes must go through. Without one, the cursor is changed directly.
+    pub(crate) fn replicator(&self) -> Option<&Replicator> {
+        match self {
+            Self::Unused { .. } => None,
+            Self::Supervised { replicator, .. } => replicator.as_ref(),
         }
-        let slot = self.insert(topic, remote, None).map_err(|_| in_progress(topic, remote))?;
-        Ok(Access::Offline { _slot: slot })
     }
 
-    /// Locks all slots of a topic.
-    pub(crate) fn lock_topic(&self, topic: &str) -> Result<Slot, Error> {
-        let (mut slots, key) = (self.0.lock(), key(topic, ALL_REMOTES));
-        if slots.range(key.clone()..).next().is_some_and(|((found, _), _)| found == topic) {
+    pub(crate) fn replication(&self) -> Option<&Replication> {
+        match self {
+            Self::Unused { .. } => None,
+            Self::Supervised { replication, .. } => Some(replication),
+        }
+    }
+
+    /// Call it before a direct change. An idle or paused replication then reads its cursor again
+    /// when this access ends.
+    pub(crate) fn announce_change(&self) {
+        self.replication().into_iter().for_each(Replication::reload);
+    }
+}
+
+impl Slots {
+    /// Creates a replication if its slot is free.
+    pub(super) fn occupy(
+        &self,
+        topic: &Arc<str>,
+        remote: &Arc<str>,
+        create: impl FnOnce() -> Replication,
+    ) -> Result<(Replication, Slot), Error> {
+        let (mut table, key) = (self.0.lock(), (topic.clone(), remote.clone()));
+        table.check_free(&key)?;
+        let replication = create();
+        table.slots.insert(key.clone(), Some(replication.clone()));
+        Ok((replication, Slot { slots: self.clone(), key }))
+    }
+
+    /// Waits for the replication's turn, or locks the slot if there is no replication.
+    pub(crate) async fn access(&self, topic: &str, remote: &str) -> Result<Access, Error> {
+        if let Some(replication) = self.replication(topic, remote) {
+            let turn = tokio::time::timeout(TURN_TIMEOUT, replication.turn()).await;
+            let _turn = turn.map_err(|_| in_progress(topic, remote))?;
+            if !replication.has_finished() {
+                let replicator = replication.replicator();
+                return Ok(Access::Supervised { replication, replicator, _turn });
+            }
+        }
+        let slot = self.lock(topic, remote).map_err(|_| in_progress(topic, remote))?;
+        Ok(Access::Unused { _slot: slot })
+    }
+
+    /// Locks a slot that has no replication.
+    pub(crate) fn lock(&self, topic: &str, remote: &str) -> Result<Slot, Error> {
+        let (mut table, key) = (self.0.lock(), key(topic, remote));
+        table.check_free(&key)?;
+        table.slots.insert(key.clone(), None);
+        Ok(Slot { slots: self.clone(), key })
+    }
+
+    /// Locks all slots of a topic for its deletion. Returns the replications to stop first.
+    pub(crate) fn lock_topic(&self, topic: &str) -> Result<(Slot, Vec<Replication>), Error> {
+        let (mut table, key) = (self.0.lock(), key(topic, ALL_REMOTES));
+        let users = table.slots.range(key.clone()..).take_while(|(found, _)| found.0 == key.0);
+        let users = users.map(|(_, user)| user.clone().filter(Replication::allows_deletion));
+        let Some(replications) = users.collect() else {
             let message = format!("{topic} is being replicated; stop the replication first");
             return Err(Error::new(ErrorKind::Busy, message));
-        }
-        slots.insert(key.clone(), None);
-        Ok(Slot { slots: self.clone(), key })
+        };
+        table.slots.insert(key.clone(), None);
+        Ok((Slot { slots: self.clone(), key }, replications))
     }
 
     pub(crate) fn replicator(&self, topic: &str, remote: &str) -> Option<Replicator> {
@@ -64,38 +128,48 @@ impl Slots {
     }
 
     pub(super) fn replication(&self, topic: &str, remote: &str) -> Option<Replication> {
-        self.0.lock().get(&key(topic, remote))?.clone()
+        self.0.lock().slots.get(&key(topic, remote))?.clone()
     }
 
     pub(super) fn replications(&self) -> Vec<Replication> {
-        self.0.lock().values().flatten().cloned().collect()
+        self.0.lock().slots.values().flatten().cloned().collect()
     }
 
-    fn insert(&self, topic: &str, remote: &str, user: Option<Replication>) -> Result<Slot, Error> {
-        let (mut slots, whole_topic) = (self.0.lock(), key(topic, ALL_REMOTES));
-        let key = key(topic, remote);
-        match slots.get(&key).or_else(|| slots.get(&whole_topic)) {
+    /// Replaces the previous receiver.
+    pub(super) fn watch_freed(&self) -> mpsc::UnboundedReceiver<Arc<str>> {
+        let (sender, receiver) = mpsc::unbounded_channel();
+        self.0.lock().freed = Some(sender);
+        receiver
+    }
+}
+
+impl Table {
+    fn check_free(&self, wanted: &Key) -> Result<(), Error> {
+        let (topic, remote) = wanted;
+        match self.slots.get(wanted).or_else(|| self.slots.get(&key(topic, ALL_REMOTES))) {
             Some(Some(_)) => {
                 let message = format!("{topic} is already being replicated to {remote}");
                 Err(Error::new(ErrorKind::Busy, message))
             }
             Some(None) => Err(in_progress(topic, remote)),
-            None => {
-                slots.insert(key.clone(), user);
-                Ok(Slot { slots: self.clone(), key })
-            }
+            None => Ok(()),
         }
     }
 }
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        self.slots.0.lock().remove(&self.key);
+        let mut table = self.slots.0.lock();
+        table.slots.remove(&self.key);
+        if let Some(freed) = &table.freed {
+            // The receiver is gone after a shutdown.
+            let _ = freed.send(self.key.0.clone());
+        }
     }
 }
 
 fn key(topic: &str, remote: &str) -> Key {
-    (topic.to_owned(), remote.to_owned())
+    (topic.into(), remote.into())
 }
 
 fn in_progress(topic: &str, remote: &str) -> Error {
@@ -106,10 +180,13 @@ fn in_progress(topic: &str, remote: &str) -> Error {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt;
+
     use super::*;
 
     fn lock(slots: &Slots, topic: &str, remote: &str) -> Result<Access, ErrorKind> {
-        slots.access(topic, remote).map_err(|error| error.kind())
+        let access = slots.access(topic, remote).now_or_never().unwrap();
+        access.map_err(|error| error.kind())
     }
 
     #[test]

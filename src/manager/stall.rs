@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use georepl_replicator::{Reason, Replicator, State, StopReason, Wake, Why};
+use georepl_replicator::{Diagnosis, Reason, Replicator, State, StopReason, Wake, Why};
 
 /// A shorter stall is not recorded, so that a brief outage costs no metadata writes.
 const PROLONGED_AFTER: Duration = Duration::from_secs(5);
@@ -10,10 +10,10 @@ const PROLONGED_AFTER: Duration = Duration::from_secs(5);
 const PROLONGED_REFUSALS: u32 = 5;
 
 /// The reason as text, with a hint if the remote is full.
-pub(crate) fn describe(why: &Why) -> String {
-    match is_remote_full(why) {
+pub(crate) fn describe(why: &Diagnosis) -> String {
+    match is_remote_full(&why.why) {
         true => format!(
-            "{why}; if the remote is a region, run georepl status there to see which cursors have a backlog"
+            "{why}; if the remote region is at its backlog quota, run georepl status there to see which cursors have a backlog"
         ),
         false => why.to_string(),
     }

@@ -3,24 +3,32 @@
 //! | property of the topic | value |
 //! |---|---|
 //! | `georepl.stopped@REMOTE` | milliseconds since 1970, a space, why |
+//! | `georepl.stopped-reason@REMOTE` | the same milliseconds, a space, the reason's name |
 //!
 //! A replicator that drains the backlog removes the record.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use georepl_cursor::ManagedLedger;
+use georepl_replicator::Reason;
 
 /// Why a replicator stopped, and when.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Stop {
     at: SystemTime,
     pub(crate) why: String,
+    /// The [`Reason::name`], if a replicator was running.
+    pub(crate) reason: Option<String>,
 }
 
 impl Stop {
     /// The record for a remote.
     pub(crate) async fn last(ledger: &ManagedLedger, remote: &str) -> Option<Self> {
-        Self::parse(ledger.properties().await.get(&property(remote))?)
+        let properties = ledger.properties().await;
+        let stop = Self::parse(properties.get(&property(remote))?)?;
+        let name = properties.get(&reason_property(remote)).and_then(|text| Self::parse(text));
+        // Version 0.1.0 replaces only the first property.
+        Some(Self { reason: name.filter(|name| name.at == stop.at).map(|name| name.why), ..stop })
     }
 
     /// The remotes that have a record.
@@ -38,22 +46,29 @@ impl Stop {
     fn parse(text: &str) -> Option<Self> {
         let (at, why) = text.split_once(' ')?;
         let at = UNIX_EPOCH.checked_add(Duration::from_millis(at.parse().ok()?))?;
-        Some(Self { at, why: why.to_owned() })
+        Some(Self { at, why: why.to_owned(), reason: None })
     }
 }
 
 /// Writes or removes the record. A failed write is only logged.
 pub(crate) async fn record(ledger: &ManagedLedger, remote: &str, why: Option<&str>) {
-    let property = property(remote);
-    let value = why.map(|why| {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        format!("{} {}", now.as_millis(), cut(why))
-    });
+    write(ledger, remote, why, None).await;
+}
+
+/// As [`record`], with a replicator's reason.
+pub(super) async fn record_reason(ledger: &ManagedLedger, remote: &str, reason: Option<&Reason>) {
+    write(ledger, remote, reason.map(Reason::to_string).as_deref(), reason.map(Reason::name)).await;
+}
+
+async fn write(ledger: &ManagedLedger, remote: &str, why: Option<&str>, name: Option<&str>) {
     // The common case needs no write.
-    if value.is_none() && !ledger.properties().await.contains_key(&property) {
+    if why.is_none() && !ledger.properties().await.contains_key(&property(remote)) {
         return;
     }
-    if let Err(error) = ledger.set_properties([(property, value)]).await {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
+    let value = |text: Option<&str>| text.map(|text| format!("{now} {}", cut(text)));
+    let changes = [(property(remote), value(why)), (reason_property(remote), value(name))];
+    if let Err(error) = ledger.set_properties(changes).await {
         tracing::warn!(topic = ledger.name(), remote, "cannot record the stop reason: {error}");
     }
 }
@@ -77,6 +92,10 @@ pub(crate) fn approximate(time: Duration) -> String {
 
 fn property(remote: &str) -> String {
     format!("{PROPERTY}{remote}")
+}
+
+fn reason_property(remote: &str) -> String {
+    format!("georepl.stopped-reason@{remote}")
 }
 
 const PROPERTY: &str = "georepl.stopped@";
@@ -110,6 +129,22 @@ mod tests {
         record(ledger, "east", None).await;
         assert_eq!(last("east").await, None);
         assert!(last("north").await.is_some());
+    }
+
+    #[tokio::test]
+    async fn stored_reason_name_counts_only_with_the_record_that_it_was_written_with() {
+        let region = Region::builder().in_memory();
+        let topic = region.topic("persistent://public/default/orders").await.unwrap();
+        for (record, expected) in [("17 is corrupt", Some("unreadable")), ("18 is down", None)] {
+            let stored = [
+                ("georepl.stopped@east", record),
+                ("georepl.stopped-reason@east", "17 unreadable"),
+            ];
+            let stored = stored.map(|(name, value)| (name.to_owned(), Some(value.to_owned())));
+            topic.ledger().set_properties(stored).await.unwrap();
+            let stop = Stop::last(topic.ledger(), "east").await.unwrap();
+            assert_eq!(stop.reason.as_deref(), expected);
+        }
     }
 
     #[test]

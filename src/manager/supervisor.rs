@@ -1,42 +1,70 @@
 //! The task behind a replication. It runs one replicator after another.
+//!
+//! Between two replicators it holds no cursor and no session. It then waits for a retry delay, for
+//! the next publish, for an operator, or for another process to release the topic.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use georepl_cursor::{ManagedCursor, ManagedLedger};
-use georepl_replicator::{Reason, Replicator, ReplicatorConfig, Why};
-use tokio::time::sleep;
+use georepl_cursor::{ManagedCursor, ManagedLedger, Offset};
+use georepl_replicator::{Reason, Replicator, StopReason};
+use georepl_storage::Backoff;
+use tokio::sync::OwnedMutexGuard;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::options::Options;
-use super::remote::Remote;
-use super::replication::{Finish, Replication};
+use super::remote::{Quota, Remote};
+use super::replication::{Finish, Phase, Replication, STOP_TIMEOUT};
 use super::slots::Slot;
-use super::{lookup, loss, stall, stops};
-use crate::error::Error;
+use super::{lookup, loss, monitor, pause, stall, stops};
+use crate::error::{Error, ErrorKind};
 use crate::region::Region;
 
-/// How long a stop waits for receipts. The next start resolves what is still in flight then.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
-const RESTART_DELAY: Duration = Duration::from_secs(1);
-/// A busy replicator changes with every batch. Changes within this time cause one check.
-const DEBOUNCE: Duration = Duration::from_millis(200);
+const RESTART: Backoff =
+    Backoff { first: Duration::from_secs(1), longest: Duration::from_secs(15) };
+/// A start that takes longer no longer counts as concurrent, so that topics whose storage hangs do
+/// not keep the others from starting.
+const SLOW_START: Duration = Duration::from_secs(2);
 
 pub(super) struct Supervisor {
     pub(super) region: Arc<Region>,
     pub(super) remote: Remote,
-    pub(super) config: ReplicatorConfig,
+    pub(super) quota: Arc<Quota>,
     pub(super) options: Options,
     pub(super) replication: Replication,
+}
+
+/// What follows an attempt to replicate.
+enum Next {
+    Finish(Finish),
+    /// The topic does not exist.
+    Missing,
+    Retry,
+    /// Wait for entries after the offset.
+    Idle(ManagedLedger, Offset),
+    Paused(ManagedLedger),
+    OwnedElsewhere,
+    Reload,
 }
 
 /// Why one replicator ended.
 enum Outcome {
     Drained,
     Stopped,
+    /// It is idle, or an operator has paused it. No operation runs until its cursor is closed.
+    Parked {
+        _turn: OwnedMutexGuard<()>,
+    },
     /// An operator has to act.
     Blocked(String),
-    /// It did not start or lost its cursor. A new replicator may succeed.
+    /// It lost its cursor. A new replicator may succeed.
     Crashed(String),
+}
+
+enum Started {
+    Running(Arc<ManagedCursor>, Replicator),
+    Paused(ManagedLedger),
 }
 
 /// Finishes the replication when its task ends, also by a panic or a runtime shutdown.
@@ -50,10 +78,9 @@ impl Drop for FinishOnDrop {
     fn drop(&mut self) {
         // A caller that has seen the end can start the replication again at once.
         drop(self.slot.take());
-        if self.finish.is_none() {
-            self.replication.fail("the replication task panicked or was cancelled".to_owned());
-        }
-        self.replication.finish(self.finish.unwrap_or(Finish::StoppedOrFailed));
+        let failure = || "the replication task panicked or was cancelled".to_owned();
+        let finish = self.finish.unwrap_or(Finish::StoppedOrFailed);
+        self.replication.finish(finish, self.finish.is_none().then(failure));
     }
 }
 
@@ -61,138 +88,254 @@ impl Supervisor {
     pub(super) fn spawn(self, slot: Slot) {
         let replication = self.replication.clone();
         let guard = FinishOnDrop { replication, slot: Some(slot), finish: None };
+        let mut supervisor = Box::new(self);
         tokio::spawn(async move {
             let mut guard = guard;
-            guard.finish = Some(self.run().await);
+            let finish = supervisor.run().await;
+            // An operation on the cursor relies on the slot.
+            let _turn = timeout(STOP_TIMEOUT, supervisor.replication.turn()).await;
+            guard.finish = Some(finish);
+            drop((supervisor, guard));
         });
     }
 
-    async fn run(self) -> Finish {
+    async fn run(&mut self) -> Finish {
+        let (mut failures, mut was_parked) = (0_u32, false);
         loop {
-            match self.run_replicator().await {
-                Outcome::Drained => return Finish::Drained,
-                Outcome::Stopped => return Finish::StoppedOrFailed,
-                Outcome::Crashed(reason) if !self.options.until_drained => {
-                    self.replication.fail(reason);
-                }
-                Outcome::Blocked(reason) | Outcome::Crashed(reason) => {
-                    self.replication.fail(reason);
+            let start = Instant::now();
+            // Boxed, so that a waiting supervisor is small.
+            let next = match Box::pin(self.attempt(was_parked)).await {
+                Next::Finish(finish) => return finish,
+                Next::Missing | Next::Retry | Next::OwnedElsewhere
+                    if self.options.until_drained =>
+                {
                     return Finish::StoppedOrFailed;
                 }
+                next => next,
+            };
+            failures = match next {
+                Next::Retry if start.elapsed() < RESTART.longest => failures.saturating_add(1),
+                _ => 0,
+            };
+            was_parked = matches!(next, Next::Idle(..) | Next::Paused(_) | Next::Reload);
+            if matches!(next, Next::Missing) {
+                self.options = self.options.for_new_topic();
             }
             tokio::select! {
-                () = sleep(RESTART_DELAY) => {}
+                biased;
                 () = self.replication.stop_requested() => return Finish::StoppedOrFailed,
+                () = self.replication.reload_requested() => {}
+                () = self.wait(&next, failures) => {}
             }
         }
     }
 
-    /// Runs one replicator, closes its cursor, and records why it stopped.
-    async fn run_replicator(&self) -> Outcome {
-        let started = tokio::select! {
-            started = Box::pin(self.start()) => started,
-            // The region completes the opening by itself.
-            () = self.replication.stop_requested() => {
-                Err(Error::other("stopped while the topic was being opened; start it again"))
+    async fn wait(&self, next: &Next, failures: u32) {
+        match next {
+            Next::Finish(_) | Next::Reload => {}
+            Next::Idle(topic, acknowledged) => topic.wait_while_quiet(*acknowledged).await,
+            // No topic grows that far, so this waits until the topic is closed.
+            Next::Paused(topic) => topic.wait_while_quiet(Offset::new(u64::MAX)).await,
+            Next::OwnedElsewhere => {
+                Box::pin(self.region.wait_for_release(self.replication.topic())).await;
             }
-        };
-        let (cursor, replicator) = match started {
-            Ok(started) => started,
-            Err(error) => return Outcome::Crashed(error.to_string()),
-        };
-        let outcome = tokio::select! {
-            biased;
-            outcome = drain(&replicator), if self.options.until_drained => outcome,
-            () = self.replication.stop_requested() => match replicator.why() {
-                why if stall::is_blocked(&why) => Outcome::Blocked(why.to_string()),
-                _ => Outcome::Stopped,
-            },
-            outcome = self.monitor(cursor.ledger(), &replicator) => outcome,
-        };
-        // After the shutdown, the reason is only "stopped".
-        let why = replicator.why();
-        replicator.shutdown(SHUTDOWN_TIMEOUT).await;
-        let closed = cursor.close().await;
-        let why = Why { backlog: cursor.backlog(), ..why };
-        self.replication.detach(&why);
-        let reason = why.reason.to_string();
-        let (outcome, reason) = match (outcome, closed) {
-            (Outcome::Drained | Outcome::Stopped, Err(error)) => {
-                (Outcome::Blocked(error.to_string()), Some(error.to_string()))
+            Next::Missing => sleep(RESTART.first).await,
+            Next::Retry => {
+                // The jitter spreads the restarts after a common failure.
+                sleep(RESTART.delay(failures.max(1)).mul_f64(1.0 - fastrand::f64() / 4.0)).await;
+                self.replication.count_restart();
             }
-            (outcome @ (Outcome::Drained | Outcome::Stopped), Ok(())) => {
-                let unfinished = why.backlog > 0 || cursor.progress().releases();
-                (outcome, unfinished.then_some(reason))
-            }
-            (Outcome::Blocked(message), _) => {
-                (Outcome::Blocked(loss::with_unrecoverable(message, &cursor)), Some(reason))
-            }
-            (outcome @ Outcome::Crashed(_), _) => (outcome, Some(reason)),
-        };
-        stops::record(cursor.ledger(), self.remote.name(), reason.as_deref()).await;
-        outcome
+        }
     }
 
-    async fn start(&self) -> Result<(Arc<ManagedCursor>, Replicator), Error> {
-        let Self { region, remote, config, options, replication } = self;
-        let _permit = remote.starts.acquire().await;
-        let topic = lookup::open_topic(region, &config.topic).await?;
+    async fn attempt(&self, was_parked: bool) -> Next {
+        let Self { region, options, replication, .. } = self;
+        let started = tokio::select! {
+            started = Box::pin(self.start_in_turn()) => started,
+            // The region completes the opening by itself.
+            () = replication.stop_requested() => {
+                if !was_parked && !options.until_deleted {
+                    self.fail("stopped while the topic was being opened; start it again".to_owned());
+                }
+                return Next::Finish(Finish::StoppedOrFailed);
+            }
+        };
+        let error = match started {
+            Ok(Started::Running(cursor, replicator)) => {
+                return self.replicate(&cursor, replicator).await;
+            }
+            Ok(Started::Paused(topic)) => return Next::Paused(topic),
+            Err(error) => error,
+        };
+        if error.kind() == ErrorKind::NotFound {
+            if options.until_deleted {
+                replication.started(Phase::Stopped);
+                return Next::Finish(Finish::StoppedOrFailed);
+            }
+            self.fail(error.to_string());
+            return Next::Missing;
+        }
+        let owner = tokio::select! {
+            owner = region.other_owner(replication.topic()) => owner,
+            () = replication.stop_requested() => None,
+        };
+        if let Some(owner) = owner {
+            replication.started(Phase::OwnedElsewhere(owner.to_string()));
+            return Next::OwnedElsewhere;
+        }
+        self.fail(error.to_string());
+        Next::Retry
+    }
+
+    fn fail(&self, cause: String) {
+        if self.replication.progress().failed.as_ref() != Some(&cause) {
+            self.warn(&cause);
+        }
+        self.replication.started(Phase::Failed(cause));
+    }
+
+    fn warn(&self, cause: &str) {
+        let (topic, remote) = (self.replication.topic(), self.remote.name());
+        tracing::warn!(topic, remote, "replication failed: {cause}");
+    }
+
+    async fn start_in_turn(&self) -> Result<Started, Error> {
+        let permit = self.quota.starts.acquire().await;
+        let mut start = pin!(self.start());
+        if let Ok(started) = timeout(SLOW_START, &mut start).await {
+            return started;
+        }
+        drop(permit);
+        start.await
+    }
+
+    async fn start(&self) -> Result<Started, Error> {
+        let Self { region, remote, quota, options, replication } = self;
+        let topic = lookup::open_topic(region, replication.topic()).await?.ledger().clone();
+        replication.metrics().watch_cursor(&topic, &lookup::cursor_name(remote.name()));
         if let Some(name) = &remote.provisional_name {
-            stops::record(topic.ledger(), name, None).await;
+            stops::record(&topic, name, None).await;
+        }
+        let _turn = replication.turn().await;
+        let paused = pause::paused_for(&topic, remote.name()).await.is_some();
+        if paused && options.until_drained {
+            return Err(Error::other(pause::describe(remote.name())));
         }
         if options.until_drained
             && let Some(diagnostics) = &remote.diagnostics
-            && let Err(error) = diagnostics.preflight(&config.topic).await
+            && let Err(error) = diagnostics.preflight(replication.topic()).await
         {
-            stops::record(topic.ledger(), remote.name(), Some(&error.to_string())).await;
+            stops::record(&topic, remote.name(), Some(&error.to_string())).await;
             return Err(error);
         }
-        let cursor = lookup::open_cursor(topic.ledger(), remote.name()).await?;
-        let replicator = Replicator::new(config.clone(), cursor.clone(), remote.producer.clone());
+        let cursor = lookup::open_cursor_at(&topic, remote.name(), options.start).await?;
+        if paused {
+            cursor.close().await.map_err(Error::other)?;
+            replication.set_quarantine(cursor.progress().kept.len());
+            replication.started(Phase::Paused(topic.clone(), cursor.mark_delete_offset()));
+            return Ok(Started::Paused(topic));
+        }
+        let builder =
+            Replicator::builder(remote.config(region.name(), replication.topic(), options))
+                .message_ttl(options.ttl)
+                .idle_timeout(options.idle_timeout)
+                .rate_limiter(replication.limiter())
+                .rate_limiter(quota.limiter.clone())
+                .memory(quota.memory.clone())
+                .metrics(replication.metrics());
+        let replicator = builder.build(cursor.clone(), remote.producer.clone());
         let replicator = replicator.await.map_err(Error::other)?;
         replicator.start();
-        replication.attach(replicator.clone(), remote.diagnostics.clone());
-        Ok((cursor, replicator))
+        replication.started(Phase::Running(replicator.clone(), remote.diagnostics.clone()));
+        Ok(Started::Running(cursor, replicator))
     }
 
-    /// Reacts to the replicator's changes until it must be replaced or stopped. Records stalls as
-    /// they happen, because the process may be killed. An idle replicator needs no timer.
-    async fn monitor(&self, ledger: &ManagedLedger, replicator: &Replicator) -> Outcome {
-        let mut recorded: Option<Reason> = None;
-        loop {
-            let changed = replicator.changed();
-            let why = replicator.why();
-            let record = match &why.reason {
-                // A seek clears the cause of a stop and leaves the replicator stopped.
-                _ if stall::can_start(&why) => {
-                    replicator.start();
-                    recorded.clone()
-                }
-                _ if stall::has_crashed(&why) => return Outcome::Crashed(why.to_string()),
-                reason if stall::is_blocked(&why) => match self.options.stop_when_blocked {
-                    true => return Outcome::Blocked(why.to_string()),
-                    false => Some(reason.clone()),
-                },
-                // The details change with each attempt, so only a new kind of reason is recorded.
-                reason if stall::is_prolonged(&why) => {
-                    let same_kind = recorded.clone().filter(|old| old.name() == reason.name());
-                    same_kind.or_else(|| Some(reason.clone()))
-                }
-                Reason::AwaitingReceipts { .. }
-                | Reason::RateLimited
-                | Reason::Reading
-                | Reason::WaitingForEntries => None,
-                _ => recorded.clone(),
-            };
-            if record != recorded {
-                let text = record.as_ref().map(Reason::to_string);
-                stops::record(ledger, self.remote.name(), text.as_deref()).await;
-                recorded = record;
+    /// Runs one replicator, closes its cursor, and records why it stopped.
+    async fn replicate(&self, cursor: &ManagedCursor, replicator: Replicator) -> Next {
+        let (topic, remote) = (cursor.ledger(), self.remote.name());
+        let outcome = self.outcome(topic, &replicator).await;
+        // After the shutdown, the reason is only "stopped".
+        let mut why = replicator.diagnose();
+        replicator.shutdown(self.replication.stop_timeout()).await;
+        let closed = cursor.close().await;
+        why.why.backlog = cursor.backlog();
+        let acknowledged = cursor.mark_delete_offset();
+        let unfinished = why.why.backlog > 0 || cursor.progress().releases();
+        let (reason, stopped) = (Some(&why.why.reason), Next::Finish(Finish::StoppedOrFailed));
+        let (reason, phase, next) = match (&outcome, closed) {
+            (Outcome::Blocked(cause), _) => {
+                (reason, Phase::Failed(loss::with_unrecoverable(cause.clone(), cursor)), stopped)
             }
-            sleep(DEBOUNCE).await;
-            match stall::until_prolonged(&why).filter(|left| !left.is_zero()) {
-                Some(left) => drop(tokio::time::timeout(left, changed).await),
-                None => changed.await,
+            (Outcome::Crashed(cause), _) => (reason, Phase::Failed(cause.clone()), Next::Retry),
+            (Outcome::Parked { .. }, Err(error)) => {
+                (None, Phase::Failed(error.to_string()), Next::Retry)
+            }
+            (Outcome::Drained | Outcome::Stopped, Err(error)) => {
+                stops::record(topic, remote, Some(&error.to_string())).await;
+                self.warn(&error.to_string());
+                self.replication.detach(&why, Phase::Failed(error.to_string()));
+                return stopped;
+            }
+            (Outcome::Drained, Ok(())) => {
+                (reason.filter(|_| unfinished), Phase::Stopped, Next::Finish(Finish::Drained))
+            }
+            (Outcome::Stopped, Ok(())) => (reason.filter(|_| unfinished), Phase::Stopped, stopped),
+            (Outcome::Parked { .. }, Ok(())) if unfinished => (None, Phase::Starting, Next::Reload),
+            // After a pause, the reload that it has requested ends the wait at once.
+            (Outcome::Parked { .. }, Ok(())) => {
+                let phase = Phase::Idle(topic.clone(), acknowledged);
+                (None, phase, Next::Idle(topic.clone(), acknowledged))
+            }
+        };
+        stops::record_reason(topic, remote, reason).await;
+        if let Phase::Failed(cause) = &phase {
+            self.warn(cause);
+        }
+        self.replication.detach(&why, phase);
+        next
+    }
+
+    async fn outcome(&self, topic: &ManagedLedger, replicator: &Replicator) -> Outcome {
+        let Self { remote, options, replication, .. } = self;
+        tokio::select! {
+            biased;
+            outcome = drain(replicator), if options.until_drained => outcome,
+            () = replication.stop_requested() => match replicator.why() {
+                why if stall::is_blocked(&why) => Outcome::Blocked(why.to_string()),
+                _ => Outcome::Stopped,
+            },
+            why = monitor::run(topic, remote.name(), replicator, options.stop_when_blocked) => {
+                match stall::has_crashed(&why) {
+                    true => Outcome::Crashed(why.to_string()),
+                    false => Outcome::Blocked(why.to_string()),
+                }
+            }
+            turn = self.park(replicator) => Outcome::Parked { _turn: turn },
+        }
+    }
+
+    /// Waits until the replicator is idle or has to be replaced, and no operation is using it.
+    async fn park(&self, replicator: &Replicator) -> OwnedMutexGuard<()> {
+        let is_done = || {
+            replicator.is_idle() || replicator.why().reason == Reason::Stopped(StopReason::Drained)
+        };
+        // The replicator of a terminated topic stops instead of becoming idle.
+        let terminated = async || {
+            let mut state = replicator.watch();
+            while !is_done() {
+                state.changed().await.expect("the replicator owns the sender");
+            }
+            sleep(self.options.idle_timeout).await;
+        };
+        loop {
+            tokio::select! {
+                () = self.replication.reload_requested() => return self.replication.turn().await,
+                () = replicator.idle() => {}
+                () = terminated(), if !self.options.idle_timeout.is_zero() => {}
+            }
+            let turn = self.replication.turn().await;
+            if is_done() {
+                return turn;
             }
         }
     }

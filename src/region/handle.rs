@@ -19,8 +19,9 @@ use georepl_storage::{
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
-use super::directory::{self, HeldDisk, Misplaced};
+use super::directory::{self, Absent, HeldDisk, Misplaced};
 use super::error::{CloseRegionError, FailedBookie, MissingBookie, message};
+use super::events::{Events, TopicEvent};
 use super::owners::Claimed;
 use super::tenure::Tenure;
 use super::topics::Topics;
@@ -75,6 +76,7 @@ pub struct Region {
     /// The binding of a region that names no cluster yet. It is stored before the first write.
     pub(super) unsaved_binding: tokio::sync::Mutex<Option<binding::Binding>>,
     pub(super) topic_opened: Notify,
+    pub(super) events: Events,
     pub(super) tasks: parking_lot::Mutex<JoinSet<()>>,
     pub(super) tenure: Tenure,
 }
@@ -186,6 +188,7 @@ impl Region {
             quorums: settings.ledgers.sizes.into(),
             unsaved_binding: None.into(),
             topic_opened: Notify::new(),
+            events: Events::default(),
             settings,
             embedded: None,
             memory: None,
@@ -309,7 +312,7 @@ impl Region {
     /// What is wrong, for people.
     pub async fn existing_topic(&self, name: &str) -> Result<Option<EmbeddedTopic>, Arc<str>> {
         match topic_exists(&*self.store, name).await.map_err(message)? {
-            true => self.topic(name).await.map(Some),
+            true => self.topic_or(name, Absent::Refuse).await,
             false => Ok(None),
         }
     }
@@ -324,6 +327,7 @@ impl Region {
         let place = self.topics.hold(topic.ledger().name()).await;
         let mut place = place.expect("a topic that was opened has a name");
         let (log, tenure) = (topic.ledger().clone(), self.tenure.clone());
+        let events = self.events.clone();
         // A task of its own, so that a caller who goes leaves no closed handle behind that keeps the topic from being
         // opened again.
         let deleting = tokio::spawn(async move {
@@ -332,6 +336,7 @@ impl Region {
             if place.as_ref().is_some_and(|open| open.ledger().is_same(&log)) {
                 *place = None;
                 tenure.release(log.name()).await;
+                deleted.iter().for_each(|()| events.send(TopicEvent::Deleted, log.name()));
             }
             deleted
         });
@@ -355,7 +360,7 @@ impl Region {
         self.before_write().await?;
         let (client, store, config) =
             (self.client.clone(), self.store(), self.settings.ledgers.clone());
-        let (tenure, name) = (self.tenure.clone(), name.to_owned());
+        let (tenure, events, name) = (self.tenure.clone(), self.events.clone(), name.to_owned());
         // A task of its own, so that a caller who goes leaves no claim behind.
         let deleting = tokio::spawn(async move {
             if let Some(refusing) = place.take()
@@ -371,7 +376,7 @@ impl Region {
                 Err(error) => Err(error),
             };
             tenure.release(&name).await;
-            deleted
+            deleted.inspect(|()| events.send(TopicEvent::Deleted, &name))
         });
         deleting.await.unwrap_or_else(|error| Err(message(error)))
     }
@@ -435,6 +440,16 @@ impl EmbeddedTopics for Region {
     }
 
     async fn topic(&self, name: &str) -> Result<EmbeddedTopic, Arc<str>> {
+        Ok(self.topic_or(name, Absent::Create).await?.expect("a missing topic is created"))
+    }
+}
+
+impl Region {
+    async fn topic_or(
+        &self,
+        name: &str,
+        absent: Absent,
+    ) -> Result<Option<EmbeddedTopic>, Arc<str>> {
         let mut place = self.topics.hold(name).await.map_err(message)?;
         let failed = match &*place {
             None => None,
@@ -442,7 +457,7 @@ impl EmbeddedTopics for Region {
                 // The ownership lease may have expired with its session. A new owner then fences this one.
                 None | Some(Refusal::Terminated { .. }) => {
                     if self.tenure.has_kept(name).await? {
-                        return Ok(topic.clone());
+                        return Ok(Some(topic.clone()));
                     }
                     // Another process may have owned the topic meanwhile, so this handle may be stale.
                     place.take()
@@ -463,7 +478,7 @@ impl EmbeddedTopics for Region {
             (self.client.clone(), self.store(), self.settings.clone());
         settings.ledgers.sizes = self.quorums();
         let (aging, tenure) = (self.aging.clone(), self.tenure.clone());
-        let name = name.to_owned();
+        let (events, name) = (self.events.clone(), name.to_owned());
         // A task of its own, so that a caller who goes leaves no log behind that is open and not
         // known to anybody.
         let opening = tokio::spawn(async move {
@@ -487,17 +502,18 @@ impl EmbeddedTopics for Region {
             }
             let opened = match tenure.claim(&name).await {
                 Ok(Claimed::Before | Claimed::Anew) => {
-                    open_topic(&name, client, store, settings).await
+                    open_topic(&name, absent, client, store, settings).await
                 }
                 Err(error) => Err(error),
             };
             match &opened {
-                Ok(topic) => {
+                Ok(Some(topic)) => {
+                    events.send(TopicEvent::Opened, &name);
                     note_time(&aging, aged_after(topic.ledger().retention()));
                     *place = Some(topic.clone());
                 }
                 // Lets other processes try. A request that timed out may have created the lease; another owner's stays.
-                Err(_) => tenure.release(&name).await,
+                Ok(None) | Err(_) => tenure.release(&name).await,
             }
             opened
         });
@@ -507,10 +523,15 @@ impl EmbeddedTopics for Region {
 
 async fn open_topic(
     name: &str,
+    absent: Absent,
     client: LedgerClient,
     store: Arc<dyn MetadataStore>,
     settings: Settings,
-) -> Result<EmbeddedTopic, Arc<str>> {
+) -> Result<Option<EmbeddedTopic>, Arc<str>> {
+    // It may have been deleted while the caller waited for its lock or its ownership.
+    if absent == Absent::Refuse && !topic_exists(&*store, name).await.map_err(message)? {
+        return Ok(None);
+    }
     let log = ManagedLedger::open(name, client, store, settings.ledgers).await.map_err(message)?;
     log.set_entry_cache(&settings.cache.0);
     let opened = EmbeddedTopic::open(log.clone(), settings.topics).await.map_err(message);
@@ -522,7 +543,7 @@ async fn open_topic(
             )));
         }
     }
-    opened
+    opened.map(Some)
 }
 
 impl fmt::Debug for Region {

@@ -3,7 +3,7 @@
 //! A claim is an ephemeral key that names its owner. It says who should act: a session may end without its owner
 //! knowing, and then it is the topic's record and its fenced ledger that refuse what the owner still does.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -13,6 +13,7 @@ use georepl_cursor::{ChangeError, CloseError, InvalidName, key_name};
 use georepl_storage::{MetadataError, MetadataStore, Version};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 use super::topics::Topics;
 
@@ -23,6 +24,8 @@ pub(super) struct Owners {
     own: Bytes,
     /// By their keys, the claims that it has made and knows of.
     made: Mutex<BTreeMap<String, Claim>>,
+    /// The last listing of all processes' claims, and when it was made.
+    listed: tokio::sync::Mutex<Option<(Instant, BTreeSet<String>)>>,
 }
 
 #[derive(Clone)]
@@ -83,7 +86,7 @@ impl Owners {
     pub(super) fn new(store: Arc<dyn MetadataStore>) -> Self {
         let owner = Owner { process: std::process::id(), host: host(), opening: fastrand::u64(..) };
         let own = serde_json::to_vec(&owner).expect("an owner is made of text and numbers");
-        Self { store, own: own.into(), made: Mutex::default() }
+        Self { store, own: own.into(), made: Mutex::default(), listed: None.into() }
     }
 
     /// Claims a topic, unless it is claimed here already. If the future is dropped, it may be claimed or not.
@@ -114,6 +117,19 @@ impl Owners {
             Some(found) if found.value != self.own => Err(held(topic, &key, &found.value)),
             Some(_) | None => Ok(()),
         }
+    }
+
+    /// Whether another process owns the topic, by a listing that is younger than `age_max`. False if the listing fails.
+    pub(super) async fn is_listed_as_foreign(&self, topic: &str, age_max: Duration) -> bool {
+        let Ok(key) = key(topic) else { return false };
+        let mut listed = self.listed.lock().await;
+        if listed.as_ref().is_none_or(|(at, _)| at.elapsed() >= age_max) {
+            let names = self.store.children(FOLDER).await.unwrap_or_default();
+            let keys = names.iter().map(|name| format!("{FOLDER}/{name}"));
+            *listed = Some((Instant::now(), keys.collect()));
+        }
+        listed.as_ref().is_some_and(|(_, keys)| keys.contains(&key))
+            && !self.made.lock().contains_key(&key)
     }
 
     fn note(&self, key: String, topic: &str, version: Version) -> Claimed {
@@ -213,7 +229,7 @@ fn held(topic: &str, key: &str, claim: &[u8]) -> ClaimError {
 }
 
 fn key(topic: &str) -> Result<String, InvalidName> {
-    Ok(format!("owners/{}", key_name(topic)?))
+    Ok(format!("{FOLDER}/{}", key_name(topic)?))
 }
 
 /// What this machine calls itself.
@@ -223,6 +239,7 @@ fn host() -> String {
     told.map_or_else(|| "an unknown host".to_owned(), |name| name.trim().to_owned())
 }
 
+const FOLDER: &str = "owners";
 /// Half a session with ZooKeeper. It costs one read, however many topics are open.
 const LOOKED_AT_EVERY: Duration = Duration::from_secs(5);
 /// A topic whose bookies are away takes long to close, and must not hold up the others.

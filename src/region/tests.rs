@@ -1,4 +1,5 @@
 mod claims;
+mod managers;
 mod ownership;
 
 use std::collections::BTreeSet;

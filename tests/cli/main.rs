@@ -10,6 +10,7 @@ mod owner_handover;
 mod peers;
 mod region_paths;
 mod regions;
+mod remotes;
 mod retention_quarantine;
 mod site;
 mod stop_reasons;

@@ -4,6 +4,7 @@ mod clocks_and_disk_limits;
 mod conformance;
 mod durability;
 mod imports;
+mod manager;
 mod metrics;
 mod operations;
 mod peers;

@@ -192,6 +192,7 @@ impl StoredTopic {
             epoch: AtomicU64::new(0),
             view: self.cursors,
             lifecycle: Notify::new(),
+            activity: Notify::new(),
             state: Mutex::new(state),
             record: tokio::sync::Mutex::new(recorded),
             handles: Handles::default(),

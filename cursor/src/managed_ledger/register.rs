@@ -151,6 +151,23 @@ impl ManagedLedger {
         inner.changed(checked)
     }
 
+    /// Whether the topic has no entry at `offset` yet, and this handle would see one: it is neither closed nor fenced.
+    pub fn is_quiet_at(&self, offset: Offset) -> bool {
+        let is_current = matches!(self.lasting_refusal(), None | Some(Refusal::Terminated { .. }));
+        is_current && !self.0.state.lock().outage.closing && self.end() <= offset
+    }
+
+    /// Waits as long as [`is_quiet_at`](Self::is_quiet_at) holds. It needs no cursor and no timer. Cancel-safe.
+    pub async fn wait_while_quiet(&self, offset: Offset) {
+        loop {
+            let activity = self.0.activity.notified();
+            if !self.is_quiet_at(offset) {
+                return;
+            }
+            activity.await;
+        }
+    }
+
     /// The names of the cursors that have a record.
     pub fn cursors(&self) -> Vec<String> {
         let cursors = self.0.cursors.lock();
@@ -284,6 +301,7 @@ impl Inner {
                 cursor.appended();
             }
         }
+        self.activity.notify_waiters();
     }
 }
 

@@ -426,6 +426,7 @@ impl Inner {
     pub(super) fn stop_waiting(&self) {
         self.budget.close();
         self.lifecycle.notify_waiters();
+        self.activity.notify_waiters();
         self.floor_moved.notify_waiters();
     }
 

@@ -7,6 +7,8 @@ mod ledger;
 mod peer;
 mod quarantine;
 mod region;
+mod remote;
+mod settings;
 mod topic;
 mod verify;
 
@@ -19,6 +21,7 @@ pub(crate) use self::ledger::{EntryForm, LedgerCommand};
 pub(crate) use self::peer::ListenArgs;
 pub(crate) use self::quarantine::{QuarantineCommand, QuarantinedEntry};
 pub(crate) use self::region::{BookieCommand, CheckArgs, RegionCommand, ReplicateArgs};
+pub(crate) use self::remote::{PauseArgs, RemoteCommand};
 pub(crate) use self::topic::{OneTopic, TopicCommand};
 pub(crate) use self::verify::VerifyArgs;
 

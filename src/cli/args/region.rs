@@ -4,7 +4,7 @@ use std::num::NonZeroU32;
 use std::path::PathBuf;
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
-use clap::{Args, Subcommand};
+use clap::{ArgGroup, Args, Subcommand};
 use georepl::admin::Quorums;
 
 use super::autorecovery::{DecommissionArgs, RecoveryCommand, Target};
@@ -12,10 +12,12 @@ use super::common::{Confirmation, Output, RegionArg, ReplicationArgs, location, 
 use super::ledger::LedgerCommand;
 use super::peer::{self, ListenArgs};
 use super::quarantine::QuarantineCommand;
+use super::remote::{PauseArgs, RemoteCommand};
+use super::settings::{SettingsArgs, seek_target};
 use super::topic::TopicCommand;
 use super::verify::{self, VerifyArgs};
 use crate::config::{Location, Pulsar, Remote};
-use crate::control::protocol::Start;
+use crate::control::protocol::{Move, Start};
 
 #[derive(Subcommand)]
 pub(crate) enum RegionCommand {
@@ -92,6 +94,8 @@ Examples:
 Examples:
   georepl replicate --from data/west --to data/east orders
   georepl replicate --from data/west --to data/east orders payments --follow
+  georepl replicate --from data/west --to data/east --all --follow --remote-byte-rate 10MiB
+  georepl replicate --from data/west --to data/east --match 'shop/eu/*' --start '2h ago'
   georepl replicate --from data/west --to data/east orders --quarantine-after 3
   georepl replicate --from data/west --to zk://zk1:2181,zk2:2181/ledgers#east orders
   georepl replicate --from data/west --to pulsar://east.example:6650#east orders --follow
@@ -213,17 +217,34 @@ Examples:
     /// List, release and discard entries that replication has quarantined.
     #[command(subcommand)]
     Quarantine(QuarantineCommand),
-    /// Reset a replication cursor to a position.
+    /// List the remotes of a region's topics, and remove one.
+    #[command(subcommand)]
+    Remote(RemoteCommand),
+    /// Pause replication to a remote. The pause survives restarts, and topics keep their backlog.
+    #[command(after_help = "\
+Examples:
+  georepl pause --region data/west orders --remote east
+  georepl pause --region data/west --remote east")]
+    Pause(PauseArgs),
+    /// Resume a paused replication.
+    #[command(after_help = "\
+Examples:
+  georepl resume --region data/west orders --remote east
+  georepl resume --region data/west --remote east")]
+    Resume(PauseArgs),
+    /// Reset a replication cursor to a position or a time.
     #[command(after_help = "\
 Examples:
   georepl seek --region data/west orders --remote east --to 3:17 --dry-run
+  georepl seek --region data/west orders --remote east --to '2h ago' --dry-run
   georepl seek --region data/west orders --remote east --to earliest --yes")]
     Seek {
         #[command(flatten)]
         of: ReplicationArgs,
-        /// The next entry to replicate: earliest, latest, or LEDGER:ENTRY such as 3:17
-        #[arg(long, value_name = "POSITION")]
-        to: Start,
+        /// The next entry to replicate: earliest, latest, LEDGER:ENTRY such as 3:17, or the first
+        /// one published since a time such as 2026-03-01T12:00:00Z or '2h ago'
+        #[arg(long, value_name = "POSITION", value_parser = seek_target)]
+        to: Move,
         #[command(flatten)]
         confirm: Confirmation,
     },
@@ -255,6 +276,7 @@ Examples:
 }
 
 #[derive(Args)]
+#[command(group = ArgGroup::new("selection").required(true))]
 pub(crate) struct ReplicateArgs {
     /// Source region: a directory, or a BookKeeper cluster such as zk://host:2181/ledgers
     #[arg(long, value_name = "REGION", value_parser = location())]
@@ -263,7 +285,7 @@ pub(crate) struct ReplicateArgs {
     #[arg(long, value_name = "REMOTE", value_parser = OsStringValueParser::new().try_map(Remote::read))]
     pub(crate) to: Remote,
     /// Topics to replicate
-    #[arg(required = true, value_name = "TOPIC", value_parser = topic)]
+    #[arg(value_name = "TOPIC", value_parser = topic, group = "selection")]
     pub(crate) topics: Vec<String>,
     /// Keep replicating new messages. With a single topic, exit if it needs an operator
     #[arg(long)]
@@ -279,6 +301,8 @@ pub(crate) struct ReplicateArgs {
     /// address
     #[arg(long)]
     pub(crate) create_topics: bool,
+    #[command(flatten)]
+    pub(crate) settings: Box<SettingsArgs>,
     #[command(flatten)]
     pub(crate) output: Output,
 }

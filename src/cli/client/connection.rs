@@ -15,7 +15,7 @@ use crate::cli::exit::Health;
 use crate::cli::interrupt::Interrupt;
 use crate::config::Location;
 use crate::control::framing::{self, Duplex, Frame, FramingError, Inbox, Outbox};
-use crate::control::protocol::{Command, Purpose, Reply, Request, VERSION};
+use crate::control::protocol::{Command, Purpose, Reply, Request};
 use crate::control::{
     ATTACH_TIMEOUT, Attached, Exit, Failure, LedgerServer, Owner, RETRY_DELAY, attach,
 };
@@ -72,7 +72,7 @@ pub(super) async fn with_connection<R>(
     interrupt: Interrupt,
     exchange: impl AsyncFnOnce(&mut Connection) -> Result<R, Failure>,
 ) -> Result<R, Failure> {
-    let (request, start) = (Request { georepl: VERSION, command }, Instant::now());
+    let (request, start) = (Request::new(command), Instant::now());
     let (outcome, owner) = loop {
         let (client, server) = tokio::io::duplex(DUPLEX_BYTES);
         let (stream, owner): (Box<dyn Duplex>, Option<Arc<Owner>>) =

@@ -7,6 +7,7 @@ mod consume;
 mod input;
 mod ledger;
 mod publish;
+mod remote;
 mod renew;
 mod replicate;
 mod serve;
@@ -71,7 +72,10 @@ pub(crate) async fn run(command: RegionCommand, interrupt: Interrupt) -> Result<
         On::Autorecovery(command) => autorecovery::run(command, interrupt).await,
         On::Topic(command) => topic(command, interrupt).await,
         On::Quarantine(command) => quarantine(command, interrupt).await,
-        On::Seek { of, to, confirm } => move_cursor(of, Move::Seek(to), &confirm, interrupt).await,
+        On::Remote(command) => remote::run(command, interrupt).await,
+        On::Pause(args) => remote::set_paused(args, true, interrupt).await,
+        On::Resume(args) => remote::set_paused(args, false, interrupt).await,
+        On::Seek { of, to, confirm } => move_cursor(of, to, &confirm, interrupt).await,
         On::Skip { of, entries, confirm } => {
             move_cursor(of, Move::Skip(entries), &confirm, interrupt).await
         }

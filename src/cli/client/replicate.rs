@@ -18,15 +18,25 @@ use crate::control::protocol::{Command, ReplicateRequest, Replicated};
 use crate::control::{ATTACH_TIMEOUT, Exit, Failure, HANDOVER_TIMEOUT, say};
 
 pub(super) async fn run(args: ReplicateArgs, interrupt: Interrupt) -> Result<Health, Failure> {
-    let ReplicateArgs { from, to, topics, follow, quarantine_after, rate, create_topics, output } =
-        args;
+    let ReplicateArgs {
+        from,
+        to,
+        topics,
+        follow,
+        quarantine_after,
+        rate,
+        create_topics,
+        settings,
+        output,
+    } = args;
     if create_topics && !matches!(&to, Remote::Pulsar(address) if address.has_admin()) {
         let message = "--create-topics needs a Pulsar address with ?admin=http://host:8080";
         return Err(Failure::new(Exit::Usage, message));
     }
     // The owner process has another working directory.
-    let (to, until) = (to.absolute(), until(follow));
-    let request = ReplicateRequest { to, topics, until, quarantine_after, rate, create_topics };
+    let (to, until, settings) = (to.absolute(), until(follow), (*settings).into());
+    let request =
+        ReplicateRequest { to, topics, until, quarantine_after, rate, create_topics, settings };
     let (mut timeout, mut logged) = (ATTACH_TIMEOUT, BTreeMap::new());
     // What earlier owners have replicated.
     let mut earlier: Option<Replicated> = None;

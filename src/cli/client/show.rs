@@ -92,8 +92,17 @@ pub(super) fn progress(progress: &Value) -> String {
     if let Some(found) = progress["found"].as_u64() {
         return format!("{found} entries found, {} written back", progress["written_back"]);
     }
-    let topics = progress["topics"].as_array().into_iter().flatten();
-    let topics = topics.map(|it| {
+    let topics = progress["topics"].as_array().map_or(&[][..], Vec::as_slice);
+    if topics.len() > 3 {
+        let sum = |field| topics.iter().filter_map(|it| it[field].as_u64()).sum::<u64>();
+        let stalled = topics.iter().filter(|it| it["retrying"] == true || !it["failed"].is_null());
+        let (published, backlog, stalled) = (sum("published"), sum("backlog"), stalled.count());
+        let topics = topics.len();
+        return format!(
+            "{topics} topics: {published} published, {backlog} behind, {stalled} stalled"
+        );
+    }
+    let topics = topics.iter().map(|it| {
         let topic = it["topic"].as_str().unwrap_or_default();
         format!("{topic}: {}", it["why"].as_str().unwrap_or_default())
     });
@@ -132,6 +141,10 @@ pub(super) fn replicated(out: &mut dyn Write, report: &Replicated) -> Shown {
             let text =
                 "entries that were quarantined and not replicated (see georepl quarantine list)";
             writeln!(out, "{}: {text}: {}", it.topic, it.quarantined)?;
+        }
+        if it.expired > 0 {
+            let text = "entries that were older than the TTL and not replicated";
+            writeln!(out, "{}: {text}: {}", it.topic, it.expired)?;
         }
         if it.out_of_order > 0 {
             let text = "entries that were rejected at first and arrived out of order";
@@ -211,6 +224,9 @@ pub(super) fn status(out: &mut dyn Write, report: &Status) -> Shown {
             let mark_delete =
                 cursor.mark_delete.map_or_else(|| "none".to_owned(), |at| at.to_string());
             let backlog = match (cursor.backlog, cursor.reason.as_deref()) {
+                (Some(backlog), reason) if cursor.paused => {
+                    with_reason(&format!("{backlog}, paused"), reason)
+                }
                 (Some(backlog), reason) => with_reason(&backlog.to_string(), reason),
                 (None, reason) => reason.unwrap_or_default().to_owned(),
             };
@@ -477,6 +493,10 @@ mod tests {
             (json!({ "found": 5, "written_back": 4 }), "5 entries found, 4 written back"),
             (json!({ "looked_at": 32, "of": 10_000 }), "32 of 10000 topics inspected"),
             (json!({ "topics": [{ "topic": "a", "why": "b" }] }), "a: b"),
+            (
+                json!({ "topics": [{ "published": 2 }, { "backlog": 3 }, { "failed": "c" }, {}] }),
+                "4 topics: 2 published, 3 behind, 1 stalled",
+            ),
         ] {
             assert_eq!(progress(&report), text);
         }

@@ -13,7 +13,9 @@
 //! needs none.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use georepl_cursor::{
     ManagedCursor, ManagedLedger, MarkDeleteError, Offset, OpenCursorError, Position, StartAt,
@@ -40,7 +42,14 @@ pub const CHECKPOINT_BYTES: u64 = 4 << 20;
 /// Where the sources are kept. Held while they are written, so that what is older is never
 /// written over what is newer.
 #[derive(Default)]
-pub(super) struct Keeper(OnceCell<Mutex<Arc<ManagedCursor>>>);
+pub(super) struct Keeper {
+    /// The cursor is closed and dropped while the topic has no session.
+    cursor: OnceCell<Mutex<Option<Arc<ManagedCursor>>>>,
+    sessions: AtomicUsize,
+}
+
+/// A source that reconnects within this time finds the cursor still open.
+const LINGER: Duration = Duration::from_secs(1);
 
 /// What is kept of one source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,7 +79,7 @@ pub(super) enum KeepError {
 
 impl Keeper {
     pub(super) fn begun(&self) -> bool {
-        self.0.initialized()
+        self.cursor.initialized()
     }
 
     /// Opens the cursor. It is at the end of the topic when it is new.
@@ -83,7 +92,29 @@ impl Keeper {
     }
 
     pub(super) fn with(cursor: Arc<ManagedCursor>) -> Self {
-        Self(OnceCell::new_with(Some(Mutex::new(cursor))))
+        Self { cursor: OnceCell::new_with(Some(Mutex::new(Some(cursor)))), sessions: 0.into() }
+    }
+
+    pub(super) fn session_started(&self) {
+        self.sessions.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Closes the cursor after the topic's last session, which deletes its cursor ledger.
+    pub(super) async fn session_ended(topic: Weak<Inner>) {
+        tokio::time::sleep(LINGER).await;
+        let Some(topic) = topic.upgrade() else { return };
+        if topic.keeper.sessions.fetch_sub(1, Ordering::Relaxed) > 1 {
+            return;
+        }
+        topic.state.lock().sources.values_mut().for_each(|it| it.in_doubt.shrink_to_fit());
+        let Some(cursor) = topic.keeper.cursor.get() else { return };
+        let mut cursor = cursor.lock().await;
+        // Every change was persisted before, so a failure loses nothing.
+        if let Some(cursor) = cursor.take()
+            && let Err(error) = cursor.close().await
+        {
+            tracing::debug!(topic = topic.ledger.name(), "cannot close {KEEPER}: {error}");
+        }
     }
 }
 
@@ -94,24 +125,25 @@ impl Inner {
         let open = async || {
             let (cursor, known) = Keeper::open(&self.ledger).await?;
             self.state.lock().adopt(known);
-            Ok(Mutex::new(cursor))
+            Ok(Mutex::new(Some(cursor)))
         };
-        self.keeper.0.get_or_try_init(open).await.map(drop)
+        self.keeper.cursor.get_or_try_init(open).await.map(drop)
     }
 
     /// Keeps what is known of the sources, durably. If the future is dropped, it may be kept.
     pub(super) async fn keep(&self) -> Result<(), KeepError> {
-        let cursor = self.keeper.0.get().expect("keeping has begun before sources are known");
+        let cursor = self.keeper.cursor.get().expect("keeping has begun before sources are known");
         let mut cursor = cursor.lock().await;
-        match self.keep_with(&cursor).await {
-            // Somebody has closed or removed the cursor. What it should say is known here; whether
-            // the topic still belongs to this object, the opening finds out.
-            Err(error) if error.advice() == Advice::Reopen => {
-                (*cursor, _) = Keeper::open(&self.ledger).await?;
-                Ok(self.keep_with(&cursor).await?)
+        if let Some(open) = &*cursor {
+            match self.keep_with(open).await {
+                // Somebody has closed or removed the cursor. What it should say is known here; whether
+                // the topic still belongs to this object, the opening finds out.
+                Err(error) if error.advice() == Advice::Reopen => {}
+                kept => return Ok(kept?),
             }
-            kept => Ok(kept?),
         }
+        let (reopened, _) = Keeper::open(&self.ledger).await?;
+        Ok(self.keep_with(cursor.insert(reopened)).await?)
     }
 
     async fn keep_with(&self, cursor: &ManagedCursor) -> Result<(), MarkDeleteError> {

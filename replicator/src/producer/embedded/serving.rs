@@ -10,6 +10,7 @@ use georepl_cursor::{AppendBatch, AppendError, AppendPermit, Position};
 use georepl_storage::Mailbox;
 use tokio::sync::mpsc;
 
+use super::keeping::Keeper;
 use super::{Checked, EmbeddedTopic, check};
 use crate::filter::Scope;
 use crate::message::{FrameError, Origin, Unstamped};
@@ -29,9 +30,13 @@ pub(super) fn start(
     schemas: Option<EmbeddedSchemas>,
 ) -> Box<dyn RemoteSession> {
     let inbox = Arc::new(Mailbox::new());
-    let topic = topic.clone();
+    let (weak, topic) = (Arc::downgrade(&topic.0), topic.clone());
+    topic.0.keeper.session_started();
     let serving = Serving { topic, cluster, incarnation, epoch, events, inbox: inbox.clone() };
-    tokio::spawn(serving.run(Receiver::new(schemas)));
+    tokio::spawn(async move {
+        Box::pin(serving.run(Receiver::new(schemas))).await;
+        Box::pin(Keeper::session_ended(weak)).await;
+    });
     Box::new(EmbeddedSession { inbox })
 }
 

@@ -1,0 +1,240 @@
+//! Lists, pauses, resumes and removes the remotes of topics.
+
+use std::collections::BTreeMap;
+
+use georepl_cursor::ManagedCursor;
+use serde::{Deserialize, Serialize};
+
+use super::Admin;
+use super::mode::Mode;
+use crate::error::{Error, ErrorKind};
+use crate::manager::stops::{self, Stop};
+use crate::manager::{lookup, pause};
+
+/// The remotes that a region's topics are replicated to.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Remotes {
+    /// The remotes, sorted by name.
+    pub remotes: Vec<RemoteSummary>,
+    /// Topics that do not open in this process, with the cause. Their remotes are unknown.
+    pub unopened: BTreeMap<String, String>,
+}
+
+/// One remote, summed over the topics.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct RemoteSummary {
+    /// The remote's name.
+    pub remote: String,
+    /// Topics that have a cursor or a recorded failure for it.
+    pub topics: usize,
+    /// Those of them that this process is replicating, including idle ones.
+    pub replicating: usize,
+    /// Those of them that are paused.
+    pub paused: usize,
+    /// Entries that are not replicated. Retention cannot delete them.
+    pub backlog: u64,
+}
+
+/// The effect of pausing, resuming or removing a remote.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct RemoteChange {
+    /// The remote's name.
+    pub remote: String,
+    /// False for a dry run.
+    pub done: bool,
+    /// Topics that were changed, or that a dry run would change.
+    pub changed: Vec<String>,
+    /// Topics that were in the requested state already.
+    pub unchanged: Vec<String>,
+    /// Topics that could not be changed or inspected, with the cause.
+    pub failed: BTreeMap<String, String>,
+    /// The remote's backlog before the change.
+    pub backlog: u64,
+    /// Its quarantined entries before the change.
+    pub quarantined: usize,
+}
+
+impl Admin {
+    /// The remotes of all topics.
+    ///
+    /// # Errors
+    /// The topics cannot be listed.
+    pub async fn remotes(&self) -> Result<Remotes, Error> {
+        let (mut remotes, mut unopened) = (BTreeMap::new(), BTreeMap::new());
+        for status in self.why(&[]).await? {
+            let Some(remote) = status.remote else {
+                unopened.insert(status.topic, status.why);
+                continue;
+            };
+            let paused = status.reason == "paused";
+            let running = self.manager.replication(&status.topic, &remote).is_some();
+            let new = || RemoteSummary { remote: remote.clone(), ..RemoteSummary::default() };
+            let summary = remotes.entry(remote.clone()).or_insert_with(new);
+            summary.topics += 1;
+            summary.replicating += usize::from(running && !paused);
+            summary.paused += usize::from(paused);
+            summary.backlog += status.backlog.unwrap_or(0);
+        }
+        Ok(Remotes { remotes: remotes.into_values().collect(), unopened })
+    }
+
+    /// Pauses a replication until [`resume`](Self::resume), also across restarts. The topic keeps
+    /// the backlog. It returns when nothing more is sent, and says whether the replication was not
+    /// paused before. If the future is dropped, call it again.
+    ///
+    /// # Errors
+    /// [`ErrorKind::NotFound`] if the topic was never replicated to the remote.
+    pub async fn pause(&self, topic: &str, remote: &str) -> Result<bool, Error> {
+        self.set_paused(topic, remote, true).await
+    }
+
+    /// Ends a pause, and says whether there was one. It starts no replication.
+    ///
+    /// # Errors
+    /// As for [`pause`](Self::pause).
+    pub async fn resume(&self, topic: &str, remote: &str) -> Result<bool, Error> {
+        self.set_paused(topic, remote, false).await
+    }
+
+    /// Pauses these topics, or all that the remote has now if none is given.
+    ///
+    /// # Errors
+    /// [`ErrorKind::NotFound`] if none of them was replicated to the remote.
+    pub async fn pause_remote(
+        &self,
+        remote: &str,
+        topics: &[String],
+    ) -> Result<RemoteChange, Error> {
+        let plan = self.plan_change(remote, topics).await?;
+        self.carry_out(plan, async |topic| self.pause(&topic, remote).await).await
+    }
+
+    /// Resumes these topics, or all if none is given.
+    ///
+    /// # Errors
+    /// As for [`pause_remote`](Self::pause_remote).
+    pub async fn resume_remote(
+        &self,
+        remote: &str,
+        topics: &[String],
+    ) -> Result<RemoteChange, Error> {
+        let plan = self.plan_change(remote, topics).await?;
+        self.carry_out(plan, async |topic| self.resume(&topic, remote).await).await
+    }
+
+    /// Deletes a remote's cursor from these topics, or from all if none is given. Retention can then
+    /// delete the entries that the cursor held back. Nothing is deleted at the remote.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Unconfirmed`], [`ErrorKind::Busy`] while one of the topics is replicated to the
+    /// remote, or [`ErrorKind::NotFound`]. Nothing is changed in these cases.
+    pub async fn remove_remote(
+        &self,
+        remote: &str,
+        topics: &[String],
+        mode: Mode,
+    ) -> Result<RemoteChange, Error> {
+        let plan = self.plan_change(remote, topics).await?;
+        let slots = plan.changed.iter().map(|topic| self.manager.slots().lock(topic, remote));
+        let _slots: Vec<_> = slots.collect::<Result<_, _>>().map_err(|busy| {
+            Error::new(busy.kind(), format!("{busy}; first stop that, or remove its rule"))
+        })?;
+        mode.guard(format!(
+            "{} topics would lose their position for {remote}, with {} entries in the backlog and {} \
+             in quarantine",
+            plan.changed.len(),
+            plan.backlog,
+            plan.quarantined
+        ))?;
+        if !mode.applies() {
+            return Ok(plan);
+        }
+        let removed = self.carry_out(plan, |topic| self.remove_cursor(topic, remote)).await;
+        self.region().return_space().await;
+        removed
+    }
+
+    async fn set_paused(&self, topic: &str, remote: &str, paused: bool) -> Result<bool, Error> {
+        let ledger = self.open_topic(topic).await?.ledger().clone();
+        let access = self.manager.slots().access(topic, remote).await?;
+        let replication = access.replication().cloned();
+        if replication.is_none()
+            && !lookup::has_cursor(&ledger, remote)
+            && Stop::last(&ledger, remote).await.is_none()
+        {
+            return Err(lookup::never_replicated(topic, remote));
+        }
+        let changed = pause::record(&ledger, remote, paused).await?;
+        if paused || access.replicator().is_none() {
+            access.announce_change();
+        }
+        drop(access);
+        if let Some(replication) = replication {
+            replication.reloaded().await;
+        }
+        if changed {
+            let verb = if paused { "paused" } else { "resumed" };
+            tracing::warn!(topic, remote, "an operator {verb} the replication");
+        }
+        Ok(changed)
+    }
+
+    async fn remove_cursor(&self, topic: String, remote: &str) -> Result<bool, Error> {
+        let ledger = self.open_topic(&topic).await?.ledger().clone();
+        // The cursor goes last, so that a repeated call still finds the topic.
+        pause::record(&ledger, remote, false).await?;
+        stops::record(&ledger, remote, None).await;
+        ManagedCursor::remove(&ledger, &lookup::cursor_name(remote)).await.map_err(Error::other)?;
+        tracing::warn!(topic, remote, "an operator removed the cursor");
+        Ok(true)
+    }
+
+    /// Lists the topics that have the remote as `changed`.
+    async fn plan_change(&self, remote: &str, topics: &[String]) -> Result<RemoteChange, Error> {
+        let mut plan = RemoteChange { remote: remote.to_owned(), ..RemoteChange::default() };
+        let unknown = |topic: &String| lookup::never_replicated(topic, remote).to_string();
+        plan.failed = topics.iter().map(|topic| (topic.clone(), unknown(topic))).collect();
+        let topics: Vec<_> = plan.failed.keys().cloned().collect();
+        for status in self.why(&topics).await? {
+            match status.remote {
+                None => drop(plan.failed.insert(status.topic, status.why)),
+                Some(found) if found == remote => {
+                    plan.failed.remove(&status.topic);
+                    plan.backlog += status.backlog.unwrap_or(0);
+                    plan.quarantined += status.quarantine.map_or(0, |it| it.entries);
+                    plan.changed.push(status.topic);
+                }
+                Some(_) => {}
+            }
+        }
+        if plan.changed.is_empty() {
+            let none = || format!("no topic is replicated to {remote}; see georepl remote list");
+            let message = plan.failed.into_values().next().unwrap_or_else(none);
+            return Err(Error::new(ErrorKind::NotFound, message));
+        }
+        Ok(plan)
+    }
+
+    async fn carry_out<F: Future<Output = Result<bool, Error>>>(
+        &self,
+        mut plan: RemoteChange,
+        change: impl Fn(String) -> F,
+    ) -> Result<RemoteChange, Error> {
+        let topics = std::mem::take(&mut plan.changed);
+        let results = self.for_topics(&topics, change).await?;
+        for (topic, result) in topics.into_iter().zip(results) {
+            match result {
+                Ok(true) => plan.changed.push(topic),
+                Ok(false) => plan.unchanged.push(topic),
+                Err(error) => drop(plan.failed.insert(topic, error.to_string())),
+            }
+        }
+        Ok(RemoteChange { done: true, ..plan })
+    }
+}

@@ -1,0 +1,88 @@
+//! The start position and the limits of `replicate`, and the target of `seek`.
+
+use std::time::Duration;
+
+use bytesize::ByteSize;
+use clap::Args;
+use georepl::manager::{self, Pattern};
+
+use crate::control::protocol::{InitialPosition, Move, ReplicateSettings};
+
+#[derive(Args)]
+pub(crate) struct SettingsArgs {
+    /// Replicate all topics. With --follow, also those that are created later
+    #[arg(long, group = "selection")]
+    all: bool,
+    /// Replicate the topics that match a glob with * and ?, such as 'orders-*' or 'shop/eu/*'. With
+    /// --follow, also those that are created later. May be repeated
+    #[arg(long = "match", value_name = "GLOB", value_parser = glob, group = "selection")]
+    patterns: Vec<String>,
+    /// Where to start in a topic that was never replicated to this remote: earliest, latest, a time
+    /// such as 2026-03-01T12:00:00Z, or a duration such as '2h ago' [default: earliest]
+    #[arg(long, value_name = "WHEN")]
+    start: Option<manager::Start>,
+    /// Skip messages that are older than this, such as 7d [default: never]
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    ttl: Option<Duration>,
+    /// Maximum bytes per second for each topic, such as 10MiB
+    #[arg(long, value_name = "SIZE", value_parser = size)]
+    byte_rate: Option<u64>,
+    /// Maximum messages per second for all topics together
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    remote_rate: Option<u64>,
+    /// Maximum bytes per second for all topics together
+    #[arg(long, value_name = "SIZE", value_parser = size)]
+    remote_byte_rate: Option<u64>,
+    /// Close a topic's session and cursor after this time without messages; 0s keeps them open
+    /// [default: 60s]
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    idle_timeout: Option<Duration>,
+    /// Memory for the entries in flight of all replications in the source's owner process
+    /// [default: 256MiB]
+    #[arg(long, value_name = "SIZE", value_parser = size)]
+    memory_budget: Option<u64>,
+}
+
+impl From<SettingsArgs> for ReplicateSettings {
+    fn from(args: SettingsArgs) -> Self {
+        Self {
+            patterns: if args.all { vec!["*".to_owned()] } else { args.patterns },
+            start: match args.start {
+                Some(manager::Start::Latest) => InitialPosition::Latest,
+                Some(manager::Start::Time(time)) => InitialPosition::Time(time),
+                _ => InitialPosition::Earliest,
+            },
+            ttl: args.ttl,
+            byte_rate: args.byte_rate,
+            remote_rate: args.remote_rate,
+            remote_byte_rate: args.remote_byte_rate,
+            idle_timeout: args.idle_timeout,
+            memory_budget: args.memory_budget,
+        }
+    }
+}
+
+pub(super) fn seek_target(text: &str) -> Result<Move, String> {
+    match (text.parse(), text.parse()) {
+        (Ok(position), _) => Ok(Move::Seek(position)),
+        (_, Ok(manager::Start::Time(time))) => Ok(Move::SeekTime(time)),
+        (Err(error), _) => {
+            Err(format!("{error}; or give a time such as 2026-03-01T12:00:00Z or '2h ago'"))
+        }
+    }
+}
+
+/// Completes a glob as a short topic name is completed.
+fn glob(text: &str) -> Result<String, georepl::Error> {
+    Pattern::new(text)?;
+    Ok(match text {
+        _ if text.contains("://") => text.to_owned(),
+        _ if text.contains('/') => format!("persistent://{text}"),
+        _ => format!("persistent://public/default/{text}"),
+    })
+}
+
+fn size(text: &str) -> Result<u64, &'static str> {
+    let bytes = text.parse().map(|size: ByteSize| size.as_u64());
+    bytes.ok().filter(|bytes| *bytes > 0).ok_or("expected a size above zero, such as 10MiB")
+}

@@ -1,0 +1,82 @@
+//! The clients of `remote`, `pause` and `resume`.
+
+use std::io::{self, Write};
+
+use georepl::admin::{RemoteChange, RemoteSummary, Remotes};
+
+use super::connection::print_response;
+use super::show;
+use crate::cli::args::{PauseArgs, RemoteCommand};
+use crate::cli::exit::Health;
+use crate::cli::interrupt::Interrupt;
+use crate::control::Failure;
+use crate::control::protocol::Command;
+
+pub(super) async fn run(command: RemoteCommand, interrupt: Interrupt) -> Result<Health, Failure> {
+    match command {
+        RemoteCommand::List { at, output } => {
+            print_response(&at.region, Command::Remotes, &output, interrupt, remotes).await
+        }
+        RemoteCommand::Remove { at, remote, topics, confirm, output } => {
+            let (run, consent) = (confirm.run(), confirm.consent());
+            let command = Command::RemoveRemote { remote, topics, run, consent };
+            print_response(&at.region, command, &output, interrupt, removed).await
+        }
+    }
+}
+
+pub(super) async fn set_paused(
+    PauseArgs { at, topics, remote, output }: PauseArgs,
+    paused: bool,
+    interrupt: Interrupt,
+) -> Result<Health, Failure> {
+    let format: show::Format<RemoteChange> = match paused {
+        true => |out, report| changes(out, report, "paused", "was already paused"),
+        false => |out, report| changes(out, report, "resumed", "was not paused"),
+    };
+    let command = Command::Pause { remote, topics, paused };
+    print_response(&at.region, command, &output, interrupt, format).await
+}
+
+fn remotes(out: &mut dyn Write, report: &Remotes) -> io::Result<Health> {
+    let mut table = show::table(&["remote", "topics", "replicating", "paused", "backlog"]);
+    for RemoteSummary { remote, topics, replicating, paused, backlog, .. } in &report.remotes {
+        let counts = [topics, replicating, paused].map(ToString::to_string);
+        table.add_row([remote.clone()].into_iter().chain(counts).chain([backlog.to_string()]));
+    }
+    match report.remotes.is_empty() {
+        true => writeln!(out, "no topic is replicated; see georepl replicate --help")?,
+        false => writeln!(out, "{table}")?,
+    }
+    for (topic, cause) in &report.unopened {
+        writeln!(out, "{topic} is not counted: {cause}")?;
+    }
+    Ok(if report.unopened.is_empty() { Health::Healthy } else { Health::Unhealthy })
+}
+
+fn removed(out: &mut dyn Write, report: &RemoteChange) -> io::Result<Health> {
+    let RemoteChange { done, backlog, quarantined, .. } = report;
+    let would = if *done { "" } else { "would be " };
+    let health = changes(out, report, &format!("{would}removed"), "")?;
+    writeln!(
+        out,
+        "{backlog} entries in the backlog and {quarantined} in quarantine {would}given up"
+    )?;
+    Ok(health)
+}
+
+fn changes(
+    out: &mut dyn Write,
+    report: &RemoteChange,
+    changed: &str,
+    unchanged: &str,
+) -> io::Result<Health> {
+    let remote = &report.remote;
+    for (topics, what) in [(&report.changed, changed), (&report.unchanged, unchanged)] {
+        topics.iter().try_for_each(|topic| writeln!(out, "{topic} to {remote}: {what}"))?;
+    }
+    for (topic, cause) in &report.failed {
+        writeln!(out, "{topic} is not changed: {cause}")?;
+    }
+    Ok(if report.failed.is_empty() { Health::Healthy } else { Health::Unhealthy })
+}

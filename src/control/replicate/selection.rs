@@ -1,0 +1,39 @@
+//! The topics that `--all` and `--match` select.
+
+use std::sync::Arc;
+
+use georepl::Error;
+use georepl::manager::{Manager, Pattern, TopicWatch};
+
+pub(super) struct Selection {
+    patterns: Vec<Pattern>,
+    watch: TopicWatch,
+}
+
+impl Selection {
+    pub(super) fn new(manager: &Manager, globs: &[String]) -> Result<Self, Error> {
+        let patterns = globs.iter().map(|glob| Pattern::new(glob)).collect::<Result<_, _>>()?;
+        Ok(Self { patterns, watch: manager.watch_topics() })
+    }
+
+    /// Waits for the next listing or change, and returns the matching topics that it has added.
+    pub(super) async fn next(&mut self) -> Result<Vec<String>, Error> {
+        let changed = self.watch.changed().await?;
+        let is_selected = |topic: &&Arc<str>| {
+            self.contains(topic) && self.patterns.iter().any(|pattern| pattern.matches(topic))
+        };
+        Ok(changed.iter().filter(is_selected).map(|topic| topic.to_string()).collect())
+    }
+
+    /// As [`next`](Self::next). Without a selection it waits forever.
+    pub(super) async fn next_of(selection: Option<&mut Self>) -> Result<Vec<String>, Error> {
+        match selection {
+            Some(selection) => selection.next().await,
+            None => std::future::pending().await,
+        }
+    }
+
+    pub(super) fn contains(&self, topic: &str) -> bool {
+        self.watch.contains(topic)
+    }
+}

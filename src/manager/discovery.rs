@@ -1,0 +1,90 @@
+//! Follows the set of a region's topics.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::time::{Instant, sleep_until};
+
+use crate::error::Error;
+use crate::region::{Region, TopicEvent};
+
+/// Reports the topics of a region as they are created and deleted.
+///
+/// Changes by this process are reported at once. On BookKeeper it also lists the topics
+/// periodically, to find the changes of other processes.
+pub struct TopicWatch {
+    region: Arc<Region>,
+    interval: Arc<Mutex<Duration>>,
+    events: UnboundedReceiver<TopicEvent>,
+    topics: BTreeSet<Arc<str>>,
+    next_scan: Option<Instant>,
+    /// Stored here, so that a cancelled call does not restart it.
+    scan: Option<BoxFuture<'static, Result<Vec<String>, Error>>>,
+}
+
+impl TopicWatch {
+    pub(super) fn new(region: Arc<Region>, interval: Arc<Mutex<Duration>>) -> Self {
+        let (events, topics) = (region.topic_events(), BTreeSet::new());
+        let mut watch = Self { region, interval, events, topics, next_scan: None, scan: None };
+        watch.rescan();
+        watch
+    }
+
+    /// Waits for the next listing or event, and returns the full names of the topics that it has
+    /// added or removed, which may be none. The first call returns all topics. Cancel-safe.
+    ///
+    /// # Errors
+    /// The topics cannot be listed. The known topics stay as they are, and the next call retries.
+    pub async fn changed(&mut self) -> Result<Vec<Arc<str>>, Error> {
+        loop {
+            // Events wait during a scan, so that an older listing never overrides them.
+            if let Some(scan) = &mut self.scan {
+                let listed = scan.await;
+                let repeats = listed.is_err() || self.region.is_shared();
+                let next = Instant::now().checked_add(*self.interval.lock());
+                (self.scan, self.next_scan) = (None, next.filter(|_| repeats));
+                let listed: BTreeSet<Arc<str>> = listed?.into_iter().map(Arc::from).collect();
+                let changed = listed.symmetric_difference(&self.topics).cloned().collect();
+                self.topics = listed;
+                return Ok(changed);
+            }
+            let due = self.next_scan;
+            tokio::select! {
+                biased;
+                () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => self.rescan(),
+                Some(event) = self.events.recv() => match event {
+                    TopicEvent::Opened(name) if self.topics.insert(name.clone()) => return Ok(vec![name]),
+                    TopicEvent::Deleted(name) if self.topics.remove(&name) => return Ok(vec![name]),
+                    _ => {}
+                },
+            }
+        }
+    }
+
+    /// Whether the topic existed at the last [`changed`](Self::changed).
+    pub fn contains(&self, topic: &str) -> bool {
+        self.topics.contains(topic)
+    }
+
+    /// Makes the next [`changed`](Self::changed) return the result of a new listing.
+    pub(super) fn rescan(&mut self) {
+        let (region, known) = (self.region.clone(), self.topics.clone());
+        let scan = async move {
+            let listed = region.topics_assuming(&|name| known.contains(name)).await;
+            listed.map_err(|error| Error::other(format!("cannot list the topics: {error}")))
+        };
+        self.scan = Some(scan.boxed());
+    }
+}
+
+impl fmt::Debug for TopicWatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("TopicWatch").field("topics", &self.topics.len()).finish_non_exhaustive()
+    }
+}

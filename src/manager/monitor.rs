@@ -1,0 +1,57 @@
+//! Watches a running replicator, and records its stalls.
+
+use std::time::Duration;
+
+use georepl_cursor::ManagedLedger;
+use georepl_replicator::{Reason, Replicator, Why};
+use tokio::time::sleep;
+
+use super::{stall, stops};
+
+/// A busy replicator changes with every batch. Changes within this time cause one check.
+const DEBOUNCE: Duration = Duration::from_millis(200);
+
+/// Returns when the replicator has crashed, or when it is blocked and `until_blocked` is set.
+/// Records stalls as they happen, because the process may be killed. It needs no timer while the
+/// replicator waits for entries.
+pub(super) async fn run(
+    topic: &ManagedLedger,
+    remote: &str,
+    replicator: &Replicator,
+    until_blocked: bool,
+) -> Why {
+    let mut recorded: Option<Reason> = None;
+    loop {
+        let changed = replicator.changed();
+        let why = replicator.why();
+        let record = match &why.reason {
+            // A seek clears the cause of a stop and leaves the replicator stopped.
+            _ if stall::can_start(&why) => {
+                replicator.start();
+                recorded.clone()
+            }
+            _ if stall::has_crashed(&why) => return why,
+            _ if stall::is_blocked(&why) && until_blocked => return why,
+            reason if stall::is_blocked(&why) => Some(reason.clone()),
+            // The details change with each attempt, so only a new kind of reason is recorded.
+            reason if stall::is_prolonged(&why) => {
+                let same_kind = recorded.clone().filter(|old| old.name() == reason.name());
+                same_kind.or_else(|| Some(reason.clone()))
+            }
+            Reason::AwaitingReceipts { .. }
+            | Reason::RateLimited
+            | Reason::Reading
+            | Reason::WaitingForEntries => None,
+            _ => recorded.clone(),
+        };
+        if record != recorded {
+            stops::record_reason(topic, remote, record.as_ref()).await;
+            recorded = record;
+        }
+        sleep(DEBOUNCE).await;
+        match stall::until_prolonged(&why).filter(|left| !left.is_zero()) {
+            Some(left) => drop(tokio::time::timeout(left, changed).await),
+            None => changed.await,
+        }
+    }
+}

@@ -1,0 +1,242 @@
+//! The task that keeps the replications in line with the rules.
+//!
+//! A topic is reconciled when it is created or deleted, when the rules change, when one of its
+//! slots becomes free, and after a failure. Topics are reconciled concurrently, so a slow one
+//! delays no other.
+
+mod topic;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+use georepl_storage::Backoff;
+use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep_until};
+
+use self::topic::{Plan, Topic};
+use super::context::Context;
+use super::discovery::TopicWatch;
+use super::remote::Quota;
+use super::rules::Rules;
+use crate::error::Error;
+
+const RETRY: Backoff = Backoff { first: Duration::from_secs(1), longest: Duration::from_secs(30) };
+const CONCURRENT_LOOKUPS: usize = 64;
+
+/// What a change of the rules did, counted in replications.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Applied {
+    /// Replications that were started.
+    pub started: usize,
+    /// Replications that were stopped. Their cursors remain.
+    pub stopped: usize,
+    /// Replications that were restarted with another remote or other options.
+    pub restarted: usize,
+    /// Replications that kept running.
+    pub unchanged: usize,
+    /// Topics whose policy lookup failed or that are busy, and `*` if the topics could not be
+    /// listed. The manager retries them.
+    pub errors: Vec<(String, Error)>,
+}
+
+/// The handle of the task.
+pub(super) struct Reconciler {
+    requests: mpsc::UnboundedSender<Request>,
+    pub(super) task: JoinHandle<()>,
+}
+
+struct Request {
+    /// `None` keeps the rules.
+    rules: Option<Rules>,
+    reply: oneshot::Sender<Applied>,
+}
+
+struct Task {
+    plan: Arc<Plan>,
+    /// A remote keeps its rate limit and its memory share while it has no replication.
+    quotas: Vec<Arc<Quota>>,
+    watch: TopicWatch,
+    /// Whether a listing has succeeded. Topics that appear later are new.
+    listed: bool,
+    topics: BTreeMap<Arc<str>, Entry>,
+    in_flight: FuturesUnordered<BoxFuture<'static, (Topic, Applied)>>,
+    timers: BTreeSet<(Instant, Arc<str>)>,
+    round: Option<Round>,
+}
+
+enum Entry {
+    Resting(Topic),
+    /// The topic is in `in_flight`. It is reconciled once more if something has changed meanwhile.
+    InFlight {
+        outdated: bool,
+    },
+}
+
+/// The work that the callers of `apply` and `refresh` are waiting for.
+#[derive(Default)]
+struct Round {
+    replies: Vec<oneshot::Sender<Applied>>,
+    listed: bool,
+    pending: BTreeSet<Arc<str>>,
+    applied: Applied,
+}
+
+impl Reconciler {
+    pub(super) fn spawn(context: Arc<Context>, watch: TopicWatch) -> Self {
+        let (requests, received) = mpsc::unbounded_channel();
+        let freed = context.slots.watch_freed();
+        let lookups = Arc::new(Semaphore::new(CONCURRENT_LOOKUPS));
+        let task = Task {
+            plan: Arc::new(Plan { context, rules: Rules::new(), lookups }),
+            quotas: Vec::new(),
+            watch,
+            listed: false,
+            topics: BTreeMap::new(),
+            in_flight: FuturesUnordered::new(),
+            timers: BTreeSet::new(),
+            round: None,
+        };
+        Self { requests, task: tokio::spawn(task.run(received, freed)) }
+    }
+
+    /// Reconciles all topics, whether or not the caller waits. The receiver fails after a shutdown.
+    pub(super) fn request(&self, rules: Option<Rules>) -> oneshot::Receiver<Applied> {
+        let (reply, applied) = oneshot::channel();
+        let _ = self.requests.send(Request { rules, reply });
+        applied
+    }
+}
+
+impl Task {
+    async fn run(
+        mut self,
+        mut requests: mpsc::UnboundedReceiver<Request>,
+        mut freed: mpsc::UnboundedReceiver<Arc<str>>,
+    ) {
+        loop {
+            let due = self.timers.first().map(|(due, _)| *due);
+            tokio::select! {
+                // A request goes first, so that no listing is reconciled with replaced rules.
+                biased;
+                request = requests.recv() => match request {
+                    Some(request) => self.start_round(request),
+                    None => return,
+                },
+                Some((topic, applied)) = self.in_flight.next() => self.reconciled(topic, applied),
+                changed = self.watch.changed() => self.topics_changed(changed),
+                Some(name) = freed.recv() => self.retry_in(RETRY.first, name),
+                () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => self.retry(),
+            }
+            if let Some(round) = self.round.take_if(|it| it.listed && it.pending.is_empty()) {
+                for reply in round.replies {
+                    let _ = reply.send(round.applied.clone());
+                }
+            }
+        }
+    }
+
+    fn start_round(&mut self, Request { rules, reply }: Request) {
+        if let Some(rules) = rules {
+            let (context, lookups) = (self.plan.context.clone(), self.plan.lookups.clone());
+            let quotas = rules.remotes.iter().map(|remote| {
+                let quota = context.quota(remote.name());
+                quota.limiter.set(remote.rate.unwrap_or_default());
+                quota
+            });
+            self.quotas = quotas.collect();
+            self.plan = Arc::new(Plan { context, rules, lookups });
+        }
+        let names: BTreeSet<_> = self.topics.keys().cloned().collect();
+        names.iter().for_each(|name| self.reconcile(name));
+        let mut replies = self.round.take().map(|round| round.replies).unwrap_or_default();
+        replies.push(reply);
+        self.round = Some(Round { replies, pending: names, ..Round::default() });
+        self.watch.rescan();
+    }
+
+    fn topics_changed(&mut self, changed: Result<Vec<Arc<str>>, Error>) {
+        if let Some(round) = self.round.as_mut().filter(|round| !round.listed) {
+            round.listed = true;
+            match &changed {
+                Ok(names) => round.pending.extend(names.iter().cloned()),
+                Err(error) => round.applied.errors.push(("*".to_owned(), error.clone())),
+            }
+        }
+        let names = match changed {
+            Ok(names) => names,
+            Err(error) => return tracing::warn!("{error}; will retry"),
+        };
+        for name in names {
+            let topic = || Entry::Resting(Topic::new(name.clone(), self.listed));
+            self.topics.entry(name.clone()).or_insert_with(topic);
+            self.reconcile(&name);
+        }
+        self.listed = true;
+    }
+
+    fn reconcile(&mut self, name: &str) {
+        let Some(entry) = self.topics.get_mut(name) else { return };
+        match std::mem::replace(entry, Entry::InFlight { outdated: false }) {
+            Entry::InFlight { .. } => *entry = Entry::InFlight { outdated: true },
+            Entry::Resting(topic) => {
+                let exists = self.watch.contains(name);
+                self.in_flight.push(topic.reconcile(self.plan.clone(), exists).boxed());
+            }
+        }
+    }
+
+    fn reconciled(&mut self, topic: Topic, applied: Applied) {
+        let (name, failures) = (topic.name.clone(), topic.failures);
+        let before = self.topics.insert(name.clone(), Entry::Resting(topic));
+        if matches!(before, Some(Entry::InFlight { outdated: true })) {
+            return self.reconcile(&name);
+        }
+        if let Some(round) = &mut self.round
+            && round.pending.remove(&name)
+        {
+            round.applied.add(applied);
+        }
+        if !self.watch.contains(&name) {
+            self.topics.remove(&name);
+        } else if failures > 0 {
+            self.retry_in(RETRY.delay(failures), name);
+        }
+    }
+
+    /// A topic has at most one timer that counts, so that retries do not multiply.
+    fn retry_in(&mut self, delay: Duration, name: Arc<str>) {
+        let due = Instant::now() + delay;
+        match self.topics.get_mut(&name) {
+            None => return,
+            Some(Entry::Resting(topic)) => topic.retry_at = Some(due),
+            Some(Entry::InFlight { .. }) => {}
+        }
+        self.timers.insert((due, name));
+    }
+
+    fn retry(&mut self) {
+        let Some((due, name)) = self.timers.pop_first() else { return };
+        match self.topics.get(&name) {
+            Some(Entry::Resting(topic)) if topic.needs_retry(due) => self.reconcile(&name),
+            // One of its replications may finish before it rests again.
+            Some(Entry::InFlight { .. }) => self.retry_in(RETRY.first, name),
+            Some(Entry::Resting(_)) | None => {}
+        }
+    }
+}
+
+impl Applied {
+    fn add(&mut self, other: Self) {
+        self.started += other.started;
+        self.stopped += other.stopped;
+        self.restarted += other.restarted;
+        self.unchanged += other.unchanged;
+        self.errors.extend(other.errors);
+    }
+}

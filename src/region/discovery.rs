@@ -1,0 +1,54 @@
+//! Finds the topics that other processes create, own and release.
+
+use std::time::Duration;
+
+use georepl_cursor::topics_assuming;
+use georepl_storage::MetadataError;
+use tokio::sync::mpsc::UnboundedReceiver;
+
+use super::events::TopicEvent;
+use super::handle::Region;
+use super::owners::{ClaimError, TopicHeld};
+use super::tenure::Tenure;
+
+const RELEASE_POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+impl Region {
+    /// Whether other processes can have the region open at the same time.
+    pub(crate) const fn is_shared(&self) -> bool {
+        matches!(self.tenure, Tenure::Claims(_))
+    }
+
+    pub(crate) fn topic_events(&self) -> UnboundedReceiver<TopicEvent> {
+        self.events.subscribe()
+    }
+
+    /// See [`topics_assuming`].
+    pub(crate) async fn topics_assuming(
+        &self,
+        is_topic: &(dyn Fn(&str) -> bool + Sync),
+    ) -> Result<Vec<String>, MetadataError> {
+        topics_assuming(&*self.store, is_topic).await
+    }
+
+    /// The other process that owns the topic. `None` also if the store does not respond.
+    pub(crate) async fn other_owner(&self, topic: &str) -> Option<TopicHeld> {
+        let Tenure::Claims(owners) = &self.tenure else { return None };
+        match owners.check_free(topic).await {
+            Err(ClaimError::Held(owner)) => Some(owner),
+            _ => None,
+        }
+    }
+
+    /// Waits until the topic may no longer be another process's. All callers together cause one
+    /// metadata request per poll interval. Cancel-safe.
+    pub(crate) async fn wait_for_release(&self, topic: &str) {
+        let Tenure::Claims(owners) = &self.tenure else { return };
+        loop {
+            tokio::time::sleep(RELEASE_POLL_INTERVAL).await;
+            if !owners.is_listed_as_foreign(topic, RELEASE_POLL_INTERVAL).await {
+                return;
+            }
+        }
+    }
+}
