@@ -43,3 +43,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     manager.shutdown().await;
     Ok(west.close().await?)
 }
+
+#[test]
+fn runs() -> Result<(), Box<dyn Error>> {
+    main()
+}

@@ -9,8 +9,8 @@ use georepl::cursor::{ManagedCursor, StartAt};
 use georepl::replicator::message::Message;
 use georepl::replicator::metrics::{Metrics, ReplicationMetrics, ReplicationState};
 use georepl::replicator::{
-    EmbeddedRemote, EmbeddedTopic, EmbeddedTopicConfig, EmbeddedTopics, FaultyRemote, ReleaseOrder,
-    RemoteFaults, Replicator, ReplicatorConfig,
+    EmbeddedRemote, EmbeddedTopic, EmbeddedTopicConfig, EmbeddedTopics, FaultyRemote, MemoryBudget,
+    ReleaseOrder, RemoteFaults, Replicator, ReplicatorConfig,
 };
 use georepl_tests::entries;
 use georepl_tests::recorder::Recorder;
@@ -199,6 +199,39 @@ async fn counters_go_on_when_another_replicator_takes_over() {
     assert_eq!(value(&recorder, "published_bytes_total", ""), west.stored_bytes(0).await);
     assert_eq!(value(&recorder, "reconnects_total", ""), 2.0);
     assert_eq!(value(&recorder, "connect_attempts_total", ""), 4.0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn expiry_budget_and_idleness_are_reported() {
+    let recorder = Recorder::default();
+    let _installed = set_default_local_recorder(&recorder);
+    let (west, metrics, budget) = (West::new().await, Metrics::new(), MemoryBudget::new(1 << 20));
+    metrics.watch_budget("west", budget.clone());
+    *west.backdated.lock() = 2 * HOUR;
+    west.publish(3, 10).await;
+    *west.backdated.lock() = Duration::ZERO;
+    west.publish(2, 5_000).await;
+    west.faults.hold_receipts();
+    let builder = Replicator::builder(west.config.clone())
+        .metrics(metrics.replication("west", "east", ORDERS))
+        .memory(budget.share())
+        .message_ttl(HOUR)
+        .idle_timeout(TICK);
+    let replicator = builder.build(west.cursor().await, west.remote.clone()).await.unwrap();
+    replicator.start();
+    sleep(TICK).await;
+    let bytes = |name| recorder.value(&format!("georepl_memory_budget_{name}_bytes local=west"));
+    assert_eq!(value(&recorder, "expired_total", ""), 3.0);
+    assert_eq!(bytes("limit"), Some(1_048_576.0));
+    assert!(bytes("used") > Some(10_000.0), "{:?}", bytes("used"));
+
+    west.faults.release_receipts(ReleaseOrder::Given);
+    replicator.idle().await;
+    metrics.refresh().await;
+    assert_eq!(bytes("used"), Some(0.0));
+    assert_eq!(value(&recorder, "state", "state=idle"), 1.0);
+    assert_eq!(value(&recorder, "wait_reason", "reason=idle"), 1.0);
+    assert_eq!(value(&recorder, "connected", ""), 0.0);
 }
 
 #[tokio::test(start_paused = true)]

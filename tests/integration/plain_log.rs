@@ -12,6 +12,7 @@ use georepl::replicator::{
     EmbeddedRemote, EmbeddedTopics, LogRemote, Poison, Reason, RemoteProducer, Replicator,
     ReplicatorConfig,
 };
+use georepl_tests::altered_source::{AlteredSource, Change};
 use georepl_tests::memory_log::MemoryLog;
 use georepl_tests::{entries, seed};
 use tokio::time::{sleep, timeout};
@@ -101,6 +102,17 @@ async fn acknowledgements_are_persisted_after_a_failure_and_only_then_release_th
     assert_eq!(cursor.retain_from(), 0);
     sleep(HOUR).await;
     assert_eq!((cursor.retain_from(), pair.cursor().await.backlog()), (5, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn read_that_hangs_after_an_idle_period_is_retried() {
+    let pair = Pair::default();
+    let (_cursor, replicator) = pair.start().await;
+    assert_eq!(stalled(&replicator).await, Reason::WaitingForEntries);
+    pair.west.state().read_hangs = true;
+    pair.publish(0..2);
+    drained(&replicator).await;
+    assert_eq!(pair.replicated(), [0, 1]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -210,6 +222,20 @@ async fn plain_log_and_region_replicate_both_ways_without_an_echo() {
     topic.publish(compose(&compressed, b"x")).await.unwrap();
     let reason = stalled(&to_west).await.to_string();
     assert!(reason.contains("the message is compressed"), "{reason}");
+}
+
+/// A Pulsar subscription withholds markers, and asking for its end is a request that can fail.
+#[tokio::test(start_paused = true)]
+async fn source_of_committed_messages_needs_no_markers_and_may_be_unavailable() {
+    let (pair, west) = (Pair::default(), Region::builder().name("west").in_memory());
+    let topic = west.topic(ORDERS).await.unwrap();
+    let committed = MessageMetadata { txnid_least_bits: Some(1), ..MessageMetadata::default() };
+    topic.publish(compose(&committed, b"7")).await.unwrap();
+    let cursor = ManagedCursor::open(topic.ledger(), "east", StartAt::Earliest).await.unwrap();
+    let source = Arc::new(AlteredSource::new(cursor, Change::EndIsUnavailableOnce));
+    let remote = Arc::new(LogRemote::new(pair.east.clone()));
+    drained(&start(["west", "east"], Poison::Block, source, remote).await).await;
+    assert_eq!(pair.replicated(), [7]);
 }
 
 #[test]

@@ -44,13 +44,14 @@ fn child(directory: &Path, count: usize) -> Command {
 fn killed_brokers_lose_and_repeat_nothing() {
     if let (Some(directory), Ok(count)) = (std::env::var_os(DIRECTORY), std::env::var(COUNT)) {
         let run = example::run(Path::new(&directory), count.parse().unwrap());
-        let in_time = async { tokio::time::timeout(Duration::from_secs(300), run).await };
+        let in_time = async { tokio::time::timeout(Duration::from_secs(120), run).await };
         return tokio::runtime::Runtime::new().unwrap().block_on(in_time).unwrap().unwrap();
     }
     let (directory, mut rng) = (tempfile::tempdir().unwrap(), fastrand::Rng::with_seed(seed()));
     let (directory, mut count, mut replicated) = (directory.path(), 0, 0);
     let mut kills = 0;
     while kills < KILLS || replicated == 0 {
+        assert!(kills < 20 * KILLS, "nothing is replicated");
         let mut child = child(directory, usize::MAX).spawn().unwrap();
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
         let number = |line: String| line.split_once("west published ")?.1.parse::<usize>().ok();

@@ -1,5 +1,7 @@
 //! What the tests share: harness, models and faults.
 
+pub mod altered_source;
+
 pub mod broker;
 
 pub mod certificates;

@@ -29,6 +29,8 @@ pub struct State {
     pub start: u64,
     /// The index of a message that cannot be read.
     pub corrupt: Option<u64>,
+    /// Whether the next read never completes.
+    pub read_hangs: bool,
     /// The next writes fail, from the last one backwards. True means that the write is stored all the same.
     pub failing_writes: Vec<bool>,
     /// A violation of the traits' rules.
@@ -97,6 +99,9 @@ impl Log for MemoryLog {
 
     async fn read(&self, indexes: Range<u64>, _: u64) -> io::Result<Vec<Message>> {
         tokio::task::yield_now().await;
+        if std::mem::take(&mut self.state().read_hangs) {
+            std::future::pending::<()>().await;
+        }
         let state = self.state();
         if state.corrupt.is_some_and(|corrupt| indexes.contains(&corrupt)) {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "bad checksum"));

@@ -6,6 +6,7 @@ use super::{Replicator, Shared, Task};
 use crate::metrics::{Backlog, Observed, ReplicationState, Status};
 use crate::source::LogSource;
 use crate::stats::ReplicatorStats;
+use crate::why::Wait;
 use crate::window::Window;
 
 impl Replicator {
@@ -53,10 +54,13 @@ impl Observed for Shared {
     fn status(&self) -> Status {
         let backlog = self.source.backlog();
         let machine = self.machine.lock();
-        let why = machine.why(self.clock.now(), backlog);
+        let diagnosis = machine.diagnose(self.clock.now(), backlog);
         Status {
-            state: ReplicationState::of(&why),
-            reason: why.reason.name(),
+            state: match diagnosis.wait {
+                Some(Wait::Idle) => ReplicationState::Idle,
+                _ => ReplicationState::of(&diagnosis.why),
+            },
+            reason: diagnosis.name(),
             connected: machine.connected(),
             window_bytes: machine.window().map_or(0, Window::bytes),
             quarantined: machine.progress().kept.len() as u64,

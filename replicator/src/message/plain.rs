@@ -167,6 +167,10 @@ impl Message {
                 messages.push(message(header, payload)?);
             }
         }
+        if !rest.is_empty() {
+            let reason = format!("{} bytes follow its {count} messages", rest.len());
+            return Err(undecodable("batch", reason).into());
+        }
         Ok(messages)
     }
 }
@@ -220,7 +224,7 @@ mod tests {
         }
 
         #[test]
-        fn malformed_batch_is_an_error(count in 1..i32::MAX, size in 4_u32.., tail: [u8; 3]) {
+        fn malformed_batch_is_an_error(count in -1..3, size in 4_u32.., tail: [u8; 3]) {
             let metadata =
                 MessageMetadata { num_messages_in_batch: Some(count), ..Default::default() };
             let frame = compose(&metadata, &[&size.to_be_bytes()[..], &tail].concat());

@@ -43,8 +43,13 @@ impl Ages {
     /// The age of the oldest entry. Until it is read, this is the time for which it has been the oldest.
     pub(super) fn oldest(&self, now: Time) -> Duration {
         let Some(since) = self.head_since else { return Duration::ZERO };
-        let known = self.spans.front().filter(|span| span.offsets.contains(&self.head));
-        known.map_or(Duration::ZERO, |span| span.age(now)).max(now.saturating_since(since))
+        self.known().map_or(Duration::ZERO, |span| span.age(now)).max(now.saturating_since(since))
+    }
+
+    /// Whether the oldest entry was read, and became the oldest less than a second ago.
+    pub(super) fn is_moving(&self, now: Time) -> bool {
+        let is_recent = |since| now.saturating_since(since) < Duration::from_secs(1);
+        self.known().is_some() && self.head_since.is_some_and(is_recent)
     }
 
     /// Records the first unacknowledged entry. Returns the age of the previous one if that is now acknowledged.
@@ -75,8 +80,7 @@ impl Ages {
 
     /// Records the timestamp of the oldest entry, which was read on its own.
     pub(super) fn measured(&mut self, now: Now, offset: Offset, timestamp_ms: u64) {
-        let is_known = self.spans.front().is_some_and(|span| span.offsets.contains(&offset));
-        if offset == self.head && !is_known {
+        if offset == self.head && self.known().is_none() {
             self.spans.push_front(Span::new(now, offset..offset.plus(1), Some(timestamp_ms)));
         }
     }
@@ -87,6 +91,10 @@ impl Ages {
         self.spans.retain(|span| span.offsets.contains(&head));
         self.spans.iter_mut().for_each(|span| span.offsets = head..head.plus(1));
         self.spans.shrink_to_fit();
+    }
+
+    fn known(&self) -> Option<&Span> {
+        self.spans.front().filter(|span| span.offsets.contains(&self.head))
     }
 
     fn add(&mut self, now: Now, from: Offset, entries: &[Entry]) {

@@ -11,7 +11,8 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
 use super::replication::{ReplicationMetrics, Tracker};
-use super::series::{Names, Series, Totals};
+use super::series::{BudgetSeries, Names, Series, Totals};
+use crate::budget::MemoryBudget;
 
 /// How long a refresh waits for storage.
 pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(2);
@@ -26,6 +27,7 @@ pub struct Metrics(Arc<Registry>);
 
 struct Registry {
     members: Mutex<Members>,
+    budget: Mutex<Option<BudgetSeries>>,
     /// Held during a refresh.
     refreshing: tokio::sync::Mutex<()>,
     has_task: AtomicBool,
@@ -57,6 +59,7 @@ impl Metrics {
         let (series, replications) = (HashMap::new(), HashMap::new());
         Self(Arc::new(Registry {
             members: Mutex::new(Members { topic_limit, labelled: 0, series, replications }),
+            budget: Mutex::new(None),
             refreshing: tokio::sync::Mutex::new(()),
             has_task: AtomicBool::new(false),
             is_recorded: AtomicBool::new(false),
@@ -66,6 +69,13 @@ impl Metrics {
     /// Changes the topic limit for the replications that are added later.
     pub fn set_topic_limit(&self, topic_limit: usize) {
         self.0.members.lock().topic_limit = topic_limit;
+    }
+
+    /// Reports the limit and the use of the replications' memory budget, with the label `local`.
+    pub fn watch_budget(&self, local: &str, budget: MemoryBudget) {
+        let series = BudgetSeries::new(local, budget);
+        series.set();
+        *self.0.budget.lock() = Some(series);
     }
 
     /// The metrics of one replication. Pass them to [`ReplicatorBuilder::metrics`](crate::ReplicatorBuilder::metrics).
@@ -116,6 +126,7 @@ impl Metrics {
             totals.add(tracker.status(), backlog.bytes, backlog.oldest_age);
         }
         series.iter().for_each(|series| series.set(&totals[&series.names]));
+        self.0.budget.lock().iter().for_each(BudgetSeries::set);
     }
 
     /// Starts the refresh task, unless it is running or there is no runtime.

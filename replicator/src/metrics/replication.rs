@@ -97,10 +97,12 @@ impl ReplicationMetrics {
         }
     }
 
-    /// The backlog, without waiting for storage. If its oldest entry was not read yet, the size is an estimate, the age is
-    /// a lower bound, and the entry is read in the background.
+    /// The backlog, without waiting for storage. The size of a moving backlog is an estimate. If the oldest entry was not
+    /// read yet, its age is a lower bound, and it is read in the background for later calls.
     pub fn last_backlog(&self) -> Backlog {
-        if self.tracker.update().is_some() {
+        let Tracker { clock, state, .. } = &*self.tracker;
+        // A moving backlog would need a read at every call.
+        if self.tracker.update().is_some() && !state.lock().ages.is_moving(clock.now()) {
             self.registry.refresh_in_background();
         }
         self.tracker.backlog()

@@ -9,6 +9,7 @@ use ::metrics::{Counter, Gauge, Histogram, IntoF64, Label, counter, gauge, histo
 use parking_lot::Mutex;
 
 use super::state::Status;
+use crate::budget::MemoryBudget;
 use crate::machine::Accounting;
 
 /// The local cluster, the remote and the topic.
@@ -16,11 +17,12 @@ pub(super) type Names = [Arc<str>; 3];
 
 type Count = fn(&Accounting) -> u64;
 
-const COUNTERS: [(&str, Count); 13] = [
+const COUNTERS: [(&str, Count); 14] = [
     ("georepl_replication_published_total", |it| it.published),
     ("georepl_replication_published_bytes_total", |it| it.published_bytes),
     ("georepl_replication_duplicate_total", |it| it.duplicate),
     ("georepl_replication_filtered_total", Accounting::filtered),
+    ("georepl_replication_expired_total", |it| it.expired),
     ("georepl_replication_quarantined_total", |it| it.quarantined),
     ("georepl_replication_discarded_total", |it| it.discarded),
     ("georepl_replication_skipped_total", |it| it.skipped),
@@ -164,6 +166,33 @@ impl Series {
 impl Drop for Series {
     fn drop(&mut self) {
         self.set(&Totals::default());
+    }
+}
+
+/// The gauges of one memory budget.
+pub(super) struct BudgetSeries {
+    budget: MemoryBudget,
+    used: Gauge,
+    limit: Gauge,
+}
+
+impl BudgetSeries {
+    pub(super) fn new(local: &str, budget: MemoryBudget) -> Self {
+        let gauge = |name: &'static str| gauge!(name, "local" => local.to_owned());
+        let used = gauge("georepl_memory_budget_used_bytes");
+        Self { budget, used, limit: gauge("georepl_memory_budget_limit_bytes") }
+    }
+
+    pub(super) fn set(&self) {
+        let usage = self.budget.usage();
+        self.used.set(usage.used as f64);
+        self.limit.set(usage.limit as f64);
+    }
+}
+
+impl Drop for BudgetSeries {
+    fn drop(&mut self) {
+        self.used.set(0.0);
     }
 }
 

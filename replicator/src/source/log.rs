@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use std::{fmt, io};
 
 use async_trait::async_trait;
+use futures::FutureExt;
 use georepl_cursor::{
     Acked, Entry, Machine, MarkDeleteRefused, Offset, Output, Position, Progress, ReadFailed,
     ReadId, ReadLimits, ReadRefused, ReadSink, ReadStart, Rewound, StartAt,
@@ -34,7 +36,8 @@ pub trait Log: Send + Sync + 'static {
     /// The size in bytes of the messages from `index` to the end, for metrics. It may be an estimate, and must not block.
     fn bytes_from(&self, index: u64) -> u64;
 
-    /// Reads the messages at `indexes`, or at least the first. It should stop after about `max_bytes`.
+    /// Reads the messages at `indexes`, or at least the first. It should stop after about `max_bytes`. The cursor cancels and
+    /// retries a read that takes more than 20 s.
     ///
     /// An index must always give the same message, including its publish time and origin.
     ///
@@ -89,6 +92,7 @@ struct Checkpoint {
 const LEDGER: LedgerId = LedgerId(0);
 /// Part of every entry's checksum, so it must never change.
 const PRODUCER: &str = "georepl-log";
+const READ_TIMEOUT: Duration = Duration::from_secs(20);
 const WRITE_DELAY: Backoff =
     Backoff { first: Duration::from_millis(100), longest: Duration::from_secs(10) };
 
@@ -200,7 +204,7 @@ impl LogCursor {
             );
             return Err(ReadFailed { message: message.into(), lost: None });
         }
-        let messages = self.log.read(indexes.clone(), max_bytes).await.map_err(|error| {
+        let messages = self.messages(indexes.clone(), max_bytes).await.map_err(|error| {
             // The replicator retries a failed read with a single entry, which identifies the corrupt one.
             let is_lost = error.kind() == io::ErrorKind::InvalidData && indexes.end == first + 1;
             ReadFailed { message: error.to_string().into(), lost: is_lost.then(|| position(first)) }
@@ -215,6 +219,17 @@ impl LogCursor {
             entries.push(Entry { position: position(index), offset: Offset::new(index), payload });
         }
         Ok(entries)
+    }
+
+    /// Always completes. The replicator has no timeout for a read that an append has woken.
+    async fn messages(&self, indexes: Range<u64>, max_bytes: u64) -> io::Result<Vec<Message>> {
+        let read = AssertUnwindSafe(self.log.read(indexes, max_bytes)).catch_unwind();
+        let failure = match tokio::time::timeout(READ_TIMEOUT, read).await {
+            Ok(Ok(result)) => return result,
+            Ok(Err(_)) => "Log::read panicked; see standard error for the message".to_owned(),
+            Err(_) => format!("Log::read timed out after {READ_TIMEOUT:?}"),
+        };
+        Err(io::Error::other(failure))
     }
 
     /// Applies a change and waits until it is durable.
@@ -405,7 +420,7 @@ impl LogSource for LogCursor {
 
     async fn timestamp_ms(&self, offset: Offset) -> Option<u64> {
         let index = Some(offset.get()).filter(|index| *index >= self.log.start())?;
-        let messages = self.log.read(index..index + 1, u64::MAX).await.ok()?;
+        let messages = self.messages(index..index + 1, u64::MAX).await.ok()?;
         Some(messages.first()?.publish_time_ms).filter(|time| *time > 0)
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use georepl::cursor::{ManagedCursor, ManagedLedger, ManagedLedgerConfig, Position, StartAt};
+use georepl::cursor::{ManagedCursor, ManagedLedger, ManagedLedgerConfig, StartAt};
 use georepl::peer::{Destination, ListenerConfig, PeerConfig, PeerListener, PeerRemote};
 use georepl::replicator::conformance::{
     Failures, RemoteFixture, SourceFixture, check_remote, check_source,
@@ -17,11 +17,12 @@ use georepl::replicator::verify::{Copied, CopyReader, Scan, VerifyError};
 use georepl::replicator::{
     EmbeddedRemote, EmbeddedTopic, EmbeddedTopicConfig, EmbeddedTopics, Incarnation, LogRemote,
     LogWriter, OpenError, OpenedSession, Opening, Outgoing, Prepared, RemoteProducer,
-    RemoteSession, Revision, SessionEvents, SessionId, Source,
+    RemoteSession, Revision, SessionEvents, Source,
 };
 use georepl::storage::{
     BookieId, ClientConfig, LedgerClient, MemoryBookieRegistry, MemoryBookies, MemoryMetadataStore,
 };
+use georepl_tests::altered_source::{AlteredSource, Change};
 use georepl_tests::entries;
 use georepl_tests::memory_log::{Defect, MemoryLog};
 use parking_lot::Mutex;
@@ -97,6 +98,7 @@ impl RemoteFixture for Ledgers {
 struct Logs {
     logs: Arc<Mutex<BTreeMap<String, Arc<MemoryLog>>>>,
     defect: Option<Defect>,
+    change: Option<Change>,
     flaw: Option<Flaw>,
 }
 
@@ -126,7 +128,12 @@ impl SourceFixture for Logs {
         let now = || Message::now("").publish_time_ms;
         let before = now();
         while now() == before {}
-        LogCursor::open(self.log(topic), "east", StartAt::Earliest).await.expect("a cursor")
+        let cursor = LogCursor::open(self.log(topic), "east", StartAt::Earliest);
+        let cursor = cursor.await.expect("a cursor");
+        match self.change {
+            Some(change) => Arc::new(AlteredSource::new(cursor, change)),
+            None => cursor,
+        }
     }
 
     async fn append(&self, topic: &str, messages: Vec<Message>) {
@@ -182,10 +189,7 @@ impl RemoteProducer for Flawed<LogRemote> {
             Flaw::Revision => it.revision = Revision(0),
             Flaw::Cluster => it.source.cluster = "west".into(),
             // Each session gets its own state, so nothing fences it.
-            Flaw::Owner => {
-                let SessionId { owner, .. } = it.session;
-                it.source.cluster = owner.to_string().into();
-            }
+            Flaw::Owner => it.source.cluster = it.session.to_string().into(),
             _ => {}
         }
         let OpenedSession { watermark, session } = self.remote.open(it, events).await?;
@@ -197,7 +201,7 @@ impl RemoteProducer for Flawed<LogRemote> {
 impl RemoteSession for Flawed<Box<dyn RemoteSession>> {
     fn submit(&mut self, mut batch: Vec<Outgoing<Prepared>>) {
         match self.flaw {
-            Flaw::Previous => batch.iter_mut().for_each(|it| it.previous = None::<Position>),
+            Flaw::Previous => batch.iter_mut().for_each(|it| it.previous = None),
             Flaw::Checksum => batch.iter_mut().for_each(|it| it.entry.checksum = 0),
             Flaw::LastOfBatch => drop(batch.pop()),
             _ => {}
@@ -242,6 +246,17 @@ async fn broken_sources_fail_the_check_of_their_rule() {
         (Defect::SkipsAMessage, "entries_are_read_in_order"),
     ] {
         assert_fails(check_source(&Logs { defect: Some(defect), ..Logs::default() }).await, check);
+    }
+    for (change, check) in [
+        (Change::IgnoresByteLimit, "reads_respect_their_limits"),
+        (Change::IgnoresCancel, "cancelled_read_takes_no_entry"),
+        (Change::RewindSkipsAnEntry, "rewind_redelivers_unacknowledged_entries"),
+        (Change::RewindSkipsAnEntry, "read_from_before_a_rewind_takes_no_entry"),
+        (Change::DropsPublished, "acknowledgements_only_advance"),
+        (Change::SeekDropsProgress, "seek_and_skip_survive_a_restart"),
+        (Change::HidesBacklog, "backlog_is_reported"),
+    ] {
+        assert_fails(check_source(&Logs { change: Some(change), ..Logs::default() }).await, check);
     }
 }
 
