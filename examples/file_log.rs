@@ -23,12 +23,12 @@ use tokio::sync::watch;
 /// One line of the file. A line is stored completely or not at all.
 #[derive(Serialize, Deserialize)]
 struct Line {
-    /// Key, properties, payload, publish time and origin.
-    messages: Vec<(Option<Vec<u8>>, Properties, Vec<u8>, u64, Option<String>)>,
+    messages: Vec<Fields>,
     checkpoint: Option<(String, Vec<u8>)>,
 }
 
-type Properties = BTreeMap<String, String>;
+/// Key, properties, payload, publish time and origin.
+type Fields = (Option<Vec<u8>>, BTreeMap<String, String>, Vec<u8>, u64, Option<String>);
 
 /// One topic. For brevity, reads are served from a copy in memory.
 pub(crate) struct FileLog {

@@ -32,6 +32,7 @@ pub(super) struct Context {
 impl Context {
     pub(super) fn new(region: Arc<Region>) -> Self {
         let (budget, metrics) = (MemoryBudget::default(), Metrics::new());
+        metrics.watch_budget(region.name(), budget.clone());
         let (slots, filter, quotas) = Default::default();
         Self { region, slots, budget, metrics, filter, quotas }
     }

@@ -4,14 +4,15 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use georepl::Region;
 use georepl::cursor::{ManagedCursor, StartAt};
+use georepl::manager::{Remote, Rule, Rules};
 use georepl::replicator::message::Message;
 use georepl::replicator::metrics::{Metrics, ReplicationMetrics, ReplicationState};
 use georepl::replicator::{
     EmbeddedRemote, EmbeddedTopic, EmbeddedTopicConfig, EmbeddedTopics, FaultyRemote, MemoryBudget,
     ReleaseOrder, RemoteFaults, Replicator, ReplicatorConfig,
 };
+use georepl::{Admin, Manager, Region};
 use georepl_tests::entries;
 use georepl_tests::recorder::Recorder;
 use metrics::set_default_local_recorder;
@@ -273,6 +274,37 @@ async fn backlog_follows_the_cursor_without_a_replicator() {
     ManagedCursor::remove(west.topic.ledger(), CURSOR).await.unwrap();
     assert_eq!(gauges().await, [0.0; 3]);
     assert_eq!(value(&recorder, "state", "state=stopped"), 0.0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn manager_reports_idle_paused_and_stopped_replications() {
+    let recorder = Recorder::default();
+    let _installed = set_default_local_recorder(&recorder);
+    let [west, east] = ["west", "east"].map(|it| Arc::new(Region::builder().name(it).in_memory()));
+    let (topic, manager) = (west.topic(ORDERS).await.unwrap(), Manager::new(west.clone()));
+    let rules = Rules::new().remote(Remote::region(east));
+    manager.apply(rules.clone().rule(Rule::new("*").to("east"))).await.unwrap();
+    let publish = async |count| {
+        topic.publish_batch(vec![Message::now("x").encode("test", 0); count]).await.unwrap();
+        sleep(HOUR).await;
+    };
+    let reported = |state: &str| {
+        (value(&recorder, "state", &format!("state={state}")), value(&recorder, "backlog", ""))
+    };
+    publish(3).await;
+    assert_eq!(reported("idle"), (1.0, 0.0));
+    let limit = recorder.value("georepl_memory_budget_limit_bytes local=west");
+    assert_eq!(limit, Some(MemoryBudget::DEFAULT_BYTES as f64));
+
+    Admin::new(manager.clone()).pause(ORDERS, "east").await.unwrap();
+    publish(500).await;
+    assert_eq!(reported("paused"), (1.0, 500.0));
+    assert_age(value(&recorder, "oldest_age_seconds", ""), HOUR - TICK);
+
+    manager.apply(rules).await.unwrap();
+    publish(7).await;
+    assert_eq!(reported("stopped"), (1.0, 507.0));
+    assert_age(value(&recorder, "oldest_age_seconds", ""), 2 * HOUR - TICK);
 }
 
 #[tokio::test(start_paused = true)]
