@@ -182,8 +182,9 @@ impl Manager {
         options: Options,
     ) -> Result<Replication, Error> {
         let quota = self.0.context.quota(remote.name());
+        let replication = self.0.context.start(topic.into(), remote, options)?;
         remote.rate.into_iter().for_each(|rate| quota.limiter.set(rate));
-        self.0.context.start(topic.into(), remote, options)
+        Ok(replication)
     }
 
     /// The replication of a topic to a remote, unless there is none or it has finished.

@@ -250,6 +250,10 @@ impl Replication {
         });
     }
 
+    pub(super) fn wake(&self) {
+        self.0.state.send_modify(|state| state.enter(Phase::Starting));
+    }
+
     pub(super) fn set_quarantine(&self, entries: usize) {
         self.0.state.send_modify(|state| state.last.quarantine = entries);
     }

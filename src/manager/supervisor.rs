@@ -127,6 +127,9 @@ impl Supervisor {
                 () = self.replication.reload_requested() => {}
                 () = self.wait(&next, failures) => {}
             }
+            if matches!(next, Next::Idle(..)) {
+                self.replication.wake();
+            }
         }
     }
 

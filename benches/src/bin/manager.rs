@@ -97,6 +97,7 @@ async fn idle(arguments: &Arguments) -> Result<Vec<Figure>, Failed> {
     let each = |bytes: f64| bytes / (arguments.topics * REMOTES.len()) as f64;
     Ok(vec![
         Figure::once("allocated per idle replication", Unit::Bytes, each(run.settled.allocated)),
+        Figure::once("of that, freed by the shutdown", Unit::Bytes, each(run.freed_by_shutdown)),
         Figure::once("resident per idle replication", Unit::Bytes, each(run.settled.resident)),
         Figure::once("target", Unit::Bytes, IDLE_BYTES_TARGET),
         Figure::once("one snapshot of all", Unit::Nanoseconds, run.snapshot.as_nanos() as f64),
@@ -135,6 +136,8 @@ struct Run {
     /// Until the first two remotes had everything.
     seconds: f64,
     settled: Memory,
+    /// The manager's own part of `settled.allocated`. The regions hold the rest.
+    freed_by_shutdown: f64,
     budget_used: u64,
     snapshot: Duration,
 }
@@ -191,7 +194,9 @@ async fn run(
         allocated: after.allocated - before.allocated - stored,
         resident: after.resident - before.resident - stored,
     };
+    drop(snapshots);
     manager.shutdown_within(Duration::ZERO).await;
+    let freed_by_shutdown = after.allocated - Memory::now()?.allocated;
     for region in regions {
         for number in 0..arguments.topics {
             verify(&open(&region, number).await?, payloads, entries).await?;
@@ -199,7 +204,7 @@ async fn run(
         region.close().await?;
     }
     manager.region().close().await?;
-    Ok(Run { seconds, settled, budget_used, snapshot })
+    Ok(Run { seconds, settled, freed_by_shutdown, budget_used, snapshot })
 }
 
 async fn quiet(arguments: &Arguments) -> Result<Vec<Figure>, Failed> {

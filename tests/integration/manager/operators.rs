@@ -5,7 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use georepl::ErrorKind;
 use georepl::admin::Mode;
-use georepl::cursor::{ManagedLedgerConfig, Retention, StartAt};
+use georepl::cursor::{ManagedLedgerConfig, Retention};
 use georepl::manager::Start;
 use georepl::replicator::{EmbeddedTopicConfig, ReleaseOrder};
 
@@ -176,17 +176,12 @@ async fn removed_remote_is_added_again_without_repeats() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn topic_that_is_created_again_is_blocked_until_a_seek() {
+async fn topic_that_is_created_again_continues_the_remote_topic() {
     let world = World::new();
     world.publish(ORDERS, "one").await;
     world.replicate_all(Options::new()).await;
     world.reaches(ORDERS, State::Idle).await;
     world.admin.delete(ORDERS, Mode::Force).await.unwrap();
     world.publish(ORDERS, "two").await;
-    sleep(HOUR).await;
-    let blocked = world.replication(ORDERS).snapshot();
-    assert!(blocked.state == State::Blocked && blocked.needs_operator, "{blocked:?}");
-    assert!(blocked.detail.unwrap().contains("seek"));
-    world.admin.seek(ORDERS, "east", StartAt::Earliest, Mode::Force).await.unwrap();
     world.east.receives(ORDERS, &["one", "two"]).await;
 }
