@@ -25,7 +25,7 @@ use tokio::sync::{Notify, oneshot, watch};
 
 use crate::change::{Change, Command, CommandRefused};
 use crate::config::{ConfigError, ReplicatorConfig};
-use crate::filter::{PassReason, Verdict, decide, marker_from};
+use crate::filter::{PassReason, Scope, Verdict, decide, marker_from};
 use crate::machine::{Accounting, Held, Input, Machine, State, Stop};
 use crate::message::{Frame, FrameError, Splicer};
 use crate::metrics::ReplicationMetrics;
@@ -110,6 +110,7 @@ impl Drop for Handle {
 
 struct Shared {
     routing: Arc<Routing>,
+    scope: Scope,
     config: ReplicatorConfig,
     source: Arc<dyn LogSource>,
     /// The version with which this replicator has taken the cursor.
@@ -469,14 +470,16 @@ impl Task {
     ) -> Result<Content<Prepared>, FrameError> {
         let frame = Frame::parse(stored)?;
         let facts = frame.facts()?;
-        let ReplicatorConfig { remote_cluster, markers, .. } = &self.shared.config;
+        let ReplicatorConfig { local_cluster, remote_cluster, markers, .. } = &self.shared.config;
         if let Some(hook) = markers
             && let Some(marker) = marker_from(&facts, remote_cluster)
         {
             hook.marker(position, marker, frame.payload());
         }
         let routing = &self.shared.routing;
-        Ok(match decide(&facts, &routing.remote) {
+        let relay = self.shared.scope.relay(&facts, position, local_cluster, remote_cluster);
+        let verdict = if relay.is_some() { Verdict::Send } else { decide(&facts, &routing.remote) };
+        Ok(match verdict {
             Verdict::Pass(reason)
                 if reason != PassReason::NotForThisRemote || routing.may_skip() =>
             {
@@ -485,7 +488,10 @@ impl Task {
                 Content::Pass(reason)
             }
             Verdict::Send | Verdict::Pass(_) => {
-                let entry = Prepared::new(self.splicer.splice(&facts, position));
+                let entry = Prepared::new(match relay {
+                    None => self.splicer.splice(&facts, position),
+                    Some(relay) => self.splicer.relay(&facts, position, relay),
+                });
                 if facts.is_in_transaction() && self.reads_uncommitted {
                     Content::Undecided(entry)
                 } else {

@@ -177,6 +177,8 @@ pub(crate) struct ReplicateSettings {
     /// Globs for full topic names. They replace the request's topics.
     pub(crate) patterns: Vec<String>,
     pub(crate) start: InitialPosition,
+    pub(crate) restore: bool,
+    pub(crate) forward: bool,
     pub(crate) ttl: Option<Duration>,
     pub(crate) byte_rate: Option<u64>,
     pub(crate) remote_rate: Option<u64>,

@@ -154,6 +154,8 @@ impl ReplicateRequest {
             // A blocked topic shows in the progress and in `why` while the others continue.
             Until::Stopped => Options::new(),
         };
+        let options = if settings.restore { options.restore() } else { options };
+        let options = if settings.forward { options.forward() } else { options };
         let options = rate.map_or(options, |rate| options.entry_rate(rate));
         let options = settings.idle_timeout.map_or(options, |it| options.idle_timeout(Some(it)));
         options

@@ -19,6 +19,7 @@ pub(crate) mod pulsar;
 mod reconciler;
 mod remote;
 mod replication;
+mod restore;
 mod rules;
 pub(crate) mod slots;
 pub(crate) mod stall;

@@ -15,6 +15,8 @@ pub struct Options {
     pub(super) until_drained: bool,
     pub(super) until_deleted: bool,
     pub(super) stop_when_blocked: bool,
+    pub(super) restore: bool,
+    pub(super) forward: bool,
     pub(super) start: Start,
     pub(super) poison: Poison,
     pub(super) rate: Rate,
@@ -34,6 +36,8 @@ impl Options {
             until_drained: false,
             until_deleted: false,
             stop_when_blocked: false,
+            restore: false,
+            forward: false,
             start: Start::Earliest,
             poison: Poison::Block,
             rate: Rate::UNLIMITED,
@@ -60,6 +64,18 @@ impl Options {
     /// Fails when the replication needs an operator. By default it waits for one.
     pub fn stop_when_blocked(self) -> Self {
         Self { stop_when_blocked: true, ..self }
+    }
+
+    /// Refills the remote's empty topic with all entries, also those of other clusters, and then
+    /// finishes like [`until_drained`](Self::until_drained). Messages keep their origin.
+    pub fn restore(self) -> Self {
+        Self { restore: true, ..self.until_drained() }
+    }
+
+    /// Also sends the messages of other clusters, unless they have passed the remote. This cannot
+    /// loop, but a remote stores one copy for each route that reaches it.
+    pub fn forward(self) -> Self {
+        Self { forward: true, ..self }
     }
 
     /// Where to start if the topic has no cursor for the remote yet.
@@ -107,6 +123,11 @@ impl Options {
     /// Overrides the remote's [`Limits::window_entries`].
     pub fn window_entries(self, entries: u32) -> Self {
         Self { window_entries: Some(entries), ..self }
+    }
+
+    /// Quarantine would set aside every entry of a restore that the remote refuses.
+    pub(super) fn effective_poison(&self) -> Poison {
+        if self.restore { Poison::Block } else { self.poison }
     }
 
     pub(super) fn limits(&self, of_remote: &Limits) -> Limits {

@@ -101,7 +101,7 @@ impl Remote {
 
     pub(super) fn config(&self, region: &str, topic: &str, options: &Options) -> ReplicatorConfig {
         let mut config = ReplicatorConfig::new(region, self.name.clone(), topic);
-        (config.poison, config.limits) = (options.poison, options.limits(&self.limits));
+        (config.poison, config.limits) = (options.effective_poison(), options.limits(&self.limits));
         config
     }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use georepl_cursor::{ManagedCursor, ManagedLedger, Offset};
-use georepl_replicator::{Reason, Replicator, StopReason};
+use georepl_replicator::{EmbeddedSchemas, Reason, Replicator, StopReason, WithSchemas};
 use georepl_storage::Backoff;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, sleep, timeout};
@@ -17,7 +17,7 @@ use super::options::Options;
 use super::remote::{Quota, Remote};
 use super::replication::{Finish, Phase, Replication, STOP_TIMEOUT};
 use super::slots::Slot;
-use super::{lookup, loss, monitor, pause, stall, stops};
+use super::{lookup, loss, monitor, pause, restore, stall, stops};
 use crate::error::{Error, ErrorKind};
 use crate::region::Region;
 
@@ -238,15 +238,27 @@ impl Supervisor {
             replication.started(Phase::Paused(topic.clone(), cursor.mark_delete_offset()));
             return Ok(Started::Paused(topic));
         }
+        if options.restore && restore::must_begin(&cursor.progress()) {
+            restore::begin(&cursor).await?;
+        } else if !options.restore && !options.forward {
+            restore::resume_after(&cursor).await?;
+        }
         let builder =
             Replicator::builder(remote.config(region.name(), replication.topic(), options))
+                .forward(options.forward)
                 .message_ttl(options.ttl)
                 .idle_timeout(options.idle_timeout)
                 .rate_limiter(replication.limiter())
                 .rate_limiter(quota.limiter.clone())
                 .memory(quota.memory.clone())
                 .metrics(replication.metrics());
-        let replicator = builder.build(cursor.clone(), remote.producer.clone());
+        let mut producer = remote.producer.clone();
+        // Pulsar, which keeps no watermark, registers schemas through its own protocol.
+        if producer.keeps_watermark() {
+            let schemas = Arc::new(EmbeddedSchemas::new(region.store()));
+            producer = Arc::new(WithSchemas::new(producer, schemas));
+        }
+        let replicator = builder.build(cursor.clone(), producer);
         let replicator = replicator.await.map_err(Error::other)?;
         replicator.start();
         replication.started(Phase::Running(replicator.clone(), remote.diagnostics.clone()));
@@ -256,7 +268,7 @@ impl Supervisor {
     /// Runs one replicator, closes its cursor, and records why it stopped.
     async fn replicate(&self, cursor: &ManagedCursor, replicator: Replicator) -> Next {
         let (topic, remote) = (cursor.ledger(), self.remote.name());
-        let outcome = self.outcome(topic, &replicator).await;
+        let outcome = self.outcome(cursor, &replicator).await;
         // After the shutdown, the reason is only "stopped".
         let mut why = replicator.diagnose();
         replicator.shutdown(self.replication.stop_timeout()).await;
@@ -266,6 +278,12 @@ impl Supervisor {
         let unfinished = why.why.backlog > 0 || cursor.progress().releases();
         let (reason, stopped) = (Some(&why.why.reason), Next::Finish(Finish::StoppedOrFailed));
         let (reason, phase, next) = match (&outcome, closed) {
+            // The handshake has shown that the remote is empty.
+            (Outcome::Blocked(_), Ok(()))
+                if self.options.restore && restore::is_empty(&cursor.progress()) =>
+            {
+                (None, Phase::Starting, Next::Reload)
+            }
             (Outcome::Blocked(cause), _) => {
                 (reason, Phase::Failed(loss::with_unrecoverable(cause.clone(), cursor)), stopped)
             }
@@ -298,10 +316,13 @@ impl Supervisor {
         next
     }
 
-    async fn outcome(&self, topic: &ManagedLedger, replicator: &Replicator) -> Outcome {
-        let Self { remote, options, replication, .. } = self;
+    async fn outcome(&self, cursor: &ManagedCursor, replicator: &Replicator) -> Outcome {
+        let (Self { remote, options, replication, .. }, topic) = (self, cursor.ledger());
         tokio::select! {
             biased;
+            refusal = restore::refusal(cursor, replicator, remote.name()), if options.restore => {
+                Outcome::Blocked(refusal)
+            }
             outcome = drain(replicator), if options.until_drained => outcome,
             () = replication.stop_requested() => match replicator.why() {
                 why if stall::is_blocked(&why) => Outcome::Blocked(why.to_string()),

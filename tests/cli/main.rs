@@ -1,6 +1,7 @@
 //! The binary as its user meets it: exit status, standard output and standard error.
 
 mod autorecovery;
+mod failback;
 mod failed_commands;
 mod input;
 mod inspection;

@@ -3,6 +3,7 @@
 mod clocks_and_disk_limits;
 mod conformance;
 mod durability;
+mod failback;
 mod imports;
 mod manager;
 mod metrics;

@@ -9,6 +9,7 @@ use tokio::sync::{Notify, watch};
 use super::flow_control::{FlowControl, FlowSettings};
 use super::{Handle, Replicator, Shared, Task};
 use crate::config::{ConfigError, ReplicatorConfig};
+use crate::filter::Scope;
 use crate::machine::{Machine, State};
 use crate::metrics::{Metrics, ReplicationMetrics};
 use crate::producer::{RemoteProducer, Routing};
@@ -21,6 +22,7 @@ use crate::stats::Rates;
 pub struct ReplicatorBuilder {
     config: ReplicatorConfig,
     metrics: Option<ReplicationMetrics>,
+    forward: bool,
     pub(super) flow: FlowSettings,
 }
 
@@ -49,7 +51,7 @@ impl BuildError {
 impl Replicator {
     /// Starts building a replicator with any [`LogSource`] or with optional settings.
     pub fn builder(config: ReplicatorConfig) -> ReplicatorBuilder {
-        ReplicatorBuilder { config, metrics: None, flow: FlowSettings::default() }
+        ReplicatorBuilder { config, metrics: None, forward: false, flow: FlowSettings::default() }
     }
 }
 
@@ -59,6 +61,11 @@ impl ReplicatorBuilder {
     pub fn metrics(mut self, metrics: ReplicationMetrics) -> Self {
         self.metrics = Some(metrics);
         self
+    }
+
+    /// Also sends the entries that arrived from other clusters, unless they have passed the remote.
+    pub fn forward(self, forward: bool) -> Self {
+        Self { forward, ..self }
     }
 
     /// Takes ownership of `source`, and returns a stopped replicator with a task on the current runtime. Shut down an
@@ -97,6 +104,7 @@ impl ReplicatorBuilder {
             Metrics::new().replication(&config.local_cluster, &config.remote_cluster, &config.topic)
         });
         let shared = Arc::new(Shared {
+            scope: Scope::of(&progress, self.forward),
             routing: Arc::new(Routing::new(config.remote_cluster.clone())),
             rates: Mutex::new(Rates::default()),
             metrics,

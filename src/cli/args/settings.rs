@@ -21,6 +21,13 @@ pub(crate) struct SettingsArgs {
     /// such as 2026-03-01T12:00:00Z, or a duration such as '2h ago' [default: earliest]
     #[arg(long, value_name = "WHEN")]
     start: Option<manager::Start>,
+    /// Refill the remote's empty topics with all messages, also those of other clusters. They keep
+    /// their origin
+    #[arg(long, conflicts_with_all = ["follow", "start", "forward", "quarantine_after"])]
+    restore: bool,
+    /// Also send messages that arrived from other clusters, for a chain A -> B -> C. This cannot loop
+    #[arg(long)]
+    forward: bool,
     /// Skip messages that are older than this, such as 7d [default: never]
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     ttl: Option<Duration>,
@@ -52,6 +59,8 @@ impl From<SettingsArgs> for ReplicateSettings {
                 Some(manager::Start::Time(time)) => InitialPosition::Time(time),
                 _ => InitialPosition::Earliest,
             },
+            restore: args.restore,
+            forward: args.forward,
             ttl: args.ttl,
             byte_rate: args.byte_rate,
             remote_rate: args.remote_rate,

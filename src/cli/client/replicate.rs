@@ -14,7 +14,7 @@ use crate::cli::args::{ReplicateArgs, until};
 use crate::cli::exit::Health;
 use crate::cli::interrupt::Interrupt;
 use crate::config::Remote;
-use crate::control::protocol::{Command, ReplicateRequest, Replicated};
+use crate::control::protocol::{Command, ReplicateRequest, ReplicateSettings, Replicated};
 use crate::control::{ATTACH_TIMEOUT, Exit, Failure, HANDOVER_TIMEOUT, say};
 
 pub(super) async fn run(args: ReplicateArgs, interrupt: Interrupt) -> Result<Health, Failure> {
@@ -29,12 +29,14 @@ pub(super) async fn run(args: ReplicateArgs, interrupt: Interrupt) -> Result<Hea
         settings,
         output,
     } = args;
-    if create_topics && !matches!(&to, Remote::Pulsar(address) if address.has_admin()) {
+    let has_admin = matches!(&to, Remote::Pulsar(address) if address.has_admin());
+    if create_topics && !has_admin {
         let message = "--create-topics needs a Pulsar address with ?admin=http://host:8080";
         return Err(Failure::new(Exit::Usage, message));
     }
     // The owner process has another working directory.
-    let (to, until, settings) = (to.absolute(), until(follow), (*settings).into());
+    let (to, until, settings) = (to.absolute(), until(follow), ReplicateSettings::from(*settings));
+    let create_topics = create_topics || (settings.restore && has_admin);
     let request =
         ReplicateRequest { to, topics, until, quarantine_after, rate, create_topics, settings };
     let (mut timeout, mut logged) = (ATTACH_TIMEOUT, BTreeMap::new());
@@ -71,6 +73,14 @@ pub(super) async fn run(args: ReplicateArgs, interrupt: Interrupt) -> Result<Hea
         report = serde_json::to_value(&total).map_err(Failure::failed)?;
     }
     let health = show::print(&report, &output, show::replicated)?;
+    let sum = |count: fn(&Progress) -> u64| total.topics.iter().map(count).sum::<u64>();
+    let (filtered, sent) = (sum(|it| it.filtered), sum(|it| it.published + it.duplicate));
+    if filtered > 0 && sent == 0 && !request.settings.restore && !request.settings.forward {
+        say(format_args!(
+            "nothing was sent: all entries ({filtered}) came from other clusters or are not meant for {}; use --restore to refill a lost cluster, or --forward for a chain",
+            total.to
+        ));
+    }
     // With `--follow`, an interruption is the normal end.
     if !interrupted || follow {
         return Ok(health);

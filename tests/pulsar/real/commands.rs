@@ -1,6 +1,7 @@
 //! The binary and a real cluster.
 
 use georepl::Region;
+use georepl::replicator::EmbeddedTopics;
 
 use super::SHARED;
 use crate::commands::Shell;
@@ -39,6 +40,26 @@ fn topics_are_created_with_their_partitions_and_each_run_goes_on_where_the_last_
     shell.publish(&root);
     let [_, said] = shell.run(&format!("replicate {route} {root}"), 1);
     assert!(said.contains("has 3 partitions at the remote, but is non-partitioned"), "{said}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_is_restored_with_its_schemas_and_partitions() {
+    let (shell, root) = (Shell::new(), format!("persistent://{}/t", SHARED.namespace("east")));
+    let [full, empty] = [0, 2].map(|index| format!("{root}-partition-{index}"));
+    let region = Region::open(shell.0.path().join("west")).await.unwrap();
+    region.topic(&empty).await.unwrap();
+    let west = West::of(region, &full, &SHARED.servers.variable("EAST_BROKER")).await;
+    west.publish_with(5, 50, Some(&schema("a"))).await;
+    west.region.close().await.unwrap();
+    drop(west);
+    shell.run("replicate --from west --to backup --all", 0);
+
+    let restore = format!("replicate --from backup --to {} --all --restore", east());
+    assert_eq!(shell.json(&restore, 0)["topics"][0]["published"], 5);
+    assert_eq!(shell.json(&restore, 0)["topics"][0]["published"], 0);
+    assert_eq!(SHARED.numbers("east", &full), [0, 1, 2, 3, 4]);
+    assert_eq!(SHARED.java(format!("admin east partitions-of {root}")), 3);
+    assert_eq!(SHARED.java(format!("admin east schemas-of {root}")).as_array().unwrap().len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]

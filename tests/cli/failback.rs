@@ -1,0 +1,34 @@
+//! `replicate --restore` and `--forward`.
+
+use super::site::{Site, assert_ok};
+use super::{assert_refused, run, words};
+
+/// Returns the standard error.
+fn replicate(from: &str, to: &str, options: &[&str]) -> String {
+    let output = run(&[&["replicate", "--from", from, "--to", to, "--all"], options].concat());
+    assert_ok(&output);
+    words(&output).1
+}
+
+#[test]
+fn a_run_that_filters_everything_names_the_options_and_restore_refills_a_lost_region() {
+    let site = Site::new();
+    let (west, east) = (&site.west, &site.east);
+    site.publish(&["a", "b"]);
+    assert!(!replicate(west, east, &[]).contains("--restore"));
+    std::fs::remove_dir_all(west).unwrap();
+
+    let filtered = replicate(east, west, &[]);
+    assert!(filtered.contains("--restore") && filtered.contains("--forward"), "{filtered}");
+    replicate(east, west, &["--restore"]);
+    site.publish(&["c"]);
+    assert_eq!(site.replicate()["published"], 1);
+    replicate(east, west, &[]);
+    assert_eq!([west, east].map(|region| Site::consumed(region)), [["a", "b", "c"]; 2]);
+
+    let north = east.replace("east", "north");
+    replicate(east, &north, &["--forward"]);
+    assert_eq!(Site::consumed(&north), ["a", "b", "c"]);
+    let follow = ["replicate", "--from", east, "--to", west, "--all", "--restore", "--follow"];
+    assert_refused(&run(&follow), 2, "--follow");
+}

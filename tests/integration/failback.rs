@@ -1,0 +1,203 @@
+//! Restores, forwarding, and the schemas that travel with them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use georepl::manager::{Options, Progress, Remote};
+use georepl::replicator::message::{Frame, MessageMetadata, compose};
+use georepl::replicator::{
+    EmbeddedRemote, EmbeddedSchemas, EmbeddedTopics, FaultyRemote, RemoteFaults, Schema,
+    SchemaSource,
+};
+use georepl::{Manager, Region};
+use georepl_tests::entries;
+
+const ORDERS: &str = "persistent://public/default/orders";
+const TIMEOUT: Duration = Duration::from_secs(300);
+
+fn region(name: &str) -> Arc<Region> {
+    Arc::new(Region::builder().name(name).in_memory())
+}
+
+async fn publish(region: &Region, payload: &str) {
+    publish_with(region, payload, None).await;
+}
+
+async fn publish_with(region: &Region, payload: &str, schema_version: Option<Bytes>) {
+    let frame =
+        compose(&MessageMetadata { schema_version, ..Default::default() }, payload.as_bytes());
+    region.topic(ORDERS).await.expect("it opens").publish(frame).await.expect("it is stored");
+}
+
+async fn frames(region: &Region) -> Vec<Frame> {
+    let topic = region.topic(ORDERS).await.expect("it opens");
+    let frame = |entry: georepl::cursor::Entry| Frame::parse(entry.payload).expect("a message");
+    entries(topic.ledger()).await.into_iter().map(frame).collect()
+}
+
+/// The payloads, each with its origin if it was replicated.
+async fn contents(region: &Region) -> Vec<String> {
+    let show = |frame: &Frame| {
+        frame.verify().expect("it is intact");
+        let origin = frame.metadata().expect("it decodes").replicated_from;
+        let origin = origin.map(|origin| format!("@{origin}")).unwrap_or_default();
+        format!("{}{origin}", String::from_utf8_lossy(&frame.payload()))
+    };
+    frames(region).await.iter().map(show).collect()
+}
+
+async fn until(condition: impl Fn() -> bool) {
+    let wait = async {
+        while !condition() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(TIMEOUT, wait).await.expect("the condition becomes true");
+}
+
+async fn run(from: &Arc<Region>, to: &Arc<Region>, options: Options) -> Progress {
+    let manager = Manager::new(from.clone());
+    let replication = manager.start(ORDERS, &Remote::region(to.clone()), options.until_drained());
+    tokio::time::timeout(TIMEOUT, replication.expect("it starts").finished())
+        .await
+        .expect("it finishes")
+}
+
+/// Returns how many entries the remote stored.
+async fn copy(from: &Arc<Region>, to: &Arc<Region>, options: Options) -> u64 {
+    let progress = run(from, to, options).await;
+    assert_eq!(progress.failed, None);
+    progress.published
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_region_is_refilled_with_its_origins_and_both_directions_resume_without_an_echo() {
+    for east_has_own_messages in [false, true] {
+        let (west, east, normal) = (region("west"), region("east"), Options::new());
+        publish(&west, "w1").await;
+        copy(&west, &east, normal).await;
+        let mut expected = vec!["w1@west"];
+        if east_has_own_messages {
+            publish(&east, "e1").await;
+            expected.push("e1@east");
+        }
+        copy(&east, &west, normal).await;
+
+        let west = region("west");
+        assert_eq!(copy(&east, &west, normal.restore()).await, expected.len() as u64);
+        assert_eq!(contents(&west).await, expected);
+        assert_eq!(copy(&east, &west, normal.restore()).await, 0, "a second run repeats nothing");
+
+        publish(&west, "w2").await;
+        publish(&east, "e2").await;
+        for published in [1, 0] {
+            assert_eq!(copy(&west, &east, normal).await, published);
+            assert_eq!(copy(&east, &west, normal).await, published);
+        }
+        assert_eq!(contents(&west).await, [&expected[..], &["w2", "e2@east"]].concat());
+
+        let west = region("west");
+        assert_eq!(copy(&east, &west, normal.restore()).await, expected.len() as u64 + 2);
+    }
+}
+
+#[tokio::test]
+async fn an_interrupted_restore_is_completed_once_by_any_replication_after_both_sides_restart() {
+    let (west, east) = (region("west"), region("east"));
+    let expected: Vec<_> = (0..2000).map(|n| format!("w{n}@west")).collect();
+    for n in 0..2000 {
+        publish(&west, &format!("w{n}")).await;
+    }
+    copy(&west, &east, Options::new()).await;
+
+    let directory = tempfile::tempdir().unwrap();
+    // The files are in use until the last task of the closed region has ended.
+    let open = async || {
+        let deadline = tokio::time::Instant::now() + TIMEOUT;
+        loop {
+            match Region::open(directory.path().join("west")).await {
+                Ok(region) => return Arc::new(region),
+                Err(error) => assert!(tokio::time::Instant::now() < deadline, "{error}"),
+            }
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    let (west, faults) = (open().await, RemoteFaults::new());
+    let producer = FaultyRemote::new(EmbeddedRemote::new(west.clone()), faults.clone());
+    let slowly = Options::new().restore().entry_rate(10.try_into().unwrap());
+    let manager = Manager::new(east.clone());
+    let restore = manager.start(ORDERS, &Remote::new("west", Arc::new(producer)), slowly).unwrap();
+    let stored = west.topic(ORDERS).await.unwrap();
+    until(|| restore.progress().published >= 10).await;
+    // The next entry arrives, but east never learns of it.
+    faults.hold_receipts();
+    let confirmed = stored.ledger().end();
+    until(|| stored.ledger().end() > confirmed).await;
+    manager.shutdown_within(Duration::ZERO).await;
+    assert!(stored.ledger().end().get() < 2000);
+    west.close().await.unwrap();
+    drop((restore, manager, stored, west));
+
+    let west = open().await;
+    copy(&east, &west, Options::new()).await;
+    assert_eq!(contents(&west).await, expected);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restore_into_a_region_that_has_its_data_is_refused() {
+    let (west, east) = (region("west"), region("east"));
+    publish(&west, "w1").await;
+    copy(&west, &east, Options::new()).await;
+    let failed = run(&east, &west, Options::new().restore()).await.failed.unwrap();
+    assert!(failed.contains("needs an empty topic"), "{failed}");
+    let failed = run(&west, &east, Options::new().restore()).await.failed.unwrap();
+    assert!(failed.contains("would repeat"), "{failed}");
+
+    // The refused restore leaves normal replication working.
+    publish(&east, "e1").await;
+    assert_eq!(copy(&east, &west, Options::new()).await, 1);
+    assert_eq!(contents(&west).await, ["w1", "e1@east"]);
+    assert_eq!(contents(&east).await, ["w1@west", "e1"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_ring_that_forwards_stores_each_message_once_in_each_region() {
+    let ring = ["a", "b", "c"].map(region);
+    for region in &ring {
+        publish(region, region.name()).await;
+    }
+    let mut published = Vec::new();
+    for from in (0..3).cycle().take(9) {
+        published.push(copy(&ring[from], &ring[(from + 1) % 3], Options::new().forward()).await);
+    }
+    assert_eq!(published, [1, 2, 2, 1, 0, 0, 0, 0, 0]);
+    assert_eq!(contents(&ring[0]).await, ["a", "c@c", "b@b"]);
+    assert_eq!(contents(&ring[2]).await, ["c", "b@b", "a@a"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn messages_keep_their_schemas_through_replication_and_a_restore() {
+    let schema = |name: &str| Schema { name: name.into(), kind: 2, ..Schema::default() };
+    let (west, east) = (region("west"), region("east"));
+    // The regions number these schemas differently.
+    for (region, names) in [(&east, &["b"][..]), (&west, &["a", "b", "a", "b"])] {
+        for name in names {
+            let version =
+                EmbeddedSchemas::new(region.store()).register(ORDERS, &schema(name)).await;
+            publish_with(region, name, Some(version.unwrap())).await;
+        }
+    }
+    copy(&west, &east, Options::new()).await;
+    let west = region("west");
+    copy(&east, &west, Options::new().restore()).await;
+
+    for region in [east, west] {
+        assert_eq!(contents(&region).await.len(), 5);
+        for frame in frames(&region).await {
+            let version = frame.metadata().unwrap().schema_version.unwrap();
+            let found = EmbeddedSchemas::new(region.store()).schema(ORDERS, &version).await;
+            assert_eq!(found.unwrap().unwrap().name.as_bytes(), frame.payload());
+        }
+    }
+}
