@@ -111,3 +111,54 @@ impl From<PeerError> for Error {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use georepl_replicator::message::{MessageMetadata, compose};
+    use georepl_replicator::{
+        EmbeddedTopics, EventSink, Incarnation, Revision, SessionEvent, SessionId,
+    };
+    use parking_lot::Mutex;
+
+    use super::*;
+
+    const TOPIC: &str = "persistent://public/default/orders";
+
+    #[derive(Default)]
+    struct Events(Mutex<Vec<SessionEvent>>);
+
+    impl EventSink for Events {
+        fn session_event(&self, _: SessionId, event: SessionEvent) {
+            self.0.lock().push(event);
+        }
+    }
+
+    #[tokio::test]
+    async fn local_writes_count_as_progress() {
+        let directory = tempfile::tempdir().unwrap();
+        let east =
+            RegionDestination(Region::open(directory.path().join("east")).await.unwrap().into());
+        let (topic, start) = (east.0.topic(TOPIC).await.unwrap(), std::time::Instant::now());
+        topic.publish(compose(&MessageMetadata::default(), b"local")).await.unwrap();
+        assert!(east.since_last_write().unwrap() <= start.elapsed());
+    }
+
+    #[tokio::test]
+    async fn region_whose_directory_was_moved_takes_nothing() {
+        let (directory, events) = (tempfile::tempdir().unwrap(), Arc::new(Events::default()));
+        let east =
+            RegionDestination(Region::open(directory.path().join("east")).await.unwrap().into());
+        let open = |counter| {
+            let source = Source { cluster: "west".into(), topic: TOPIC.into() };
+            let session = SessionId { owner: 1, counter };
+            let opening =
+                Opening { source, session, incarnation: Incarnation(1), revision: Revision(0) };
+            east.open(opening, SessionEvents::new(session, events.clone()))
+        };
+        let mut session = open(1).await.unwrap().session;
+        std::fs::rename(directory.path().join("east"), directory.path().join("moved")).unwrap();
+        session.submit(Vec::new());
+        assert!(matches!(events.0.lock()[..], [SessionEvent::Lost(_)]));
+        assert!(open(2).await.unwrap_err().to_string().contains("were moved or removed"));
+    }
+}

@@ -28,6 +28,9 @@
 
 pub mod message;
 
+#[doc(hidden)]
+pub mod position_text;
+
 pub mod filter;
 mod session;
 

@@ -11,7 +11,6 @@ mod pulsar;
 mod quarantine;
 mod remotes;
 mod status;
-mod text;
 mod topics;
 mod verify;
 mod why;
@@ -21,7 +20,7 @@ use std::sync::Arc;
 
 use futures::{FutureExt, StreamExt, stream};
 use georepl_cursor::{ManagedCursor, ManagedLedger};
-use georepl_replicator::EmbeddedTopic;
+use georepl_replicator::{EmbeddedTopic, position_text as text};
 
 pub use self::cursors::{CursorMove, resolve_position};
 pub use self::ledgers::{

@@ -3,6 +3,8 @@
 use georepl_cursor::Position;
 use serde::{Deserialize, Serialize};
 
+use crate::position_text as text;
+
 /// The counts and findings for one topic. All counts are entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -50,10 +52,16 @@ pub struct Finding {
     /// How many entries.
     pub entries: u64,
     /// Where the remote has the first entry.
-    #[serde(with = "optional_text")]
+    #[serde(
+        serialize_with = "text::serialize_option",
+        deserialize_with = "text::deserialize_option"
+    )]
     pub at: Option<Position>,
     /// Where the remote has an earlier copy of it, if that is known.
-    #[serde(with = "optional_text")]
+    #[serde(
+        serialize_with = "text::serialize_option",
+        deserialize_with = "text::deserialize_option"
+    )]
     pub earlier: Option<Position>,
     /// Why the entries are unreadable.
     pub reason: Option<String>,
@@ -147,38 +155,5 @@ impl Finding {
             FindingKind::TrimmedAtRemote => format!("{is} not comparable: no longer in {remote}"),
         };
         format!("{subject} {result}")
-    }
-}
-
-/// A position as `LEDGER:ENTRY`.
-mod text {
-    use georepl_cursor::Position;
-    use serde::{Deserialize, Deserializer, Serializer, de};
-
-    pub(super) fn serialize<S: Serializer>(at: &Position, to: S) -> Result<S::Ok, S::Error> {
-        to.collect_str(at)
-    }
-
-    pub(super) fn deserialize<'a, D: Deserializer<'a>>(from: D) -> Result<Position, D::Error> {
-        String::deserialize(from)?.parse().map_err(de::Error::custom)
-    }
-}
-
-mod optional_text {
-    use georepl_cursor::Position;
-    use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
-
-    pub(super) fn serialize<S: Serializer>(
-        at: &Option<Position>,
-        to: S,
-    ) -> Result<S::Ok, S::Error> {
-        at.map(|at| at.to_string()).serialize(to)
-    }
-
-    pub(super) fn deserialize<'a, D: Deserializer<'a>>(
-        from: D,
-    ) -> Result<Option<Position>, D::Error> {
-        let text = Option::<String>::deserialize(from)?;
-        text.map(|text| text.parse().map_err(de::Error::custom)).transpose()
     }
 }
