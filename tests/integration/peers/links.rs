@@ -64,6 +64,8 @@ async fn entry_that_takes_longer_than_every_timeout_crosses_a_slow_link() {
     topic.publish(compose(&MessageMetadata::default(), &vec![7; 1_000_000])).await.unwrap();
     let replication = pair.west.manager().start(ORDERS, &remote, Options::new()).unwrap();
     until(|| replication.progress().published + replication.progress().duplicate == 1).await;
+    // The start is one rewind, and a busy machine may add two.
+    assert!(replication.progress().rewinds <= 3, "{:?}", replication.progress());
 }
 
 #[tokio::test]
