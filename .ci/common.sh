@@ -23,3 +23,16 @@ fetch_servers() {
     tests/rig/bookkeeper/rig fetch
     tests/rig/pulsar/rig fetch
 }
+
+# Installs the pinned packages of tests/browser/package-lock.json.
+fetch_node_tools() {
+    require npm nodejs npm
+    [ tests/browser/node_modules/.package-lock.json -nt tests/browser/package-lock.json ] ||
+        npm ci --prefix tests/browser --silent --ignore-scripts --no-audit --no-fund
+}
+
+# The programs of the tests that are marked "needs tools".
+fetch_tools() {
+    require chromium --no-install-recommends chromium
+    require promtool --no-install-recommends prometheus
+}

@@ -3,6 +3,8 @@
 mod cli;
 mod config;
 mod control;
+mod daemon;
+mod http;
 
 #[tokio::main]
 async fn main() -> std::process::ExitCode {

@@ -18,6 +18,7 @@ mod owners;
 mod quorums;
 mod renewal;
 mod repair;
+mod sharing;
 mod tenure;
 mod topics;
 mod trimming;

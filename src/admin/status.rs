@@ -180,7 +180,8 @@ impl Admin {
         Ok(self.for_topics(&[], stats).await?.into_iter().collect())
     }
 
-    fn bookies(&self) -> Vec<BookieStatus> {
+    /// The health of the bookies, sorted by ID. It reads no metadata.
+    pub fn bookies(&self) -> Vec<BookieStatus> {
         let (region, mut bookies) = (self.region(), Vec::new());
         let mut add = |bookie, state, reason| bookies.push(BookieStatus { bookie, state, reason });
         // This call detects failures and unregisters the bookies, so it comes first.

@@ -5,6 +5,7 @@ mod client;
 mod demo;
 mod exit;
 mod interrupt;
+mod run;
 
 use std::ffi::OsString;
 use std::panic::Location;
@@ -16,16 +17,18 @@ use tracing_subscriber::EnvFilter;
 use crate::cli::args::{Cli, Command, RegionCommand};
 use crate::cli::exit::Health;
 use crate::cli::interrupt::Interrupt;
-use crate::control::{Failure, say};
+use crate::control::{Failure, say, say_error};
 
 pub(crate) async fn run() -> ExitCode {
     let Cli { command } = match Cli::try_parse() {
         Ok(cli) => cli,
         Err(error) => return refuse(&error),
     };
-    // Logging is off unless RUST_LOG is set.
-    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("off"));
-    tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).init();
+    // The daemon configures its own log. Other commands log only if RUST_LOG is set.
+    if !matches!(command, Command::Run(_)) {
+        let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("off"));
+        tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).init();
+    }
     report_panics_once();
     let (message, code) = match command {
         Command::Demo(args) => match demo::run(&args).await {
@@ -33,13 +36,17 @@ pub(crate) async fn run() -> ExitCode {
             Ok(demo::Verdict::Failed) => return ExitCode::FAILURE,
             Err(error) => (error.to_string(), error.exit_code()),
         },
+        Command::Run(args) => match run::run(&args).await {
+            Ok(()) => return ExitCode::SUCCESS,
+            Err(failure) => (failure.message, exit::code(failure.exit)),
+        },
         Command::OnRegion(command) => match on_region(command).await {
             Ok(Health::Healthy) => return ExitCode::SUCCESS,
             Ok(Health::Unhealthy) => return ExitCode::FAILURE,
             Err(failure) => (failure.message, exit::code(failure.exit)),
         },
     };
-    say(message);
+    say_error(message);
     ExitCode::from(code)
 }
 

@@ -1,13 +1,16 @@
-//! Addresses of regions and remotes, and the secrets that they refer to.
+//! Addresses of regions and remotes, secret references, and the configuration file.
 
 mod access;
 mod address;
+pub(crate) mod file;
 mod location;
+mod pattern;
 mod peer;
 mod remote;
 mod secret;
 
 pub(crate) use self::location::{Cluster, Location, directory, own_directory, user};
+pub(crate) use self::pattern::full_pattern;
 pub(crate) use self::peer::Peer;
 pub(crate) use self::remote::{Pulsar, Remote};
 pub(crate) use self::secret::{Reference, Secret};

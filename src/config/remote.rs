@@ -67,6 +67,11 @@ impl Pulsar {
         self.name.as_deref()
     }
 
+    /// The same address with `#name`, which the client verifies.
+    pub(crate) fn with_name(&self, name: &str) -> Self {
+        Self { name: Some(name.to_owned()), ..self.clone() }
+    }
+
     pub(crate) fn url(&self) -> &str {
         &self.url
     }

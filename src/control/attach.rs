@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use georepl::{Absent, ClusterError, MissingBookie, OpenRegionError, Region};
+use georepl::{ClusterError, MissingBookie, OpenRegionError, Region, RegionBuilder};
 use tokio::net::UnixStream;
 
 use super::failure::{Exit, Failure, say};
@@ -42,7 +42,7 @@ impl From<Failure> for OpenFailure {
 
 pub(super) async fn connect_or_open(
     location: &Location,
-    absent: Absent,
+    builder: RegionBuilder,
     timeout: Duration,
     purpose: Purpose,
     handler: Handler,
@@ -52,7 +52,7 @@ pub(super) async fn connect_or_open(
         if let Some(stream) = socket::connect(&location.socket_directory()).await? {
             return Ok(Attached::Remote(stream));
         }
-        match open(location, absent, purpose).await {
+        match open(location, builder.clone(), purpose).await {
             Ok((region, lock_file)) => {
                 region.missing().iter().for_each(say);
                 let owner = Owner::listen(region, location, lock_file, purpose, handler)?;
@@ -98,31 +98,31 @@ pub(crate) async fn identify(
 
 async fn open(
     location: &Location,
-    absent: Absent,
+    builder: RegionBuilder,
     purpose: Purpose,
 ) -> Result<(Region, Option<LockFile>), OpenFailure> {
     match location {
-        Location::Directory(path) => Ok((open_directory(path, absent, purpose).await?, None)),
+        Location::Directory(path) => Ok((open_directory(path, builder, purpose).await?, None)),
         Location::Cluster(cluster) => {
             let locked = || format!("another process uses {location}; stop that one first");
             let lock_file = LockFile::acquire(&location.socket_directory())?;
             let lock_file = lock_file.ok_or_else(|| OpenFailure::Locked(locked()))?;
-            Ok((open_cluster(cluster, absent).await?, Some(lock_file)))
+            Ok((open_cluster(cluster, builder).await?, Some(lock_file)))
         }
     }
 }
 
 async fn open_directory(
     directory: &Path,
-    absent: Absent,
+    builder: RegionBuilder,
     purpose: Purpose,
 ) -> Result<Region, OpenFailure> {
     let builder = match purpose {
-        Purpose::Serve => Region::builder(),
-        Purpose::Command => Region::builder().defer_cleanup(),
+        Purpose::Serve => builder,
+        Purpose::Command => builder.defer_cleanup(),
     };
     let builder = builder.ledgers(Location::directory_ledger_config());
-    builder.absent(absent).open(directory).await.map_err(|error| match error {
+    builder.open(directory).await.map_err(|error| match error {
         OpenRegionError::InUse { .. } => OpenFailure::Locked(error.to_string()),
         OpenRegionError::TooFewBookies { opened, needed, ref missing, .. } => {
             let steps = recovery_steps(directory, needed - opened, missing);
@@ -132,9 +132,9 @@ async fn open_directory(
     })
 }
 
-async fn open_cluster(cluster: &Cluster, absent: Absent) -> Result<Region, Failure> {
+async fn open_cluster(cluster: &Cluster, builder: RegionBuilder) -> Result<Region, Failure> {
     let storage = cluster.connect().await?;
-    let builder = Region::builder().ledgers(cluster.ledger_config()).absent(absent);
+    let builder = builder.ledgers(cluster.ledger_config());
     let builder = match cluster.name() {
         Some(name) => builder.name(name),
         None => builder,

@@ -24,6 +24,19 @@ pub(crate) struct RecoveryStatus {
     pub(crate) last_check: Option<u64>,
 }
 
+impl From<autorecovery::Status> for RecoveryStatus {
+    fn from(status: autorecovery::Status) -> Self {
+        Self {
+            enabled: status.enabled,
+            auditor: status.auditor,
+            lost_bookie_delay_seconds: status.lost_bookie_delay.as_secs(),
+            marked: status.marked,
+            locked: status.locked,
+            last_check: status.last_check.map(millis),
+        }
+    }
+}
+
 /// An under-replicated ledger. Times are milliseconds since 1970.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ListedLedger {
@@ -99,10 +112,18 @@ pub(super) async fn run(
     Err(failure.unwrap_or_else(|| Failure::failed("interrupted; run the command again to resume")))
 }
 
+pub(crate) fn host_name() -> String {
+    std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned()
+}
+
+/// Names this process in repair locks and in the auditor's election.
+pub(crate) fn process_name() -> String {
+    format!("georepl-{}-{}", host_name(), std::process::id())
+}
+
 fn options(request: &RecoveryRequest) -> Options {
     let mut options = Options::default();
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    options.name = format!("georepl-{}-{}", host.trim(), std::process::id());
+    options.name = process_name();
     if let RecoveryRequest::Run { limits, .. } | RecoveryRequest::Decommission { limits, .. } =
         request
     {
@@ -171,15 +192,7 @@ async fn execute(
             }
         }
     }
-    let status = recovery.status().await?;
-    Ok(report(RecoveryStatus {
-        enabled: status.enabled,
-        auditor: status.auditor,
-        lost_bookie_delay_seconds: status.lost_bookie_delay.as_secs(),
-        marked: status.marked,
-        locked: status.locked,
-        last_check: status.last_check.map(millis),
-    }))
+    Ok(report(RecoveryStatus::from(recovery.status().await?)))
 }
 
 fn repairs(found: autorecovery::Report, dry_run: bool) -> Value {

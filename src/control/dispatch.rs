@@ -10,7 +10,7 @@ use georepl::admin::{Admin, Mode, Quorums, RetentionChange};
 use georepl::cursor::Retention;
 use georepl::replicator::Source;
 use georepl::storage::QuorumSizes;
-use georepl::{Absent, Error};
+use georepl::{Absent, Error, Region};
 use serde_json::{Value, json};
 
 use super::attach::{Attached, connect_or_open};
@@ -34,7 +34,7 @@ pub(crate) async fn attach(
     timeout: Duration,
     purpose: Purpose,
 ) -> Result<Attached, Failure> {
-    connect_or_open(location, absent, timeout, purpose, serve).await
+    connect_or_open(location, Region::builder().absent(absent), timeout, purpose, serve).await
 }
 
 pub(super) fn serve(owner: Arc<Owner>, stream: Box<dyn Duplex>) -> BoxFuture<'static, ()> {

@@ -1,5 +1,7 @@
 //! A failed request, as the control protocol reports it.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use georepl::{Error, ErrorKind};
 use serde::{Deserialize, Serialize};
 
@@ -53,8 +55,23 @@ impl From<Error> for Failure {
     }
 }
 
+static SAYS_IN_LOG: AtomicBool = AtomicBool::new(false);
+
+/// Makes [`say`] write to the log, so that every line on standard error has the log's format.
+pub(crate) fn say_in_log() {
+    SAYS_IN_LOG.store(true, Ordering::Relaxed);
+}
+
+/// Prints the error that ends the process.
+pub(crate) fn say_error(message: impl std::fmt::Display) {
+    if SAYS_IN_LOG.load(Ordering::Relaxed) { tracing::error!("{message}") } else { say(message) }
+}
+
 /// Prints a line on standard error, which may be closed.
 pub(crate) fn say(message: impl std::fmt::Display) {
     use std::io::Write;
+    if SAYS_IN_LOG.load(Ordering::Relaxed) {
+        return tracing::warn!("{message}");
+    }
     let _ = writeln!(std::io::stderr(), "georepl: {message}");
 }

@@ -19,18 +19,21 @@ mod pulsar;
 mod remote;
 mod replicate;
 mod request;
+mod serving;
 mod session;
 mod socket;
 mod startup;
 mod verify;
 
-pub(crate) use attach::{ATTACH_TIMEOUT, Attached, HANDOVER_TIMEOUT, identify};
+pub(crate) use attach::{ATTACH_TIMEOUT, Attached, HANDOVER_TIMEOUT};
 pub(crate) use consume::{ConsumedEntry, decode as decode_entry};
 pub(crate) use dispatch::attach;
-pub(crate) use failure::{Exit, Failure, say};
+pub(crate) use failure::{Exit, Failure, say, say_error, say_in_log};
 pub(crate) use ledgers::LedgerServer;
 pub(crate) use owner::{Owner, RETRY_DELAY};
 pub(crate) use publish::{LINE_BYTES_MAX, too_long};
+pub(crate) use remote::Target;
+pub(crate) use serving::become_owner;
 
 #[cfg(test)]
 mod tests;

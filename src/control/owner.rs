@@ -76,6 +76,10 @@ impl Owner {
         Ok(owner)
     }
 
+    pub(crate) fn admin(&self) -> &Admin {
+        &self.admin
+    }
+
     pub(super) fn region(&self) -> &Arc<Region> {
         self.admin.region()
     }

@@ -45,6 +45,20 @@ pub(super) async fn connect(
     Ok(target.named(name))
 }
 
+/// The cluster as a remote, without a request to it.
+pub(super) fn named(
+    admin: &Admin,
+    to: &Pulsar,
+    name: &str,
+    create_topics: bool,
+) -> Result<Remote, Error> {
+    let target = PulsarTarget::new(client(admin, &to.with_name(name))?);
+    Ok(match create_topics {
+        true => target.create_topics(admin.region().clone(), Vec::new()).named(name),
+        false => target.named(name),
+    })
+}
+
 pub(super) async fn check(
     admin: &Admin,
     to: &Pulsar,

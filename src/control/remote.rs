@@ -25,8 +25,8 @@ use super::{peer, pulsar, session, socket};
 use crate::config::{self, Location};
 
 /// A remote, and the region that this process may have opened for it.
-pub(super) struct Target {
-    pub(super) remote: Remote,
+pub(crate) struct Target {
+    pub(crate) remote: Remote,
     region: Option<Arc<RemoteRegion>>,
 }
 
@@ -81,7 +81,39 @@ impl Target {
         Ok(target)
     }
 
-    pub(super) async fn close(&self) -> Result<(), Failure> {
+    /// A remote whose name is known. It is not contacted before its first session. A directory is
+    /// created if it is missing or empty.
+    pub(crate) async fn named(
+        source: &Owner,
+        name: &str,
+        to: &config::Remote,
+        create_topics: bool,
+    ) -> Result<Self, Failure> {
+        let (remote, region) = match to {
+            config::Remote::Peer(to) => (to.named(name)?, None),
+            config::Remote::Pulsar(to) => {
+                (pulsar::named(&source.admin, to, name, create_topics)?, None)
+            }
+            config::Remote::Region(location) => {
+                if let Location::Directory(directory) = location
+                    && is_empty(directory)
+                {
+                    let created = Box::pin(Region::builder().name(name).open(directory)).await;
+                    created.map_err(Failure::failed)?.close().await.map_err(Failure::failed)?;
+                }
+                let region = Arc::new(RemoteRegion {
+                    name: name.to_owned(),
+                    location: location.clone(),
+                    handler: source.handler,
+                    ownership: Arc::new(Mutex::new(Ownership::OtherProcess)),
+                });
+                (Remote::new(name, region.clone()), Some(region))
+            }
+        };
+        Ok(Self { remote, region })
+    }
+
+    pub(crate) async fn close(&self) -> Result<(), Failure> {
         let Some(region) = &self.region else { return Ok(()) };
         region.close().await
     }
@@ -177,7 +209,8 @@ async fn attach(
     absent: Absent,
     handler: Handler,
 ) -> Result<Attached, Failure> {
-    Box::pin(connect_or_open(location, absent, ATTACH_TIMEOUT, Purpose::Command, handler)).await
+    let builder = Region::builder().absent(absent);
+    Box::pin(connect_or_open(location, builder, ATTACH_TIMEOUT, Purpose::Command, handler)).await
 }
 
 /// The remote's name as far as its address shows it, or else the address.

@@ -9,7 +9,7 @@ use georepl::replicator::Source;
 use georepl::replicator::verify::{
     Copied, CopyReader, Item, Scan, VerifyError, decode_copies, encode_copies,
 };
-use georepl::{Absent, Error, ErrorKind};
+use georepl::{Absent, Error, ErrorKind, Region};
 use serde_json::{Value, json};
 
 use super::attach::{ATTACH_TIMEOUT, Attached, connect_or_open, identify};
@@ -112,8 +112,9 @@ impl Target {
                 Ok(target(name.ok_or_else(unnamed)?, Arc::new(client)))
             }
             Remote::Region(location) => {
-                let (absent, purpose) = (Absent::Refuse, Purpose::Command);
-                match connect_or_open(location, absent, ATTACH_TIMEOUT, purpose, owner.handler)
+                let (builder, purpose) =
+                    (Region::builder().absent(Absent::Refuse), Purpose::Command);
+                match connect_or_open(location, builder, ATTACH_TIMEOUT, purpose, owner.handler)
                     .await?
                 {
                     Attached::Local(opened) => {

@@ -87,6 +87,11 @@ impl Remote {
         Self { provisional_name: (name != self.name()).then(|| name.into()), ..self }
     }
 
+    /// The window sizes and timeouts of the replicators.
+    pub fn current_limits(&self) -> &Limits {
+        &self.limits
+    }
+
     /// The cluster name.
     pub fn name(&self) -> &str {
         &self.name

@@ -283,6 +283,11 @@ impl Region {
         &self.recovery
     }
 
+    /// The AutoRecovery settings that suit this region's storage.
+    pub fn auto_recovery_defaults(&self) -> autorecovery::Options {
+        self.disk().map(|_| repair::directory_options()).unwrap_or_default()
+    }
+
     /// Opens read handles on the region's ledgers.
     pub fn client(&self) -> &LedgerClient {
         &self.client

@@ -132,6 +132,11 @@ impl Owners {
             && !self.made.lock().contains_key(&key)
     }
 
+    /// The topics that this process has claimed.
+    pub(super) fn topics(&self) -> Vec<String> {
+        self.made.lock().values().map(|claim| claim.topic.clone()).collect()
+    }
+
     fn note(&self, key: String, topic: &str, version: Version) -> Claimed {
         let known = self.made.lock().insert(key, Claim { topic: topic.to_owned(), version });
         if known.is_some_and(|known| known.version == version) {

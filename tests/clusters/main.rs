@@ -4,6 +4,7 @@ mod above_lac;
 mod access;
 mod autorecovery;
 mod cookies;
+mod daemons;
 mod flapping;
 mod large_entries;
 mod names;

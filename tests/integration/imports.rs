@@ -7,8 +7,8 @@ use std::fs;
 use std::path::Path;
 
 /// A module may import only from those before it.
-const LAYERS: [&str; 8] =
-    ["error", "region", "peer", "manager", "config", "admin", "control", "cli"];
+const LAYERS: [&str; 10] =
+    ["error", "region", "peer", "manager", "config", "admin", "control", "http", "daemon", "cli"];
 
 /// A path from the crate root.
 type Name = Vec<String>;

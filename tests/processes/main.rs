@@ -2,6 +2,7 @@
 //! damaged, directories that are put back from copies.
 
 mod backup_restore;
+mod daemon;
 mod damage;
 mod disk_errors;
 mod file_log;

@@ -8,7 +8,11 @@ pub mod certificates;
 
 pub mod conformance;
 
+pub mod daemon;
+
 pub mod explore;
+
+pub mod http;
 
 pub mod link;
 pub mod memory_log;

@@ -1,5 +1,6 @@
 //! The `demo` command.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
@@ -18,6 +19,7 @@ Examples:
   georepl demo --west zk://127.0.0.1:2181/ledgers --east embedded
                                              from Apache BookKeeper to this process
   georepl demo --east pulsar://127.0.0.1     from this process to Apache Pulsar
+  georepl demo --http 127.0.0.1:7680         watch it on the status page
   georepl demo --plant swapped               make the audit fail
   georepl demo --json > report.json          machine-readable report
 
@@ -57,6 +59,10 @@ pub(crate) struct DemoArgs {
     /// Corrupt east's data before the audit, to make the audit fail
     #[arg(long, value_name = "DAMAGE")]
     pub(crate) plant: Option<Damage>,
+    /// Serve the status page and metrics on this loopback address, and slow the demo down to about
+    /// a minute
+    #[arg(long, value_name = "ADDR", value_parser = loopback)]
+    pub(crate) http: Option<SocketAddr>,
     /// Print the report as one JSON object
     #[arg(long)]
     pub(crate) json: bool,
@@ -75,6 +81,13 @@ pub(crate) enum Side {
 pub(crate) enum FarSide {
     Region(Side),
     Pulsar(Pulsar),
+}
+
+fn loopback(text: &str) -> Result<SocketAddr, &'static str> {
+    let address = text.replacen("localhost:", "127.0.0.1:", 1).parse::<SocketAddr>().ok();
+    address.filter(|address| address.ip().is_loopback()).ok_or(
+        "expected a loopback address such as 127.0.0.1:7680; the demo has no token for other clients",
+    )
 }
 
 fn far_side(text: &str) -> Result<FarSide, String> {

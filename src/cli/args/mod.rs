@@ -8,6 +8,7 @@ mod peer;
 mod quarantine;
 mod region;
 mod remote;
+mod run;
 mod settings;
 mod topic;
 mod verify;
@@ -22,6 +23,7 @@ pub(crate) use self::peer::ListenArgs;
 pub(crate) use self::quarantine::{QuarantineCommand, QuarantinedEntry};
 pub(crate) use self::region::{BookieCommand, CheckArgs, RegionCommand, ReplicateArgs};
 pub(crate) use self::remote::{PauseArgs, RemoteCommand};
+pub(crate) use self::run::RunArgs;
 pub(crate) use self::topic::{OneTopic, TopicCommand};
 pub(crate) use self::verify::VerifyArgs;
 
@@ -38,6 +40,12 @@ pub(crate) enum Command {
     /// Replicate between two regions while injecting faults, then audit the result.
     #[command(after_help = demo::EXAMPLES)]
     Demo(DemoArgs),
+    /// Run a region, its replication rules and its listeners from a configuration file.
+    ///
+    /// SIGHUP reloads the file; an invalid one changes nothing. Ctrl-C or SIGTERM drains the
+    /// replications and exits. Other commands reach this process with --region.
+    #[command(after_help = run::EXAMPLES)]
+    Run(RunArgs),
     #[command(flatten)]
     OnRegion(RegionCommand),
 }

@@ -84,11 +84,7 @@ pub(super) fn seek_target(text: &str) -> Result<Move, String> {
 /// Completes a glob as a short topic name is completed.
 fn glob(text: &str) -> Result<String, georepl::Error> {
     Pattern::new(text)?;
-    Ok(match text {
-        _ if text.contains("://") => text.to_owned(),
-        _ if text.contains('/') => format!("persistent://{text}"),
-        _ => format!("persistent://public/default/{text}"),
-    })
+    Ok(crate::config::full_pattern(text))
 }
 
 fn size(text: &str) -> Result<u64, &'static str> {

@@ -138,6 +138,7 @@ async fn cut(pipeline: &Pipeline, through: u64) -> Result<u64, Stalled> {
     pipeline.let_through(through);
     let held = pipeline.faults.until(|counts| counts.receipts_held > before.receipts_held);
     within(pipeline, "receipts in flight", held).await?;
+    pipeline.linger(WATCHED_FAULT_TIME).await;
     pipeline.faults.cut_link();
     pipeline.faults.release_receipts(ReleaseOrder::Given);
     Ok(pipeline.faults.counts().receipts_lost - before.receipts_lost)
@@ -179,6 +180,7 @@ async fn stop_while_waiting(pipeline: &Pipeline, traffic: Range<u64>) -> Result<
     pipeline.let_through(traffic.end);
     let more = || pipeline.west.ledger().end().get() > traffic.start;
     until(pipeline, "entries while it is stopped", more).await?;
+    pipeline.linger(WATCHED_FAULT_TIME).await;
     pipeline.replicator.start();
     Ok("stopped the replicator while a read was waiting, and started it again".to_owned())
 }
@@ -325,6 +327,8 @@ fn stalled(pipeline: &Pipeline, what: &'static str) -> Stalled {
 
 /// Enough to be out of order, and few enough for the window even at the largest message.
 const LATE_RECEIPTS: u64 = 2;
+/// Long enough for the status page to show the backlog.
+const WATCHED_FAULT_TIME: Duration = Duration::from_secs(4);
 const POLL: Duration = Duration::from_millis(1);
 
 #[cfg(test)]

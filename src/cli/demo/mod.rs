@@ -6,6 +6,7 @@ mod east;
 mod faults;
 mod input;
 mod ledgers;
+mod live;
 mod pipeline;
 mod plant;
 mod progress;
@@ -18,6 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
+use futures::future::OptionFuture;
 use georepl::cursor::{ManagedLedgerConfig, Position};
 use georepl::replicator::EmbeddedTopicConfig;
 use georepl::replicator::verify::VerifyError;
@@ -230,12 +232,16 @@ async fn replicate(args: &DemoArgs, progress: &Progress) -> Result<Report, Error
     let input = Input::open(args.input.as_deref())?;
     // Until here a signal ends it at once: reading the input cannot be cut short.
     let mut interrupt = Interrupt::listen().map_err(Error::Signals)?;
+    let mut server = OptionFuture::from(args.http.map(live::bind)).await.transpose()?;
     let names = topics(args);
     let regions = Regions::open(args, &names, ManagedLedgerConfig::default()).await?;
     let mut pipelines = Vec::new();
     for (n, name) in (0..).zip(names) {
         let messages = share + u64::from(n < args.messages % args.topics);
         pipelines.push(Pipeline::open(regions.clone(), name, messages, progress.clone()).await?);
+    }
+    if let Some(server) = &mut server {
+        live::show(server, &mut pipelines);
     }
     let outcomes = tokio::select! {
         outcomes = run_all(args, &pipelines, &input, plan) => outcomes,

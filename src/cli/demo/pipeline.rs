@@ -31,6 +31,8 @@ pub(crate) struct Pipeline {
     pub(crate) wire: Tap,
     pub(crate) replicator: Replicator,
     pub(crate) display: Progress,
+    /// Whether the status page shows it, so that it runs slowly.
+    pub(crate) is_watched: bool,
     /// How many messages may be published by now.
     gate: watch::Sender<u64>,
 }
@@ -98,6 +100,7 @@ impl Pipeline {
             wire,
             replicator,
             display,
+            is_watched: false,
             gate,
         })
     }
@@ -114,6 +117,10 @@ impl Pipeline {
         while next < self.messages {
             let open = gate.wait_for(|allowed| *allowed > next).await;
             let allowed = *open.expect("the gate lives as long as the pipeline");
+            let allowed = match self.is_watched {
+                true => allowed.min(next + self.messages.div_ceil(WATCHED_STEPS)),
+                false => allowed,
+            };
             let (mut batch, mut bytes) = (Vec::new(), 0);
             while next < allowed && batch.len() < BATCH_ENTRIES_MAX && bytes < BATCH_BYTES {
                 let payload = input.message(next);
@@ -121,9 +128,18 @@ impl Pipeline {
                 batch.push(frame(next, payload));
                 next += 1;
             }
+            let steps = batch.len() as f64 / self.messages.div_ceil(WATCHED_STEPS) as f64;
             self.west.publish_batch(batch).await?;
+            self.linger(WATCHED_STEP_TIME.mul_f64(steps)).await;
         }
         Ok(())
+    }
+
+    /// Waits only if the status page shows the pipeline.
+    pub(crate) async fn linger(&self, time: Duration) {
+        if self.is_watched {
+            tokio::time::sleep(time).await;
+        }
     }
 
     /// Opens the gate up to this number of messages.
@@ -155,6 +171,9 @@ fn frame(number: u64, payload: &Bytes) -> Bytes {
     compose(&metadata, payload)
 }
 
+/// A watched pipeline publishes its messages in this many steps, which take about a minute.
+const WATCHED_STEPS: u64 = 600;
+const WATCHED_STEP_TIME: Duration = Duration::from_millis(100);
 /// One append: enough to spread its cost.
 const BATCH_ENTRIES_MAX: usize = 256;
 /// A batch is complete with the message that reaches this.

@@ -1,0 +1,87 @@
+# Prometheus alert rules. Add this file to rule_files, and scrape each daemon in a job named georepl.
+groups:
+  - name: georepl
+    rules:
+      - alert: GeoreplDown
+        expr: up{job="georepl"} == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Prometheus cannot scrape {{ $labels.instance }}."
+      - alert: GeoreplNotReady
+        expr: georepl_ready == 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot accept writes. /readyz has the cause."
+      - alert: GeoreplReplicationBlocked
+        expr: sum by (local, remote) (georepl_replication_state{state="blocked"}) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Replication from {{ $labels.local }} to {{ $labels.remote }} needs an operator. Run georepl why."
+      # Set the threshold to your recovery point objective. A paused topic counts too.
+      - alert: GeoreplLagHigh
+        expr: max by (local, remote) (georepl_replication_oldest_age_seconds) > 300
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.remote }} is {{ $value | humanizeDuration }} behind {{ $labels.local }}."
+      - alert: GeoreplReplicationStalled
+        expr: |
+          count by (local, remote) (
+            georepl_replication_backlog > 0
+              and georepl_replication_oldest_age_seconds > 60
+              and rate(georepl_replication_published_total[2m]) == 0
+              unless ignoring (state) georepl_replication_state{state="paused"} > 0
+          )
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Topics in {{ $labels.local }} have a backlog and send nothing to {{ $labels.remote }}. Run georepl why."
+      - alert: GeoreplConnectionFlapping
+        expr: |
+          max by (local, remote) (
+            increase(georepl_replication_reconnects_total{topic!="_other"}[10m])
+          ) > 10
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.local }} keeps losing its connection to {{ $labels.remote }}."
+      - alert: GeoreplQuarantineNotEmpty
+        expr: sum by (local, remote) (georepl_replication_quarantine_entries) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.remote }} lacks {{ $value }} quarantined entries. Run georepl quarantine list."
+      - alert: GeoreplMessagesExpired
+        expr: sum by (local, remote) (increase(georepl_replication_expired_total[10m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Messages reached their TTL before they were sent to {{ $labels.remote }}."
+      - alert: GeoreplOrderOrDuplicates
+        expr: |
+          sum by (local, remote) (
+            increase(georepl_replication_out_of_order_total[10m])
+              + increase(georepl_replication_unresolved_doubts_total[10m])
+          ) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.remote }} may have reordered or repeated entries. Run georepl verify."
+      - alert: GeoreplBookieUnhealthy
+        expr: sum by (instance) (georepl_bookies{state!="writable"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has bookies that are not writable. Run georepl status."
+      - alert: GeoreplLedgersUnderReplicated
+        expr: georepl_under_replicated_ledgers > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "Ledgers of {{ $labels.instance }} lack replicas. Run georepl autorecovery list."
+      - alert: GeoreplReloadFailed
+        expr: georepl_config_last_reload_successful == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} refused its configuration file, and a restart may fail. See its log."

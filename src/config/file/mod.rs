@@ -1,0 +1,155 @@
+//! The configuration file of `georepl run`. docs/reference/configuration.md describes each key.
+
+mod document;
+mod values;
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::num::{NonZeroU32, NonZeroU64, NonZeroUsize};
+use std::path::Path;
+use std::time::Duration;
+
+use georepl::Error;
+use georepl::manager::Start;
+use serde::Deserialize;
+
+use self::document::Document;
+use self::values::List;
+pub(crate) use self::values::{Size, Text};
+use super::{Location, Reference, Remote};
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Config {
+    pub(crate) region: Text<Location>,
+    pub(crate) shutdown_timeout: Option<Text<Duration>>,
+    #[serde(default)]
+    pub(crate) log: LogTable,
+    pub(crate) http: Option<HttpTable>,
+    pub(crate) listener: Option<ListenerTable>,
+    #[serde(default, rename = "remote")]
+    pub(crate) remotes: BTreeMap<String, RemoteTable>,
+    #[serde(default, rename = "rule")]
+    pub(crate) rules: Vec<RuleTable>,
+    #[serde(default)]
+    pub(crate) limits: LimitsTable,
+    pub(crate) autorecovery: Option<RecoveryTable>,
+    #[serde(skip)]
+    document: Document,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct LogTable {
+    pub(crate) level: Option<String>,
+    #[serde(default)]
+    pub(crate) format: LogFormat,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum LogFormat {
+    #[default]
+    Text,
+    Json,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct HttpTable {
+    pub(crate) listen: Text<SocketAddr>,
+    pub(crate) advertise: Option<String>,
+    pub(crate) token: Option<Text<Reference>>,
+    pub(crate) message_token: Option<Text<Reference>>,
+    pub(crate) monitor_token: Option<Text<Reference>>,
+    pub(crate) max_body_size: Option<Text<Size>>,
+    pub(crate) request_timeout: Option<Text<Duration>>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ListenerTable {
+    pub(crate) listen: Text<SocketAddr>,
+    pub(crate) ca: Option<Text<Reference>>,
+    pub(crate) cert: Option<Text<Reference>>,
+    pub(crate) key: Option<Text<Reference>>,
+    #[serde(default)]
+    pub(crate) allow_plaintext: bool,
+    /// Topic patterns by peer.
+    pub(crate) allow: Option<BTreeMap<String, List>>,
+    pub(crate) max_connections: Option<NonZeroU32>,
+    pub(crate) max_topics: Option<NonZeroU32>,
+    pub(crate) max_frame_size: Option<Text<Size>>,
+    pub(crate) buffer_size: Option<Text<Size>>,
+    pub(crate) handshake_timeout: Option<Text<Duration>>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct RemoteTable {
+    pub(crate) url: Text<Remote>,
+    #[serde(default)]
+    pub(crate) create_topics: bool,
+    pub(crate) messages_per_second: Option<NonZeroU64>,
+    pub(crate) bytes_per_second: Option<Text<Size>>,
+    pub(crate) window_entries: Option<NonZeroU32>,
+    pub(crate) window_size: Option<Text<Size>>,
+    pub(crate) receipt_timeout: Option<Text<Duration>>,
+    pub(crate) max_retry_delay: Option<Text<Duration>>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct RuleTable {
+    #[serde(rename = "match")]
+    pub(crate) patterns: List,
+    #[serde(default)]
+    pub(crate) except: List,
+    pub(crate) to: List,
+    #[serde(default)]
+    pub(crate) forward: bool,
+    pub(crate) start: Option<Text<Start>>,
+    pub(crate) ttl: Option<Text<Duration>>,
+    pub(crate) quarantine_after: Option<NonZeroU32>,
+    pub(crate) messages_per_second: Option<NonZeroU64>,
+    pub(crate) bytes_per_second: Option<Text<Size>>,
+    pub(crate) idle_timeout: Option<Text<Duration>>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct LimitsTable {
+    pub(crate) memory: Option<Text<Size>>,
+    pub(crate) entry_cache: Option<Text<Size>>,
+    pub(crate) bookie_cache: Option<Text<Size>>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct RecoveryTable {
+    pub(crate) enabled: Option<bool>,
+    pub(crate) bytes_per_second: Option<Text<Size>>,
+    pub(crate) concurrency: Option<NonZeroUsize>,
+    pub(crate) open_ledger_grace: Option<Text<Duration>>,
+    pub(crate) check_interval: Option<Text<Duration>>,
+    pub(crate) check_every_entry: Option<bool>,
+    pub(crate) repair_placement: Option<bool>,
+}
+
+impl Config {
+    /// Reads a file, and checks its keys and the type of each value.
+    pub(crate) fn read(path: &Path) -> Result<Self, Error> {
+        let unreadable = |error| Error::invalid(format!("cannot read {}: {error}", path.display()));
+        Self::parse(path, &std::fs::read(path).map_err(unreadable)?)
+    }
+
+    pub(crate) fn parse(path: &Path, bytes: &[u8]) -> Result<Self, Error> {
+        let (config, document) = Document::parse(path, bytes)?;
+        Ok(Self { document, ..config })
+    }
+
+    /// An error that names the file, the key and its line.
+    pub(crate) fn error(&self, key: &str, message: impl std::fmt::Display) -> Error {
+        self.document.error(key, message)
+    }
+}

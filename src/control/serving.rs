@@ -1,0 +1,52 @@
+//! Makes a long-running process the owner of a region.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use georepl::RegionBuilder;
+
+use super::attach::{ATTACH_TIMEOUT, Attached, connect_or_open, identify};
+use super::dispatch::serve;
+use super::failure::{Failure, say};
+use super::owner::Owner;
+use super::protocol::{OwnerInfo, Purpose};
+use crate::config::Location;
+
+/// How long to wait for a process that owns the region for one command.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Opens or creates the region. Waits for a process that owns it for one command.
+pub(crate) async fn become_owner(
+    location: &Location,
+    builder: RegionBuilder,
+) -> Result<Arc<Owner>, Failure> {
+    let (start, mut waiting_for) = (Instant::now(), None);
+    loop {
+        let attach =
+            connect_or_open(location, builder.clone(), ATTACH_TIMEOUT, Purpose::Serve, serve);
+        let stream = match Box::pin(attach).await? {
+            Attached::Local(owner) => return Ok(owner),
+            Attached::Remote(stream) => stream,
+        };
+        if let Some(OwnerInfo { process, purpose, .. }) = identify(location, stream).await? {
+            if purpose == Purpose::Serve {
+                let message = format!("{location} is already served by process {process}");
+                return Err(Failure::failed(message));
+            }
+            if start.elapsed() > COMMAND_TIMEOUT {
+                return Err(Failure::failed(format!(
+                    "process {process} is still running a command on {location} after {} s; wait \
+                     for it to exit, or interrupt it",
+                    COMMAND_TIMEOUT.as_secs()
+                )));
+            }
+            if waiting_for.replace(process) != Some(process) {
+                say(format_args!(
+                    "waiting for process {process}, which is running a command on {location}"
+                ));
+            }
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}

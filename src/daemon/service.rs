@@ -1,0 +1,164 @@
+//! Starts, reconfigures and stops the parts of the daemon.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use georepl::Error;
+use georepl::manager::{Applied, Manager, Snapshot, State};
+use georepl::peer::PeerListener;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::division::Division;
+use super::host::{DaemonHost, ReloadRequest};
+use super::logging::{self, Log};
+use super::recovery::Recovery;
+use super::rules::Remotes;
+use super::settings::Settings;
+use crate::config::Location;
+use crate::control::{Failure, Owner};
+use crate::http::Server;
+
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// A daemon whose region is open.
+pub(super) struct Service {
+    pub(super) settings: Settings,
+    pub(super) owner: Arc<Owner>,
+    log: Log,
+    host: Arc<DaemonHost>,
+    http: Option<Server>,
+    listener: Option<PeerListener>,
+    remotes: Remotes,
+    recovery: Recovery,
+    division_task: JoinSet<()>,
+}
+
+impl Service {
+    pub(super) fn new(
+        settings: Settings,
+        log: Log,
+        owner: Arc<Owner>,
+        http: Option<Server>,
+        reloads: mpsc::Sender<ReloadRequest>,
+    ) -> Self {
+        let admin = owner.admin().clone();
+        let division = matches!(settings.region(), Location::Cluster(_)).then(|| {
+            let bound = http.as_ref().map(Server::address).filter(|it| !it.ip().is_unspecified());
+            let advertised = settings.config.http.as_ref().and_then(|it| it.advertise.clone());
+            let url = advertised.or_else(|| Some(format!("http://{}", bound?)));
+            Arc::new(Division::new(admin.manager().clone(), url))
+        });
+        let host = Arc::new(DaemonHost { admin, division, reloads, reload_error: None.into() });
+        let (listener, remotes, recovery, division_task) = Default::default();
+        Self { settings, owner, log, host, http, listener, remotes, recovery, division_task }
+    }
+
+    fn manager(&self) -> &Manager {
+        self.host.admin.manager()
+    }
+
+    /// Call [`stop`](Self::stop) afterwards, also if this fails or is cancelled.
+    pub(super) async fn start(&mut self) -> Result<(), Error> {
+        let (config, region) = (&self.settings.config, self.manager().region().clone());
+        let rules = self.remotes.rules(config, &self.owner).await?;
+        if let Some(listener) = self.settings.listener.clone() {
+            let listener = georepl::peer::listen(region.clone(), listener).await?;
+            tracing::info!(address = %listener.local_addr(), "listening for peers");
+            self.listener = Some(listener);
+        }
+        if let Some(division) = &self.host.division {
+            self.division_task.spawn(division.clone().run());
+        }
+        self.manager().set_memory_budget(self.settings.memory_bytes());
+        self.manager().apply(rules).await?;
+        self.recovery.apply(config, &region).await;
+        self.note_reload(&Ok(()));
+        if let Some(http) = &mut self.http {
+            http.attach(self.host.clone());
+        }
+        let (remotes, rules) = (config.remotes.len(), config.rules.len());
+        tracing::info!(region = &**region.name(), remotes, rules, "running");
+        Ok(())
+    }
+
+    /// Reads the file again. After an error the running configuration stays in force.
+    pub(super) async fn reload(&mut self, path: &Path) -> Result<(), Error> {
+        let result = self.replace_settings(path).await;
+        match &result {
+            Ok(Applied { started, stopped, restarted, .. }) => {
+                tracing::info!(started, stopped, restarted, "reloaded the configuration");
+            }
+            Err(error) => tracing::error!("the reload failed, and changed nothing: {error}"),
+        }
+        let result = result.map(drop);
+        self.note_reload(&result);
+        self.remotes.close_unused(Some(&self.settings.config)).await;
+        result
+    }
+
+    async fn replace_settings(&mut self, path: &Path) -> Result<Applied, Error> {
+        let settings = Settings::load(path)?;
+        settings.check_reload_of(&self.settings)?;
+        let filter = logging::filter(&settings.config)?;
+        let rules = self.remotes.rules(&settings.config, &self.owner).await?;
+        self.manager().check(&rules)?;
+        // This is the first change, and the last step that can fail.
+        if let (Some(listener), Some(config)) = (&self.listener, &settings.listener) {
+            let reloaded = listener.reload(config.clone());
+            reloaded.map_err(|error| settings.config.error("listener", error))?;
+        }
+        self.log.set_filter(filter);
+        if let (Some(http), Some((_, changed))) = (&self.http, &settings.http) {
+            http.configure(changed.clone());
+        }
+        self.manager().set_memory_budget(settings.memory_bytes());
+        self.settings = settings;
+        self.recovery.apply(&self.settings.config, self.host.admin.region()).await;
+        self.manager().apply(rules).await
+    }
+
+    fn note_reload(&self, result: &Result<(), Error>) {
+        metrics::gauge!("georepl_config_last_reload_successful").set(u8::from(result.is_ok()));
+        *self.host.reload_error.lock() = result.clone().err();
+    }
+
+    /// Stops the writers, drains the replications, and closes the region. Each wait for a client or
+    /// a remote gets a part of the shutdown timeout, so that the region closes in time.
+    pub(super) async fn stop(mut self) -> Result<(), Failure> {
+        let quarter = self.settings.shutdown_timeout() / 4;
+        self.division_task.shutdown().await;
+        self.http.iter().for_each(Server::drain);
+        let (manager, listener) = (self.manager().clone(), self.listener.take());
+        let drain = async {
+            if let Some(listener) = listener {
+                listener.close().await;
+            }
+            let is_sending = |it: &Snapshot| {
+                matches!(it.state, State::Replicating | State::Starting | State::Idle)
+                    && it.backlog > 0
+            };
+            while manager.snapshot().iter().any(is_sending) {
+                sleep(DRAIN_POLL_INTERVAL).await;
+            }
+        };
+        let _ = tokio::join!(timeout(quarter, drain), self.recovery.stop());
+        let backlog: u64 = manager.snapshot().iter().map(|it| it.backlog).sum();
+        let requests = async {
+            if let Some(http) = self.http.take() {
+                http.close(quarter).await;
+            }
+        };
+        tokio::join!(manager.shutdown_within(quarter), requests);
+        self.remotes.close_unused(None).await;
+        let closed = self.owner.close().await;
+        if let Some(division) = &self.host.division
+            && let Err(error) = division.leave().await
+        {
+            tracing::warn!("the other daemons take over when the session expires: {error}");
+        }
+        closed.inspect(|()| tracing::info!(backlog, "stopped"))
+    }
+}

@@ -1,0 +1,167 @@
+//! Validates a configuration and reads its secrets, without touching the region or the network.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::Duration;
+
+use georepl::cursor::EntryCache;
+use georepl::peer::{Access, ListenerConfig, PeerTls};
+use georepl::replicator::MemoryBudget;
+use georepl::storage::DurableConfig;
+use georepl::{Error, Region, RegionBuilder};
+
+use super::{logging, rules};
+use crate::config::Location;
+use crate::config::file::{Config, HttpTable, ListenerTable};
+use crate::http::{self, Scope};
+
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A valid configuration.
+pub(super) struct Settings {
+    pub(super) config: Config,
+    pub(super) http: Option<(SocketAddr, http::Settings)>,
+    pub(super) listener: Option<ListenerConfig>,
+}
+
+impl Settings {
+    pub(super) fn load(path: &Path) -> Result<Self, Error> {
+        Self::new(Config::read(path)?)
+    }
+
+    pub(super) fn new(config: Config) -> Result<Self, Error> {
+        logging::filter(&config)?;
+        rules::check(&config)?;
+        let http = config.http.as_ref().map(|table| http(&config, table)).transpose()?;
+        let listener =
+            config.listener.as_ref().map(|table| listener(&config, table)).transpose()?;
+        if let (Some((address, _)), Some(listener)) = (&http, &listener)
+            && *address == listener.address
+            && address.port() != 0
+        {
+            return Err(config.error("listener.listen", "http.listen has the same address"));
+        }
+        Ok(Self { config, http, listener })
+    }
+
+    pub(super) fn region(&self) -> &Location {
+        &self.config.region.0
+    }
+
+    pub(super) fn builder(&self) -> RegionBuilder {
+        let mut disk = DurableConfig::default();
+        if let Some(size) = self.config.limits.bookie_cache {
+            disk.cache_bytes = size.bytes().get().try_into().unwrap_or(usize::MAX);
+        }
+        // The daemon runs AutoRecovery itself, so that a reload can change it.
+        let builder = Region::builder().disk(disk).auto_recovery(None);
+        match self.config.limits.entry_cache {
+            Some(size) => builder.entry_cache(EntryCache::new(size.bytes().get())),
+            None => builder,
+        }
+    }
+
+    pub(super) fn shutdown_timeout(&self) -> Duration {
+        self.config.shutdown_timeout.map_or(SHUTDOWN_TIMEOUT, |it| it.0)
+    }
+
+    pub(super) fn memory_bytes(&self) -> u64 {
+        self.config.limits.memory.map_or(MemoryBudget::DEFAULT_BYTES, |it| it.bytes().get())
+    }
+
+    /// Refuses a change to a key that only a restart can apply.
+    pub(super) fn check_reload_of(&self, running: &Self) -> Result<(), Error> {
+        let http = |it: &Self| it.http.as_ref().map(|(address, _)| *address);
+        let advertise = |it: &Self| it.config.http.as_ref().and_then(|http| http.advertise.clone());
+        let address = |it: &Self| it.listener.as_ref().map(|listener| listener.address);
+        let limits = |it: &Self| it.listener.as_ref().map(|listener| listener.limits.clone());
+        let (new, old) = (&self.config.limits, &running.config.limits);
+        let changes = [
+            ("region", "it", self.region() != running.region()),
+            ("log.format", "it", self.config.log.format != running.config.log.format),
+            ("limits.bookie_cache", "it", new.bookie_cache != old.bookie_cache),
+            ("limits.entry_cache", "it", new.entry_cache != old.entry_cache),
+            ("http.listen", "it", http(self) != http(running)),
+            ("http.advertise", "it", advertise(self) != advertise(running)),
+            ("listener.listen", "it", address(self) != address(running)),
+            ("listener", "its limits", limits(self) != limits(running)),
+        ];
+        changes.into_iter().find(|(.., changed)| *changed).map_or(Ok(()), |(key, what, _)| {
+            Err(self.config.error(key, format!("a reload cannot change {what}; restart georepl")))
+        })
+    }
+}
+
+fn http(config: &Config, table: &HttpTable) -> Result<(SocketAddr, http::Settings), Error> {
+    let (address, mut settings) = (table.listen.0, http::Settings::default());
+    let loopback = address.ip().is_loopback();
+    for (scope, reference) in [
+        (Scope::Admin, &table.token),
+        (Scope::Messages, &table.message_token),
+        (Scope::Monitor, &table.monitor_token),
+    ] {
+        let Some(reference) = reference else { continue };
+        let secret = reference.0.fetch("token").map_err(|error| error.to_string());
+        let added = secret.and_then(|secret| settings.tokens.add(scope, &secret, loopback));
+        added.map_err(|why| config.error(&format!("http.{}", scope.key()), why))?;
+    }
+    if !loopback && settings.tokens.is_empty() {
+        let why = "an address beyond loopback needs a token; set http.token or http.monitor_token";
+        return Err(config.error("http.listen", why));
+    }
+    let is_url = |url: &String| url.starts_with("http://") || url.starts_with("https://");
+    if !table.advertise.iter().all(is_url) {
+        return Err(config.error("http.advertise", "expected a URL such as \"http://host:7680\""));
+    }
+    if let Some(size) = table.max_body_size {
+        let limit = http::Settings::BODY_BYTES_LIMIT;
+        let bytes = usize::try_from(size.bytes().get()).ok().filter(|bytes| *bytes <= limit);
+        let too_large = format!("expected at most {} MiB", limit >> 20);
+        settings.body_bytes_max =
+            bytes.ok_or_else(|| config.error("http.max_body_size", too_large))?;
+    }
+    settings.request_timeout = table.request_timeout.map_or(settings.request_timeout, |it| it.0);
+    Ok((address, settings))
+}
+
+fn listener(config: &Config, table: &ListenerTable) -> Result<ListenerConfig, Error> {
+    let mut listener = ListenerConfig::new(table.listen.0);
+    let tls = [("ca", &table.ca), ("cert", &table.cert), ("key", &table.key)];
+    if tls.iter().any(|(_, reference)| reference.is_some()) {
+        let [ca, cert, key] = tls.map(|(name, reference)| {
+            let missing = || Error::invalid("missing; TLS needs ca, cert and key");
+            let secret = reference.as_ref().ok_or_else(missing).and_then(|it| it.0.rotating(name));
+            secret.map_err(|error| config.error(&format!("listener.{name}"), error))
+        });
+        listener.tls = Some(PeerTls::new(ca?, cert?, key?));
+    }
+    listener.allow_plaintext = table.allow_plaintext;
+    listener.access = table.allow.as_ref().map(|peers| {
+        peers.iter().fold(Access::default(), |access, (peer, topics)| access.allow(peer, &topics.0))
+    });
+    if !listener.address.ip().is_loopback() {
+        let beyond = |needs| {
+            config.error("listener.listen", format!("an address beyond loopback needs {needs}"))
+        };
+        if listener.tls.is_none() && !listener.allow_plaintext {
+            return Err(beyond("TLS; set ca, cert and key, or allow_plaintext = true"));
+        }
+        if listener.access.is_none() {
+            return Err(beyond("a [listener.allow] table with each peer's topics"));
+        }
+    }
+    let limits = &mut listener.limits;
+    limits.connections = table.max_connections.map_or(limits.connections, u32::from);
+    limits.topics = table.max_topics.map_or(limits.topics, u32::from);
+    limits.handshake_timeout = table.handshake_timeout.map_or(limits.handshake_timeout, |it| it.0);
+    for (key, size, limit) in [
+        ("listener.max_frame_size", table.max_frame_size, &mut limits.frame_bytes),
+        ("listener.buffer_size", table.buffer_size, &mut limits.buffer_bytes),
+    ] {
+        let Some(size) = size else { continue };
+        let bytes = u32::try_from(size.bytes().get());
+        *limit = bytes.map_err(|_| config.error(key, "expected less than 4 GiB"))?;
+    }
+    listener.validate().map_err(|error| config.error("listener", error))?;
+    Ok(listener)
+}

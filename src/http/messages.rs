@@ -1,0 +1,266 @@
+//! Publishes and reads messages as JSON.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use axum::Json;
+use axum::body::{Body, HttpBody};
+use axum::extract::{Path, Query};
+use axum::http::StatusCode;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use georepl::admin::resolve_position;
+use georepl::cursor::{
+    Entry, ManagedCursor, Position, ReadEntriesError, ReadLimits, ReadRefused, StartAt,
+};
+use georepl::replicator::message::Message;
+use georepl::replicator::{EmbeddedTopics, PublishError};
+use georepl::{Admin, Error};
+use serde::{Deserialize, Serialize};
+
+use super::error::{ApiError, Result};
+use super::state::{App, TopicPath};
+
+const PRODUCER: &str = "georepl-http";
+/// The messages of one publish request, and the entries of one read.
+const BATCH_MAX: u32 = 10_000;
+const READ_ENTRIES_DEFAULT: u32 = 100;
+/// A read returns at least one entry, whatever its size.
+const READ_BYTES: u64 = 4 << 20;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Incoming {
+    payload: Option<String>,
+    payload_base64: Option<String>,
+    key: Option<String>,
+    key_base64: Option<String>,
+    #[serde(default)]
+    properties: BTreeMap<String, String>,
+    event_time: Option<u64>,
+}
+
+#[derive(Default, Serialize)]
+struct Outgoing {
+    position: String,
+    #[serde(flatten)]
+    content: BTreeMap<String, serde_json::Value>,
+}
+
+#[derive(Serialize)]
+pub(super) struct Published {
+    topic: String,
+    positions: Vec<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ReadQuery {
+    from: Option<String>,
+    limit: Option<u32>,
+    wait: Option<String>,
+}
+
+#[derive(Default, Serialize)]
+pub(super) struct Page {
+    messages: Vec<Outgoing>,
+    /// The `from` of the next request.
+    next: String,
+    /// Retention has deleted the requested position, so messages may have been missed.
+    trimmed: bool,
+    /// The topic is terminated, and has no further message.
+    terminated: bool,
+}
+
+pub(super) async fn publish(
+    app: App,
+    Path(path): Path<TopicPath>,
+    body: Body,
+) -> Result<Json<Published>> {
+    let (region, name, limit) =
+        (app.admin()?.region(), path.name()?, app.settings().body_bytes_max);
+    let too_large = || {
+        ApiError::too_large(format!(
+            "the body exceeds {limit} bytes; send fewer messages, or raise http.max_body_size"
+        ))
+    };
+    let bytes = body.size_hint().exact().unwrap_or(limit as u64);
+    let bytes =
+        u32::try_from(bytes).ok().filter(|it| *it as usize <= limit).ok_or_else(too_large)?;
+    let _buffer = app.publish_buffer.acquire_many(bytes).await;
+    // The other cause of an error is a broken connection, and then no client sees the response.
+    let frames = parse(&axum::body::to_bytes(body, limit).await.map_err(|_| too_large())?)?;
+    if region.misplaced().is_some() {
+        return Err(ApiError::unavailable(
+            "the region's files were moved or removed; restore them",
+        ));
+    }
+    let open = async { region.topic(&name).await.map_err(ApiError::unavailable) };
+    let topic = app.on_topic(&name, open).await?;
+    let positions = topic.publish_batch(frames).await.map_err(|error| match error {
+        PublishError::TooLarge { .. } => ApiError::too_large(error),
+        PublishError::Frame { .. } => ApiError::invalid(error),
+        PublishError::Append(error) if !error.outcome_known() => {
+            ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, "outcome-unknown", error)
+        }
+        PublishError::Append(error) if topic.ledger().is_terminated() => {
+            ApiError::new(StatusCode::CONFLICT, "terminated", error)
+        }
+        PublishError::Append(error) => ApiError::unavailable(error),
+    })?;
+    Ok(Json(Published {
+        topic: name,
+        positions: positions.iter().map(Position::to_string).collect(),
+    }))
+}
+
+/// Encodes a JSON object, or an array of them, as stored messages.
+fn parse(body: &[u8]) -> Result<Vec<Bytes>> {
+    let body = body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body);
+    let messages = match body.trim_ascii_start().first() {
+        Some(b'[') => serde_json::from_slice(body),
+        _ => serde_json::from_slice(body).map(|message: Incoming| vec![message]),
+    };
+    let messages = messages.map_err(|error| {
+        ApiError::invalid(format!(
+            r#"{error}; send a message such as {{"payload": "text"}}, or an array of them"#
+        ))
+    })?;
+    if !(1..=BATCH_MAX as usize).contains(&messages.len()) {
+        return Err(ApiError::invalid(format!("send 1 to {BATCH_MAX} messages")));
+    }
+    let encode = |(index, message): (u64, Incoming)| match message.into_message() {
+        Ok(message) => Ok(message.encode(PRODUCER, index)),
+        Err(why) => Err(ApiError::invalid(format!("message {index}: {why}"))),
+    };
+    (0..).zip(messages).map(encode).collect()
+}
+
+impl Incoming {
+    fn into_message(self) -> std::result::Result<Message, String> {
+        let bytes = |name, text: Option<String>, base64: Option<String>| match (text, base64) {
+            (Some(_), Some(_)) => Err(format!("give {name} or {name}_base64, not both")),
+            (None, Some(base64)) => match STANDARD.decode(base64) {
+                Ok(bytes) => Ok(Some(Bytes::from(bytes))),
+                Err(error) => Err(format!("{name}_base64 is not base64: {error}")),
+            },
+            (text, None) => Ok(text.map(Bytes::from)),
+        };
+        let payload = bytes("payload", self.payload, self.payload_base64)?;
+        let mut message = Message::now(payload.ok_or("give payload or payload_base64")?);
+        message.key = bytes("key", self.key, self.key_base64)?;
+        (message.properties, message.event_time_ms) = (self.properties, self.event_time);
+        Ok(message)
+    }
+}
+
+pub(super) async fn read(
+    app: App,
+    Path(path): Path<TopicPath>,
+    Query(query): Query<ReadQuery>,
+) -> Result<Json<Page>> {
+    let from = match query.from.as_deref() {
+        None | Some("earliest") => StartAt::Earliest,
+        Some("latest") => StartAt::Latest,
+        Some(position) => StartAt::Position(position.parse().map_err(|_| {
+            ApiError::invalid("from must be earliest, latest, or LEDGER:ENTRY such as 3:17")
+        })?),
+    };
+    let entries = query.limit.unwrap_or(READ_ENTRIES_DEFAULT);
+    if !(1..=BATCH_MAX).contains(&entries) {
+        return Err(ApiError::invalid(format!("limit must be 1 to {BATCH_MAX}")));
+    }
+    let wait = query.wait.as_deref().map_or(Ok(Duration::ZERO), humantime::parse_duration);
+    let wait = wait.map_err(|_| ApiError::invalid("wait must be a duration such as 20s"))?;
+    // An empty page is a better response than a timeout.
+    let wait = wait.min(app.settings().request_timeout / 2);
+    let give_up = async {
+        let _ = tokio::time::timeout(wait, app.drain_started()).await;
+    };
+    let (topic, limits) = (path.name()?, ReadLimits { entries, bytes: READ_BYTES });
+    app.on_topic(&topic, read_page(app.admin()?, &topic, from, limits, give_up)).await.map(Json)
+}
+
+/// Reads the next entries. If there are none, it waits for them until `give_up` completes.
+async fn read_page(
+    admin: &Admin,
+    topic: &str,
+    mut from: StartAt,
+    limits: ReadLimits,
+    give_up: impl Future<Output = ()>,
+) -> std::result::Result<Page, Error> {
+    let (mut ledger, mut page) = (admin.inspect_topic(topic).await?, Page::default());
+    match from {
+        StartAt::Earliest => {}
+        StartAt::Latest => from = ledger.last_confirmed().map_or(StartAt::Earliest, after),
+        StartAt::Position(at) => match resolve_position(&ledger, at) {
+            Ok(_) => {}
+            Err(_) if ledger.is_trimmed(at) => page.trimmed = true,
+            Err(error) => return Err(error),
+        },
+    }
+    let mut give_up = std::pin::pin!(give_up);
+    let entries = loop {
+        let cursor = ManagedCursor::reader(&ledger, from).map_err(Error::other)?;
+        let is_empty = ledger.end().since(cursor.read_position()) == 0;
+        // A read-only view never grows.
+        let is_exhausted = is_empty && ledger.is_read_only() && !ledger.is_terminated();
+        tokio::select! {
+            biased;
+            read = cursor.read_entries_or_wait(limits), if !is_exhausted => match read {
+                Ok(entries) => break entries,
+                Err(ReadEntriesError::Terminated | ReadEntriesError::Refused(ReadRefused::Terminated { .. })) => {
+                    page.terminated = true;
+                    break Vec::new();
+                }
+                Err(error) => return Err(Error::other(error)),
+            },
+            () = &mut give_up, if is_empty => break Vec::new(),
+            newer = admin.region().follow_topic(topic), if is_exhausted => {
+                let deleted = || Error::new(georepl::ErrorKind::NotFound, "the topic was deleted");
+                ledger = newer.map_err(Error::other)?.ok_or_else(deleted)?;
+            }
+        }
+    };
+    page.next = match entries.last().map_or(from, |last| after(last.position)) {
+        StartAt::Position(next) => next.to_string(),
+        StartAt::Earliest | StartAt::Latest => "earliest".to_owned(),
+    };
+    page.messages = entries.into_iter().flat_map(describe).collect();
+    Ok(page)
+}
+
+fn after(position: Position) -> StartAt {
+    StartAt::Position(Position::new(position.ledger, position.entry.next()))
+}
+
+/// An entry's messages. An entry that cannot be unpacked is returned as stored, with the reason.
+fn describe(entry: Entry) -> Vec<Outgoing> {
+    let outgoing = |fields: Vec<(&str, serde_json::Value)>| Outgoing {
+        position: entry.position.to_string(),
+        content: fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect(),
+    };
+    let bytes = |[text, base64]: [&'static str; 2], bytes: &[u8]| match str::from_utf8(bytes) {
+        Ok(utf8) => (text, utf8.into()),
+        Err(_) => (base64, STANDARD.encode(bytes).into()),
+    };
+    let message = |message: Message| {
+        let mut fields = vec![
+            bytes(["payload", "payload_base64"], &message.payload),
+            ("properties", message.properties.into_iter().collect()),
+            ("publish_time", message.publish_time_ms.into()),
+        ];
+        fields.extend(message.key.map(|key| bytes(["key", "key_base64"], &key)));
+        fields.extend(message.event_time_ms.map(|time| ("event_time", time.into())));
+        fields.extend(message.origin.map(|origin| ("replicated_from", origin.into())));
+        outgoing(fields)
+    };
+    match Message::decode(entry.payload.clone()) {
+        Ok(messages) => messages.into_iter().map(message).collect(),
+        Err(error) => vec![outgoing(vec![
+            ("entry_base64", STANDARD.encode(&entry.payload).into()),
+            ("error", error.to_string().into()),
+        ])],
+    }
+}

@@ -1,0 +1,25 @@
+//! The HTTP server: health checks, metrics, the status page, the admin API, and messages.
+//!
+//! docs/reference/http.md describes each endpoint.
+
+mod admin;
+mod auth;
+mod error;
+mod history;
+mod messages;
+mod metrics;
+mod monitor;
+mod monitoring;
+mod overview;
+mod routes;
+mod server;
+mod state;
+
+pub(crate) use self::auth::Scope;
+pub(crate) use self::history::{Condition, Sample};
+pub(crate) use self::metrics::install_recorder;
+pub(crate) use self::server::Server;
+pub(crate) use self::state::{Host, Settings};
+
+#[cfg(test)]
+mod tests;

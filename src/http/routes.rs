@@ -1,0 +1,141 @@
+//! Maps each path to its handler and to the token that it needs.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::{Request, State as Extract};
+use axum::http::header::{CONTENT_TYPE, WWW_AUTHENTICATE};
+use axum::http::{HeaderValue, Method, StatusCode};
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{delete, get, post, put};
+
+use super::auth::{Scope, check_same_origin};
+use super::error::{ApiError, Result};
+use super::state::{App, State};
+use super::{admin, messages, monitoring, overview};
+
+const RESPONSE_HEADERS: [(&str, &str); 4] = [
+    (
+        "content-security-policy",
+        "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
+         img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
+    ),
+    ("x-content-type-options", "nosniff"),
+    ("cache-control", "no-store"),
+    ("referrer-policy", "no-referrer"),
+];
+
+pub(super) fn router(state: &Arc<State>) -> Router {
+    let topic = |rest: &str| format!("/v1/topics/{{tenant}}/{{namespace}}/{{topic}}{rest}");
+    let replication = |rest: &str| topic(&format!("/remotes/{{remote}}{rest}"));
+    let asset = |kind: &'static str, text: &'static str| {
+        get(move || async move { ([(CONTENT_TYPE, format!("text/{kind}; charset=utf-8"))], text) })
+    };
+    let monitor = Router::new()
+        .route("/", asset("html", include_str!("page/index.html")))
+        .route("/page.css", asset("css", include_str!("page/page.css")))
+        .route("/page.js", asset("javascript", include_str!("page/page.js")))
+        .route("/metrics", get(monitoring::metrics))
+        .route("/v1/overview", get(overview::get))
+        .route("/v1/status", get(admin::status))
+        .route("/v1/why", get(admin::why))
+        .route("/v1/topics", get(admin::topics))
+        .route(&topic("/status"), get(admin::topic_status))
+        .route(&topic("/why"), get(admin::topic_why))
+        .route(&topic("/stats-internal"), get(admin::stats_internal))
+        .route(&replication("/quarantine"), get(admin::quarantine));
+    let messages =
+        Router::new().route(&topic("/messages"), get(messages::read).post(messages::publish));
+    let admin = Router::new()
+        .route("/v1/reload", post(admin::reload))
+        .route(&topic(""), delete(admin::delete))
+        .route(&topic("/trim"), post(admin::trim))
+        .route(&topic("/terminate"), post(admin::terminate))
+        .route(&topic("/retention"), put(admin::retention))
+        .route(&replication("/pause"), post(admin::pause))
+        .route(&replication("/resume"), post(admin::resume))
+        .route(&replication("/seek"), post(admin::seek))
+        .route(&replication("/skip"), post(admin::skip))
+        .route(&replication("/clear"), post(admin::clear))
+        .route(&replication("/quarantine/{position}/release"), post(admin::release))
+        .route(&replication("/quarantine/{position}/discard"), post(admin::discard));
+    let guarded = |router: Router<Arc<State>>, scope| {
+        router.route_layer(from_fn_with_state((state.clone(), scope), guard))
+    };
+    Router::new()
+        .route("/healthz", get(async || "ok\n"))
+        .route("/readyz", get(monitoring::ready))
+        .merge(guarded(monitor, Scope::Monitor))
+        .merge(guarded(messages, Scope::Messages))
+        .merge(guarded(admin, Scope::Admin))
+        .layer(from_fn_with_state(state.clone(), finish))
+        .with_state(state.clone())
+}
+
+async fn guard(
+    Extract((state, scope)): Extract<(Arc<State>, Scope)>,
+    request: Request,
+    next: Next,
+) -> Result<Response> {
+    // Another site may link to the page.
+    if request.uri().path() != "/" {
+        check_same_origin(request.headers())?;
+    }
+    if let Err(refusal) = state.settings().tokens.check(scope, request.headers(), state.loopback) {
+        let challenge = if scope == Scope::Monitor { r#"Basic realm="georepl""# } else { "Bearer" };
+        return Ok(([(WWW_AUTHENTICATE, challenge)], refusal).into_response());
+    }
+    if scope != Scope::Monitor && *state.draining.borrow() {
+        return Err(ApiError::unavailable("the process is shutting down"));
+    }
+    match scope {
+        // A change runs to its end although the client disconnects or the request times out.
+        Scope::Admin => Ok(tokio::spawn(next.run(request)).await.map_err(georepl::Error::other)?),
+        Scope::Monitor | Scope::Messages => Ok(next.run(request).await),
+    }
+}
+
+/// Applies the request timeout, and completes every response.
+async fn finish(state: App, request: Request, next: Next) -> Response {
+    let (timeout, is_read) = (state.settings().request_timeout, request.method() == Method::GET);
+    let mut response = match tokio::time::timeout(timeout, next.run(request)).await {
+        Ok(response) => with_json_error(response).await,
+        Err(_) => {
+            let outcome = if is_read { "" } else { "; it may still take effect" };
+            let timeout = humantime::format_duration(timeout);
+            let message = format!("the request did not complete in {timeout}{outcome}");
+            ApiError::new(StatusCode::GATEWAY_TIMEOUT, "timeout", message).into_response()
+        }
+    };
+    for (name, value) in RESPONSE_HEADERS {
+        response.headers_mut().insert(name, HeaderValue::from_static(value));
+    }
+    let status = response.status().as_str().to_owned();
+    metrics::counter!("georepl_http_requests_total", "status" => status).increment(1);
+    response
+}
+
+/// Gives axum's own refusals the form of all other errors.
+async fn with_json_error(response: Response) -> Response {
+    let status = response.status();
+    let is_json = response.headers().get(CONTENT_TYPE).is_some_and(|it| it == "application/json");
+    if is_json || !status.is_client_error() {
+        return response;
+    }
+    let error = match status {
+        StatusCode::NOT_FOUND => ApiError::new(
+            status,
+            "not-found",
+            "no such endpoint; a topic's paths start with /v1/topics/TENANT/NAMESPACE/NAME",
+        ),
+        StatusCode::METHOD_NOT_ALLOWED => {
+            ApiError::new(status, "invalid", "the endpoint does not support this method")
+        }
+        _ => {
+            let text = axum::body::to_bytes(response.into_body(), usize::MAX).await;
+            ApiError::new(status, "invalid", String::from_utf8_lossy(&text.unwrap_or_default()))
+        }
+    };
+    error.into_response()
+}

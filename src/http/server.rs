@@ -1,0 +1,132 @@
+//! Accepts connections, and bounds their number and their idle time.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use georepl::Error;
+use hyper::server::conn::http1;
+use hyper::service::{Service, service_fn};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::service::TowerToHyperService;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{Notify, watch};
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::monitor::Monitor;
+use super::routes;
+use super::state::{Host, Settings, State};
+
+/// Further clients wait in the listen queue. It is well below the usual limit of 1,024 open files.
+const CONNECTIONS_MAX: usize = 512;
+/// How long a connection may be idle, or take to send a request's headers.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
+const HEADER_BYTES_MAX: usize = 64 << 10;
+/// How long a client may take to read a response.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// A running HTTP server. Dropping it closes its connections.
+pub(crate) struct Server {
+    address: SocketAddr,
+    state: Arc<State>,
+    closing: watch::Sender<bool>,
+    listener: JoinSet<()>,
+    sampler: JoinSet<()>,
+}
+
+impl Server {
+    /// Starts serving the health checks. The other endpoints wait for [`attach`](Self::attach).
+    pub(crate) async fn bind(address: SocketAddr, settings: Settings) -> Result<Self, Error> {
+        let failed = |error| Error::other(format!("cannot listen for HTTP on {address}: {error}"));
+        let socket = TcpListener::bind(address).await.map_err(failed)?;
+        let address = socket.local_addr().map_err(failed)?;
+        let state = Arc::new(State::new(address.ip().is_loopback(), settings));
+        let (closing, mut listener) = (watch::Sender::new(false), JoinSet::new());
+        listener.spawn(accept(socket, state.clone(), closing.subscribe()));
+        Ok(Self { address, state, closing, listener, sampler: JoinSet::new() })
+    }
+
+    pub(crate) fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Starts serving the host's region.
+    pub(crate) fn attach(&mut self, host: Arc<dyn Host>) {
+        let monitor = self.state.monitor.get_or_init(|| Arc::new(Monitor::new(host)));
+        self.sampler.spawn(monitor.clone().run());
+    }
+
+    /// Applies to the next request.
+    pub(crate) fn configure(&self, settings: Settings) {
+        *self.state.settings.lock() = Arc::new(settings);
+    }
+
+    /// Fails the readiness check, refuses changes, and ends waiting reads. Monitoring continues.
+    pub(crate) fn drain(&self) {
+        self.state.draining.send_replace(true);
+    }
+
+    /// Stops accepting connections, and waits up to `timeout` for the requests in progress.
+    pub(crate) async fn close(mut self, timeout: Duration) {
+        self.drain();
+        self.closing.send_replace(true);
+        let _ = tokio::time::timeout(timeout, self.listener.join_next()).await;
+    }
+}
+
+async fn accept(socket: TcpListener, state: Arc<State>, mut closing: watch::Receiver<bool>) {
+    let (router, mut connections) = (routes::router(&state), JoinSet::new());
+    loop {
+        let accepted = tokio::select! {
+            accepted = socket.accept(), if connections.len() < CONNECTIONS_MAX => accepted,
+            Some(_) = connections.join_next() => continue,
+            _ = closing.changed() => break,
+        };
+        match accepted {
+            Ok((stream, _)) => {
+                connections.spawn(serve(stream, router.clone(), state.clone(), closing.clone()));
+            }
+            Err(error) => {
+                tracing::warn!("cannot accept an HTTP connection: {error}");
+                sleep(ACCEPT_RETRY_DELAY).await;
+            }
+        }
+    }
+    drop(socket);
+    while connections.join_next().await.is_some() {}
+}
+
+async fn serve(
+    stream: TcpStream,
+    router: Router,
+    state: Arc<State>,
+    mut closing: watch::Receiver<bool>,
+) {
+    // Only latency depends on it.
+    let _ = stream.set_nodelay(true);
+    let (router, requested) = (TowerToHyperService::new(router), Notify::new());
+    let service = service_fn(|request| {
+        requested.notify_one();
+        router.call(request)
+    });
+    let mut builder = http1::Builder::new();
+    builder.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
+    builder.max_buf_size(HEADER_BYTES_MAX);
+    let mut connection = std::pin::pin!(builder.serve_connection(TokioIo::new(stream), service));
+    let mut is_closing = false;
+    loop {
+        let stalled = sleep(state.settings().request_timeout + RESPONSE_TIMEOUT);
+        tokio::select! {
+            _ = &mut connection => return,
+            () = stalled => return,
+            () = requested.notified() => {}
+            _ = closing.changed(), if !is_closing => {
+                is_closing = true;
+                connection.as_mut().graceful_shutdown();
+            }
+        }
+    }
+}

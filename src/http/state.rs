@@ -1,0 +1,150 @@
+//! What the request handlers share.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use georepl::cursor::check_topic_name;
+use georepl::{Admin, Error, TopicHeld};
+use parking_lot::Mutex;
+use serde::Deserialize;
+use tokio::sync::{Semaphore, watch};
+
+use super::auth::Tokens;
+use super::error::{ApiError, Result};
+use super::history::Sample;
+use super::monitor::Monitor;
+
+/// The bodies of all publish requests in progress, together.
+const PUBLISH_BUFFER_BYTES: usize = 256 << 20;
+
+/// The process that the server belongs to: the daemon or the demo.
+#[async_trait]
+pub(crate) trait Host: Send + Sync {
+    fn admin(&self) -> &Admin;
+
+    /// The state of each replication. It must not block.
+    fn samples(&self) -> Vec<Sample>;
+
+    /// Problems of the process itself, for the status page.
+    fn warnings(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// Reads the configuration file again.
+    async fn reload(&self) -> std::result::Result<(), Error> {
+        Err(Error::invalid("this process has no configuration file"))
+    }
+
+    /// The HTTP address of the daemon that owns a topic.
+    fn address_of(&self, _owner: &TopicHeld) -> Option<String> {
+        None
+    }
+}
+
+/// The settings that can change while the server runs.
+#[derive(Clone)]
+pub(crate) struct Settings {
+    pub(crate) tokens: Tokens,
+    pub(crate) body_bytes_max: usize,
+    pub(crate) request_timeout: Duration,
+}
+
+impl Settings {
+    /// The upper bound of `body_bytes_max`.
+    pub(crate) const BODY_BYTES_LIMIT: usize = PUBLISH_BUFFER_BYTES / 2;
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        // The largest message fits in base64.
+        let body_bytes_max = 8 << 20;
+        Self { tokens: Tokens::default(), body_bytes_max, request_timeout: Duration::from_secs(60) }
+    }
+}
+
+pub(super) type App = axum::extract::State<Arc<State>>;
+
+pub(super) struct State {
+    /// Whether the listener is bound to a loopback address.
+    pub(super) loopback: bool,
+    pub(super) settings: Mutex<Arc<Settings>>,
+    /// Empty while the region opens.
+    pub(super) monitor: OnceLock<Arc<Monitor>>,
+    pub(super) draining: watch::Sender<bool>,
+    /// One permit per byte.
+    pub(super) publish_buffer: Semaphore,
+}
+
+/// The path segments that name a topic.
+#[derive(Deserialize)]
+pub(super) struct TopicPath {
+    tenant: String,
+    namespace: String,
+    topic: String,
+}
+
+impl TopicPath {
+    pub(super) fn name(&self) -> Result<String> {
+        let Self { tenant, namespace, topic } = self;
+        if tenant.contains('/') || namespace.contains('/') {
+            return Err(ApiError::invalid("a tenant or a namespace cannot contain `/`"));
+        }
+        let name = format!("persistent://{tenant}/{namespace}/{topic}");
+        check_topic_name(&name).map_err(ApiError::invalid)?;
+        Ok(name)
+    }
+}
+
+impl State {
+    pub(super) fn new(loopback: bool, settings: Settings) -> Self {
+        Self {
+            loopback,
+            settings: Mutex::new(Arc::new(settings)),
+            monitor: OnceLock::new(),
+            draining: watch::Sender::new(false),
+            publish_buffer: Semaphore::new(PUBLISH_BUFFER_BYTES),
+        }
+    }
+
+    pub(super) fn settings(&self) -> Arc<Settings> {
+        self.settings.lock().clone()
+    }
+
+    pub(super) fn monitor(&self) -> Result<&Monitor> {
+        let starting = || ApiError::unavailable("the region is still opening; try again");
+        self.monitor.get().map(|monitor| &**monitor).ok_or_else(starting)
+    }
+
+    pub(super) fn admin(&self) -> Result<&Admin> {
+        Ok(self.monitor()?.host.admin())
+    }
+
+    /// Resolves when the shutdown begins.
+    pub(super) async fn drain_started(&self) {
+        // `self` owns the sender.
+        let _ = self.draining.subscribe().wait_for(|draining| *draining).await;
+    }
+
+    /// Runs an operation on a topic. If it fails and another process owns the topic, the error
+    /// names that process.
+    pub(super) async fn on_topic<T, E: Into<ApiError>>(
+        &self,
+        topic: &str,
+        operation: impl Future<Output = std::result::Result<T, E>>,
+    ) -> Result<T> {
+        let error = match Box::pin(operation).await {
+            Ok(value) => return Ok(value),
+            Err(error) => error.into(),
+        };
+        let Some(owner) = self.admin()?.region().other_owner(topic).await else {
+            return Err(error);
+        };
+        let TopicHeld { process, host, .. } = &owner;
+        let message =
+            format!("{topic} is owned by process {process} on {host}; send the request there");
+        let mut error = ApiError::new(axum::http::StatusCode::CONFLICT, "owned-elsewhere", message);
+        error.owner = self.monitor()?.host.address_of(&owner);
+        Err(error)
+    }
+}

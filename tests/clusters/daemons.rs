@@ -1,0 +1,89 @@
+//! Several daemons on one region.
+
+use std::collections::BTreeSet;
+
+use georepl_tests::daemon::{Daemon, HTTP, topic_path, until};
+use serde_json::{Value, json};
+
+use super::{address, lines};
+
+const BINARY: &str = env!("CARGO_BIN_EXE_georepl");
+/// One of two daemons gets none of them once in 500,000 runs.
+const TOPICS: usize = 20;
+
+/// The topics that a daemon replicates.
+fn share(daemon: &Daemon) -> BTreeSet<String> {
+    let name = |row: &Value| row["topic"].as_str()?.rsplit('/').next().map(str::to_owned);
+    daemon.replications().iter().filter(|row| row["state"] == "ok").filter_map(name).collect()
+}
+
+fn wait_for_division(daemons: [&Daemon; 2]) -> [BTreeSet<String>; 2] {
+    until("the topics to be divided", || {
+        let [a, b] = daemons.map(share);
+        let is_divided = !a.is_empty() && !b.is_empty() && a.is_disjoint(&b);
+        (is_divided && a.len() + b.len() == TOPICS).then_some([a, b])
+    })
+}
+
+#[test]
+fn daemons_divide_the_topics_and_take_over_from_a_killed_one() {
+    let home = tempfile::tempdir().unwrap();
+    let start = |name: &str, config: &str| Daemon::start(BINARY, &home.path().join(name), config);
+    let listener = "[listener]\nlisten = '127.0.0.1:0'\n";
+    let east_config = format!("region = 'east'\n{HTTP}{listener}");
+    let east = start("east", &east_config);
+    let rules = |name: &str, hosts: String| {
+        format!(
+            "[remote.{name}]\nurl = 'georepl://{hosts}'\nmax_retry_delay = '1s'\n\
+             [[rule]]\nmatch = 'divided-*'\nto = '{name}'\n"
+        )
+    };
+    let to_east = rules("east", east.listener().to_string());
+    let config = format!("region = '{}'\n{HTTP}{listener}{to_east}", address());
+    let topics: Vec<_> = (0..TOPICS).map(|n| format!("divided-{n}")).collect();
+
+    let mut first = start("first", &config);
+    topics.iter().for_each(|topic| first.publish(topic, &lines(0, 10)));
+    until("the first daemon to take all topics", || (share(&first).len() == TOPICS).then_some(()));
+    let mut second = start("second", &config);
+    let shares = wait_for_division([&first, &second]);
+    for (daemon, share) in [&first, &second].into_iter().zip(&shares) {
+        share.iter().for_each(|topic| daemon.publish(topic, &lines(10, 20)));
+    }
+
+    // A client that asks the wrong daemon is told the right one.
+    let request = format!("POST {}/messages", topic_path(shares[1].first().unwrap()));
+    let refused = first.http().send_body(&request, json!({ "payload": "refused" }));
+    assert!(refused.error(409, "owned-elsewhere").contains(&format!("process {} ", second.id())));
+    assert!(refused.body.contains(&format!(r#""owner":"http://{}""#, second.http().address)));
+
+    // A peer finds each topic's owner among the hosts in its address.
+    topics.iter().for_each(|topic| assert_eq!(east.read(topic, 20), lines(0, 20)));
+    east.reload(
+        &(east_config + &rules("real", format!("{},{}", first.listener(), second.listener()))),
+    );
+    topics.iter().for_each(|topic| east.publish(topic, &lines(20, 30)));
+    for (daemon, share) in [&first, &second].into_iter().zip(&shares) {
+        share.iter().for_each(|topic| assert_eq!(daemon.read(topic, 30), lines(0, 30)));
+    }
+
+    // The first daemon dies with a backlog, which no client touches afterwards.
+    east.reload(&format!("region = 'east'\n{HTTP}{listener}"));
+    east.signal("STOP");
+    for (daemon, share) in [&first, &second].into_iter().zip(&shares) {
+        share.iter().for_each(|topic| daemon.publish(topic, &lines(30, 1_000)));
+    }
+    first.stop("KILL");
+    east.signal("CONT");
+    topics.iter().for_each(|topic| assert_eq!(east.read(topic, 1_000), lines(0, 1_000)));
+    until("the takeover", || (share(&second).len() == TOPICS).then_some(()));
+
+    // A daemon that exits hands its topics over too.
+    let mut third = start("third", &config);
+    wait_for_division([&second, &third]);
+    assert!(second.stop("TERM").success());
+    until("the handover", || (share(&third).len() == TOPICS).then_some(()));
+    topics.iter().for_each(|topic| third.publish(topic, &lines(1_000, 1_001)));
+    topics.iter().for_each(|topic| assert_eq!(east.read(topic, 1_001), lines(0, 1_001)));
+    assert!(third.stop("TERM").success());
+}

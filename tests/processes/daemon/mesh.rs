@@ -1,0 +1,340 @@
+//! Three daemons replicate to each other over TLS while processes and links fail.
+
+use std::collections::{BTreeMap, HashSet};
+use std::fs;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use georepl_tests::certificates::Authority;
+use georepl_tests::daemon::{Daemon, topic_path, until};
+use georepl_tests::http::Client;
+use georepl_tests::link::Link;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+
+use super::config;
+use crate::Site;
+
+const NAMES: [&str; 3] = ["west", "east", "north"];
+const TOPICS: [&str; 2] = ["orders", "payments"];
+/// This daemon is never killed, so that a leak adds up.
+const SURVIVOR: usize = 2;
+const BATCH: usize = 10;
+
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    Kill,
+    Freeze,
+    Cut,
+    HalfOpen,
+    Slow,
+    Reload,
+    RotateCertificates,
+}
+
+/// Publishes batches to one daemon. It never repeats a message, so any repeat is georepl's.
+struct Publisher {
+    shared: Arc<Load>,
+    thread: JoinHandle<()>,
+}
+
+#[derive(Default)]
+struct Load {
+    /// `None` while the daemon is down, because another process may get its port.
+    client: Mutex<Option<Client>>,
+    /// By topic.
+    acknowledged: Mutex<[Vec<String>; 2]>,
+    stop: AtomicBool,
+}
+
+/// What has been read from one topic of one region.
+#[derive(Clone, Default)]
+struct Stored {
+    next: Option<String>,
+    /// By origin, in the stored order.
+    messages: [Vec<String>; 3],
+}
+
+struct Mesh {
+    daemons: Vec<Daemon>,
+    publishers: Vec<Publisher>,
+    /// By source and destination.
+    links: BTreeMap<(usize, usize), Link>,
+    /// By region and topic.
+    copies: [[Stored; 2]; 3],
+    authority: Authority,
+    random: fastrand::Rng,
+    /// The survivor's resident KiB and open files after each fault.
+    usage: Vec<[u64; 2]>,
+    site: Site,
+}
+
+impl Publisher {
+    fn start(origin: usize) -> Self {
+        let shared = Arc::<Load>::default();
+        let load = shared.clone();
+        let thread = std::thread::spawn(move || {
+            for batch in (0..).take_while(|_| !load.stop.load(Ordering::Relaxed)) {
+                std::thread::sleep(Duration::from_millis(100));
+                let Some(client) = load.client.lock().clone() else { continue };
+                let topic = batch % TOPICS.len();
+                let payloads: Vec<_> =
+                    (0..BATCH).map(|n| format!("{origin} {batch:07} {n} {:080}", 0)).collect();
+                let body = Value::from_iter(payloads.iter().map(|it| json!({ "payload": it })));
+                let request = format!("POST {}/messages", topic_path(TOPICS[topic]));
+                if client.try_send(&request, &body.to_string()).is_ok_and(|it| it.status == 200) {
+                    load.acknowledged.lock()[topic].extend(payloads);
+                }
+            }
+        });
+        Self { shared, thread }
+    }
+
+    fn counts(&self) -> [usize; 2] {
+        self.shared.acknowledged.lock().each_ref().map(Vec::len)
+    }
+
+    fn wait_for_batches(&self, batches: usize) {
+        let total = || self.counts().iter().sum::<usize>();
+        let goal = total() + batches * BATCH;
+        until("acknowledgements", || (total() >= goal).then_some(()));
+    }
+}
+
+impl Mesh {
+    fn start() -> Self {
+        let pairs = (0..3).flat_map(|from| (0..3).map(move |to| (from, to)));
+        let mut mesh = Self {
+            daemons: Vec::new(),
+            publishers: (0..3).map(Publisher::start).collect(),
+            links: pairs.filter(|(from, to)| from != to).map(|pair| (pair, Link::open())).collect(),
+            copies: Default::default(),
+            authority: Authority::new(),
+            random: fastrand::Rng::with_seed(1),
+            usage: Vec::new(),
+            site: Site::new(),
+        };
+        mesh.trust(&[&mesh.authority]);
+        mesh.issue_certificates();
+        for region in 0..3 {
+            mesh.daemons.push(mesh.launch(region));
+        }
+        mesh
+    }
+
+    fn tables(&self, region: usize, window_entries: u32) -> String {
+        let mut listener = "[listener]\nlisten = '127.0.0.1:0'\nca = 'file:ca.pem'\n\
+             cert = 'file:cert.pem'\nkey = 'file:key.pem'\n[listener.allow]\n"
+            .to_owned();
+        let mut remotes = String::new();
+        for ((_, to), link) in self.links.range((region, 0)..(region + 1, 0)) {
+            let (name, address) = (NAMES[*to], link.address);
+            listener += &format!("{name} = {TOPICS:?}\n");
+            remotes += &format!(
+                "[remote.{name}]\nurl = 'georepl+tls://{address}?ca=file:ca.pem&cert=file:cert.pem\
+                 &key=file:key.pem&server-name={name}&timeout=3&keepalive=2'\nmax_retry_delay = '500ms'\n\
+                 window_entries = {window_entries}\n[[rule]]\nmatch = '*'\nto = '{name}'\n"
+            );
+        }
+        // Small caches are full early, so that their growth is not taken for a leak.
+        format!("[limits]\nbookie_cache = '1MiB'\nentry_cache = '1MiB'\n{listener}{remotes}")
+    }
+
+    fn launch(&self, region: usize) -> Daemon {
+        let daemon = self.site.daemon(NAMES[region], &self.tables(region, 1_000));
+        self.route(region, Some(&daemon));
+        daemon
+    }
+
+    fn route(&self, region: usize, daemon: Option<&Daemon>) {
+        let inbound = self.links.iter().filter(|((_, to), _)| *to == region);
+        inbound.for_each(|(_, link)| link.lead_to(daemon.map(Daemon::listener)));
+        *self.publishers[region].shared.client.lock() = daemon.map(Daemon::http);
+    }
+
+    fn write(&self, name: &str, file: &str, text: &str) {
+        let directory = self.site.beside(name);
+        fs::create_dir_all(&directory).expect("the directory is writable");
+        fs::write(directory.join("new"), text).expect("the directory is writable");
+        fs::rename(directory.join("new"), directory.join(file)).expect("the directory is writable");
+    }
+
+    fn trust(&self, authorities: &[&Authority]) {
+        let bundle: String = authorities.iter().map(|it| it.pem()).collect();
+        NAMES.iter().for_each(|name| self.write(name, "ca.pem", &bundle));
+    }
+
+    fn issue_certificates(&self) {
+        for name in NAMES {
+            let (cert, key) = self.authority.issue(&[name]);
+            self.write(name, "cert.pem", &cert);
+            self.write(name, "key.pem", &key);
+        }
+    }
+
+    /// A fault lasts until a healthy daemon has acknowledged a number of batches.
+    fn inject(&mut self, fault: Fault) {
+        let from = self.random.usize(0..3);
+        let to = (from + self.random.usize(1..3)) % 3;
+        let link = self.links[&(from, to)].clone();
+        eprintln!("{fault:?} from {} to {}", NAMES[from], NAMES[to]);
+        match fault {
+            Fault::Kill => {
+                let victim = if from == SURVIVOR { to } else { from };
+                // Its sends are in flight for longer.
+                self.links[&(victim, SURVIVOR)].slow_down();
+                self.publishers[victim].wait_for_batches(5);
+                self.daemons[victim].stop("KILL");
+                self.route(victim, None);
+                self.publishers[SURVIVOR].wait_for_batches(5);
+                self.daemons[victim] = self.launch(victim);
+            }
+            Fault::Freeze => {
+                self.daemons[to].signal("STOP");
+                self.publishers[from].wait_for_batches(self.random.usize(10..80));
+                self.daemons[to].signal("CONT");
+            }
+            Fault::Cut => {
+                link.cut();
+                self.publishers[from].wait_for_batches(15);
+            }
+            Fault::HalfOpen => link.silence(),
+            Fault::Slow => {
+                link.slow_down();
+                self.publishers[from].wait_for_batches(25);
+            }
+            Fault::Reload => {
+                assert!(self.daemons[from].reload("region = ").contains("changed nothing"));
+                // A new window size restarts the replications.
+                let tables = self.tables(from, 1_001 + self.usage.len() as u32);
+                let result = self.daemons[from].reload(&config(NAMES[from], &tables));
+                assert!(result.contains("restarted=4"), "{result}");
+            }
+            Fault::RotateCertificates => {
+                let old = std::mem::replace(&mut self.authority, Authority::new());
+                self.trust(&[&old, &self.authority]);
+                self.issue_certificates();
+                self.trust(&[&self.authority]);
+                // New handshakes succeed only with the new certificates.
+                self.links.values().for_each(Link::cut);
+            }
+        }
+        self.links.values().for_each(Link::restore);
+        self.wait_for_fresh_messages();
+        self.usage.push(usage(self.daemons[SURVIVOR].id()));
+    }
+
+    /// Waits until every region has messages that each daemon acknowledges from now on.
+    fn wait_for_fresh_messages(&mut self) {
+        self.publishers.iter().for_each(|publisher| publisher.wait_for_batches(3));
+        let latest =
+            |it: &Publisher| it.shared.acknowledged.lock().each_ref().map(|it| it.last().cloned());
+        let latest: Vec<_> = self.publishers.iter().map(latest).collect();
+        until("every link to deliver", || {
+            self.read();
+            let has_latest = |(topic, copy): (usize, &Stored)| {
+                (0..3).all(|origin| copy.messages[origin].last() >= latest[origin][topic].as_ref())
+            };
+            self.copies.iter().all(|topics| topics.iter().enumerate().all(has_latest)).then_some(())
+        });
+    }
+
+    fn read(&mut self) {
+        for (daemon, copies) in self.daemons.iter().zip(&mut self.copies) {
+            for (topic, copy) in TOPICS.iter().zip(copies) {
+                let next = copy.next.get_or_insert_with(|| "earliest".to_owned());
+                for message in daemon.read_from(topic, next) {
+                    copy.messages[message[..1].parse::<usize>().expect("an origin")].push(message);
+                }
+            }
+        }
+    }
+
+    fn audit(&mut self) {
+        self.wait_for_fresh_messages();
+        let loads = self.publishers.drain(..).map(|Publisher { shared, thread }| {
+            shared.stop.store(true, Ordering::Relaxed);
+            thread.join().expect("the publisher does not panic");
+            shared
+        });
+        let loads: Vec<_> = loads.collect();
+        for daemon in &self.daemons {
+            until("an empty backlog", || {
+                let why = daemon.http().send("GET /v1/why").json();
+                why.as_array().expect("a list").iter().all(|it| it["backlog"] == 0).then_some(())
+            });
+        }
+        // Everything is read again, in case a crash has removed what was read before it.
+        self.copies = Default::default();
+        self.read();
+        for (origin, load) in loads.iter().enumerate() {
+            for (topic, acknowledged) in load.acknowledged.lock().iter().enumerate() {
+                let what = format!("{} from {}", TOPICS[topic], NAMES[origin]);
+                let stored = &self.copies[origin][topic].messages[origin];
+                assert!(stored.is_sorted_by(|a, b| a < b), "{what}: repeated or out of order");
+                let present: HashSet<_> = stored.iter().collect();
+                assert_eq!(acknowledged.iter().find(|it| !present.contains(it)), None, "{what}");
+                for (name, copies) in NAMES.iter().zip(&self.copies) {
+                    let copy = &copies[topic].messages[origin];
+                    assert_eq!(
+                        copy.iter().zip(stored).find(|(a, b)| a != b),
+                        None,
+                        "{what} in {name}"
+                    );
+                    assert_eq!(copy.len(), stored.len(), "{what} in {name}");
+                }
+                eprintln!("{what}: {} acknowledged, {} stored", acknowledged.len(), stored.len());
+            }
+        }
+        self.daemons.iter_mut().for_each(|daemon| assert!(daemon.stop("TERM").success()));
+    }
+}
+
+/// A process's resident KiB and open files.
+fn usage(process: u32) -> [u64; 2] {
+    let status = fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
+    let resident = status
+        .lines()
+        .find_map(|it| it.strip_prefix("VmRSS:")?.split_whitespace().next()?.parse().ok());
+    let files = fs::read_dir(format!("/proc/{process}/fd")).map_or(0, Iterator::count);
+    [resident.unwrap_or(0), files as u64]
+}
+
+/// Injects every fault in each round, for at least one round and at least `duration`.
+fn run(duration: Duration) -> Vec<[u64; 2]> {
+    use Fault::*;
+    let (mut mesh, start) = (Mesh::start(), Instant::now());
+    mesh.wait_for_fresh_messages();
+    while mesh.usage.is_empty() || start.elapsed() < duration {
+        for fault in [Kill, Freeze, Cut, HalfOpen, Slow, Reload, RotateCertificates, Kill] {
+            mesh.inject(fault);
+        }
+    }
+    mesh.audit();
+    std::mem::take(&mut mesh.usage)
+}
+
+#[test]
+fn every_acknowledged_message_is_everywhere_once_and_in_order() {
+    run(Duration::from_secs(40));
+}
+
+#[test]
+#[ignore = "slow: .ci/full mesh"]
+fn memory_and_file_descriptors_stay_flat() {
+    let seconds = std::env::var("GEOREPL_MESH_SECONDS").map_or(30 * 60, |it| it.parse().unwrap());
+    let usage = run(Duration::from_secs(seconds));
+    let median = |quarter: usize, column: usize| {
+        let rows = &usage[usage.len() * quarter / 4..usage.len() * (quarter + 1) / 4];
+        let mut values: Vec<_> = rows.iter().map(|row| row[column]).collect();
+        values.sort_unstable();
+        values[values.len() / 2]
+    };
+    let [memory, files] = [0, 1].map(|column| [0, 1, 2, 3].map(|quarter| median(quarter, column)));
+    eprintln!("medians by quarter: {memory:?} KiB resident, {files:?} open files");
+    // The first quarter fills the caches.
+    assert!(memory[1] > 0 && memory[3] <= memory[1] + memory[1] / 5, "{memory:?} KiB");
+    assert!(files[1] > 0 && files[3] <= files[1] + 4, "{files:?} open files");
+}
