@@ -6,6 +6,7 @@ mod admin;
 mod auth;
 mod error;
 mod history;
+mod host;
 mod messages;
 mod metrics;
 mod monitor;
@@ -17,9 +18,10 @@ mod state;
 
 pub(crate) use self::auth::Scope;
 pub(crate) use self::history::{Condition, Sample};
+pub(crate) use self::host::Host;
 pub(crate) use self::metrics::install_recorder;
 pub(crate) use self::server::Server;
-pub(crate) use self::state::{Host, Settings};
+pub(crate) use self::state::Settings;
 
 #[cfg(test)]
 mod tests;

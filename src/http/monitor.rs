@@ -8,8 +8,8 @@ use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
 use super::history::History;
+use super::host::Host;
 use super::metrics;
-use super::state::Host;
 use crate::control::autorecovery::{RecoveryStatus, millis};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);

@@ -15,9 +15,10 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use super::host::Host;
 use super::monitor::Monitor;
 use super::routes;
-use super::state::{Host, Settings, State};
+use super::state::{Settings, State};
 
 /// Further clients wait in the listen queue. It is well below the usual limit of 1,024 open files.
 const CONNECTIONS_MAX: usize = 512;

@@ -3,44 +3,18 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use georepl::cursor::check_topic_name;
-use georepl::{Admin, Error, TopicHeld};
+use georepl::{Admin, TopicHeld};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use tokio::sync::{Semaphore, watch};
 
 use super::auth::Tokens;
 use super::error::{ApiError, Result};
-use super::history::Sample;
 use super::monitor::Monitor;
 
 /// The bodies of all publish requests in progress, together.
 const PUBLISH_BUFFER_BYTES: usize = 256 << 20;
-
-/// The process that the server belongs to: the daemon or the demo.
-#[async_trait]
-pub(crate) trait Host: Send + Sync {
-    fn admin(&self) -> &Admin;
-
-    /// The state of each replication. It must not block.
-    fn samples(&self) -> Vec<Sample>;
-
-    /// Problems of the process itself, for the status page.
-    fn warnings(&self) -> Vec<String> {
-        Vec::new()
-    }
-
-    /// Reads the configuration file again.
-    async fn reload(&self) -> std::result::Result<(), Error> {
-        Err(Error::invalid("this process has no configuration file"))
-    }
-
-    /// The HTTP address of the daemon that owns a topic.
-    fn address_of(&self, _owner: &TopicHeld) -> Option<String> {
-        None
-    }
-}
 
 /// The settings that can change while the server runs.
 #[derive(Clone)]
