@@ -3,6 +3,7 @@
 use georepl_cursor::{Kept, Position, Progress, StartAt};
 use georepl_storage::Advice;
 
+use crate::filter::Scope;
 use crate::session::Incarnation;
 use crate::why::StopReason;
 
@@ -152,6 +153,7 @@ impl Change {
                     }
                     begin(progress, incarnation);
                 }
+                Scope::end_restore(progress);
             }
         }
     }

@@ -110,7 +110,7 @@ impl Drop for Handle {
 
 struct Shared {
     routing: Arc<Routing>,
-    scope: Scope,
+    forward: bool,
     config: ReplicatorConfig,
     source: Arc<dyn LogSource>,
     /// The version with which this replicator has taken the cursor.
@@ -299,6 +299,8 @@ struct Task {
     shared: Arc<Shared>,
     link: Link,
     splicer: Splicer,
+    /// Follows the cursor, because a seek ends a restore.
+    scope: Scope,
     /// Shutdowns that wait for it to be stopped.
     shutdowns: Vec<oneshot::Sender<()>>,
     /// Of commands, in order.
@@ -334,6 +336,7 @@ impl Drop for Obituary {
 
 impl Task {
     fn new(shared: Arc<Shared>, remote: Arc<dyn RemoteProducer>, flow: FlowControl) -> Self {
+        let scope = Scope::of(&shared.source.progress(), shared.forward);
         let splicer = Splicer::new(&shared.config.local_cluster);
         let link = Link::new(Arc::clone(&shared), remote);
         let obituary = Obituary(Arc::clone(&shared));
@@ -345,6 +348,7 @@ impl Task {
             shared,
             link,
             splicer,
+            scope,
             shutdowns: Vec::new(),
             replies: VecDeque::new(),
             changed_from: Offset::ZERO,
@@ -398,7 +402,10 @@ impl Task {
                 let now = self.shared.clock.now();
                 return self.shared.machine.lock().remote_progressed(now, session);
             }
-            Event::Stored(stored) => self.stored(stored),
+            Event::Stored(stored) => {
+                self.scope = Scope::of(&self.shared.source.progress(), self.shared.forward);
+                self.stored(stored)
+            }
             Event::Fetched(position, fetched) => Input::Fetched(self.fetched(position, fetched)),
             Event::Command { command, reply } => {
                 self.replies.push_back(reply);
@@ -477,7 +484,7 @@ impl Task {
             hook.marker(position, marker, frame.payload());
         }
         let routing = &self.shared.routing;
-        let relay = self.shared.scope.relay(&facts, position, local_cluster, remote_cluster);
+        let relay = self.scope.relay(&facts, position, local_cluster, remote_cluster);
         let verdict = if relay.is_some() { Verdict::Send } else { decide(&facts, &routing.remote) };
         Ok(match verdict {
             Verdict::Pass(reason)

@@ -79,7 +79,7 @@ const RESTORE_BEFORE: [&str; 2] = ["restore.ledger", "restore.entry"];
 
 impl Scope {
     /// How a region rejects the first entry of a restore that could repeat its messages.
-    pub const NOT_EMPTY: &str = "a restore needs an empty topic, and this one has messages; delete it at the remote, or replicate without restoring";
+    pub const NOT_EMPTY: &str = "a restore needs an empty topic, and this one has messages; delete it at the remote and restore again, or do without the restore";
 
     /// The scope of a cursor. A restore is stored with the cursor, so any replicator completes it.
     pub fn of(progress: &Progress, forward: bool) -> Self {
@@ -97,16 +97,16 @@ impl Scope {
         }
     }
 
-    /// Removes the record of a restore.
-    pub fn cancel_restore(progress: &mut Progress) {
-        progress.others.retain(|name, _| !RESTORE_BEFORE.contains(&name.as_str()));
+    /// Removes the record of a restore. Every seek does that.
+    pub(crate) fn end_restore(progress: &mut Progress) {
+        progress.others.retain(|name, _| !name.starts_with("restore."));
     }
 
     /// How to send the entry at `position` from the cluster `local` to `remote`. `None` leaves the
     /// entry to [`decide`].
     ///
     /// Forwarding cannot loop: each hop adds its name to the message, and no cluster forwards a
-    /// message that names itself or the remote.
+    /// message to a cluster that it names.
     #[inline]
     pub fn relay(
         &self,
@@ -124,8 +124,10 @@ impl Scope {
             let belongs = facts.is_meant_for(remote) || path().any(|name| name == remote);
             return belongs.then_some(Relay::Restore);
         }
-        let is_onward =
-            facts.replicated_from().is_some() && path().all(|name| name != local && name != remote);
+        // Only a restore brings a cluster's own messages back to it, and those may be passed on.
+        let is_onward = facts.replicated_from().is_some()
+            && facts.via().all(|name| name != local)
+            && path().all(|name| name != remote);
         (self.forward && is_onward && facts.is_meant_for(remote)).then_some(Relay::Forward)
     }
 }

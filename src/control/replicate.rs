@@ -45,10 +45,14 @@ pub(super) async fn run(
     let remote = request.remote_rate().into_iter().fold(target.remote.clone(), Remote::rate);
     let (budget, budget_before) = (request.settings.memory_budget, manager.memory_usage().limit);
     budget.into_iter().for_each(|bytes| manager.set_memory_budget(bytes));
+    let rate_before = manager.remote_rate(remote.name());
     let mut group = Group::start(manager, &remote, &request, selection);
     let outcome = group.follow(owner, inbox, outbox).await;
     if budget == Some(manager.memory_usage().limit) {
         manager.set_memory_budget(budget_before);
+    }
+    if request.remote_rate() == Some(manager.remote_rate(remote.name())) {
+        manager.set_remote_rate(remote.name(), rate_before);
     }
     let closed = target.close().await;
     outcome.and(closed)?;

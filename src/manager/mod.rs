@@ -161,6 +161,11 @@ impl Manager {
         self.0.context.quota(remote).limiter.set(rate);
     }
 
+    /// The rate limit that all topics to a remote share.
+    pub fn remote_rate(&self, remote: &str) -> Rate {
+        self.0.context.quota(remote).limiter.rate()
+    }
+
     /// The metrics of the replications.
     pub fn metrics(&self) -> &Metrics {
         &self.0.context.metrics

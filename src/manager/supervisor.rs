@@ -238,10 +238,10 @@ impl Supervisor {
             replication.started(Phase::Paused(topic.clone(), cursor.mark_delete_offset()));
             return Ok(Started::Paused(topic));
         }
-        if options.restore && restore::must_begin(&cursor.progress()) {
+        if options.restore && restore::must_begin(&cursor) {
             restore::begin(&cursor).await?;
-        } else if !options.restore && !options.forward {
-            restore::resume_after(&cursor).await?;
+        } else if !options.restore {
+            restore::resume_after(&cursor, remote.name()).await?;
         }
         let builder =
             Replicator::builder(remote.config(region.name(), replication.topic(), options))
@@ -283,6 +283,10 @@ impl Supervisor {
                 if self.options.restore && restore::is_empty(&cursor.progress()) =>
             {
                 (None, Phase::Starting, Next::Reload)
+            }
+            (Outcome::Blocked(cause), _) if restore::is_empty(&cursor.progress()) => {
+                let cause = format!("{cause}; replicate --restore refills an empty remote");
+                (reason, Phase::Failed(loss::with_unrecoverable(cause, cursor)), stopped)
             }
             (Outcome::Blocked(cause), _) => {
                 (reason, Phase::Failed(loss::with_unrecoverable(cause.clone(), cursor)), stopped)

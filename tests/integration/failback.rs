@@ -4,13 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use georepl::manager::{Options, Progress, Remote};
+use georepl::admin::Mode;
+use georepl::cursor::StartAt;
+use georepl::manager::{Options, Progress, Remote, Start};
 use georepl::replicator::message::{Frame, MessageMetadata, compose};
 use georepl::replicator::{
     EmbeddedRemote, EmbeddedSchemas, EmbeddedTopics, FaultyRemote, RemoteFaults, Schema,
     SchemaSource,
 };
-use georepl::{Manager, Region};
+use georepl::{Admin, Manager, Region};
 use georepl_tests::entries;
 
 const ORDERS: &str = "persistent://public/default/orders";
@@ -149,16 +151,18 @@ async fn a_restore_into_a_region_that_has_its_data_is_refused() {
     let (west, east) = (region("west"), region("east"));
     publish(&west, "w1").await;
     copy(&west, &east, Options::new()).await;
+    publish(&east, "e0").await;
+    copy(&east, &west, Options::new().start(Start::Latest)).await;
     let failed = run(&east, &west, Options::new().restore()).await.failed.unwrap();
     assert!(failed.contains("needs an empty topic"), "{failed}");
     let failed = run(&west, &east, Options::new().restore()).await.failed.unwrap();
     assert!(failed.contains("would repeat"), "{failed}");
 
-    // The refused restore leaves normal replication working.
+    // The refused restore leaves the cursor where it was.
     publish(&east, "e1").await;
     assert_eq!(copy(&east, &west, Options::new()).await, 1);
     assert_eq!(contents(&west).await, ["w1", "e1@east"]);
-    assert_eq!(contents(&east).await, ["w1@west", "e1"]);
+    assert_eq!(contents(&east).await, ["w1@west", "e0", "e1"]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -200,4 +204,44 @@ async fn messages_keep_their_schemas_through_replication_and_a_restore() {
             assert_eq!(found.unwrap().unwrap().name.as_bytes(), frame.payload());
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_finished_restore_affects_neither_a_later_restore_nor_a_seek() {
+    let (west, east) = (region("west"), region("east"));
+    east.topic(ORDERS).await.unwrap();
+    assert_eq!(copy(&east, &west, Options::new().restore()).await, 0);
+    publish(&west, "w1").await;
+    copy(&west, &east, Options::new()).await;
+    copy(&east, &west, Options::new()).await;
+
+    let west = region("west");
+    assert_eq!(copy(&east, &west, Options::new().restore()).await, 1);
+    let admin = Admin::new(Manager::new(east.clone()));
+    admin.seek(ORDERS, "west", StartAt::Earliest, Mode::Force).await.unwrap();
+    assert_eq!(copy(&east, &west, Options::new()).await, 0, "no echo");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restored_region_still_respects_the_watermarks_of_its_remotes() {
+    let (west, east, north) = (region("west"), region("east"), region("north"));
+    publish(&west, "w1").await;
+    copy(&west, &north, Options::new()).await;
+    publish(&west, "w2").await;
+    copy(&west, &east, Options::new()).await;
+    let west = region("west");
+    copy(&east, &west, Options::new().restore()).await;
+    publish(&west, "w3").await;
+
+    let admin = Admin::new(Manager::new(west.clone()));
+    assert_eq!(copy(&west, &east, Options::new()).await, 1);
+    admin.remove_remote("east", &[], Mode::Force).await.unwrap();
+    assert_eq!(copy(&west, &east, Options::new()).await, 0, "a new cursor repeats nothing");
+
+    let failed = run(&west, &north, Options::new()).await.failed.unwrap();
+    assert!(failed.contains("the source lost data"), "north lacks w2: {failed}");
+    let w2 = entries(west.topic(ORDERS).await.unwrap().ledger()).await[1].position;
+    admin.seek(ORDERS, "north", StartAt::Position(w2), Mode::Force).await.unwrap();
+    copy(&west, &north, Options::new().forward()).await;
+    assert_eq!(contents(&north).await, ["w1@west", "w2@west", "w3@west"]);
 }

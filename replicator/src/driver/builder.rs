@@ -9,7 +9,6 @@ use tokio::sync::{Notify, watch};
 use super::flow_control::{FlowControl, FlowSettings};
 use super::{Handle, Replicator, Shared, Task};
 use crate::config::{ConfigError, ReplicatorConfig};
-use crate::filter::Scope;
 use crate::machine::{Machine, State};
 use crate::metrics::{Metrics, ReplicationMetrics};
 use crate::producer::{RemoteProducer, Routing};
@@ -104,7 +103,7 @@ impl ReplicatorBuilder {
             Metrics::new().replication(&config.local_cluster, &config.remote_cluster, &config.topic)
         });
         let shared = Arc::new(Shared {
-            scope: Scope::of(&progress, self.forward),
+            forward: self.forward,
             routing: Arc::new(Routing::new(config.remote_cluster.clone())),
             rates: Mutex::new(Rates::default()),
             metrics,

@@ -77,9 +77,14 @@ pub(super) async fn run(args: ReplicateArgs, interrupt: Interrupt) -> Result<Hea
     let (filtered, sent) = (sum(|it| it.filtered), sum(|it| it.published + it.duplicate));
     if filtered > 0 && sent == 0 && !request.settings.restore && !request.settings.forward {
         say(format_args!(
-            "nothing was sent: all entries ({filtered}) came from other clusters or are not meant for {}; use --restore to refill a lost cluster, or --forward for a chain",
+            "nothing was sent: all entries ({filtered}) came from other clusters or are not meant for {}; to refill a lost cluster, use --restore; for a chain, seek --to earliest and use --forward",
             total.to
         ));
+    }
+    if request.settings.restore && sent == 0 && health == Health::Healthy {
+        say(
+            "nothing was sent: the topics are empty or already restored; if Pulsar has lost them again, run georepl remote remove first",
+        );
     }
     // With `--follow`, an interruption is the normal end.
     if !interrupted || follow {
