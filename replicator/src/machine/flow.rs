@@ -468,7 +468,8 @@ impl<E> Flow<E> {
     /// The same without a failure as the reason.
     pub(super) fn await_reread(&mut self, drain_until: Time) -> bool {
         let first = self.rewinding.is_none();
-        self.rewinding.get_or_insert(Rewinding { reasons: RewindReasons::default(), drain_until });
+        self.rewinding
+            .get_or_insert_with(|| Rewinding { reasons: RewindReasons::default(), drain_until });
         self.read_retry = None;
         self.read_due = None;
         self.end_sweep();

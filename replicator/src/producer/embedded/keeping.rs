@@ -13,7 +13,7 @@
 //! needs none.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -46,6 +46,8 @@ pub(super) struct Keeper {
     /// The cursor is closed and dropped while the topic has no session.
     cursor: OnceCell<Mutex<Option<Arc<ManagedCursor>>>>,
     sessions: AtomicUsize,
+    /// Whether a task is waiting to close the cursor.
+    lingers: AtomicBool,
 }
 
 /// A source that reconnects within this time finds the cursor still open.
@@ -92,18 +94,26 @@ impl Keeper {
     }
 
     pub(super) fn with(cursor: Arc<ManagedCursor>) -> Self {
-        Self { cursor: OnceCell::new_with(Some(Mutex::new(Some(cursor)))), sessions: 0.into() }
+        Self { cursor: OnceCell::new_with(Some(Mutex::new(Some(cursor)))), ..Self::default() }
     }
 
     pub(super) fn session_started(&self) {
-        self.sessions.fetch_add(1, Ordering::Relaxed);
+        self.sessions.fetch_add(1, Ordering::SeqCst);
     }
 
     /// Closes the cursor after the topic's last session, which deletes its cursor ledger.
     pub(super) async fn session_ended(topic: Weak<Inner>) {
+        let must_wait = |topic: Arc<Inner>| {
+            topic.keeper.sessions.fetch_sub(1, Ordering::SeqCst) == 1
+                && !topic.keeper.lingers.swap(true, Ordering::SeqCst)
+        };
+        if !topic.upgrade().is_some_and(must_wait) {
+            return;
+        }
         tokio::time::sleep(LINGER).await;
         let Some(topic) = topic.upgrade() else { return };
-        if topic.keeper.sessions.fetch_sub(1, Ordering::Relaxed) > 1 {
+        topic.keeper.lingers.store(false, Ordering::SeqCst);
+        if topic.keeper.sessions.load(Ordering::SeqCst) > 0 {
             return;
         }
         topic.state.lock().sources.values_mut().for_each(|it| it.in_doubt.shrink_to_fit());

@@ -130,6 +130,10 @@ impl Serving {
                         return self.events.lost(error.to_string());
                     }
                 }
+                // Storing a whole window in one turn would delay the other topics on this thread.
+                if !rest.as_slice().is_empty() {
+                    tokio::task::yield_now().await;
+                }
             }
         }
     }
