@@ -3,7 +3,7 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use georepl::admin::resolve_position;
 use georepl::cursor::{
-    Entry, ManagedCursor, Offset, Position, ReadEntriesError, ReadFailed, ReadLimits,
+    Entry, ManagedCursor, Offset, Position, ReadEntriesError, ReadFailed, ReadLimits, ReadRefused,
 };
 use georepl::replicator::message::Frame as Message;
 
@@ -84,7 +84,10 @@ pub(super) async fn run(
         };
         let entries = match read {
             Ok(entries) => entries,
-            Err(ReadEntriesError::Terminated) => return Ok(consumed),
+            Err(
+                ReadEntriesError::Terminated
+                | ReadEntriesError::Refused(ReadRefused::Terminated { .. }),
+            ) => return Ok(consumed),
             // An owner may have trimmed the topic since the view was opened.
             Err(ReadEntriesError::Failed(ReadFailed { lost: Some(at), .. }))
                 if ledger.is_read_only() && retried_at != Some(at) =>

@@ -87,3 +87,13 @@ fn quorums_are_stored_with_the_region_and_apply_to_new_ledgers() {
     assert_eq!(report(&site.on_west(&["quorums", "--json"])), expected);
     assert_eq!(report(&site.on_west(&["ledger", "list", "--json"]))[0]["quorums"], expected);
 }
+
+#[test]
+fn following_a_topic_that_is_already_terminated_prints_it_and_succeeds() {
+    let site = Site::new();
+    site.publish(&["a", "b"]);
+    assert_ok(&site.on_west(&["topic", "terminate", "orders", "--yes"]));
+    let output = site.on_west(&["consume", "orders", "--follow"]);
+    assert_ok(&output);
+    assert_eq!(output.stdout, b"a\nb\n");
+}
