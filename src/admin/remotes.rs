@@ -142,9 +142,7 @@ impl Admin {
     ) -> Result<RemoteChange, Error> {
         let plan = self.plan_change(remote, topics).await?;
         let slots = plan.changed.iter().map(|topic| self.manager.slots().lock(topic, remote));
-        let _slots: Vec<_> = slots.collect::<Result<_, _>>().map_err(|busy| {
-            Error::new(busy.kind(), format!("{busy}; first stop that, or remove its rule"))
-        })?;
+        let _slots: Vec<_> = slots.collect::<Result<_, _>>()?;
         mode.guard(format!(
             "{} topics would lose their position for {remote}, with {} entries in the backlog and {} \
              in quarantine",

@@ -11,6 +11,7 @@ mod failure;
 pub(crate) mod framing;
 mod ledgers;
 mod lock_file;
+mod overrides;
 mod owner;
 mod peer;
 pub(crate) mod protocol;

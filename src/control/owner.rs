@@ -17,6 +17,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use super::failure::{Exit, Failure};
 use super::framing::Duplex;
 use super::lock_file::LockFile;
+use super::overrides::Overrides;
 use super::protocol::Purpose;
 use super::socket;
 use crate::config::Location;
@@ -35,6 +36,7 @@ pub(crate) struct Owner {
     pub(super) admin: Admin,
     pub(super) purpose: Purpose,
     pub(super) handler: Handler,
+    pub(super) overrides: Overrides,
     location: Location,
     /// `None` for a directory, which the region locks itself.
     lock_file: Option<LockFile>,
@@ -64,6 +66,7 @@ impl Owner {
             admin: Admin::new(Manager::new(Arc::new(region))).address(&location),
             purpose,
             handler,
+            overrides: Overrides::default(),
             location,
             lock_file,
             socket,

@@ -15,6 +15,7 @@ use self::group::{Group, not_started};
 use self::selection::Selection;
 use super::failure::{Exit, Failure};
 use super::framing::{Inbox, Outbox};
+use super::overrides::Limit;
 use super::owner::Owner;
 use super::protocol::{InitialPosition, ReplicateRequest, Replicated, Reply, Until};
 use super::remote::{Target, likely_name};
@@ -43,17 +44,12 @@ pub(super) async fn run(
         () = owner.closing() => return Err(owner.shut_down("run the command again")),
     };
     let remote = request.remote_rate().into_iter().fold(target.remote.clone(), Remote::rate);
-    let (budget, budget_before) = (request.settings.memory_budget, manager.memory_usage().limit);
-    budget.into_iter().for_each(|bytes| manager.set_memory_budget(bytes));
-    let rate_before = manager.remote_rate(remote.name());
-    let mut group = Group::start(manager, &remote, &request, selection);
+    let budget = request.settings.memory_budget.map(Limit::MemoryBudget);
+    let rate = request.remote_rate().map(|rate| Limit::RemoteRate(remote.name().to_owned(), rate));
+    let overrides = [budget, rate].map(|it| it.map(|it| owner.overrides.begin(manager, it)));
+    let mut group = Group::start(manager, &remote, &request, selection).await;
     let outcome = group.follow(owner, inbox, outbox).await;
-    if budget == Some(manager.memory_usage().limit) {
-        manager.set_memory_budget(budget_before);
-    }
-    if request.remote_rate() == Some(manager.remote_rate(remote.name())) {
-        manager.set_remote_rate(remote.name(), rate_before);
-    }
+    drop(overrides);
     let closed = target.close().await;
     outcome.and(closed)?;
     let report = group.report();

@@ -90,7 +90,15 @@ impl Slots {
 
     /// Waits for the replication's turn, or locks the slot if there is no replication.
     pub(crate) async fn access(&self, topic: &str, remote: &str) -> Result<Access, Error> {
-        if let Some(replication) = self.replication(topic, remote) {
+        loop {
+            let Some(replication) = self.replication(topic, remote) else {
+                match self.lock(topic, remote) {
+                    Ok(slot) => return Ok(Access::Unused { _slot: slot }),
+                    // A replication has just started.
+                    Err(_) if self.replication(topic, remote).is_some() => continue,
+                    Err(_) => return Err(in_progress(topic, remote)),
+                }
+            };
             let turn = tokio::time::timeout(TURN_TIMEOUT, replication.turn()).await;
             let _turn = turn.map_err(|_| in_progress(topic, remote))?;
             if !replication.has_finished() {
@@ -98,8 +106,6 @@ impl Slots {
                 return Ok(Access::Supervised { replication, replicator, _turn });
             }
         }
-        let slot = self.lock(topic, remote).map_err(|_| in_progress(topic, remote))?;
-        Ok(Access::Unused { _slot: slot })
     }
 
     /// Locks a slot that has no replication.
@@ -148,7 +154,9 @@ impl Table {
         let (topic, remote) = wanted;
         match self.slots.get(wanted).or_else(|| self.slots.get(&key(topic, ALL_REMOTES))) {
             Some(Some(_)) => {
-                let message = format!("{topic} is already being replicated to {remote}");
+                let message = format!(
+                    "{topic} is already being replicated to {remote}; first stop that replicate command, or remove the daemon's rule and reload"
+                );
                 Err(Error::new(ErrorKind::Busy, message))
             }
             Some(None) => Err(in_progress(topic, remote)),

@@ -3,19 +3,21 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use georepl::Error;
 use georepl::manager::{Manager, Options, Progress, Remote, Replication};
-use tokio::time::{Instant, sleep_until};
+use georepl::{Error, ErrorKind};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::selection::Selection;
 use crate::control::failure::Failure;
 use crate::control::framing::{Inbox, Outbox};
-use crate::control::owner::Owner;
+use crate::control::owner::{Owner, RETRY_DELAY};
 use crate::control::protocol::{ReplicateRequest, Replicated, Reply, Until};
 use crate::control::request::{PROGRESS_INTERVAL, report};
 
 /// A progress report lists every topic, so many topics make reports less frequent.
 const PROGRESS_DELAY_PER_TOPIC: Duration = Duration::from_micros(200);
+/// How long the start waits for operations such as `seek` or `resume` on its topics.
+const OPERATION_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Dropping it stops the replications.
 pub(super) struct Group<'a> {
@@ -40,7 +42,7 @@ struct Member {
 }
 
 impl<'a> Group<'a> {
-    pub(super) fn start(
+    pub(super) async fn start(
         manager: &'a Manager,
         remote: &'a Remote,
         request: &ReplicateRequest,
@@ -50,7 +52,15 @@ impl<'a> Group<'a> {
         let selection = selection.filter(|_| until == Until::Stopped);
         let (members, index) = Default::default();
         let mut group = Self { manager, remote, options, until, selection, members, index };
-        request.topics.iter().for_each(|topic| group.add(topic.clone(), options));
+        let deadline = Instant::now() + OPERATION_TIMEOUT;
+        for topic in &request.topics {
+            group.add(topic.clone(), options);
+            let member = group.members.last_mut().expect("it was just added");
+            while member.waits_for_operation(manager, remote) && Instant::now() < deadline {
+                sleep(RETRY_DELAY).await;
+                member.started = manager.start(topic, remote, options);
+            }
+        }
         group
     }
 
@@ -150,6 +160,12 @@ async fn finished(members: &[Member]) {
 }
 
 impl Member {
+    /// Whether the topic is busy, but not with another replication.
+    fn waits_for_operation(&self, manager: &Manager, remote: &Remote) -> bool {
+        self.started.as_ref().is_err_and(|refused| refused.kind() == ErrorKind::Busy)
+            && manager.replication(&self.topic, remote.name()).is_none()
+    }
+
     fn progress(&self) -> Progress {
         let mut progress = self.started.as_ref().map_or_else(
             |refused| {
@@ -174,4 +190,51 @@ pub(super) fn not_started(topic: &str, why: &str) -> Progress {
     let mut progress = Progress::default();
     (progress.topic, progress.why) = (topic.to_owned(), why.to_owned());
     progress
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use futures::future::maybe_done;
+    use georepl::replicator::EmbeddedTopics;
+    use georepl::{Admin, Region};
+    use serde_json::json;
+
+    use super::*;
+
+    const ORDERS: &str = "persistent://public/default/orders";
+
+    #[tokio::test]
+    async fn start_waits_for_an_operation_on_its_topic() {
+        let directory = tempfile::tempdir().unwrap();
+        let west = Arc::new(Region::open(directory.path().join("west")).await.unwrap());
+        let east = Remote::region(Arc::new(Region::builder().name("east").in_memory()));
+        west.topic(ORDERS).await.unwrap();
+        let (manager, options) = (Manager::new(west), Options::new().until_drained());
+        manager.start(ORDERS, &east, options).unwrap().finished().await;
+
+        let admin = Admin::new(manager.clone());
+        // Each round polls the operation further, until it is suspended with the topic locked.
+        let mut polls = 0;
+        let operation = loop {
+            let mut operation = Box::pin(maybe_done(async {
+                admin.pause(ORDERS, "east").await.unwrap();
+                admin.resume(ORDERS, "east").await.unwrap();
+            }));
+            polls += 1;
+            for _ in 0..polls {
+                tokio::task::yield_now().await;
+                let _ = futures::poll!(&mut operation);
+            }
+            let Ok(too_early) = manager.start(ORDERS, &east, options) else { break operation };
+            tokio::join!(operation, too_early.finished());
+        };
+        let request =
+            json!({ "to": "pulsar://127.0.0.1:1#east", "topics": [ORDERS], "until": Until::End });
+        let request = serde_json::from_value(request).unwrap();
+        let (group, ()) =
+            tokio::join!(biased; Group::start(&manager, &east, &request, None), operation);
+        assert_eq!(group.started().count(), 1);
+    }
 }
