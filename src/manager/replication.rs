@@ -281,10 +281,16 @@ impl Replication {
 
 impl State {
     fn enter(&mut self, phase: Phase) {
+        if let Phase::Paused(topic, acknowledged) = &self.phase {
+            self.last.backlog = topic.end().since(*acknowledged);
+        }
         if std::mem::discriminant(&self.phase) != std::mem::discriminant(&phase) {
             self.since = Instant::now();
         }
-        if let Some(metrics) = &self.metrics {
+        // A running replicator reports to the metrics itself.
+        if let Some(metrics) =
+            self.metrics.as_ref().filter(|_| !matches!(phase, Phase::Running(..)))
+        {
             metrics.set_state(phase.state(), phase.reason());
         }
         self.phase = phase;

@@ -1,11 +1,18 @@
 //! Restores a remote from this region, and resumes replication from a region that was restored.
 
+use std::sync::Arc;
+
+use async_trait::async_trait;
 use georepl_cursor::{Loss, ManagedCursor, ManagedLedger, Position, Progress, StartAt};
 use georepl_replicator::filter::Scope;
 use georepl_replicator::message::Frame;
-use georepl_replicator::{Change, Reason, Replicator};
+use georepl_replicator::{
+    Change, OpenError, OpenedSession, Opening, Reason, RemoteProducer, Replicator, SessionEvents,
+};
 use georepl_storage::{EntryId, LedgerId};
+use tokio::sync::watch;
 
+use super::remote::Remote;
 use super::stall;
 use crate::error::Error;
 
@@ -45,16 +52,62 @@ pub(super) async fn begin(cursor: &ManagedCursor) -> Result<(), Error> {
     reset.await.map(drop).map_err(Error::other)
 }
 
-/// Returns when the remote's response shows that the restore must not continue.
-pub(super) async fn refusal(
+/// Asks the remote for its watermark before a restore begins, and lets no session open.
+///
+/// A cursor that has published nothing may replace a removed one. The remote then has a watermark,
+/// and a restore would continue after it with messages that the remote has.
+pub(super) struct Probe {
+    remote: Arc<dyn RemoteProducer>,
+    has_watermark: watch::Sender<Option<bool>>,
+}
+
+impl Probe {
+    pub(super) fn new(remote: Arc<dyn RemoteProducer>) -> Arc<Self> {
+        Arc::new(Self { remote, has_watermark: watch::Sender::new(None) })
+    }
+}
+
+#[async_trait]
+impl RemoteProducer for Probe {
+    async fn open(
+        &self,
+        opening: Opening,
+        events: SessionEvents,
+    ) -> Result<OpenedSession, OpenError> {
+        let watermark = self.remote.open(opening, events).await?.watermark;
+        self.has_watermark.send_replace(Some(watermark.is_some()));
+        Err(OpenError::Unreachable("checking that the remote is empty".into()))
+    }
+}
+
+/// Returns `Ok` when the probe has found the remote empty, and `Err` when the remote's response
+/// shows that the restore must not continue.
+pub(super) async fn verdict(
     cursor: &ManagedCursor,
     replicator: &Replicator,
-    remote: &str,
-) -> String {
+    probe: Option<&Probe>,
+    remote: &Remote,
+) -> Result<(), String> {
+    let would_repeat = || {
+        let remedy = match remote.producer.keeps_watermark() {
+            true => "delete the topic there first, or replicate without --restore",
+            false => "if its topic is empty now, run georepl remote remove for this topic first",
+        };
+        let name = remote.name();
+        format!(
+            "{name} has received entries of this topic before, and a restore would repeat them; {remedy}"
+        )
+    };
+    if let Some(probe) = probe {
+        // The probe owns the sender.
+        let _ = probe.has_watermark.subscribe().wait_for(Option::is_some).await;
+        return match *probe.has_watermark.borrow() {
+            Some(false) => Ok(()),
+            _ => Err(would_repeat()),
+        };
+    }
     if end(&cursor.progress()).is_none() && stall::handshake(replicator).await.is_ok() {
-        return format!(
-            "{remote} has confirmed entries of this topic before, and a restore would repeat them; if its topic is empty now, remove this topic's cursor with georepl remote remove and restore again"
-        );
+        return Err(would_repeat());
     }
     loop {
         let changed = replicator.changed();
@@ -62,10 +115,10 @@ pub(super) async fn refusal(
             && message.contains(Scope::NOT_EMPTY)
         {
             // The remote has stored nothing, so the cursor can return to where it was.
-            return match replicator.seek(previous(&cursor.progress())).await {
+            return Err(match replicator.seek(previous(&cursor.progress())).await {
                 Ok(_) => message.to_string(),
                 Err(error) => format!("{message}; cannot cancel the restore: {error}"),
-            };
+            });
         }
         changed.await;
     }

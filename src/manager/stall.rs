@@ -9,13 +9,25 @@ const PROLONGED_AFTER: Duration = Duration::from_secs(5);
 /// These take about three seconds.
 const PROLONGED_REFUSALS: u32 = 5;
 
-/// The reason as text, with a hint if the remote is full.
+/// The reason as text, with the command that helps.
 pub(crate) fn describe(why: &Diagnosis) -> String {
-    match is_remote_full(&why.why) {
-        true => format!(
-            "{why}; if the remote region is at its backlog quota, run georepl status there to see which cursors have a backlog"
-        ),
-        false => why.to_string(),
+    format!("{why}{}", hint(&why.why))
+}
+
+/// As [`describe`], for a reason that [`is_blocked`].
+pub(super) fn describe_blocked(why: &Why) -> String {
+    format!("{why}{}", hint(why))
+}
+
+fn hint(why: &Why) -> &'static str {
+    match &why.reason {
+        Reason::RemoteNotWritable { message } if message.contains("backlog quota") => {
+            "; if the remote is a region, run georepl status there to see which cursors have a backlog"
+        }
+        Reason::RemoteBehind { watermark: None, .. } => {
+            "; replicate --restore refills an empty remote"
+        }
+        _ => "",
     }
 }
 
@@ -37,7 +49,7 @@ pub(super) async fn handshake(replicator: &Replicator) -> Result<(), String> {
         let started = *state.borrow_and_update() == State::Started;
         let why = replicator.why();
         if is_blocked(&why) {
-            return Err(why.to_string());
+            return Err(describe_blocked(&why));
         }
         if started || why.reason == Reason::Stopped(StopReason::Drained) {
             return Ok(());

@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::options::Options;
 use super::remote::{Quota, Remote};
 use super::replication::{Finish, Phase, Replication, STOP_TIMEOUT};
+use super::restore::Probe;
 use super::slots::Slot;
 use super::{lookup, loss, monitor, pause, restore, stall, stops};
 use crate::error::{Error, ErrorKind};
@@ -46,6 +47,8 @@ enum Next {
     Paused(ManagedLedger),
     OwnedElsewhere,
     Reload,
+    /// The remote has nothing of this source, so the restore can begin.
+    Restore,
 }
 
 /// Why one replicator ended.
@@ -56,6 +59,8 @@ enum Outcome {
     Parked {
         _turn: OwnedMutexGuard<()>,
     },
+    /// The probe has found no watermark.
+    RemoteIsEmpty,
     /// An operator has to act.
     Blocked(String),
     /// It lost its cursor. A new replicator may succeed.
@@ -63,7 +68,7 @@ enum Outcome {
 }
 
 enum Started {
-    Running(Arc<ManagedCursor>, Replicator),
+    Running(Arc<ManagedCursor>, Replicator, Option<Arc<Probe>>),
     Paused(ManagedLedger),
 }
 
@@ -100,11 +105,11 @@ impl Supervisor {
     }
 
     async fn run(&mut self) -> Finish {
-        let (mut failures, mut was_parked) = (0_u32, false);
+        let (mut failures, mut was_parked, mut remote_is_empty) = (0_u32, false, false);
         loop {
             let start = Instant::now();
             // Boxed, so that a waiting supervisor is small.
-            let next = match Box::pin(self.attempt(was_parked)).await {
+            let next = match Box::pin(self.attempt(was_parked, remote_is_empty)).await {
                 Next::Finish(finish) => return finish,
                 Next::Missing | Next::Retry | Next::OwnedElsewhere
                     if self.options.until_drained =>
@@ -118,6 +123,7 @@ impl Supervisor {
                 _ => 0,
             };
             was_parked = matches!(next, Next::Idle(..) | Next::Paused(_) | Next::Reload);
+            remote_is_empty = matches!(next, Next::Restore);
             if matches!(next, Next::Missing) {
                 self.options = self.options.for_new_topic();
             }
@@ -135,7 +141,7 @@ impl Supervisor {
 
     async fn wait(&self, next: &Next, failures: u32) {
         match next {
-            Next::Finish(_) | Next::Reload => {}
+            Next::Finish(_) | Next::Reload | Next::Restore => {}
             Next::Idle(topic, acknowledged) => topic.wait_while_quiet(*acknowledged).await,
             // No topic grows that far, so this waits until the topic is closed.
             Next::Paused(topic) => topic.wait_while_quiet(Offset::new(u64::MAX)).await,
@@ -151,10 +157,10 @@ impl Supervisor {
         }
     }
 
-    async fn attempt(&self, was_parked: bool) -> Next {
+    async fn attempt(&self, was_parked: bool, remote_is_empty: bool) -> Next {
         let Self { region, options, replication, .. } = self;
         let started = tokio::select! {
-            started = Box::pin(self.start_in_turn()) => started,
+            started = Box::pin(self.start_in_turn(remote_is_empty)) => started,
             // The region completes the opening by itself.
             () = replication.stop_requested() => {
                 if !was_parked && !options.until_deleted {
@@ -164,8 +170,8 @@ impl Supervisor {
             }
         };
         let error = match started {
-            Ok(Started::Running(cursor, replicator)) => {
-                return self.replicate(&cursor, replicator).await;
+            Ok(Started::Running(cursor, replicator, probe)) => {
+                return self.replicate(&cursor, replicator, probe.as_deref()).await;
             }
             Ok(Started::Paused(topic)) => return Next::Paused(topic),
             Err(error) => error,
@@ -202,9 +208,9 @@ impl Supervisor {
         tracing::warn!(topic, remote, "replication failed: {cause}");
     }
 
-    async fn start_in_turn(&self) -> Result<Started, Error> {
+    async fn start_in_turn(&self, remote_is_empty: bool) -> Result<Started, Error> {
         let permit = self.quota.starts.acquire().await;
-        let mut start = pin!(self.start());
+        let mut start = pin!(self.start(remote_is_empty));
         if let Ok(started) = timeout(SLOW_START, &mut start).await {
             return started;
         }
@@ -212,7 +218,7 @@ impl Supervisor {
         start.await
     }
 
-    async fn start(&self) -> Result<Started, Error> {
+    async fn start(&self, remote_is_empty: bool) -> Result<Started, Error> {
         let Self { region, remote, quota, options, replication } = self;
         let topic = lookup::open_topic(region, replication.topic()).await?.ledger().clone();
         replication.metrics().watch_cursor(&topic, &lookup::cursor_name(remote.name()));
@@ -221,10 +227,8 @@ impl Supervisor {
         }
         let _turn = replication.turn().await;
         let paused = pause::paused_for(&topic, remote.name()).await.is_some();
-        if paused && options.until_drained {
-            return Err(Error::other(pause::describe(remote.name())));
-        }
         if options.until_drained
+            && !paused
             && let Some(diagnostics) = &remote.diagnostics
             && let Err(error) = diagnostics.preflight(replication.topic()).await
         {
@@ -236,12 +240,19 @@ impl Supervisor {
             cursor.close().await.map_err(Error::other)?;
             replication.set_quarantine(cursor.progress().kept.len());
             replication.started(Phase::Paused(topic.clone(), cursor.mark_delete_offset()));
-            return Ok(Started::Paused(topic));
+            return match options.until_drained {
+                true => Err(Error::other(pause::describe(remote.name()))),
+                false => Ok(Started::Paused(topic)),
+            };
         }
-        if options.restore && restore::must_begin(&cursor) {
-            restore::begin(&cursor).await?;
-        } else if !options.restore {
+        let (mut producer, mut probe) = (remote.producer.clone(), None);
+        if !options.restore {
             restore::resume_after(&cursor, remote.name()).await?;
+        } else if restore::must_begin(&cursor) {
+            match remote_is_empty || !producer.keeps_watermark() {
+                true => restore::begin(&cursor).await?,
+                false => producer = probe.insert(Probe::new(producer)).clone(),
+            }
         }
         let builder =
             Replicator::builder(remote.config(region.name(), replication.topic(), options))
@@ -252,7 +263,6 @@ impl Supervisor {
                 .rate_limiter(quota.limiter.clone())
                 .memory(quota.memory.clone())
                 .metrics(replication.metrics());
-        let mut producer = remote.producer.clone();
         // Pulsar, which keeps no watermark, registers schemas through its own protocol.
         if producer.keeps_watermark() {
             let schemas = Arc::new(EmbeddedSchemas::new(region.store()));
@@ -262,13 +272,18 @@ impl Supervisor {
         let replicator = replicator.await.map_err(Error::other)?;
         replicator.start();
         replication.started(Phase::Running(replicator.clone(), remote.diagnostics.clone()));
-        Ok(Started::Running(cursor, replicator))
+        Ok(Started::Running(cursor, replicator, probe))
     }
 
     /// Runs one replicator, closes its cursor, and records why it stopped.
-    async fn replicate(&self, cursor: &ManagedCursor, replicator: Replicator) -> Next {
+    async fn replicate(
+        &self,
+        cursor: &ManagedCursor,
+        replicator: Replicator,
+        probe: Option<&Probe>,
+    ) -> Next {
         let (topic, remote) = (cursor.ledger(), self.remote.name());
-        let outcome = self.outcome(cursor, &replicator).await;
+        let outcome = self.outcome(cursor, &replicator, probe).await;
         // After the shutdown, the reason is only "stopped".
         let mut why = replicator.diagnose();
         replicator.shutdown(self.replication.stop_timeout()).await;
@@ -278,21 +293,20 @@ impl Supervisor {
         let unfinished = why.why.backlog > 0 || cursor.progress().releases();
         let (reason, stopped) = (Some(&why.why.reason), Next::Finish(Finish::StoppedOrFailed));
         let (reason, phase, next) = match (&outcome, closed) {
-            // The handshake has shown that the remote is empty.
+            (Outcome::RemoteIsEmpty, Ok(())) => (None, Phase::Starting, Next::Restore),
+            // The handshake has found that the remote lost everything.
             (Outcome::Blocked(_), Ok(()))
-                if self.options.restore && restore::is_empty(&cursor.progress()) =>
+                if self.options.restore
+                    && probe.is_none()
+                    && restore::is_empty(&cursor.progress()) =>
             {
-                (None, Phase::Starting, Next::Reload)
-            }
-            (Outcome::Blocked(cause), _) if restore::is_empty(&cursor.progress()) => {
-                let cause = format!("{cause}; replicate --restore refills an empty remote");
-                (reason, Phase::Failed(loss::with_unrecoverable(cause, cursor)), stopped)
+                (None, Phase::Starting, Next::Restore)
             }
             (Outcome::Blocked(cause), _) => {
                 (reason, Phase::Failed(loss::with_unrecoverable(cause.clone(), cursor)), stopped)
             }
             (Outcome::Crashed(cause), _) => (reason, Phase::Failed(cause.clone()), Next::Retry),
-            (Outcome::Parked { .. }, Err(error)) => {
+            (Outcome::Parked { .. } | Outcome::RemoteIsEmpty, Err(error)) => {
                 (None, Phase::Failed(error.to_string()), Next::Retry)
             }
             (Outcome::Drained | Outcome::Stopped, Err(error)) => {
@@ -320,22 +334,27 @@ impl Supervisor {
         next
     }
 
-    async fn outcome(&self, cursor: &ManagedCursor, replicator: &Replicator) -> Outcome {
+    async fn outcome(
+        &self,
+        cursor: &ManagedCursor,
+        replicator: &Replicator,
+        probe: Option<&Probe>,
+    ) -> Outcome {
         let (Self { remote, options, replication, .. }, topic) = (self, cursor.ledger());
         tokio::select! {
             biased;
-            refusal = restore::refusal(cursor, replicator, remote.name()), if options.restore => {
-                Outcome::Blocked(refusal)
+            verdict = restore::verdict(cursor, replicator, probe, remote), if options.restore => {
+                verdict.map_or_else(Outcome::Blocked, |()| Outcome::RemoteIsEmpty)
             }
             outcome = drain(replicator), if options.until_drained => outcome,
             () = replication.stop_requested() => match replicator.why() {
-                why if stall::is_blocked(&why) => Outcome::Blocked(why.to_string()),
+                why if stall::is_blocked(&why) => Outcome::Blocked(stall::describe_blocked(&why)),
                 _ => Outcome::Stopped,
             },
             why = monitor::run(topic, remote.name(), replicator, options.stop_when_blocked) => {
                 match stall::has_crashed(&why) {
                     true => Outcome::Crashed(why.to_string()),
-                    false => Outcome::Blocked(why.to_string()),
+                    false => Outcome::Blocked(stall::describe_blocked(&why)),
                 }
             }
             turn = self.park(replicator) => Outcome::Parked { _turn: turn },

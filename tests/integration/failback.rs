@@ -245,3 +245,32 @@ async fn a_restored_region_still_respects_the_watermarks_of_its_remotes() {
     copy(&west, &north, Options::new().forward()).await;
     assert_eq!(contents(&north).await, ["w1@west", "w2@west", "w3@west"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_restore_from_a_new_cursor_is_refused_while_the_remote_has_the_old_watermark() {
+    let (west, east) = (region("west"), region("east"));
+    publish(&east, "e1").await;
+    copy(&east, &west, Options::new()).await;
+    publish(&west, "w1").await;
+    copy(&west, &east, Options::new()).await;
+    let admin = Admin::new(Manager::new(east.clone()));
+    admin.remove_remote("west", &[], Mode::Force).await.unwrap();
+
+    let failed = run(&east, &west, Options::new().restore()).await.failed.unwrap();
+    assert!(failed.contains("would repeat"), "{failed}");
+    assert_eq!(copy(&east, &west, Options::new()).await, 0);
+    assert_eq!(contents(&west).await, ["e1@east", "w1"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restore_is_refused_once_the_lost_remote_is_back() {
+    let (west, east) = (region("west"), region("east"));
+    publish(&east, "e1").await;
+    copy(&east, &west, Options::new()).await;
+    let failed = run(&east, &region("west"), Options::new()).await.failed.unwrap();
+    assert!(failed.contains("replicate --restore refills"), "{failed}");
+
+    let failed = run(&east, &west, Options::new().restore()).await.failed.unwrap();
+    assert!(failed.contains("would repeat"), "{failed}");
+    assert_eq!(contents(&west).await, ["e1@east"]);
+}
