@@ -245,3 +245,12 @@ fn batch_of_a_real_pulsar_client_is_unpacked() {
     let prefixes: Vec<_> = messages.iter().map(|message| &message.payload[..4]).collect();
     assert_eq!(prefixes, [b"m-0-", b"m-1-", b"m-2-"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn forwarding_is_refused() {
+    let pair = Pair::default();
+    let builder =
+        Replicator::builder(ReplicatorConfig::new("west", "east", "orders")).forward(true);
+    let built = builder.build(pair.cursor().await, Arc::new(LogRemote::new(pair.east))).await;
+    assert!(built.unwrap_err().to_string().starts_with("a plain log cannot forward"));
+}

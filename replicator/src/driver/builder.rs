@@ -35,6 +35,11 @@ pub enum BuildError {
     /// The source could not persist its new owner.
     #[error("cannot take ownership of the cursor: {0}")]
     Source(#[from] SourceError),
+    /// The source does not [keep paths](LogSource::keeps_paths).
+    #[error(
+        "a plain log cannot forward, because its messages could loop; replicate directly between the clusters"
+    )]
+    CannotForward,
 }
 
 impl BuildError {
@@ -43,6 +48,7 @@ impl BuildError {
         match self {
             Self::Config(error) => error.advice(),
             Self::Source(error) => error.advice(),
+            Self::CannotForward => Advice::GiveUp,
         }
     }
 }
@@ -80,6 +86,9 @@ impl ReplicatorBuilder {
         remote: Arc<dyn RemoteProducer>,
     ) -> Result<Replicator, BuildError> {
         self.config.validate()?;
+        if self.forward && !source.keeps_paths() {
+            return Err(BuildError::CannotForward);
+        }
         let taken = source.acquire().await?;
         if source.progress().incarnation == 0 {
             source.store(&|progress| progress.incarnation = 1).await?;

@@ -106,6 +106,11 @@ pub trait LogSource: Send + Sync + 'static {
     /// unknown. See [`Frame::timestamp_ms`](crate::message::Frame::timestamp_ms).
     async fn timestamp_ms(&self, offset: Offset) -> Option<u64>;
 
+    /// Whether entries keep the clusters that have forwarded them. Forwarding needs that path to prevent loops.
+    fn keeps_paths(&self) -> bool {
+        true
+    }
+
     /// Whether reads include messages of open and aborted transactions. If so, the replicator holds each transactional
     /// message back until a [`scan`](Self::scan) finds its commit or abort marker.
     fn reads_uncommitted(&self) -> bool {

@@ -306,6 +306,10 @@ async fn write_later(cursor: Weak<LogCursor>) {
 
 #[async_trait]
 impl LogSource for LogCursor {
+    fn keeps_paths(&self) -> bool {
+        false
+    }
+
     async fn acquire(&self) -> Result<u64, SourceError> {
         let acquire = |state: &mut State| {
             state.owner += 1;
