@@ -16,8 +16,12 @@ struct Regions(TempDir);
 
 impl Regions {
     fn new() -> Self {
+        Self::of("regions.tar.gz")
+    }
+
+    fn of(archive: &str) -> Self {
         let directory = tempfile::tempdir().expect("a temporary directory");
-        released::unpack("regions.tar.gz", directory.path());
+        released::unpack(archive, directory.path());
         std::fs::write(directory.path().join("input"), "x\ny\n").expect("disk space");
         Self(directory)
     }

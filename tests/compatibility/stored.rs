@@ -1,4 +1,4 @@
-//! Region directories that the released build wrote.
+//! Region directories that earlier builds wrote.
 
 use super::Regions;
 
@@ -28,4 +28,17 @@ fn topic_with_a_name_that_zookeeper_forbids_still_works_in_directories() {
     regions.stdout("publish --region west .");
     regions.stdout("replicate --from west --to east .");
     assert_eq!(regions.stdout("consume --region east ."), "dot\nx\ny\n");
+}
+
+#[test]
+fn pause_interrupted_restore_and_forwarding_path_stay_in_force() {
+    let regions = Regions::of("../relayed/regions.tar.gz");
+    regions.stdout("replicate --from east --to west orders");
+    assert!(regions.stdout("why --region east").contains("an operator paused"));
+    regions.stdout("replicate --from north --to east orders --forward");
+    regions.stdout("replicate --from west --to east orders --forward");
+    let all: String = (1..=100).map(|n| format!("{n}\n")).collect();
+    for region in ["west", "east", "north"] {
+        assert_eq!(regions.stdout(&format!("consume --region {region} orders")), all, "{region}");
+    }
 }

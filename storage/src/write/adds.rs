@@ -378,6 +378,7 @@ impl Adds {
         self.overdue_at.into_iter().chain(quorum).any(|at| at <= now)
     }
 
+    #[cfg(feature = "io")]
     pub(super) fn unconfirmed(&self) -> InFlight {
         let entries = self.pending.len().saturating_sub(self.confirmed_pending()) as u64;
         InFlight { entries, bytes: self.length - self.confirmed.length }

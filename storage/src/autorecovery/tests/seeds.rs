@@ -185,4 +185,7 @@ async fn seed_002_a_corrupt_or_wiped_single_replica_is_listed_until_it_is_restor
     let report = cluster.recovery().check_and_run_once(|_| {}).await.unwrap();
     assert_eq!(codes(&report), [(open, "single-replica")]);
     assert_eq!(cluster.children("possible-data-loss"), [open.name()]);
+    // This is a stored format.
+    let record = cluster.get(&format!("possible-data-loss/L{:010}", open.get())).unwrap();
+    assert_eq!(record.value, b(2).to_string());
 }
