@@ -53,7 +53,7 @@ pub enum Settled {
     Passed(PassReason),
     /// It was passed over, and is kept for an operator.
     Quarantined,
-    /// It was passed over, and an operator gave it up. Or it has expired.
+    /// An operator discarded it from the quarantine, or it has expired.
     Discarded,
 }
 

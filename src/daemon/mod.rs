@@ -7,6 +7,7 @@ mod recovery;
 mod rules;
 mod service;
 mod settings;
+mod stalls;
 
 use std::path::Path;
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use georepl::Error;
 use georepl::manager::{Applied, Manager, Snapshot, State};
 use georepl::peer::PeerListener;
+use georepl::replicator::metrics::Metrics;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -17,6 +18,7 @@ use super::logging::{self, Log};
 use super::recovery::Recovery;
 use super::rules::Remotes;
 use super::settings::Settings;
+use super::stalls;
 use crate::config::Location;
 use crate::control::{Failure, Owner};
 use crate::http::Server;
@@ -33,7 +35,7 @@ pub(super) struct Service {
     listener: Option<PeerListener>,
     remotes: Remotes,
     recovery: Recovery,
-    division_task: JoinSet<()>,
+    tasks: JoinSet<()>,
 }
 
 impl Service {
@@ -52,8 +54,8 @@ impl Service {
             Arc::new(Division::new(admin.manager().clone(), url))
         });
         let host = Arc::new(DaemonHost { admin, division, reloads, reload_error: None.into() });
-        let (listener, remotes, recovery, division_task) = Default::default();
-        Self { settings, owner, log, host, http, listener, remotes, recovery, division_task }
+        let (listener, remotes, recovery, tasks) = Default::default();
+        Self { settings, owner, log, host, http, listener, remotes, recovery, tasks }
     }
 
     fn manager(&self) -> &Manager {
@@ -70,9 +72,11 @@ impl Service {
             self.listener = Some(listener);
         }
         if let Some(division) = &self.host.division {
-            self.division_task.spawn(division.clone().run());
+            self.tasks.spawn(division.clone().run());
         }
-        self.manager().set_memory_budget(self.settings.memory_bytes());
+        let manager = self.manager().clone();
+        self.tasks.spawn(stalls::log(move || manager.snapshot()));
+        self.set_limits(&self.settings);
         self.manager().apply(rules).await?;
         self.recovery.apply(config, &region).await;
         self.note_reload(&Ok(()));
@@ -114,10 +118,16 @@ impl Service {
         if let (Some(http), Some((_, changed))) = (&self.http, &settings.http) {
             http.configure(changed.clone());
         }
-        self.manager().set_memory_budget(settings.memory_bytes());
+        self.set_limits(&settings);
         self.settings = settings;
         self.recovery.apply(&self.settings.config, self.host.admin.region()).await;
         self.manager().apply(rules).await
+    }
+
+    fn set_limits(&self, settings: &Settings) {
+        let topics = settings.config.limits.metric_topics.unwrap_or(Metrics::DEFAULT_TOPIC_LIMIT);
+        self.manager().metrics().set_topic_limit(topics);
+        self.manager().set_memory_budget(settings.memory_bytes());
     }
 
     fn note_reload(&self, result: &Result<(), Error>) {
@@ -129,7 +139,7 @@ impl Service {
     /// a remote gets a part of the shutdown timeout, so that the region closes in time.
     pub(super) async fn stop(mut self) -> Result<(), Failure> {
         let quarter = self.settings.shutdown_timeout() / 4;
-        self.division_task.shutdown().await;
+        self.tasks.shutdown().await;
         self.http.iter().for_each(Server::drain);
         let (manager, listener) = (self.manager().clone(), self.listener.take());
         let drain = async {

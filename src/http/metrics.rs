@@ -21,11 +21,31 @@ pub(crate) fn install_recorder() {
         let builder = PrometheusBuilder::new().set_buckets(&BUCKETS).expect("there are buckets");
         let recorder = builder.build_recorder();
         let handle = recorder.handle();
+        // The exporter keeps help texts by name, whatever the metric's type.
+        help_texts()
+            .for_each(|(name, text)| recorder.describe_gauge(name.into(), None, text.into()));
         // It fails only if a recorder is installed, and this is the only place that installs one.
         let _ = metrics::set_global_recorder(Escaping(recorder));
         metrics::gauge!("georepl_build_info", "version" => env!("CARGO_PKG_VERSION")).set(1);
         handle
     });
+}
+
+/// The metrics in the tables of the reference, each with its meaning.
+fn help_texts() -> impl Iterator<Item = (&'static str, String)> {
+    let rows = include_str!("../../docs/reference/metrics.md").lines();
+    let rows = rows.filter_map(|row| row.strip_prefix("| ")?.strip_suffix(" |")?.split_once(" |"));
+    rows.flat_map(|(names, rest)| {
+        let meaning = rest.rsplit('|').next().unwrap_or_default().trim();
+        // A link keeps only its text.
+        let mut parts = meaning.split("](");
+        let start = parts.next().unwrap_or_default().to_owned();
+        let text =
+            parts.fold(start, |text, part| text + part.split_once(')').unwrap_or_default().1);
+        let text = text.replace(['[', '`'], "");
+        let names = names.split('`').filter(|name| name.starts_with("georepl_"));
+        names.map(move |name| (name, text.clone()))
+    })
 }
 
 pub(super) fn render() -> String {

@@ -29,12 +29,14 @@ impl Buffer {
     /// Checks that the largest frame fits into the quarter that [`allowance`] reserves.
     pub(super) fn check(frame_bytes: u32, buffer_bytes: u32) -> Result<(), String> {
         if frame_bytes < 64 << 10 {
-            return Err(format!("frame_bytes is {frame_bytes}; set it to at least 64 KiB"));
+            return Err(format!(
+                "the maximum frame size is {frame_bytes}; set it to at least 64 KiB"
+            ));
         }
         if !(4 << 20..=1 << 30).contains(&buffer_bytes) || buffer_bytes / 4 < frame_bytes {
             return Err(format!(
-                "buffer_bytes is {buffer_bytes}; set it to between 4 MiB and 1 GiB, and to at \
-                 least four times frame_bytes"
+                "the buffer size is {buffer_bytes}; set it to between 4 MiB and 1 GiB, and to at \
+                 least four times the maximum frame size"
             ));
         }
         Ok(())

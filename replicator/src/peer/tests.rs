@@ -24,7 +24,7 @@ use crate::{
     RemoteSession, SessionEvent, SessionEvents, SessionId, Source,
 };
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 const BUFFER_BYTES: usize = 4 << 20;
 
 /// Confirms every entry at once, except in topics whose names start with `stalled` or `full`.
@@ -138,7 +138,7 @@ fn loopback() -> ListenerConfig {
 
 fn client(listener: &PeerListener) -> PeerRemote {
     let config = PeerConfig::new(format!("georepl://{}", listener.local_addr()));
-    let config = PeerConfig { request_timeout: PATIENCE, keep_alive: PATIENCE, ..config };
+    let config = PeerConfig { request_timeout: TIMEOUT, keep_alive: TIMEOUT, ..config };
     PeerRemote::new(config).unwrap()
 }
 
@@ -174,7 +174,7 @@ fn until(condition: impl Fn() -> bool) -> impl Future<Output = ()> {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, wait).map(move |met| assert!(met.is_ok(), "{caller}"))
+    tokio::time::timeout(TIMEOUT, wait).map(move |met| assert!(met.is_ok(), "{caller}"))
 }
 
 #[track_caller]
@@ -306,7 +306,7 @@ async fn silent_connection_is_closed_after_the_handshake_timeout() {
     let setup = Setup::new(|limits| limits.handshake_timeout = Duration::from_millis(50)).await;
     let mut stream = TcpStream::connect(setup.listener.local_addr()).await.unwrap();
     let mut received = Vec::new();
-    tokio::time::timeout(PATIENCE, stream.read_to_end(&mut received)).await.unwrap().unwrap();
+    tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut received)).await.unwrap().unwrap();
 }
 
 #[tokio::test]
@@ -325,5 +325,5 @@ fn address_beyond_loopback_needs_tls_or_the_flag_and_an_allow_list() {
     config.access = Some(Access::default());
     assert_eq!(config.validate(), Ok(()));
     config.limits.buffer_bytes = 8 << 20;
-    assert_says(config.validate().unwrap_err(), "four times frame_bytes");
+    assert_says(config.validate().unwrap_err(), "four times the maximum frame size");
 }

@@ -120,6 +120,7 @@ pub(crate) struct RuleTable {
 #[serde(deny_unknown_fields)]
 pub(crate) struct LimitsTable {
     pub(crate) memory: Option<Text<Size>>,
+    pub(crate) metric_topics: Option<usize>,
     pub(crate) entry_cache: Option<Text<Size>>,
     pub(crate) bookie_cache: Option<Text<Size>>,
 }

@@ -39,7 +39,7 @@ async fn both_sides_give_up_a_half_open_connection() {
     config.keep_alive = Duration::from_millis(500);
     pair.publish(ORDERS, 0..10).await;
     // Only the keepalive can end the session.
-    let limits = Limits { receipt_timeout: 10 * PATIENCE, ..Limits::default() };
+    let limits = Limits { receipt_timeout: 10 * TIMEOUT, ..Limits::default() };
     let remote = Remote::new("east", Arc::new(PeerRemote::new(config).unwrap())).limits(limits);
     pair.west.manager().start(ORDERS, &remote, Options::new()).unwrap();
     pair.expect(ORDERS, 10).await;

@@ -22,7 +22,7 @@ use georepl::{Admin, Manager, Region};
 
 const ORDERS: &str = "persistent://public/default/orders";
 const PAYMENTS: &str = "persistent://public/default/payments";
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 struct Pair {
     west: Admin,
@@ -75,13 +75,13 @@ fn region(name: &str) -> Arc<Region> {
 
 fn loopback() -> ListenerConfig {
     let mut config = ListenerConfig::new(([127, 0, 0, 1], 0).into());
-    config.limits.handshake_timeout = PATIENCE;
+    config.limits.handshake_timeout = TIMEOUT;
     config
 }
 
 fn client(scheme: &str, address: SocketAddr) -> PeerConfig {
     let mut config = PeerConfig::new(format!("{scheme}://{address}"));
-    (config.request_timeout, config.keep_alive) = (PATIENCE, PATIENCE);
+    (config.request_timeout, config.keep_alive) = (TIMEOUT, TIMEOUT);
     config
 }
 
@@ -111,7 +111,7 @@ fn until(condition: impl Fn() -> bool) -> impl Future<Output = ()> {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, wait).map(move |met| assert!(met.is_ok(), "{caller}"))
+    tokio::time::timeout(TIMEOUT, wait).map(move |met| assert!(met.is_ok(), "{caller}"))
 }
 
 #[track_caller]

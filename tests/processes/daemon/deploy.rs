@@ -8,7 +8,7 @@ use georepl_tests::certificates::Authority;
 use georepl_tests::daemon::until;
 use serde_json::{Value, json};
 
-use super::to_east;
+use super::{config, to_east};
 use crate::{Site, assert_ok, lines, run};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
@@ -49,12 +49,47 @@ fn dashboard_and_alerts_use_exported_metrics_and_labels_are_escaped() {
         assert!(metric_names(&file).len() > 10);
         assert_eq!(&metric_names(&file) - &exported, BTreeSet::new());
     }
+    for name in [&west, &east].into_iter().flat_map(|it| it.split("# TYPE ").skip(1)) {
+        let help = format!("# HELP {} ", name.split(' ').next().unwrap());
+        assert!(west.contains(&help) || east.contains(&help), "the reference lacks {help}");
+    }
+    assert!(west.contains("_filtered_total Entries not meant for this remote\n"), "{west}");
     let series: Vec<_> = samples(&west).map(|(series, _)| series).collect();
     assert_eq!(series.len(), BTreeSet::from_iter(&series).len(), "a series is repeated");
     for escaped in [r#"a\"}"#, r#"a\\\"}"#, r#"a\\\\\"}"#] {
         let label = format!(r#"topic="persistent://public/default/{escaped}""#);
         assert!(series.iter().any(|it| it.contains(&label)), "{label} in {west}");
     }
+}
+
+#[test]
+fn metrics_and_log_follow_a_replication_that_is_refused_and_recovers() {
+    let site = Site::new();
+    let allow = |topic| format!("[listener]\nlisten = '127.0.0.1:0'\nallow.west = ['{topic}']\n");
+    let east = site.daemon("east", &allow("other"));
+    let west = site
+        .daemon("west", &format!("limits.metric_topics = 0\n{}", to_east(east.listener(), "*")));
+    let gauge = |name: &str, label: &str| {
+        until(&format!("{name} {label}"), || {
+            let scrape = west.http().send("GET /metrics").body;
+            let parts = [name, label, r#"topic="_other""#];
+            let is_it = |series: &str| parts.iter().all(|part| series.contains(part));
+            samples(&scrape).any(|(series, value)| is_it(series) && value == "1").then_some(())
+        });
+    };
+    let logged = |text| until(text, || west.log().into_iter().find(|it| it.contains(text)));
+
+    west.publish("orders", &lines(0..3));
+    gauge("georepl_replication_state", r#"state="blocked""#);
+    let warning = logged("replication is stalled");
+    assert!(warning.contains("stuck=1") && warning.contains("allow list"), "{warning}");
+    assert!(!warning.contains("backlog"), "{warning}");
+
+    east.reload(&config("east", &allow("orders")));
+    logged("no longer stalled");
+    // Each message keeps the session from its idle timeout.
+    west.publish("orders", &lines(3..4));
+    gauge("georepl_replication_connected", "");
 }
 
 #[test]

@@ -126,7 +126,7 @@ impl Session {
     fn refuse(&self, entry: &Outgoing<Prepared>) {
         let (bytes, limit) = (wire::encoded_bytes(entry), self.connection.frame_bytes);
         let message = format!(
-            "a message of {bytes} bytes exceeds the listener's frame limit of {limit}; raise its frame_bytes"
+            "a message of {bytes} bytes exceeds the listener's frame limit of {limit}; raise its max_frame_size"
         );
         self.report(vec![Receipt::Refused(entry.position, Refusal { message: message.into() })]);
     }

@@ -87,7 +87,9 @@ impl ListenerConfig {
         }
         for (name, count) in [("connections", limits.connections), ("topics", limits.topics)] {
             if !(1..=1_000_000).contains(&count) {
-                return Err(format!("{name} is {count}; set it to between 1 and 1000000"));
+                return Err(format!(
+                    "the limit on {name} is {count}; set it to between 1 and 1000000"
+                ));
             }
         }
         if limits.handshake_timeout.is_zero() {

@@ -146,8 +146,8 @@ impl Inner {
         let mut cursor = cursor.lock().await;
         if let Some(open) = &*cursor {
             match self.keep_with(open).await {
-                // Somebody has closed or removed the cursor. What it should say is known here; whether
-                // the topic still belongs to this object, the opening finds out.
+                // The cursor was closed or removed. Its state is in memory, and reopening it checks
+                // that this process still owns the topic.
                 Err(error) if error.advice() == Advice::Reopen => {}
                 kept => return Ok(kept?),
             }
