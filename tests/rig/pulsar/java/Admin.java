@@ -1,13 +1,18 @@
+import java.util.Arrays;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
+import org.apache.pulsar.client.admin.LongRunningProcessStatus;
+import org.apache.pulsar.client.admin.Namespaces;
 import org.apache.pulsar.client.admin.PulsarAdmin;
 import org.apache.pulsar.client.api.MessageId;
 import org.apache.pulsar.client.api.SubscriptionType;
+import org.apache.pulsar.common.naming.TopicName;
 import org.apache.pulsar.common.policies.data.AuthAction;
 import org.apache.pulsar.common.policies.data.BacklogQuota;
 import org.apache.pulsar.common.policies.data.ClusterData;
 import org.apache.pulsar.common.policies.data.PublishRate;
+import org.apache.pulsar.common.policies.data.RetentionPolicies;
 import org.apache.pulsar.common.policies.data.SchemaCompatibilityStrategy;
 import org.apache.pulsar.common.policies.data.SubscriptionAuthMode;
 import org.apache.pulsar.common.policies.data.TenantInfo;
@@ -73,8 +78,63 @@ final class Admin {
             case "replication" -> {
                 return admin.topics().getStats(at).getReplication();
             }
+            case "stats" -> {
+                return admin.topics().getStats(at);
+            }
+            case "replicate" -> replicate(admin, at, Set.of(to.split(",")));
+            case "subscribe" -> admin.topics().createSubscription(at, to, MessageId.earliest);
+            case "unsubscribe" -> admin.topics().deleteSubscription(at, to, true);
+            case "skip" -> admin.topics().skipMessages(at, to, Long.parseLong(words.get(3)));
+            case "clear" -> admin.topics().skipAllMessages(at, to);
+            case "expire" -> admin.topics().expireMessages(at, to, Long.parseLong(words.get(3)));
+            case "rewind" -> admin.topics().resetCursor(at, to, MessageId.earliest);
+            case "delete" -> admin.topics().delete(at, true);
+            case "grow" -> admin.topics().updatePartitionedTopic(at, Integer.parseInt(to));
+            case "ttl" -> admin.namespaces().setNamespaceMessageTTL(at, Integer.parseInt(to));
+            case "retain" -> admin.namespaces().setRetention(at, new RetentionPolicies(-1, -1));
+            case "compact" -> {
+                admin.topics().triggerCompaction(at);
+                while (admin.topics().compactionStatus(at).status == LongRunningProcessStatus.Status.RUNNING) {
+                    Thread.sleep(50);
+                }
+                return admin.topics().compactionStatus(at).status;
+            }
+            case "owner" -> {
+                return admin.lookups().lookupTopic(at);
+            }
+            case "move" -> {
+                return move(admin, at);
+            }
             default -> throw new IllegalArgumentException(words.get(0));
         }
         return null;
+    }
+
+    /** Sets a namespace's replication clusters. The method has a third parameter in later releases. */
+    static void replicate(PulsarAdmin admin, String namespace, Set<String> clusters) throws Exception {
+        for (var method : Namespaces.class.getMethods()) {
+            if (method.getName().equals("setNamespaceReplicationClusters")) {
+                Object[] arguments = {namespace, clusters, false};
+                method.invoke(admin.namespaces(), Arrays.copyOf(arguments, method.getParameterCount()));
+                return;
+            }
+        }
+        throw new NoSuchMethodException("setNamespaceReplicationClusters");
+    }
+
+    /** Moves a topic's namespace to the cluster's other broker, and returns that broker's URL. */
+    private static String move(PulsarAdmin admin, String topic) throws Exception {
+        String before = admin.lookups().lookupTopic(topic);
+        for (int attempt = 0; attempt < 10; attempt++) {
+            for (String broker : admin.brokers().getActiveBrokers()) {
+                admin.namespaces().unloadNamespaceBundle(
+                        TopicName.get(topic).getNamespace(), admin.lookups().getBundleRange(topic), broker);
+                String owner = admin.lookups().lookupTopic(topic);
+                if (!owner.equals(before)) {
+                    return owner;
+                }
+            }
+        }
+        throw new IllegalStateException(topic + " stays on " + before);
     }
 }

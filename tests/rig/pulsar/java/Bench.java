@@ -18,8 +18,7 @@ final class Bench {
     /** Lets a topic's namespace be replicated. Answers the time from the first acknowledgement to the last, and their number. */
     static Object drain(PulsarAdmin admin, String cluster, String topic, String remote) throws Exception {
         long all = admin.topics().getInternalStats(topic).numberOfEntries;
-        admin.namespaces().setNamespaceReplicationClusters(
-                TopicName.get(topic).getNamespace(), Set.of(cluster, remote), false);
+        Admin.replicate(admin, TopicName.get(topic).getNamespace(), Set.of(cluster, remote));
         long timed = all;
         long begun = 0;
         for (long backlog = all; backlog > 0; ) {

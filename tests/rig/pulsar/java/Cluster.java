@@ -4,12 +4,15 @@ import java.net.Socket;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.HashMap;
+import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 import java.util.Properties;
 import java.util.Set;
 import java.util.TreeMap;
+import java.util.concurrent.Executors;
+import java.util.concurrent.TimeUnit;
 import javax.crypto.SecretKey;
 import org.apache.bookkeeper.client.BookKeeperAdmin;
 import org.apache.bookkeeper.conf.ServerConfiguration;
@@ -32,7 +35,8 @@ import org.apache.zookeeper.server.ZooKeeperServer;
 
 /**
  * One cluster in this process: ZooKeeper, a bookie and a broker on loopback. Its folder has their {@code ports} and the
- * {@code settings}: {@code conf.K=V} for the broker, {@code tls=DIR} and {@code secret=FILE}.
+ * {@code settings}: {@code conf.K=V} for the broker, {@code tls=DIR} and {@code secret=FILE}. A folder such as
+ * {@code west2} runs only a second broker of {@code west}, with that cluster's settings.
  */
 public final class Cluster {
     static final String ADMIN = "admin";
@@ -40,21 +44,28 @@ public final class Cluster {
 
     private final Path dir;
     private final String name;
+    private final boolean isSecond;
+    private final boolean hasTwoBrokers;
     private final Map<String, String> ports;
     private final Map<String, String> settings;
 
     private Cluster(Path dir) throws IOException {
         this.dir = dir;
-        name = dir.getFileName().toString();
+        isSecond = dir.toString().endsWith("2");
+        name = dir.getFileName().toString().replace("2", "");
+        hasTwoBrokers = Files.exists(dir.resolveSibling(name + "2"));
         ports = read(dir.resolve("ports"));
-        settings = read(dir.resolve("settings"));
+        ports.put("zookeeper", read(dir.resolveSibling(name).resolve("ports")).get("zookeeper"));
+        settings = read(dir.resolveSibling(name).resolve("settings"));
     }
 
     public static void main(String[] argv) throws Exception {
         Cluster cluster = new Cluster(Path.of(argv[0]));
         try {
-            cluster.startZooKeeper();
-            cluster.startBookie();
+            if (!cluster.isSecond) {
+                cluster.startZooKeeper();
+                cluster.startBookie();
+            }
             cluster.startBroker();
         } catch (Throwable e) {
             e.printStackTrace();
@@ -96,6 +107,21 @@ public final class Cluster {
         // Their holders ended with the last process. Left to expire, the bookie's old registration can outlast the time
         // that the new bookie waits for it.
         List.copyOf(server.getZKDatabase().getSessionWithTimeOuts().keySet()).forEach(server::expire);
+        if (hasTwoBrokers) {
+            expireDisconnected(server, sockets);
+        }
+    }
+
+    /** Frees a killed broker's topics within seconds. A short session timeout would also expire brokers that are only slow. */
+    private static void expireDisconnected(ZooKeeperServer server, NIOServerCnxnFactory sockets) {
+        Set<Long> suspects = new HashSet<>();
+        Executors.newSingleThreadScheduledExecutor().scheduleWithFixedDelay(() -> {
+            Set<Long> gone = new HashSet<>(server.getZKDatabase().getSessionWithTimeOuts().keySet());
+            sockets.getConnections().forEach(connection -> gone.remove(connection.getSessionId()));
+            gone.stream().filter(suspects::contains).forEach(server::expire);
+            suspects.clear();
+            suspects.addAll(gone);
+        }, 2, 2, TimeUnit.SECONDS);
     }
 
     private void startBookie() throws Exception {
@@ -143,7 +169,11 @@ public final class Cluster {
         for (String quorum : List.of("EnsembleSize", "WriteQuorum", "AckQuorum")) {
             set.put("managedLedgerDefault" + quorum, "1");
         }
-        set.put("loadManagerClassName", "org.apache.pulsar.broker.loadbalance.NoopLoadManager");
+        set.put("loadManagerClassName", "org.apache.pulsar.broker.loadbalance."
+                + (hasTwoBrokers ? "impl.ModularLoadManagerImpl" : "NoopLoadManager"));
+        set.put("loadBalancerSheddingEnabled", "false");
+        set.put("loadBalancerAutoBundleSplitEnabled", "false");
+        set.put("loadBalancerOverrideBrokerNicSpeedGbps", "1");
         set.put("functionsWorkerEnabled", "false");
         set.put("defaultNumberOfNamespaceBundles", "1");
         set.put("replicationStartAt", "earliest");

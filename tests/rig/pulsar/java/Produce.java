@@ -150,7 +150,7 @@ final class Produce {
     }
 
     /** {@code m-<i>-} and letters that depend on the number. */
-    private static byte[] payload(Tool.Options options, long i) {
+    static byte[] payload(Tool.Options options, long i) {
         byte[] head = ("m-" + i + "-").getBytes(StandardCharsets.US_ASCII);
         byte[] bytes = java.util.Arrays.copyOf(head, Math.max((int) options.number("size", 100), head.length));
         for (int at = head.length; at < bytes.length; at++) {

@@ -157,7 +157,6 @@ final class Proxy {
             }
             // It names the broker's own address; the client shall come back here instead.
             case LOOKUP_RESPONSE -> {
-                command.materialize();
                 if (command.getLookupTopicResponse().hasBrokerServiceUrl()) {
                     command.getLookupTopicResponse().setBrokerServiceUrl("pulsar://127.0.0.1:" + port());
                     return frame(command);

@@ -76,7 +76,7 @@ final class Read {
         return found;
     }
 
-    private static long number(byte[] payload) {
+    static long number(byte[] payload) {
         String text = new String(payload, 0, Math.min(24, payload.length), StandardCharsets.ISO_8859_1);
         return Long.parseLong(text.substring(2, text.indexOf('-', 2)));
     }

@@ -23,14 +23,17 @@ public final class Tool {
             produce CLUSTER TOPIC [--count 1] [--from 0] [--size 100] [--KIND …]     see Produce
             read    CLUSTER TOPIC                  all that is there, as its readers see it
             numbers CLUSTER TOPIC                  only what payloads begin with, m-NUMBER-
+            consume CLUSTER TOPIC SUBSCRIPTION [--count N] [--leave 3,5] [--no-ack]     see Consume
+            load    CLUSTER TOPIC [--from 0] [--rate 500] [--size 100]     publishes in the background
+            finish  CLUSTER TOPIC                  ends that, and answers the next number
             stored  CLUSTER TOPIC                  the entries in hexadecimal, from the bookies
             admin   CLUSTER …                      see Admin
             proxy   open CLUSTER | ID cut|refuse|mend|cut-at N|spoil N|swallow N|limit BYTES_PER_S|seen     see Proxy
             drain   CLUSTER TOPIC REMOTE           see Bench
             lag     CLUSTER TOPIC [FROM]           see Bench
             connect CLUSTER TOPIC                  a producer that stays connected
-            begin   CLUSTER TOPIC                  a transaction with one message; needs transactionCoordinatorEnabled
-            abort   CLUSTER TOPIC                  aborts that transaction
+            begin   CLUSTER TOPIC [--from 0] [--count 1]     a transaction with these messages; needs --transactions
+            commit | abort CLUSTER TOPIC           ends that transaction
             token   ROLE [SECONDS]
             serve   (commands follow as lines of standard input, each with its answer; one that fails ends nothing)
             """;
@@ -40,6 +43,8 @@ public final class Tool {
     private final Map<String, PulsarClient> clients = new TreeMap<>();
     private final Map<String, PulsarAdmin> admins = new TreeMap<>();
     private final Map<String, Transaction> transactions = new TreeMap<>();
+    private final Map<String, PulsarClient> transactionClients = new TreeMap<>();
+    private final Map<String, Load> loads = new TreeMap<>();
     private final Proxies proxies = new Proxies(this);
 
     private Tool(Path dir) {
@@ -89,7 +94,11 @@ public final class Tool {
             case "drain" -> Bench.drain(admin(cluster), cluster, words.get(1), words.get(2));
             case "lag" -> Bench.lag(client(cluster), words.get(1), words.size() > 2 ? client(words.get(2)) : null);
             case "connect" -> client(cluster).newProducer().topic(words.get(1)).create().getProducerName();
-            case "begin" -> begin(cluster, words.get(1));
+            case "consume" -> Consume.run(this, options);
+            case "load" -> loads.put(cluster + words.get(1), new Load(client(cluster), options));
+            case "finish" -> loads.remove(cluster + words.get(1)).finish();
+            case "begin" -> begin(cluster, words.get(1), options);
+            case "commit" -> transactions.remove(words.get(1)).commit().get();
             case "abort" -> transactions.remove(words.get(1)).abort().get();
             case "proxy" -> proxies.run(words);
             case "token" -> Cluster.token(dir.resolve("secret"), cluster, words.size() < 2 ? Optional.empty()
@@ -98,13 +107,22 @@ public final class Tool {
         };
     }
 
-    private String begin(String cluster, String topic) throws Exception {
-        String url = "pulsar://127.0.0.1:" + port(cluster, "broker");
-        PulsarClient client = PulsarClient.builder().serviceUrl(url).enableTransaction(true).build();
+    private String begin(String cluster, String topic, Options options) throws Exception {
+        PulsarClient client = transactionClients.get(cluster);
+        if (client == null) {
+            client = PulsarClient.builder().serviceUrl("pulsar://127.0.0.1:" + port(cluster, "broker"))
+                    .authentication(AuthenticationFactory.token(() -> own())).enableTransaction(true).build();
+            transactionClients.put(cluster, client);
+        }
         Transaction transaction = client.newTransaction().withTransactionTimeout(1, TimeUnit.HOURS).build().get();
         transactions.put(topic, transaction);
         try (var producer = client.newProducer().topic(topic).sendTimeout(0, TimeUnit.SECONDS).create()) {
-            return producer.newMessage(transaction).value(new byte[1]).send().toString();
+            String last = null;
+            for (long i = 0; i < options.number("count", 1); i++) {
+                byte[] payload = Produce.payload(options, options.number("from", 0) + i);
+                last = producer.newMessage(transaction).value(payload).send().toString();
+            }
+            return last;
         }
     }
 

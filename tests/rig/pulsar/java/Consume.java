@@ -1,0 +1,40 @@
+import java.util.ArrayList;
+import java.util.List;
+import java.util.concurrent.TimeUnit;
+import org.apache.pulsar.client.api.SubscriptionInitialPosition;
+import org.apache.pulsar.client.api.SubscriptionType;
+
+/**
+ * Receives {@code --count} messages of a subscription, or its whole backlog, and answers their numbers. It acknowledges
+ * each one, except those in {@code --leave}, or none with {@code --no-ack}. The whole backlog needs unbatched messages.
+ */
+final class Consume {
+    private Consume() {}
+
+    static List<Long> run(Tool tool, Tool.Options options) throws Exception {
+        String cluster = options.words.get(0);
+        String topic = options.words.get(1);
+        String name = options.words.get(2);
+        List<String> left = List.of(options.has("leave") ? options.get("leave").split(",") : new String[0]);
+        List<Long> numbers = new ArrayList<>();
+        // A subscription that does not exist starts at the end, as an application's does by default.
+        try (var consumer = tool.client(cluster).newConsumer().topic(topic).subscriptionName(name)
+                .subscriptionType(SubscriptionType.Shared).subscriptionInitialPosition(SubscriptionInitialPosition.Latest)
+                .isAckReceiptEnabled(true).acknowledgmentGroupTime(0, TimeUnit.SECONDS).subscribe()) {
+            long count = options.has("count") ? options.number("count", 0)
+                    : tool.admin(cluster).topics().getStats(topic, true).getSubscriptions().get(name).getMsgBacklog();
+            while (numbers.size() < count) {
+                var message = consumer.receive(60, TimeUnit.SECONDS);
+                if (message == null) {
+                    throw new IllegalStateException("received only " + numbers + " of " + count + " messages");
+                }
+                long number = Read.number(message.getData());
+                numbers.add(number);
+                if (!options.has("no-ack") && !left.contains(Long.toString(number))) {
+                    consumer.acknowledge(message);
+                }
+            }
+        }
+        return numbers;
+    }
+}
