@@ -99,6 +99,15 @@ final class Admin {
                 }
                 return admin.topics().compactionStatus(at).status;
             }
+            case "configure" -> {
+                admin.brokers().updateDynamicConfiguration(at, to);
+                while (!to.equals(admin.brokers().getRuntimeConfigurations().get(at))) {
+                    Thread.sleep(50);
+                }
+            }
+            case "received" -> {
+                return admin.topics().getPartitionedStats(at, false).getMsgInCounter();
+            }
             case "owner" -> {
                 return admin.lookups().lookupTopic(at);
             }

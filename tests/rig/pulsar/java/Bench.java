@@ -4,6 +4,7 @@ import java.time.temporal.ChronoUnit;
 import java.util.Arrays;
 import java.util.Map;
 import java.util.Set;
+import java.util.concurrent.Callable;
 import java.util.concurrent.Executors;
 import java.util.concurrent.TimeUnit;
 import org.apache.pulsar.client.admin.PulsarAdmin;
@@ -19,14 +20,29 @@ final class Bench {
     static Object drain(PulsarAdmin admin, String cluster, String topic, String remote) throws Exception {
         long all = admin.topics().getInternalStats(topic).numberOfEntries;
         Admin.replicate(admin, TopicName.get(topic).getNamespace(), Set.of(cluster, remote));
+        return time(all, () -> {
+            var link = admin.topics().getStats(topic).getReplication().get(remote);
+            return link == null ? all : link.getReplicationBacklog();
+        });
+    }
+
+    /** As {@link #drain}, for so many entries that any replicator brings to a topic. */
+    static Object arrive(PulsarAdmin admin, String topic, long all) throws Exception {
+        return time(all, () -> all - admin.topics().getInternalStats(topic).entriesAddedCounter);
+    }
+
+    private static Object time(long all, Callable<Long> remaining) throws Exception {
         long timed = all;
         long begun = 0;
+        long deadline = System.nanoTime() + TimeUnit.MINUTES.toNanos(5);
         for (long backlog = all; backlog > 0; ) {
+            if (System.nanoTime() > deadline) {
+                throw new IllegalStateException(backlog + " of " + all + " entries are not replicated");
+            }
             // Asking costs the broker as much as hundreds of messages, so half of what seems to be left is slept.
             long left = backlog < timed ? (System.nanoTime() - begun) / 1_000_000 * backlog / (timed - backlog) : 0;
             Thread.sleep(Math.max(40, Math.min(left / 2, 500)));
-            var link = admin.topics().getStats(topic).getReplication().get(remote);
-            backlog = link == null ? all : link.getReplicationBacklog();
+            backlog = remaining.call();
             if (timed == all) {
                 timed = backlog;
                 begun = System.nanoTime();

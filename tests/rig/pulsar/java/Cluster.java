@@ -66,7 +66,9 @@ public final class Cluster {
                 cluster.startZooKeeper();
                 cluster.startBookie();
             }
-            cluster.startBroker();
+            if (!"off".equals(cluster.settings.get("conf.broker"))) {
+                cluster.startBroker();
+            }
         } catch (Throwable e) {
             e.printStackTrace();
             Runtime.getRuntime().halt(1);

@@ -30,6 +30,7 @@ public final class Tool {
             admin   CLUSTER …                      see Admin
             proxy   open CLUSTER | ID cut|refuse|mend|cut-at N|spoil N|swallow N|limit BYTES_PER_S|seen     see Proxy
             drain   CLUSTER TOPIC REMOTE           see Bench
+            arrive  CLUSTER TOPIC ENTRIES          see Bench
             lag     CLUSTER TOPIC [FROM]           see Bench
             connect CLUSTER TOPIC                  a producer that stays connected
             begin   CLUSTER TOPIC [--from 0] [--count 1]     a transaction with these messages; needs --transactions
@@ -92,6 +93,7 @@ public final class Tool {
             case "stored" -> Read.stored(this, cluster, words.get(1));
             case "admin" -> Admin.run(admin(cluster), words.subList(1, words.size()));
             case "drain" -> Bench.drain(admin(cluster), cluster, words.get(1), words.get(2));
+            case "arrive" -> Bench.arrive(admin(cluster), words.get(1), Long.parseLong(words.get(2)));
             case "lag" -> Bench.lag(client(cluster), words.get(1), words.size() > 2 ? client(words.get(2)) : null);
             case "connect" -> client(cluster).newProducer().topic(words.get(1)).create().getProducerName();
             case "consume" -> Consume.run(this, options);
