@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST, LOCATION};
-use hyper::{Method, Request, Response, StatusCode, Uri};
+use hyper::{HeaderMap, Method, Request, Response, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
@@ -16,6 +16,25 @@ use super::error::{PulsarError, one_line};
 pub(super) struct Admin<'a> {
     config: &'a PulsarConfig,
     address: Address,
+}
+
+/// A response of the admin API.
+pub(super) struct Reply {
+    pub(super) status: StatusCode,
+    pub(super) headers: HeaderMap,
+    /// Null unless it is JSON.
+    pub(super) body: Value,
+}
+
+impl Reply {
+    /// The body of a successful response.
+    pub(super) fn ok(self) -> Result<Value, PulsarError> {
+        if self.status.is_success() {
+            return Ok(self.body);
+        }
+        let reason = one_line(self.body["reason"].as_str().unwrap_or("no reason given"));
+        Err(PulsarError::Unfit(format!("the admin API returned {}: {reason}", self.status)))
+    }
 }
 
 impl<'a> Admin<'a> {
@@ -46,19 +65,26 @@ impl<'a> Admin<'a> {
         path: &str,
         body: String,
     ) -> Result<Value, PulsarError> {
+        self.request(method, path, body).await?.ok()
+    }
+
+    /// Follows redirects, and returns the response whatever its status.
+    pub(super) async fn request(
+        &self,
+        method: Method,
+        path: &str,
+        body: String,
+    ) -> Result<Reply, PulsarError> {
         let (mut address, mut target) = (self.address.clone(), format!("/admin/v2/{path}"));
         for _ in 0..REDIRECTS_MAX {
             let exchange = self.exchange(&address, method.clone(), &target, body.clone());
             let response = self.config.in_time(&address, Box::pin(exchange)).await?;
-            let said = serde_json::from_slice(response.body()).unwrap_or(Value::Null);
             match (response.status(), self.redirect(&response)) {
-                (status, _) if status.is_success() => return Ok(said),
                 (StatusCode::TEMPORARY_REDIRECT, Some(next)) => (address, target) = next,
                 (status, _) => {
-                    let reason = one_line(said["reason"].as_str().unwrap_or("no reason given"));
-                    return Err(PulsarError::Unfit(format!(
-                        "the admin API returned {status}: {reason}"
-                    )));
+                    let (head, body) = response.into_parts();
+                    let body = serde_json::from_slice(&body).unwrap_or(Value::Null);
+                    return Ok(Reply { status, headers: head.headers, body });
                 }
             }
         }
@@ -116,4 +142,5 @@ pub(super) fn topic_path(topic: &str) -> Result<String, PulsarError> {
 
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_');
 const REDIRECTS_MAX: usize = 8;
-const BODY_BYTES_MAX: usize = 1 << 20;
+/// Topic lists, internal stats and messages can be large.
+const BODY_BYTES_MAX: usize = 64 << 20;

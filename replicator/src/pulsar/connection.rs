@@ -183,7 +183,12 @@ impl Connection {
 
     /// Sends a command that has no answer.
     pub(super) fn tell(&self, command: impl Into<Command>) {
-        self.shared.outbox.push((Packets::of(command), None));
+        self.post(Packets::of(command));
+    }
+
+    /// As [`Connection::tell`], for an encoded command.
+    pub(super) fn post(&self, command: Packets) {
+        self.shared.outbox.push((command, None));
     }
 
     /// Takes `frames` when there is room for them, so that little is left to be written when a session stops sending.
@@ -207,7 +212,15 @@ impl Seat {
         &self,
         request: impl Into<Command>,
     ) -> Result<A, PulsarError> {
-        Ok(self.connection.shared.ask(self.id, Packets::of(request)).await?.0)
+        self.take_with(Packets::of(request)).await
+    }
+
+    /// As [`Seat::take`], for an encoded command.
+    pub(super) async fn take_with<A: TryFrom<Command>>(
+        &self,
+        request: Packets,
+    ) -> Result<A, PulsarError> {
+        Ok(self.connection.shared.ask(self.id, request).await?.0)
     }
 
     /// Closes it. A broker answers when it has answered for all that it was sent.
@@ -555,7 +568,10 @@ async fn fill(
     buffer: &mut BytesMut,
     address: &Address,
 ) -> Result<(), PulsarError> {
-    buffer.reserve(READ_BYTES);
+    // Messages keep their buffer alive, so a small read must not get a new one.
+    if buffer.capacity() - buffer.len() < READ_BYTES / 8 {
+        buffer.reserve(READ_BYTES);
+    }
     match stream.read_buf(buffer).await {
         Ok(0) => Err(PulsarError::link(address, "the broker closed the connection")),
         Ok(_) => Ok(()),

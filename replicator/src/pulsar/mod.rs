@@ -39,6 +39,7 @@ mod config;
 
 mod admin;
 mod connection;
+mod consumer;
 mod copies;
 
 mod cluster;

@@ -10,7 +10,7 @@ use super::config::silent;
 use super::connection::{Heard, Seat};
 use super::error::PulsarError;
 use super::subscription::Subscriber;
-use super::wire::{self, MessageId, Packets};
+use super::wire::MessageId;
 use crate::message::Frame;
 
 /// The entries of a topic up to where it ended when the reader was made, as they are stored. Markers are not among them.
@@ -37,7 +37,7 @@ impl Reader {
     ) -> Result<Self, PulsarError> {
         let mailbox = Arc::new(Mailbox::new());
         let seat = subscriber.subscribe(&mailbox, after).await?;
-        let (end, mark_delete) = positions(&seat).await?;
+        let (end, mark_delete) = seat.positions().await?;
         Ok(Self {
             seat,
             mailbox,
@@ -53,7 +53,7 @@ impl Reader {
     /// Lets the broker dispatch, and updates [`Reader::end`] and [`Reader::mark_delete`].
     pub(super) async fn refresh(&mut self) -> Result<(), PulsarError> {
         self.ask_for_more();
-        (self.end, self.mark_delete) = positions(&self.seat).await?;
+        (self.end, self.mark_delete) = self.seat.positions().await?;
         Ok(())
     }
 
@@ -120,9 +120,7 @@ impl Reader {
     fn ask_for_more(&mut self) {
         if self.permits <= self.ahead / 2 {
             let more = u32::try_from(self.ahead - self.permits).unwrap_or(u32::MAX);
-            self.seat
-                .connection
-                .tell(wire::Flow { consumer_id: self.seat.id, message_permits: more });
+            self.seat.flow(more);
             self.permits += i64::from(more);
             self.ahead = (8 * self.ahead).min(AHEAD_MAX);
         }
@@ -133,14 +131,6 @@ impl fmt::Debug for Reader {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Reader").field("at", &self.at).field("end", &self.end).finish()
     }
-}
-
-async fn positions(seat: &Seat) -> Result<(MessageId, Option<MessageId>), PulsarError> {
-    let request =
-        |request_id| Packets::of(wire::GetLastMessageId { consumer_id: seat.id, request_id });
-    let (wire::GetLastMessageIdResponse { last_message_id, .. }, mark_delete) =
-        seat.connection.request(request).await?;
-    Ok((last_message_id, mark_delete))
 }
 
 /// More than pings account for.

@@ -7,9 +7,10 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use georepl_storage::Mailbox;
 
 use super::cluster::Cluster;
-use super::connection::{Connection, Heard, READER, Seat};
+use super::connection::{Connection, Heard, Seat};
+use super::consumer::{EXCLUSIVE, FAILOVER, KEY_SHARED, SHARED, Subscribe};
 use super::error::PulsarError;
-use super::wire::{self, MessageId, ServerError};
+use super::wire::{MessageId, ServerError};
 
 /// Subscribes to one topic, and remembers the name prefix and the type that the broker accepted.
 pub(super) struct Subscriber<'a> {
@@ -19,6 +20,7 @@ pub(super) struct Subscriber<'a> {
     /// The broker may correct a prefix that was not configured, once.
     is_prefix_final: bool,
     types: &'static [i32],
+    pub(super) read_compacted: bool,
 }
 
 impl<'a> Subscriber<'a> {
@@ -33,7 +35,8 @@ impl<'a> Subscriber<'a> {
             None => cluster.config.token().await?.as_deref().and_then(subject),
         };
         let types = &[EXCLUSIVE, FAILOVER, SHARED, KEY_SHARED];
-        Ok(Self { connection, topic, prefix, is_prefix_final: configured.is_some(), types })
+        let is_prefix_final = configured.is_some();
+        Ok(Self { connection, topic, prefix, is_prefix_final, types, read_compacted: false })
     }
 
     pub(super) async fn subscribe(
@@ -77,20 +80,15 @@ impl<'a> Subscriber<'a> {
         mailbox: &Arc<Mailbox<Heard>>,
         start: MessageId,
     ) -> Result<Seat, PulsarError> {
-        let seat = self.connection.seat(mailbox.clone(), READER);
         let prefix = self.prefix.as_ref().map_or_else(String::new, |prefix| format!("{prefix}-"));
-        let subscribe = wire::Subscribe {
-            topic: self.topic.into(),
-            subscription: format!("{prefix}georepl-reader-{:016x}", fastrand::u64(..)),
+        let name = format!("{prefix}georepl-reader-{:016x}", fastrand::u64(..));
+        let subscribe = Subscribe {
             sub_type: self.types[0],
-            consumer_id: seat.id,
-            request_id: seat.id,
-            durable: Some(false),
-            start_message_id: Some(start),
-            force_topic_creation: Some(false),
+            start: Some(start),
+            read_compacted: self.read_compacted,
+            ..Subscribe::durable(self.topic, &name)
         };
-        let wire::Success { .. } = seat.take(subscribe).await?;
-        Ok(seat)
+        subscribe.send(self.connection, mailbox.clone()).await
     }
 }
 
@@ -105,8 +103,3 @@ fn subject(token: &str) -> Option<String> {
 fn required_role(message: &str) -> Option<&str> {
     Some(message.split_once("authentication role, like ")?.1.split_once("-xxxx")?.0)
 }
-
-const EXCLUSIVE: i32 = 0;
-const SHARED: i32 = 1;
-const FAILOVER: i32 = 2;
-const KEY_SHARED: i32 = 3;

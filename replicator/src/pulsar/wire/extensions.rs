@@ -1,20 +1,49 @@
-//! Protocol fields that the public command structs lack. Those structs are exhaustive and cannot gain fields.
+//! Protocol fields and commands that the public types lack. Those types are exhaustive and cannot grow.
 
 use bytes::BufMut;
 use prost::Message;
-use prost::encoding::{bytes as bytes_field, int32, string};
+use prost::encoding::{bool as bool_field, bytes as bytes_field, int32, string};
 
-use super::{Lookup, MessageId, Packets, SIZE_BYTES, size};
+use super::{Lookup, MessageId, Packets, SIZE_BYTES, Subscribe, size};
 
 impl Packets {
     /// A lookup with its `advertised_listener_name`.
     pub(in super::super) fn lookup(lookup: &Lookup, listener: Option<&String>) -> Self {
-        let (mut command, mut envelope) = (lookup.encode_to_vec(), Vec::new());
+        let mut command = lookup.encode_to_vec();
         if let Some(listener) = listener {
             string::encode(LISTENER_FIELD, listener, &mut command);
         }
-        int32::encode(1, &LOOKUP.into(), &mut envelope);
-        bytes_field::encode(LOOKUP.into(), &command, &mut envelope);
+        Self::of_encoded(LOOKUP, command)
+    }
+
+    /// A subscribe with its `read_compacted`. A new durable subscription starts at the earliest entry.
+    pub(in super::super) fn subscribe(subscribe: &Subscribe, read_compacted: bool) -> Self {
+        let mut command = subscribe.encode_to_vec();
+        if read_compacted {
+            bool_field::encode(READ_COMPACTED_FIELD, &true, &mut command);
+        }
+        if subscribe.durable == Some(true) {
+            int32::encode(INITIAL_POSITION_FIELD, &EARLIEST, &mut command);
+        }
+        Self::of_encoded(SUBSCRIBE, command)
+    }
+
+    pub(in super::super) fn ack(
+        consumer_id: u64,
+        is_cumulative: bool,
+        ids: &[MessageId],
+        properties: &[(&str, u64)],
+    ) -> Self {
+        let properties =
+            properties.iter().map(|&(key, value)| AckProperty { key: key.into(), value }).collect();
+        let ack = Ack { consumer_id, kind: is_cumulative.into(), ids: ids.into(), properties };
+        Self::of_encoded(ACK, ack.encode_to_vec())
+    }
+
+    fn of_encoded(kind: u8, command: Vec<u8>) -> Self {
+        let mut envelope = Vec::new();
+        int32::encode(1, &kind.into(), &mut envelope);
+        bytes_field::encode(kind.into(), &command, &mut envelope);
         let mut packets = Self::default();
         packets.copied.put_u32((SIZE_BYTES + envelope.len()) as u32);
         packets.copied.put_u32(envelope.len() as u32);
@@ -26,7 +55,29 @@ impl Packets {
 /// The `consumer_mark_delete_position` of the first packet in `bytes`, if that is a `GetLastMessageIdResponse`.
 pub(in super::super) fn leading_mark_delete(bytes: &[u8]) -> Option<MessageId> {
     let (command_bytes, rest) = size(size(bytes)?.1)?;
-    Envelope::decode(rest.get(..command_bytes)?).ok()?.response?.mark_delete
+    // Spares each delivered message a second decoding.
+    let command = rest.get(..command_bytes).filter(|it| !it.starts_with(&[0x08, MESSAGE]))?;
+    Envelope::decode(command).ok()?.response?.mark_delete
+}
+
+#[derive(Message)]
+struct Ack {
+    #[prost(uint64, required, tag = 1)]
+    consumer_id: u64,
+    #[prost(int32, required, tag = 2)]
+    kind: i32,
+    #[prost(message, repeated, tag = 3)]
+    ids: Vec<MessageId>,
+    #[prost(message, repeated, tag = 5)]
+    properties: Vec<AckProperty>,
+}
+
+#[derive(Message)]
+struct AckProperty {
+    #[prost(string, required, tag = 1)]
+    key: String,
+    #[prost(uint64, required, tag = 2)]
+    value: u64,
 }
 
 #[derive(Message)]
@@ -41,5 +92,11 @@ struct LastMessageId {
     mark_delete: Option<MessageId>,
 }
 
+const SUBSCRIBE: u8 = 4;
+const MESSAGE: u8 = 9;
+const ACK: u8 = 10;
 const LOOKUP: u8 = 23;
 const LISTENER_FIELD: u32 = 7;
+const READ_COMPACTED_FIELD: u32 = 11;
+const INITIAL_POSITION_FIELD: u32 = 13;
+const EARLIEST: i32 = 1;
