@@ -54,6 +54,11 @@ impl<'a> Admin<'a> {
         self.call(Method::PUT, &path, body).await.map(drop)
     }
 
+    pub(super) async fn grow(&self, topic: &str, partitions: u32) -> Result<(), PulsarError> {
+        let path = format!("persistent/{}/partitions", topic_path(topic)?);
+        self.call(Method::POST, &path, partitions.to_string()).await.map(drop)
+    }
+
     /// What is at `path`, below `/admin/v2/`; null where nothing is set.
     pub(super) async fn get(&self, path: &str) -> Result<Value, PulsarError> {
         self.call(Method::GET, path, String::new()).await

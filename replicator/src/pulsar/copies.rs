@@ -5,7 +5,7 @@ use futures::{StreamExt, stream};
 use georepl_cursor::Position;
 use georepl_storage::{EntryId, LedgerId};
 
-use super::{PulsarError, PulsarRemote};
+use super::{PulsarError, PulsarRemote, Reader};
 use crate::session::Source;
 use crate::verify::{self, Copied, CopyReader, Item, Scan, Stored, VerifyError};
 
@@ -15,7 +15,13 @@ impl PulsarRemote {
     /// # Errors
     /// [`PulsarError`].
     pub async fn scan(&self, topic: &str) -> Result<Scan<Stored>, PulsarError> {
-        let batches = stream::try_unfold(self.reader(topic).await?, |mut reader| async {
+        Ok(self.reader(topic).await?.into_scan())
+    }
+}
+
+impl Reader {
+    pub(super) fn into_scan(self) -> Scan<Stored> {
+        let batches = stream::try_unfold(self, |mut reader| async {
             let entries = reader.read().await?.into_iter().map(|(id, entry)| {
                 let [ledger, number] = [id.ledger_id, id.entry_id].map(i64::cast_unsigned);
                 Item::Entry((Position::new(LedgerId(ledger), EntryId(number)), entry))
@@ -23,7 +29,7 @@ impl PulsarRemote {
             let entries: Vec<_> = entries.collect();
             Ok((!entries.is_empty()).then_some((entries, reader)))
         });
-        Ok(batches.boxed())
+        batches.boxed()
     }
 }
 

@@ -55,6 +55,8 @@ mod read_back;
 mod lane;
 mod session;
 
+pub mod source;
+
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
@@ -74,6 +76,7 @@ pub use self::machine::Order;
 pub use self::options::PulsarOptions;
 pub use self::reader::Reader;
 use self::session::Session;
+pub use self::source::{PulsarCursor, PulsarSource};
 use self::subscription::Subscriber;
 pub use self::wire::{MessageId, Schema};
 pub use crate::endpoint::Secret;
@@ -184,6 +187,26 @@ impl PulsarRemote {
         let Err(refused) = admin.create(topic, count).await else { return Ok(()) };
         // Somebody else may have been faster.
         partitions(&entrance, topic).await?.map(drop).ok_or(refused)
+    }
+
+    /// Raises the partition count of a partitioned topic to `count`, through the admin API.
+    ///
+    /// # Errors
+    /// [`PulsarError`].
+    pub async fn grow_topic(&self, topic: &str, count: u32) -> Result<(), PulsarError> {
+        let (admin, entrance) = (Admin::of(&self.cluster.config)?, self.entrance().await?);
+        let is_short = async || {
+            let now = partitions(&entrance, topic).await?;
+            Ok::<_, PulsarError>(now.is_some_and(|now| (1..count).contains(&now)))
+        };
+        if !is_short().await? {
+            return Ok(());
+        }
+        match admin.grow(topic, count).await {
+            // Another partition's replication may have been faster.
+            Err(refused) if is_short().await? => Err(refused),
+            _ => Ok(()),
+        }
     }
 
     /// What would fail if these topics were replicated. It sends no message, and creates no topic and no schema.

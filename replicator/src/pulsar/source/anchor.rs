@@ -1,0 +1,198 @@
+//! The anchor: a durable, exclusive subscription that gets no permits. It retains the backlog,
+//! elects the owner and holds the record.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use georepl_cursor::Place;
+use georepl_storage::Mailbox;
+
+use super::PulsarSource;
+use super::error::CursorError;
+use super::ledgers::{Ledgers, ORIGIN};
+use super::machine::{Gap, GapKind};
+use super::record::{Record, Stamp};
+use super::rest::{Internals, id_before};
+use crate::pulsar::connection::{Heard, Seat};
+use crate::pulsar::consumer::Subscribe;
+
+/// A standby may win the anchor after each eviction.
+const EVICTIONS_MAX: usize = 8;
+
+/// Where a new anchor starts. An existing one stays where it is.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Begin {
+    /// At the first entry, including the compacted history.
+    #[default]
+    Earliest,
+    /// After the last entry.
+    Latest,
+    /// At the first entry that was published at or after this time.
+    Time(SystemTime),
+    /// At the mark-delete position of this subscription, such as `pulsar.repl.east`. The remote
+    /// is then expected to have earlier copies.
+    Subscription(String),
+}
+
+pub(super) struct Anchor {
+    pub(super) source: Arc<PulsarSource>,
+    pub(super) topic: Arc<str>,
+    pub(super) name: String,
+    pub(super) seat: Seat,
+    /// Also gets the reader's entries.
+    pub(super) mailbox: Arc<Mailbox<Heard>>,
+}
+
+/// An anchor's state at opening.
+pub(super) struct Loaded {
+    pub(super) record: Record,
+    /// `None` if the record is not stored yet.
+    pub(super) stored: Option<Record>,
+    pub(super) internals: Internals,
+    pub(super) is_stamped: bool,
+    pub(super) expired: u64,
+}
+
+impl Anchor {
+    /// Connects to the anchor, and creates it if needed. With `evict` it disconnects the owner, and
+    /// returns the stamp that this has erased.
+    pub(super) async fn connect(
+        source: Arc<PulsarSource>,
+        topic: &str,
+        remote: &str,
+        evict: bool,
+    ) -> Result<(Self, Option<Stamp>), CursorError> {
+        let (name, mailbox) = (source.anchor_name(remote), Arc::new(Mailbox::new()));
+        let (connection, mut erased) = (source.connection(topic).await?, None);
+        for _ in 0..EVICTIONS_MAX {
+            let subscribed =
+                Subscribe::durable(topic, &name).send(&connection, mailbox.clone()).await;
+            match subscribed.map_err(CursorError::from) {
+                Ok(seat) => {
+                    return Ok((Self { source, topic: topic.into(), name, seat, mailbox }, erased));
+                }
+                Err(CursorError::Standby(_)) if evict => {
+                    let cursor = source.internals(topic).await?.cursor(&name)?;
+                    erased = cursor.stamp.or(erased);
+                    source.reset(topic, &name, cursor.mark_delete).await?;
+                }
+                Err(CursorError::Standby(_)) => break,
+                Err(CursorError::NotFound(_)) => return Err(source.no_such_topic(topic)),
+                Err(error) => return Err(error),
+            }
+        }
+        Err(CursorError::Standby(format!(
+            "standing by: another process is connected to subscription {name}"
+        )))
+    }
+
+    /// Reads the record, or makes a new one. `remembered` is this process's last stamp.
+    pub(super) async fn load(
+        &self,
+        begin: &Begin,
+        remembered: Option<Stamp>,
+        erased: Option<Stamp>,
+    ) -> Result<Loaded, CursorError> {
+        let subscription = self.source.subscription(&self.topic, &self.name).await?;
+        let internals = self.source.internals(&self.topic).await?;
+        let (found, expired) = (subscription.record(&self.name)?, subscription.expired);
+        let stored = found.clone().filter(|record| record.topic == *self.topic);
+        let Some(mut record) = stored.clone() else {
+            // A partition that inherited the anchor was created after the replication.
+            let begin = if found.is_some() { &Begin::Earliest } else { begin };
+            let mut record = Record { expired, ..self.new_record(begin, &internals).await? };
+            if let Some(Stamp { place: from, .. }) = remembered {
+                record.gap = Some(Gap { kind: GapKind::AnchorLost, from, to: record.floor() });
+            }
+            return Ok(Loaded { record, stored, internals, is_stamped: true, expired });
+        };
+        let stamp = internals.cursor(&self.name)?.stamp.or(erased);
+        let is_stamped = stamp.is_some_and(|stamp| record.advance(stamp));
+        remembered.map(|stamp| record.advance(stamp));
+        Ok(Loaded { record, stored, internals, is_stamped, expired })
+    }
+
+    async fn new_record(
+        &self,
+        begin: &Begin,
+        internals: &Internals,
+    ) -> Result<Record, CursorError> {
+        let (topic, ledgers) = (&*self.topic, &internals.ledgers);
+        let place = match begin {
+            Begin::Earliest => ORIGIN,
+            Begin::Latest => ledgers.end(),
+            Begin::Time(time) => self.source.place_at_time(topic, *time).await?,
+            Begin::Subscription(name) => {
+                let missing = || {
+                    CursorError::Refused(format!(
+                        "{topic} has no subscription {name} to start at; choose another start"
+                    ))
+                };
+                internals.cursors.get(name).ok_or_else(missing)?.mark_delete
+            }
+        };
+        let (place, history_end) = start_at(place, internals);
+        let is_new = !matches!(begin, Begin::Subscription(_));
+        Ok(Record { history_end, is_new, ..Record::new(topic, place) })
+    }
+
+    /// Stores the record. Pulsar cannot fence that write, so the consumer is checked first.
+    pub(super) async fn write(&self, record: &Record) -> Result<(), CursorError> {
+        self.seat.positions().await?;
+        self.source.write_record(&self.name, record).await
+    }
+
+    /// Releases the entries before the record's place. A broker ignores a backward ack.
+    pub(super) fn acknowledge(&self, record: &Record, ledgers: &Ledgers) {
+        let (floor, properties) = (record.floor(), record.stamp().properties());
+        // A broker moves a cursor into an empty ledger only from the end of the previous one.
+        if let Some(previous) = ledgers.end_before(floor).filter(|_| floor.entries == 0) {
+            self.seat.ack_cumulative(id_before(previous), &properties);
+        }
+        self.seat.ack_cumulative(id_before(floor), &properties);
+    }
+
+    /// Moves the anchor back to the stored record, if it has passed entries that we still need.
+    /// No reader may be open.
+    pub(super) async fn retain(
+        &mut self,
+        record: &Record,
+        internals: &Internals,
+    ) -> Result<(), CursorError> {
+        let mark_delete = internals.cursor(&self.name)?.mark_delete;
+        if internals.ledgers.count(record.floor(), mark_delete) == 0 {
+            return Ok(());
+        }
+        self.seat.close().await?;
+        self.source.reset(&self.topic, &self.name, record.floor()).await?;
+        let subscribe = Subscribe::durable(&self.topic, &self.name);
+        self.seat = subscribe.send(&self.seat.connection, self.mailbox.clone()).await?;
+        let current =
+            self.source.subscription(&self.topic, &self.name).await?.record(&self.name)?;
+        if current.as_ref() != Some(record) {
+            return Err(CursorError::Unavailable("another process has changed the anchor".into()));
+        }
+        Ok(())
+    }
+}
+
+/// The place and the end of the compacted history, for a start at `wanted`.
+pub(super) fn start_at(wanted: Place, internals: &Internals) -> (Place, Option<Place>) {
+    let (start, end) = (internals.ledgers.start(), internals.ledgers.end());
+    if wanted == ORIGIN && internals.is_compacted {
+        return (ORIGIN, Some(start));
+    }
+    (wanted.clamp(start, end), None)
+}
+
+impl PulsarSource {
+    /// The place before the first entry that was published at or after `time`.
+    ///
+    /// # Errors
+    /// [`CursorError`].
+    pub async fn place_at_time(&self, topic: &str, time: SystemTime) -> Result<Place, CursorError> {
+        let since_epoch = time.duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
+        self.place_at(topic, since_epoch.as_millis().try_into().unwrap_or(u64::MAX >> 1)).await
+    }
+}

@@ -1,0 +1,316 @@
+//! A subscription on a Pulsar cluster as a [`LogSource`].
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::{Arc, Weak};
+
+use async_trait::async_trait;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use georepl_cursor::{
+    MarkDeleteRefused, Offset, Place, Position, Progress, ReadLimits, ReadOutcome, ReadRefused,
+    ReadSink, ReadStart, Rewound, StartAt,
+};
+use georepl_storage::{EntryId, LedgerId, Mailbox};
+use tokio::sync::Mutex;
+use tokio::time::sleep_until;
+
+use super::PulsarSource;
+use super::error::CursorError;
+use super::ledgers::ORIGIN;
+use super::machine::Gap;
+use super::rest::place_after;
+use super::session::{Move, Session, Shared};
+use crate::message::{Frame, unix_time_ms};
+use crate::pulsar::connection::Heard;
+use crate::source::{Fetched, LogSource, ProgressUpdate, SourceError};
+
+/// One remote's position in one topic or partition. See [`PulsarSource::open`].
+///
+/// Any failure closes the cursor, for example an unload of the topic. Open a new one then.
+pub struct PulsarCursor {
+    source: Arc<PulsarSource>,
+    topic: Arc<str>,
+    shared: Arc<Shared>,
+    /// `None` once it is closed.
+    session: Arc<Mutex<Option<Session>>>,
+}
+
+impl PulsarCursor {
+    pub(super) fn spawn(session: Session) -> Arc<Self> {
+        let (source, topic) = (session.anchor.source.clone(), session.anchor.topic.clone());
+        let (shared, mailbox) = (session.shared.clone(), session.anchor.mailbox.clone());
+        let session = Arc::new(Mutex::new(Some(session)));
+        tokio::spawn(run(Arc::downgrade(&session), shared.clone(), mailbox));
+        Arc::new(Self { source, topic, shared, session })
+    }
+
+    /// The place before which everything is acknowledged.
+    pub fn place(&self) -> Place {
+        self.shared.queue.lock().place()
+    }
+
+    /// The gap that no operator has accepted yet. A seek or a skip accepts it, also a skip of 0.
+    pub fn gap(&self) -> Option<Gap> {
+        self.shared.status.borrow().gap
+    }
+
+    /// Waits until a gap blocks the cursor and the entries before it are acknowledged. Cancel-safe.
+    pub async fn blocked(&self) -> Gap {
+        let mut status = self.shared.status.subscribe();
+        let blocked = status.wait_for(|status| status.is_blocked).await;
+        blocked.ok().and_then(|status| status.gap).expect("only a gap blocks")
+    }
+
+    /// Waits until the cursor is closed, and returns the cause. Cancel-safe.
+    pub async fn closed(&self) -> CursorError {
+        let mut status = self.shared.status.subscribe();
+        let closed = status.wait_for(|status| status.closed.is_some()).await;
+        closed.ok().and_then(|status| status.closed.clone()).expect("`self` owns the sender")
+    }
+
+    /// Whether the anchor is new, and [`confirm`](Self::confirm) was not called yet.
+    pub async fn is_new(&self) -> bool {
+        self.session.lock().await.as_ref().is_some_and(|session| session.record.is_new)
+    }
+
+    /// Records whether the remote already has copies of this topic. If it has, an earlier anchor
+    /// was lost, which is a blocking gap.
+    ///
+    /// # Errors
+    /// [`CursorError`]; the cursor is then closed.
+    pub async fn confirm(&self, has_copies: bool) -> Result<(), CursorError> {
+        self.change(|_| {}, move |session| session.confirm(has_copies).boxed()).await
+    }
+
+    /// The notes that are stored with the anchor.
+    pub async fn notes(&self) -> BTreeMap<String, String> {
+        let session = self.session.lock().await;
+        session.as_ref().map(|session| session.record.notes.clone()).unwrap_or_default()
+    }
+
+    /// Stores or removes a short note. Each change is a write to Pulsar's metadata store.
+    ///
+    /// # Errors
+    /// [`CursorError`]; the cursor is then closed.
+    pub async fn set_note(&self, key: &str, note: Option<String>) -> Result<(), CursorError> {
+        if self.notes().await.get(key) == note.as_ref() {
+            return Ok(());
+        }
+        let set = |session: &mut Session| match note {
+            Some(note) => drop(session.record.notes.insert(key.to_owned(), note)),
+            None => drop(session.record.notes.remove(key)),
+        };
+        self.change(set, |session| session.store().boxed()).await
+    }
+
+    /// Stores the position, and releases the anchor. Shut the replicator down first.
+    ///
+    /// # Errors
+    /// [`CursorError`]. The next cursor may then read some entries again.
+    pub async fn close(&self) -> Result<(), CursorError> {
+        let finished = self.change(|_| {}, |session| session.finish().boxed()).await;
+        end(
+            &mut *self.session.lock().await,
+            CursorError::Unavailable("the cursor is closed".into()),
+        );
+        finished
+    }
+
+    /// Runs `prepare` and then `work` with no turn in between. A task runs the work, so that a
+    /// cancelled write cannot land after a later one.
+    async fn change<T: Send + 'static>(
+        &self,
+        prepare: impl FnOnce(&mut Session),
+        work: impl for<'a> FnOnce(&'a mut Session) -> BoxFuture<'a, Result<T, CursorError>>
+        + Send
+        + 'static,
+    ) -> Result<T, CursorError> {
+        let mut slot = self.session.clone().lock_owned().await;
+        let Some(session) = slot.as_mut() else { return Err(self.closed().await) };
+        prepare(session);
+        let task = tokio::spawn(async move {
+            let session = slot.as_mut().expect("the lock was held since the check");
+            session.shared.wake.notify_one();
+            work(session).await.inspect_err(|error| end(&mut slot, error.clone()))
+        });
+        task.await.unwrap_or_else(|error| Err(CursorError::Unavailable(error.to_string())))
+    }
+
+    fn update(&self, update: ProgressUpdate<'_>) {
+        update(&mut self.shared.queue.lock().progress);
+    }
+}
+
+/// Ends a session, and remembers its position for the next one in this process.
+fn end(slot: &mut Option<Session>, cause: CursorError) {
+    let Some(mut session) = slot.take() else { return };
+    let stamp = session.follow_queue();
+    session.anchor.source.remember(&session.anchor.topic, &session.anchor.name, stamp);
+    session.shared.status.send_modify(|status| status.closed = Some(cause));
+    session.shared.queue.lock().close();
+    session.shared.wake.notify_one();
+}
+
+async fn run(
+    slot: Weak<Mutex<Option<Session>>>,
+    shared: Arc<Shared>,
+    mailbox: Arc<Mailbox<Heard>>,
+) {
+    let mut news = Vec::new();
+    while let Some(slot) = slot.upgrade() {
+        let due = {
+            let mut slot = slot.lock().await;
+            let Some(session) = slot.as_mut() else { return };
+            match session.turn(&mut news).await {
+                Ok(due) => due,
+                Err(error) => return end(&mut slot, error),
+            }
+        };
+        drop(slot);
+        tokio::select! {
+            biased;
+            _ = mailbox.recv_into(&mut news) => {}
+            () = shared.wake.notified() => {}
+            () = sleep_until(due) => {}
+        }
+        tokio::task::coop::consume_budget().await;
+    }
+}
+
+impl Drop for PulsarCursor {
+    fn drop(&mut self) {
+        self.shared.wake.notify_one();
+    }
+}
+
+impl From<CursorError> for SourceError {
+    fn from(error: CursorError) -> Self {
+        Self::closed(error)
+    }
+}
+
+#[async_trait]
+impl LogSource for PulsarCursor {
+    async fn acquire(&self) -> Result<u64, SourceError> {
+        let mut owner = 0;
+        // With the time, the owners of a new anchor follow those of a lost one.
+        let raise = |session: &mut Session| {
+            owner = unix_time_ms().max(session.record.owner + 1);
+            session.record.owner = owner;
+        };
+        self.change(raise, |session| session.store().boxed()).await?;
+        Ok(owner)
+    }
+
+    async fn reacquire(&self, owner: u64) -> Result<Option<u64>, SourceError> {
+        let mut is_latest = false;
+        let checked = self.change(
+            |session| is_latest = session.record.owner == owner,
+            |session| async { Ok(session.anchor.seat.positions().await?) }.boxed(),
+        );
+        Ok((checked.await.is_ok() && is_latest).then_some(owner))
+    }
+
+    fn read(&self, limits: ReadLimits, sink: Arc<dyn ReadSink>) -> Result<ReadStart, ReadRefused> {
+        self.shared.queue.lock().read(limits, sink).inspect(|_| self.shared.wake.notify_one())
+    }
+
+    fn cancel_read(&self) -> bool {
+        self.shared.queue.lock().end_read(ReadOutcome::Cancelled)
+    }
+
+    fn rewind(&self) -> Rewound {
+        let rewound = self.shared.queue.lock().rewind();
+        self.shared.wake.notify_one();
+        rewound
+    }
+
+    fn acknowledge(
+        &self,
+        through: Offset,
+        published: Option<Position>,
+    ) -> Result<(), MarkDeleteRefused> {
+        let acknowledged = self.shared.queue.lock().acknowledge(through, published);
+        acknowledged.inspect(|()| self.shared.wake.notify_one())
+    }
+
+    fn acknowledged(&self) -> Offset {
+        self.shared.queue.lock().acknowledged()
+    }
+
+    fn is_acknowledged(&self, position: Position) -> bool {
+        Place::before(position) < self.place()
+    }
+
+    fn progress(&self) -> Progress {
+        self.shared.queue.lock().progress.clone()
+    }
+
+    async fn store(&self, update: ProgressUpdate<'_>) -> Result<(), SourceError> {
+        Ok(self.change(|_| self.update(update), |session| session.store().boxed()).await?)
+    }
+
+    async fn seek(&self, to: StartAt, update: ProgressUpdate<'_>) -> Result<(), SourceError> {
+        let to = Move::Seek(match to {
+            StartAt::Earliest => ORIGIN,
+            StartAt::Latest => Place { ledger: LedgerId(u64::MAX), entries: 0 },
+            StartAt::Position(position) => Place::before(position),
+        });
+        Ok(self.change(|_| self.update(update), |session| session.move_to(to).boxed()).await?)
+    }
+
+    async fn skip(&self, entries: u64) -> Result<(), SourceError> {
+        let skip = Move::Skip(entries);
+        Ok(self.change(|_| {}, |session| session.move_to(skip).boxed()).await?)
+    }
+
+    async fn fetch(&self, position: Position) -> Result<Fetched, SourceError> {
+        let fetch = async {
+            let first = self.source.first_entry(&self.topic, Place::before(position)).await?;
+            if let Some((_, entry)) = first.filter(|(found, _)| *found == position) {
+                return Ok(Fetched::Entry(entry));
+            }
+            let (ledgers, place) =
+                (self.source.internals(&self.topic).await?.ledgers, Place::before(position));
+            // A withheld entry has no bytes to compare either.
+            let existed = !ledgers.retains(place) || ledgers.next(place) == Some(position);
+            Ok::<_, CursorError>(if existed { Fetched::Trimmed } else { Fetched::Absent })
+        };
+        Box::pin(fetch).await.map_err(SourceError::unavailable)
+    }
+
+    async fn last_position(&self) -> Result<Option<Position>, SourceError> {
+        async fn last(session: &mut Session) -> Result<Option<Position>, CursorError> {
+            let (last, _) = session.anchor.seat.positions().await?;
+            // The compacted history counts as one position, just before the first ledger.
+            let history = session.record.history_end.filter(|_| session.reads_history());
+            let history = history.and_then(|end| end.ledger.get().checked_sub(1));
+            let history = history.map(|id| Position::new(LedgerId(id), EntryId(u32::MAX.into())));
+            session.awaited = place_after(last).entry_before().max(history);
+            Ok(session.awaited)
+        }
+        Ok(self.change(|_| {}, |session| last(session).boxed()).await?)
+    }
+
+    fn backlog(&self) -> u64 {
+        self.shared.queue.lock().backlog()
+    }
+
+    fn backlog_bytes(&self) -> u64 {
+        let queue = self.shared.queue.lock();
+        queue.backlog() * queue.entry_bytes.max(1)
+    }
+
+    async fn timestamp_ms(&self, _offset: Offset) -> Option<u64> {
+        let (_, entry) =
+            Box::pin(self.source.first_entry(&self.topic, self.place())).await.ok()??;
+        Frame::parse(entry).ok()?.timestamp_ms()
+    }
+}
+
+impl fmt::Debug for PulsarCursor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PulsarCursor").field("topic", &self.topic).finish_non_exhaustive()
+    }
+}

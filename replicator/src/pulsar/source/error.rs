@@ -1,0 +1,35 @@
+//! Why an operation on a Pulsar source failed.
+
+use crate::pulsar::error::{PulsarError, Remedy};
+use crate::pulsar::wire::ServerError;
+
+/// Why an operation on a [`PulsarSource`](super::PulsarSource) failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum CursorError {
+    /// The topic, its namespace or the subscription does not exist.
+    #[error("{0}")]
+    NotFound(String),
+    /// Another process is connected to the anchor subscription.
+    #[error("{0}")]
+    Standby(String),
+    /// The cluster is unreachable, or the topic is moving. A retry may succeed.
+    #[error("{0}")]
+    Unavailable(String),
+    /// A permission, a policy or a setting has to change.
+    #[error("{0}")]
+    Refused(String),
+}
+
+impl From<PulsarError> for CursorError {
+    fn from(error: PulsarError) -> Self {
+        let message = format!("source cluster: {error}");
+        match error.remedy() {
+            _ if error.is(ServerError::TopicNotFound) => Self::NotFound(message),
+            _ if error.is(ServerError::ConsumerBusy) => Self::Standby(message),
+            _ if error.is(ServerError::MetadataError) => Self::Unavailable(message),
+            Remedy::Reconnect => Self::Unavailable(message),
+            Remedy::RetryEntry | Remedy::Block | Remedy::Stop => Self::Refused(message),
+        }
+    }
+}

@@ -1,0 +1,216 @@
+//! The entries between the gap machine and the replicator. They get their offsets here.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use georepl_cursor::{
+    Entry, Generation, MarkDeleteRefused, Offset, Place, Position, Progress, ReadId, ReadLimits,
+    ReadOutcome, ReadRefused, ReadSink, ReadStart, Rewound,
+};
+
+/// A rewind within so many bytes needs no new reader. The replicator's window shares them.
+const REWIND_BYTES: usize = 256 << 10;
+
+pub(super) struct Queue {
+    generation: u64,
+    /// The offset of the first unacknowledged entry.
+    acknowledged: Offset,
+    /// The entries that were read and are not acknowledged.
+    unacknowledged: VecDeque<Position>,
+    /// The bytes of the last of them.
+    recent: VecDeque<Bytes>,
+    recent_bytes: usize,
+    ready: VecDeque<(Position, Bytes)>,
+    pub(super) ready_bytes: usize,
+    /// The machine's place after the last entry that it has delivered.
+    end: Place,
+    waiting: Option<(ReadLimits, Arc<dyn ReadSink>)>,
+    /// Set from the first read until a rewind drops entries.
+    pub(super) is_wanted: bool,
+    /// The first entry that a rewind has dropped. The machine must restart there.
+    dropped: Option<Position>,
+    is_closed: bool,
+    pub(super) progress: Progress,
+    /// An estimate of the entries after `end`.
+    pub(super) unread: u64,
+    /// The average size of the topic's entries.
+    pub(super) entry_bytes: u64,
+}
+
+impl Queue {
+    pub(super) fn new(place: Place, progress: Progress) -> Self {
+        Self {
+            generation: 0,
+            acknowledged: Offset::ZERO,
+            unacknowledged: VecDeque::new(),
+            recent: VecDeque::new(),
+            recent_bytes: 0,
+            ready: VecDeque::new(),
+            ready_bytes: 0,
+            end: place,
+            waiting: None,
+            is_wanted: false,
+            dropped: None,
+            is_closed: false,
+            progress,
+            unread: 0,
+            entry_bytes: 0,
+        }
+    }
+
+    /// The first unacknowledged entry, if it was received.
+    pub(super) fn first(&self) -> Option<Position> {
+        let ready = || self.ready.front().map(|(position, _)| *position);
+        self.unacknowledged.front().copied().or_else(ready).or(self.dropped)
+    }
+
+    /// Everything before this place is acknowledged.
+    pub(super) fn place(&self) -> Place {
+        self.first().map_or(self.end, Place::before)
+    }
+
+    pub(super) fn acknowledged(&self) -> Offset {
+        self.acknowledged
+    }
+
+    pub(super) fn backlog(&self) -> u64 {
+        (self.unacknowledged.len() + self.ready.len()) as u64 + self.unread
+    }
+
+    pub(super) fn read(
+        &mut self,
+        limits: ReadLimits,
+        sink: Arc<dyn ReadSink>,
+    ) -> Result<ReadStart, ReadRefused> {
+        if self.is_closed {
+            return Err(ReadRefused::Closed);
+        }
+        if self.waiting.is_some() {
+            return Err(ReadRefused::AlreadyWaiting);
+        }
+        let (id, waits) = (self.next_read(), self.ready.is_empty());
+        (self.waiting, self.is_wanted) = (Some((limits, sink)), true);
+        self.serve();
+        Ok(if waits { ReadStart::Waiting(id) } else { ReadStart::Dispatched(id) })
+    }
+
+    /// Completes the waiting read without entries. Returns whether there was one.
+    pub(super) fn end_read(&mut self, outcome: ReadOutcome<Entry>) -> bool {
+        let Some((_, sink)) = self.waiting.take() else { return false };
+        sink.read_completed(self.next_read(), outcome);
+        true
+    }
+
+    pub(super) fn rewind(&mut self) -> Rewound {
+        self.end_read(ReadOutcome::Superseded);
+        if self.recent.len() == self.unacknowledged.len() {
+            self.ready_bytes += std::mem::take(&mut self.recent_bytes);
+            let again = self.unacknowledged.drain(..).zip(self.recent.drain(..));
+            again.rev().for_each(|entry| self.ready.push_front(entry));
+        } else {
+            let (first, backlog) = (self.first(), self.backlog());
+            self.clear(self.place());
+            (self.dropped, self.unread) = (first, backlog);
+        }
+        self.generation += 1;
+        Rewound { generation: Generation::new(self.generation), read_position: self.acknowledged }
+    }
+
+    /// Continues at another place. `skipped` entries count as acknowledged.
+    pub(super) fn move_to(&mut self, place: Place, skipped: u64) {
+        self.end_read(ReadOutcome::Superseded);
+        self.clear(place);
+        self.acknowledged = self.acknowledged.plus(skipped);
+        self.generation += 1;
+    }
+
+    pub(super) fn acknowledge(
+        &mut self,
+        asked: Offset,
+        published: Option<Position>,
+    ) -> Result<(), MarkDeleteRefused> {
+        let (acknowledged, end) = (self.acknowledged, self.next_read().from);
+        if self.is_closed {
+            return Err(MarkDeleteRefused::Closed);
+        } else if asked < acknowledged {
+            return Err(MarkDeleteRefused::Backwards { acknowledged, asked });
+        } else if asked > end {
+            return Err(MarkDeleteRefused::BeyondEnd { end, asked });
+        }
+        self.unacknowledged.drain(..asked.since(acknowledged) as usize);
+        self.acknowledged = asked;
+        self.trim_recent();
+        published.into_iter().for_each(|position| self.progress.note_published(position));
+        Ok(())
+    }
+
+    /// Takes delivered entries and the machine's place after them. Returns false, and drops them,
+    /// if a rewind has overtaken them.
+    pub(super) fn extend(&mut self, entries: &mut Vec<(Position, Bytes)>, end: Place) -> bool {
+        if self.dropped.is_some() {
+            entries.clear();
+            return false;
+        }
+        self.ready_bytes += entries.iter().map(|(_, bytes)| bytes.len()).sum::<usize>();
+        self.ready.extend(entries.drain(..));
+        self.end = end;
+        self.serve();
+        true
+    }
+
+    /// The entry at which the machine must restart after a rewind.
+    pub(super) fn take_dropped(&mut self) -> Option<Position> {
+        self.dropped.take()
+    }
+
+    /// Returns the memory of a burst.
+    pub(super) fn shrink(&mut self) {
+        self.unacknowledged.shrink_to_fit();
+        self.recent.shrink_to_fit();
+        self.ready.shrink_to_fit();
+    }
+
+    pub(super) fn close(&mut self) {
+        self.is_closed = true;
+        self.end_read(ReadOutcome::Closed);
+    }
+
+    fn clear(&mut self, end: Place) {
+        (self.unacknowledged, self.recent, self.ready) = Default::default();
+        (self.recent_bytes, self.ready_bytes) = (0, 0);
+        (self.end, self.dropped, self.is_wanted) = (end, None, false);
+    }
+
+    fn next_read(&self) -> ReadId {
+        let from = self.acknowledged.plus(self.unacknowledged.len() as u64);
+        ReadId { generation: Generation::new(self.generation), from }
+    }
+
+    fn serve(&mut self) {
+        let Some((limits, sink)) = self.waiting.take_if(|_| !self.ready.is_empty()) else { return };
+        let (id, count) = (self.next_read(), self.ready.len().min(limits.entries.max(1) as usize));
+        let (mut entries, mut bytes) = (Vec::with_capacity(count), 0);
+        while let Some((_, next)) = self.ready.front().filter(|_| entries.len() < count)
+            && (entries.is_empty() || (bytes + next.len()) as u64 <= limits.bytes)
+            && let Some((position, payload)) = self.ready.pop_front()
+        {
+            bytes += payload.len();
+            self.unacknowledged.push_back(position);
+            self.recent.push_back(payload.clone());
+            entries.push(Entry { position, offset: id.from.plus(entries.len() as u64), payload });
+        }
+        self.ready_bytes -= bytes;
+        self.recent_bytes += bytes;
+        self.trim_recent();
+        sink.read_completed(id, ReadOutcome::Entries(entries));
+    }
+
+    fn trim_recent(&mut self) {
+        while self.recent.len() > self.unacknowledged.len()
+            || (self.recent_bytes > REWIND_BYTES && self.recent.len() > 1)
+        {
+            self.recent_bytes -= self.recent.pop_front().map_or(0, |bytes| bytes.len());
+        }
+    }
+}

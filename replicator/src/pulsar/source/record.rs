@@ -1,0 +1,243 @@
+//! What georepl stores with an anchor subscription.
+//!
+//! The [`Record`] is a subscription property. It is durable at once, and costs a metadata write.
+//! The [`Stamp`] is in the ack properties. It is cheap, a broker may lose it, and it only advances
+//! the record of the same epoch.
+
+use std::collections::BTreeMap;
+
+use georepl_cursor::{Place, Position, Progress, Published};
+use georepl_storage::{EntryId, LedgerId};
+use serde::{Deserialize, Serialize};
+
+use super::machine::{Gap, GapKind, Machine};
+
+/// The subscription property that holds the record.
+pub(super) const PROPERTY: &str = "georepl";
+const VERSION: u32 = 1;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Record {
+    /// A new partition inherits the properties of partition 0, so the record names its own.
+    pub(super) topic: String,
+    /// Changes with each seek and skip.
+    pub(super) epoch: u64,
+    pub(super) owner: u64,
+    /// Everything before this place is replicated.
+    pub(super) place: Place,
+    /// An entry after the place, if one is known.
+    pub(super) next: Option<Position>,
+    /// The entries before this place come from the compacted ledger.
+    pub(super) history_end: Option<Place>,
+    /// Every entry that was published before this time is replicated. In Unix milliseconds.
+    pub(super) caught_up_ms: u64,
+    /// The subscription's `totalMsgExpired` when it was last accounted for.
+    pub(super) expired: u64,
+    pub(super) gap: Option<Gap>,
+    /// The remote was not asked yet whether it has copies from an earlier anchor.
+    pub(super) is_new: bool,
+    pub(super) progress: Progress,
+    pub(super) notes: BTreeMap<String, String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Stamp {
+    pub(super) epoch: u64,
+    pub(super) place: Place,
+    pub(super) caught_up_ms: u64,
+    pub(super) published: Option<Published>,
+}
+
+/// A ledger and a number: the entries before a place, or the ID of an entry.
+type Pair = (u64, u64);
+
+#[derive(Serialize, Deserialize)]
+struct Stored {
+    version: u32,
+    topic: String,
+    epoch: u64,
+    owner: u64,
+    place: Pair,
+    next: Option<Pair>,
+    history_end: Option<Pair>,
+    caught_up_ms: u64,
+    expired: u64,
+    gap: Option<(GapKind, Pair, Pair)>,
+    new: bool,
+    progress: BTreeMap<String, i64>,
+    notes: BTreeMap<String, String>,
+}
+
+fn pair(place: Place) -> Pair {
+    (place.ledger.get(), place.entries)
+}
+
+fn place((ledger, entries): Pair) -> Place {
+    Place { ledger: LedgerId(ledger), entries }
+}
+
+fn position((ledger, entry): Pair) -> Position {
+    Position::new(LedgerId(ledger), EntryId(entry))
+}
+
+/// An epoch that no earlier record of the topic has had.
+pub(super) fn new_epoch() -> u64 {
+    fastrand::u64(..1 << 53)
+}
+
+impl Record {
+    pub(super) fn new(topic: &str, place: Place) -> Self {
+        Self {
+            topic: topic.to_owned(),
+            epoch: new_epoch(),
+            owner: 0,
+            place,
+            next: None,
+            history_end: None,
+            caught_up_ms: 0,
+            expired: 0,
+            gap: None,
+            is_new: true,
+            progress: Progress::default(),
+            notes: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn decode(text: &str) -> Result<Self, String> {
+        let value: serde_json::Value = serde_json::from_str(text).map_err(|it| it.to_string())?;
+        if value["version"] != VERSION {
+            return Err(format!("it has version {}; use a newer georepl", value["version"]));
+        }
+        let it = Stored::deserialize(value).map_err(|error| error.to_string())?;
+        Ok(Self {
+            topic: it.topic,
+            epoch: it.epoch,
+            owner: it.owner,
+            place: place(it.place),
+            next: it.next.map(position),
+            history_end: it.history_end.map(place),
+            caught_up_ms: it.caught_up_ms,
+            expired: it.expired,
+            gap: it.gap.map(|(kind, from, to)| Gap { kind, from: place(from), to: place(to) }),
+            is_new: it.new,
+            progress: Progress::from_properties(it.progress).map_err(|error| error.to_string())?,
+            notes: it.notes,
+        })
+    }
+
+    pub(super) fn encode(&self) -> String {
+        let stored = Stored {
+            version: VERSION,
+            topic: self.topic.clone(),
+            epoch: self.epoch,
+            owner: self.owner,
+            place: pair(self.place),
+            next: self.next.map(Place::before).map(pair),
+            history_end: self.history_end.map(pair),
+            caught_up_ms: self.caught_up_ms,
+            expired: self.expired,
+            gap: self.gap.map(|gap| (gap.kind, pair(gap.from), pair(gap.to))),
+            new: self.is_new,
+            progress: self.progress.to_properties(),
+            notes: self.notes.clone(),
+        };
+        serde_json::to_string(&stored).expect("all keys are strings")
+    }
+
+    pub(super) fn stamp(&self) -> Stamp {
+        let Self { epoch, place, caught_up_ms, .. } = *self;
+        Stamp { epoch, place, caught_up_ms, published: self.progress.last_published }
+    }
+
+    /// Takes over what the stamp adds. Returns whether it belongs to this record.
+    pub(super) fn advance(&mut self, stamp: Stamp) -> bool {
+        if stamp.epoch == self.epoch {
+            self.place = self.place.max(stamp.place);
+            self.caught_up_ms = self.caught_up_ms.max(stamp.caught_up_ms);
+            self.progress.last_published = self.progress.last_published.max(stamp.published);
+        }
+        stamp.epoch == self.epoch
+    }
+
+    pub(super) fn add_gap(&mut self, gap: Gap) {
+        self.gap = Some(self.gap.map_or(gap, |earlier| earlier.join(gap)));
+    }
+
+    pub(super) fn is_blocked(&self) -> bool {
+        self.gap.is_some_and(|gap| gap.blocks())
+    }
+
+    /// The place from which the anchor must retain entries.
+    pub(super) fn floor(&self) -> Place {
+        self.history_end.map_or(self.place, |end| end.max(self.place))
+    }
+
+    pub(super) fn machine<E>(&self) -> Machine<E> {
+        Machine::new(self.place, self.next, self.history_end)
+    }
+}
+
+const STAMP_KEYS: [&str; 7] = [
+    "georepl.epoch",
+    "georepl.ledger",
+    "georepl.entries",
+    "georepl.caught-up",
+    "georepl.published.incarnation",
+    "georepl.published.ledger",
+    "georepl.published.entry",
+];
+
+impl Stamp {
+    pub(super) fn properties(&self) -> Vec<(&'static str, u64)> {
+        let own = [self.epoch, self.place.ledger.get(), self.place.entries, self.caught_up_ms];
+        let published =
+            self.published.into_iter().flat_map(|Published { incarnation, position }| {
+                [incarnation, position.ledger.get(), position.entry.get()]
+            });
+        STAMP_KEYS.into_iter().zip(own.into_iter().chain(published)).collect()
+    }
+
+    pub(super) fn read(property: impl Fn(&str) -> Option<u64>) -> Option<Self> {
+        let [epoch, ledger, entries, caught_up_ms, incarnation, published @ ..] =
+            STAMP_KEYS.map(property);
+        let published = incarnation.zip(published[0].zip(published[1]).map(position));
+        Some(Self {
+            epoch: epoch?,
+            place: place((ledger?, entries?)),
+            caught_up_ms: caught_up_ms?,
+            published: published.map(|(incarnation, position)| Published { incarnation, position }),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Version 1. Every later release must read it.
+    const STORED: &str = r#"{"version":1,"topic":"persistent://a/b/c","epoch":7,"owner":9,"place":[3,5],"next":[3,5],"history_end":[2,0],"caught_up_ms":11,"expired":4,"gap":["possible",[1,2],[3,0]],"new":false,"progress":{"georepl.incarnation":2},"notes":{"paused":"1"}}"#;
+
+    #[test]
+    fn stored_record_is_read_and_written_unchanged_and_a_newer_one_is_refused() {
+        let record = Record::decode(STORED).unwrap();
+        assert_eq!((record.place, record.progress.incarnation), (place((3, 5)), 2));
+        assert_eq!(record.encode(), STORED);
+        let newer = Record::decode(&STORED.replace(r#""version":1"#, r#""version":2"#));
+        assert!(newer.unwrap_err().contains("newer georepl"));
+    }
+
+    #[test]
+    fn stamp_only_advances_the_record_of_its_epoch() {
+        let record = Record::decode(STORED).unwrap();
+        let published = Some(Published { incarnation: 2, position: position((3, 7)) });
+        for (epoch, entries, expected) in [(7, 8, 8), (7, 1, 5), (6, 8, 5)] {
+            let stamp = Stamp { epoch, place: place((3, entries)), caught_up_ms: 12, published };
+            let properties = BTreeMap::from_iter(stamp.properties());
+            assert_eq!(Stamp::read(|key| properties.get(key).copied()), Some(stamp));
+            let mut record = record.clone();
+            assert_eq!(record.advance(stamp), epoch == 7);
+            assert_eq!(record.place, place((3, expected)));
+            assert_eq!(record.progress.last_published.is_some(), epoch == 7);
+        }
+    }
+}

@@ -1,0 +1,266 @@
+//! The source's calls to the admin API.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use georepl_cursor::{Place, Position};
+use georepl_storage::LedgerId;
+use hyper::{Method, StatusCode};
+use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use serde_json::{Value, json};
+
+use super::PulsarSource;
+use super::error::CursorError;
+use super::ledgers::{Ledgers, ORIGIN};
+use super::machine::Survey;
+use super::record::{PROPERTY, Record, Stamp};
+use crate::message::unix_time_ms;
+use crate::partition::root;
+use crate::pulsar::admin::{Admin, Reply, topic_path};
+use crate::pulsar::wire::MessageId;
+
+/// Applies if the role may not read the TTL.
+const ASSUMED_TTL: Duration = Duration::from_secs(300);
+
+/// A topic's `internalStats`.
+pub(super) struct Internals {
+    pub(super) ledgers: Ledgers,
+    last_confirmed: Option<Position>,
+    pub(super) cursors: BTreeMap<String, Cursor>,
+    pub(super) bytes: u64,
+    pub(super) is_compacted: bool,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Cursor {
+    pub(super) mark_delete: Place,
+    pub(super) stamp: Option<Stamp>,
+}
+
+/// One subscription in a topic's `stats`.
+pub(super) struct Subscription {
+    record: Option<String>,
+    pub(super) expired: u64,
+    /// The address of the connected consumer.
+    pub(super) consumer: Option<String>,
+}
+
+/// The place after a message ID. Entry -1 is the start of its ledger.
+pub(super) fn place_after(id: MessageId) -> Place {
+    let (ledger, entries) = (id.ledger_id.try_into(), id.entry_id.saturating_add(1).try_into());
+    ledger.map_or(ORIGIN, |id| Place { ledger: LedgerId(id), entries: entries.unwrap_or(0) })
+}
+
+/// The inverse of [`place_after`].
+pub(super) fn id_before(Place { ledger, entries }: Place) -> MessageId {
+    MessageId { ledger_id: ledger.get().cast_signed(), entry_id: entries.cast_signed() - 1 }
+}
+
+fn parse_place(text: &Value) -> Option<Place> {
+    let (ledger, entry) = text.as_str()?.split_once(':')?;
+    Some(place_after(MessageId { ledger_id: ledger.parse().ok()?, entry_id: entry.parse().ok()? }))
+}
+
+impl Internals {
+    fn parse(stats: &Value) -> Option<Self> {
+        let confirmed = parse_place(&stats["lastConfirmedEntry"])?;
+        let mut ends = Vec::new();
+        for ledger in stats["ledgers"].as_array()? {
+            let (id, entries) = (ledger["ledgerId"].as_u64()?, ledger["entries"].as_u64()?);
+            let end = Place { ledger: LedgerId(id), entries };
+            // An open ledger is listed with no entries.
+            ends.push(if end.ledger == confirmed.ledger { end.max(confirmed) } else { end });
+        }
+        if *ends.last()? < confirmed {
+            ends.push(confirmed);
+        }
+        let cursors = stats["cursors"].as_object()?.iter().filter_map(|(name, cursor)| {
+            let mark_delete = parse_place(&cursor["markDeletePosition"])?;
+            let stamp = Stamp::read(|key| cursor["properties"][key].as_u64());
+            let name = percent_decode_str(name).decode_utf8_lossy().into_owned();
+            Some((name, Cursor { mark_delete, stamp }))
+        });
+        Some(Self {
+            ledgers: Ledgers::new(ends),
+            last_confirmed: confirmed.entry_before(),
+            cursors: cursors.collect(),
+            bytes: stats["totalSize"].as_u64().unwrap_or(0),
+            is_compacted: stats["compactedLedger"]["entries"].as_i64() > Some(0),
+        })
+    }
+
+    pub(super) fn cursor(&self, name: &str) -> Result<Cursor, CursorError> {
+        let missing = || CursorError::Unavailable(format!("the subscription {name} was deleted"));
+        self.cursors.get(name).copied().ok_or_else(missing)
+    }
+
+    pub(super) fn survey(&self, anchor: Cursor, is_stamped: bool) -> Survey {
+        let named = self.last_confirmed.into_iter().chain(anchor.mark_delete.entry_before());
+        Survey::new(self.ledgers.clone(), named.collect(), is_stamped)
+    }
+
+    pub(super) fn entries(&self) -> u64 {
+        self.ledgers.count(ORIGIN, self.ledgers.end())
+    }
+}
+
+impl Subscription {
+    /// The stored record. It may be that of another partition.
+    pub(super) fn record(&self, name: &str) -> Result<Option<Record>, CursorError> {
+        self.record.as_deref().map(Record::decode).transpose().map_err(|why| {
+            CursorError::Refused(format!(
+                "cannot read the property {PROPERTY} of subscription {name}: {why}"
+            ))
+        })
+    }
+}
+
+impl PulsarSource {
+    pub(super) async fn internals(&self, topic: &str) -> Result<Internals, CursorError> {
+        let stats = self.get(&topic_resource(topic, "internalStats")?).await?;
+        let invalid = || CursorError::Unavailable(format!("{topic} has incomplete internal stats"));
+        Internals::parse(&stats).ok_or_else(invalid)
+    }
+
+    pub(super) async fn subscriptions(
+        &self,
+        topic: &str,
+    ) -> Result<BTreeMap<String, Subscription>, CursorError> {
+        let path = topic_resource(topic, "stats?subscriptionBacklogSize=false")?;
+        let stats = self.get(&path).await?;
+        let subscriptions = stats["subscriptions"].as_object().into_iter().flatten();
+        let subscriptions = subscriptions.map(|(name, it)| {
+            let address = |consumer: &Value| consumer["address"].as_str().unwrap_or("?").to_owned();
+            let subscription = Subscription {
+                record: it["subscriptionProperties"][PROPERTY].as_str().map(Into::into),
+                expired: it["totalMsgExpired"].as_u64().unwrap_or(0),
+                consumer: it["consumers"].get(0).map(address),
+            };
+            (name.clone(), subscription)
+        });
+        Ok(subscriptions.collect())
+    }
+
+    pub(super) async fn subscription(
+        &self,
+        topic: &str,
+        name: &str,
+    ) -> Result<Subscription, CursorError> {
+        let missing = || CursorError::Unavailable(format!("the subscription {name} was deleted"));
+        self.subscriptions(topic).await?.remove(name).ok_or_else(missing)
+    }
+
+    pub(super) async fn write_record(
+        &self,
+        name: &str,
+        record: &Record,
+    ) -> Result<(), CursorError> {
+        let path = topic_resource(&record.topic, &format!("{}/properties", subscription(name)))?;
+        self.call(Method::PUT, &path, json!({ PROPERTY: record.encode() })).await.map(drop)
+    }
+
+    /// Moves a subscription, and disconnects its consumer.
+    pub(super) async fn reset(
+        &self,
+        topic: &str,
+        name: &str,
+        to: Place,
+    ) -> Result<(), CursorError> {
+        let path = topic_resource(topic, &format!("{}/resetcursor", subscription(name)))?;
+        let next = json!({ "ledgerId": to.ledger.get(), "entryId": to.entries });
+        self.call(Method::POST, &path, next).await.map(drop)
+    }
+
+    pub(super) async fn unsubscribe(&self, topic: &str, name: &str) -> Result<(), CursorError> {
+        let path = topic_resource(topic, &subscription(name))?;
+        self.call(Method::DELETE, &path, Value::Null).await.map(drop)
+    }
+
+    /// The place before the first entry that was published at or after this time.
+    pub(super) async fn place_at(&self, topic: &str, unix_ms: u64) -> Result<Place, CursorError> {
+        let id = self.get(&topic_resource(topic, &format!("messageid/{unix_ms}"))?).await?;
+        let [ledger_id, entry] = ["ledgerId", "entryId"].map(|key| id[key].as_i64().unwrap_or(-1));
+        Ok(place_after(MessageId { ledger_id, entry_id: entry - 1 }))
+    }
+
+    /// Whether the entry is a marker or belongs to an aborted transaction.
+    pub(super) async fn is_withheld(&self, topic: &str, at: Position) -> Result<bool, CursorError> {
+        let entry = format!("ledger/{}/entry/{}", at.ledger.get(), at.entry.get());
+        let Reply { headers, .. } =
+            self.request(Method::GET, &topic_resource(topic, &entry)?, Value::Null).await?;
+        Ok(headers.contains_key("x-pulsar-marker-type")
+            || headers.get("x-pulsar-txn-aborted").is_some_and(|value| value == "true"))
+    }
+
+    /// The message TTL that applies to the topic. `None` if it is off.
+    pub(super) async fn ttl(&self, topic: &str) -> Result<Option<Duration>, CursorError> {
+        let seconds = self.policy(topic, "messageTTL").await?.as_u64();
+        Ok(seconds.filter(|seconds| *seconds > 0).map(Duration::from_secs))
+    }
+
+    /// A topic policy, or the namespace's or the broker's if the topic has none.
+    pub(super) async fn policy(&self, topic: &str, name: &str) -> Result<Value, CursorError> {
+        self.get(&topic_resource(root(topic), &format!("{name}?applied=true"))?).await
+    }
+
+    /// Whether Pulsar may have expired entries after the record's place. `expired` is the
+    /// subscription's counter, which also counts an administrator's expiry.
+    pub(super) async fn may_have_expired(
+        &self,
+        record: &Record,
+        expired: u64,
+    ) -> Result<bool, CursorError> {
+        // The counter restarts at zero when a broker loads the topic.
+        if expired > 0 && expired != record.expired {
+            return Ok(true);
+        }
+        let ttl = match self.ttl(&record.topic).await {
+            Err(CursorError::Refused(_)) => Some(ASSUMED_TTL),
+            ttl => ttl?,
+        };
+        let behind = Duration::from_millis(unix_time_ms().saturating_sub(record.caught_up_ms));
+        Ok(ttl.is_some_and(|ttl| ttl <= behind))
+    }
+
+    pub(super) async fn names(&self, path: &str) -> Result<Vec<String>, CursorError> {
+        serde_json::from_value(self.get(path).await?).map_err(|_| {
+            CursorError::Refused(format!(
+                "the admin API returned no list for {path}; check its URL"
+            ))
+        })
+    }
+
+    pub(super) async fn get(&self, path: &str) -> Result<Value, CursorError> {
+        self.call(Method::GET, path, Value::Null).await
+    }
+
+    async fn call(&self, method: Method, path: &str, body: Value) -> Result<Value, CursorError> {
+        let reply = self.request(method, path, body).await?;
+        let status = reply.status;
+        reply.ok().map_err(|error| {
+            let message = format!("source cluster: {error} (/admin/v2/{path})");
+            match status {
+                StatusCode::NOT_FOUND => CursorError::NotFound(message),
+                StatusCode::CONFLICT
+                | StatusCode::PRECONDITION_FAILED
+                | StatusCode::TOO_MANY_REQUESTS => CursorError::Unavailable(message),
+                _ if status.is_server_error() => CursorError::Unavailable(message),
+                _ => CursorError::Refused(message),
+            }
+        })
+    }
+
+    async fn request(&self, method: Method, path: &str, body: Value) -> Result<Reply, CursorError> {
+        let _turn = self.requests.acquire().await;
+        let body = if body.is_null() { String::new() } else { body.to_string() };
+        Ok(Box::pin(Admin::of(&self.cluster.config)?.request(method, path, body)).await?)
+    }
+}
+
+fn topic_resource(topic: &str, resource: &str) -> Result<String, CursorError> {
+    Ok(format!("persistent/{}/{resource}", topic_path(topic)?))
+}
+
+fn subscription(name: &str) -> String {
+    format!("subscription/{}", utf8_percent_encode(name, NON_ALPHANUMERIC))
+}

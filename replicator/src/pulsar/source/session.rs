@@ -1,0 +1,465 @@
+//! Drives the gap machine for one open cursor: its reader, its surveys and its checkpoints.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use georepl_cursor::{Place, Position, ReadOutcome};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
+
+use super::anchor::{Anchor, Loaded, start_at};
+use super::error::CursorError;
+use super::ledgers::ORIGIN;
+use super::machine::{Gap, GapKind, Machine, Question, Step};
+use super::prefetch::Prefetch;
+use super::queue::Queue;
+use super::record::{Record, Stamp, new_epoch};
+use super::rest::{Internals, id_before, place_after};
+use crate::message::{Frame, unix_time_ms};
+use crate::pulsar::connection::{Heard, Seat};
+use crate::pulsar::subscription::Subscriber;
+use crate::pulsar::wire::MessageId;
+
+/// A broker stores about one ack per second at once, and the others up to a minute later.
+const ACK_INTERVAL: Duration = Duration::from_secs(1);
+/// The record is rewritten at most once in so many surveys.
+const SURVEYS_PER_CHECKPOINT: u32 = 6;
+/// New readers in a row that may miss the same entry.
+const REOPENINGS_MAX: u32 = 5;
+
+/// What a session shares with its cursor.
+pub(super) struct Shared {
+    pub(super) queue: Mutex<Queue>,
+    /// The queue has changed.
+    pub(super) wake: Notify,
+    pub(super) status: watch::Sender<Status>,
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Status {
+    pub(super) gap: Option<Gap>,
+    /// A gap blocks, and every entry before it is acknowledged.
+    pub(super) is_blocked: bool,
+    pub(super) closed: Option<CursorError>,
+}
+
+pub(super) struct Session {
+    pub(super) anchor: Anchor,
+    pub(super) shared: Arc<Shared>,
+    /// Its place and progress follow the queue.
+    pub(super) record: Record,
+    stored: Option<Record>,
+    stamped: Option<Stamp>,
+    machine: Machine<Bytes>,
+    reader: Option<Reader>,
+    /// The end of the topic at a time. When that end is acknowledged, we were caught up then.
+    milestone: Option<(Place, u64)>,
+    /// A caller waits until this entry is acknowledged, although it may be withheld.
+    pub(super) awaited: Option<Position>,
+    reopenings: u32,
+    surveys: u32,
+    next_survey: Instant,
+    next_ack: Instant,
+}
+
+struct Reader {
+    seat: Seat,
+    prefetch: Prefetch,
+}
+
+/// Where an operator moves the cursor.
+pub(super) enum Move {
+    Seek(Place),
+    Skip(u64),
+}
+
+impl Session {
+    /// Applies the gap rules to the stored position before anything overwrites their evidence.
+    pub(super) async fn open(anchor: Anchor, loaded: Loaded) -> Result<Self, CursorError> {
+        let Loaded { record, stored, internals, is_stamped, expired } = loaded;
+        let queue = Mutex::new(Queue::new(record.place, record.progress.clone()));
+        let status = watch::Sender::new(Status { gap: record.gap, ..Status::default() });
+        let mut session = Self {
+            anchor,
+            shared: Arc::new(Shared { queue, wake: Notify::new(), status }),
+            machine: record.machine(),
+            record,
+            stored,
+            stamped: None,
+            reader: None,
+            milestone: None,
+            awaited: None,
+            reopenings: 0,
+            surveys: 0,
+            next_survey: Instant::now(),
+            next_ack: Instant::now(),
+        };
+        session.take_survey(&internals, is_stamped, unix_time_ms())?;
+        session.advance().await?;
+        session.record.expired = expired;
+        if !session.record.is_blocked() {
+            session.write().await?;
+            session.anchor.retain(&session.record, &internals).await?;
+            session.acknowledge();
+        } else if session.stored.is_none() {
+            session.write().await?;
+        }
+        session.publish_status();
+        Ok(session)
+    }
+
+    /// Handles what the broker has sent and what is due. Returns when the next turn is due.
+    pub(super) async fn turn(&mut self, news: &mut Vec<Heard>) -> Result<Instant, CursorError> {
+        self.anchor.mailbox.take_into(news);
+        for heard in news.drain(..) {
+            self.hear(heard)?;
+        }
+        self.advance().await?;
+        self.regulate().await?;
+        if self.next_survey <= Instant::now() {
+            news.shrink_to_fit();
+            self.review().await?;
+        }
+        let is_dirty = self.follow_queue() != self.stamped && !self.record.is_blocked();
+        if is_dirty && self.next_ack <= Instant::now() {
+            self.acknowledge();
+        }
+        self.publish_status();
+        let is_dirty = is_dirty && self.stamped != Some(self.record.stamp());
+        Ok(if is_dirty { self.next_ack.min(self.next_survey) } else { self.next_survey })
+    }
+
+    /// Makes the place and the progress durable.
+    pub(super) async fn store(&mut self) -> Result<(), CursorError> {
+        self.write().await?;
+        if !self.record.is_blocked() {
+            self.acknowledge();
+        }
+        self.publish_status();
+        Ok(())
+    }
+
+    /// Stores the new place first. After a crash, the next opening moves the anchor.
+    pub(super) async fn move_to(&mut self, to: Move) -> Result<(), CursorError> {
+        self.close_reader();
+        self.follow_queue();
+        let internals = self.anchor.source.internals(&self.anchor.topic).await?;
+        let (ledgers, record) = (&internals.ledgers, &mut self.record);
+        let from = record.place;
+        (record.place, record.history_end) = match to {
+            Move::Seek(place) => start_at(place, &internals),
+            Move::Skip(0) if record.history_end.is_some_and(|end| from < end) => {
+                (from, record.history_end)
+            }
+            // In the compacted history, the entry IDs are unknown beyond the first.
+            Move::Skip(1) if from < record.floor() && record.next.is_some() => {
+                (record.next.map_or(from, Place::after), record.history_end)
+            }
+            Move::Skip(count) => (ledgers.advance(from.max(ledgers.start()), count), None),
+        };
+        if record.place < from {
+            record.caught_up_ms = 0;
+        }
+        (record.epoch, record.next, record.gap, record.is_new) = (new_epoch(), None, None, false);
+        let skipped = ledgers.count(from, record.place);
+        self.shared.queue.lock().move_to(record.place, skipped);
+        (self.machine, self.milestone) = (record.machine(), None);
+        self.take_survey(&internals, true, unix_time_ms())?;
+        self.advance().await?;
+        self.write().await?;
+        self.anchor.retain(&self.record, &internals).await?;
+        self.store().await
+    }
+
+    /// Records what the remote has said about a new anchor.
+    pub(super) async fn confirm(&mut self, has_copies: bool) -> Result<(), CursorError> {
+        self.record.is_new = false;
+        if has_copies {
+            self.record.add_gap(Gap {
+                kind: GapKind::AnchorLost,
+                from: ORIGIN,
+                to: self.record.floor(),
+            });
+        }
+        self.store().await
+    }
+
+    /// Stores the final place, after the withheld entries at the end of the topic.
+    pub(super) async fn finish(&mut self) -> Result<(), CursorError> {
+        self.close_reader();
+        self.probe().await?;
+        self.store().await?;
+        self.anchor.seat.close().await.map_err(Into::into)
+    }
+
+    pub(super) fn reads_history(&self) -> bool {
+        self.machine.reads_history()
+    }
+
+    /// Updates the record from the queue, and returns its stamp.
+    pub(super) fn follow_queue(&mut self) -> Option<Stamp> {
+        let (queue, record) = (self.shared.queue.lock(), &mut self.record);
+        record.place = queue.place();
+        record.progress.clone_from(&queue.progress);
+        let known = record.next.filter(|next| Place::before(*next) >= record.place);
+        record.next =
+            queue.first().or(known).or_else(|| self.machine.ledgers().next(record.floor()));
+        if let Some((_, time)) = self.milestone.take_if(|(end, _)| *end <= record.place) {
+            record.caught_up_ms = time;
+        }
+        Some(record.stamp())
+    }
+
+    pub(super) fn close_reader(&mut self) {
+        self.machine.reader_closed();
+        if self.reader.take().is_some() {
+            let mut news = Vec::new();
+            self.anchor.mailbox.take_into(&mut news);
+            self.anchor
+                .mailbox
+                .extend(news.into_iter().filter(|it| !matches!(it, Heard::Message(..))));
+        }
+    }
+
+    fn hear(&mut self, heard: Heard) -> Result<(), CursorError> {
+        match (heard, &mut self.reader) {
+            (Heard::Message(id, entry), Some(reader)) => {
+                let entry = without_broker_metadata(entry);
+                let messages =
+                    Frame::parse(entry.clone()).and_then(|it| Ok(it.facts()?.messages()));
+                reader.prefetch.received(messages.unwrap_or(1), entry.len());
+                if let Some(position) = place_after(id).entry_before() {
+                    self.machine.received(position, entry);
+                }
+                Ok(())
+            }
+            (Heard::Message(..) | Heard::Receipt(_), _) => Ok(()),
+            (Heard::Ended(error), _) => Err((*error).into()),
+            (Heard::Other(_), _) => Err(CursorError::Unavailable(
+                "the source broker closed the consumer: the topic was unloaded or deleted, or an \
+                 operator changed the subscription"
+                    .into(),
+            )),
+        }
+    }
+
+    /// Runs the machine until it waits.
+    async fn advance(&mut self) -> Result<(), CursorError> {
+        let mut entries = Vec::new();
+        loop {
+            let step = self.machine.poll();
+            match step {
+                Some(Step::Deliver(position, entry)) => {
+                    entries.push((position, entry));
+                    self.reopenings = 0;
+                    continue;
+                }
+                Some(Step::Report(gap)) => {
+                    tracing::warn!(
+                        topic = &*self.anchor.topic,
+                        subscription = self.anchor.name,
+                        "{gap}"
+                    );
+                    self.record.add_gap(gap);
+                    self.write().await?;
+                    continue;
+                }
+                _ => {}
+            }
+            if !self.publish(&mut entries) {
+                continue;
+            }
+            match step {
+                Some(Step::Ask(question)) => Box::pin(self.answer(question)).await?,
+                Some(_) => self.reopen()?,
+                None => return Ok(()),
+            }
+        }
+    }
+
+    /// Hands entries to the replicator. Returns false if a rewind has restarted the machine instead.
+    fn publish(&mut self, entries: &mut Vec<(Position, Bytes)>) -> bool {
+        let (ledgers, place) = (self.machine.ledgers(), self.machine.place());
+        let mut queue = self.shared.queue.lock();
+        if queue.extend(entries, place) {
+            queue.unread =
+                ledgers.count(place, ledgers.end()) + u64::from(self.machine.reads_history());
+            // Only a completed read makes the replicator look at the place again.
+            if self.awaited.take_if(|entry| Place::after(*entry) <= queue.place()).is_some() {
+                queue.end_read(ReadOutcome::Superseded);
+            }
+            return true;
+        }
+        let (place, next) = (queue.place(), queue.take_dropped());
+        drop(queue);
+        self.close_reader();
+        self.machine.restart(place, next, self.record.history_end);
+        false
+    }
+
+    fn reopen(&mut self) -> Result<(), CursorError> {
+        self.close_reader();
+        self.reopenings += 1;
+        match self.machine.ledgers().next(self.machine.place()) {
+            Some(entry) if self.reopenings > REOPENINGS_MAX => Err(CursorError::Refused(format!(
+                "the source broker does not deliver entry {entry}, which is neither a marker nor \
+                 aborted; check its entry filters, or skip the entry with georepl skip"
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    async fn answer(&mut self, question: Question) -> Result<(), CursorError> {
+        let Anchor { source, topic, name, .. } = &self.anchor;
+        match question {
+            Question::Survey => self.survey().await?,
+            Question::MarkDelete => {
+                let reader =
+                    self.reader.as_ref().expect("only a reader's entries raise this question");
+                let (_, mark_delete) = reader.seat.positions().await?;
+                self.machine.reader_is_at(place_after(mark_delete.unwrap_or(MessageId::LATEST)));
+            }
+            Question::IsWithheld(entry) => {
+                self.machine.inspected(entry, source.is_withheld(topic, entry).await?);
+            }
+            Question::Expiry => {
+                let expired = source.subscription(topic, name).await?.expired;
+                self.machine.expiry_known(source.may_have_expired(&self.record, expired).await?);
+                self.record.expired = expired;
+            }
+        }
+        Ok(())
+    }
+
+    async fn survey(&mut self) -> Result<(), CursorError> {
+        let time = unix_time_ms();
+        let internals = self.anchor.source.internals(&self.anchor.topic).await?;
+        let stamp = internals.cursor(&self.anchor.name)?.stamp;
+        self.take_survey(&internals, stamp.is_some(), time)
+    }
+
+    fn take_survey(
+        &mut self,
+        internals: &Internals,
+        is_stamped: bool,
+        time: u64,
+    ) -> Result<(), CursorError> {
+        self.follow_queue();
+        if !self.record.is_blocked() {
+            self.machine
+                .surveyed(internals.survey(internals.cursor(&self.anchor.name)?, is_stamped));
+        }
+        self.milestone.get_or_insert_with(|| (internals.ledgers.end(), time));
+        self.shared.queue.lock().entry_bytes = internals.bytes / internals.entries().max(1);
+        // The jitter spreads the topics that were opened together.
+        let interval = self.anchor.source.survey_interval().mul_f64(1.0 - fastrand::f64() / 4.0);
+        self.next_survey = Instant::now() + interval;
+        Ok(())
+    }
+
+    /// Surveys the topic, and moves past the withheld entries at its end.
+    pub(super) async fn probe(&mut self) -> Result<(), CursorError> {
+        self.survey().await?;
+        self.advance().await?;
+        if !self.record.is_blocked() && self.shared.queue.lock().first().is_none() {
+            self.machine.probe();
+            self.advance().await?;
+        }
+        Ok(())
+    }
+
+    /// The periodic work.
+    async fn review(&mut self) -> Result<(), CursorError> {
+        let caught_up_ms = self.stamped.map(|stamp| stamp.caught_up_ms);
+        Box::pin(self.probe()).await?;
+        if self.reader.as_mut().is_none_or(|reader| reader.prefetch.review()) {
+            self.shared.queue.lock().shrink();
+        }
+        self.surveys += 1;
+        let stamp = self.follow_queue();
+        let has_moved = self.stored.as_ref().is_none_or(|it| it.place != self.record.place);
+        if !self.surveys.is_multiple_of(SURVEYS_PER_CHECKPOINT) {
+            // An idle topic does not get a write for each new time.
+            if self.stamped.map(|it| it.place) == stamp.map(|it| it.place) && caught_up_ms.is_some()
+            {
+                self.stamped = stamp;
+            }
+        } else if has_moved {
+            self.write().await?;
+        }
+        Ok(())
+    }
+
+    /// Opens and closes the reader, and sends it permits.
+    async fn regulate(&mut self) -> Result<(), CursorError> {
+        let (is_wanted, buffered) = {
+            let queue = self.shared.queue.lock();
+            (queue.is_wanted && !self.record.is_blocked(), queue.ready_bytes)
+        };
+        while self.reader.is_none() && is_wanted && buffered == 0 {
+            Box::pin(self.open_reader()).await?;
+            self.advance().await?;
+        }
+        let Some(reader) = &mut self.reader else { return Ok(()) };
+        if !is_wanted || reader.prefetch.overflows(buffered) {
+            self.close_reader();
+        } else if let Some(permits) = reader.prefetch.grant(buffered) {
+            reader.seat.flow(permits);
+        }
+        Ok(())
+    }
+
+    /// Starts at the entry before our place. Delivering it again shows that nothing was skipped.
+    async fn open_reader(&mut self) -> Result<(), CursorError> {
+        let Anchor { source, topic, seat: anchor, mailbox, .. } = &self.anchor;
+        let mut subscriber = Subscriber::new(&source.cluster, &anchor.connection, topic).await?;
+        subscriber.read_compacted = self.machine.reads_history();
+        let start = match self.machine.place() {
+            ORIGIN => MessageId::NONE,
+            place => id_before(place),
+        };
+        let seat = subscriber.subscribe(mailbox, start).await?;
+        if self.machine.reads_history() {
+            let (last, _) = seat.positions().await?;
+            self.machine.history_ends_at(if last.is_entry() { place_after(last) } else { ORIGIN });
+        }
+        self.reader = Some(Reader { seat, prefetch: Prefetch::new(source.prefetch.clone()) });
+        Ok(())
+    }
+
+    fn acknowledge(&mut self) {
+        self.anchor.acknowledge(&self.record, self.machine.ledgers());
+        if let Some((reader, place)) = self.reader.as_ref().zip(self.machine.reader_ack()) {
+            reader.seat.ack_cumulative(id_before(place), &[]);
+        }
+        (self.stamped, self.next_ack) = (Some(self.record.stamp()), Instant::now() + ACK_INTERVAL);
+    }
+
+    async fn write(&mut self) -> Result<(), CursorError> {
+        self.follow_queue();
+        if self.stored.as_ref() != Some(&self.record) {
+            Box::pin(self.anchor.write(&self.record)).await?;
+            self.stored = Some(self.record.clone());
+        }
+        Ok(())
+    }
+
+    fn publish_status(&self) {
+        let gap = self.record.gap;
+        let is_blocked = self.record.is_blocked() && self.shared.queue.lock().first().is_none();
+        self.shared.status.send_if_modified(|status| {
+            let is_modified = (status.gap, status.is_blocked) != (gap, is_blocked);
+            (status.gap, status.is_blocked) = (gap, is_blocked);
+            is_modified
+        });
+    }
+}
+
+/// A broker setting decides whether consumers get this prefix, and checksums must not depend on it.
+pub(super) fn without_broker_metadata(entry: Bytes) -> Bytes {
+    let [0x0e, 0x02, a, b, c, d, ref rest @ ..] = entry[..] else { return entry };
+    let message = rest.get(u32::from_be_bytes([a, b, c, d]) as usize..);
+    message.map_or_else(|| entry.clone(), |message| entry.slice_ref(message))
+}
