@@ -12,7 +12,7 @@
 //! | [`Manager`] | Replicates the topics that its [`Rules`](manager::Rules) match to each [`Remote`](manager::Remote) |
 //! | [`Admin`] | Reports status and stall reasons; seeks, skips and deletes behind data-loss guards |
 //!
-//! The default features are `cli` (the binary), `peer` (replication over TCP), `zookeeper` (regions on BookKeeper) and `pulsar` (Pulsar as a remote).
+//! The default features are `cli` (the binary), `peer` (replication over TCP), `zookeeper` (regions on BookKeeper) and `pulsar` (Pulsar as a source and as a remote).
 
 pub mod admin;
 mod error;

@@ -42,7 +42,7 @@ pub struct CursorMove {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Move {
+pub(super) enum Move {
     Seek(StartAt),
     Skip(u64),
     Clear,
@@ -81,11 +81,18 @@ impl Admin {
         time: SystemTime,
         mode: Mode,
     ) -> Result<CursorMove, Error> {
+        #[cfg(feature = "pulsar")]
+        if let Some(source) = self.manager.pulsar_source() {
+            let place = source.place_at_time(topic, time).await?;
+            let to = StartAt::Position(Position::new(place.ledger, EntryId(place.entries)));
+            return self.seek(topic, remote, to, mode).await;
+        }
         let to = Start::Time(time).resolve(&self.topic_for(topic, mode).await?).await?;
         self.seek(topic, remote, to, mode).await
     }
 
-    /// Skips the next entries of the backlog.
+    /// Skips the next entries of the backlog. With a Pulsar source it also accepts a gap, even if
+    /// `entries` is 0.
     ///
     /// # Errors
     /// As for [`seek`](Self::seek).
@@ -119,6 +126,10 @@ impl Admin {
         how: Move,
         mode: Mode,
     ) -> Result<CursorMove, Error> {
+        #[cfg(feature = "pulsar")]
+        if let Some(source) = self.manager.pulsar_source() {
+            return Box::pin(self.move_anchor(source, (topic, remote), how, mode)).await;
+        }
         // Taken first, so that the cursor is not one that a replication is closing.
         let access = self.manager.slots().access(topic, remote).await?;
         let named = |report| CursorMove {
@@ -238,7 +249,7 @@ fn lost_before(cursor: &ManagedCursor, to: Offset) -> u64 {
     after(last.position).map_or(to, |confirmed| confirmed.min(to)).since(intact)
 }
 
-fn guard(report: &CursorMove, mode: Mode) -> Result<(), Error> {
+pub(super) fn guard(report: &CursorMove, mode: Mode) -> Result<(), Error> {
     let counts = [
         (report.skipped, "would not be replicated"),
         (report.sent_again, "would be sent again"),

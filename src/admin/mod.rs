@@ -10,6 +10,8 @@ mod mode;
 mod pulsar;
 mod quarantine;
 mod remotes;
+#[cfg(feature = "pulsar")]
+mod source;
 mod status;
 mod topics;
 mod verify;
@@ -41,7 +43,7 @@ use crate::region::Region;
 /// The number of topics that an operation inspects concurrently.
 const CONCURRENT_TOPICS: usize = 32;
 
-/// The administration of one region. Clones are cheap.
+/// The administration of one region or Pulsar source. Clones are cheap.
 ///
 /// It is built from the region's [`Manager`], because a change to a cursor has to go through the
 /// replicator that is using it. Operations work the same whether or not a replication runs.
@@ -80,12 +82,39 @@ impl Admin {
         self.manager.region()
     }
 
+    /// Refuses an operation that works only on a region.
+    ///
+    /// # Errors
+    /// [`InvalidInput`](crate::ErrorKind::InvalidInput) if the source is a Pulsar cluster.
+    pub fn require_region(&self) -> Result<(), Error> {
+        if self.manager.has_pulsar_source() {
+            return Err(Error::invalid(
+                "a Pulsar cluster is not a region; it supports replicate, verify, check, status, why, \
+                 seek, skip, clear, pause, resume, remote and topic list, and has no quarantine",
+            ));
+        }
+        Ok(())
+    }
+
     /// Opens an existing topic for writing, which takes ownership of it.
     ///
     /// # Errors
     /// [`NotFound`](crate::ErrorKind::NotFound), or the topic does not open.
     pub async fn open_topic(&self, topic: &str) -> Result<EmbeddedTopic, Error> {
+        self.require_region()?;
         lookup::open_topic(self.region(), topic).await
+    }
+
+    /// Checks that a topic can be replicated. In a region this takes ownership of it.
+    ///
+    /// # Errors
+    /// [`NotFound`](crate::ErrorKind::NotFound), or the topic does not open.
+    pub async fn require_topic(&self, topic: &str) -> Result<(), Error> {
+        #[cfg(feature = "pulsar")]
+        if let Some(source) = self.manager.pulsar_source() {
+            return Ok(source.inspect(topic).await.map(drop)?);
+        }
+        self.open_topic(topic).await.map(drop)
     }
 
     /// Opens an existing topic for reading, without taking ownership.
@@ -93,6 +122,7 @@ impl Admin {
     /// # Errors
     /// [`NotFound`](crate::ErrorKind::NotFound), or the topic does not open.
     pub async fn inspect_topic(&self, topic: &str) -> Result<ManagedLedger, Error> {
+        self.require_region()?;
         let view = self.region().inspect_topic(topic).await.map_err(Error::other)?;
         view.ok_or_else(|| lookup::no_such_topic(self.region(), topic))
     }

@@ -73,7 +73,9 @@ impl Admin {
                 continue;
             };
             let paused = status.reason == "paused";
-            let running = self.manager.replication(&status.topic, &remote).is_some();
+            let running = self.manager.replication(&status.topic, &remote).is_some()
+                || (self.manager.has_pulsar_source()
+                    && !["not-running", "gap"].contains(&&*status.reason));
             let new = || RemoteSummary { remote: remote.clone(), ..RemoteSummary::default() };
             let summary = remotes.entry(remote.clone()).or_insert_with(new);
             summary.topics += 1;
@@ -159,6 +161,10 @@ impl Admin {
     }
 
     async fn set_paused(&self, topic: &str, remote: &str, paused: bool) -> Result<bool, Error> {
+        #[cfg(feature = "pulsar")]
+        if let Some(source) = self.manager.pulsar_source() {
+            return Box::pin(super::source::set_paused(source, topic, remote, paused)).await;
+        }
         let ledger = self.open_topic(topic).await?.ledger().clone();
         let access = self.manager.slots().access(topic, remote).await?;
         let replication = access.replication().cloned();
@@ -184,6 +190,10 @@ impl Admin {
     }
 
     async fn remove_cursor(&self, topic: String, remote: &str) -> Result<bool, Error> {
+        #[cfg(feature = "pulsar")]
+        if let Some(source) = self.manager.pulsar_source() {
+            return Ok(source.remove(&topic, remote).await.map(|()| true)?);
+        }
         let ledger = self.open_topic(&topic).await?.ledger().clone();
         // The cursor goes last, so that a repeated call still finds the topic.
         pause::record(&ledger, remote, false).await?;
@@ -196,6 +206,8 @@ impl Admin {
     /// Lists the topics that have the remote as `changed`.
     async fn plan_change(&self, remote: &str, topics: &[String]) -> Result<RemoteChange, Error> {
         let mut plan = RemoteChange { remote: remote.to_owned(), ..RemoteChange::default() };
+        #[cfg(feature = "pulsar")]
+        let topics = &self.partitions_of(topics).await?;
         let unknown = |topic: &String| lookup::never_replicated(topic, remote).to_string();
         plan.failed = topics.iter().map(|topic| (topic.clone(), unknown(topic))).collect();
         let topics: Vec<_> = plan.failed.keys().cloned().collect();

@@ -20,6 +20,9 @@ const HEALTHY_TOPIC_STATES: [&str; 4] =
 pub struct Status {
     /// The region's name.
     pub region: String,
+    /// Whether it is a Pulsar source. It then has no process and no bookies.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub pulsar: bool,
     /// The ID of the process that has the region open.
     pub process: Option<u32>,
     /// Whether nothing in this report needs attention.
@@ -101,6 +104,9 @@ pub struct CursorStatus {
     pub replicating: bool,
     /// Whether an operator has paused the replication.
     pub paused: bool,
+    /// For a Pulsar source, the address of the process that is connected to the subscription.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub owner: Option<String>,
     /// Quarantined entries of a replication cursor.
     pub quarantine: Option<QuarantineSummary>,
 }
@@ -124,6 +130,10 @@ impl Admin {
     /// # Errors
     /// The metadata store fails.
     pub async fn status(&self, topics: &[String]) -> Result<Status, Error> {
+        #[cfg(feature = "pulsar")]
+        if let Some(source) = self.manager.pulsar_source() {
+            return Box::pin(self.source_status(source, topics)).await;
+        }
         let (region, bookies) = (self.region(), self.bookies());
         let topics = self.for_topics(topics, |name| self.topic_status(name)).await?;
         let (topics, warnings): (Vec<_>, Vec<_>) = topics.into_iter().unzip();
@@ -144,6 +154,7 @@ impl Admin {
             && topics.iter().flat_map(|topic| &topic.cursors).all(|cursor| cursor.reason.is_none());
         Ok(Status {
             region: region.name().to_string(),
+            pulsar: false,
             process: Some(std::process::id()),
             healthy,
             bookies,
@@ -182,6 +193,9 @@ impl Admin {
 
     /// The health of the bookies, sorted by ID. It reads no metadata.
     pub fn bookies(&self) -> Vec<BookieStatus> {
+        if self.manager.has_pulsar_source() {
+            return Vec::new();
+        }
         let (region, mut bookies) = (self.region(), Vec::new());
         let mut add = |bookie, state, reason| bookies.push(BookieStatus { bookie, state, reason });
         // This call detects failures and unregisters the bookies, so it comes first.

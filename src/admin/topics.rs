@@ -23,7 +23,7 @@ impl Admin {
     /// # Errors
     /// The metadata store fails.
     pub async fn topics(&self) -> Result<Vec<String>, Error> {
-        self.region().topics().await.map_err(Error::other)
+        self.manager.topics().await
     }
 
     /// Deletes the ledgers that all cursors have acknowledged and that retention does not keep.
@@ -83,6 +83,7 @@ impl Admin {
     /// [`ErrorKind::Unconfirmed`], [`ErrorKind::NotFound`], or [`ErrorKind::Busy`] while the topic
     /// is being replicated. The replications of rules are stopped instead.
     pub async fn delete(&self, topic: &str, mode: Mode) -> Result<Option<u64>, Error> {
+        self.require_region()?;
         let entries = match self.topic_for(topic, mode).await {
             Ok(ledger) => {
                 let entries = ledger.end().since(ledger.start());

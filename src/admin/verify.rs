@@ -28,8 +28,19 @@ impl Admin {
             self.manager().check_remote_name(remote)?;
             // In this order, the remote's scan includes every acknowledged entry, and the source's
             // scan includes the original of every copy.
-            let mark_delete = mark_delete(&self.inspect_topic(topic).await?, remote).await?;
             let source = Source { cluster: self.region().name().clone(), topic: topic.into() };
+            #[cfg(feature = "pulsar")]
+            if let Some(cluster) = self.manager.pulsar_source() {
+                let state = cluster.inspect(topic).await?;
+                let anchor = state.anchors.get(remote);
+                let mark_delete =
+                    anchor.and_then(|it| super::source::mark_delete(&state.ledgers, it.place));
+                let copies = reader.copies(&source).await?;
+                let (entries, end) = cluster.scan(topic).await?;
+                let originals = originals(entries, remote.into(), mark_delete);
+                return Ok(compare(originals, end, copies, |_, _| on_entry()).await?);
+            }
+            let mark_delete = mark_delete(&self.inspect_topic(topic).await?, remote).await?;
             let copies = reader.copies(&source).await?;
             let ledger = self.inspect_topic(topic).await?;
             let last = ledger.end().get().checked_sub(1).map(Offset::new);

@@ -39,6 +39,17 @@ pub struct ReplicationStatus {
     pub quarantine: Option<QuarantineSummary>,
 }
 
+impl ReplicationStatus {
+    pub(super) fn not_opened(error: Error) -> Self {
+        Self {
+            reason: "not-opened".to_owned(),
+            why: error.to_string(),
+            stuck: true,
+            ..Self::default()
+        }
+    }
+}
+
 impl Admin {
     /// The state of every replication of these topics, or of all topics if none is given. A topic
     /// that does not open is reported with the reason `not-opened`.
@@ -46,16 +57,15 @@ impl Admin {
     /// # Errors
     /// The topics cannot be listed.
     pub async fn why(&self, topics: &[String]) -> Result<Vec<ReplicationStatus>, Error> {
+        #[cfg(feature = "pulsar")]
+        if let Some(source) = self.manager.pulsar_source() {
+            return Box::pin(self.source_why(source, topics)).await;
+        }
         Ok(self.for_topics(topics, |topic| self.explain_topic(topic)).await?.concat())
     }
 
     async fn explain_topic(&self, name: String) -> Vec<ReplicationStatus> {
-        let not_opened = |error: Error| ReplicationStatus {
-            reason: "not-opened".to_owned(),
-            why: error.to_string(),
-            stuck: true,
-            ..ReplicationStatus::default()
-        };
+        let not_opened = ReplicationStatus::not_opened;
         let topic = match self.inspect_topic(&name).await {
             Ok(topic) => topic,
             Err(error) => {

@@ -1,4 +1,4 @@
-//! A region's location: a directory or a BookKeeper cluster.
+//! A region's location: a directory or a BookKeeper cluster. A Pulsar source takes its place.
 
 use std::ffi::OsString;
 use std::fmt;
@@ -13,6 +13,7 @@ use sha2::{Digest, Sha256};
 
 use super::access::Access;
 use super::address::{Address, Malformed, has_scheme, scheme, write_suffix};
+use super::pulsar::Pulsar;
 
 /// The largest entry that a region stores. A topic's append budget holds four of them.
 const ENTRY_BYTES_MAX: usize = 16 << 20;
@@ -26,6 +27,8 @@ pub(crate) enum Location {
     Directory(PathBuf),
     /// An address such as `zk://host:port/ledgers?login=env:LOGIN#west`.
     Cluster(Cluster),
+    /// A Pulsar source. Its state is in the cluster, so it has no owner process.
+    Pulsar(Box<Pulsar>),
 }
 
 /// A BookKeeper cluster, its connection options and, optionally, the name of its region.
@@ -52,6 +55,8 @@ impl Location {
         match self {
             Self::Directory(directory) => directory.clone(),
             Self::Cluster(cluster) => cluster.socket_directory(),
+            // No process listens there.
+            Self::Pulsar(_) => own_directory().join("pulsar"),
         }
     }
 
@@ -65,6 +70,7 @@ impl Location {
                 let access = Box::new(cluster.access.absolute());
                 Self::Cluster(Cluster { access, ..cluster })
             }
+            Self::Pulsar(pulsar) => Self::Pulsar(Box::new(pulsar.absolute())),
         }
     }
 }
@@ -113,17 +119,24 @@ impl TryFrom<PathBuf> for Location {
     type Error = Malformed;
 
     fn try_from(path: PathBuf) -> Result<Self, Malformed> {
-        if path.to_str().is_some_and(|text| has_scheme(text, "pulsar")) {
-            let message = "a Pulsar cluster is not a region; it can only be a remote (--to)";
-            return Err(Malformed(message.into()));
+        if let Some(text) = path.to_str().filter(|text| has_scheme(text, "pulsar")) {
+            let pulsar: Pulsar = text.parse()?;
+            if !pulsar.has_admin() || pulsar.name().is_none() {
+                return Err(Malformed(
+                    "a Pulsar cluster is not a region; as a source it needs its admin API and its \
+                     name, as in pulsar://host:6650?admin=http://host:8080#west"
+                        .into(),
+                ));
+            }
+            return Ok(Self::Pulsar(Box::new(pulsar)));
         }
         let text = path.to_str().filter(|text| has_scheme(text, "zk"));
         let Some(text) = text else {
             return match scheme(&path.to_string_lossy()) {
                 None => Ok(Self::Directory(path.clone())),
                 Some(scheme) => Err(Malformed(format!(
-                    "unknown scheme {scheme:?}; use a directory path, zk://host:2181/ledgers or, \
-                     as a target, pulsar://host:6650 (prefix ./ for a directory of this name)"
+                    "unknown scheme {scheme:?}; use a directory path, zk://host:2181/ledgers or \
+                     pulsar://host:6650 (prefix ./ for a directory of this name)"
                 ))),
             };
         };
@@ -146,7 +159,7 @@ impl From<Location> for PathBuf {
     fn from(location: Location) -> Self {
         match location {
             Location::Directory(directory) => directory,
-            Location::Cluster(cluster) => cluster.to_string().into(),
+            cluster => cluster.to_string().into(),
         }
     }
 }
@@ -156,6 +169,7 @@ impl fmt::Display for Location {
         match self {
             Self::Directory(directory) => directory.display().fmt(f),
             Self::Cluster(cluster) => cluster.fmt(f),
+            Self::Pulsar(pulsar) => pulsar.fmt(f),
         }
     }
 }

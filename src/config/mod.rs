@@ -6,11 +6,13 @@ pub(crate) mod file;
 mod location;
 mod pattern;
 mod peer;
+mod pulsar;
 mod remote;
 mod secret;
 
 pub(crate) use self::location::{Cluster, Location, directory, own_directory, user};
 pub(crate) use self::pattern::full_pattern;
 pub(crate) use self::peer::Peer;
-pub(crate) use self::remote::{Pulsar, Remote};
+pub(crate) use self::pulsar::Pulsar;
+pub(crate) use self::remote::Remote;
 pub(crate) use self::secret::{Reference, Secret};

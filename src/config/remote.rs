@@ -1,24 +1,14 @@
 //! The address of a remote: a region, a peer or a Pulsar cluster.
 
 use std::ffi::OsString;
-use std::fmt;
-use std::num::NonZeroU16;
 use std::path::PathBuf;
-use std::str::FromStr;
-use std::sync::Arc;
-use std::time::Duration;
 
-use georepl::Error;
-use georepl::replicator::pulsar::{
-    Order, PulsarConfig, PulsarOptions, PulsarRemote, SchemaSource, Tls,
-};
 use serde::{Deserialize, Serialize};
 
-use super::address::{
-    Address, Malformed, SecretOptions, check_name, has_scheme, scheme, write_suffix,
-};
+use super::address::{Malformed, has_scheme};
 use super::location::Location;
 use super::peer::Peer;
+use super::pulsar::Pulsar;
 
 /// The destination of a replication.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,19 +17,6 @@ pub(crate) enum Remote {
     Pulsar(Pulsar),
     Peer(Peer),
     Region(Location),
-}
-
-/// Such as `pulsar+ssl://host:6651?ca=file:ca.pem&token=env:TOKEN#east`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
-pub(crate) struct Pulsar {
-    url: String,
-    secrets: SecretOptions,
-    admin: Option<String>,
-    order: Order,
-    timeout_seconds: Option<NonZeroU16>,
-    options: Box<PulsarOptions>,
-    name: Option<String>,
 }
 
 impl Remote {
@@ -57,218 +34,6 @@ impl Remote {
             Self::Pulsar(pulsar) => Self::Pulsar(pulsar.absolute()),
             Self::Peer(peer) => Self::Peer(peer.absolute()),
             Self::Region(location) => Self::Region(location.absolute()),
-        }
-    }
-}
-
-impl Pulsar {
-    /// The cluster's name, if the address has one.
-    pub(crate) fn name(&self) -> Option<&str> {
-        self.name.as_deref()
-    }
-
-    /// The same address with `#name`, which the client verifies.
-    pub(crate) fn with_name(&self, name: &str) -> Self {
-        Self { name: Some(name.to_owned()), ..self.clone() }
-    }
-
-    pub(crate) fn url(&self) -> &str {
-        &self.url
-    }
-
-    pub(crate) fn has_admin(&self) -> bool {
-        self.admin.is_some()
-    }
-
-    pub(crate) fn absolute(self) -> Self {
-        Self { secrets: self.secrets.absolute(), ..self }
-    }
-
-    /// A client for this address. It connects on first use.
-    pub(crate) fn remote(
-        &self,
-        schemas: Option<Arc<dyn SchemaSource>>,
-    ) -> Result<PulsarRemote, Error> {
-        let config = PulsarConfig { schemas, ..self.config()? };
-        Ok(PulsarRemote::with_options(config, (*self.options).clone())?)
-    }
-
-    fn config(&self) -> Result<PulsarConfig, Error> {
-        let secret = |name| self.secrets.get(name).map(|at| at.rotating(name)).transpose();
-        let identity = secret(CERT)?.zip(secret(KEY)?);
-        let mut config = PulsarConfig {
-            admin_url: self.admin.clone(),
-            cluster: self.name().map(Into::into),
-            token: secret(TOKEN)?,
-            tls: secret(CA)?.map(|authorities| Tls { authorities, identity }),
-            order: self.order,
-            ..PulsarConfig::new(&self.url)
-        };
-        if let Some(seconds) = self.timeout_seconds {
-            config.request_timeout = Duration::from_secs(seconds.get().into());
-            config.read_back_timeout = 3 * config.request_timeout;
-        }
-        Ok(config)
-    }
-
-    fn set(&mut self, option: (&str, &str)) -> Result<(), String> {
-        match option {
-            ("admin", url) => self.admin = Some(url.to_owned()),
-            ("order", "strict") => self.order = Order::Strict,
-            ("order", "pipelined") => self.order = Order::Pipelined,
-            ("order", _) => return Err("order in the address must be strict or pipelined".into()),
-            ("timeout", seconds) => {
-                let seconds = seconds
-                    .parse()
-                    .map_err(|_| "timeout in the address must be 1 to 65535 seconds")?;
-                self.timeout_seconds = Some(seconds);
-            }
-            ("replicator-prefix", prefix) => self.options.replicator_prefix = prefix.into(),
-            ("subscription-prefix", prefix) => {
-                self.options.subscription_prefix = Some(prefix.into())
-            }
-            ("listener", name) => self.options.listener = Some(name.into()),
-            ("trust-name", value) => {
-                self.options.trust_name =
-                    value.parse().map_err(|_| "trust-name in the address must be true or false")?;
-            }
-            ("connections", count) => {
-                self.options.connections =
-                    count.parse().map_err(|_| "connections in the address must be 1 to 65535")?;
-            }
-            _ => self.secrets.set(option, &SECRETS, OTHER_OPTIONS)?,
-        }
-        Ok(())
-    }
-
-    fn check(&self) -> Result<(), String> {
-        let forms = "use pulsar://host:6650 or pulsar+ssl://host:6651";
-        match scheme(&self.url) {
-            Some("pulsar" | "pulsar+ssl") => {}
-            Some(other) => return Err(format!("unknown scheme {other:?} for Pulsar; {forms}")),
-            None => return Err(forms.into()),
-        }
-        self.secrets.check_tls([CA, CERT, KEY], self.url.starts_with("pulsar+ssl:"))?;
-        check_name(self.name())
-    }
-}
-
-impl FromStr for Pulsar {
-    type Err = Malformed;
-
-    fn from_str(text: &str) -> Result<Self, Malformed> {
-        let Address { url, mut options, name } = Address::split(text);
-        // Pulsar addresses have always allowed a trailing `?` or `&`.
-        options.pop_if(|option| *option == ("", ""));
-        let (secrets, order) = Default::default();
-        let mut pulsar = Self {
-            url: url.to_owned(),
-            secrets,
-            admin: None,
-            timeout_seconds: None,
-            options: Box::default(),
-            order,
-            name,
-        };
-        options.into_iter().try_for_each(|option| pulsar.set(option)).map_err(Malformed)?;
-        pulsar.check().map_err(Malformed)?;
-        Ok(pulsar)
-    }
-}
-
-impl fmt::Display for Pulsar {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.url)?;
-        let admin = self.admin.iter().map(|url| format!("admin={url}"));
-        let order = (self.order == Order::Strict).then(|| "order=strict".to_owned());
-        let timeout = self.timeout_seconds.map(|seconds| format!("timeout={seconds}"));
-        let (options, default) = (&self.options, PulsarOptions::default());
-        let others = [
-            order,
-            timeout,
-            options.listener.as_ref().map(|name| format!("listener={name}")),
-            (options.replicator_prefix != default.replicator_prefix)
-                .then(|| format!("replicator-prefix={}", options.replicator_prefix)),
-            options
-                .subscription_prefix
-                .as_ref()
-                .map(|prefix| format!("subscription-prefix={prefix}")),
-            options.trust_name.then(|| "trust-name=true".to_owned()),
-            (options.connections != default.connections)
-                .then(|| format!("connections={}", options.connections)),
-        ];
-        let options =
-            self.secrets.written(&SECRETS).chain(admin).chain(others.into_iter().flatten());
-        write_suffix(f, options, self.name())
-    }
-}
-
-impl TryFrom<String> for Pulsar {
-    type Error = Malformed;
-
-    fn try_from(text: String) -> Result<Self, Malformed> {
-        text.parse()
-    }
-}
-
-impl From<Pulsar> for String {
-    fn from(pulsar: Pulsar) -> Self {
-        pulsar.to_string()
-    }
-}
-
-const TOKEN: &str = "token";
-const CA: &str = "ca";
-const CERT: &str = "cert";
-const KEY: &str = "key";
-const SECRETS: [&str; 4] = [CA, CERT, KEY, TOKEN];
-const OTHER_OPTIONS: &str = "admin, order, timeout, listener, replicator-prefix, subscription-prefix, trust-name or connections";
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn remote_in_a_request_is_the_text_that_was_written() {
-        for text in [
-            "/data/east",
-            "zk://a:2181/ledgers#east",
-            "pulsar://a:6650,b:6650",
-            "pulsar://a?listener=l&replicator-prefix=r&subscription-prefix=s&trust-name=true&connections=2#east",
-            "pulsar+ssl://a?ca=file:/ca&cert=env:C&key=env:K&token=file:/t&admin=https://a:8443&order=strict&timeout=9#east",
-        ] {
-            let remote = Remote::read(text.into()).unwrap();
-            assert_eq!(matches!(remote, Remote::Pulsar(_)), text.starts_with("pulsar"));
-            let sent = serde_json::to_string(&remote).unwrap();
-            assert_eq!(sent, format!("{text:?}"));
-            assert_eq!(serde_json::from_str::<Remote>(&sent).unwrap(), remote);
-        }
-    }
-
-    #[test]
-    fn trailing_separator_is_allowed() {
-        for text in ["pulsar://a", "pulsar://a?order=strict"] {
-            let separator = if text.contains('?') { '&' } else { '?' };
-            assert_eq!(format!("{text}{separator}").parse::<Pulsar>().unwrap().to_string(), text);
-        }
-    }
-
-    #[test]
-    fn what_cannot_be_meant_is_refused_and_no_secret_repeated() {
-        for (text, because) in [
-            ("pulsar://a?token=s3cret", "token in the address: use file:PATH or env:NAME"),
-            ("pulsar://a?s3cret", "unknown option"),
-            ("pulsar://a?token=env:A&token=env:B", "twice"),
-            ("pulsar://a?order=s3cret", "strict or pipelined"),
-            ("pulsar+ssl://a", "add ca=file:PATH"),
-            ("pulsar+ssl://a?ca=env:A&key=env:K", "given together"),
-            ("pulsar://a#east?token=s3cret", "put options before it"),
-            ("pulsar://a?trust-name=s3cret", "true or false"),
-            ("pulsar://a?connections=0", "1 to 65535"),
-            ("pulsar://a#", "invalid cluster name"),
-        ] {
-            let refused = Remote::read(text.into()).unwrap_err().to_string();
-            assert!(refused.contains(because) && !refused.contains("s3cret"), "{text}: {refused}");
         }
     }
 }

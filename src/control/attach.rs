@@ -47,6 +47,9 @@ pub(super) async fn connect_or_open(
     purpose: Purpose,
     handler: Handler,
 ) -> Result<Attached, Failure> {
+    if let Location::Pulsar(address) = location {
+        return Ok(Attached::Local(Owner::of_pulsar(address, purpose, handler)?));
+    }
     let start = Instant::now();
     loop {
         if let Some(stream) = socket::connect(&location.socket_directory()).await? {
@@ -103,6 +106,7 @@ async fn open(
 ) -> Result<(Region, Option<LockFile>), OpenFailure> {
     match location {
         Location::Directory(path) => Ok((open_directory(path, builder, purpose).await?, None)),
+        Location::Pulsar(_) => unreachable!("a Pulsar source has no region to open"),
         Location::Cluster(cluster) => {
             let locked = || format!("another process uses {location}; stop that one first");
             let lock_file = LockFile::acquire(&location.socket_directory())?;

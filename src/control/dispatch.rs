@@ -23,7 +23,7 @@ use super::protocol::{
     StatsOrError, position,
 };
 use super::request::{self, Accepted, ProgressSender, cancellable, report, with_progress};
-use super::{autorecovery, consume, publish, pulsar, replicate, session, verify};
+use super::{autorecovery, consume, publish, pulsar, replicate, session, source, verify};
 use crate::config::Location;
 
 /// Connects to the region's owner process, or makes this process the owner. Waits up to `timeout`
@@ -58,6 +58,7 @@ async fn execute(
     let admin = &owner.admin.clone().on_progress(move |done, total| {
         sender.send_replace(json!({ "looked_at": done, "of": total }));
     });
+    source::admit(admin, &command)?;
     Ok(match command {
         Command::Owner => report(OwnerInfo {
             region: owner.region().name().to_string(),
@@ -68,8 +69,8 @@ async fn execute(
         Command::Consume(request) => report(consume::run(owner, request, inbox, outbox).await?),
         Command::Replicate(request) => report(replicate::run(owner, request, inbox, outbox).await?),
         Command::Receive(request) => report(session::serve(owner, request, inbox, outbox).await?),
-        Command::Verify { to, topics } => {
-            Box::pin(verify::run(owner, (to, topics), inbox, outbox)).await?
+        Command::Verify { to, map, topics } => {
+            Box::pin(verify::run(owner, (to, map.parse()?, topics), inbox, outbox)).await?
         }
         Command::Copies { cluster, topic } => {
             let source = Source { cluster: cluster.into(), topic: topic.into() };
@@ -83,6 +84,11 @@ async fn execute(
         }
         Command::Check { to, topics } => {
             let check = Box::pin(pulsar::check(admin, &to, &topics));
+            cancellable(inbox, outbox, &progress, check).await?
+        }
+        Command::CheckSource { to, map, topics } => {
+            let names = map.parse()?;
+            let check = Box::pin(source::check(admin, to.as_ref(), &names, &topics));
             cancellable(inbox, outbox, &progress, check).await?
         }
         Command::Status { topics } => {

@@ -23,6 +23,7 @@ mod request;
 mod serving;
 mod session;
 mod socket;
+mod source;
 mod startup;
 mod verify;
 

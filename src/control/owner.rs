@@ -20,7 +20,7 @@ use super::lock_file::LockFile;
 use super::overrides::Overrides;
 use super::protocol::Purpose;
 use super::socket;
-use crate::config::Location;
+use crate::config::{Location, Pulsar};
 
 /// How long a shutdown waits for commands in progress.
 pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(15);
@@ -40,7 +40,8 @@ pub(crate) struct Owner {
     location: Location,
     /// `None` for a directory, which the region locks itself.
     lock_file: Option<LockFile>,
-    socket: PathBuf,
+    /// `None` for a Pulsar source, on which any process works directly.
+    socket: Option<PathBuf>,
     closing: watch::Sender<bool>,
     misplaced: watch::Sender<Option<Failure>>,
     listener: Mutex<Option<JoinHandle<()>>>,
@@ -62,21 +63,40 @@ impl Owner {
         })?;
         // Clients have other working directories.
         let location = location.clone().absolute();
-        let owner = Arc::new(Self {
-            admin: Admin::new(Manager::new(Arc::new(region))).address(&location),
+        let admin = Admin::new(Manager::new(Arc::new(region))).address(&location);
+        let owner = Self::new(admin, location, purpose, handler);
+        let owner = Arc::new(Self { lock_file, socket: Some(socket), ..owner });
+        *owner.listener.lock() = Some(tokio::spawn(accept(listener, Arc::downgrade(&owner))));
+        Ok(owner)
+    }
+
+    /// Serves only this process's commands. It does not contact the cluster yet.
+    pub(super) fn of_pulsar(
+        address: &Pulsar,
+        purpose: Purpose,
+        handler: Handler,
+    ) -> Result<Arc<Self>, Failure> {
+        let location = Location::Pulsar(Box::new(address.clone())).absolute();
+        // A shell would split the address at `&`.
+        let admin =
+            Admin::new(Manager::for_pulsar(address.source()?)).address(format!("'{location}'"));
+        Ok(Arc::new(Self::new(admin, location, purpose, handler)))
+    }
+
+    fn new(admin: Admin, location: Location, purpose: Purpose, handler: Handler) -> Self {
+        Self {
+            admin,
             purpose,
             handler,
-            overrides: Overrides::default(),
             location,
-            lock_file,
-            socket,
+            overrides: Overrides::default(),
+            lock_file: None,
+            socket: None,
             closing: watch::Sender::new(false),
             misplaced: watch::Sender::new(None),
             listener: Mutex::default(),
             connections: Mutex::default(),
-        });
-        *owner.listener.lock() = Some(tokio::spawn(accept(listener, Arc::downgrade(&owner))));
-        Ok(owner)
+        }
     }
 
     pub(crate) fn admin(&self) -> &Admin {
@@ -97,8 +117,11 @@ impl Owner {
     /// Ends the streaming commands, waits for the others, and closes the region.
     pub(crate) async fn close(&self) -> Result<(), Failure> {
         // If the directory was replaced, the socket there belongs to another region.
-        if self.in_place().is_ok() && self.lock_file.as_ref().is_none_or(LockFile::is_in_place) {
-            let _ = fs::remove_file(&self.socket);
+        if self.in_place().is_ok()
+            && self.lock_file.as_ref().is_none_or(LockFile::is_in_place)
+            && let Some(socket) = &self.socket
+        {
+            let _ = fs::remove_file(socket);
         }
         if let Some(listener) = self.listener.lock().take() {
             listener.abort();

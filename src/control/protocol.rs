@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use georepl::admin::{InternalStats, Mode, Quorums};
 use georepl::cursor::{ParsePositionError, Position, StartAt};
-use georepl::manager::{self, Progress};
+use georepl::manager::{self, NameMap, Progress};
 use georepl::replicator::verify::Report;
 use georepl::storage::{DigestType, EntryId, LedgerId};
 use serde::{Deserialize, Serialize};
@@ -65,9 +65,17 @@ pub(crate) enum Command {
         to: Pulsar,
         topics: Vec<String>,
     },
+    /// Only for a Pulsar source, which has no socket.
+    CheckSource {
+        to: Option<Pulsar>,
+        map: Renames,
+        topics: Vec<String>,
+    },
     Receive(SessionRequest),
     Verify {
         to: Remote,
+        #[serde(default)]
+        map: Renames,
         topics: Vec<String>,
     },
     /// The digests of a cluster's entries come back as data frames.
@@ -185,6 +193,17 @@ pub(crate) struct ReplicateSettings {
     pub(crate) remote_byte_rate: Option<u64>,
     pub(crate) idle_timeout: Option<Duration>,
     pub(crate) memory_budget: Option<u64>,
+    pub(crate) map: Renames,
+}
+
+/// The values of `--map`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Renames(pub(crate) Vec<String>);
+
+impl Renames {
+    pub(crate) fn parse(&self) -> Result<NameMap, georepl::Error> {
+        NameMap::new(self.0.iter().map(|text| text.parse()).collect::<Result<Vec<_>, _>>()?)
+    }
 }
 
 /// Where a replication without a cursor starts.
@@ -195,6 +214,7 @@ pub(crate) enum InitialPosition {
     Earliest,
     Latest,
     Time(SystemTime),
+    Replicator,
 }
 
 impl From<InitialPosition> for manager::Start {
@@ -202,6 +222,7 @@ impl From<InitialPosition> for manager::Start {
         match position {
             InitialPosition::Earliest => Self::Earliest,
             InitialPosition::Latest => Self::Latest,
+            InitialPosition::Replicator => Self::Replicator,
             InitialPosition::Time(time) => Self::Time(time),
         }
     }

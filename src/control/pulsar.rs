@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use georepl::Error;
 use georepl::admin::Admin;
-use georepl::manager::{PulsarTarget, Remote};
-use georepl::replicator::pulsar::{EmbeddedSchemas, Finding, PulsarRemote};
+use georepl::manager::{NameMap, PulsarTarget, Remote};
+use georepl::replicator::pulsar::{EmbeddedSchemas, Finding, PulsarRemote, SchemaSource};
 
 use super::failure::Failure;
 use super::protocol::{ReplicateRequest, Until};
@@ -16,9 +16,10 @@ use crate::config::Pulsar;
 pub(super) async fn connect(
     admin: &Admin,
     to: &Pulsar,
+    names: &NameMap,
     request: &ReplicateRequest,
 ) -> Result<Remote, NotReady> {
-    let client = client(admin, to).map_err(|error| NotReady::Fatal(error.into()))?;
+    let client = client(admin, to, names).map_err(|error| NotReady::Fatal(error.into()))?;
     if (request.until == Until::End || to.name().is_none())
         && let Err(error) = client.log_in().await
     {
@@ -29,16 +30,14 @@ pub(super) async fn connect(
         }
         return Err(NotReady::Fatal(failure));
     }
-    let mut target = PulsarTarget::new(client);
-    if request.create_topics {
-        target = target.create_topics(admin.region().clone(), request.topics.clone());
-    }
+    let expected = request.create_topics.then(|| request.topics.clone());
+    let target = creating(admin, to, PulsarTarget::new(client).map(names.clone()), expected);
     if let Some(name) = to.name() {
         return Ok(target.named(name));
     }
     let name_through = async |topic: String| {
         // Asking may create the topic, so it has to exist at the source.
-        admin.open_topic(&topic).await?;
+        admin.require_topic(&topic).await?;
         Ok(target.cluster_name(&topic).await?)
     };
     let name = first_success(&request.topics, name_through).await?;
@@ -50,13 +49,25 @@ pub(super) fn named(
     admin: &Admin,
     to: &Pulsar,
     name: &str,
+    names: &NameMap,
     create_topics: bool,
 ) -> Result<Remote, Error> {
-    let target = PulsarTarget::new(client(admin, &to.with_name(name))?);
-    Ok(match create_topics {
-        true => target.create_topics(admin.region().clone(), Vec::new()).named(name),
-        false => target.named(name),
-    })
+    let target = PulsarTarget::new(client(admin, &to.with_name(name), names)?).map(names.clone());
+    Ok(creating(admin, to, target, create_topics.then(Vec::new)).named(name))
+}
+
+/// Creates missing topics if there are `expected` ones, and for a Pulsar source whenever it can.
+fn creating(
+    admin: &Admin,
+    to: &Pulsar,
+    target: PulsarTarget,
+    expected: Option<Vec<String>>,
+) -> PulsarTarget {
+    match (admin.manager().pulsar_source(), expected) {
+        (Some(source), _) if to.has_admin() => target.create_topics_like(source.clone()),
+        (None, Some(expected)) => target.create_topics(admin.region().clone(), expected),
+        _ => target,
+    }
 }
 
 pub(super) async fn check(
@@ -64,9 +75,13 @@ pub(super) async fn check(
     to: &Pulsar,
     topics: &[String],
 ) -> Result<Vec<Finding>, Error> {
-    admin.check_pulsar(&client(admin, to)?, to.name(), topics).await
+    admin.check_pulsar(&client(admin, to, &NameMap::default())?, to.name(), topics).await
 }
 
-fn client(admin: &Admin, to: &Pulsar) -> Result<PulsarRemote, Error> {
-    to.remote(Some(Arc::new(EmbeddedSchemas::new(admin.region().store()))))
+fn client(admin: &Admin, to: &Pulsar, names: &NameMap) -> Result<PulsarRemote, Error> {
+    let schemas: Arc<dyn SchemaSource> = match admin.manager().pulsar_source() {
+        Some(source) => source.clone(),
+        None => Arc::new(EmbeddedSchemas::new(admin.region().store())),
+    };
+    to.remote(Some(names.schemas(schemas)))
 }

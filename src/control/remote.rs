@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use georepl::manager::Remote;
+use georepl::manager::{NameMap, Remote};
 use georepl::replicator::{
     EmbeddedRemote, OpenError, OpenedSession, Opening, RemoteProducer, SessionEvents,
 };
@@ -56,6 +56,7 @@ impl Target {
     ) -> Result<Self, NotReady> {
         let check =
             |name: &str| source.admin.manager().check_remote_name(name).map_err(Failure::from);
+        let names = request.settings.map.parse().map_err(Failure::from)?;
         let (remote, region) = match &request.to {
             config::Remote::Region(location) => {
                 // Do not create a region only to refuse it.
@@ -70,10 +71,11 @@ impl Target {
                 (peer::connect(source.region().name(), to, request.until).await?, None)
             }
             config::Remote::Pulsar(to) => {
-                (pulsar::connect(&source.admin, to, request).await?, None)
+                (pulsar::connect(&source.admin, to, &names, request).await?, None)
             }
         };
-        let target = Self { remote: remote.provisional_name(&likely_name(&request.to)), region };
+        let remote = remote.map(names).provisional_name(&likely_name(&request.to));
+        let target = Self { remote, region };
         if let Err(same_name) = check(target.remote.name()) {
             target.close().await?;
             return Err(same_name.into());
@@ -87,12 +89,13 @@ impl Target {
         source: &Owner,
         name: &str,
         to: &config::Remote,
+        names: NameMap,
         create_topics: bool,
     ) -> Result<Self, Failure> {
         let (remote, region) = match to {
             config::Remote::Peer(to) => (to.named(name)?, None),
             config::Remote::Pulsar(to) => {
-                (pulsar::named(&source.admin, to, name, create_topics)?, None)
+                (pulsar::named(&source.admin, to, name, &names, create_topics)?, None)
             }
             config::Remote::Region(location) => {
                 if let Location::Directory(directory) = location
@@ -110,7 +113,7 @@ impl Target {
                 (Remote::new(name, region.clone()), Some(region))
             }
         };
-        Ok(Self { remote, region })
+        Ok(Self { remote: remote.map(names), region })
     }
 
     pub(crate) async fn close(&self) -> Result<(), Failure> {
@@ -229,6 +232,7 @@ fn name_in(location: &Location) -> Option<&str> {
     match location {
         Location::Directory(directory) => directory.file_name()?.to_str(),
         Location::Cluster(cluster) => cluster.name(),
+        Location::Pulsar(pulsar) => pulsar.name(),
     }
 }
 

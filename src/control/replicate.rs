@@ -8,6 +8,7 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
+use georepl::Admin;
 use georepl::manager::{Manager, Options, Progress, Rate, Remote};
 use georepl::replicator::Poison;
 
@@ -35,7 +36,11 @@ pub(super) async fn run(
     request.topics.retain(|topic| seen.insert(topic.clone()));
     let manager = owner.admin.manager();
     let prepare = async {
-        let selection = select(manager, &mut request).await?;
+        request.settings.map.parse()?;
+        if let Some(source) = manager.pulsar_source() {
+            source.log_in().await.map_err(georepl::Error::from)?;
+        }
+        let selection = select(&owner.admin, &mut request).await?;
         Ok::<_, Failure>((selection, connect(owner, &request, outbox).await?))
     };
     let (selection, target) = tokio::select! {
@@ -63,12 +68,16 @@ pub(super) async fn run(
 
 /// Sets the request's topics from its patterns. With `--follow` it waits for the first match.
 async fn select(
-    manager: &Manager,
+    admin: &Admin,
     request: &mut ReplicateRequest,
 ) -> Result<Option<Selection>, Failure> {
-    let patterns = &request.settings.patterns;
+    let (manager, patterns) = (admin.manager(), &request.settings.patterns);
     if patterns.is_empty() {
-        return Ok(None);
+        // A partitioned topic of Pulsar can gain partitions.
+        let grows = manager.has_pulsar_source() && request.until == Until::Stopped;
+        let selection = grows.then(|| Selection::new(manager, &request.topics)).transpose()?;
+        request.topics = admin.partitions_of(&request.topics).await?;
+        return Ok(selection);
     }
     let mut selection = Selection::new(manager, patterns)?;
     request.topics = selection.next().await?;
@@ -124,8 +133,11 @@ async fn connect(
 
 /// Succeeds as soon as one topic opens. The remote is not touched before that.
 async fn open_any(owner: &Owner, topics: &[String]) -> Result<(), NotReady> {
-    let open = async |name: String| Ok(owner.admin.open_topic(&name).await?);
+    let open = async |name: String| Ok(owner.admin.require_topic(&name).await?);
     let Err(failure) = first_success(topics, open).await else { return Ok(()) };
+    if owner.admin.manager().has_pulsar_source() {
+        return Err(NotReady::Fatal(failure));
+    }
     match owner.admin.topics().await {
         Ok(existing) if !topics.iter().any(|topic| existing.contains(topic)) => {
             Err(NotReady::Fatal(failure))
@@ -145,12 +157,12 @@ async fn record(manager: &Manager, topics: &[String], remote: &str, not_ready: &
 }
 
 impl ReplicateRequest {
-    fn options(&self) -> Options {
+    fn options(&self, is_pulsar: bool) -> Options {
         let Self { topics, until, quarantine_after, rate, settings, .. } = self;
         let options = match until {
             Until::End => Options::new().until_drained(),
             Until::Stopped if !settings.patterns.is_empty() => Options::new().until_deleted(),
-            Until::Stopped if topics.len() == 1 => Options::new().stop_when_blocked(),
+            Until::Stopped if topics.len() == 1 && !is_pulsar => Options::new().stop_when_blocked(),
             // A blocked topic shows in the progress and in `why` while the others continue.
             Until::Stopped => Options::new(),
         };

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt, stream};
+use georepl::manager::NameMap;
 use georepl::replicator::Source;
 use georepl::replicator::verify::{
     Copied, CopyReader, Item, Scan, VerifyError, decode_copies, encode_copies,
@@ -35,12 +36,15 @@ struct Target {
 
 pub(super) async fn run(
     owner: &Owner,
-    (to, topics): (Remote, Vec<String>),
+    (to, names, topics): (Remote, NameMap, Vec<String>),
     inbox: &mut Inbox,
     outbox: &mut Outbox,
 ) -> Result<Value, Failure> {
     let topics = if topics.is_empty() { owner.admin.topics().await? } else { topics };
-    let target = Box::pin(Target::connect(owner, &to, &topics)).await?;
+    let topics = owner.admin.partitions_of(&topics).await?;
+    let renamed: Vec<_> = topics.iter().map(|topic| names.apply(topic)).collect();
+    let mut target = Box::pin(Target::connect(owner, &to, &renamed)).await?;
+    target.reader = names.copies(target.reader);
     let progress = ProgressSender::default();
     let verification = Box::pin(verify(owner, &target, topics, &progress));
     let outcome = tokio::select! {

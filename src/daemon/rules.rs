@@ -9,6 +9,7 @@ use georepl::replicator::{Poison, Rate};
 
 use crate::config::file::{Config, RemoteTable, RuleTable, Size, Text};
 use crate::config::{self, Location, full_pattern};
+use crate::control::protocol::Renames;
 use crate::control::{Owner, Target};
 
 /// The clients of the configured remotes. A reload keeps those whose address is unchanged, so that
@@ -16,11 +17,16 @@ use crate::control::{Owner, Target};
 #[derive(Default)]
 pub(super) struct Remotes(BTreeMap<Identity, Target>);
 
-/// The name, the address and `create_topics`.
-type Identity = (String, String, bool);
+/// The name, the address, `create_topics` and `map`.
+type Identity = (String, String, bool, Vec<String>);
 
 fn identity(name: &str, table: &RemoteTable) -> Identity {
-    (name.to_owned(), serde_json::json!(table.url.0).to_string(), table.create_topics)
+    (
+        name.to_owned(),
+        serde_json::json!(table.url.0).to_string(),
+        table.create_topics,
+        table.map.0.clone(),
+    )
 }
 
 impl Remotes {
@@ -33,7 +39,9 @@ impl Remotes {
             owner.admin().manager().check_remote_name(name).map_err(|error| failed(&error))?;
             let key = identity(name, table);
             if !self.0.contains_key(&key) {
-                let target = Target::named(owner, name, &table.url.0, table.create_topics).await;
+                let names = Renames(table.map.0.clone()).parse()?;
+                let target =
+                    Target::named(owner, name, &table.url.0, names, table.create_topics).await;
                 self.0.insert(key.clone(), target.map_err(|error| failed(&error))?);
             }
             rules = rules.remote(tuned(self.0[&key].remote.clone(), table));
@@ -117,6 +125,10 @@ pub(super) fn check(config: &Config) -> Result<(), Error> {
         if !rule.except.0.iter().all(is_pattern) {
             return error("except", pattern.to_owned());
         }
+        let is_pulsar = matches!(config.region.0, Location::Pulsar(_));
+        if let Err(why) = options(rule).check(is_pulsar) {
+            return error(if is_pulsar { "quarantine_after" } else { "start" }, why.to_string());
+        }
         if rule.to.0.is_empty() {
             return error("to", "expected the name of at least one remote".to_owned());
         }
@@ -146,6 +158,7 @@ fn check_remote(config: &Config, name: &str, table: &RemoteTable) -> Result<(), 
         Location::Directory(path) if path.exists() => None,
         Location::Directory(path) => path.file_name().and_then(|name| name.to_str()),
         Location::Cluster(cluster) => cluster.name(),
+        Location::Pulsar(pulsar) => pulsar.name(),
     };
     if own_name == Some(name) {
         return Err(error("", &"the region has this name too; cluster names must differ"));
@@ -154,12 +167,13 @@ fn check_remote(config: &Config, name: &str, table: &RemoteTable) -> Result<(), 
         config::Remote::Peer(peer) => (peer.name(), false, peer.client().map(drop)),
         config::Remote::Pulsar(to) => (to.name(), to.has_admin(), to.remote(None).map(drop)),
         config::Remote::Region(Location::Cluster(cluster)) => (cluster.name(), false, Ok(())),
-        config::Remote::Region(Location::Directory(_)) => (None, false, Ok(())),
+        config::Remote::Region(_) => (None, false, Ok(())),
     };
     client.map_err(|why| error(".url", &why))?;
     if let Some(other) = name_in_url.filter(|other| *other != name) {
         return Err(error(".url", &format!("the address names the cluster {other}, not {name}")));
     }
+    Renames(table.map.0.clone()).parse().map_err(|why| error(".map", &why))?;
     if table.create_topics && !has_admin {
         return Err(error(".create_topics", &"it needs a Pulsar address with ?admin=URL"));
     }

@@ -31,6 +31,18 @@ impl Settings {
 
     pub(super) fn new(config: Config) -> Result<Self, Error> {
         logging::filter(&config)?;
+        if let Location::Pulsar(address) = &config.region.0 {
+            address.source().map_err(|error| config.error("source", error))?;
+            let tables = [
+                ("listener", config.listener.is_some()),
+                ("autorecovery", config.autorecovery.is_some()),
+            ];
+            if let Some((key, _)) = tables.into_iter().find(|(_, is_set)| *is_set) {
+                return Err(
+                    config.error(key, "it needs a region, and the source is a Pulsar cluster")
+                );
+            }
+        }
         rules::check(&config)?;
         let http = config.http.as_ref().map(|table| http(&config, table)).transpose()?;
         let listener =

@@ -99,15 +99,23 @@ pub(super) async fn topics(app: App) -> Reply {
     reply(app.admin()?.topics().await?)
 }
 
+/// Fails unless this process can report on the topic. For a Pulsar source, the report says that.
+async fn find_topic(app: &App, topic: &str) -> Result<()> {
+    match app.admin()? {
+        admin if admin.manager().has_pulsar_source() => Ok(()),
+        admin => app.on_topic(topic, admin.inspect_topic(topic)).await.map(drop),
+    }
+}
+
 pub(super) async fn topic_status(app: App, Path(path): Path<TopicPath>) -> Reply {
     let (admin, topic) = (app.admin()?, path.name()?);
-    app.on_topic(&topic, admin.inspect_topic(&topic)).await?;
+    find_topic(&app, &topic).await?;
     reply(admin.status(&[topic]).await?)
 }
 
 pub(super) async fn topic_why(app: App, Path(path): Path<TopicPath>) -> Reply {
     let (admin, topic) = (app.admin()?, path.name()?);
-    app.on_topic(&topic, admin.inspect_topic(&topic)).await?;
+    find_topic(&app, &topic).await?;
     reply(admin.why(&[topic]).await?)
 }
 

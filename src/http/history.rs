@@ -37,10 +37,10 @@ pub(crate) struct Sample {
 }
 
 impl Sample {
-    /// `None` if another process replicates the topic.
+    /// `None` if another process replicates the topic, unless this one stands by for it.
     pub(crate) fn of(snapshot: Snapshot) -> Option<Self> {
         let condition = match snapshot.state {
-            State::OwnedElsewhere => return None,
+            State::OwnedElsewhere if snapshot.reason != "standby" => return None,
             State::Paused => Condition::Paused,
             _ if snapshot.needs_operator => Condition::Stuck,
             State::Blocked => Condition::Stuck,

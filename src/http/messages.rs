@@ -78,6 +78,7 @@ pub(super) async fn publish(
     Path(path): Path<TopicPath>,
     body: Body,
 ) -> Result<Json<Published>> {
+    app.admin()?.require_region()?;
     let (region, name, limit) =
         (app.admin()?.region(), path.name()?, app.settings().body_bytes_max);
     let too_large = || {

@@ -56,6 +56,9 @@ impl Monitor {
 
     async fn sample_storage(&self) {
         let region = self.host.admin().region();
+        if self.host.admin().manager().has_pulsar_source() {
+            return;
+        }
         loop {
             let probe = async {
                 // Any key will do.

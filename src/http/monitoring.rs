@@ -22,7 +22,8 @@ pub(super) fn not_ready(state: &State) -> Option<&'static str> {
         Some("the region's files were moved or removed")
     } else if monitor.metadata_error.lock().is_some() {
         Some("the metadata store is unavailable")
-    } else if writable.count() < region.quorums().ensemble() {
+    } else if !admin.manager().has_pulsar_source() && writable.count() < region.quorums().ensemble()
+    {
         Some("too few bookies are writable")
     } else {
         None

@@ -5,10 +5,13 @@ use std::sync::{Arc, Weak};
 
 use georepl_cursor::check_topic_name;
 use georepl_replicator::metrics::Metrics;
+#[cfg(feature = "pulsar")]
+use georepl_replicator::pulsar::PulsarSource;
 use georepl_replicator::{MemoryBudget, RateLimiter};
 use parking_lot::Mutex;
 
 use super::options::Options;
+use super::pattern::Pattern;
 use super::remote::{Quota, Remote};
 use super::replication::Replication;
 use super::slots::Slots;
@@ -21,6 +24,11 @@ pub(super) type TopicFilter = Arc<dyn Fn(&str) -> bool + Send + Sync>;
 
 pub(super) struct Context {
     pub(super) region: Arc<Region>,
+    /// If set, the topics are this cluster's, and the region is empty.
+    #[cfg(feature = "pulsar")]
+    pub(super) pulsar: Option<Arc<PulsarSource>>,
+    /// What the rules can match. A Pulsar source lists nothing else.
+    pub(super) patterns: Mutex<Vec<Pattern>>,
     pub(super) slots: Slots,
     pub(super) budget: MemoryBudget,
     pub(super) metrics: Metrics,
@@ -34,7 +42,25 @@ impl Context {
         let (budget, metrics) = (MemoryBudget::default(), Metrics::new());
         metrics.watch_budget(region.name(), budget.clone());
         let (slots, filter, quotas) = Default::default();
-        Self { region, slots, budget, metrics, filter, quotas }
+        let patterns = Mutex::new(vec![Pattern::unchecked("*")]);
+        Self {
+            region,
+            #[cfg(feature = "pulsar")]
+            pulsar: None,
+            patterns,
+            slots,
+            budget,
+            metrics,
+            filter,
+            quotas,
+        }
+    }
+
+    pub(super) fn is_pulsar(&self) -> bool {
+        #[cfg(feature = "pulsar")]
+        return self.pulsar.is_some();
+        #[cfg(not(feature = "pulsar"))]
+        false
     }
 
     pub(super) fn start(
@@ -46,6 +72,8 @@ impl Context {
         let region = self.region.clone();
         check_topic_name(&topic).map_err(Error::invalid)?;
         remote.check(region.name(), &options)?;
+        remote.names.check(&topic)?;
+        options.check(self.is_pulsar())?;
         let replication = self.slots.occupy(&topic, &remote.name, || {
             let metrics = self.metrics.replication(region.name(), remote.name(), &topic);
             let limiter = RateLimiter::new(options.rate);
@@ -54,7 +82,16 @@ impl Context {
         });
         let ((replication, slot), quota) = (replication?, self.quota(remote.name()));
         let (remote, handle) = (remote.clone(), replication.clone());
-        Supervisor { region, remote, quota, options, replication }.spawn(slot);
+        Supervisor {
+            region,
+            #[cfg(feature = "pulsar")]
+            pulsar: self.pulsar.clone(),
+            remote,
+            quota,
+            options,
+            replication,
+        }
+        .spawn(slot);
         Ok(handle)
     }
 

@@ -1,4 +1,4 @@
-//! Follows the set of a region's topics.
+//! Follows the set of a source's topics.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -11,15 +11,19 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::{Instant, sleep_until};
 
+use super::context::Context;
+use super::pattern::Pattern;
 use crate::error::Error;
-use crate::region::{Region, TopicEvent};
+use crate::region::TopicEvent;
 
-/// Reports the topics of a region as they are created and deleted.
+/// Reports the topics of a source as they are created and deleted.
 ///
-/// Changes by this process are reported at once. On BookKeeper it also lists the topics
+/// Changes by this process are reported at once. On BookKeeper and Pulsar it also lists the topics
 /// periodically, to find the changes of other processes.
 pub struct TopicWatch {
-    region: Arc<Region>,
+    context: Arc<Context>,
+    /// A Pulsar source lists only these.
+    patterns: Vec<Pattern>,
     interval: Arc<Mutex<Duration>>,
     events: UnboundedReceiver<TopicEvent>,
     topics: BTreeSet<Arc<str>>,
@@ -29,11 +33,23 @@ pub struct TopicWatch {
 }
 
 impl TopicWatch {
-    pub(super) fn new(region: Arc<Region>, interval: Arc<Mutex<Duration>>) -> Self {
-        let (events, topics) = (region.topic_events(), BTreeSet::new());
-        let mut watch = Self { region, interval, events, topics, next_scan: None, scan: None };
+    pub(super) fn new(context: Arc<Context>, interval: Arc<Mutex<Duration>>) -> Self {
+        let (events, topics) = (context.region.topic_events(), BTreeSet::new());
+        let patterns = vec![Pattern::unchecked("*")];
+        let mut watch =
+            Self { context, patterns, interval, events, topics, next_scan: None, scan: None };
         watch.rescan();
         watch
+    }
+
+    /// Lists only the topics of a Pulsar source that match these patterns, which needs fewer
+    /// permissions. A region lists all its topics. Returns whether the listing changes.
+    pub fn restrict(&mut self, patterns: Vec<Pattern>) -> bool {
+        let globs = |patterns: &[Pattern]| Vec::from_iter(patterns.iter().map(Pattern::to_string));
+        let changes = self.context.is_pulsar() && globs(&patterns) != globs(&self.patterns);
+        self.patterns = patterns;
+        self.rescan();
+        changes
     }
 
     /// Waits for the next listing or event, and returns the full names of the topics that it has
@@ -46,7 +62,8 @@ impl TopicWatch {
             // Events wait during a scan, so that an older listing never overrides them.
             if let Some(scan) = &mut self.scan {
                 let listed = scan.await;
-                let repeats = listed.is_err() || self.region.is_shared();
+                let repeats =
+                    listed.is_err() || self.context.region.is_shared() || self.context.is_pulsar();
                 let next = Instant::now().checked_add(*self.interval.lock());
                 (self.scan, self.next_scan) = (None, next.filter(|_| repeats));
                 let listed: BTreeSet<Arc<str>> = listed?.into_iter().map(Arc::from).collect();
@@ -74,7 +91,13 @@ impl TopicWatch {
 
     /// Makes the next [`changed`](Self::changed) return the result of a new listing.
     pub(super) fn rescan(&mut self) {
-        let (region, known) = (self.region.clone(), self.topics.clone());
+        #[cfg(feature = "pulsar")]
+        if let Some(cluster) = self.context.pulsar.clone() {
+            let patterns = self.patterns.clone();
+            self.scan = Some(async move { super::source::list(&cluster, &patterns).await }.boxed());
+            return;
+        }
+        let (region, known) = (self.context.region.clone(), self.topics.clone());
         let scan = async move {
             let listed = region.topics_assuming(&|name| known.contains(name)).await;
             listed.map_err(|error| Error::other(format!("cannot list the topics: {error}")))

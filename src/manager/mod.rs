@@ -10,6 +10,7 @@ mod discovery;
 pub(crate) mod lookup;
 pub(crate) mod loss;
 mod monitor;
+mod names;
 mod options;
 mod pattern;
 pub(crate) mod pause;
@@ -22,6 +23,8 @@ mod replication;
 mod restore;
 mod rules;
 pub(crate) mod slots;
+#[cfg(feature = "pulsar")]
+pub(crate) mod source;
 pub(crate) mod stall;
 pub(crate) mod start;
 pub(crate) mod stops;
@@ -35,10 +38,13 @@ use georepl_replicator::MemoryUsage;
 pub use georepl_replicator::Rate;
 use georepl_replicator::metrics::Metrics;
 pub use georepl_replicator::metrics::ReplicationState as State;
+#[cfg(feature = "pulsar")]
+use georepl_replicator::pulsar::PulsarSource;
 use parking_lot::Mutex;
 
 use self::context::Context;
 pub use self::discovery::TopicWatch;
+pub use self::names::{NameMap, Rename};
 pub use self::options::Options;
 pub use self::pattern::Pattern;
 pub use self::progress::{Counters, Progress, Snapshot};
@@ -58,7 +64,8 @@ use crate::region::Region;
 const SCAN_INTERVAL: Duration = Duration::from_secs(5);
 const SCAN_INTERVAL_MIN: Duration = Duration::from_millis(10);
 
-/// Supervises the replications of one region. Create one manager per region and clone it.
+/// Supervises the replications of one region or Pulsar cluster. Create one manager for each, and
+/// clone it.
 ///
 /// A replication runs until it is stopped, whether or not its caller keeps the [`Replication`]
 /// handle. Dropping the last clone of the manager stops all replications without waiting for them.
@@ -75,14 +82,39 @@ struct Inner {
 impl Manager {
     /// A manager without replications.
     pub fn new(region: Arc<Region>) -> Self {
+        Self::with(Context::new(region))
+    }
+
+    /// A manager that replicates the topics of a Pulsar cluster. It stores nothing locally. A
+    /// second manager with the same rules stands by, and takes over the topics that this one releases.
+    #[cfg(feature = "pulsar")]
+    pub fn for_pulsar(source: Arc<PulsarSource>) -> Self {
+        let mut context =
+            Context::new(Arc::new(Region::builder().name(&**source.name()).in_memory()));
+        context.pulsar = Some(source);
+        Self::with(context)
+    }
+
+    /// The source, if it is a Pulsar cluster.
+    #[cfg(feature = "pulsar")]
+    pub fn pulsar_source(&self) -> Option<&Arc<PulsarSource>> {
+        self.0.context.pulsar.as_ref()
+    }
+
+    /// Whether the source is a Pulsar cluster.
+    pub fn has_pulsar_source(&self) -> bool {
+        self.0.context.is_pulsar()
+    }
+
+    fn with(context: Context) -> Self {
         Self(Arc::new(Inner {
-            context: Arc::new(Context::new(region)),
+            context: Arc::new(context),
             scan_interval: Arc::new(Mutex::new(SCAN_INTERVAL)),
             reconciler: Mutex::default(),
         }))
     }
 
-    /// The source region.
+    /// The source region. For a Pulsar source it is an empty region in memory, with the cluster's name.
     pub fn region(&self) -> &Arc<Region> {
         &self.0.context.region
     }
@@ -112,7 +144,8 @@ impl Manager {
     /// # Errors
     /// As for [`Rules::validate`].
     pub fn check(&self, rules: &Rules) -> Result<(), Error> {
-        rules.validate(self.region().name())
+        rules.validate(self.region().name())?;
+        rules.options().try_for_each(|options| options.check(self.has_pulsar_source()))
     }
 
     /// Applies the current rules again. Call it when the [`Policy`] has changed. It returns after
@@ -133,7 +166,7 @@ impl Manager {
         }
     }
 
-    /// Sets how often a region on BookKeeper is listed, to find the topics of other processes. The
+    /// Sets how often a region on BookKeeper or a Pulsar source is listed, to find new topics. The
     /// default is 5 s. It takes effect after the next listing.
     pub fn set_scan_interval(&self, interval: Duration) {
         *self.0.scan_interval.lock() = interval.max(SCAN_INTERVAL_MIN);
@@ -141,7 +174,7 @@ impl Manager {
 
     /// Follows the region's topics, for a caller that starts replications itself.
     pub fn watch_topics(&self) -> TopicWatch {
-        TopicWatch::new(self.region().clone(), self.0.scan_interval.clone())
+        TopicWatch::new(self.0.context.clone(), self.0.scan_interval.clone())
     }
 
     /// Sets the bytes that all replications together may hold in memory. The default is 256 MiB.
@@ -249,6 +282,17 @@ impl Manager {
         if let Ok(topic) = lookup::open_topic(self.region(), topic).await {
             stops::record_retry(topic.ledger(), remote, reason).await;
         }
+    }
+
+    /// The full names of the source's topics, sorted. With rules, those of a Pulsar source are
+    /// limited to the rules' patterns.
+    pub(crate) async fn topics(&self) -> Result<Vec<String>, Error> {
+        #[cfg(feature = "pulsar")]
+        if let Some(cluster) = self.pulsar_source() {
+            let patterns = self.0.context.patterns.lock().clone();
+            return source::list(cluster, &patterns).await;
+        }
+        self.region().topics().await.map_err(Error::other)
     }
 
     pub(crate) fn slots(&self) -> &Slots {

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use georepl_cursor::ManagedLedger;
 use georepl_replicator::{Reason, Replicator, Why};
 use tokio::time::sleep;
 
-use super::{stall, stops};
+use super::stall;
 
 /// A busy replicator changes with every batch. Changes within this time cause one check.
 const DEBOUNCE: Duration = Duration::from_millis(200);
@@ -14,9 +13,8 @@ const DEBOUNCE: Duration = Duration::from_millis(200);
 /// Returns when the replicator has crashed, or when it is blocked and `until_blocked` is set.
 /// Records stalls as they happen, because the process may be killed. It needs no timer while the
 /// replicator waits for entries.
-pub(super) async fn run(
-    topic: &ManagedLedger,
-    remote: &str,
+pub(super) async fn run<F: Future<Output = ()>>(
+    write: impl Fn(Option<Reason>) -> F,
     replicator: &Replicator,
     until_blocked: bool,
 ) -> Why {
@@ -45,7 +43,7 @@ pub(super) async fn run(
             _ => recorded.clone(),
         };
         if record != recorded {
-            stops::record_reason(topic, remote, record.as_ref()).await;
+            write(record.clone()).await;
             recorded = record;
         }
         sleep(DEBOUNCE).await;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use georepl_replicator::{Limits, Poison, Rate};
 
 use super::start::Start;
+use crate::error::Error;
 
 /// The settings of one replication. By default it follows the topic until it is stopped, and
 /// restarts after a failure.
@@ -86,7 +87,10 @@ impl Options {
     /// These options for a topic that was created after its replication was requested. All its
     /// entries are new, so [`Start::Latest`] becomes [`Start::Earliest`].
     pub fn for_new_topic(self) -> Self {
-        if self.start == Start::Latest { self.start(Start::Earliest) } else { self }
+        match self.start {
+            Start::Latest | Start::Replicator => self.start(Start::Earliest),
+            _ => self,
+        }
     }
 
     /// What to do with an entry that cannot be published. By default it blocks the topic.
@@ -123,6 +127,25 @@ impl Options {
     /// Overrides the remote's [`Limits::window_entries`].
     pub fn window_entries(self, entries: u32) -> Self {
         Self { window_entries: Some(entries), ..self }
+    }
+
+    /// Checks that a region, or else a Pulsar source, supports these settings.
+    ///
+    /// # Errors
+    /// [`InvalidInput`](crate::ErrorKind::InvalidInput), with the remedy.
+    pub fn check(&self, is_pulsar: bool) -> Result<(), Error> {
+        Err(Error::invalid(match self {
+            Self { start: Start::Replicator, .. } if !is_pulsar => Start::NEEDS_PULSAR,
+            Self { poison: Poison::Quarantine { .. }, .. } if is_pulsar => {
+                "a Pulsar source has no quarantine, because Pulsar deletes acknowledged entries; let \
+                 a rejected entry block its topic, and use georepl skip"
+            }
+            Self { restore: true, .. } if is_pulsar => {
+                "a restore needs a region as its source; use --forward to include the messages of \
+                 other clusters"
+            }
+            _ => return Ok(()),
+        }))
     }
 
     /// Quarantine would set aside every entry of a restore that the remote refuses.

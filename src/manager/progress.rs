@@ -44,6 +44,12 @@ pub struct Progress {
     pub retrying: bool,
     /// The last failure. A successful restart clears it.
     pub failed: Option<String>,
+    /// For a Pulsar source, the [`Snapshot::reason`] for which no replicator runs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub waiting: Option<String>,
+    /// Entries that a Pulsar source deleted, or may have deleted, before they were replicated.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub gap: Option<String>,
 }
 
 impl Progress {
@@ -78,7 +84,8 @@ pub struct Snapshot {
     /// The state.
     pub state: ReplicationState,
     /// A stable name: a [`Diagnosis::name`](crate::replicator::Diagnosis::name), `starting`,
-    /// `paused`, `owned-elsewhere`, `not-opened` or `not-running`.
+    /// `paused`, `owned-elsewhere`, `not-opened` or `not-running`. A Pulsar source adds `gap`,
+    /// `standby`, `source-unavailable` and `source-refused`.
     pub reason: &'static str,
     /// How long the reason has applied.
     pub since: Duration,

@@ -1,35 +1,68 @@
 //! An Apache Pulsar cluster as a remote.
 
 use std::collections::BTreeMap;
+use std::future::ready;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
-use georepl_replicator::pulsar::{PulsarError, PulsarRemote, Remedy, partition_of};
-use georepl_replicator::{OpenError, OpenedSession, Opening, RemoteProducer, SessionEvents};
+use futures::TryStreamExt;
+use georepl_replicator::pulsar::{PulsarError, PulsarRemote, PulsarSource, Remedy, partition_of};
+use georepl_replicator::verify::{self, Item};
+use georepl_replicator::{
+    OpenError, OpenedSession, Opening, RemoteProducer, SessionEvents, Source,
+};
 
+use super::names::NameMap;
 use super::remote::{Diagnostics, Remote};
 use crate::error::{Error, ErrorKind};
 use crate::region::Region;
+
+/// How long the start of a remote topic is searched for earlier copies.
+const COPY_SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Builds a [`Remote`] for a Pulsar cluster.
 #[derive(Debug)]
 pub struct PulsarTarget {
     client: PulsarRemote,
-    /// Set if missing topics are created: the source, and topics that it may not have yet.
-    create_from: Option<(Arc<Region>, Vec<String>)>,
+    /// Set if missing topics are created.
+    create_from: Option<Template>,
+    names: NameMap,
+}
+
+/// What gives a created topic its partition count.
+#[derive(Debug)]
+enum Template {
+    /// With the topics that the region may not have yet.
+    Region(Arc<Region>, Vec<String>),
+    Pulsar(Arc<PulsarSource>),
 }
 
 impl PulsarTarget {
     /// A target that uses this client and creates no topics.
     pub fn new(client: PulsarRemote) -> Self {
-        Self { client, create_from: None }
+        Self { client, create_from: None, names: NameMap::default() }
     }
 
     /// Creates missing topics through the admin API. A partitioned topic gets as many partitions as
     /// the topics of `source` and the `expected` topics indicate.
     #[must_use]
     pub fn create_topics(self, source: Arc<Region>, expected: Vec<String>) -> Self {
-        Self { create_from: Some((source, expected)), ..self }
+        Self { create_from: Some(Template::Region(source, expected)), ..self }
+    }
+
+    /// Creates missing topics with the partition counts of `source`, and adds the partitions that
+    /// it gains.
+    #[must_use]
+    pub fn create_topics_like(self, source: Arc<PulsarSource>) -> Self {
+        Self { create_from: Some(Template::Pulsar(source)), ..self }
+    }
+
+    /// Gives topics other names in this cluster. The client's schemas must come from
+    /// [`NameMap::schemas`].
+    #[must_use]
+    pub fn map(self, names: NameMap) -> Self {
+        Self { names, ..self }
     }
 
     /// Asks the broker that serves `topic` for the cluster's name. This may create the topic.
@@ -37,6 +70,7 @@ impl PulsarTarget {
     /// # Errors
     /// The broker is unreachable or rejects the request.
     pub async fn cluster_name(&self, topic: &str) -> Result<Arc<str>, Error> {
+        let topic = &self.names.apply(topic);
         self.create(topic).await?;
         Ok(self.client.name(topic).await?)
     }
@@ -44,31 +78,44 @@ impl PulsarTarget {
     /// The remote, with the cluster's name.
     pub fn named(self, name: impl Into<Arc<str>>) -> Remote {
         let (limits, target) = (self.client.limits(), Arc::new(self));
-        let mut remote = Remote::new(name, target.clone()).limits(limits);
+        let mut remote = Remote::new(name, target.clone()).limits(limits).map(target.names.clone());
         remote.diagnostics = Some(target);
         remote
     }
 
+    /// `topic` is the name in this cluster.
     async fn create(&self, topic: &str) -> Result<(), PulsarError> {
-        let Some((source, expected)) = &self.create_from else { return Ok(()) };
-        let Some((root, _)) = partition_of(topic) else {
+        let Some(template) = &self.create_from else { return Ok(()) };
+        let Some((root, index)) = partition_of(topic) else {
             return self.client.create_topic(topic, 0).await;
         };
         if self.client.look_up(topic).await == Ok(true) {
             return Ok(());
         }
-        let unlisted =
-            |error| PulsarError::Unfit(format!("cannot count the source's partitions: {error}"));
-        let mut topics = source.topics().await.map_err(unlisted)?;
-        topics.extend_from_slice(expected);
-        topics.push(topic.to_owned());
-        self.client.create_topic(root, partition_counts(&topics)[root]).await
+        let at_source = self.names.revert(root);
+        match template {
+            Template::Region(source, expected) => {
+                let mut topics = source.topics().await.map_err(|error| {
+                    PulsarError::Unfit(format!("cannot count the source's partitions: {error}"))
+                })?;
+                topics.extend_from_slice(expected);
+                topics.push(self.names.revert(topic));
+                let count = partition_counts(&topics).get(&*at_source).copied();
+                self.client.create_topic(root, count.unwrap_or(index + 1)).await
+            }
+            Template::Pulsar(source) => {
+                let count = source.partitions(&at_source).await?.unwrap_or(0).max(index + 1);
+                self.client.create_topic(root, count).await?;
+                self.client.grow_topic(root, count).await
+            }
+        }
     }
 }
 
 #[async_trait]
 impl Diagnostics for PulsarTarget {
     async fn preflight(&self, topic: &str) -> Result<(), Error> {
+        let topic = &self.names.apply(topic);
         let ready = async {
             self.create(topic).await?;
             self.client.look_up(topic).await
@@ -81,7 +128,29 @@ impl Diagnostics for PulsarTarget {
     }
 
     fn read_back_problem(&self, topic: &str) -> Option<String> {
-        self.client.read_back_problem(topic)
+        self.client.read_back_problem(&self.names.apply(topic))
+    }
+
+    async fn has_copies(&self, Source { cluster, topic }: Source) -> Result<bool, Error> {
+        let topic = self.names.apply(&topic);
+        self.client.log_in().await?;
+        let scan = async {
+            if self.client.look_up(&topic).await? {
+                self.client.scan(&topic).await.map(Some)
+            } else {
+                Ok(None)
+            }
+        };
+        let copies = match scan.await {
+            Ok(Some(scan)) => verify::copies(scan, cluster),
+            Err(error) if error.remedy() == Remedy::Reconnect => return Err(error.into()),
+            // The topic is missing, or the role may not read it.
+            Ok(None) | Err(_) => return Ok(false),
+        };
+        let search =
+            copies.try_any(|batch| ready(batch.iter().any(|it| matches!(it, Item::Entry(_)))));
+        let found = tokio::time::timeout(COPY_SEARCH_TIMEOUT, search).await;
+        found.unwrap_or(Ok(false)).map_err(|error| Error::new(ErrorKind::Unreachable, error))
     }
 }
 

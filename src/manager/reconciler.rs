@@ -150,6 +150,9 @@ impl Task {
                 quota
             });
             self.quotas = quotas.collect();
+            *context.patterns.lock() = rules.patterns();
+            // The topics that a wider listing adds are not new.
+            self.listed &= !self.watch.restrict(rules.patterns());
             self.plan = Arc::new(Plan { context, rules, lookups });
         }
         let names: BTreeSet<_> = self.topics.keys().cloned().collect();

@@ -9,6 +9,7 @@ use georepl_replicator::{
 };
 use tokio::sync::Semaphore;
 
+use super::names::NameMap;
 use super::options::Options;
 use crate::error::Error;
 use crate::region::Region;
@@ -24,6 +25,7 @@ pub struct Remote {
     pub(super) producer: Arc<dyn RemoteProducer>,
     limits: Arc<Limits>,
     pub(super) rate: Option<Rate>,
+    pub(super) names: NameMap,
     pub(super) diagnostics: Option<Arc<dyn Diagnostics>>,
 }
 
@@ -40,7 +42,7 @@ impl Quota {
     }
 }
 
-/// What a remote can report about a topic outside a session.
+/// What a remote can report about a topic outside a session. Topics have the source's names.
 #[async_trait]
 pub(super) trait Diagnostics: Send + Sync {
     /// Fails if the topic cannot be replicated until the remote is reconfigured.
@@ -48,6 +50,10 @@ pub(super) trait Diagnostics: Send + Sync {
 
     /// Why the remote could not be searched for duplicates.
     fn read_back_problem(&self, topic: &str) -> Option<String>;
+
+    /// Whether the remote has entries of this topic from this cluster.
+    #[cfg(feature = "pulsar")]
+    async fn has_copies(&self, source: georepl_replicator::Source) -> Result<bool, Error>;
 }
 
 impl Remote {
@@ -59,6 +65,7 @@ impl Remote {
             producer,
             limits: Arc::default(),
             rate: None,
+            names: NameMap::default(),
             diagnostics: None,
         }
     }
@@ -78,6 +85,17 @@ impl Remote {
     #[must_use]
     pub fn rate(self, rate: Rate) -> Self {
         Self { rate: Some(rate), ..self }
+    }
+
+    /// Gives topics other names at the remote. For Pulsar, use `PulsarTarget::map` instead.
+    #[must_use]
+    pub fn map(self, names: NameMap) -> Self {
+        Self { names, ..self }
+    }
+
+    /// The name that a topic of the source has at the remote.
+    pub fn topic_name(&self, topic: &str) -> String {
+        self.names.apply(topic)
     }
 
     /// Sets the name that [`record_start_failure`](super::Manager::record_start_failure) was given
@@ -102,10 +120,11 @@ impl Remote {
         self.name == other.name
             && Arc::ptr_eq(&self.producer, &other.producer)
             && self.limits == other.limits
+            && self.names == other.names
     }
 
     pub(super) fn config(&self, region: &str, topic: &str, options: &Options) -> ReplicatorConfig {
-        let mut config = ReplicatorConfig::new(region, self.name.clone(), topic);
+        let mut config = ReplicatorConfig::new(region, self.name.clone(), self.topic_name(topic));
         (config.poison, config.limits) = (options.effective_poison(), options.limits(&self.limits));
         config
     }

@@ -57,6 +57,7 @@ struct Last {
     backlog: u64,
     quarantine: usize,
     read_back_problem: Option<String>,
+    gap: Option<String>,
 }
 
 pub(super) enum Phase {
@@ -67,7 +68,17 @@ pub(super) enum Phase {
     Paused(ManagedLedger, Offset),
     OwnedElsewhere(String),
     Failed(String),
+    #[cfg_attr(not(feature = "pulsar"), expect(dead_code, reason = "only a Pulsar source waits"))]
+    Waiting(Wait),
     Stopped,
+}
+
+/// Why the topic of a Pulsar source has no replicator.
+pub(super) struct Wait {
+    pub(super) state: ReplicationState,
+    pub(super) reason: &'static str,
+    pub(super) detail: String,
+    pub(super) backlog: u64,
 }
 
 /// How a replication finished.
@@ -258,6 +269,11 @@ impl Replication {
         self.0.state.send_modify(|state| state.last.quarantine = entries);
     }
 
+    #[cfg(feature = "pulsar")]
+    pub(super) fn set_gap(&self, gap: Option<String>) {
+        self.0.state.send_modify(|state| state.last.gap = gap);
+    }
+
     pub(super) fn count_restart(&self) {
         self.0.state.send_modify(|state| state.counters.restarts += 1);
     }
@@ -284,7 +300,8 @@ impl State {
         if let Phase::Paused(topic, acknowledged) = &self.phase {
             self.last.backlog = topic.end().since(*acknowledged);
         }
-        if std::mem::discriminant(&self.phase) != std::mem::discriminant(&phase) {
+        let kind = |phase: &Phase| (std::mem::discriminant(phase), phase.reason());
+        if kind(&self.phase) != kind(&phase) {
             self.since = Instant::now();
         }
         // A running replicator reports to the metrics itself.
@@ -321,6 +338,7 @@ impl Phase {
             Self::Paused(..) => ReplicationState::Paused,
             Self::OwnedElsewhere(_) => ReplicationState::OwnedElsewhere,
             Self::Failed(_) => ReplicationState::Retrying,
+            Self::Waiting(wait) => wait.state,
             Self::Stopped => ReplicationState::Stopped,
         }
     }
@@ -332,6 +350,7 @@ impl Phase {
             Self::Paused(..) => "paused",
             Self::OwnedElsewhere(_) => "owned-elsewhere",
             Self::Failed(_) => "not-opened",
+            Self::Waiting(wait) => wait.reason,
             Self::Stopped => "not-running",
         }
     }

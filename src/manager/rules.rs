@@ -159,6 +159,18 @@ impl Rules {
         Ok(targets)
     }
 
+    /// Patterns that cover every topic that the rules or the policy can select.
+    pub(super) fn patterns(&self) -> Vec<Pattern> {
+        match self.policy {
+            Some(_) => vec![Pattern::unchecked("*")],
+            None => self.rules.iter().map(|rule| rule.pattern.clone()).collect(),
+        }
+    }
+
+    pub(super) fn options(&self) -> impl Iterator<Item = &Options> {
+        self.rules.iter().map(|rule| &rule.options)
+    }
+
     pub(super) fn find(&self, name: &str) -> Option<&Remote> {
         self.remotes.iter().find(|remote| remote.name() == name)
     }

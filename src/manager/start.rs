@@ -20,19 +20,25 @@ pub enum Start {
     Latest,
     /// At the first entry that was published at or after this time.
     Time(SystemTime),
+    /// Where Pulsar's own replicator to the remote is, to take over from it. Only for a Pulsar source.
+    Replicator,
 }
 
 impl Start {
+    pub(super) const NEEDS_PULSAR: &str =
+        "the start `replicator` needs a Pulsar cluster as the source";
+
     pub(crate) async fn resolve(self, topic: &ManagedLedger) -> Result<StartAt, Error> {
         Ok(match self {
             Self::Earliest => StartAt::Earliest,
             Self::Latest => StartAt::Latest,
             Self::Time(time) => position_at(topic, search(topic, time).await?),
+            Self::Replicator => return Err(Error::invalid(Self::NEEDS_PULSAR)),
         })
     }
 }
 
-/// Parses `earliest`, `latest`, an RFC 3339 time, or a duration before now such as `2h ago` or `2h`.
+/// Parses `earliest`, `latest`, `replicator`, an RFC 3339 time, or a duration before now such as `2h ago` or `2h`.
 impl FromStr for Start {
     type Err = Error;
 
@@ -42,6 +48,7 @@ impl FromStr for Start {
         match text {
             "earliest" => Ok(Self::Earliest),
             "latest" => Ok(Self::Latest),
+            "replicator" => Ok(Self::Replicator),
             _ => rfc3339(text).or_else(|| ago().map(before_now)).map(Self::Time).ok_or_else(|| {
                 Error::invalid(format!(
                     "invalid start {text:?}; use earliest, latest, a time such as \

@@ -100,7 +100,7 @@ fn reason_property(remote: &str) -> String {
 
 const PROPERTY: &str = "georepl.stopped@";
 
-fn cut(why: &str) -> &str {
+pub(super) fn cut(why: &str) -> &str {
     &why[..why.floor_char_boundary(WHY_BYTES_MAX)]
 }
 

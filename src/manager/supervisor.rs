@@ -3,12 +3,18 @@
 //! Between two replicators it holds no cursor and no session. It then waits for a retry delay, for
 //! the next publish, for an operator, or for another process to release the topic.
 
+#[cfg(feature = "pulsar")]
+mod pulsar;
+
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use georepl_cursor::{ManagedCursor, ManagedLedger, Offset};
-use georepl_replicator::{EmbeddedSchemas, Reason, Replicator, StopReason, WithSchemas};
+use georepl_replicator::source::LogSource;
+use georepl_replicator::{
+    EmbeddedSchemas, Reason, RemoteProducer, Replicator, SchemaSource, StopReason, Why, WithSchemas,
+};
 use georepl_storage::Backoff;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, sleep, timeout};
@@ -24,12 +30,16 @@ use crate::region::Region;
 
 const RESTART: Backoff =
     Backoff { first: Duration::from_secs(1), longest: Duration::from_secs(15) };
+/// The delay after a transient failure doubles only so often.
+const RECONNECTS: u32 = 3;
 /// A start that takes longer no longer counts as concurrent, so that topics whose storage hangs do
 /// not keep the others from starting.
 const SLOW_START: Duration = Duration::from_secs(2);
 
 pub(super) struct Supervisor {
     pub(super) region: Arc<Region>,
+    #[cfg(feature = "pulsar")]
+    pub(super) pulsar: Option<Arc<georepl_replicator::pulsar::PulsarSource>>,
     pub(super) remote: Remote,
     pub(super) quota: Arc<Quota>,
     pub(super) options: Options,
@@ -37,11 +47,16 @@ pub(super) struct Supervisor {
 }
 
 /// What follows an attempt to replicate.
+#[cfg_attr(not(feature = "pulsar"), expect(dead_code, reason = "some are for a Pulsar source"))]
 enum Next {
     Finish(Finish),
     /// The topic does not exist.
     Missing,
     Retry,
+    /// A retry after a transient failure, also for a replication that only drains the backlog.
+    Reconnect,
+    /// Another process owns the anchor. Try again after this time.
+    Standby(Duration),
     /// Wait for entries after the offset.
     Idle(ManagedLedger, Offset),
     Paused(ManagedLedger),
@@ -65,6 +80,23 @@ enum Outcome {
     Blocked(String),
     /// It lost its cursor. A new replicator may succeed.
     Crashed(String),
+}
+
+impl Outcome {
+    fn at_stop(replicator: &Replicator) -> Self {
+        match replicator.why() {
+            why if stall::is_blocked(&why) => Self::Blocked(stall::describe_blocked(&why)),
+            _ => Self::Stopped,
+        }
+    }
+
+    /// From the reason for which the monitor has returned.
+    fn of(why: &Why) -> Self {
+        match stall::has_crashed(why) {
+            true => Self::Crashed(why.to_string()),
+            false => Self::Blocked(stall::describe_blocked(why)),
+        }
+    }
 }
 
 enum Started {
@@ -120,6 +152,9 @@ impl Supervisor {
             };
             failures = match next {
                 Next::Retry if start.elapsed() < RESTART.longest => failures.saturating_add(1),
+                Next::Reconnect if start.elapsed() < RESTART.longest => {
+                    RECONNECTS.min(failures + 1)
+                }
                 _ => 0,
             };
             was_parked = matches!(next, Next::Idle(..) | Next::Paused(_) | Next::Reload);
@@ -149,7 +184,8 @@ impl Supervisor {
                 Box::pin(self.region.wait_for_release(self.replication.topic())).await;
             }
             Next::Missing => sleep(RESTART.first).await,
-            Next::Retry => {
+            Next::Standby(delay) => sleep(delay.mul_f64(1.0 - fastrand::f64() / 4.0)).await,
+            Next::Retry | Next::Reconnect => {
                 // The jitter spreads the restarts after a common failure.
                 sleep(RESTART.delay(failures.max(1)).mul_f64(1.0 - fastrand::f64() / 4.0)).await;
                 self.replication.count_restart();
@@ -158,9 +194,13 @@ impl Supervisor {
     }
 
     async fn attempt(&self, was_parked: bool, remote_is_empty: bool) -> Next {
+        #[cfg(feature = "pulsar")]
+        if let Some(source) = &self.pulsar {
+            return Box::pin(self.attempt_pulsar(source)).await;
+        }
         let Self { region, options, replication, .. } = self;
         let started = tokio::select! {
-            started = Box::pin(self.start_in_turn(remote_is_empty)) => started,
+            started = Box::pin(self.in_turn(self.start(remote_is_empty))) => started,
             // The region completes the opening by itself.
             () = replication.stop_requested() => {
                 if !was_parked && !options.until_deleted {
@@ -177,12 +217,7 @@ impl Supervisor {
             Err(error) => error,
         };
         if error.kind() == ErrorKind::NotFound {
-            if options.until_deleted {
-                replication.started(Phase::Stopped);
-                return Next::Finish(Finish::StoppedOrFailed);
-            }
-            self.fail(error.to_string());
-            return Next::Missing;
+            return self.missing(error.to_string());
         }
         let owner = tokio::select! {
             owner = region.other_owner(replication.topic()) => owner,
@@ -194,6 +229,15 @@ impl Supervisor {
         }
         self.fail(error.to_string());
         Next::Retry
+    }
+
+    fn missing(&self, cause: String) -> Next {
+        if self.options.until_deleted {
+            self.replication.started(Phase::Stopped);
+            return Next::Finish(Finish::StoppedOrFailed);
+        }
+        self.fail(cause);
+        Next::Missing
     }
 
     fn fail(&self, cause: String) {
@@ -208,9 +252,10 @@ impl Supervisor {
         tracing::warn!(topic, remote, "replication failed: {cause}");
     }
 
-    async fn start_in_turn(&self, remote_is_empty: bool) -> Result<Started, Error> {
+    /// Limits the concurrent starts to one remote.
+    async fn in_turn<T>(&self, start: impl Future<Output = T>) -> T {
         let permit = self.quota.starts.acquire().await;
-        let mut start = pin!(self.start(remote_is_empty));
+        let mut start = pin!(start);
         if let Ok(started) = timeout(SLOW_START, &mut start).await {
             return started;
         }
@@ -219,7 +264,7 @@ impl Supervisor {
     }
 
     async fn start(&self, remote_is_empty: bool) -> Result<Started, Error> {
-        let Self { region, remote, quota, options, replication } = self;
+        let Self { region, remote, options, replication, .. } = self;
         let topic = lookup::open_topic(region, replication.topic()).await?.ledger().clone();
         replication.metrics().watch_cursor(&topic, &lookup::cursor_name(remote.name()));
         if let Some(name) = &remote.provisional_name {
@@ -254,6 +299,18 @@ impl Supervisor {
                 false => producer = probe.insert(Probe::new(producer)).clone(),
             }
         }
+        let schemas = Arc::new(EmbeddedSchemas::new(region.store()));
+        let replicator = self.run_replicator(cursor.clone(), producer, schemas).await?;
+        Ok(Started::Running(cursor, replicator, probe))
+    }
+
+    async fn run_replicator(
+        &self,
+        cursor: Arc<dyn LogSource>,
+        mut producer: Arc<dyn RemoteProducer>,
+        schemas: Arc<dyn SchemaSource>,
+    ) -> Result<Replicator, Error> {
+        let Self { region, remote, quota, options, replication, .. } = self;
         let builder =
             Replicator::builder(remote.config(region.name(), replication.topic(), options))
                 .forward(options.forward)
@@ -265,14 +322,12 @@ impl Supervisor {
                 .metrics(replication.metrics());
         // Pulsar, which keeps no watermark, registers schemas through its own protocol.
         if producer.keeps_watermark() {
-            let schemas = Arc::new(EmbeddedSchemas::new(region.store()));
-            producer = Arc::new(WithSchemas::new(producer, schemas));
+            producer = Arc::new(WithSchemas::new(producer, remote.names.schemas(schemas)));
         }
-        let replicator = builder.build(cursor.clone(), producer);
-        let replicator = replicator.await.map_err(Error::other)?;
+        let replicator = builder.build(cursor, producer).await.map_err(Error::other)?;
         replicator.start();
         replication.started(Phase::Running(replicator.clone(), remote.diagnostics.clone()));
-        Ok(Started::Running(cursor, replicator, probe))
+        Ok(replicator)
     }
 
     /// Runs one replicator, closes its cursor, and records why it stopped.
@@ -341,22 +396,17 @@ impl Supervisor {
         probe: Option<&Probe>,
     ) -> Outcome {
         let (Self { remote, options, replication, .. }, topic) = (self, cursor.ledger());
+        let record = |reason: Option<Reason>| async move {
+            stops::record_reason(topic, remote.name(), reason.as_ref()).await;
+        };
         tokio::select! {
             biased;
             verdict = restore::verdict(cursor, replicator, probe, remote), if options.restore => {
                 verdict.map_or_else(Outcome::Blocked, |()| Outcome::RemoteIsEmpty)
             }
             outcome = drain(replicator), if options.until_drained => outcome,
-            () = replication.stop_requested() => match replicator.why() {
-                why if stall::is_blocked(&why) => Outcome::Blocked(stall::describe_blocked(&why)),
-                _ => Outcome::Stopped,
-            },
-            why = monitor::run(topic, remote.name(), replicator, options.stop_when_blocked) => {
-                match stall::has_crashed(&why) {
-                    true => Outcome::Crashed(why.to_string()),
-                    false => Outcome::Blocked(stall::describe_blocked(&why)),
-                }
-            }
+            () = replication.stop_requested() => Outcome::at_stop(replicator),
+            why = monitor::run(record, replicator, options.stop_when_blocked) => Outcome::of(&why),
             turn = self.park(replicator) => Outcome::Parked { _turn: turn },
         }
     }

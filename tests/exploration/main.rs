@@ -4,6 +4,7 @@
 
 mod cases;
 mod flow_control;
+mod pulsar_source;
 
 mod world;
 

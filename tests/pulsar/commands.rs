@@ -23,6 +23,13 @@ impl Background {
         assert!(lines.any(|line| line.unwrap().contains(words)), "it exited without {words:?}");
     }
 
+    #[cfg(feature = "interop")]
+    pub(crate) fn signal(&self, name: &str) {
+        let sent =
+            Command::new("kill").args([format!("-{name}"), self.0.id().to_string()]).status();
+        assert!(sent.unwrap().success());
+    }
+
     pub(crate) fn until(&mut self, condition: impl Fn() -> bool) {
         let begun = std::time::Instant::now();
         while !condition() {
@@ -70,6 +77,13 @@ impl Shell {
 
     pub(crate) fn json(&self, line: &str, status: i32) -> Value {
         serde_json::from_str(&self.run(&format!("{line} --json"), status)[0]).unwrap()
+    }
+
+    /// A command's report, whether or not it is healthy.
+    #[cfg(feature = "interop")]
+    pub(crate) fn report(&self, line: &str) -> Value {
+        let output = self.command(&format!("{line} --json")).output().unwrap();
+        serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{line}: {output:?}"))
     }
 
     pub(crate) fn publish(&self, topic: &str) {

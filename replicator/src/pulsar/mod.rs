@@ -189,14 +189,22 @@ impl PulsarRemote {
         partitions(&entrance, topic).await?.map(drop).ok_or(refused)
     }
 
+    /// A topic's partition count, or 0 if it is not partitioned. `None` if it does not exist.
+    ///
+    /// # Errors
+    /// [`PulsarError`].
+    pub async fn partitions(&self, topic: &str) -> Result<Option<u32>, PulsarError> {
+        partitions(&*self.entrance().await?, topic).await
+    }
+
     /// Raises the partition count of a partitioned topic to `count`, through the admin API.
     ///
     /// # Errors
     /// [`PulsarError`].
     pub async fn grow_topic(&self, topic: &str, count: u32) -> Result<(), PulsarError> {
-        let (admin, entrance) = (Admin::of(&self.cluster.config)?, self.entrance().await?);
+        let admin = Admin::of(&self.cluster.config)?;
         let is_short = async || {
-            let now = partitions(&entrance, topic).await?;
+            let now = self.partitions(topic).await?;
             Ok::<_, PulsarError>(now.is_some_and(|now| (1..count).contains(&now)))
         };
         if !is_short().await? {

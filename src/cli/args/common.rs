@@ -4,14 +4,15 @@ use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use georepl::admin::Quorums;
 use georepl::cursor::check_topic_name;
+use georepl::manager::Rename;
 
 use crate::config::Location;
-use crate::control::protocol::{Consent, Run, Until};
+use crate::control::protocol::{Consent, Renames, Run, Until};
 
 #[derive(Args)]
 pub(crate) struct RegionArg {
-    /// A directory, or a BookKeeper cluster such as zk://host:2181/ledgers (append #NAME to create
-    /// a region there)
+    /// A directory, a BookKeeper cluster such as zk://host:2181/ledgers (append #NAME to create a
+    /// region there), or a Pulsar source such as 'pulsar://host:6650?admin=http://host:8080#west'
     #[arg(long, value_name = "REGION", value_parser = location())]
     pub(crate) region: Location,
 }
@@ -29,6 +30,20 @@ pub(crate) struct ReplicationArgs {
     pub(crate) remote: String,
     #[command(flatten)]
     pub(crate) output: Output,
+}
+
+#[derive(Args)]
+pub(crate) struct MapArg {
+    /// Use another name at the remote for a tenant, a namespace or a topic, such as
+    /// acme/eu=corp/europe. May be repeated
+    #[arg(long, value_name = "FROM=TO")]
+    map: Vec<Rename>,
+}
+
+impl From<MapArg> for Renames {
+    fn from(arg: MapArg) -> Self {
+        Self(arg.map.iter().map(Rename::to_string).collect())
+    }
 }
 
 #[derive(Args)]

@@ -102,7 +102,7 @@ fn side(text: &str) -> Result<Side, String> {
     match Location::read(text.into()) {
         Ok(Location::Cluster(cluster)) => Ok(Side::Cluster(cluster)),
         Ok(Location::Directory(_)) if text == "embedded" => Ok(Side::Embedded),
-        Ok(Location::Directory(_)) => Err("expected embedded, or a cluster address such as \
+        Ok(_) => Err("expected embedded, or a cluster address such as \
              zk://127.0.0.1:2181/ledgers; --data stores embedded regions in a directory"
             .into()),
         Err(malformed) => Err(malformed.to_string()),

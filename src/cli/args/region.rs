@@ -8,7 +8,9 @@ use clap::{ArgGroup, Args, Subcommand};
 use georepl::admin::Quorums;
 
 use super::autorecovery::{DecommissionArgs, RecoveryCommand, Target};
-use super::common::{Confirmation, Output, RegionArg, ReplicationArgs, location, quorums, topic};
+use super::common::{
+    Confirmation, MapArg, Output, RegionArg, ReplicationArgs, location, quorums, topic,
+};
 use super::ledger::LedgerCommand;
 use super::peer::{self, ListenArgs};
 use super::quarantine::QuarantineCommand;
@@ -82,7 +84,7 @@ Examples:
         #[command(flatten)]
         listen: ListenArgs,
     },
-    /// Replicate topics to another region or to Apache Pulsar.
+    /// Replicate topics from a region or Apache Pulsar to a region or Apache Pulsar.
     ///
     /// Exits when the current backlog is replicated, unless --follow is given. Creates a remote
     /// region if needed. If another process owns the source region, that process does the work;
@@ -100,6 +102,8 @@ Examples:
   georepl replicate --from data/west --to zk://zk1:2181,zk2:2181/ledgers#east orders
   georepl replicate --from data/west --to pulsar://east.example:6650#east orders --follow
   georepl replicate --from data/west --to georepl://127.0.0.1:7650#east orders --follow
+  georepl replicate --from 'pulsar://west:6650?admin=http://west:8080#west' \\
+    --to 'pulsar://east:6650?admin=http://east:8080#east' --match 'shop/eu/*' --follow
 
 georepl serve --help lists the options of a georepl:// address, and georepl check --help those of a
 Pulsar address.")]
@@ -112,6 +116,9 @@ Pulsar address.")]
     #[command(after_help = verify::EXAMPLES)]
     Verify(VerifyArgs),
     /// Check whether a Pulsar cluster is ready for replication.
+    ///
+    /// With a Pulsar source it also checks that cluster's permissions, TTL, backlog quota and
+    /// subscription expiry.
     ///
     /// Sends and creates nothing. Exits with 1 if replication would fail, and with 3 if the cluster
     /// is unreachable.
@@ -252,13 +259,18 @@ Examples:
     #[command(after_help = "\
 Examples:
   georepl skip --region data/west orders --remote east 1 --dry-run
-  georepl skip --region data/west orders --remote east 1 --yes")]
+  georepl skip --region data/west orders --remote east 1 --yes
+  georepl skip --region 'pulsar://west?admin=http://west:8080#west' orders --remote east --gap --yes")]
     Skip {
         #[command(flatten)]
         of: ReplicationArgs,
         /// Number of entries to skip
         #[arg(value_name = "ENTRIES", value_parser = clap::value_parser!(u64).range(1..))]
-        entries: u64,
+        #[arg(required_unless_present = "gap")]
+        entries: Option<u64>,
+        /// Accept a gap at a Pulsar source, and skip no entry that still exists
+        #[arg(long, conflicts_with = "entries")]
+        gap: bool,
         #[command(flatten)]
         confirm: Confirmation,
     },
@@ -278,7 +290,8 @@ Examples:
 #[derive(Args)]
 #[command(group = ArgGroup::new("selection").required(true))]
 pub(crate) struct ReplicateArgs {
-    /// Source region: a directory, or a BookKeeper cluster such as zk://host:2181/ledgers
+    /// Source: a directory, a BookKeeper cluster such as zk://host:2181/ledgers, or Pulsar at
+    /// 'pulsar://host:6650?admin=http://host:8080#west'
     #[arg(long, value_name = "REGION", value_parser = location())]
     pub(crate) from: Location,
     /// Remote: another region, a peer such as georepl://host:7650, or Pulsar at pulsar://host:6650
@@ -298,7 +311,7 @@ pub(crate) struct ReplicateArgs {
     #[arg(long, value_name = "N")]
     pub(crate) rate: Option<NonZeroU32>,
     /// Create missing topics in Pulsar, with the source's partition count. Needs ?admin=URL in the
-    /// address
+    /// address. A Pulsar source implies it
     #[arg(long)]
     pub(crate) create_topics: bool,
     #[command(flatten)]
@@ -310,14 +323,17 @@ pub(crate) struct ReplicateArgs {
 #[derive(Args)]
 pub(crate) struct CheckArgs {
     /// Pulsar cluster, such as pulsar://host:6650
-    #[arg(long, value_name = "ADDRESS")]
-    pub(crate) to: Pulsar,
-    /// Source region. With it, message sizes and schemas are checked too
+    #[arg(long, value_name = "ADDRESS", required_unless_present = "from")]
+    pub(crate) to: Option<Pulsar>,
+    /// Source. With a region, message sizes and schemas are checked too. A Pulsar source can be
+    /// checked without --to
     #[arg(long, value_name = "REGION", value_parser = location())]
     pub(crate) from: Option<Location>,
     /// Topics to check [default: all topics of --from]
     #[arg(value_name = "TOPIC", value_parser = topic)]
     pub(crate) topics: Vec<String>,
+    #[command(flatten)]
+    pub(crate) map: MapArg,
     #[command(flatten)]
     pub(crate) output: Output,
 }

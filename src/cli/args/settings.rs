@@ -6,6 +6,7 @@ use bytesize::ByteSize;
 use clap::Args;
 use georepl::manager::{self, Pattern};
 
+use super::common::MapArg;
 use crate::control::protocol::{InitialPosition, Move, ReplicateSettings};
 
 #[derive(Args)]
@@ -18,7 +19,8 @@ pub(crate) struct SettingsArgs {
     #[arg(long = "match", value_name = "GLOB", value_parser = glob, group = "selection")]
     patterns: Vec<String>,
     /// Where to start in a topic that was never replicated to this remote: earliest, latest, a time
-    /// such as 2026-03-01T12:00:00Z, or a duration such as '2h ago' [default: earliest]
+    /// such as 2026-03-01T12:00:00Z, or a duration such as '2h ago'. With a Pulsar source, `replicator`
+    /// starts where Pulsar's own replicator is [default: earliest]
     #[arg(long, value_name = "WHEN")]
     start: Option<manager::Start>,
     /// Refill the remote's empty topics with all messages, also those of other clusters. They keep
@@ -48,6 +50,8 @@ pub(crate) struct SettingsArgs {
     /// [default: 256MiB]
     #[arg(long, value_name = "SIZE", value_parser = size)]
     memory_budget: Option<u64>,
+    #[command(flatten)]
+    map: MapArg,
 }
 
 impl From<SettingsArgs> for ReplicateSettings {
@@ -57,6 +61,7 @@ impl From<SettingsArgs> for ReplicateSettings {
             start: match args.start {
                 Some(manager::Start::Latest) => InitialPosition::Latest,
                 Some(manager::Start::Time(time)) => InitialPosition::Time(time),
+                Some(manager::Start::Replicator) => InitialPosition::Replicator,
                 _ => InitialPosition::Earliest,
             },
             restore: args.restore,
@@ -67,6 +72,7 @@ impl From<SettingsArgs> for ReplicateSettings {
             remote_byte_rate: args.remote_byte_rate,
             idle_timeout: args.idle_timeout,
             memory_budget: args.memory_budget,
+            map: args.map.into(),
         }
     }
 }

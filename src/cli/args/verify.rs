@@ -3,7 +3,7 @@
 use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 
-use super::common::{Output, location, topic};
+use super::common::{MapArg, Output, location, topic};
 use crate::config::{Location, Remote};
 
 pub(super) const EXAMPLES: &str = "\
@@ -14,7 +14,8 @@ Examples:
 
 #[derive(Args)]
 pub(crate) struct VerifyArgs {
-    /// Source region: a directory, or a BookKeeper cluster such as zk://host:2181/ledgers
+    /// Source: a directory, a BookKeeper cluster such as zk://host:2181/ledgers, or Pulsar at
+    /// 'pulsar://host:6650?admin=http://host:8080#west'
     #[arg(long, value_name = "REGION", value_parser = location())]
     pub(crate) from: Location,
     /// Remote, as for georepl replicate
@@ -26,6 +27,8 @@ pub(crate) struct VerifyArgs {
     /// Do not fail because of entries that are not replicated yet. For topics with live publishers
     #[arg(long)]
     pub(crate) ignore_backlog: bool,
+    #[command(flatten)]
+    pub(crate) map: MapArg,
     #[command(flatten)]
     pub(crate) output: Output,
 }

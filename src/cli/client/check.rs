@@ -4,16 +4,26 @@ use georepl::Absent;
 use georepl::replicator::pulsar::{Aspect, Finding, Grade, Needs};
 use serde::Deserialize;
 
-use super::connection::call;
+use super::connection::{call, print_response};
 use super::show;
 use crate::cli::args::CheckArgs;
 use crate::cli::exit::Health;
 use crate::cli::interrupt::Interrupt;
-use crate::control::protocol::Command;
+use crate::config::Location;
+use crate::control::protocol::{Command, Renames};
 use crate::control::{Exit, Failure};
 
 pub(super) async fn run(args: CheckArgs, mut interrupt: Interrupt) -> Result<Health, Failure> {
-    let CheckArgs { from, to, topics, output } = args;
+    let CheckArgs { from, to, topics, map, output } = args;
+    let map = Renames::from(map);
+    if let Some(from @ Location::Pulsar(_)) = &from {
+        let command = Command::CheckSource { to, map, topics };
+        return print_response(from, command, &output, interrupt, show::findings).await;
+    }
+    let Some(to) = to.filter(|_| map.0.is_empty()) else {
+        let message = "unless --from is a Pulsar cluster, check needs --to and takes no --map";
+        return Err(Failure::new(Exit::Usage, message));
+    };
     let report = match from {
         // The owner would do the replication, so its environment and network are what counts.
         Some(from) => {

@@ -76,8 +76,8 @@ pub(crate) async fn run(command: RegionCommand, interrupt: Interrupt) -> Result<
         On::Pause(args) => remote::set_paused(args, true, interrupt).await,
         On::Resume(args) => remote::set_paused(args, false, interrupt).await,
         On::Seek { of, to, confirm } => move_cursor(of, to, &confirm, interrupt).await,
-        On::Skip { of, entries, confirm } => {
-            move_cursor(of, Move::Skip(entries), &confirm, interrupt).await
+        On::Skip { of, entries, confirm, .. } => {
+            move_cursor(of, Move::Skip(entries.unwrap_or(0)), &confirm, interrupt).await
         }
         On::Clear { of, confirm } => move_cursor(of, Move::Clear, &confirm, interrupt).await,
     }

@@ -93,14 +93,32 @@ pub(super) async fn run(args: ReplicateArgs, interrupt: Interrupt) -> Result<Hea
     Ok(health.max(show::interrupted(total.topics.iter().map(|topic| topic.backlog).sum())))
 }
 
-/// Without a terminal there is no progress line, so each stall gets one line in the log. `logged`
-/// has each topic's published count at its last stall.
-fn log_stalls(progress: &Value, logged: &mut BTreeMap<String, u64>) {
+/// What was last logged for a topic.
+#[derive(Default)]
+struct Logged {
+    /// The published count at the stall, and the reason if no replicator ran.
+    stall: Option<(u64, Option<String>)>,
+    gap: Option<String>,
+}
+
+/// Without a terminal there is no progress line, so each stall gets one line in the log. A gap
+/// always gets one.
+fn log_stalls(progress: &Value, logged: &mut BTreeMap<String, Logged>) {
     let topics = progress["topics"].as_array().into_iter().flatten();
-    let topics = topics.filter(|topic| topic["retrying"] == true && !io::stderr().is_terminal());
-    for Progress { topic, published, why, .. } in topics.flat_map(Progress::deserialize) {
-        if logged.insert(topic.clone(), published) != Some(published) {
-            say(format_args!("{topic}: {why}"));
+    let topics = topics.filter(|topic| topic["retrying"] == true || topic["gap"].is_string());
+    for it in topics.flat_map(Progress::deserialize) {
+        let Progress { topic, published, why, retrying, waiting, gap, .. } = it;
+        let last = logged.entry(topic.clone()).or_default();
+        let stall = Some((published, waiting));
+        if let Some(gap) = gap.as_ref().filter(|_| gap != last.gap) {
+            say(format_args!("{topic}: {gap}"));
         }
+        if retrying && stall != last.stall {
+            if gap.as_ref() != Some(&why) && !io::stderr().is_terminal() {
+                say(format_args!("{topic}: {why}"));
+            }
+            last.stall = stall;
+        }
+        last.gap = gap;
     }
 }

@@ -20,6 +20,7 @@ pub(super) async fn run(
         owner = become_owner(location, Region::builder()) => owner?,
         () = interrupt.wait() => return Ok(Health::Healthy),
     };
+    owner.admin().require_region()?;
     let listener = OptionFuture::from(config.map(|config| owner.listen_for_peers(config))).await;
     let listener = match listener.transpose() {
         Ok(listener) => listener,

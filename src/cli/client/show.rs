@@ -12,7 +12,8 @@ use georepl::admin::{
     Quorums, Replicas, ReplicationStatus, Status,
 };
 use georepl::cursor::OWN_CURSORS;
-use georepl::replicator::pulsar::{Finding, Grade};
+use georepl::replicator::pulsar::Grade;
+use georepl::replicator::pulsar::source::Checked;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -150,6 +151,10 @@ pub(super) fn replicated(out: &mut dyn Write, report: &Replicated) -> Shown {
             let text = "entries that were rejected at first and arrived out of order";
             writeln!(out, "{}: {text}: {}", it.topic, it.out_of_order)?;
         }
+        if let Some(gap) = it.gap.as_ref().filter(|_| it.gap != it.failed) {
+            writeln!(out, "{}: {gap}", it.topic)?;
+            health = Health::Unhealthy;
+        }
         if let Some(reason) = &it.failed {
             writeln!(out, "{} is not replicated: {reason}", it.topic)?;
             health = Health::Unhealthy;
@@ -160,11 +165,11 @@ pub(super) fn replicated(out: &mut dyn Write, report: &Replicated) -> Shown {
     Ok(health)
 }
 
-pub(super) fn findings(out: &mut dyn Write, findings: &Vec<Finding>) -> Shown {
+pub(super) fn findings(out: &mut dyn Write, findings: &Vec<Checked>) -> Shown {
     for about in findings.chunk_by(|a, b| a.topic == b.topic) {
         let mut table = table(&["check", "result", "detail"]);
-        for Finding { aspect, grade, detail, .. } in about {
-            table.add_row([name(aspect), name(grade), detail.clone()]);
+        for Checked { aspect, grade, detail, .. } in about {
+            table.add_row([aspect.clone(), name(grade), detail.clone()]);
         }
         writeln!(out, "{}\n{table}", about[0].topic.as_deref().unwrap_or("the cluster"))?;
     }
@@ -184,6 +189,7 @@ pub(super) fn status(out: &mut dyn Write, report: &Status) -> Shown {
         ..
     } = report;
     match process {
+        _ if report.pulsar => writeln!(out, "Pulsar cluster {region}")?,
         Some(process) => writeln!(out, "region {region}, owned by process {process}")?,
         None => writeln!(out, "region {region}, not owned by another process")?,
     }
@@ -192,7 +198,9 @@ pub(super) fn status(out: &mut dyn Write, report: &Status) -> Shown {
         let reason = bookie.reason.clone().unwrap_or_default();
         rows.add_row([&bookie.bookie, &name(bookie.state), &reason]);
     }
-    writeln!(out, "{rows}")?;
+    if !report.pulsar {
+        writeln!(out, "{rows}")?;
+    }
     if !under_replicated_ledgers.is_empty() {
         let ledgers: Vec<_> = under_replicated_ledgers.iter().map(ToString::to_string).collect();
         let ledgers = ledgers.join(" ");
@@ -215,7 +223,9 @@ pub(super) fn status(out: &mut dyn Write, report: &Status) -> Shown {
         // Internal cursors are shown only if they have a problem.
         let cursors = topic.cursors.iter();
         let mut cursors = cursors
-            .filter(|it| !it.cursor.starts_with(OWN_CURSORS) || it.reason.is_some())
+            .filter(|it| {
+                report.pulsar || !it.cursor.starts_with(OWN_CURSORS) || it.reason.is_some()
+            })
             .peekable();
         if cursors.peek().is_none() {
             rows.add_row(first.clone());

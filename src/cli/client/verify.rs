@@ -11,13 +11,13 @@ use crate::control::Failure;
 use crate::control::protocol::{Command, Verified, VerifiedTopic};
 
 pub(super) async fn run(args: VerifyArgs, interrupt: Interrupt) -> Result<Health, Failure> {
-    let VerifyArgs { from, to, topics, ignore_backlog, output } = args;
+    let VerifyArgs { from, to, topics, ignore_backlog, map, output } = args;
     let format: Format<Verified> = if ignore_backlog {
         |out, report| show(out, report, true)
     } else {
         |out, report| show(out, report, false)
     };
-    let command = Command::Verify { to: to.absolute(), topics };
+    let command = Command::Verify { to: to.absolute(), map: map.into(), topics };
     print_response(&from, command, &output, interrupt, format).await
 }
 

@@ -21,6 +21,7 @@ use super::{Location, Reference, Remote};
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Config {
+    #[serde(alias = "source")]
     pub(crate) region: Text<Location>,
     pub(crate) shutdown_timeout: Option<Text<Duration>>,
     #[serde(default)]
@@ -90,6 +91,8 @@ pub(crate) struct RemoteTable {
     pub(crate) url: Text<Remote>,
     #[serde(default)]
     pub(crate) create_topics: bool,
+    #[serde(default)]
+    pub(crate) map: List,
     pub(crate) messages_per_second: Option<NonZeroU64>,
     pub(crate) bytes_per_second: Option<Text<Size>>,
     pub(crate) window_entries: Option<NonZeroU32>,

@@ -48,7 +48,7 @@ impl<'a> Group<'a> {
         request: &ReplicateRequest,
         selection: Option<Selection>,
     ) -> Self {
-        let (options, until) = (request.options(), request.until);
+        let (options, until) = (request.options(manager.has_pulsar_source()), request.until);
         let selection = selection.filter(|_| until == Until::Stopped);
         let (members, index) = Default::default();
         let mut group = Self { manager, remote, options, until, selection, members, index };

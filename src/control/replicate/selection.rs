@@ -12,8 +12,11 @@ pub(super) struct Selection {
 
 impl Selection {
     pub(super) fn new(manager: &Manager, globs: &[String]) -> Result<Self, Error> {
-        let patterns = globs.iter().map(|glob| Pattern::new(glob)).collect::<Result<_, _>>()?;
-        Ok(Self { patterns, watch: manager.watch_topics() })
+        let patterns =
+            globs.iter().map(|glob| Pattern::new(glob)).collect::<Result<Vec<_>, _>>()?;
+        let mut watch = manager.watch_topics();
+        watch.restrict(patterns.clone());
+        Ok(Self { patterns, watch })
     }
 
     /// Waits for the next listing or change, and returns the matching topics that it has added.

@@ -26,7 +26,8 @@ impl Replication {
             state: phase.state(),
             reason: phase.reason(),
             since: state.since.elapsed(),
-            needs_operator: state.finish.is_some() && matches!(state.phase, Phase::Failed(_)),
+            needs_operator: (state.finish.is_some() && matches!(state.phase, Phase::Failed(_)))
+                || phase.state() == ReplicationState::Blocked,
             detail: (!is_well).then(|| state.why(self.remote())),
             connected: false,
             backlog: state.backlog(),
@@ -47,6 +48,8 @@ impl Replication {
             let is_well = matches!(snapshot.state, Starting | Replicating | Idle);
             snapshot.detail = (!is_well).then(|| stall::describe(&diagnosis));
         }
+        snapshot.needs_operator |= state.last.gap.is_some();
+        snapshot.detail = snapshot.detail.or_else(|| state.last.gap.clone());
         snapshot
     }
 }
@@ -57,6 +60,7 @@ impl State {
             backlog: self.backlog(),
             why: self.why(remote),
             read_back_problem: self.last.read_back_problem.clone(),
+            gap: self.last.gap.clone(),
             ..self.counters().progress(topic)
         };
         match &self.phase {
@@ -67,6 +71,11 @@ impl State {
             }
             Phase::OwnedElsewhere(cause) | Phase::Failed(cause) => {
                 progress.failed = Some(cause.clone());
+            }
+            Phase::Waiting(wait) => {
+                (progress.retrying, progress.waiting) = (true, Some(wait.reason.to_owned()));
+                progress.failed =
+                    (wait.state == ReplicationState::Blocked).then(|| wait.detail.clone());
             }
             Phase::Starting | Phase::Idle(..) | Phase::Paused(..) | Phase::Stopped => {}
         }
@@ -79,6 +88,7 @@ impl State {
             Phase::Idle(..) => IDLE.to_owned(),
             Phase::Paused(..) => pause::describe(remote),
             Phase::OwnedElsewhere(cause) | Phase::Failed(cause) => cause.clone(),
+            Phase::Waiting(wait) => wait.detail.clone(),
             Phase::Starting => "opening the topic and its cursor".to_owned(),
             Phase::Stopped => self.last.why.clone(),
         }
@@ -88,6 +98,7 @@ impl State {
         match &self.phase {
             Phase::Running(replicator, _) => replicator.why().backlog,
             Phase::Idle(topic, from) | Phase::Paused(topic, from) => topic.end().since(*from),
+            Phase::Waiting(wait) => wait.backlog,
             // The owner reports it.
             Phase::OwnedElsewhere(_) => 0,
             Phase::Starting | Phase::Failed(_) | Phase::Stopped => self.last.backlog,

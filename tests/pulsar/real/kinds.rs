@@ -15,7 +15,7 @@ use crate::golden::{comparable, from_west, recorded};
 use crate::west::{TOPIC, West, drained, stored};
 
 /// Options of `rig tool produce`, each for three messages.
-const KINDS: [&str; 25] = [
+pub(super) const KINDS: [&str; 25] = [
     "--name plain",
     "--batch 2",
     "--batch 1",
@@ -43,7 +43,7 @@ const KINDS: [&str; 25] = [
     "--name high --sequence-from 5000000000",
 ];
 
-fn unhex(value: &Value) -> Bytes {
+pub(super) fn unhex(value: &Value) -> Bytes {
     let digits = text(value);
     (0..digits.len())
         .step_by(2)

@@ -7,6 +7,7 @@ mod kinds;
 mod null_broker;
 mod policies;
 mod scenarios;
+mod source;
 
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU32, Ordering};

@@ -18,6 +18,8 @@ use crate::pulsar::consumer::Subscribe;
 
 /// A standby may win the anchor after each eviction.
 const EVICTIONS_MAX: usize = 8;
+const WRITES_MAX: u32 = 5;
+const WRITE_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Where a new anchor starts. An existing one stays where it is.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -139,8 +141,18 @@ impl Anchor {
 
     /// Stores the record. Pulsar cannot fence that write, so the consumer is checked first.
     pub(super) async fn write(&self, record: &Record) -> Result<(), CursorError> {
-        self.seat.positions().await?;
-        self.source.write_record(&self.name, record).await
+        let mut attempts = 0;
+        loop {
+            attempts += 1;
+            self.seat.positions().await?;
+            match self.source.write_record(&self.name, record).await {
+                // The broker writes the same metadata when it opens the cursor's ledger.
+                Err(error) if error.to_string().contains("BadVersion") && attempts < WRITES_MAX => {
+                    tokio::time::sleep(WRITE_RETRY_DELAY * attempts).await;
+                }
+                result => return result,
+            }
+        }
     }
 
     /// Releases the entries before the record's place. A broker ignores a backward ack.

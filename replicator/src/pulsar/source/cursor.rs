@@ -55,6 +55,12 @@ impl PulsarCursor {
         self.shared.status.borrow().gap
     }
 
+    /// Waits until [`gap`](Self::gap) differs from `known`. Cancel-safe.
+    pub async fn gap_other_than(&self, known: Option<Gap>) -> Option<Gap> {
+        let mut status = self.shared.status.subscribe();
+        status.wait_for(|status| status.gap != known).await.expect("`self` owns the sender").gap
+    }
+
     /// Waits until a gap blocks the cursor and the entries before it are acknowledged. Cancel-safe.
     pub async fn blocked(&self) -> Gap {
         let mut status = self.shared.status.subscribe();

@@ -31,7 +31,7 @@ pub struct TopicState {
 pub struct AnchorState {
     /// Everything before this place is replicated.
     pub place: Place,
-    /// The retained entries after it, including markers.
+    /// The retained entries after it, including markers. The compacted history counts as one.
     pub backlog: u64,
     /// The address of the process that is connected to the anchor, as the broker sees it.
     pub owner: Option<String>,
@@ -69,8 +69,10 @@ impl PulsarSource {
                     self.find_gap(&record, &internals, cursor, is_stamped, subscription.expired);
                 found.await?.into_iter().for_each(|gap| record.add_gap(gap));
             }
+            let has_history = record.place < record.floor();
             let Record { place, gap, progress, notes, .. } = record;
-            let backlog = internals.ledgers.count(place, internals.ledgers.end());
+            let backlog =
+                internals.ledgers.count(place, internals.ledgers.end()) + u64::from(has_history);
             let owner = subscription.consumer;
             anchors
                 .insert(remote.into(), AnchorState { place, backlog, owner, gap, progress, notes });

@@ -32,6 +32,11 @@ impl Ledgers {
         !self.0.is_empty() && place >= self.start()
     }
 
+    /// Whether `place` is inside a listed ledger, or at its end.
+    pub fn has(&self, place: Place) -> bool {
+        self.0.iter().any(|end| end.ledger == place.ledger && place <= *end)
+    }
+
     /// The first listed entry after `place`.
     pub fn next(&self, place: Place) -> Option<Position> {
         let (ledger, entries) = self.after(place).next()?;
@@ -56,7 +61,7 @@ impl Ledgers {
     }
 
     /// The end of the last ledger with entries before the ledger of `place`.
-    pub(super) fn end_before(&self, place: Place) -> Option<Place> {
+    pub fn end_before(&self, place: Place) -> Option<Place> {
         self.0.iter().rfind(|end| end.ledger < place.ledger && end.entries > 0).copied()
     }
 

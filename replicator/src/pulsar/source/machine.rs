@@ -11,6 +11,8 @@
 //! | Any | The next entry is a marker or is aborted | Advance by one entry |
 //! | Any | The next entry is neither | Open a new reader at our place |
 //!
+//! No entry reveals a hole at the end of the topic, so the driver also [probes](Machine::probe) it.
+//!
 //! If a survey no longer lists our ledger:
 //!
 //! | Evidence | Result |
@@ -172,6 +174,8 @@ enum Mode {
     Reading,
     /// It looks for withheld entries at the end of the topic.
     Probing,
+    /// The next entry is deliverable, but has not arrived. The reader may have been moved past it.
+    Overdue,
     /// Our ledger is trimmed, and only expiry can have caused a gap.
     InDoubt,
     Blocked,
@@ -263,10 +267,13 @@ impl<E> Machine<E> {
         }
     }
 
-    /// Moves past the withheld entries at the end of the topic, which no later entry reveals.
+    /// Examines the hole at the end of the topic, which no later entry reveals. Call it after a
+    /// survey, while no entries arrive.
     pub fn probe(&mut self) {
-        if self.mode == Mode::Reading && self.history.is_none() {
-            self.mode = Mode::Probing;
+        match (self.mode, self.history) {
+            (Mode::Reading, None) => self.mode = Mode::Probing,
+            (Mode::Reading, Some(_)) => self.reader.is_obsolete = true,
+            _ => {}
         }
     }
 
@@ -277,6 +284,7 @@ impl<E> Machine<E> {
         }
         match self.mode {
             Mode::Blocked => return None,
+            Mode::Overdue => return Some(Step::Ask(Question::MarkDelete)),
             Mode::InDoubt => return Some(Step::Ask(Question::Expiry)),
             Mode::Reading | Mode::Probing if self.reader.is_obsolete => return Some(self.reopen()),
             Mode::Reading | Mode::Probing => {}
@@ -348,7 +356,9 @@ impl<E> Machine<E> {
 
     /// Answers [`Question::MarkDelete`].
     pub fn reader_is_at(&mut self, mark_delete: Place) {
-        if mark_delete <= self.place {
+        if self.mode == Mode::Overdue {
+            (self.mode, self.reader.is_obsolete) = (Mode::Reading, mark_delete > self.place);
+        } else if mark_delete <= self.place {
             self.reader.unmoved = self.reader.held.back().map(|(position, _)| *position);
         } else {
             self.reader.is_moved = true;
@@ -359,9 +369,10 @@ impl<E> Machine<E> {
     pub fn inspected(&mut self, entry: Position, is_withheld: bool) {
         if is_withheld {
             self.place = Place::after(entry);
+        } else if self.reader.held.is_empty() {
+            self.mode = Mode::Overdue;
         } else {
-            self.mode = Mode::Reading;
-            self.reader.is_obsolete = !self.reader.held.is_empty();
+            (self.mode, self.reader.is_obsolete) = (Mode::Reading, true);
         }
     }
 

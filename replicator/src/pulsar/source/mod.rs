@@ -19,6 +19,7 @@ mod record;
 mod anchor;
 mod rest;
 
+mod check;
 mod cursor;
 mod inspect;
 mod session;
@@ -37,6 +38,7 @@ use tokio::sync::Semaphore;
 
 use self::anchor::Anchor;
 pub use self::anchor::Begin;
+pub use self::check::Checked;
 pub use self::cursor::PulsarCursor;
 pub use self::error::CursorError;
 pub use self::inspect::{AnchorState, TopicState};
@@ -119,6 +121,11 @@ impl PulsarSource {
             Some(prefix) => format!("{prefix}-georepl.{remote}"),
             None => format!("georepl.{remote}"),
         }
+    }
+
+    /// The name of the cursor that Pulsar's own replicator has for a remote.
+    pub fn replicator_cursor(&self, remote: &str) -> String {
+        format!("{}.{remote}", self.cluster.options.replicator_prefix)
     }
 
     /// Connects and logs in now, instead of on first use.

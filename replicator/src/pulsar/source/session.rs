@@ -154,8 +154,14 @@ impl Session {
                 (from, record.history_end)
             }
             // In the compacted history, the entry IDs are unknown beyond the first.
-            Move::Skip(1) if from < record.floor() && record.next.is_some() => {
-                (record.next.map_or(from, Place::after), record.history_end)
+            Move::Skip(1) if from < record.floor() => {
+                let next = record.next.map(Place::after).filter(|next| *next <= record.floor());
+                let unknown = || {
+                    CursorError::Refused(
+                        "the next compacted entry is unknown; run replicate first".into(),
+                    )
+                };
+                (next.ok_or_else(unknown)?, record.history_end)
             }
             Move::Skip(count) => (ledgers.advance(from.max(ledgers.start()), count), None),
         };
@@ -262,6 +268,8 @@ impl Session {
                         subscription = self.anchor.name,
                         "{gap}"
                     );
+                    let kind = if gap.blocks() { "certain" } else { "possible" };
+                    metrics::counter!("georepl_source_gaps_total", "kind" => kind).increment(1);
                     self.record.add_gap(gap);
                     self.write().await?;
                     continue;
@@ -284,8 +292,10 @@ impl Session {
         let (ledgers, place) = (self.machine.ledgers(), self.machine.place());
         let mut queue = self.shared.queue.lock();
         if queue.extend(entries, place) {
-            queue.unread =
-                ledgers.count(place, ledgers.end()) + u64::from(self.machine.reads_history());
+            if !self.record.is_blocked() {
+                let history = u64::from(self.machine.reads_history());
+                queue.unread = ledgers.count(place, ledgers.end()) + history;
+            }
             // Only a completed read makes the replicator look at the place again.
             if self.awaited.take_if(|entry| Place::after(*entry) <= queue.place()).is_some() {
                 queue.end_read(ReadOutcome::Superseded);
@@ -300,8 +310,8 @@ impl Session {
     }
 
     fn reopen(&mut self) -> Result<(), CursorError> {
+        self.reopenings += u32::from(self.reader.is_some());
         self.close_reader();
-        self.reopenings += 1;
         match self.machine.ledgers().next(self.machine.place()) {
             Some(entry) if self.reopenings > REOPENINGS_MAX => Err(CursorError::Refused(format!(
                 "the source broker does not deliver entry {entry}, which is neither a marker nor \
@@ -316,10 +326,11 @@ impl Session {
         match question {
             Question::Survey => self.survey().await?,
             Question::MarkDelete => {
-                let reader =
-                    self.reader.as_ref().expect("only a reader's entries raise this question");
-                let (_, mark_delete) = reader.seat.positions().await?;
-                self.machine.reader_is_at(place_after(mark_delete.unwrap_or(MessageId::LATEST)));
+                let mark_delete = match &self.reader {
+                    Some(reader) => reader.seat.positions().await?.1.unwrap_or(MessageId::LATEST),
+                    None => MessageId::NONE,
+                };
+                self.machine.reader_is_at(place_after(mark_delete));
             }
             Question::IsWithheld(entry) => {
                 self.machine.inspected(entry, source.is_withheld(topic, entry).await?);
@@ -352,7 +363,9 @@ impl Session {
                 .surveyed(internals.survey(internals.cursor(&self.anchor.name)?, is_stamped));
         }
         self.milestone.get_or_insert_with(|| (internals.ledgers.end(), time));
-        self.shared.queue.lock().entry_bytes = internals.bytes / internals.entries().max(1);
+        let mut queue = self.shared.queue.lock();
+        queue.entry_bytes = internals.bytes / internals.entries().max(1);
+        queue.unread = internals.ledgers.count(self.machine.place(), internals.ledgers.end());
         // The jitter spreads the topics that were opened together.
         let interval = self.anchor.source.survey_interval().mul_f64(1.0 - fastrand::f64() / 4.0);
         self.next_survey = Instant::now() + interval;

@@ -1,0 +1,372 @@
+//! The gap rules of a Pulsar source, against a broker that withholds markers, rolls ledgers over,
+//! trims, expires and skips at any moment.
+//!
+//! The rules: no message is passed without being replicated or reported; nothing is reported unless
+//! Pulsar has moved the anchor; a certain gap has an entry in it; and everything is replicated in the end.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use georepl::cursor::{Place, Position};
+use georepl::replicator::pulsar::source::{Gap, Ledgers, Machine, Question, Step, Survey};
+use georepl::storage::{EntryId, LedgerId};
+use georepl_tests::explore::{World, explore};
+
+#[derive(Clone, Hash)]
+struct Model {
+    /// Whether each entry of each ledger is a marker. A ledger's index is its ID.
+    ledgers: Vec<Vec<bool>>,
+    trimmed: usize,
+    anchor: Place,
+    /// The place in the anchor's ack properties.
+    stamp: Option<Place>,
+    has_expired: bool,
+    was_moved: bool,
+    reader: Reader,
+
+    machine: Machine<()>,
+    /// The question in flight, and the broker's answer once it has handled it.
+    request: Option<(Question, Option<Answer>)>,
+    unacknowledged: VecDeque<Position>,
+    stored: Place,
+    blocking: Option<Gap>,
+
+    /// Replicated, or inside a reported gap.
+    accounted: BTreeSet<Position>,
+    left: Budget,
+    seen: u32,
+}
+
+#[derive(Clone, Hash)]
+struct Reader {
+    mark_delete: Place,
+    read: Place,
+    in_flight: VecDeque<Position>,
+}
+
+#[derive(Clone, Copy, Hash)]
+struct Budget {
+    appends: u8,
+    rollovers: u8,
+    moves: u8,
+    restarts: u8,
+}
+
+#[derive(Clone, Hash)]
+enum Answer {
+    Survey(Ledgers, Vec<Position>, bool),
+    MarkDelete(Place),
+    Flag(bool),
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Action {
+    Append {
+        is_marker: bool,
+    },
+    Rollover,
+    /// Some broker versions leave a reader's mark-delete in the trimmed ledger.
+    Trim {
+        moves_mark_delete: bool,
+    },
+    Expire(u64),
+    Skip(u64),
+    Dispatch,
+    Receive,
+    Poll,
+    Handle,
+    Respond,
+    Replicate,
+    Acknowledge,
+    Rewind,
+    Crash,
+    AcceptGap,
+}
+
+const POSSIBLE: u32 = 1;
+const CERTAIN: u32 = 2;
+const REOPENED: u32 = 4;
+const INSPECTED: u32 = 8;
+const HARMLESS_TRIM: u32 = 16;
+
+fn place(ledger: usize, entries: usize) -> Place {
+    Place { ledger: LedgerId(ledger as u64), entries: entries as u64 }
+}
+
+impl Reader {
+    /// The start is inclusive.
+    fn at(start: Place) -> Self {
+        let before = start.entry_before().map_or(start, Place::before);
+        Self { mark_delete: before, read: before, in_flight: VecDeque::new() }
+    }
+}
+
+impl Model {
+    fn new(left: Budget) -> Self {
+        let start = place(0, 0);
+        Self {
+            ledgers: vec![Vec::new()],
+            trimmed: 0,
+            anchor: start,
+            stamp: Some(start),
+            has_expired: false,
+            was_moved: false,
+            reader: Reader::at(start),
+            machine: Machine::new(start, None, None),
+            request: None,
+            unacknowledged: VecDeque::new(),
+            stored: start,
+            blocking: None,
+            accounted: BTreeSet::new(),
+            left,
+            seen: 0,
+        }
+    }
+
+    fn listed(&self) -> Ledgers {
+        let ends = self.ledgers.iter().enumerate().map(|(id, entries)| place(id, entries.len()));
+        Ledgers::new(ends.skip(self.trimmed).collect())
+    }
+
+    /// Every entry that was ever written.
+    fn entries(&self) -> impl Iterator<Item = Position> {
+        self.ledgers.iter().zip(0..).flat_map(|(entries, id)| {
+            (0..entries.len() as u64).map(move |entry| Position::new(LedgerId(id), EntryId(entry)))
+        })
+    }
+
+    fn is_marker(&self, at: Position) -> bool {
+        self.ledgers[at.ledger.get() as usize][at.entry.get() as usize]
+    }
+
+    /// Everything before it is acknowledged.
+    fn place(&self) -> Place {
+        self.unacknowledged.front().copied().map_or_else(|| self.machine.place(), Place::before)
+    }
+
+    fn answer(&self, question: Question) -> Answer {
+        match question {
+            Question::Survey => {
+                let named = self.entries().last().into_iter().chain(self.anchor.entry_before());
+                Answer::Survey(self.listed(), named.collect(), self.stamp.is_some())
+            }
+            Question::MarkDelete => Answer::MarkDelete(self.reader.mark_delete),
+            Question::IsWithheld(at) => {
+                Answer::Flag(self.listed().retains(Place::before(at)) && self.is_marker(at))
+            }
+            Question::Expiry => Answer::Flag(self.has_expired),
+            other => panic!("the model does not know {other:?}"),
+        }
+    }
+
+    fn restart(&mut self, at: Place, machine: Machine<()>) {
+        (self.machine, self.reader, self.request) = (machine, Reader::at(at), None);
+        self.unacknowledged.clear();
+    }
+
+    fn report(&mut self, gap: Gap) -> Result<(), String> {
+        let inside = |at: &Position| (gap.from..gap.to).contains(&Place::before(*at));
+        let entries: Vec<_> = self.entries().filter(inside).collect();
+        if !self.was_moved || (gap.blocks() && entries.is_empty()) {
+            return Err(format!("a false alarm: {gap}"));
+        }
+        self.accounted.extend(entries);
+        self.seen |= if gap.blocks() { CERTAIN } else { POSSIBLE };
+        self.blocking = Some(gap).filter(Gap::blocks);
+        Ok(())
+    }
+
+    fn run_machine(&mut self) -> Result<(), String> {
+        while self.request.is_none()
+            && let Some(step) = self.machine.poll()
+        {
+            match step {
+                Step::Deliver(position, ()) => self.unacknowledged.push_back(position),
+                Step::Ask(question) => self.request = Some((question, None)),
+                Step::Report(gap) => self.report(gap)?,
+                _ => {
+                    self.reader = Reader::at(self.machine.place());
+                    self.seen |= REOPENED;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn move_anchor(&mut self, entries: u64) -> Place {
+        let (listed, mut to) = (self.listed(), self.anchor);
+        for _ in 0..entries {
+            to = listed.next(to).map_or(to, Place::after);
+        }
+        (self.anchor, self.was_moved) = (to, true);
+        self.left.moves -= 1;
+        to
+    }
+}
+
+impl World for Model {
+    type Action = Action;
+
+    fn actions(&self) -> Vec<Action> {
+        use Action::*;
+        let (listed, left) = (self.listed(), self.left);
+        let backlog = listed.count(self.anchor, listed.end());
+        let is_free = self.request.is_none();
+        let reads = is_free && self.blocking.is_none();
+        let can_trim = self.trimmed + 1 < self.ledgers.len()
+            && listed.count(self.anchor, place(self.trimmed + 1, 0)) == 0;
+        let moves = (1..=backlog).flat_map(|entries| [Expire(entries), Skip(entries)]);
+        [
+            (Append { is_marker: false }, left.appends > 0),
+            (Append { is_marker: true }, left.appends > 0),
+            (Rollover, left.rollovers > 0),
+            (Trim { moves_mark_delete: false }, can_trim),
+            (Trim { moves_mark_delete: true }, can_trim),
+            (Dispatch, self.reader.in_flight.len() < 2 && listed.next(self.reader.read).is_some()),
+            (Receive, reads && !self.reader.in_flight.is_empty()),
+            (Poll, reads),
+            (Handle, matches!(self.request, Some((_, None)))),
+            (Respond, matches!(self.request, Some((_, Some(_))))),
+            (Replicate, !self.unacknowledged.is_empty()),
+            (Acknowledge, reads),
+            (Rewind, reads && left.restarts > 0 && !self.unacknowledged.is_empty()),
+            (Crash, left.restarts > 0 && self.blocking.is_none()),
+            (AcceptGap, self.blocking.is_some() && self.unacknowledged.is_empty()),
+        ]
+        .into_iter()
+        .chain(moves.map(|action| (action, left.moves > 0)))
+        .filter_map(|(action, is_enabled)| is_enabled.then_some(action))
+        .collect()
+    }
+
+    fn is_free(&self, action: Action) -> bool {
+        use Action::*;
+        // The periodic poll must end a stall, and is no progress otherwise.
+        let is_stalled = || {
+            let is_empty = self.unacknowledged.is_empty() && self.reader.in_flight.is_empty();
+            is_empty && self.listed().next(self.reader.read).is_none() && !self.is_goal()
+        };
+        matches!(action, Dispatch | Receive | Handle | Respond | Replicate | AcceptGap)
+            || (matches!(action, Poll) && is_stalled())
+    }
+
+    fn step(&mut self, action: Action) -> Result<(), String> {
+        self.seen = 0;
+        match action {
+            Action::Append { is_marker } => {
+                self.ledgers.last_mut().unwrap().push(is_marker);
+                self.left.appends -= 1;
+            }
+            Action::Rollover => {
+                self.ledgers.push(Vec::new());
+                self.left.rollovers -= 1;
+            }
+            Action::Trim { moves_mark_delete } => {
+                self.trimmed += 1;
+                let start = place(self.trimmed, 0);
+                self.anchor = self.anchor.max(start);
+                if moves_mark_delete {
+                    self.reader.mark_delete = self.reader.mark_delete.max(start);
+                }
+            }
+            Action::Expire(entries) => {
+                let to = self.move_anchor(entries);
+                self.reader.mark_delete = self.reader.mark_delete.max(to);
+                (self.reader.read, self.has_expired) = (self.reader.read.max(to), true);
+            }
+            Action::Skip(entries) => {
+                self.move_anchor(entries);
+                self.stamp = None;
+            }
+            Action::Dispatch => {
+                let next = self.listed().next(self.reader.read).unwrap();
+                self.reader.read = Place::after(next);
+                if !self.is_marker(next) {
+                    self.reader.in_flight.push_back(next);
+                } else if self.listed().next(self.reader.mark_delete) == Some(next) {
+                    self.reader.mark_delete = self.reader.read;
+                }
+            }
+            Action::Receive => {
+                self.reader.in_flight.drain(..).for_each(|at| self.machine.received(at, ()));
+            }
+            Action::Poll => self.request = Some((Question::Survey, None)),
+            Action::Handle => {
+                let (question, _) = self.request.take().unwrap();
+                self.request = Some((question, Some(self.answer(question))));
+            }
+            Action::Respond => match self.request.take().unwrap() {
+                (_, Some(Answer::Survey(ledgers, named, is_stamped))) => {
+                    self.machine.surveyed(Survey::new(ledgers, named, is_stamped));
+                    self.machine.probe();
+                }
+                (_, Some(Answer::MarkDelete(at))) => self.machine.reader_is_at(at),
+                (Question::IsWithheld(at), Some(Answer::Flag(is_withheld))) => {
+                    self.machine.inspected(at, is_withheld);
+                    self.seen |= INSPECTED;
+                }
+                (_, answer) => {
+                    let has_expired = matches!(answer, Some(Answer::Flag(true)));
+                    self.machine.expiry_known(has_expired);
+                    self.seen |= if has_expired { 0 } else { HARMLESS_TRIM };
+                }
+            },
+            Action::Replicate => self.accounted.extend(self.unacknowledged.pop_front()),
+            Action::Acknowledge => {
+                if self.place() >= self.anchor {
+                    (self.anchor, self.stamp) = (self.place(), Some(self.place()));
+                }
+                self.reader.mark_delete =
+                    self.machine.reader_ack().into_iter().fold(self.reader.mark_delete, Place::max);
+            }
+            Action::Rewind => {
+                let (at, mut machine) = (self.place(), self.machine.clone());
+                machine.restart(at, self.unacknowledged.front().copied(), None);
+                self.restart(at, machine);
+                self.left.restarts -= 1;
+            }
+            Action::Crash => {
+                let at = self.stamp.into_iter().fold(self.stored, Place::max);
+                self.restart(at, Machine::new(at, None, None));
+                self.request = Some((Question::Survey, None));
+                self.left.restarts -= 1;
+            }
+            Action::AcceptGap => {
+                let at = self.blocking.take().unwrap().to;
+                self.restart(at, Machine::new(at, None, None));
+                (self.stored, self.request) = (at, Some((Question::Survey, None)));
+            }
+        }
+        self.run_machine()?;
+        let is_lost = |at: &Position| {
+            Place::before(*at) < self.place()
+                && !self.is_marker(*at)
+                && !self.accounted.contains(at)
+        };
+        self.entries().find(is_lost).map_or(Ok(()), |at| Err(format!("{at} was skipped silently")))
+    }
+
+    fn is_goal(&self) -> bool {
+        self.entries().all(|at| Place::before(at) < self.place())
+    }
+
+    fn marks(&self) -> u32 {
+        self.seen
+    }
+}
+
+fn check(budget: Budget) {
+    let report = explore(&Model::new(budget), 50_000_000).unwrap_or_else(|it| panic!("{it}"));
+    println!("{report}");
+    assert_eq!(report.seen, POSSIBLE | CERTAIN | REOPENED | INSPECTED | HARMLESS_TRIM);
+}
+
+#[test]
+fn pulsar_source_skips_no_message_silently() {
+    check(Budget { appends: 2, rollovers: 1, moves: 1, restarts: 1 });
+}
+
+#[test]
+#[ignore = "large: .ci/full models"]
+fn pulsar_source_skips_no_message_silently_in_three_ledgers() {
+    check(Budget { appends: 3, rollovers: 2, moves: 1, restarts: 1 });
+}

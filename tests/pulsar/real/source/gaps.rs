@@ -1,0 +1,101 @@
+//! Pulsar moves or deletes georepl's subscription.
+
+use super::Route;
+use crate::real::{Clusters, SHARED};
+
+pub(super) fn moved_anchor_loses_nothing(clusters: &Clusters) {
+    let route = Route::new(clusters);
+    let topic = route.topic("t");
+    route.replicate(&topic, 0);
+    for (round, command) in (0..).zip(["skip TOPIC 2", "clear TOPIC", "rewind TOPIC"]) {
+        route.produce(&topic, 3 * round..3 * round + 3);
+        route.admin(command.replace("TOPIC", &format!("{topic} georepl.east")));
+        assert_eq!(route.replicate(&topic, 0)["published"], 3, "{command}");
+    }
+    // Pulsar deletes a ledger that is fully replicated, and then an empty one.
+    for _ in 0..2 {
+        route.trim(&topic);
+        route.replicate(&topic, 0);
+    }
+    route.produce(&topic, 9..10);
+    route.replicate(&topic, 0);
+    route.arrive(&topic, 0..10);
+}
+
+#[test]
+fn replication_resumes_at_its_own_position_while_the_entries_exist() {
+    moved_anchor_loses_nothing(&SHARED);
+}
+
+#[test]
+fn deleted_backlog_that_was_seen_blocks_until_the_gap_is_accepted() {
+    let route = Route::new(&SHARED);
+    let topic = route.topic("t");
+    route.produce(&topic, 0..2);
+    route.replicate(&topic, 0);
+    route.produce(&topic, 2..5);
+    // This records the backlog with the anchor.
+    route.operate(&format!("pause {topic}"), 0);
+    route.operate(&format!("resume {topic}"), 0);
+    route.admin(format!("clear {topic} georepl.east"));
+    route.trim(&topic);
+    route.produce(&topic, 5..7);
+    assert_eq!(route.why(&topic)["reason"], "gap");
+
+    let mut following = route.shell.spawn(&route.line("replicate", &format!("{topic} --follow")));
+    following.says("--gap --yes");
+    route.shell.run(&format!("status --region {} {topic}", route.west), 1);
+    route.shell.run(&format!("skip --region {} --remote east {topic} --gap", route.west), 4);
+    assert_eq!(SHARED.numbers("east", &topic), [0, 1]);
+    assert_eq!(route.operate(&format!("skip {topic} --gap --yes"), 0)["passed_over"], 0);
+    route.arrive(&topic, [0, 1, 5, 6]);
+    assert_eq!(route.why(&topic)["stuck"], false);
+}
+
+#[test]
+fn expired_backlog_that_was_never_seen_is_reported_until_it_is_dismissed() {
+    let route = Route::new(&SHARED);
+    let topic = route.topic("t");
+    route.produce(&topic, 0..2);
+    route.replicate(&topic, 0);
+    route.produce(&topic, 2..5);
+    route.admin(format!("ttl {} 1", route.namespace));
+    let is_empty = |it: &serde_json::Value| it["subscriptions"]["georepl.east"]["msgBacklog"] == 0;
+    georepl_tests::daemon::until("the expiry", || {
+        SHARED.java.lock().ask(&[&format!("admin west expire {topic} georepl.east 1")]);
+        is_empty(&route.admin(format!("stats {topic}"))).then_some(())
+    });
+    route.trim(&topic);
+    route.produce(&topic, 5..7);
+    let report = route.replicate(&topic, 1);
+    assert!(report["gap"].as_str().unwrap().starts_with("possible gap"), "{report}");
+    route.arrive(&topic, [0, 1, 5, 6]);
+    assert_eq!(route.why(&topic)["stuck"], true);
+    route.operate(&format!("skip {topic} --gap --yes"), 0);
+    route.replicate(&topic, 0);
+}
+
+#[test]
+fn recreated_topic_blocks_a_running_and_a_new_process() {
+    let route = Route::new(&SHARED);
+    let topic = route.topic("t");
+    route.produce(&topic, 0..2);
+    let recreate = |numbers| {
+        route.admin(format!("delete {topic}"));
+        route.produce(&topic, numbers);
+    };
+    let mut following = route.shell.spawn(&route.line("replicate", &format!("{topic} --follow")));
+    route.arrive(&topic, 0..2);
+    recreate(2..4);
+    following.says("recreated");
+    route.operate(&format!("skip {topic} --gap --yes"), 0);
+    route.arrive(&topic, 0..4);
+
+    drop(following);
+    recreate(4..6);
+    let [_, said] = route.shell.run(&route.line("replicate", &topic), 1);
+    assert!(said.contains("recreated"), "{said}");
+    route.operate(&format!("skip {topic} --gap --yes"), 0);
+    route.replicate(&topic, 0);
+    route.arrive(&topic, 0..6);
+}

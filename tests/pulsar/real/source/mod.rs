@@ -1,0 +1,109 @@
+//! A running Pulsar cluster as the source. The official client publishes in west and reads in east.
+
+mod conformance;
+mod copying;
+mod faults;
+mod gaps;
+mod operating;
+
+use georepl_tests::daemon::until;
+use georepl_tests::http::Client;
+use serde_json::Value;
+
+use super::Clusters;
+use crate::commands::Shell;
+
+/// A namespace that both clusters have, and that Pulsar does not replicate.
+struct Route<'a> {
+    clusters: &'a Clusters,
+    shell: Shell,
+    namespace: String,
+    west: String,
+    east: String,
+}
+
+impl<'a> Route<'a> {
+    fn new(clusters: &'a Clusters) -> Self {
+        let namespace = clusters.namespace("west");
+        clusters.java(format!("admin east namespace {namespace} east"));
+        clusters.java(format!("admin east retain {namespace}"));
+        let [west, east] = ["west", "east"].map(|name| {
+            let variable = |it| clusters.servers.variable(&format!("{}_{it}", name.to_uppercase()));
+            format!("{}?admin={}&timeout=60#{name}", variable("BROKER"), variable("ADMIN"))
+        });
+        Self { clusters, shell: Shell::new(), namespace, west, east }
+    }
+
+    /// A topic in west that only georepl's subscription will retain.
+    fn topic(&self, name: &str) -> String {
+        let topic = format!("persistent://{}/{name}", self.namespace);
+        self.admin(format!("topic {topic}"));
+        self.admin(format!("unsubscribe {topic} keep"));
+        topic
+    }
+
+    fn admin(&self, command: impl AsRef<str>) -> Value {
+        self.clusters.java(format!("admin west {}", command.as_ref()))
+    }
+
+    /// Posts to the admin API. The caller waits for the effect.
+    fn post(&self, cluster: &str, path: &str, body: &str) {
+        let url = self.clusters.servers.variable(&format!("{}_ADMIN", cluster.to_uppercase()));
+        let client = Client::new(url.trim_start_matches("http://").parse().unwrap());
+        let client = client.with("content-type", "application/json");
+        drop(client.try_send(&format!("POST /admin/v2/{path}"), body));
+    }
+
+    fn produce(&self, topic: &str, numbers: std::ops::Range<u64>) {
+        let (from, count) = (numbers.start, numbers.end - numbers.start);
+        self.clusters.java(format!("produce west {topic} --from {from} --count {count}"));
+    }
+
+    /// A command from west to east.
+    fn line(&self, command: &str, arguments: &str) -> String {
+        format!("{command} --from {} --to {} {arguments}", self.west, self.east)
+    }
+
+    /// The report of one topic.
+    fn replicate(&self, topic: &str, status: i32) -> Value {
+        self.shell.json(&self.line("replicate", topic), status)["topics"][0].take()
+    }
+
+    /// An operator's command on the replication to east.
+    fn operate(&self, command: &str, status: i32) -> Value {
+        self.shell.json(&format!("{command} --region {} --remote east", self.west), status)
+    }
+
+    fn why(&self, topic: &str) -> Value {
+        self.shell.report(&format!("why --region {} {topic}", self.west))[0].clone()
+    }
+
+    fn until_reason(&self, topic: &str, reason: &str) -> Value {
+        until(reason, || Some(self.why(topic)).filter(|why| why["reason"] == reason))
+    }
+
+    /// Waits until east has the last of these messages. It must then have exactly these.
+    fn arrive(&self, topic: &str, numbers: impl IntoIterator<Item = u64>) {
+        let expected = Vec::from_iter(numbers);
+        let last = Value::from(expected[expected.len() - 1]);
+        let is_whole = |read: &Value| {
+            read.as_array().is_some_and(|it| it.len() >= expected.len() && it.contains(&last))
+        };
+        // A reader would create the topic.
+        self.clusters
+            .java_until(format!("admin east internals {topic}"), |it| it["error"].is_null());
+        self.clusters.java_until(format!("numbers east {topic}"), is_whole);
+        assert_eq!(self.clusters.numbers("east", topic), expected);
+    }
+
+    /// Closes the topic's ledger, and waits until Pulsar has deleted all closed ledgers.
+    fn trim(&self, topic: &str) {
+        self.admin(format!("unload {topic}"));
+        until("the ledgers to be trimmed", || {
+            let ask =
+                |it: &str| self.clusters.java.lock().ask(&[&format!("admin west {it} {topic}")]);
+            ask("trim");
+            (ask("internals")["ledgers"].as_array()?.len() == 1).then_some(())
+        });
+    }
+}

@@ -1,0 +1,130 @@
+//! The daemon, takeover, and the operator's commands from another process.
+
+use georepl_tests::daemon::{Daemon, HTTP, until};
+
+use super::Route;
+use crate::commands::Shell;
+use crate::real::{Clusters, SHARED};
+
+#[test]
+fn second_daemon_stands_by_and_takes_over_without_a_repeat() {
+    let route = Route::new(&SHARED);
+    let (topic, Route { west, east, namespace, .. }) = (route.topic("t"), &route);
+    let config = format!(
+        "source = '{west}'\n{HTTP}[remote.east]\nurl = '{east}'\n[[rule]]\nmatch = '{namespace}/*'\nto = 'east'\n"
+    );
+    let start = |name| {
+        Daemon::start(env!("CARGO_BIN_EXE_georepl"), &route.shell.0.path().join(name), &config)
+    };
+    let first = start("first");
+    route.produce(&topic, 0..3);
+    route.arrive(&topic, 0..3);
+    let second = start("second");
+    let http = second.http();
+    until("the standby", || {
+        (http.send("GET /v1/overview").json()["replications"][0]["reason"] == "standby")
+            .then_some(())
+    });
+    assert_eq!(http.send("GET /v1/why").json()[0]["reason"], "owned-elsewhere");
+    assert_eq!(http.send("GET /readyz").status, 200);
+    let publish = http.send_body(&format!("POST /v1/topics/{namespace}/t/messages"), "{}");
+    assert!(publish.body.contains("not a region"), "{}", publish.body);
+
+    drop(first);
+    route.produce(&topic, 3..6);
+    route.arrive(&topic, 0..6);
+    until("the metrics", || {
+        let metrics = http.send("GET /metrics").body;
+        let is_set =
+            |name, value| metrics.lines().any(|it| it.starts_with(name) && it.ends_with(value));
+        (is_set("georepl_replication_connected{", " 1")
+            && is_set("georepl_replication_backlog{", " 0"))
+        .then_some(())
+    });
+    assert_eq!(http.send("GET /v1/status").json()["healthy"], true);
+}
+
+#[test]
+fn pause_skip_and_seek_reach_a_running_process() {
+    let route = Route::new(&SHARED);
+    let (topic, west) = (route.topic("t"), &route.west);
+    route.produce(&topic, 0..2);
+    route.replicate(&topic, 0);
+    let mut following = route.shell.spawn(&route.line("replicate", &format!("{topic} --follow")));
+    route.until_reason(&topic, "owned-elsewhere");
+    let [_, said] = route.shell.run(&route.line("replicate", &topic), 1);
+    assert!(said.contains("another process is connected"), "{said}");
+
+    route.operate(&format!("pause {topic}"), 0);
+    following.says("paused");
+    route.produce(&topic, 2..5);
+    assert_eq!(route.until_reason(&topic, "paused")["backlog"], 3);
+    assert_eq!(route.operate(&format!("skip {topic} 1 --yes"), 0)["passed_over"], 1);
+    route.operate(&format!("resume {topic}"), 0);
+    route.arrive(&topic, [0, 1, 3, 4]);
+    until("the acknowledgement", || (route.why(&topic)["backlog"] == 0).then_some(()));
+    assert_eq!(route.shell.json(&route.line("verify", &topic), 1)["topics"][0]["missing"], 1);
+
+    assert_eq!(route.operate(&format!("seek {topic} --to 1h --dry-run"), 0)["sent_again"], 5);
+    route.operate(&format!("seek {topic} --to earliest --yes"), 0);
+    route.arrive(&topic, [0, 1, 3, 4, 0, 1, 2, 3, 4]);
+
+    drop(following);
+    route.until_reason(&topic, "not-running");
+    route.shell.run(&format!("remote remove --region {west} east {topic} --yes"), 0);
+    assert!(route.why(&topic).is_null());
+}
+
+#[test]
+fn check_warns_of_policies_and_what_needs_a_region_is_refused() {
+    let route = Route::new(&SHARED);
+    let (topic, Route { shell, west, east, namespace, .. }) = (route.topic("t"), &route);
+    route.replicate(&topic, 0);
+    let both = format!("--from {west} --to {east} {topic}");
+    assert_eq!(shell.check(&both, 0, "warning"), [""; 0]);
+    route.admin(format!("ttl {namespace} 600"));
+    route.admin(format!("quota {namespace} 1000000"));
+    route.post("west", &format!("namespaces/{namespace}/subscriptionExpirationTime"), "60");
+    let inactive = r#"{"inactiveTopicDeleteMode":"delete_when_no_subscriptions","maxInactiveDurationSeconds":600,"deleteWhileInactive":true}"#;
+    route.post("east", &format!("namespaces/{namespace}/inactiveTopicPolicies"), inactive);
+    let expected =
+        ["source-ttl", "source-backlog-quota", "source-subscription-expiry", "inactive-topics"];
+    until("the policies", || (shell.check(&both, 0, "warning") == expected).then_some(()));
+    assert_eq!(shell.check(&format!("--from {west} {topic}-none"), 1, "failed"), ["source-access"]);
+
+    for (line, status, words) in [
+        (route.line("replicate", &format!("{topic} --quarantine-after 1")), 2, "no quarantine"),
+        (route.line("replicate", &format!("{topic}-none")), 1, "there is no topic"),
+        (format!("publish --region {west} {topic} --input lines"), 2, "not a region"),
+        (format!("serve --region {west}"), 2, "not a region"),
+    ] {
+        let [_, said] = shell.run(&line, status);
+        assert!(said.contains(words), "{line}: {said}");
+    }
+}
+
+#[test]
+#[ignore = "slow: .ci/full servers"]
+fn role_with_consume_can_replicate_and_operate_within_its_namespace() {
+    let clusters = Clusters::up("--only west --token");
+    let (shell, namespace) = (Shell::new(), clusters.namespace("west"));
+    let topic = format!("persistent://{namespace}/t");
+    clusters.java(format!("admin west topic {topic}"));
+    clusters.java(format!("produce west {topic} --count 3 --schema avro"));
+    let token = clusters.java("token reader");
+    std::fs::write(shell.0.path().join("token"), token.as_str().unwrap()).unwrap();
+    let [broker, admin] = ["WEST_BROKER", "WEST_ADMIN"].map(|it| clusters.servers.variable(it));
+    let west = format!("{broker}?admin={admin}&token=file:token&timeout=60#west");
+    assert_eq!(shell.check(&format!("--from {west} {topic}"), 1, "failed"), ["source-access"]);
+
+    clusters.java(format!("admin west grant {namespace} reader consume"));
+    shell.check(&format!("--from {west} {topic}"), 0, "warning");
+    let replicate = format!("replicate --from {west} --to backup --match {namespace}/* --start 1h");
+    assert_eq!(shell.json(&replicate, 0)["topics"][0]["published"], 3);
+    shell.run(&format!("seek --region {west} {topic} --remote backup --to earliest --yes"), 0);
+    assert_eq!(shell.json(&replicate, 0)["topics"][0]["published"], 3);
+    shell.run(&format!("status --region {west} {topic}"), 0);
+    shell.run(&format!("remote remove --region {west} backup {topic} --yes"), 0);
+    let [_, said] = shell.run(&format!("status --region {west}"), 1);
+    assert!(said.contains("name the tenant and the namespace"), "{said}");
+}
