@@ -1,12 +1,14 @@
 //! Where the schemas of a source's messages come from.
 
+mod pulsar_store;
+
 use std::fmt;
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use georepl_cursor::key_name;
-use georepl_storage::{Expected, MetadataError, MetadataStore};
+use georepl_storage::{Expected, LedgerClient, MetadataError, MetadataStore};
 use prost::Message;
 
 use crate::message::Property;
@@ -55,12 +57,19 @@ pub struct SchemaError {
 #[derive(Clone)]
 pub struct EmbeddedSchemas {
     store: Arc<dyn MetadataStore>,
+    pulsar_ledgers: Option<LedgerClient>,
 }
 
 impl EmbeddedSchemas {
     /// Those that are in `store`.
     pub fn new(store: Arc<dyn MetadataStore>) -> Self {
-        Self { store }
+        Self { store, pulsar_ledgers: None }
+    }
+
+    /// Also reads the schemas that Pulsar's brokers stored on this BookKeeper cluster. New schemas get later versions.
+    #[must_use]
+    pub fn with_pulsar_store(self, ledgers: LedgerClient) -> Self {
+        Self { pulsar_ledgers: Some(ledgers), ..self }
     }
 
     /// The version by which messages name `schema`; the next one, durably, if the topic does not have it yet.
@@ -88,9 +97,15 @@ impl EmbeddedSchemas {
 
     async fn get(&self, topic: &str, version: u64) -> Result<Option<Schema>, SchemaError> {
         let stored = self.store.get(&key(topic, version)?).await;
-        let stored = stored.map_err(|error| failed(topic, error))?;
-        let schema = stored.map(|stored| Schema::decode(stored.value)).transpose();
-        schema.map_err(|error| failed(topic, error))
+        match (stored.map_err(|error| failed(topic, error))?, &self.pulsar_ledgers) {
+            (Some(stored), _) => {
+                Schema::decode(stored.value).map(Some).map_err(|error| failed(topic, error))
+            }
+            (None, Some(ledgers)) => pulsar_store::read(&*self.store, ledgers, topic, version)
+                .await
+                .map_err(|error| failed(topic, format!("Pulsar's schema store: {error}"))),
+            (None, None) => Ok(None),
+        }
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use georepl::Error;
 use georepl::admin::Admin;
 use georepl::manager::{NameMap, PulsarTarget, Remote};
-use georepl::replicator::pulsar::{EmbeddedSchemas, Finding, PulsarRemote, SchemaSource};
+use georepl::replicator::pulsar::{Finding, PulsarRemote, SchemaSource};
 
 use super::failure::Failure;
 use super::protocol::{ReplicateRequest, Until};
@@ -81,7 +81,7 @@ pub(super) async fn check(
 fn client(admin: &Admin, to: &Pulsar, names: &NameMap) -> Result<PulsarRemote, Error> {
     let schemas: Arc<dyn SchemaSource> = match admin.manager().pulsar_source() {
         Some(source) => source.clone(),
-        None => Arc::new(EmbeddedSchemas::new(admin.region().store())),
+        None => Arc::new(admin.region().schema_store()),
     };
     to.remote(Some(names.schemas(schemas)))
 }

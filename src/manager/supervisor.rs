@@ -13,7 +13,7 @@ use std::time::Duration;
 use georepl_cursor::{ManagedCursor, ManagedLedger, Offset};
 use georepl_replicator::source::LogSource;
 use georepl_replicator::{
-    EmbeddedSchemas, Reason, RemoteProducer, Replicator, SchemaSource, StopReason, Why, WithSchemas,
+    Reason, RemoteProducer, Replicator, SchemaSource, StopReason, Why, WithSchemas,
 };
 use georepl_storage::Backoff;
 use tokio::sync::OwnedMutexGuard;
@@ -299,7 +299,7 @@ impl Supervisor {
                 false => producer = probe.insert(Probe::new(producer)).clone(),
             }
         }
-        let schemas = Arc::new(EmbeddedSchemas::new(region.store()));
+        let schemas = Arc::new(region.schema_store());
         let replicator = self.run_replicator(cursor.clone(), producer, schemas).await?;
         Ok(Started::Running(cursor, replicator, probe))
     }

@@ -298,6 +298,15 @@ impl Region {
         self.store.clone()
     }
 
+    /// The schemas of its topics. On BookKeeper they include those that Pulsar stored.
+    pub fn schema_store(&self) -> EmbeddedSchemas {
+        let schemas = EmbeddedSchemas::new(self.store());
+        match self.embedded {
+            Some(_) => schemas,
+            None => schemas.with_pulsar_store(self.client.clone()),
+        }
+    }
+
     /// The settings of every topic's ledgers when the region was opened. [`Region::quorums`] has the current quorums.
     pub fn ledgers(&self) -> &ManagedLedgerConfig {
         &self.settings.ledgers
@@ -441,7 +450,7 @@ impl Region {
 #[async_trait]
 impl EmbeddedTopics for Region {
     fn schemas(&self) -> Option<EmbeddedSchemas> {
-        Some(EmbeddedSchemas::new(self.store()))
+        Some(self.schema_store())
     }
 
     async fn topic(&self, name: &str) -> Result<EmbeddedTopic, Arc<str>> {

@@ -161,6 +161,9 @@ impl Tree {
         let (beside, _) = self.root.rsplit_once('/').expect("a root begins with a slash");
         if key.split('/').next().is_some_and(|first| OF_BROKERS.contains(&first)) {
             format!("{beside}/{key}")
+        } else if let Some(schema) = key.strip_prefix("pulsar-schemas/") {
+            // The key `schemas` is taken by georepl's own store.
+            format!("{beside}/schemas/{schema}")
         } else {
             format!("{beside}/georepl/{key}")
         }
@@ -382,6 +385,8 @@ mod tests {
         assert_eq!(tree.path(topic), format!("/chroot/{topic}"));
         assert_eq!(tree.path("managed-ledgers"), "/chroot/managed-ledgers");
         assert_eq!(tree.path("loadbalance/brokers"), "/chroot/loadbalance/brokers");
+        assert_eq!(tree.path("pulsar-schemas/acme/eu/t"), "/chroot/schemas/acme/eu/t");
+        assert_eq!(tree.path("schemas/t/0"), "/chroot/georepl/schemas/t/0");
         assert_eq!(tree.path("bookies/b1"), "/chroot/georepl/bookies/b1");
         assert_eq!(tree.path("ledgers/L0000000042"), "/chroot/ledgers/00/0000/L0042");
         for key in ["ledgers/L", "ledgers/L+5", "ledgers/L9223372036854775808", "ledgers"] {
