@@ -72,7 +72,7 @@ pub(crate) fn printable(text: &str) -> String {
 }
 
 /// A token, a certificate or a key. `Debug` hides the value.
-#[derive(Clone)]
+#[derive(Clone, PartialEq, Eq)]
 pub enum Secret {
     /// The value.
     Text(Arc<str>),

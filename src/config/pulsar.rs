@@ -1,5 +1,6 @@
 //! The address of a Pulsar cluster.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::num::NonZeroU16;
 use std::str::FromStr;
@@ -8,7 +9,7 @@ use std::time::Duration;
 
 use georepl::Error;
 use georepl::replicator::pulsar::{
-    Order, PulsarConfig, PulsarOptions, PulsarRemote, PulsarSource, SchemaSource, Tls,
+    OAuth2, Order, PulsarConfig, PulsarOptions, PulsarRemote, PulsarSource, SchemaSource, Tls,
 };
 use serde::{Deserialize, Serialize};
 
@@ -21,6 +22,8 @@ pub(crate) struct Pulsar {
     url: String,
     secrets: SecretOptions,
     admin: Option<String>,
+    /// The values of [`OAUTH2`] that are set.
+    oauth2: BTreeMap<String, String>,
     order: Order,
     timeout_seconds: Option<NonZeroU16>,
     options: Box<PulsarOptions>,
@@ -56,12 +59,25 @@ impl Pulsar {
         schemas: Option<Arc<dyn SchemaSource>>,
     ) -> Result<PulsarRemote, Error> {
         let config = PulsarConfig { schemas, ..self.config()? };
-        Ok(PulsarRemote::with_options(config, (*self.options).clone())?)
+        Ok(PulsarRemote::with_options(config, self.options()?)?)
+    }
+
+    fn options(&self) -> Result<PulsarOptions, Error> {
+        let secret = |name| self.secrets.get(name).map(|at| at.rotating(name)).transpose();
+        let [issuer, audience, scope] = OAUTH2.map(|name| self.oauth2.get(name).cloned());
+        let mut options = (*self.options).clone();
+        if let Some((issuer, credentials)) = issuer.zip(secret(OAUTH2_CREDENTIALS)?) {
+            let oauth2 = options.oauth2.insert(OAuth2::new(issuer, credentials));
+            // A `+` separates scopes, as in a URL.
+            oauth2.scope = scope.map(|scope| scope.replace('+', " "));
+            (oauth2.audience, oauth2.authorities) = (audience, secret(OAUTH2_CA)?);
+        }
+        Ok(options)
     }
 
     /// The cluster as a source. It connects on first use.
     pub(crate) fn source(&self) -> Result<Arc<PulsarSource>, Error> {
-        Ok(PulsarSource::new(self.config()?, (*self.options).clone())?)
+        Ok(PulsarSource::new(self.config()?, self.options()?)?)
     }
 
     fn config(&self) -> Result<PulsarConfig, Error> {
@@ -107,6 +123,9 @@ impl Pulsar {
                 self.options.connections =
                     count.parse().map_err(|_| "connections in the address must be 1 to 65535")?;
             }
+            (name, value) if OAUTH2.contains(&name) => {
+                self.oauth2.insert(name.into(), value.into());
+            }
             _ => self.secrets.set(option, &SECRETS, OTHER_OPTIONS)?,
         }
         Ok(())
@@ -120,6 +139,11 @@ impl Pulsar {
             None => return Err(forms.into()),
         }
         self.secrets.check_tls([CA, CERT, KEY], self.url.starts_with("pulsar+ssl:"))?;
+        let has = |name| self.oauth2.contains_key(name) || self.secrets.get(name).is_some();
+        let uses_oauth2 = !self.oauth2.is_empty() || has(OAUTH2_CREDENTIALS) || has(OAUTH2_CA);
+        if uses_oauth2 && !(has(OAUTH2[0]) && has(OAUTH2_CREDENTIALS)) {
+            return Err("OAuth2 needs oauth2-issuer=URL and oauth2-credentials=file:PATH".into());
+        }
         check_name(self.name())
     }
 }
@@ -136,6 +160,7 @@ impl FromStr for Pulsar {
             url: url.to_owned(),
             secrets,
             admin: None,
+            oauth2: BTreeMap::new(),
             timeout_seconds: None,
             options: Box::default(),
             order,
@@ -168,8 +193,9 @@ impl fmt::Display for Pulsar {
             (options.connections != default.connections)
                 .then(|| format!("connections={}", options.connections)),
         ];
-        let options =
-            self.secrets.written(&SECRETS).chain(admin).chain(others.into_iter().flatten());
+        let oauth2 = self.oauth2.iter().map(|(name, value)| format!("{name}={value}"));
+        let options = self.secrets.written(&SECRETS).chain(oauth2).chain(admin);
+        let options = options.chain(others.into_iter().flatten());
         write_suffix(f, options, self.name())
     }
 }
@@ -192,8 +218,11 @@ const TOKEN: &str = "token";
 const CA: &str = "ca";
 const CERT: &str = "cert";
 const KEY: &str = "key";
-const SECRETS: [&str; 4] = [CA, CERT, KEY, TOKEN];
-const OTHER_OPTIONS: &str = "admin, order, timeout, listener, replicator-prefix, subscription-prefix, trust-name or connections";
+const OAUTH2_CREDENTIALS: &str = "oauth2-credentials";
+const OAUTH2_CA: &str = "oauth2-ca";
+const OAUTH2: [&str; 3] = ["oauth2-issuer", "oauth2-audience", "oauth2-scope"];
+const SECRETS: [&str; 6] = [CA, CERT, KEY, TOKEN, OAUTH2_CREDENTIALS, OAUTH2_CA];
+const OTHER_OPTIONS: &str = "oauth2-issuer, oauth2-audience, oauth2-scope, admin, order, timeout, listener, replicator-prefix, subscription-prefix, trust-name or connections";
 
 #[cfg(test)]
 mod tests {
@@ -206,6 +235,7 @@ mod tests {
             "/data/east",
             "zk://a:2181/ledgers#east",
             "pulsar://a:6650,b:6650",
+            "pulsar://a?oauth2-credentials=file:/k&oauth2-ca=env:C&oauth2-issuer=https://i/r&oauth2-scope=a+b",
             "pulsar://a?listener=l&replicator-prefix=r&subscription-prefix=s&trust-name=true&connections=2#east",
             "pulsar+ssl://a?ca=file:/ca&cert=env:C&key=env:K&token=file:/t&admin=https://a:8443&order=strict&timeout=9#east",
         ] {
@@ -237,6 +267,8 @@ mod tests {
             ("pulsar://a#east?token=s3cret", "put options before it"),
             ("pulsar://a?trust-name=s3cret", "true or false"),
             ("pulsar://a?connections=0", "1 to 65535"),
+            ("pulsar://a?oauth2-credentials=s3cret", "use file:PATH or env:NAME"),
+            ("pulsar://a?oauth2-audience=s3cret", "needs oauth2-issuer"),
             ("pulsar://a#", "invalid cluster name"),
         ] {
             let refused = Remote::read(text.into()).unwrap_err().to_string();

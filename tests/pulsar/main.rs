@@ -7,6 +7,7 @@ mod commands;
 mod golden;
 mod hostile;
 mod isolation;
+mod oauth2;
 mod protocol;
 #[cfg(feature = "interop")]
 mod real;

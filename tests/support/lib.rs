@@ -14,6 +14,8 @@ pub mod explore;
 
 pub mod http;
 
+pub mod issuer;
+
 pub mod link;
 pub mod memory_log;
 

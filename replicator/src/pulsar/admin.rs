@@ -1,20 +1,19 @@
 //! Pulsar's admin API, for what its binary protocol does not do: creating topics and telling policies.
 
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST, LOCATION};
-use hyper::{HeaderMap, Method, Request, Response, StatusCode, Uri};
-use hyper_util::rt::TokioIo;
+use hyper::header::{AUTHORIZATION, CONTENT_TYPE, LOCATION};
+use hyper::{HeaderMap, Method, Request, Response, StatusCode};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
 use super::address::{ADMIN, Address, topic_parts};
-use super::config::PulsarConfig;
 use super::error::{PulsarError, one_line};
+use super::http;
+use super::settings::Settings;
 
 /// The admin API of a cluster.
 pub(super) struct Admin<'a> {
-    config: &'a PulsarConfig,
+    config: &'a Settings,
     address: Address,
 }
 
@@ -38,7 +37,7 @@ impl Reply {
 }
 
 impl<'a> Admin<'a> {
-    pub(super) fn of(config: &'a PulsarConfig) -> Result<Self, PulsarError> {
+    pub(super) fn of(config: &'a Settings) -> Result<Self, PulsarError> {
         let missing = || PulsarError::Config("no admin API URL is configured".into());
         let url = config.admin_url.as_ref().ok_or_else(missing)?;
         Ok(Self { config, address: ADMIN.read(url)?.swap_remove(0) })
@@ -83,7 +82,7 @@ impl<'a> Admin<'a> {
         let (mut address, mut target) = (self.address.clone(), format!("/admin/v2/{path}"));
         for _ in 0..REDIRECTS_MAX {
             let exchange = self.exchange(&address, method.clone(), &target, body.clone());
-            let response = self.config.in_time(&address, Box::pin(exchange)).await?;
+            let response = Box::pin(exchange).await?;
             match (response.status(), self.redirect(&response)) {
                 (StatusCode::TEMPORARY_REDIRECT, Some(next)) => (address, target) = next,
                 (status, _) => {
@@ -101,9 +100,7 @@ impl<'a> Admin<'a> {
 
     /// Where a broker sends the request on to; never out of TLS, since the token goes with it.
     fn redirect(&self, response: &Response<Bytes>) -> Option<(Address, String)> {
-        let to = Uri::try_from(response.headers().get(LOCATION)?.as_bytes()).ok()?;
-        let address = ADMIN.read(&format!("{}://{}", to.scheme()?, to.authority()?)).ok()?.pop()?;
-        let target = to.path_and_query()?.to_string();
+        let (address, target) = http::split_url(response.headers().get(LOCATION)?.as_bytes())?;
         (address.tls || !self.address.tls).then_some((address, target))
     }
 
@@ -114,28 +111,28 @@ impl<'a> Admin<'a> {
         target: &str,
         body: String,
     ) -> Result<Response<Bytes>, PulsarError> {
-        let mut request = Request::builder().method(method).uri(target);
-        request =
-            request.header(HOST, address.to_string()).header(CONTENT_TYPE, "application/json");
-        if let Some(token) = self.config.token().await? {
+        let mut request =
+            Request::builder().method(method).uri(target).header(CONTENT_TYPE, "application/json");
+        let token = self.config.token().await?;
+        if let Some(token) = &token {
             request = request.header(AUTHORIZATION, format!("Bearer {token}"));
         }
-        let request = request.body(Full::<Bytes>::from(body));
-        let request = request.map_err(|error| PulsarError::link(address, error))?;
-        let failed = |error: hyper::Error| PulsarError::link(address, error);
-        let stream = TokioIo::new(self.config.dial(address).await?);
-        let (mut sender, connection) =
-            hyper::client::conn::http1::handshake(stream).await.map_err(failed)?;
-        let answer = async {
-            let (head, body) = sender.send_request(request).await.map_err(failed)?.into_parts();
-            let body = Limited::new(body, BODY_BYTES_MAX).collect().await;
-            let body = body.map_err(|error| PulsarError::link(address, error))?;
-            Ok(Response::from_parts(head, body.to_bytes()))
+        let exchange = async {
+            let stream = self.config.dial(address).await?;
+            http::exchange(stream, address, request, body, BODY_BYTES_MAX).await
         };
-        tokio::select! {
-            answer = answer => answer,
-            Err(error) = connection => Err(failed(error)),
+        let response = self.config.in_time(address, exchange).await?;
+        // A broker also returns 401 for a missing permission, but then gives a reason in JSON.
+        let is_login = || {
+            serde_json::from_slice::<Value>(response.body())
+                .map_or(true, |body| body["reason"].is_null())
+        };
+        if let Some(token) =
+            token.filter(|_| response.status() == StatusCode::UNAUTHORIZED && is_login())
+        {
+            self.config.discard_token(token.as_bytes()).await;
         }
+        Ok(response)
     }
 }
 

@@ -114,10 +114,10 @@ impl Check<'_> {
         let (address, version) = (&entrance.route().address, &entrance.server_version);
         let fits = require_positions(entrance).and_then(|()| ok(format!("{version} at {address}")));
         self.note(Aspect::Connection, fits);
-        let tls = match &self.cluster.config.token {
+        let tls = match self.cluster.config.has_token() {
             _ if address.tls => ok("the certificate is trusted and matches the host name"),
-            Some(_) => warning("not used: the token is sent in plain text"),
-            None => ok("not used"),
+            true => warning("not used: the token is sent in plain text"),
+            false => ok("not used"),
         };
         self.note(Aspect::Tls, tls);
         self.note(Aspect::Login, ok("accepted"));

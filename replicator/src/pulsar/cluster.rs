@@ -13,11 +13,12 @@ use super::connection::{Connection, Route};
 use super::error::PulsarError;
 use super::options::PulsarOptions;
 use super::pool::Pool;
+use super::settings::Settings;
 use super::wire::{self, LookupKind, Packets, ServerError};
 use crate::partition::{partition_of, root};
 
 pub(super) struct Cluster {
-    pub(super) config: Arc<PulsarConfig>,
+    pub(super) config: Arc<Settings>,
     pub(super) options: PulsarOptions,
     /// Why the latest incomplete read-back of each topic was incomplete.
     pub(super) read_back_problems: Mutex<HashMap<Arc<str>, String>>,
@@ -51,7 +52,7 @@ impl Cluster {
         let (own_name, turn, connections) = Default::default();
         let [openings, read_backs] = [OPENINGS_MAX, READ_BACKS_MAX].map(Semaphore::new);
         Ok(Self {
-            config: Arc::new(config),
+            config: Arc::new(Settings::new(config, options.oauth2.clone())?),
             options,
             read_back_problems: Mutex::default(),
             pools: Mutex::default(),

@@ -101,23 +101,9 @@ impl PulsarConfig {
         }
     }
 
-    pub(super) async fn token(&self) -> Result<Option<String>, PulsarError> {
-        let Some(token) = &self.token else { return Ok(None) };
-        Ok(Some(read(token, "token").await?.trim().to_owned()))
-    }
-
-    /// A stream to a server. It has no timeout of its own.
+    /// A stream to a broker or to the admin API. It has no timeout.
     pub(super) async fn dial(&self, address: &Address) -> Result<Box<dyn Stream>, PulsarError> {
-        let failed = |error| PulsarError::link(address, error);
-        let stream = TcpStream::connect((&*address.host, address.port)).await.map_err(failed)?;
-        stream.set_nodelay(true).map_err(failed)?;
-        if !address.tls {
-            return Ok(Box::new(stream));
-        }
-        let client = self.tls.as_ref().ok_or_else(|| no_authorities(address))?.client().await?;
-        client.connect(address.host.clone(), Box::new(stream)).await.map_err(|error| {
-            PulsarError::Tls { address: address.to_string(), reason: error.to_string() }
-        })
+        dial(address, self.tls.as_ref()).await
     }
 
     /// What a server answers within the time of a request.
@@ -129,6 +115,23 @@ impl PulsarConfig {
         let answer = tokio::time::timeout(self.request_timeout, answer).await;
         answer.unwrap_or_else(|_| Err(silent(address, self.request_timeout)))
     }
+}
+
+pub(super) async fn dial(
+    address: &Address,
+    tls: Option<&Tls>,
+) -> Result<Box<dyn Stream>, PulsarError> {
+    let failed = |error| PulsarError::link(address, error);
+    let stream = TcpStream::connect((&*address.host, address.port)).await.map_err(failed)?;
+    stream.set_nodelay(true).map_err(failed)?;
+    if !address.tls {
+        return Ok(Box::new(stream));
+    }
+    let client = tls.ok_or_else(|| no_authorities(address))?.client().await?;
+    client.connect(address.host.clone(), Box::new(stream)).await.map_err(|error| PulsarError::Tls {
+        address: address.to_string(),
+        reason: error.to_string(),
+    })
 }
 
 pub(super) fn silent(address: &Address, span: Duration) -> PulsarError {
@@ -157,7 +160,7 @@ impl Tls {
     }
 }
 
-async fn read(secret: &Secret, what: &'static str) -> Result<String, PulsarError> {
+pub(super) async fn read(secret: &Secret, what: &'static str) -> Result<String, PulsarError> {
     let secret = secret.clone();
     let text = tokio::task::spawn_blocking(move || secret.read(what)).await;
     text.unwrap_or_else(|error| Err(error.to_string())).map_err(PulsarError::Config)

@@ -21,6 +21,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 use super::address::Address;
 use super::config::{PulsarConfig, silent};
 use super::error::{PulsarError, one_line};
+use super::settings::Settings;
 use super::wire::{self, Command, MESSAGE_BYTES_DEFAULT, PADDING_BYTES, Packet, Packets};
 
 /// The way to a broker.
@@ -54,7 +55,9 @@ pub(super) struct Connection {
 }
 
 struct Shared {
-    config: Arc<PulsarConfig>,
+    config: Arc<Settings>,
+    /// The token of the latest login.
+    token: Mutex<Bytes>,
     route: Route,
     outbox: Mailbox<(Packets, Option<OwnedSemaphorePermit>)>,
     /// Commands that may wait to be written because the broker asked for them.
@@ -95,13 +98,19 @@ pub(super) const READER: Close =
 
 impl Connection {
     /// Connects and logs in. A dropped call leaves nothing behind.
-    pub(super) async fn open(config: Arc<PulsarConfig>, route: Route) -> Result<Self, PulsarError> {
-        let greeted = config.in_time(&route.address, Box::pin(greet(&config, &route)));
-        let (stream, buffer, connected) = greeted.await?;
+    pub(super) async fn open(config: Arc<Settings>, route: Route) -> Result<Self, PulsarError> {
+        let login = credentials(&config).await?;
+        let token = login.auth_data.clone().unwrap_or_default();
+        let greeted = config.in_time(&route.address, Box::pin(greet(&config, &route, login))).await;
+        if greeted.as_ref().is_err_and(|error| error.is(wire::ServerError::AuthenticationError)) {
+            config.discard_token(&token).await;
+        }
+        let (stream, buffer, connected) = greeted?;
         let limit = connected.max_message_size.and_then(|bytes| usize::try_from(bytes).ok());
         let message_bytes_max = limit.unwrap_or(MESSAGE_BYTES_DEFAULT).min(MESSAGE_BYTES_MAX);
         let shared = Arc::new(Shared {
             config,
+            token: Mutex::new(token),
             route,
             outbox: Mailbox::new(),
             replies: Arc::new(Semaphore::new(REPLIES_MAX)),
@@ -416,7 +425,7 @@ impl Shared {
                 }
                 Command::AuthChallenge(_) => self.reply(wire::AuthResponse {
                     client_version: Some(CLIENT_VERSION.into()),
-                    response: Some(credentials(&self.config).await?),
+                    response: Some(self.renew_login().await?),
                     protocol_version: Some(PROTOCOL_VERSION),
                 }),
                 Command::Error(wire::Error { request_id: u64::MAX, error, message }) => {
@@ -429,6 +438,14 @@ impl Shared {
                 }
             }
         }
+    }
+
+    async fn renew_login(&self) -> Result<wire::AuthData, PulsarError> {
+        let expired = self.token.lock().clone();
+        self.config.discard_token(&expired).await;
+        let login = credentials(&self.config).await?;
+        *self.token.lock() = login.auth_data.clone().unwrap_or_default();
+        Ok(login)
     }
 
     fn deliver(&self, news: &mut Vec<(u64, Heard)>) {
@@ -511,8 +528,8 @@ impl Shared {
 async fn greet(
     config: &PulsarConfig,
     Route { address, behind }: &Route,
+    wire::AuthData { auth_method_name, auth_data }: wire::AuthData,
 ) -> Result<(Box<dyn Stream>, BytesMut, wire::Connected), PulsarError> {
-    let wire::AuthData { auth_method_name, auth_data } = credentials(config).await?;
     let connect = wire::encoded(wire::Connect {
         client_version: CLIENT_VERSION.into(),
         auth_method: auth_method_name.map(wire::AuthMethod::Name),
@@ -544,7 +561,7 @@ async fn greet(
     }
 }
 
-async fn credentials(config: &PulsarConfig) -> Result<wire::AuthData, PulsarError> {
+async fn credentials(config: &Settings) -> Result<wire::AuthData, PulsarError> {
     let certificate = config.tls.as_ref().and_then(|tls| tls.identity.as_ref());
     let (method, data) = match (config.token().await?, certificate) {
         (Some(token), _) => ("token", token.into()),

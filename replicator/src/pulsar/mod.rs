@@ -32,10 +32,13 @@ mod error;
 
 mod address;
 mod machine;
-mod options;
 mod pool;
 
 mod config;
+mod http;
+mod oauth2;
+mod options;
+mod settings;
 
 mod admin;
 mod connection;
@@ -73,6 +76,7 @@ use self::connection::Connection;
 pub use self::error::{PulsarError, Remedy};
 use self::lane::Lane;
 pub use self::machine::Order;
+pub use self::oauth2::OAuth2;
 pub use self::options::PulsarOptions;
 pub use self::reader::Reader;
 use self::session::Session;
@@ -154,7 +158,7 @@ impl PulsarRemote {
 
     /// The default limits of a replicator, with timeouts that are longer than this remote's own.
     pub fn limits(&self) -> Limits {
-        let PulsarConfig { request_timeout, read_back_timeout, .. } = *self.cluster.config;
+        let PulsarConfig { request_timeout, read_back_timeout, .. } = **self.cluster.config;
         let [open_timeout, receipt_timeout] =
             [request_timeout, read_back_timeout].map(|span| span.saturating_mul(2));
         Limits { open_timeout, receipt_timeout, ..Limits::default() }
@@ -285,6 +289,8 @@ impl RemoteProducer for PulsarRemote {
 
 impl fmt::Debug for PulsarRemote {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("PulsarRemote").field("config", &self.cluster.config).finish_non_exhaustive()
+        f.debug_struct("PulsarRemote")
+            .field("config", &**self.cluster.config)
+            .finish_non_exhaustive()
     }
 }

@@ -3,6 +3,7 @@
 use std::num::NonZeroU16;
 
 use super::error::PulsarError;
+use super::oauth2::OAuth2;
 
 /// Further settings of a [`PulsarRemote`](super::PulsarRemote). Start from the default and assign fields.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,6 +22,8 @@ pub struct PulsarOptions {
     /// The most producer connections to one broker. Topics are spread over a quarter of them; the rest isolate slow topics.
     /// Lookups use one more. Default 64.
     pub connections: NonZeroU16,
+    /// Logs in with OAuth2 access tokens, in place of [`PulsarConfig::token`](super::PulsarConfig::token).
+    pub oauth2: Option<OAuth2>,
 }
 
 impl Default for PulsarOptions {
@@ -31,6 +34,7 @@ impl Default for PulsarOptions {
             listener: None,
             trust_name: false,
             connections: const { NonZeroU16::new(64).unwrap() },
+            oauth2: None,
         }
     }
 }

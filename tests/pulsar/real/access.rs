@@ -3,8 +3,9 @@
 use std::fs;
 use std::path::Path;
 
-use georepl::replicator::pulsar::{Secret, Tls};
+use georepl::replicator::pulsar::{OAuth2, Secret, Tls};
 use georepl_tests::certificates::version_1;
+use georepl_tests::issuer::Issuer;
 use georepl_tests::rig::text;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 
@@ -56,6 +57,7 @@ async fn logins_are_checked_and_tokens_and_certificates_are_rotated() {
     let guarded = Guarded { clusters, shell, namespace };
     guarded.hand_out_certificates();
     guarded.check_names_what_is_wrong();
+    guarded.oauth2_tokens_are_renewed().await;
     guarded.subscriptions_start_with_the_role().await;
     guarded.token_is_refreshed_expires_and_is_renewed().await;
     Box::pin(guarded.certificates_are_rotated()).await;
@@ -131,6 +133,40 @@ impl Guarded {
         assert_eq!(self.shell.check(&by_certificate, 0, "warning"), [""; 0]);
         let overridden = format!("{by_certificate}&subscription-prefix=other");
         assert_eq!(self.shell.check(&overridden, 0, "warning"), ["read-back"]);
+    }
+
+    async fn oauth2_tokens_are_renewed(&self) {
+        let (issuer, home) = (Issuer::start(), self.shell.0.path());
+        fs::write(home.join("key.json"), Issuer::CREDENTIALS).unwrap();
+        let issue = |terms| {
+            issuer.state().token = Some(text(&self.clusters.java(format!("token {terms}"))))
+        };
+        let [broker, admin] =
+            ["EAST_BROKER", "EAST_ADMIN"].map(|name| self.clusters.servers.variable(name));
+        let topic = format!("persistent://{}/oauth2-partition-1", self.namespace);
+        let login = format!("oauth2-issuer={}&oauth2-credentials=file:key.json", issuer.url());
+        issue("admin");
+        self.shell.publish(&topic);
+        let to = format!("{broker}?admin={admin}&{login}&timeout=60");
+        self.shell.run(&format!("replicate --from west --to {to} {topic} --create-topics"), 0);
+        assert_eq!(self.clusters.numbers("east", &topic), [0, 1, 2, 3, 4]);
+        assert_eq!(issuer.state().requests.len(), 1);
+
+        // The issuer claims an hour, so only the broker's challenge renews these tokens.
+        let [_, mut scene] = self.scenes().await;
+        scene.west.options.oauth2 = Some(OAuth2::new(issuer.url(), self.file("key.json")));
+        issue("replicator 3");
+        scene.west.publish(3, 50).await;
+        let replicator = scene.west.start().await;
+        let seen = |what: &str| scene.link("seen")[what].as_u64();
+        until(&replicator, || {
+            issue("replicator 3");
+            scene.west.acknowledged() == 3 && seen("AUTH_CHALLENGE") > seen("CONNECTED")
+        })
+        .await;
+        issue("replicator");
+        scene.west.publish(3, 50).await;
+        scene.arrives_over_lost_links(&replicator).await;
     }
 
     async fn token_is_refreshed_expires_and_is_renewed(&self) {

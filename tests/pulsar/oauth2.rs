@@ -1,0 +1,157 @@
+//! OAuth2 client credentials, against a mock issuer and a mock broker.
+
+use std::time::Duration;
+
+use georepl::replicator::pulsar::wire::{self, Command, ServerError};
+use georepl::replicator::pulsar::{OAuth2, PulsarRemote, Remedy, Secret};
+use georepl_tests::broker::{Broker, Deed, say};
+use georepl_tests::issuer::Issuer;
+
+use crate::commands::Shell;
+use crate::west::{PATIENCE, TOPIC, West, drained, names, stored, until};
+
+async fn start() -> (West, Broker, Issuer) {
+    let ((mut west, broker), issuer) = (West::with_broker().await, Issuer::start());
+    west.options.oauth2 = Some(OAuth2::new(issuer.url(), Secret::Text(Issuer::CREDENTIALS.into())));
+    (west, broker, issuer)
+}
+
+/// The tokens that the broker has received, without consecutive repeats.
+fn tokens(broker: &Broker) -> Vec<String> {
+    let token = |command: &Command| match command {
+        Command::Connect(connect) => connect.auth_data.clone(),
+        Command::AuthResponse(renewal) => renewal.response.clone()?.auth_data,
+        _ => None,
+    };
+    let mut tokens: Vec<_> = broker.state().heard.iter().filter_map(token).collect();
+    tokens.dedup();
+    tokens.iter().map(|token| String::from_utf8_lossy(token).into()).collect()
+}
+
+async fn advance(seconds: u64) {
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_secs(seconds)).await;
+    tokio::time::resume();
+}
+
+#[tokio::test]
+async fn token_is_replaced_before_it_expires_and_outlasts_an_outage_of_the_issuer() {
+    let (west, broker, issuer) = start().await;
+    broker.misbehave(|_, _, _| vec![Deed::HangUp]);
+    let remote = west.remote();
+    let log_in_after = async |seconds| {
+        advance(seconds).await;
+        remote.log_in().await.unwrap_err()
+    };
+    log_in_after(0).await;
+    log_in_after(2_000).await;
+    assert_eq!(tokens(&broker), ["token-1"]);
+    log_in_after(800).await;
+    assert_eq!(tokens(&broker), ["token-1", "token-2"]);
+
+    issuer.state().is_down = true;
+    assert!(log_in_after(2_800).await.to_string().contains("the broker closed"));
+    assert_eq!((issuer.state().requests.len(), broker.state().heard.len()), (3, 4));
+    let expired = log_in_after(1_000).await;
+    assert!(expired.to_string().contains("OAuth2 request failed: 503"), "{expired}");
+    assert_eq!((expired.remedy(), broker.state().heard.len()), (Remedy::Reconnect, 4));
+    issuer.state().is_down = false;
+    log_in_after(2).await;
+    assert_eq!(tokens(&broker), ["token-1", "token-2", "token-5"]);
+}
+
+#[tokio::test]
+async fn challenges_on_all_connections_share_one_new_token() {
+    let (west, broker, issuer) = start().await;
+    let remote = west.remote();
+    remote.look_up(TOPIC).await.unwrap();
+    advance(2).await;
+    broker.misbehave(|command, _, usual| match command {
+        Command::Lookup(_) | Command::Subscribe(_) => {
+            [vec![say(wire::AuthChallenge::default())], usual()].concat()
+        }
+        _ => usual(),
+    });
+    remote.look_up(TOPIC).await.unwrap();
+    broker.misbehave(|command, _, usual| match command {
+        Command::Subscribe(_) => [vec![say(wire::AuthChallenge::default())], usual()].concat(),
+        _ => usual(),
+    });
+    advance(2).await;
+    remote.reader(TOPIC).await.unwrap();
+    let is_renewal = |command: &&Command| matches!(command, Command::AuthResponse(_));
+    assert_eq!(broker.state().heard.iter().filter(is_renewal).count(), 2);
+    assert_eq!(tokens(&broker), ["token-1", "token-2"]);
+    assert_eq!(issuer.state().requests.len(), 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn revoked_token_is_replaced() {
+    let (west, broker, issuer) = start().await;
+    issuer.state().token = Some("revoked".into());
+    broker.misbehave(|command, _, usual| match command {
+        Command::Connect(connect) if connect.auth_data == Some("revoked".into()) => {
+            let error = ServerError::AuthenticationError as i32;
+            vec![say(wire::Error { request_id: u64::MAX, error, message: "no".into() })]
+        }
+        _ => usual(),
+    });
+    west.publish(3, 50).await;
+    let remote = west.remote();
+    let replicator = west.start_to(remote.clone()).await;
+    names(&replicator, "AuthenticationError").await;
+    issuer.state().token = None;
+    until(&replicator, || stored(&broker).len() == 3).await;
+    drained(&replicator).await;
+    let shown = format!("{remote:?} {:?}", west.options);
+    assert!(!shown.contains("s3cret") && !shown.contains("token-"), "{shown}");
+    replicator.shutdown(PATIENCE).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn address_options_reach_the_issuer_and_errors_show_no_secret() {
+    let (shell, broker, issuer) = (Shell::new(), Broker::start().await, Issuer::start());
+    shell.publish("orders");
+    let replicate = |key: &str, path: &str, status| {
+        std::fs::write(shell.0.path().join("key.json"), key).unwrap();
+        let options = "oauth2-credentials=file:key.json&oauth2-audience=urn:east&oauth2-scope=a+b";
+        let to =
+            format!("{}?timeout=60&{options}&oauth2-issuer={}{path}", broker.url(), issuer.url());
+        shell.run(&format!("replicate --from west --to {to} orders"), status).concat()
+    };
+    for (key, path, status, cause) in [
+        (
+            &*Issuer::CREDENTIALS.replace("georepl", "other"),
+            "",
+            1,
+            "401 Unauthorized (invalid_client)",
+        ),
+        ("s3cret", "", 2, "must be JSON with client_id and client_secret"),
+        (Issuer::CREDENTIALS, "/other", 1, "check the issuer's URL"),
+        (Issuer::CREDENTIALS, "&token=file:lines", 2, "both a token and OAuth2"),
+    ] {
+        let output = replicate(key, path, status);
+        assert!(output.contains(cause) && !output.contains("s3cret"), "{output}");
+    }
+    replicate(Issuer::CREDENTIALS, "/", 0);
+    assert_eq!(stored(&broker).len(), 5);
+    assert!(issuer.state().requests[1].ends_with("&audience=urn%3Aeast&scope=a%20b"));
+}
+
+#[tokio::test]
+async fn secrets_do_not_leave_tls() {
+    let (mut west, _broker, issuer) = start().await;
+    let refusal = |west: &West| {
+        PulsarRemote::with_options(west.east.clone(), west.options.clone()).unwrap_err().to_string()
+    };
+    let mut secure = west.options.clone();
+    secure.oauth2.as_mut().unwrap().issuer_url = issuer.url().replace("http:", "https:");
+    std::mem::swap(&mut west.options, &mut secure);
+    assert!(refusal(&west).contains("needs CA certificates"));
+
+    west.options = secure;
+    west.east.service_url = west.east.service_url.replace("pulsar:", "pulsar+ssl:");
+    let authorities = Secret::Text("unused".into());
+    west.east.tls = Some(georepl::replicator::pulsar::Tls { authorities, identity: None });
+    assert!(refusal(&west).contains("without TLS"));
+}
