@@ -35,6 +35,6 @@ pub use pair::{
     replicator_config, verify,
 };
 pub use payloads::{at_least_one, entries_of, payloads};
-pub use process::{Switches, cpu_of, cpu_of_threads, resident_bytes};
+pub use process::{Switches, cpu_of, cpu_of_threads, peak_resident_bytes, resident_bytes};
 pub use sample::{Sample, Spread, in_turns, measure, percentile, spread};
 pub use show::{Figure, Report, Row, Unit, count, payload, progress};

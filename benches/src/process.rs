@@ -17,6 +17,16 @@ pub fn resident_bytes() -> Result<u64, Failed> {
     Ok(pages * PAGE_BYTES)
 }
 
+/// The highest resident memory that another process has had.
+///
+/// # Errors
+/// If there is no such process, or `/proc` is not that of Linux.
+pub fn peak_resident_bytes(process: u32) -> Result<u64, Failed> {
+    let status = fs::read_to_string(format!("/proc/{process}/status"))?;
+    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB"));
+    Ok(line.ok_or("status has no peak")?.trim().parse::<u64>()? << 10)
+}
+
 /// How often each thread of this process went to sleep, which it has to be woken for.
 #[derive(Debug)]
 pub struct Switches(BTreeMap<OsString, u64>);

@@ -1,5 +1,6 @@
 //! Replication to Apache Pulsar, beside Pulsar's own replicator on the same clusters.
 
+mod like_for_like;
 mod long_link;
 mod null_broker;
 
@@ -34,6 +35,8 @@ use serde_json::Value;
 /// the receiving JVM while this process sends. The null broker and the long link are in a process of their own. Lag is from
 /// before a message is published until a Java reader in east has it, at 1,000 messages a second. RAW makes one checksum of a
 /// backlog of ready packets and writes it to the null broker.
+///
+/// With --georepl, the source is a Pulsar cluster for both replicators, and georepl runs as its own process.
 #[derive(Debug, Parser)]
 #[command(
     after_help = "Example:\n  cargo run --profile dist -p georepl-benches --features interop --bin pulsar -- --rounds 1\n\nIt needs a JDK 17 and Maven, unless --null-only is given."
@@ -45,6 +48,8 @@ struct Arguments {
     /// Only against the broker that keeps nothing
     #[arg(long)]
     null_only: bool,
+    #[command(flatten)]
+    like_for_like: like_for_like::Arguments,
     /// Print the report as JSON
     #[arg(long)]
     json: bool,
@@ -75,7 +80,7 @@ const NULL_CASES: [(usize, u64); 4] =
 
 #[tokio::main]
 async fn main() -> Result<(), Failed> {
-    let Arguments { rounds, null_only, json, serve } = Arguments::parse();
+    let Arguments { rounds, null_only, like_for_like, json, serve } = Arguments::parse();
     if let Some(to) = serve {
         let url = if to == NULL { null_broker::start().await } else { long_link::start(to).await };
         println!("{}", url?);
@@ -85,6 +90,10 @@ async fn main() -> Result<(), Failed> {
     let limits = machine_limits(&[])?;
     let mut report =
         Report { bench: "pulsar", rounds, limits, rows: Vec::new(), figures: Vec::new() };
+    if let Some(binary) = &like_for_like.georepl {
+        like_for_like.measure(binary, &mut report).await?;
+        return Ok(report.print(json)?);
+    }
     let (_null, url) = start_server(NULL)?;
     for (bytes, entries) in NULL_CASES {
         let (frames, mut ours, mut raw) = (composed(&payloads(bytes)), Vec::new(), Vec::new());
