@@ -4,6 +4,7 @@
 #![cfg(test)]
 
 mod commands;
+mod failover_model;
 mod golden;
 mod hostile;
 mod isolation;

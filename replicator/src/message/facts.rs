@@ -212,6 +212,11 @@ impl<'a> Facts<'a> {
             })
     }
 
+    /// When its producer published it, in milliseconds since 1970.
+    pub fn publish_time(&self) -> u64 {
+        self.number(PUBLISH_TIME)
+    }
+
     /// The messages in it, at least 1.
     pub fn messages(&self) -> u32 {
         self.outline.messages
@@ -287,8 +292,7 @@ impl<'a> Facts<'a> {
     }
 
     /// The position that a replicated entry had in the cluster that sent it.
-    #[cfg(feature = "io")]
-    pub(crate) fn source_position(&self) -> Option<georepl_cursor::Position> {
+    pub fn source_position(&self) -> Option<georepl_cursor::Position> {
         let property = self.fields().filter(Field::is_source_position).last()?;
         let Value::Bytes(property) = property.value else { return None };
         match Fields(property).flatten().find(|part| part.number == 2)?.value {

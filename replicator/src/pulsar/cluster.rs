@@ -28,6 +28,8 @@ pub(super) struct Cluster {
     /// Thousands of topics come back at once after an outage; a broker that is asked for all would answer none in time.
     pub(super) openings: Semaphore,
     pub(super) read_backs: Semaphore,
+    /// The scans of subscription syncs. They can be long, so they must not hold up a read-back.
+    pub(super) scans: Semaphore,
     /// Which host of a service is tried first.
     turn: AtomicUsize,
     connections: Mutex<HashMap<(Route, Purpose), Attempt>>,
@@ -60,6 +62,7 @@ impl Cluster {
             own_name,
             openings,
             read_backs,
+            scans: Semaphore::new(READ_BACKS_MAX),
             turn,
             connections,
         })

@@ -60,6 +60,8 @@ mod session;
 
 pub mod source;
 
+pub mod failover;
+
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;

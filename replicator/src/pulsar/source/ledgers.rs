@@ -4,7 +4,7 @@ use georepl_cursor::{Place, Position};
 use georepl_storage::{EntryId, LedgerId};
 
 /// The place before every ledger.
-pub(super) const ORIGIN: Place = Place { ledger: LedgerId(0), entries: 0 };
+pub(crate) const ORIGIN: Place = Place { ledger: LedgerId(0), entries: 0 };
 
 /// A topic's ledgers and their entry counts. Only the last ledger can grow, and Pulsar trims only
 /// from the front.

@@ -43,9 +43,10 @@ pub use self::cursor::PulsarCursor;
 pub use self::error::CursorError;
 pub use self::inspect::{AnchorState, TopicState};
 pub use self::ledgers::Ledgers;
+pub(super) use self::ledgers::ORIGIN;
 pub use self::machine::{Gap, GapKind, Machine, Question, Step, Survey};
 use self::record::Stamp;
-use self::rest::{id_before, place_after};
+pub(super) use self::rest::{Internals, id_before, parse_place, place_after, subscription};
 use self::session::{Session, without_broker_metadata};
 use super::cluster::{Cluster, partitions};
 use super::config::PulsarConfig;
@@ -66,7 +67,7 @@ const SURVEY_INTERVAL_PER_ANCHOR: Duration = Duration::from_millis(20);
 
 /// A Pulsar cluster to replicate from. One value serves all its topics.
 pub struct PulsarSource {
-    pub(super) cluster: Cluster,
+    pub(super) cluster: Arc<Cluster>,
     name: Arc<str>,
     requests: Semaphore,
     /// One permit per byte.
@@ -102,7 +103,7 @@ impl PulsarSource {
             ));
         };
         Ok(Arc::new(Self {
-            cluster: Cluster::new(config, options)?,
+            cluster: Arc::new(Cluster::new(config, options)?),
             name,
             requests: Semaphore::new(CONCURRENT_REQUESTS),
             prefetch: Arc::new(Semaphore::new(prefetch::POOL_BYTES)),

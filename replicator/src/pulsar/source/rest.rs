@@ -23,8 +23,8 @@ use crate::pulsar::wire::MessageId;
 const ASSUMED_TTL: Duration = Duration::from_secs(300);
 
 /// A topic's `internalStats`.
-pub(super) struct Internals {
-    pub(super) ledgers: Ledgers,
+pub(crate) struct Internals {
+    pub(crate) ledgers: Ledgers,
     last_confirmed: Option<Position>,
     pub(super) cursors: BTreeMap<String, Cursor>,
     pub(super) bytes: u64,
@@ -46,23 +46,23 @@ pub(super) struct Subscription {
 }
 
 /// The place after a message ID. Entry -1 is the start of its ledger.
-pub(super) fn place_after(id: MessageId) -> Place {
+pub(crate) fn place_after(id: MessageId) -> Place {
     let (ledger, entries) = (id.ledger_id.try_into(), id.entry_id.saturating_add(1).try_into());
     ledger.map_or(ORIGIN, |id| Place { ledger: LedgerId(id), entries: entries.unwrap_or(0) })
 }
 
 /// The inverse of [`place_after`].
-pub(super) fn id_before(Place { ledger, entries }: Place) -> MessageId {
+pub(crate) fn id_before(Place { ledger, entries }: Place) -> MessageId {
     MessageId { ledger_id: ledger.get().cast_signed(), entry_id: entries.cast_signed() - 1 }
 }
 
-fn parse_place(text: &Value) -> Option<Place> {
+pub(crate) fn parse_place(text: &Value) -> Option<Place> {
     let (ledger, entry) = text.as_str()?.split_once(':')?;
     Some(place_after(MessageId { ledger_id: ledger.parse().ok()?, entry_id: entry.parse().ok()? }))
 }
 
 impl Internals {
-    fn parse(stats: &Value) -> Option<Self> {
+    pub(crate) fn parse(stats: &Value) -> Option<Self> {
         let confirmed = parse_place(&stats["lastConfirmedEntry"])?;
         let mut ends = Vec::new();
         for ledger in stats["ledgers"].as_array()? {
@@ -261,6 +261,6 @@ fn topic_resource(topic: &str, resource: &str) -> Result<String, CursorError> {
     Ok(format!("persistent/{}/{resource}", topic_path(topic)?))
 }
 
-fn subscription(name: &str) -> String {
+pub(crate) fn subscription(name: &str) -> String {
     format!("subscription/{}", utf8_percent_encode(name, NON_ALPHANUMERIC))
 }

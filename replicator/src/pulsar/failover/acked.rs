@@ -1,0 +1,36 @@
+//! What a subscription has acknowledged.
+
+use std::ops::Range;
+
+use georepl_cursor::Place;
+
+/// A mark-delete position, and the ranges that were acknowledged individually after it.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Acked {
+    pub(super) mark_delete: Place,
+    pub(super) ranges: Vec<Range<Place>>,
+}
+
+impl Acked {
+    /// The ranges must be sorted and must not overlap.
+    pub fn new(mark_delete: Place, ranges: Vec<Range<Place>>) -> Self {
+        Self { mark_delete, ranges }
+    }
+
+    /// The end of the acknowledged entries that directly follow `place`; `place` if there are none.
+    pub(super) fn skip(&self, place: Place) -> Place {
+        let mut place = place.max(self.mark_delete);
+        for range in &self.ranges[self.ranges.partition_point(|range| range.end <= place)..] {
+            if range.start > place {
+                break;
+            }
+            place = range.end;
+        }
+        place
+    }
+
+    pub(super) fn includes(&self, other: &Self) -> bool {
+        self.mark_delete >= other.mark_delete
+            && other.ranges.iter().all(|range| self.skip(range.start) >= range.end)
+    }
+}

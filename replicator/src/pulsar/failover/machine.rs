@@ -1,0 +1,161 @@
+//! Decides which entries of a remote subscription to acknowledge. It has no I/O.
+//!
+//! The driver scans the remote topic, whose *copies* name their source positions. In two-way
+//! replication it also scans the source topic, whose *echoes* name the remote's local messages.
+//!
+//! # Invariants
+//!
+//! 1. An entry is acknowledged only if its message is before the source subscription's mark-delete.
+//! 2. A cumulative acknowledgement covers only a gapless sequence of such entries and of entries
+//!    that are acknowledged already. It never relies on a scan having found nothing.
+//! 3. An acknowledgement counts only when the remote's cursor shows it. If the cursor loses one,
+//!    the scans start again.
+
+use georepl_cursor::{Place, Position};
+use georepl_storage::EntryId;
+
+pub use super::acked::Acked;
+use super::runs::Runs;
+pub use crate::pulsar::source::Ledgers;
+use crate::pulsar::source::ORIGIN;
+
+/// One subscription of one partition.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Machine {
+    runs_max: usize,
+    acked: Acked,
+    copies: Runs,
+    echoes: Runs,
+    /// The earliest publish time of the remote's own unacknowledged messages.
+    oldest_local_ms: Option<u64>,
+    acked_through: Option<Place>,
+}
+
+/// The topic that a scan reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Side {
+    /// The source topic.
+    Source,
+    /// The remote topic.
+    Remote,
+}
+
+/// An entry that a scan has read.
+#[derive(Clone, Copy, Debug)]
+pub struct Scanned {
+    /// Where it is in the scanned topic.
+    pub at: Position,
+    /// Where it is in the other topic, if it was replicated from there.
+    pub origin: Option<Position>,
+    /// When it was published.
+    pub publish_time_ms: u64,
+}
+
+/// What to acknowledge at the remote.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Acks {
+    /// This entry and all before it.
+    pub through: Option<Position>,
+    /// Single entries.
+    pub each: Vec<Position>,
+}
+
+/// The most individual acknowledgements in one step.
+const EACH_MAX: usize = 50_000;
+
+impl Machine {
+    /// Starts at the remote subscription's cursor. Each scan pauses at `runs_max` runs of entries.
+    /// The source is not searched for echoes before `synced`, where an earlier sync ended.
+    pub fn new(acked: Acked, synced: Option<Place>, runs_max: usize) -> Self {
+        // The entry at the mark-delete position tells how far the remote subscription is.
+        let start = acked.mark_delete.entry_before().map_or(acked.mark_delete, Place::before);
+        Self {
+            runs_max,
+            acked,
+            copies: Runs::new(start),
+            echoes: Runs::new(synced.unwrap_or(ORIGIN)),
+            oldest_local_ms: None,
+            acked_through: None,
+        }
+    }
+
+    /// Takes the remote subscription's current cursor.
+    pub fn on_cursor(&mut self, acked: Acked) {
+        if !acked.includes(&self.acked) {
+            *self = Self::new(acked, None, self.runs_max);
+            return;
+        }
+        self.acked_through = self.acked_through.max(self.copies.remove(&acked));
+        self.echoes.remove(&acked);
+        self.acked = acked;
+    }
+
+    /// Where the scan of this side continues. `None` if it is paused or not needed.
+    pub fn scan_from(&self, side: Side) -> Option<Place> {
+        let runs = match side {
+            Side::Remote => &self.copies,
+            Side::Source => self.oldest_local_ms.map(|_| &self.echoes)?,
+        };
+        (runs.len() < self.runs_max).then_some(runs.scanned)
+    }
+
+    /// Takes the entries of a scan in order. The scan may have started before [`Self::scan_from`].
+    pub fn on_entry(&mut self, side: Side, entry: Scanned, remote: &Ledgers) {
+        let Scanned { at, origin, publish_time_ms } = entry;
+        if self.scan_from(side).is_none_or(|from| Place::before(at) < from) {
+            return;
+        }
+        let is_acked = |at| self.acked.skip(Place::before(at)) > Place::before(at);
+        match (side, origin) {
+            (Side::Remote, _) if is_acked(at) => {
+                self.acked_through = self.acked_through.max(origin.map(Place::after));
+            }
+            (Side::Remote, Some(origin)) => self.copies.insert(at, origin),
+            (Side::Remote, None) => {
+                self.oldest_local_ms =
+                    Some(publish_time_ms.min(self.oldest_local_ms.unwrap_or(u64::MAX)));
+            }
+            // An older message is from before the remote was rebuilt, and its position may be reused.
+            (Side::Source, Some(origin))
+                if Some(publish_time_ms) >= self.oldest_local_ms
+                    && remote.next(Place::before(origin)) == Some(origin)
+                    && !is_acked(origin) =>
+            {
+                self.echoes.insert(origin, at);
+            }
+            (Side::Source, _) => {}
+        }
+        match side {
+            Side::Remote => self.copies.scanned = Place::after(at),
+            Side::Source => self.echoes.scanned = Place::after(at),
+        }
+    }
+
+    /// What to acknowledge after both scans have ended or paused. `consumed` is the source
+    /// subscription's mark-delete, read before the remote's ledgers.
+    pub fn decide(&mut self, consumed: Place, remote: &Ledgers) -> Acks {
+        if self.oldest_local_ms.is_none() && self.scan_from(Side::Remote).is_some() {
+            self.echoes.scanned = self.echoes.scanned.max(consumed);
+        }
+        let mut ranges: Vec<_> =
+            self.copies.before(consumed).chain(self.echoes.before(consumed)).collect();
+        ranges.sort_by_key(|range| range.start);
+        let (mut acks, mut prefix) = (Acks::default(), self.acked.mark_delete);
+        for range in ranges {
+            let next = remote.next(self.acked.skip(prefix));
+            if next.is_some_and(|next| range.contains(&Place::before(next))) {
+                (prefix, acks.through) = (range.end, range.end.entry_before());
+            } else {
+                let entries =
+                    (range.start.entries..range.end.entries).take(EACH_MAX - acks.each.len());
+                acks.each.extend(entries.map(|id| Position::new(range.start.ledger, EntryId(id))));
+            }
+        }
+        acks
+    }
+
+    /// The source place after the latest copy that the remote subscription is known to have acknowledged.
+    pub fn acked_through(&self) -> Option<Place> {
+        self.acked_through
+    }
+}

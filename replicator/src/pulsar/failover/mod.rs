@@ -1,0 +1,19 @@
+//! Carries subscription positions to a Pulsar remote, so that consumers can fail over.
+
+mod acked;
+mod runs;
+
+#[doc(hidden)]
+pub mod machine;
+
+mod topic;
+
+mod report;
+
+mod subscriptions;
+
+mod sync;
+
+pub use self::report::{Failover, Synced};
+pub use self::subscriptions::{Positions, Subscriptions};
+pub use self::sync::SubscriptionSync;

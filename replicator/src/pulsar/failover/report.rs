@@ -1,0 +1,117 @@
+//! How far a subscription is synced, and what a failover would cost.
+
+use georepl_cursor::Place;
+use serde::{Deserialize, Serialize};
+
+use super::acked::Acked;
+use crate::pulsar::source::{Ledgers, ORIGIN};
+
+/// The result of syncing one subscription. The places are in the source topic.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Synced {
+    /// The remote subscription has acknowledged every copy before this place.
+    #[serde(default, with = "place_text", skip_serializing_if = "Option::is_none")]
+    pub through: Option<Place>,
+    /// It has also acknowledged the copy before this later place.
+    #[serde(default, with = "place_text", skip_serializing_if = "Option::is_none")]
+    pub ahead: Option<Place>,
+    /// Why the latest sync failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
+}
+
+/// What a consumer would miss and receive again if it moved to the remote now. The counts are
+/// upper bounds in entries, because they include markers and filtered entries.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Failover {
+    /// The subscription's name.
+    pub subscription: String,
+    /// Entries of its backlog that are not replicated yet.
+    pub would_lose: u64,
+    /// Entries that it has acknowledged, and that the remote would deliver.
+    pub would_repeat: u64,
+    /// Entries of its backlog that the remote subscription has acknowledged, because a consumer is
+    /// there or the source subscription was moved back.
+    pub would_skip: u64,
+    /// Why the latest sync failed.
+    pub problem: Option<String>,
+}
+
+impl Synced {
+    /// A subscription that is synced up to this place.
+    pub fn through(place: Place) -> Self {
+        Self { through: Some(place), ..Self::default() }
+    }
+
+    /// The remote has the entries before `replicated`.
+    pub(super) fn failover(
+        &self,
+        name: &str,
+        acked: &Acked,
+        ledgers: &Ledgers,
+        replicated: Place,
+    ) -> Failover {
+        let acked_between = |from: Place, to: Place| {
+            let ranges = acked.ranges.iter().cloned().chain([ORIGIN..acked.mark_delete]);
+            ranges.map(|it| ledgers.count(it.start.max(from), it.end.min(to))).sum::<u64>()
+        };
+        let unacked_between =
+            |from, to| ledgers.count(from, to).saturating_sub(acked_between(from, to));
+        Failover {
+            subscription: name.into(),
+            would_lose: unacked_between(replicated, ledgers.end()),
+            would_repeat: acked_between(self.through.unwrap_or(ORIGIN), replicated),
+            would_skip: unacked_between(ORIGIN, self.ahead.max(self.through).unwrap_or(ORIGIN)),
+            problem: self.problem.clone(),
+        }
+    }
+}
+
+/// A place as Pulsar prints a mark-delete position.
+mod place_text {
+    use georepl_cursor::Place;
+    use serde::de::Error;
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    use crate::pulsar::source::parse_place;
+
+    pub(super) fn serialize<S: Serializer>(
+        place: &Option<Place>,
+        to: S,
+    ) -> Result<S::Ok, S::Error> {
+        place.map(|place| place.to_string()).serialize(to)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
+        from: D,
+    ) -> Result<Option<Place>, D::Error> {
+        let place = parse_place(&serde_json::Value::deserialize(from)?);
+        place.map(Some).ok_or_else(|| D::Error::custom("expected LEDGER:ENTRY"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use georepl_storage::LedgerId;
+
+    use super::*;
+
+    #[test]
+    fn failover_counts_unreplicated_unsynced_and_individually_acknowledged_entries() {
+        let place = |ledger, entries| Place { ledger: LedgerId(ledger), entries };
+        let ledgers = Ledgers::new(vec![place(3, 10), place(7, 10)]);
+        let acked =
+            Acked::new(place(3, 8), vec![place(7, 0)..place(7, 1), place(7, 3)..place(7, 6)]);
+        let counts = |stored: &str| {
+            let synced: Synced = serde_json::from_str(stored).unwrap();
+            assert_eq!(serde_json::to_string(&synced).unwrap(), stored);
+            let it = synced.failover("s", &acked, &ledgers, place(7, 5));
+            [it.would_lose, it.would_repeat, it.would_skip]
+        };
+        assert_eq!(counts("{}"), [4, 11, 0]);
+        assert_eq!(counts(r#"{"through":"3:4"}"#), [4, 6, 0]);
+        assert_eq!(counts(r#"{"through":"3:7","ahead":"7:1","problem":"p"}"#), [4, 3, 3]);
+    }
+}

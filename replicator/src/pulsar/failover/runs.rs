@@ -1,0 +1,82 @@
+//! A run-length encoded map from the remote's entries to the same messages at the source.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use georepl_cursor::{Place, Position};
+
+use super::acked::Acked;
+
+/// What a scan of one topic has found and the remote subscription has not acknowledged.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Runs {
+    pub(super) scanned: Place,
+    /// By the place before the run at the remote.
+    runs: BTreeMap<Place, Run>,
+}
+
+/// Entries that are consecutive, and within one ledger, in both clusters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct Run {
+    source: Place,
+    entries: u64,
+}
+
+fn plus(place: Place, entries: u64) -> Place {
+    Place { entries: place.entries + entries, ..place }
+}
+
+/// How many of the `entries` entries after `start` are before `end`.
+fn count_before(start: Place, entries: u64, end: Place) -> u64 {
+    match end >= plus(start, entries) {
+        true => entries,
+        false if end > start => end.entries - start.entries,
+        false => 0,
+    }
+}
+
+impl Runs {
+    pub(super) fn new(scanned: Place) -> Self {
+        Self { scanned, runs: BTreeMap::new() }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.runs.len()
+    }
+
+    pub(super) fn insert(&mut self, remote: Position, source: Position) {
+        let (remote, source) = (Place::before(remote), Place::before(source));
+        match self.runs.range_mut(..=remote).next_back() {
+            Some((start, run)) if remote < plus(*start, run.entries) => {}
+            Some((start, run))
+                if (remote, source)
+                    == (plus(*start, run.entries), plus(run.source, run.entries)) =>
+            {
+                run.entries += 1;
+            }
+            _ => drop(self.runs.insert(remote, Run { source, entries: 1 })),
+        }
+    }
+
+    /// Removes the acknowledged start of each run. Returns the highest source place among them.
+    pub(super) fn remove(&mut self, acked: &Acked) -> Option<Place> {
+        let mut highest = None;
+        for (start, Run { source, entries }) in std::mem::take(&mut self.runs) {
+            let done = count_before(start, entries, acked.skip(start));
+            highest = highest.max((done > 0).then(|| plus(source, done)));
+            if done < entries {
+                let rest = Run { source: plus(source, done), entries: entries - done };
+                self.runs.insert(plus(start, done), rest);
+            }
+        }
+        highest
+    }
+
+    /// The remote's entries whose messages are before `consumed` at the source.
+    pub(super) fn before(&self, consumed: Place) -> impl Iterator<Item = Range<Place>> {
+        let ranges = self.runs.iter().map(move |(start, run)| {
+            *start..plus(*start, count_before(run.source, run.entries, consumed))
+        });
+        ranges.filter(|range| !range.is_empty())
+    }
+}

@@ -1,0 +1,184 @@
+//! Drives one [`Machine`] per subscription of a partition. The machines share each scan.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use georepl_cursor::Place;
+use georepl_storage::Backoff;
+
+use super::machine::{Acks, Machine, Side};
+use super::report::Synced;
+use super::subscriptions::Positions;
+use super::topic::{Cursors, Topic};
+use crate::pulsar::source::Ledgers;
+use crate::pulsar::wire::ServerError;
+use crate::pulsar::{PulsarError, PulsarRemote, PulsarSource};
+
+/// Moves the subscriptions of one partition at a Pulsar remote. It never moves one backwards.
+///
+/// It keeps its scan positions between calls and needs no stored state. Its calls are cancel-safe.
+pub struct SubscriptionSync {
+    remote: Topic,
+    /// The cluster that the remote's copies name as their sender.
+    sender: Arc<str>,
+    /// The source topic, and the remote's cluster name.
+    echoes: Option<(Topic, Arc<str>)>,
+    machines: BTreeMap<String, Machine>,
+}
+
+/// Per topic, subscription and side. A run takes about 64 bytes.
+const RUNS_MAX: usize = 16_384;
+/// The wait for the remote's cursor to show an acknowledgement.
+const CONFIRMATION: Backoff =
+    Backoff { first: Duration::from_millis(10), longest: Duration::from_secs(2) };
+const ATTEMPTS_MAX: u32 = 12;
+
+/// A subscription that is still being moved.
+struct Pending {
+    consumed: Place,
+    acks: Acks,
+    attempts: u32,
+}
+
+impl SubscriptionSync {
+    /// For the remote's `topic`, whose copies came from the cluster `sender`.
+    pub fn new(remote: &PulsarRemote, topic: &str, sender: &str) -> Self {
+        let remote = Topic { cluster: remote.cluster.clone(), name: topic.into() };
+        Self { remote, sender: sender.into(), echoes: None, machines: BTreeMap::new() }
+    }
+
+    /// Also acknowledges the remote's own messages that were consumed in the source's `topic`.
+    /// `remote_name` is the remote's cluster name.
+    #[must_use]
+    pub fn two_way(self, source: &PulsarSource, topic: &str, remote_name: &str) -> Self {
+        let topic = Topic { cluster: source.cluster.clone(), name: topic.into() };
+        Self { echoes: Some((topic, remote_name.into())), ..self }
+    }
+
+    /// Creates a subscription at the earliest entry, unless it exists.
+    ///
+    /// # Errors
+    /// The admin API is unreachable or rejects the request.
+    pub async fn create(&self, subscription: &str) -> Result<(), PulsarError> {
+        self.remote.subscribe(subscription).await
+    }
+
+    /// Creates missing subscriptions, and acknowledges the messages before their `positions`.
+    ///
+    /// A position must not be after the replicated entries. `synced` has the results of the
+    /// previous call, also of an earlier process, and receives the new ones.
+    pub async fn advance(&mut self, positions: &Positions, synced: &mut BTreeMap<String, Synced>) {
+        let names = &positions.mark_deletes;
+        self.machines.retain(|name, _| names.contains_key(name));
+        synced.retain(|name, _| names.contains_key(name));
+        let mut pending = BTreeMap::new();
+        for (name, &consumed) in names {
+            synced.entry(name.clone()).or_default();
+            pending.insert(name.as_str(), Pending { consumed, acks: Acks::default(), attempts: 0 });
+        }
+        while let Some(attempts) = pending.values().map(|it| it.attempts).max() {
+            if attempts > 0 {
+                tokio::time::sleep(CONFIRMATION.delay(attempts)).await;
+            }
+            let scanned = self.refresh(&pending, positions.end, synced).await;
+            for (name, mut state) in std::mem::take(&mut pending) {
+                let is_done = match &scanned {
+                    Ok(ledgers) => self.step(name, &mut state, ledgers).await,
+                    Err(error) => Err(error.clone()),
+                };
+                let result = synced.entry(name.into()).or_default();
+                match is_done {
+                    Ok(false) => drop(pending.insert(name, state)),
+                    Ok(true) => {
+                        let ahead = self.machines[name].acked_through();
+                        let ahead = ahead.filter(|place| *place > state.consumed);
+                        *result = Synced { ahead, ..Synced::through(state.consumed) };
+                    }
+                    Err(error) if error.is(ServerError::ConsumerBusy) => {
+                        result.problem = Some("a consumer is using it at the remote".into());
+                    }
+                    Err(error) => result.problem = Some(error.to_string()),
+                }
+            }
+        }
+    }
+
+    /// Gives the machines the remote's cursors and the new entries of both topics.
+    async fn refresh(
+        &mut self,
+        pending: &BTreeMap<&str, Pending>,
+        source_end: Place,
+        synced: &BTreeMap<String, Synced>,
+    ) -> Result<Ledgers, PulsarError> {
+        let Cursors { ledgers, mut acked } = self.remote.cursors().await?;
+        for &name in pending.keys() {
+            match (acked.remove(name), self.machines.get_mut(name)) {
+                (Some(acked), Some(machine)) => machine.on_cursor(acked),
+                (Some(acked), None) => {
+                    let machine = Machine::new(acked, synced[name].through, RUNS_MAX);
+                    self.machines.insert(name.into(), machine);
+                }
+                (None, _) => drop(self.machines.remove(name)),
+            }
+        }
+        let echoes =
+            self.echoes.as_ref().map(|(topic, name)| (Side::Source, topic, name, source_end));
+        let copies = (Side::Remote, &self.remote, &self.sender, ledgers.end());
+        for (side, topic, other, end) in [copies].into_iter().chain(echoes) {
+            let from = self.machines.values().filter_map(|machine| machine.scan_from(side)).min();
+            let is_new = |from: &Place| {
+                *from < end && (side == Side::Source || ledgers.next(*from).is_some())
+            };
+            let Some(from) = from.filter(is_new) else { continue };
+            let visit = |entry| {
+                self.machines.values_mut().for_each(|it| it.on_entry(side, entry, &ledgers));
+                match self.machines.values().any(|machine| machine.scan_from(side).is_some()) {
+                    true => ControlFlow::Continue(()),
+                    false => ControlFlow::Break(()),
+                }
+            };
+            Box::pin(topic.scan((from, end), other, visit)).await?;
+        }
+        Ok(ledgers)
+    }
+
+    /// Sends one machine's acknowledgements. Returns true if it has none.
+    async fn step(
+        &mut self,
+        name: &str,
+        state: &mut Pending,
+        ledgers: &Ledgers,
+    ) -> Result<bool, PulsarError> {
+        let acks = self.machines.get_mut(name).map(|it| it.decide(state.consumed, ledgers));
+        if acks == Some(Acks::default()) {
+            return Ok(true);
+        }
+        let is_missing = acks.is_none();
+        let acks = acks.unwrap_or_default();
+        state.attempts = if acks == state.acks { state.attempts + 1 } else { 1 };
+        if state.attempts > ATTEMPTS_MAX {
+            let message = "the remote's cursor does not show the acknowledgements";
+            return Err(PulsarError::Unfit(message.into()));
+        }
+        if is_missing {
+            self.create(name).await?;
+        }
+        if let Some(last) = acks.through {
+            self.remote.ack_through(name, last).await?;
+        }
+        if !acks.each.is_empty() {
+            Box::pin(self.remote.ack_each(name, &acks.each)).await?;
+        }
+        state.acks = acks;
+        Ok(false)
+    }
+}
+
+impl fmt::Debug for SubscriptionSync {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SubscriptionSync").field("topic", &self.remote.name).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,252 @@
+//! Explores the machine that moves a remote subscription, with a consumer at the source, two-way
+//! replication, reordered copies, lost acknowledgements and restarts.
+
+use std::collections::BTreeSet;
+
+use georepl::cursor::{Place, Position};
+use georepl::replicator::pulsar::failover::machine::{Acked, Ledgers, Machine, Scanned, Side};
+use georepl::storage::{EntryId, LedgerId};
+use georepl_tests::explore::{World, explore};
+
+/// A message, numbered within its cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Message {
+    West(u8),
+    East(u8),
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Action {
+    PublishWest,
+    PublishEast,
+    /// Copies the source's entry with this index.
+    Copy(usize),
+    /// Copies the remote's next local message to the source.
+    Echo,
+    Consume,
+    /// Reads the source's cursor.
+    Poll,
+    /// Reads the remote's cursor, scans, and sends acknowledgements.
+    Sync,
+    ApplyCumulative,
+    ApplyIndividual,
+    /// The remote's broker restarts with only its mark-delete, or with nothing.
+    RollBack {
+        keeps_mark_delete: bool,
+    },
+    Restart,
+}
+
+#[derive(Clone, Hash)]
+struct Model {
+    runs_max: usize,
+    limits: [u8; 2],
+    source: Vec<Message>,
+    remote: Vec<Message>,
+    /// The number of source entries that the consumer has acknowledged.
+    consumed: usize,
+    /// That number, and the source's length, at the last poll.
+    polled: (usize, usize),
+    acked: BTreeSet<usize>,
+    machine: Option<Machine>,
+    cumulative: Option<usize>,
+    individual: Vec<usize>,
+    faults: u8,
+    marks: u32,
+}
+
+const CUMULATIVE: u32 = 1;
+const INDIVIDUAL: u32 = 2;
+const ECHO_ACKED: u32 = 4;
+const LOCAL_KEPT: u32 = 8;
+
+/// Each ledger has two entries, and ledger IDs have holes.
+fn position(index: usize) -> Position {
+    Position::new(LedgerId(3 + 2 * (index as u64 / 2)), EntryId(index as u64 % 2))
+}
+
+fn index(at: Position) -> usize {
+    (at.ledger.get() - 3 + at.entry.get()) as usize
+}
+
+fn place(entries: usize) -> Place {
+    entries.checked_sub(1).map_or(Place::before(position(0)), |last| Place::after(position(last)))
+}
+
+impl Model {
+    fn new(runs_max: usize, limits: [u8; 2], faults: u8) -> Self {
+        let (source, remote, acked, individual) = Default::default();
+        let (consumed, polled, machine, cumulative, marks) = (0, (0, 0), None, None, 0);
+        Self {
+            runs_max,
+            limits,
+            source,
+            remote,
+            consumed,
+            polled,
+            acked,
+            machine,
+            cumulative,
+            individual,
+            faults,
+            marks,
+        }
+    }
+
+    fn published(&self) -> [u8; 2] {
+        let west = self.source.iter().filter(|it| matches!(it, Message::West(_))).count();
+        let east = self.remote.iter().filter(|it| matches!(it, Message::East(_))).count();
+        [west as u8, east as u8]
+    }
+
+    fn next_echo(&self) -> Option<Message> {
+        self.remote.iter().copied().find(|it| !self.source.contains(it))
+    }
+
+    fn is_consumed(&self, remote_index: usize) -> bool {
+        self.source[..self.consumed].contains(&self.remote[remote_index])
+    }
+
+    fn mark_delete(&self) -> usize {
+        (0..).find(|index| !self.acked.contains(index)).unwrap()
+    }
+
+    fn sync(&mut self) {
+        let range = |index: &usize| Place::before(position(*index))..Place::after(position(*index));
+        let ranges = self.acked.range(self.mark_delete()..).map(range).collect();
+        let acked = Acked::new(place(self.mark_delete()), ranges);
+        let ends = (1..=self.remote.len()).filter(|n| n % 2 == 0 || *n == self.remote.len());
+        let ledgers = Ledgers::new(ends.map(place).collect());
+        let machine =
+            self.machine.get_or_insert_with(|| Machine::new(acked.clone(), None, self.runs_max));
+        machine.on_cursor(acked);
+        let source = &self.source[..self.polled.1];
+        for (side, log, other) in
+            [(Side::Remote, &*self.remote, &*self.source), (Side::Source, source, &*self.remote)]
+        {
+            for (index, message) in log.iter().enumerate() {
+                let is_copy = matches!(message, Message::West(_)) == (side == Side::Remote);
+                let origin = other.iter().position(|it| it == message).filter(|_| is_copy);
+                let (Message::West(number) | Message::East(number)) = *message;
+                let entry = Scanned {
+                    at: position(index),
+                    origin: origin.map(position),
+                    publish_time_ms: number.into(),
+                };
+                machine.on_entry(side, entry, &ledgers);
+            }
+        }
+        let acks = machine.decide(place(self.polled.0), &ledgers);
+        // A new request replaces one that is still in flight, which is then lost.
+        self.cumulative = acks.through.map(index);
+        self.individual = acks.each.into_iter().map(index).collect();
+    }
+}
+
+impl World for Model {
+    type Action = Action;
+
+    fn actions(&self) -> Vec<Action> {
+        let [west, east] = self.published();
+        let missing = (0..self.source.len()).filter(|at| !self.remote.contains(&self.source[*at]));
+        let has_faults = self.faults > 0;
+        let others = [
+            (Action::PublishWest, west < self.limits[0]),
+            (Action::PublishEast, east < self.limits[1]),
+            (Action::Echo, self.next_echo().is_some()),
+            (Action::Consume, self.consumed < self.source.len()),
+            (Action::Poll, true),
+            (Action::Sync, true),
+            (Action::ApplyCumulative, self.cumulative.is_some()),
+            (Action::ApplyIndividual, !self.individual.is_empty()),
+            (Action::RollBack { keeps_mark_delete: true }, has_faults),
+            (Action::RollBack { keeps_mark_delete: false }, has_faults),
+            (Action::Restart, has_faults),
+        ];
+        // A repaired entry is stored after its successor. A paused scan can delay its acknowledgement.
+        let copies = missing.take(if self.runs_max > 1 { 2 } else { 1 }).map(Action::Copy);
+        others
+            .into_iter()
+            .filter_map(|(action, is_enabled)| is_enabled.then_some(action))
+            .chain(copies)
+            .collect()
+    }
+
+    fn is_free(&self, action: Action) -> bool {
+        matches!(
+            action,
+            Action::Poll | Action::Sync | Action::ApplyCumulative | Action::ApplyIndividual
+        )
+    }
+
+    fn step(&mut self, action: Action) -> Result<(), String> {
+        let [west, east] = self.published();
+        self.marks = 0;
+        match action {
+            Action::PublishWest => self.source.push(Message::West(west)),
+            Action::PublishEast => self.remote.push(Message::East(east)),
+            Action::Copy(at) => self.remote.push(self.source[at]),
+            Action::Echo => self.source.extend(self.next_echo()),
+            Action::Consume => self.consumed += 1,
+            Action::Poll => self.polled = (self.consumed, self.source.len()),
+            Action::Sync => self.sync(),
+            Action::ApplyCumulative => {
+                self.acked.extend(0..=self.cumulative.take().unwrap());
+                self.marks = CUMULATIVE;
+            }
+            Action::ApplyIndividual => {
+                self.acked.extend(self.individual.drain(..));
+                self.marks = INDIVIDUAL;
+            }
+            Action::RollBack { keeps_mark_delete } => {
+                self.acked = (0..if keeps_mark_delete { self.mark_delete() } else { 0 }).collect();
+                self.faults -= 1;
+            }
+            Action::Restart => (self.machine, self.faults) = (None, self.faults - 1),
+        }
+        match self.acked.iter().find(|index| !self.is_consumed(**index)) {
+            Some(index) => Err(format!("a failover would miss {:?}", self.remote[*index])),
+            None => Ok(()),
+        }
+    }
+
+    /// The sync alone removes every repeat.
+    fn is_goal(&self) -> bool {
+        (0..self.remote.len()).all(|index| self.acked.contains(&index) || !self.is_consumed(index))
+    }
+
+    fn marks(&self) -> u32 {
+        let is_local = |index: &usize| matches!(self.remote[*index], Message::East(_));
+        let last = self.acked.last().copied().unwrap_or(0);
+        let is_kept = (0..last).any(|index| is_local(&index) && !self.acked.contains(&index));
+        self.marks
+            | if self.acked.iter().any(is_local) { ECHO_ACKED } else { 0 }
+            | if is_kept { LOCAL_KEPT } else { 0 }
+    }
+}
+
+#[test]
+fn failover_misses_nothing_and_a_sync_removes_every_repeat() {
+    for (runs_max, limits, faults) in [(9, [3, 1], 1), (1, [2, 2], 1)] {
+        let report = explore(&Model::new(runs_max, limits, faults), 2_000_000);
+        let report = report.unwrap_or_else(|violation| panic!("{violation}"));
+        println!("{limits:?}: {report}");
+        assert_eq!(report.seen, CUMULATIVE | INDIVIDUAL | ECHO_ACKED | LOCAL_KEPT);
+    }
+}
+
+#[test]
+fn echo_from_before_the_remote_was_rebuilt_acknowledges_nothing() {
+    let ledgers = Ledgers::new(vec![place(1)]);
+    for (publish_time_ms, through) in [(5, None), (9, Some(position(0)))] {
+        let mut machine = Machine::new(Acked::new(place(0), Vec::new()), None, 9);
+        let local = Scanned { at: position(0), origin: None, publish_time_ms: 9 };
+        machine.on_entry(Side::Remote, local, &ledgers);
+        machine.on_entry(
+            Side::Source,
+            Scanned { origin: Some(position(0)), publish_time_ms, ..local },
+            &ledgers,
+        );
+        assert_eq!(machine.decide(place(1), &ledgers).through, through);
+    }
+}
