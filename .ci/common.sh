@@ -20,6 +20,7 @@ require() {
 fetch_servers() {
     require javac openjdk-17-jdk-headless
     require mvn maven
+    require curl curl
     tests/rig/bookkeeper/rig fetch
     tests/rig/pulsar/rig fetch
 }

@@ -1,10 +1,12 @@
 //! The operations on a Pulsar source. Its state is in the cluster, so they work from any process.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use georepl_cursor::{Place, Position, StartAt};
 use georepl_replicator::Change;
+use georepl_replicator::pulsar::failover::{Failover, Subscriptions};
 use georepl_replicator::pulsar::source::{AnchorState, CursorOptions, Ledgers, TopicState};
 use georepl_replicator::pulsar::{PulsarCursor, PulsarSource};
 use georepl_replicator::source::LogSource;
@@ -16,7 +18,7 @@ use super::mode::Mode;
 use super::status::{CursorStatus, Status, TopicStatus};
 use super::why::ReplicationStatus;
 use crate::error::{Error, ErrorKind};
-use crate::manager::{Snapshot, State, lookup, pause, source, stops};
+use crate::manager::{Snapshot, State, lookup, pause, source, stops, subscriptions};
 
 /// The recorded reasons of a running replicator that only an operator can resolve.
 const OPERATOR_REASONS: [&str; 6] = [
@@ -54,8 +56,8 @@ impl Admin {
         topics: &[String],
     ) -> Result<Status, Error> {
         let inspect = async |topic: String| {
-            let state = match source.inspect(&topic).await {
-                Ok(state) => state,
+            let (state, mut failovers) = match inspect_with_failovers(source, &topic).await {
+                Ok(inspected) => inspected,
                 Err(error) => {
                     let (state, reason) = ("Unopened".to_owned(), Some(error.to_string()));
                     return TopicStatus { topic, state, reason, ..TopicStatus::default() };
@@ -74,6 +76,7 @@ impl Admin {
                     replicating: anchor.owner.is_some() && !paused && status.reason != "gap",
                     paused,
                     owner: anchor.owner.clone(),
+                    subscriptions: failovers.remove(remote).unwrap_or_default(),
                     ..CursorStatus::default()
                 }
             });
@@ -89,7 +92,11 @@ impl Admin {
         };
         let topics = self.for_topics(&self.partitions_of(topics).await?, inspect).await?;
         let is_healthy = |topic: &TopicStatus| {
-            topic.reason.is_none() && topic.cursors.iter().all(|cursor| cursor.reason.is_none())
+            topic.reason.is_none()
+                && topic.cursors.iter().all(|cursor| {
+                    cursor.reason.is_none()
+                        && cursor.subscriptions.iter().all(|it| it.problem.is_none())
+                })
         };
         Ok(Status {
             region: source.name().to_string(),
@@ -243,6 +250,22 @@ impl Admin {
         tracing::warn!(topic, remote, skipped, sent_again, "an operator moved the cursor");
         Ok(report)
     }
+}
+
+/// A topic's state, and what a failover to each remote would cost its subscriptions.
+async fn inspect_with_failovers(
+    source: &PulsarSource,
+    topic: &str,
+) -> Result<(TopicState, BTreeMap<String, Vec<Failover>>), Error> {
+    let (state, mut failovers) = (source.inspect(topic).await?, BTreeMap::new());
+    for (remote, anchor) in &state.anchors {
+        let synced = subscriptions::synced(&anchor.notes);
+        if !synced.is_empty() {
+            let failover = Subscriptions::of(source, topic).failover(&synced, anchor.place).await?;
+            failovers.insert(remote.clone(), failover);
+        }
+    }
+    Ok((state, failovers))
 }
 
 /// Returns whether the state has changed.

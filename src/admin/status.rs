@@ -107,6 +107,10 @@ pub struct CursorStatus {
     /// For a Pulsar source, the address of the process that is connected to the subscription.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
+    /// For a Pulsar source, the subscriptions whose positions go to this cursor's remote.
+    #[cfg(feature = "pulsar")]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub subscriptions: Vec<georepl_replicator::pulsar::failover::Failover>,
     /// Quarantined entries of a replication cursor.
     pub quarantine: Option<QuarantineSummary>,
 }

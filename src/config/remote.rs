@@ -28,6 +28,22 @@ impl Remote {
         }
     }
 
+    /// Checks that this remote can take subscription positions from the source.
+    pub(crate) fn check_subscriptions(&self, source: &Location) -> Result<(), &'static str> {
+        match self {
+            _ if !matches!(source, Location::Pulsar(_)) => Err(
+                "subscriptions need a Pulsar source; --restore restores those in a backup by itself",
+            ),
+            Self::Pulsar(to) if !to.has_admin() => {
+                Err("subscriptions need ?admin=http://host:8080 in the remote's address")
+            }
+            Self::Peer(_) => {
+                Err("a peer takes no subscriptions; use Pulsar or a directory as the remote")
+            }
+            Self::Pulsar(_) | Self::Region(_) => Ok(()),
+        }
+    }
+
     /// Makes file paths absolute, for a process with another working directory.
     pub(crate) fn absolute(self) -> Self {
         match self {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use georepl::{ClusterError, MissingBookie, OpenRegionError, Region, RegionBuilder};
+use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
 
 use super::failure::{Exit, Failure, say};
@@ -79,7 +80,16 @@ pub(crate) async fn identify(
     location: &Location,
     stream: UnixStream,
 ) -> Result<Option<OwnerInfo>, Failure> {
-    let request = Request::new(Command::Owner);
+    ask(location, stream, Command::Owner).await
+}
+
+/// Sends a command that has a quick response. `None` if the owner is exiting.
+pub(super) async fn ask<T: DeserializeOwned>(
+    location: &Location,
+    stream: UnixStream,
+    command: Command,
+) -> Result<Option<T>, Failure> {
+    let request = Request::new(command);
     let response = async {
         let (mut inbox, _outbox) = framing::send_request(Box::new(stream), &request).await?;
         while let Some(Frame::Json(message)) = inbox.next().await? {

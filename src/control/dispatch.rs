@@ -8,6 +8,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use georepl::admin::{Admin, Mode, Quorums, RetentionChange};
 use georepl::cursor::Retention;
+use georepl::manager::SubscriptionStore;
 use georepl::replicator::Source;
 use georepl::storage::QuorumSizes;
 use georepl::{Absent, Error, Region};
@@ -75,6 +76,9 @@ async fn execute(
         Command::Copies { cluster, topic } => {
             let source = Source { cluster: cluster.into(), topic: topic.into() };
             report(verify::send_copies(owner, source, outbox).await?)
+        }
+        Command::StoreSubscriptions { topic, positions } => {
+            report(owner.region().store_subscriptions(&topic, positions).await.map(|()| topic)?)
         }
         Command::Ledger(command) => LedgerServer::of(admin).execute(command, inbox, outbox).await?,
         Command::AutoRecovery(request) => {

@@ -34,6 +34,7 @@ impl Request {
             Command::Move { how: Move::SeekTime(_), .. }
             | Command::Verify { .. }
             | Command::Copies { .. }
+            | Command::StoreSubscriptions { .. }
             | Command::Remotes
             | Command::RemoveRemote { .. }
             | Command::Pause { .. } => true,
@@ -82,6 +83,10 @@ pub(crate) enum Command {
     Copies {
         cluster: String,
         topic: String,
+    },
+    StoreSubscriptions {
+        topic: String,
+        positions: manager::SubscriptionPositions,
     },
     Status {
         topics: Vec<String>,
@@ -194,6 +199,8 @@ pub(crate) struct ReplicateSettings {
     pub(crate) idle_timeout: Option<Duration>,
     pub(crate) memory_budget: Option<u64>,
     pub(crate) map: Renames,
+    /// Globs for subscription names.
+    pub(crate) subscriptions: Vec<String>,
 }
 
 /// The values of `--map`.

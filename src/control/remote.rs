@@ -8,18 +8,18 @@ use std::path::Path;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use georepl::manager::{NameMap, Remote};
+use georepl::manager::{NameMap, Remote, SubscriptionPositions, SubscriptionStore};
 use georepl::replicator::{
     EmbeddedRemote, OpenError, OpenedSession, Opening, RemoteProducer, SessionEvents,
 };
-use georepl::{Absent, Region};
+use georepl::{Absent, Error, Region};
 use tokio::net::UnixStream;
 use tokio::sync::Mutex;
 
-use super::attach::{ATTACH_TIMEOUT, Attached, connect_or_open, identify};
+use super::attach::{ATTACH_TIMEOUT, Attached, ask, connect_or_open, identify};
 use super::failure::Failure;
 use super::owner::{Handler, Owner, RETRY_DELAY};
-use super::protocol::{Purpose, ReplicateRequest};
+use super::protocol::{Command, Purpose, ReplicateRequest};
 use super::startup::NotReady;
 use super::{peer, pulsar, session, socket};
 use crate::config::{self, Location};
@@ -65,7 +65,7 @@ impl Target {
                 socket::connect(&location.socket_directory()).await.map_err(NotReady::Fatal)?;
                 let region = RemoteRegion::connect(location.clone(), source.handler).await?;
                 let region = Arc::new(region);
-                (Remote::new(region.name.as_str(), region.clone()), Some(region))
+                (region.as_remote(), Some(region))
             }
             config::Remote::Peer(to) => {
                 (peer::connect(source.region().name(), to, request.until).await?, None)
@@ -74,6 +74,7 @@ impl Target {
                 (pulsar::connect(&source.admin, to, &names, request).await?, None)
             }
         };
+        let remote = remote.subscriptions(request.settings.subscriptions.clone());
         let remote = remote.map(names).provisional_name(&likely_name(&request.to));
         let target = Self { remote, region };
         if let Err(same_name) = check(target.remote.name()) {
@@ -110,7 +111,7 @@ impl Target {
                     handler: source.handler,
                     ownership: Arc::new(Mutex::new(Ownership::OtherProcess)),
                 });
-                (Remote::new(name, region.clone()), Some(region))
+                (region.as_remote(), Some(region))
             }
         };
         Ok(Self { remote: remote.map(names), region })
@@ -137,6 +138,10 @@ impl RemoteRegion {
             }
         };
         Ok(Self { name, location, handler, ownership: Arc::new(Mutex::new(ownership)) })
+    }
+
+    fn as_remote(self: &Arc<Self>) -> Remote {
+        Remote::new(self.name.as_str(), self.clone()).subscription_store(self.clone())
     }
 
     /// Closes the region if this process owns it. No session opens afterwards.
@@ -204,6 +209,26 @@ impl RemoteProducer for RemoteRegion {
             Route::InProcess(region) => EmbeddedRemote::new(region).open(opening, events).await,
             Route::Socket(stream) => session::open(stream, opening, events).await,
         }
+    }
+}
+
+#[async_trait]
+impl SubscriptionStore for RemoteRegion {
+    async fn store_subscriptions(
+        &self,
+        topic: &str,
+        positions: SubscriptionPositions,
+    ) -> Result<(), Error> {
+        let failed = |failure: Failure| Error::other(failure.message);
+        let stream = match self.verified_route().await.map_err(failed)? {
+            Route::InProcess(region) => return region.store_subscriptions(topic, positions).await,
+            Route::Socket(stream) => stream,
+        };
+        let command = Command::StoreSubscriptions { topic: topic.into(), positions };
+        let stored: Option<String> = ask(&self.location, stream, command).await.map_err(failed)?;
+        stored
+            .map(drop)
+            .ok_or_else(|| Error::other(format!("the owner of {} is exiting", self.location)))
     }
 }
 

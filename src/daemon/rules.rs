@@ -80,6 +80,7 @@ fn tuned(remote: Remote, table: &RemoteTable) -> Remote {
             (backoff.first, backoff.longest) = (backoff.first.min(delay.0), delay.0);
         }
     }
+    let remote = remote.subscriptions(table.subscriptions.0.clone());
     remote.limits(limits).rate(rate(table.messages_per_second, table.bytes_per_second))
 }
 
@@ -174,6 +175,13 @@ fn check_remote(config: &Config, name: &str, table: &RemoteTable) -> Result<(), 
         return Err(error(".url", &format!("the address names the cluster {other}, not {name}")));
     }
     Renames(table.map.0.clone()).parse().map_err(|why| error(".map", &why))?;
+    if !table.subscriptions.0.is_empty() {
+        table
+            .url
+            .0
+            .check_subscriptions(&config.region.0)
+            .map_err(|why| error(".subscriptions", &why))?;
+    }
     if table.create_topics && !has_admin {
         return Err(error(".create_topics", &"it needs a Pulsar address with ?admin=URL"));
     }

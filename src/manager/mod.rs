@@ -28,6 +28,8 @@ pub(crate) mod source;
 pub(crate) mod stall;
 pub(crate) mod start;
 pub(crate) mod stops;
+#[cfg(feature = "pulsar")]
+pub(crate) mod subscriptions;
 mod supervisor;
 
 use std::fmt;
@@ -58,6 +60,8 @@ use self::replication::STOP_TIMEOUT;
 pub use self::rules::{Policy, Route, Rule, Rules};
 use self::slots::Slots;
 pub use self::start::Start;
+#[cfg(feature = "pulsar")]
+pub use self::subscriptions::{SubscriptionPositions, SubscriptionStore};
 use crate::error::Error;
 use crate::region::Region;
 

@@ -15,6 +15,7 @@ use georepl_replicator::{
 
 use super::names::NameMap;
 use super::remote::{Diagnostics, Remote};
+use super::subscriptions::Destination;
 use crate::error::{Error, ErrorKind};
 use crate::region::Region;
 
@@ -24,7 +25,7 @@ const COPY_SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Builds a [`Remote`] for a Pulsar cluster.
 #[derive(Debug)]
 pub struct PulsarTarget {
-    client: PulsarRemote,
+    client: Arc<PulsarRemote>,
     /// Set if missing topics are created.
     create_from: Option<Template>,
     names: NameMap,
@@ -41,7 +42,7 @@ enum Template {
 impl PulsarTarget {
     /// A target that uses this client and creates no topics.
     pub fn new(client: PulsarRemote) -> Self {
-        Self { client, create_from: None, names: NameMap::default() }
+        Self { client: Arc::new(client), create_from: None, names: NameMap::default() }
     }
 
     /// Creates missing topics through the admin API. A partitioned topic gets as many partitions as
@@ -79,6 +80,7 @@ impl PulsarTarget {
     pub fn named(self, name: impl Into<Arc<str>>) -> Remote {
         let (limits, target) = (self.client.limits(), Arc::new(self));
         let mut remote = Remote::new(name, target.clone()).limits(limits).map(target.names.clone());
+        remote.destination = Some(Destination::Pulsar(target.client.clone()));
         remote.diagnostics = Some(target);
         remote
     }

@@ -11,6 +11,8 @@ use tokio::sync::Semaphore;
 
 use super::names::NameMap;
 use super::options::Options;
+#[cfg(feature = "pulsar")]
+use super::subscriptions::{Destination, SubscriptionStore};
 use crate::error::Error;
 use crate::region::Region;
 
@@ -27,6 +29,10 @@ pub struct Remote {
     pub(super) rate: Option<Rate>,
     pub(super) names: NameMap,
     pub(super) diagnostics: Option<Arc<dyn Diagnostics>>,
+    /// Patterns for subscription names.
+    pub(super) subscriptions: Vec<String>,
+    #[cfg(feature = "pulsar")]
+    pub(super) destination: Option<Destination>,
 }
 
 /// What all replications to one remote share.
@@ -67,12 +73,35 @@ impl Remote {
             rate: None,
             names: NameMap::default(),
             diagnostics: None,
+            subscriptions: Vec::new(),
+            #[cfg(feature = "pulsar")]
+            destination: None,
         }
     }
 
     /// Another region in this process.
     pub fn region(region: Arc<Region>) -> Self {
-        Self::new(region.name().clone(), Arc::new(EmbeddedRemote::new(region)))
+        let remote =
+            Self::new(region.name().clone(), Arc::new(EmbeddedRemote::new(region.clone())));
+        #[cfg(feature = "pulsar")]
+        let remote = remote.subscription_store(region);
+        remote
+    }
+
+    /// Carries the positions of the subscriptions whose names match one of the globs. It applies
+    /// only to a Pulsar source. A Pulsar remote needs its admin API, and a region stores the
+    /// positions for a restore.
+    #[cfg(feature = "pulsar")]
+    #[must_use]
+    pub fn subscriptions(self, globs: Vec<String>) -> Self {
+        Self { subscriptions: globs, ..self }
+    }
+
+    /// Sets where a remote that is not Pulsar stores the positions of [`subscriptions`](Self::subscriptions).
+    #[cfg(feature = "pulsar")]
+    #[must_use]
+    pub fn subscription_store(self, store: Arc<dyn SubscriptionStore>) -> Self {
+        Self { destination: Some(Destination::Store(store)), ..self }
     }
 
     /// Sets the window sizes and timeouts of the replicators.
@@ -121,6 +150,7 @@ impl Remote {
             && Arc::ptr_eq(&self.producer, &other.producer)
             && self.limits == other.limits
             && self.names == other.names
+            && self.subscriptions == other.subscriptions
     }
 
     pub(super) fn config(&self, region: &str, topic: &str, options: &Options) -> ReplicatorConfig {
@@ -132,6 +162,10 @@ impl Remote {
     /// Checks the names and the limits.
     pub(super) fn check(&self, region: &str, options: &Options) -> Result<(), Error> {
         Self::check_name(region, &self.name)?;
+        #[cfg(feature = "pulsar")]
+        if !self.subscriptions.is_empty() && self.destination.is_none() {
+            return Err(Error::invalid("subscriptions need Pulsar or a region as the remote"));
+        }
         self.config(region, "any topic", options).validate().map_err(Error::invalid)
     }
 

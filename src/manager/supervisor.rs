@@ -5,6 +5,8 @@
 
 #[cfg(feature = "pulsar")]
 mod pulsar;
+#[cfg(feature = "pulsar")]
+mod subscriptions;
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -290,6 +292,10 @@ impl Supervisor {
                 false => Ok(Started::Paused(topic)),
             };
         }
+        #[cfg(feature = "pulsar")]
+        if let Some(restore) = self.subscription_restore().await? {
+            Box::pin(restore.create()).await?;
+        }
         let (mut producer, mut probe) = (remote.producer.clone(), None);
         if !options.restore {
             restore::resume_after(&cursor, remote.name()).await?;
@@ -404,11 +410,24 @@ impl Supervisor {
             verdict = restore::verdict(cursor, replicator, probe, remote), if options.restore => {
                 verdict.map_or_else(Outcome::Blocked, |()| Outcome::RemoteIsEmpty)
             }
-            outcome = drain(replicator), if options.until_drained => outcome,
+            outcome = self.drain_region(topic, replicator), if options.until_drained => outcome,
             () = replication.stop_requested() => Outcome::at_stop(replicator),
             why = monitor::run(record, replicator, options.stop_when_blocked) => Outcome::of(&why),
             turn = self.park(replicator) => Outcome::Parked { _turn: turn },
         }
+    }
+
+    /// A restore ends with the subscriptions in the backup.
+    #[cfg_attr(not(feature = "pulsar"), expect(unused_variables))]
+    async fn drain_region(&self, topic: &ManagedLedger, replicator: &Replicator) -> Outcome {
+        let outcome = drain(replicator).await;
+        #[cfg(feature = "pulsar")]
+        if matches!(outcome, Outcome::Drained)
+            && let Err(error) = Box::pin(self.restore_subscriptions(topic)).await
+        {
+            return Outcome::Blocked(error.to_string());
+        }
+        outcome
     }
 
     /// Waits until the replicator is idle or has to be replaced, and no operation is using it.

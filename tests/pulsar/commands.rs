@@ -62,7 +62,10 @@ impl Shell {
     /// Starts a command that runs until the result is dropped.
     pub(crate) fn spawn(&self, line: &str) -> Background {
         let mut command = Command::new(env!("CARGO_BIN_EXE_georepl"));
-        command.args(line.split(' ')).current_dir(self.0.path());
+        Self::background(command.args(line.split(' ')).current_dir(self.0.path()))
+    }
+
+    pub(crate) fn background(command: &mut Command) -> Background {
         Background(command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap())
     }
 
@@ -173,4 +176,20 @@ async fn verify_compares_a_region_with_the_broker() {
     assert_eq!(verify(0)["matched"], 5);
     broker.state().topics.get_mut("persistent://public/default/orders").unwrap().swap(1, 2);
     assert_eq!(verify(1)["reordered"], 1);
+}
+
+#[tokio::test]
+async fn subscriptions_are_refused_where_they_cannot_be_carried() {
+    let (shell, broker) = (Shell::new(), Broker::start().await);
+    let (url, host) = (broker.url(), broker.url().trim_start_matches("pulsar://"));
+    let west = format!("{url}?admin=http://{host}#west");
+    for (from, to, cause) in [
+        ("west", "east".into(), "need a Pulsar source"),
+        (&*west, format!("{url}#east"), "?admin="),
+        (&*west, format!("georepl://{host}#east"), "a peer takes no subscriptions"),
+    ] {
+        let [_, error] =
+            shell.run(&format!("replicate --from {from} --to {to} t --subscriptions"), 2);
+        assert!(error.contains(cause), "{error}");
+    }
 }

@@ -225,14 +225,23 @@ impl World for Model {
     }
 }
 
-#[test]
-fn failover_misses_nothing_and_a_sync_removes_every_repeat() {
-    for (runs_max, limits, faults) in [(9, [3, 1], 1), (1, [2, 2], 1)] {
-        let report = explore(&Model::new(runs_max, limits, faults), 2_000_000);
-        let report = report.unwrap_or_else(|violation| panic!("{violation}"));
-        println!("{limits:?}: {report}");
+fn check(models: [Model; 2]) {
+    for model in models {
+        let report = explore(&model, 2_000_000).unwrap_or_else(|violation| panic!("{violation}"));
+        println!("{:?}: {report}", model.limits);
         assert_eq!(report.seen, CUMULATIVE | INDIVIDUAL | ECHO_ACKED | LOCAL_KEPT);
     }
+}
+
+#[test]
+fn failover_misses_nothing_and_a_sync_removes_every_repeat() {
+    check([Model::new(9, [2, 1], 1), Model::new(1, [2, 1], 1)]);
+}
+
+#[test]
+#[ignore = "slow: .ci/full servers"]
+fn failover_misses_nothing_with_four_messages() {
+    check([Model::new(9, [3, 1], 1), Model::new(1, [2, 2], 1)]);
 }
 
 #[test]

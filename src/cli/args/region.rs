@@ -131,6 +131,9 @@ Examples:
 A Pulsar address is URL?OPTION&OPTION#CLUSTER. Without #CLUSTER, georepl asks a broker for the
 name. A SECRET is file:PATH or env:NAME.
   token=SECRET             authentication token
+  oauth2-issuer=URL        get tokens from this OAuth2 issuer instead
+  oauth2-credentials=SECRET  JSON with client_id and client_secret; also oauth2-audience=TEXT,
+                           oauth2-scope=A+B, and oauth2-ca=SECRET for an https issuer
   ca=SECRET                CA certificates (PEM) for verifying brokers; needed for pulsar+ssl://
   cert=SECRET, key=SECRET  client certificate and private key (PEM)
   admin=URL                admin API, for checking policies and creating topics

@@ -30,6 +30,13 @@ pub(crate) struct SettingsArgs {
     /// Also send messages that arrived from other clusters, for a chain A -> B -> C. This cannot loop
     #[arg(long)]
     forward: bool,
+    /// With a Pulsar source, carry the subscriptions' positions to a Pulsar remote, so that consumers
+    /// can move there, or into a backup for --restore
+    #[arg(long)]
+    subscriptions: bool,
+    /// Like --subscriptions, but only for the subscriptions that match a glob. May be repeated
+    #[arg(long = "subscription", value_name = "GLOB", conflicts_with = "subscriptions")]
+    subscription_globs: Vec<String>,
     /// Skip messages that are older than this, such as 7d [default: never]
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     ttl: Option<Duration>,
@@ -66,6 +73,11 @@ impl From<SettingsArgs> for ReplicateSettings {
             },
             restore: args.restore,
             forward: args.forward,
+            subscriptions: if args.subscriptions {
+                vec!["*".to_owned()]
+            } else {
+                args.subscription_globs
+            },
             ttl: args.ttl,
             byte_rate: args.byte_rate,
             remote_rate: args.remote_rate,

@@ -36,6 +36,9 @@ pub(super) async fn run(args: ReplicateArgs, interrupt: Interrupt) -> Result<Hea
     }
     // The owner process has another working directory.
     let (to, until, settings) = (to.absolute(), until(follow), ReplicateSettings::from(*settings));
+    if !settings.subscriptions.is_empty() {
+        to.check_subscriptions(&from).map_err(|why| Failure::new(Exit::Usage, why))?;
+    }
     let create_topics = create_topics || (settings.restore && has_admin);
     let request =
         ReplicateRequest { to, topics, until, quarantine_after, rate, create_topics, settings };

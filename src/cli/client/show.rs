@@ -249,10 +249,34 @@ pub(super) fn status(out: &mut dyn Write, report: &Status) -> Shown {
         }
     }
     writeln!(out, "{rows}")?;
+    failovers(out, report)?;
     for warning in warnings {
         writeln!(out, "warning: {warning}")?;
     }
     Ok(if *healthy { Health::Healthy } else { Health::Unhealthy })
+}
+
+fn failovers(out: &mut dyn Write, report: &Status) -> io::Result<()> {
+    let mut rows = table(&[
+        "topic",
+        "cursor",
+        "subscription",
+        "would lose",
+        "would repeat",
+        "would skip",
+        "problem",
+    ]);
+    for topic in &report.topics {
+        for cursor in &topic.cursors {
+            for it in &cursor.subscriptions {
+                let names = [&topic.topic, &cursor.cursor, &it.subscription].map(String::clone);
+                let counts =
+                    [it.would_lose, it.would_repeat, it.would_skip].map(|it| it.to_string());
+                rows.add_row(names.into_iter().chain(counts).chain(it.problem.clone()));
+            }
+        }
+    }
+    if rows.is_empty() { Ok(()) } else { writeln!(out, "after a failover now:\n{rows}") }
 }
 
 pub(super) fn quorums(out: &mut dyn Write, Quorums { ensemble, write, ack }: &Quorums) -> Shown {

@@ -93,6 +93,8 @@ pub(crate) struct RemoteTable {
     pub(crate) create_topics: bool,
     #[serde(default)]
     pub(crate) map: List,
+    #[serde(default)]
+    pub(crate) subscriptions: List,
     pub(crate) messages_per_second: Option<NonZeroU64>,
     pub(crate) bytes_per_second: Option<Text<Size>>,
     pub(crate) window_entries: Option<NonZeroU32>,

@@ -13,7 +13,7 @@ use georepl_replicator::pulsar::{PulsarCursor, PulsarSource};
 use georepl_replicator::source::LogSource;
 use georepl_replicator::{Replicator, Source};
 
-use super::{Next, Outcome, Supervisor, drain};
+use super::{Next, Outcome, Supervisor, drain, subscriptions};
 use crate::manager::replication::{Finish, Phase, Wait};
 use crate::manager::{Start, monitor, pause, source, stall};
 
@@ -109,7 +109,8 @@ impl Supervisor {
     ) -> Next {
         let Self { options, replication, .. } = self;
         let record = |reason| source::record_stall(cursor, reason);
-        let outcome = tokio::select! {
+        let mut follower = self.follower(source);
+        let mut outcome = tokio::select! {
             biased;
             _ = cursor.closed() => None,
             _ = cursor.blocked() => None,
@@ -119,7 +120,11 @@ impl Supervisor {
                 Some(Outcome::of(&why))
             }
             never = self.beside(cursor) => match never {},
+            never = subscriptions::follow(follower.as_deref_mut(), cursor) => match never {},
         };
+        if let (Some(Outcome::Drained), Some(follower)) = (&outcome, &mut follower) {
+            outcome = Some(self.last_sync(follower, cursor).await);
+        }
         let mut why = replicator.diagnose();
         replicator.shutdown(replication.stop_timeout()).await;
         match outcome {

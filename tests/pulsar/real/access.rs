@@ -151,6 +151,10 @@ impl Guarded {
         self.shell.run(&format!("replicate --from west --to {to} {topic} --create-topics"), 0);
         assert_eq!(self.clusters.numbers("east", &topic), [0, 1, 2, 3, 4]);
         assert_eq!(issuer.state().requests.len(), 1);
+        let backup = self
+            .shell
+            .json(&format!("replicate --from {to}#east --to backup {topic} --forward"), 0);
+        assert_eq!(backup["topics"][0]["published"], 5);
 
         // The issuer claims an hour, so only the broker's challenge renews these tokens.
         let [_, mut scene] = self.scenes().await;

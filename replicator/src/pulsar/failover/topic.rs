@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use georepl_cursor::{Place, Position};
 use hyper::{Method, StatusCode};
-use percent_encoding::percent_decode_str;
+use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde_json::{Value, json};
 
 use super::acked::Acked;
@@ -63,7 +63,7 @@ impl Topic {
     /// Creates a subscription at the earliest entry, unless it exists.
     pub(super) async fn subscribe(&self, name: &str) -> Result<(), PulsarError> {
         let earliest = json!({ "ledgerId": -1, "entryId": -1 });
-        self.request(Method::PUT, &subscription(name), earliest).await.map(drop)
+        self.request(Method::PUT, &resource_of(name), earliest).await.map(drop)
     }
 
     /// Starts a cumulative acknowledgement. Unlike a reset, an expiry never moves a subscription
@@ -71,7 +71,7 @@ impl Topic {
     pub(super) async fn ack_through(&self, name: &str, last: Position) -> Result<(), PulsarError> {
         let partition = partition_of(&self.name).map_or(-1, |(_, index)| i64::from(index));
         let id = json!({ "ledgerId": last.ledger.get(), "entryId": last.entry.get(), "partitionIndex": partition });
-        let resource = format!("{}/expireMessages", subscription(name));
+        let resource = format!("{}/expireMessages", resource_of(name));
         self.request(Method::POST, &resource, id).await.map(drop)
     }
 
@@ -133,6 +133,11 @@ impl Topic {
         let reply = Box::pin(Admin::of(&self.cluster.config)?.request(method, &path, body)).await?;
         if is_change && reply.status == StatusCode::CONFLICT { Ok(Value::Null) } else { reply.ok() }
     }
+}
+
+/// The admin API decodes a subscription's name twice.
+fn resource_of(name: &str) -> String {
+    subscription(&utf8_percent_encode(name, NON_ALPHANUMERIC).to_string())
 }
 
 fn parse_entry(id: MessageId, entry: Bytes, other: &str) -> Option<Scanned> {

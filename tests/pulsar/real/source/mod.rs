@@ -2,8 +2,10 @@
 
 mod conformance;
 mod copying;
+mod failover;
 mod faults;
 mod gaps;
+mod guide;
 mod operating;
 
 use georepl_tests::daemon::until;

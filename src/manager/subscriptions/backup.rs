@@ -1,0 +1,109 @@
+//! The subscription positions in a backup.
+
+use std::collections::BTreeMap;
+
+use async_trait::async_trait;
+use georepl_cursor::key_name;
+use georepl_replicator::pulsar::failover::Synced;
+use georepl_storage::Expected;
+use serde::{Deserialize, Serialize};
+
+use crate::error::Error;
+use crate::region::Region;
+
+const FORMAT: u64 = 1;
+
+/// The mark-delete positions of one topic's subscriptions in one source cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SubscriptionPositions {
+    format: u64,
+    pub(super) cluster: String,
+    pub(super) subscriptions: BTreeMap<String, Synced>,
+}
+
+/// A backup that stores subscription positions beside its messages. A [`Region`] is one.
+#[async_trait]
+pub trait SubscriptionStore: Send + Sync {
+    /// Durably replaces the positions that the topic has from the same cluster.
+    async fn store_subscriptions(
+        &self,
+        topic: &str,
+        positions: SubscriptionPositions,
+    ) -> Result<(), Error>;
+}
+
+#[async_trait]
+impl SubscriptionStore for Region {
+    async fn store_subscriptions(
+        &self,
+        topic: &str,
+        positions: SubscriptionPositions,
+    ) -> Result<(), Error> {
+        let cluster = key_name(&positions.cluster).map_err(Error::invalid)?;
+        let (key, store) = (format!("{}/{cluster}", folder(topic)?), self.store());
+        let value = serde_json::to_vec(&positions).map_err(Error::other)?;
+        let stored = store.get(&key).await.map_err(Error::other)?;
+        if stored.as_ref().is_some_and(|stored| stored.value == value) {
+            return Ok(());
+        }
+        let expected = stored.map_or(Expected::Absent, |stored| Expected::Version(stored.version));
+        store.put(&key, value.into(), expected).await.map(drop).map_err(Error::other)
+    }
+}
+
+impl SubscriptionPositions {
+    pub(super) fn new(cluster: &str, subscriptions: BTreeMap<String, Synced>) -> Self {
+        Self { format: FORMAT, cluster: cluster.into(), subscriptions }
+    }
+
+    /// The positions of each cluster that was backed up into the topic.
+    pub(super) async fn load(region: &Region, topic: &str) -> Result<Vec<Self>, Error> {
+        let (folder, store, mut all) = (folder(topic)?, region.store(), Vec::new());
+        for cluster in store.children(&folder).await.map_err(Error::other)? {
+            let stored = store.get(&format!("{folder}/{cluster}")).await.map_err(Error::other)?;
+            let positions = stored.map(|stored| Self::decode(&stored.value)).transpose();
+            all.extend(positions.map_err(|why| {
+                Error::other(format!("cannot read the subscription positions of {topic}: {why}"))
+            })?);
+        }
+        Ok(all)
+    }
+
+    fn decode(stored: &[u8]) -> Result<Self, String> {
+        let value: serde_json::Value =
+            serde_json::from_slice(stored).map_err(|it| it.to_string())?;
+        if value["format"] != FORMAT {
+            return Err(format!("they have format {}; use a newer georepl", value["format"]));
+        }
+        Self::deserialize(value).map_err(|error| error.to_string())
+    }
+}
+
+fn folder(topic: &str) -> Result<String, Error> {
+    Ok(format!("subscriptions/{}", key_name(topic).map_err(Error::invalid)?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Format 1. Every later release must read it.
+    const KEY: &str = "subscriptions/acme%2Feu%2Fpersistent%2Forders/west";
+    const STORED: &str = r#"{"format":1,"cluster":"west","subscriptions":{"audit":{"through":"3:-1"},"billing":{"through":"7:41"}}}"#;
+    const TOPIC: &str = "persistent://acme/eu/orders";
+
+    #[tokio::test]
+    async fn stored_positions_are_read_and_written_unchanged_and_newer_ones_are_refused() {
+        let [old, new, newer] = [(); 3].map(|()| Region::builder().in_memory());
+        old.store().put(KEY, STORED.into(), Expected::Absent).await.unwrap();
+        let positions = SubscriptionPositions::load(&old, TOPIC).await.unwrap().remove(0);
+        assert_eq!(positions.subscriptions["billing"].through.unwrap().entries, 42);
+        for positions in [SubscriptionPositions::new("west", BTreeMap::new()), positions] {
+            new.store_subscriptions(TOPIC, positions).await.unwrap();
+        }
+        assert_eq!(new.store().get(KEY).await.unwrap().unwrap().value, STORED);
+        newer.store().put(KEY, r#"{"format":2}"#.into(), Expected::Absent).await.unwrap();
+        let refused = SubscriptionPositions::load(&newer, TOPIC).await.unwrap_err();
+        assert!(refused.to_string().contains("use a newer georepl"), "{refused}");
+    }
+}

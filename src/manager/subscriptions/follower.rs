@@ -1,0 +1,126 @@
+//! Polls one partition's subscriptions, and passes their positions on.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use georepl_replicator::pulsar::failover::{Positions, SubscriptionSync, Subscriptions, Synced};
+use georepl_replicator::pulsar::{PulsarCursor, PulsarSource};
+use tokio::time::sleep;
+use wildmatch::WildMatch;
+
+use super::backup::{SubscriptionPositions, SubscriptionStore};
+use super::destination::Destination;
+use crate::error::Error;
+
+/// The anchor's note with each subscription's [`Synced`], as JSON.
+const NOTE: &str = "subscriptions";
+/// Gives the first session time to create the remote topic.
+const FIRST_DELAY: Duration = Duration::from_secs(1);
+/// Every so many polls the remote is checked although the source has not changed.
+const POLLS_PER_CHECK: u32 = 12;
+
+pub(crate) struct Follower {
+    source: Arc<PulsarSource>,
+    subscriptions: Subscriptions,
+    patterns: Vec<WildMatch>,
+    sink: Sink,
+    topic: String,
+    /// What the latest complete sync passed on.
+    passed_on: Option<Positions>,
+}
+
+enum Sink {
+    Pulsar(Box<SubscriptionSync>),
+    /// With the topic's name there.
+    Store(Arc<dyn SubscriptionStore>, String),
+}
+
+/// What an anchor's notes say about its subscriptions.
+pub(crate) fn synced(notes: &BTreeMap<String, String>) -> BTreeMap<String, Synced> {
+    notes.get(NOTE).and_then(|note| serde_json::from_str(note).ok()).unwrap_or_default()
+}
+
+impl Follower {
+    /// `remote` is the remote's name, and the topic's name there.
+    pub(crate) fn new(
+        source: &Arc<PulsarSource>,
+        topic: &str,
+        patterns: &[String],
+        destination: &Destination,
+        (remote, remote_topic): (&str, String),
+    ) -> Self {
+        let sink = match destination {
+            Destination::Pulsar(client) => {
+                let sync = SubscriptionSync::new(client, &remote_topic, source.name());
+                Sink::Pulsar(Box::new(sync.two_way(source, topic, remote)))
+            }
+            Destination::Store(store) => Sink::Store(store.clone(), remote_topic),
+        };
+        Self {
+            source: source.clone(),
+            subscriptions: Subscriptions::of(source, topic),
+            patterns: patterns.iter().map(|glob| WildMatch::new(glob)).collect(),
+            sink,
+            topic: topic.into(),
+            passed_on: None,
+        }
+    }
+
+    /// Cancel-safe.
+    pub(crate) async fn run(&mut self, cursor: &PulsarCursor) -> Infallible {
+        let (mut logged, mut polls) = (None, 0);
+        sleep(FIRST_DELAY).await;
+        loop {
+            let failure = Box::pin(self.sync(cursor)).await.err().map(|error| error.to_string());
+            if let Some(failure) = failure.as_ref().filter(|_| failure != logged) {
+                tracing::warn!(topic = self.topic, "{failure}");
+            }
+            (logged, polls) = (failure, (polls + 1) % POLLS_PER_CHECK);
+            self.passed_on.take_if(|_| polls == 0);
+            sleep(self.source.survey_interval().mul_f64(1.0 - fastrand::f64() / 4.0)).await;
+        }
+    }
+
+    /// Passes the current positions on, and stores the result with the anchor.
+    pub(crate) async fn sync(&mut self, cursor: &PulsarCursor) -> Result<(), Error> {
+        let replicated = cursor.place();
+        let mut positions = self.subscriptions.positions().await.map_err(|error| {
+            Error::other(format!("cannot read the source's subscriptions: {error}"))
+        })?;
+        positions.mark_deletes.retain(|name, _| self.patterns.iter().any(|it| it.matches(name)));
+        positions.mark_deletes.values_mut().for_each(|place| *place = replicated.min(*place));
+        if self.passed_on.as_ref() == Some(&positions) {
+            return Ok(());
+        }
+        self.passed_on = None;
+        let mut synced = synced(&cursor.notes().await);
+        match &mut self.sink {
+            Sink::Pulsar(sync) => sync.advance(&positions, &mut synced).await,
+            Sink::Store(store, topic) => {
+                let places = positions.mark_deletes.iter();
+                let new: BTreeMap<_, _> =
+                    places.map(|(name, place)| (name.clone(), Synced::through(*place))).collect();
+                let stored = SubscriptionPositions::new(self.source.name(), new.clone());
+                match store.store_subscriptions(topic, stored).await {
+                    Ok(()) => synced = new,
+                    Err(error) => {
+                        for name in new.into_keys() {
+                            synced.entry(name).or_default().problem = Some(error.to_string());
+                        }
+                    }
+                }
+            }
+        }
+        let note = serde_json::to_string(&synced).map_err(Error::other)?;
+        cursor.set_note(NOTE, (!synced.is_empty()).then_some(note)).await?;
+        if let Some((name, why)) =
+            synced.iter().find_map(|(name, it)| Some((name, it.problem.as_ref()?)))
+        {
+            return Err(Error::other(format!("cannot sync the subscription {name}: {why}")));
+        }
+        self.passed_on = Some(positions);
+        Ok(())
+    }
+}

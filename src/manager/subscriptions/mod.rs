@@ -1,0 +1,13 @@
+//! Carries a Pulsar source's subscription positions to a Pulsar remote or into a backup, and from a
+//! backup to a Pulsar remote.
+
+mod backup;
+mod destination;
+mod follower;
+mod restore;
+
+pub use self::backup::{SubscriptionPositions, SubscriptionStore};
+pub(super) use self::destination::Destination;
+pub(super) use self::follower::Follower;
+pub(crate) use self::follower::synced;
+pub(super) use self::restore::Restore;

@@ -1,0 +1,188 @@
+//! Consumers that move from west to east.
+
+use georepl::Region;
+use georepl::storage::{BookKeeperConfig, QuorumSizes, Storage};
+use georepl_tests::daemon::{Daemon, until};
+use serde_json::Value;
+
+use super::super::{Clusters, SHARED};
+use super::Route;
+
+impl Route<'_> {
+    /// The messages that a subscription would deliver in east. They stay unacknowledged.
+    pub(super) fn backlog_in_east(&self, topic: &str, subscription: &str) -> Vec<u64> {
+        let numbers = self.clusters.java(format!("consume east {topic} {subscription} --no-ack"));
+        let mut numbers: Vec<u64> = serde_json::from_value(numbers).unwrap();
+        numbers.sort_unstable();
+        numbers
+    }
+
+    pub(super) fn consume(&self, topic: &str, arguments: &str) {
+        self.clusters.java(format!("consume west {topic} {arguments}"));
+    }
+
+    /// What the first subscription would lose, repeat and skip.
+    fn failover(&self, topic: &str) -> [Option<u64>; 3] {
+        let status = self.shell.report(&format!("status --region {} {topic}", self.west));
+        let first = &status["topics"][0]["cursors"][0]["subscriptions"][0];
+        ["would_lose", "would_repeat", "would_skip"].map(|name| first[name].as_u64())
+    }
+
+    fn until_failover(&self, topic: &str, counts: [u64; 3]) {
+        until(&format!("{counts:?}"), || (self.failover(topic) == counts.map(Some)).then_some(()));
+    }
+}
+
+#[test]
+fn consumer_misses_no_local_message_and_repeats_only_what_is_beyond_its_mark_delete() {
+    const BILLING: &str = "billing+eu/1";
+    let route = Route::new(&SHARED);
+    let topic = route.topic("t");
+    for name in [BILLING, "idle", "unselected"] {
+        route.admin(format!("subscribe {topic} {name}"));
+    }
+    let sync = format!("{topic} --subscription billing* --subscription idle");
+    route.produce(&topic, 0..3);
+    route.consume(&topic, &format!("{BILLING} --count 2"));
+    route.replicate(&sync, 0);
+    assert_eq!(route.backlog_in_east(&topic, BILLING), [2]);
+
+    SHARED.java(format!("produce east {topic} --from 100"));
+    SHARED.java(format!("admin east unload {topic}"));
+    route.admin(format!("unload {topic}"));
+    route.produce(&topic, 3..10);
+    route.consume(&topic, &format!("{BILLING} --count 6 --leave 6"));
+    assert_eq!(route.failover(&topic), [3, 1, 0].map(Some));
+    route.replicate(&sync, 0);
+    let [text, _] = route.shell.run(&format!("status --region {} {topic}", route.west), 0);
+    assert!(text.contains("would repeat") && text.contains(BILLING), "{text}");
+    route.produce(&topic, 10..12);
+    assert_eq!(route.failover(&topic), [2, 1, 0].map(Some));
+    assert_eq!(route.backlog_in_east(&topic, BILLING), [6, 7, 8, 9, 100]);
+    assert_eq!(route.backlog_in_east(&topic, "idle").len(), 11);
+    let stats = SHARED.java(format!("admin east stats {topic}"));
+    let names = Vec::from_iter(stats["subscriptions"].as_object().unwrap().keys());
+    assert_eq!(names, [BILLING, "idle"]);
+}
+
+#[test]
+fn daemon_syncs_two_way_topics_and_follows_a_reset_of_both_subscriptions() {
+    let route = Route::new(&SHARED);
+    let topic = route.topic("t");
+    route.admin(format!("subscribe {topic} app"));
+    route.produce(&topic, 0..2);
+    let config = format!(
+        "source = '{}'\n[remote.east]\nurl = '{}'\nsubscriptions = '*'\n[[rule]]\nmatch = '{topic}'\nto = 'east'\n",
+        route.west, route.east
+    );
+    let _daemon = Daemon::start(env!("CARGO_BIN_EXE_georepl"), route.shell.0.path(), &config);
+    route.arrive(&topic, 0..2);
+    SHARED.java(format!("produce east {topic} --from 100 --count 3"));
+    route.shell.run(&format!("replicate --from {} --to {} {topic}", route.east, route.west), 0);
+    route.produce(&topic, 2..4);
+    route.arrive(&topic, [0, 1, 100, 101, 102, 2, 3]);
+    route.consume(&topic, "app --count 4");
+    route.until_failover(&topic, [0, 0, 0]);
+    assert_eq!(route.backlog_in_east(&topic, "app"), [2, 3, 102]);
+
+    route.consume(&topic, "app --count 2");
+    route.until_failover(&topic, [0, 0, 0]);
+    route.admin(format!("rewind {topic} app"));
+    assert_eq!(route.failover(&topic), [0, 0, 6].map(Some));
+    SHARED.java(format!("admin east rewind {topic} app"));
+    route.consume(&topic, "app --count 1");
+    route.until_failover(&topic, [0, 0, 0]);
+    assert_eq!(route.backlog_in_east(&topic, "app"), [1, 2, 3, 100, 101, 102]);
+}
+
+#[test]
+fn backup_restores_schemas_partitions_and_subscriptions() {
+    let route = Route::new(&SHARED);
+    let root = format!("persistent://{}/t", route.namespace);
+    let [first, second, empty] = [0, 1, 2].map(|index| format!("{root}-partition-{index}"));
+    route.admin(format!("partitioned {root} 3"));
+    route.admin(format!("subscribe {root} app"));
+    for topic in [&first, &second] {
+        SHARED.java(format!("produce west {topic} --count 6 --schema string"));
+    }
+    let back_up =
+        format!("replicate --from {} --to backup {root} --subscriptions --forward", route.west);
+    route.consume(&first, "app --count 2");
+    route.shell.run(&back_up, 0);
+
+    // Another process owns the directory during the second run.
+    let owner =
+        Daemon::start(env!("CARGO_BIN_EXE_georepl"), route.shell.0.path(), "region = 'backup'\n");
+    route.consume(&second, "app --count 5 --leave 3");
+    route.shell.run(&back_up, 0);
+    drop(owner);
+
+    let restore = format!("replicate --from backup --to {} --all --restore", route.east);
+    for _ in 0..2 {
+        route.shell.run(&restore, 0);
+        assert_eq!(route.backlog_in_east(&first, "app"), [2, 3, 4, 5]);
+    }
+    assert_eq!(route.backlog_in_east(&second, "app"), [3, 4, 5]);
+    assert!(SHARED.java(format!("admin east internals {empty}"))["cursors"]["app"].is_object());
+    assert_eq!(SHARED.java(format!("admin east partitions-of {root}")), 3);
+    assert_eq!(
+        SHARED.java(format!("admin east schemas-of {root}")),
+        route.admin(format!("schemas-of {root}"))
+    );
+    assert_eq!(values(&SHARED, "east", &second), values(&SHARED, "west", &second));
+}
+
+/// The messages as the official client decodes them with their schemas.
+fn values(clusters: &Clusters, cluster: &str, topic: &str) -> Vec<Value> {
+    let messages = clusters.java(format!("read {cluster} {topic}"));
+    messages.as_array().unwrap().iter().map(|message| message["value"].clone()).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: .ci/full servers"]
+async fn consumer_and_schemas_survive_the_loss_of_the_source_brokers() {
+    let clusters = Clusters::up("--heap 320");
+    let route = Route::new(&clusters);
+    let (topic, typed) = (route.topic("t"), route.topic("typed:1"));
+    route.admin(format!("subscribe {typed} keep"));
+    for schema in ["json", "json2"] {
+        clusters.java(format!("produce west {typed} --count 2 --schema {schema}"));
+    }
+    let expected = values(&clusters, "west", &typed);
+
+    route.admin(format!("subscribe {topic} app"));
+    let follow = route.line("replicate", &format!("{topic} --subscriptions --follow"));
+    let following = route.shell.spawn(&follow);
+    clusters.java(format!("load west {topic} --rate 100"));
+    route.consume(&topic, "app --count 200");
+    until("the first sync", || (route.failover(&topic)[1] == Some(0)).then_some(()));
+    // East restarts with an older cursor, and a new process takes over.
+    clusters.servers.run(&["kill", "east"]);
+    route.consume(&topic, "app --count 200");
+    drop(following);
+    let _following = route.shell.spawn(&follow);
+    let end = clusters.java(format!("finish west {topic}")).as_u64().unwrap();
+    clusters.servers.run(&["start", "east"]);
+    route.until_failover(&topic, [0, 0, 0]);
+    clusters.servers.run(&["kill", "west"]);
+    let mut backlog = route.backlog_in_east(&topic, "app");
+    backlog.dedup();
+    assert_eq!(backlog, Vec::from_iter(400..end));
+
+    // Only west's ZooKeeper and bookie return.
+    clusters.servers.run(&["start", "west", "broker=off"]);
+    let address = format!("zk://{}/ledgers", clusters.servers.variable("WEST_ZOOKEEPER"));
+    let storage =
+        Storage::bookkeeper(BookKeeperConfig::new(address.parse().unwrap())).await.unwrap();
+    let region = Region::builder().name("west").on(&storage).await.unwrap();
+    region.set_quorums(QuorumSizes::new(1, 1, 1).unwrap()).await.unwrap();
+    let received = region.schema_store().register(&typed, &crate::west::schema("new")).await;
+    assert_eq!(received.unwrap(), 2_u64.to_be_bytes()[..], "Pulsar's versions are taken");
+    region.close().await.unwrap();
+    route.shell.run(&format!("replicate --from {address} --to {} {typed}", route.east), 0);
+    assert_eq!(values(&clusters, "east", &typed), expected);
+    assert_eq!(
+        clusters.java(format!("admin east schemas-of {typed}")).as_array().unwrap().len(),
+        2
+    );
+}

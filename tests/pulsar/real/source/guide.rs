@@ -1,0 +1,139 @@
+//! Runs the commands of `docs/migrate-pulsar.md`.
+
+use std::path::Path;
+use std::process::Command;
+
+use georepl_tests::daemon::until;
+
+use super::super::SHARED;
+use super::Route;
+use crate::commands::{Background, Shell};
+
+const GUIDE: &str = include_str!("../../../../docs/migrate-pulsar.md");
+
+/// The guide's code blocks under a heading.
+fn blocks<const N: usize>(heading: &str) -> [&'static str; N] {
+    let section = GUIDE.split("\n## ").find(|section| section.starts_with(heading)).unwrap();
+    let blocks = section.split("```sh\n").skip(1).map(|rest| rest.split_once("```").unwrap().0);
+    Vec::from_iter(blocks).try_into().unwrap()
+}
+
+impl Route<'_> {
+    /// A shell with the guide's variables.
+    fn bash(&self, script: &str) -> Command {
+        let binaries = Path::new(env!("CARGO_BIN_EXE_georepl")).parent().unwrap().display();
+        let mut bash = Command::new("bash");
+        bash.args(["-euc", script]).current_dir(self.shell.0.path());
+        bash.env("PATH", format!("{binaries}:{}", std::env::var("PATH").unwrap()));
+        bash.envs(["WEST_ADMIN", "EAST_ADMIN"].map(|name| (name, SHARED.servers.variable(name))));
+        bash.envs([("WEST", &self.west), ("EAST", &self.east), ("NAMESPACE", &self.namespace)]);
+        bash.env("TENANT", self.namespace.split_once('/').unwrap().0).env("no_proxy", "*");
+        bash
+    }
+
+    fn run(&self, script: &str) -> String {
+        let output = self.bash(script).output().unwrap();
+        assert!(output.status.success(), "{script}\n{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    fn follow(&self, script: &str) -> Background {
+        Shell::background(&mut self.bash(&format!("exec {script}")))
+    }
+
+    fn until_synced(&self) {
+        let [watch] = blocks("Watch");
+        until("the first sync", || {
+            let output = self.bash(watch).output().unwrap();
+            let has_row = String::from_utf8_lossy(&output.stdout).contains("would repeat");
+            (output.status.success() && has_row).then_some(())
+        });
+    }
+}
+
+#[test]
+fn namespace_is_migrated() {
+    let route = Route { namespace: "shop/eu".into(), ..Route::new(&SHARED) };
+    let [prepare, check] = blocks("Prepare east");
+    route.run(&prepare.replace("EAST", "WEST").replace("east", "west"));
+    let topic = route.topic("orders");
+    route.admin(format!("subscribe {topic} app"));
+    route.produce(&topic, 0..5);
+
+    route.run(prepare);
+    route.run(check);
+    let following = route.follow(blocks::<1>("Copy and follow")[0]);
+    route.arrive(&topic, 0..5);
+    route.until_synced();
+    drop(following);
+    route.produce(&topic, 5..8);
+    route.consume(&topic, "app --count 6");
+    until("the anchor to be free", || (route.why(&topic)["reason"] == "not-running").then_some(()));
+    route.run(blocks::<1>("Switch the applications")[0]);
+    assert_eq!(SHARED.numbers("east", &topic), Vec::from_iter(0..8));
+    assert_eq!(route.backlog_in_east(&topic, "app"), [6, 7]);
+
+    route.run(blocks::<1>("Clean up")[0]);
+    assert!(route.admin(format!("stats {topic}"))["subscriptions"]["georepl.east"].is_null());
+}
+
+#[test]
+fn pulsars_replicator_is_replaced_under_load() {
+    let route = Route { namespace: SHARED.namespace("west,east"), ..Route::new(&SHARED) };
+    for cluster in ["west", "east"] {
+        SHARED.java(format!("admin {cluster} deduplicate {}", route.namespace));
+        SHARED.java(format!("admin {cluster} retain {}", route.namespace));
+    }
+    let topic = route.topic("orders");
+    route.admin(format!("subscribe {topic} app"));
+    route.produce(&topic, 0..5);
+    route.arrive(&topic, 0..5);
+
+    let mixed = route.topic("mixed");
+    SHARED.java(format!("admin west schemas {} taken", route.namespace));
+    SHARED.java(format!("admin east schemas {} taken", route.namespace));
+
+    let [start, look, remove] = blocks("Take over");
+    SHARED.java(format!("load west {topic} --from 5 --rate 50"));
+    let _following = route.follow(start);
+    for look in [look, &look.replace("orders", "mixed")] {
+        until("the anchor", || route.bash(look).output().unwrap().status.success().then_some(()));
+    }
+    // Pulsar copies these after georepl's start position.
+    let kinds = [
+        "--count 4 --batch 2 --compression zstd --key k% --properties a=b --event-time 5",
+        "--encrypt --ordering-key o --delay 1",
+        "--size 3000 --chunk 1000",
+        "--schema json",
+        "--schema json2",
+    ];
+    for kind in kinds {
+        SHARED.java(format!("produce west {mixed} {kind}"));
+    }
+    let entries = |cluster| {
+        SHARED.java.lock().ask(&[&format!("admin {cluster} internals {mixed}")])["numberOfEntries"]
+            .take()
+    };
+    until("Pulsar's copies", || (entries("east") == entries("west")).then_some(()));
+    route.run(remove);
+    SHARED.java_until(format!("admin west internals {topic}"), |stats| {
+        stats["cursors"].as_object().is_some_and(|it| !it.contains_key("pulsar.repl.east"))
+    });
+    let end = SHARED.java(format!("finish west {topic}")).as_u64().unwrap();
+    route.produce(&topic, end..end + 3);
+    route.arrive(&topic, 0..end + 3);
+
+    route.produce(&mixed, 0..1);
+    SHARED.java_until(format!("admin west internals {mixed}"), |stats| {
+        stats["cursors"]["georepl.east"]["markDeletePosition"] == stats["lastConfirmedEntry"]
+    });
+    assert_eq!(entries("east"), entries("west"));
+    route.shell.run(&route.line("verify", &format!("{topic} {mixed}")), 0);
+
+    // Pulsar's own copies are acknowledged too.
+    route.consume(&topic, &format!("app --count {}", end + 1));
+    SHARED.java_until(format!("admin east stats {topic}"), |stats| {
+        stats["subscriptions"]["app"]["msgBacklog"] == 2
+    });
+    assert_eq!(route.backlog_in_east(&topic, "app"), [end + 1, end + 2]);
+}
