@@ -339,6 +339,11 @@ impl Machine {
         mem::take(&mut self.report)
     }
 
+    /// The checksum of the copy that the remote is known to hold of this entry.
+    pub(super) fn held_checksum(&self, position: Position) -> Option<u32> {
+        self.held.get(&position).copied()
+    }
+
     /// Whether everything that was offered in this session is held.
     pub(super) fn is_quiet(&self) -> bool {
         self.session.sends.is_empty()

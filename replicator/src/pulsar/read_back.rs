@@ -19,7 +19,7 @@ use super::progress::behind_topics;
 use super::reader::Reader;
 use super::subscription::Subscriber;
 use super::wire::MessageId;
-use crate::message::{Frame, SOURCE_POSITION_PROPERTY};
+use crate::message::{Facts, Frame};
 use crate::producer::SessionEvents;
 use crate::session::Source;
 
@@ -235,14 +235,18 @@ fn starts(end: MessageId) -> impl Iterator<Item = MessageId> {
     entries.chain(ledgers).chain([MessageId::NONE]).filter(move |_| end.is_entry())
 }
 
-/// The source position and the checksum of an entry that came from `cluster` and is whole.
+/// The source position and the fingerprint of an entry that came from `cluster` and is whole.
 fn copy_from(cluster: &str, entry: Bytes) -> Option<(Position, u32)> {
     let frame = Frame::parse(entry).ok()?;
-    frame.facts().ok()?.sender().filter(|from| *from == cluster)?;
+    let facts = frame.facts().ok().filter(|facts| facts.sender() == Some(cluster))?;
     frame.verify().ok()?;
-    let properties = frame.metadata().ok()?.properties;
-    let position = properties.iter().find(|property| property.key == SOURCE_POSITION_PROPERTY)?;
-    Some((position.value.parse().ok()?, frame.checksum()?))
+    Some((facts.source_position()?, fingerprint(&facts, &frame.payload())))
+}
+
+/// A checksum that all copies of a message share. Pulsar's own replicator writes the metadata
+/// fields in another order than georepl, so the frames' checksums differ after a takeover.
+pub(super) fn fingerprint(facts: &Facts<'_>, payload: &[u8]) -> u32 {
+    facts.invariant_fields().map(crc32c::crc32c).fold(crc32c::crc32c(payload), u32::wrapping_add)
 }
 
 /// From either end: four times the default window.

@@ -270,7 +270,12 @@ impl Session {
             );
             return Err(Errand::HoldBack(position, words));
         }
-        let sealed = sealed.unwrap_or(checksum);
+        let mut sealed = sealed.unwrap_or(checksum);
+        // Read-back identifies a copy by its fingerprint.
+        if self.lane.machine.held_checksum(position).is_some_and(|held| held != sealed) {
+            let frame = Frame::parse(head.clone()).map_err(unreadable)?;
+            sealed = read_back::fingerprint(&frame.facts().map_err(unreadable)?, payload);
+        }
         Ok((
             Entry { position, checksum: sealed, source_checksum: checksum, bytes, kind },
             other_head,
