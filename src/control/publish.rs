@@ -1,5 +1,7 @@
 //! The `publish` command.
 
+use std::mem;
+use std::pin::pin;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
@@ -8,7 +10,7 @@ use georepl::replicator::message::{MessageMetadata, compose};
 use georepl::replicator::{EmbeddedTopics, PublishError};
 
 use super::failure::Failure;
-use super::framing::{Inbox, Outbox};
+use super::framing::{FramingError, Inbox, Outbox};
 use super::owner::Owner;
 use super::protocol::{Published, Reply, Rest};
 use super::request::report;
@@ -22,25 +24,18 @@ pub(super) async fn run(
 ) -> Result<Published, Failure> {
     // Created with the first message, so that invalid input leaves no topic behind.
     let mut topic = None;
-    let mut more = true;
-    while more {
-        let message = tokio::select! {
-            message = inbox.data() => message.map_err(Failure::failed)?,
+    let mut next = Batch::starting_at(published.messages);
+    loop {
+        tokio::select! {
+            () = next.wait(inbox) => {}
             () = owner.closing() => return Err(owner.shut_down(published.remedy(Rest::NotWritten))),
-        };
-        let Some(message) = message else { break };
-        let mut bytes = message.len();
-        let mut batch = vec![frame(published.messages, &message)];
-        // Batch what has already arrived, without waiting.
-        while batch.len() < BATCH_ENTRIES_MAX && bytes < BATCH_BYTES {
-            let Some(next) = inbox.data().now_or_never() else { break };
-            let Some(message) = next.map_err(Failure::failed)? else {
-                more = false;
-                break;
-            };
-            bytes += message.len();
-            batch.push(frame(published.messages + batch.len() as u64, &message));
         }
+        // Batch what has already arrived, without waiting.
+        next.fill(inbox).now_or_never();
+        if next.frames.is_empty() {
+            return next.end.unwrap_or(Ok(())).map(|()| published).map_err(Failure::failed);
+        }
+        let (batch, bytes) = next.take();
         let messages = batch.len() as u64;
         let with_remedy = |failure: Failure, rest| Failure {
             message: format!("{failure}; {}", published.remedy(rest)),
@@ -55,7 +50,14 @@ pub(super) async fn run(
                 topic.insert(opened.map_err(|failure| with_remedy(failure, Rest::NotWritten))?)
             }
         };
-        let positions = match topic.publish_batch(batch).await {
+        // Only one append is in flight, so that nothing is written after a failed one.
+        let mut append = pin!(topic.publish_batch(batch));
+        let appended = tokio::select! {
+            biased;
+            appended = &mut append => appended,
+            () = next.fill(inbox) => append.await,
+        };
+        let positions = match appended {
             Ok(positions) => positions,
             Err(error) => {
                 // If the directory has vanished, the bookies report only that they failed.
@@ -69,7 +71,54 @@ pub(super) async fn run(
         published.last = positions.last().map(ToString::to_string);
         outbox.send(&Reply::Progress(report(&published))).await?;
     }
-    Ok(published)
+}
+
+/// Messages that were received and not appended yet.
+struct Batch {
+    frames: Vec<Bytes>,
+    /// The size of their payloads.
+    bytes: usize,
+    next_number: u64,
+    /// How the input ended.
+    end: Option<Result<(), FramingError>>,
+}
+
+impl Batch {
+    const fn starting_at(next_number: u64) -> Self {
+        Self { frames: Vec::new(), bytes: 0, next_number, end: None }
+    }
+
+    /// Waits until the batch has a message or the input ends. Cancel-safe.
+    async fn wait(&mut self, inbox: &mut Inbox) {
+        if self.frames.is_empty() && self.end.is_none() {
+            self.receive(inbox).await;
+        }
+    }
+
+    async fn receive(&mut self, inbox: &mut Inbox) {
+        match inbox.data().await {
+            Ok(Some(message)) => {
+                self.frames.push(frame(self.next_number, &message));
+                self.bytes += message.len();
+                self.next_number += 1;
+            }
+            end => self.end = Some(end.map(drop)),
+        }
+    }
+
+    /// Receives until the batch is full or the input ends. Cancel-safe.
+    async fn fill(&mut self, inbox: &mut Inbox) {
+        while self.end.is_none()
+            && self.frames.len() < BATCH_ENTRIES_MAX
+            && self.bytes < BATCH_BYTES
+        {
+            self.receive(inbox).await;
+        }
+    }
+
+    fn take(&mut self) -> (Vec<Bytes>, usize) {
+        (mem::take(&mut self.frames), mem::take(&mut self.bytes))
+    }
 }
 
 /// The error, with advice on how to resume.
@@ -109,10 +158,10 @@ fn frame(number: u64, payload: &Bytes) -> Bytes {
 pub(crate) const LINE_BYTES_MAX: usize = (5 << 20) - (32 << 10) - HEAD_BYTES_MAX;
 /// The largest header that [`frame`] adds.
 const HEAD_BYTES_MAX: usize = 64;
-/// Enough to amortize the cost of an append.
-const BATCH_ENTRIES_MAX: usize = 1_000;
+/// Enough to amortize the syncs of an append.
+const BATCH_ENTRIES_MAX: usize = 10_000;
 /// A batch is complete with the message that reaches this.
-const BATCH_BYTES: usize = 1 << 20;
+const BATCH_BYTES: usize = 4 << 20;
 
 #[cfg(test)]
 mod tests {

@@ -11,7 +11,8 @@ use crate::control::protocol::Rest;
 use crate::control::{Failure, say};
 use crate::control::{LINE_BYTES_MAX, too_long};
 
-const READ_AHEAD_LINES: usize = 64;
+const READ_BYTES: usize = 256 << 10;
+const READ_AHEAD_CHUNKS: usize = 4;
 const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";
 
 /// Why the input stopped before its last line.
@@ -20,10 +21,13 @@ pub(super) struct Cut {
     pub(super) rest: Rest,
 }
 
+/// Lines in input order. Only the very last can be a [`Cut`].
+pub(super) type Chunks = mpsc::Receiver<Vec<Result<Bytes, Cut>>>;
+
 /// A file or standard input.
 pub(super) struct Input {
     name: String,
-    reader: Box<dyn BufRead + Send>,
+    reader: BufReader<Box<dyn Read + Send>>,
     /// Whether to strip a byte order mark and the `\r` of CRLF line endings.
     text: bool,
     warned: bool,
@@ -31,24 +35,31 @@ pub(super) struct Input {
 
 impl Input {
     pub(super) fn open(path: &Path, text: bool) -> Result<Self, Failure> {
-        let (name, reader): (_, Box<dyn BufRead + Send>) = if path == Path::new("-") {
-            ("standard input".to_owned(), Box::new(BufReader::new(io::stdin())))
+        let (name, reader): (_, Box<dyn Read + Send>) = if path == Path::new("-") {
+            ("standard input".to_owned(), Box::new(io::stdin()))
         } else {
             let name = path.display().to_string();
             let file = File::open(path).map_err(|error| unreadable(&name, error).failure)?;
-            (name, Box::new(BufReader::new(file)))
+            (name, Box::new(file))
         };
-        Ok(Self { name, reader, text, warned: false })
+        Ok(Self { name, reader: BufReader::with_capacity(READ_BYTES, reader), text, warned: false })
     }
 
     /// Reads on a detached thread, because a read from a terminal cannot be cancelled.
-    pub(super) fn spawn(mut self) -> mpsc::Receiver<Result<Bytes, Cut>> {
-        let (sender, receiver) = mpsc::channel(READ_AHEAD_LINES);
+    ///
+    /// It sends chunks of lines. A chunk ends where the next line would need another read, which may block.
+    pub(super) fn spawn(mut self) -> Chunks {
+        let (sender, receiver) = mpsc::channel(READ_AHEAD_CHUNKS);
         std::thread::spawn(move || {
+            let mut chunk = Vec::new();
             for number in 1_u64.. {
                 let Some(line) = self.next_line(number).transpose() else { return };
                 let failed = line.is_err();
-                if sender.blocking_send(line).is_err() || failed {
+                chunk.push(line);
+                if !failed && self.reader.buffer().contains(&b'\n') {
+                    continue;
+                }
+                if sender.blocking_send(std::mem::take(&mut chunk)).is_err() || failed {
                     return;
                 }
             }

@@ -7,10 +7,9 @@ use georepl::Absent;
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::Value;
-use tokio::sync::mpsc;
 
 use super::connection::{Connection, Response, Spinner, next_response, with_connection};
-use super::input::{Cut, Input};
+use super::input::{Chunks, Cut, Input};
 use super::show;
 use crate::cli::args::Output;
 use crate::cli::exit::Health;
@@ -99,12 +98,12 @@ fn report(
 struct Lines {
     /// Sent, or to be sent again. Bounded by the connection's buffers.
     unconfirmed: Mutex<VecDeque<Bytes>>,
-    source: mpsc::Receiver<Result<Bytes, Cut>>,
+    source: Chunks,
     cut: Option<Cut>,
 }
 
 impl Lines {
-    fn new(source: mpsc::Receiver<Result<Bytes, Cut>>) -> Self {
+    fn new(source: Chunks) -> Self {
         Self { unconfirmed: Mutex::default(), source, cut: None }
     }
 }
@@ -143,7 +142,7 @@ async fn exchange(
 /// Resends the unconfirmed lines, and then sends the rest of the input.
 async fn send(
     unconfirmed: &Mutex<VecDeque<Bytes>>,
-    source: &mut mpsc::Receiver<Result<Bytes, Cut>>,
+    source: &mut Chunks,
     cut: &mut Option<Cut>,
     outbox: &mut Outbox,
     interrupt: &mut Interrupt,
@@ -154,7 +153,7 @@ async fn send(
     }
     outbox.flush().await?;
     while cut.is_none() {
-        let line = tokio::select! {
+        let chunk = tokio::select! {
             biased;
             // Lines that were already sent are still published.
             () = interrupt.wait() => {
@@ -164,15 +163,15 @@ async fn send(
                 *cut = (!ended).then_some(Cut { failure, rest: Rest::NotWritten });
                 break;
             }
-            line = source.recv() => line,
+            chunk = source.recv() => chunk,
         };
-        match line {
-            Some(Ok(line)) => {
-                unconfirmed.lock().push_back(line.clone());
-                outbox.feed(Frame::Data(line)).await?;
-            }
-            Some(Err(why)) => *cut = Some(why),
-            None => break,
+        let Some(chunk) = chunk else { break };
+        // The whole chunk is recorded before the first await, which a handover may cancel.
+        let lines: Vec<_> =
+            chunk.into_iter().map_while(|line| line.map_err(|why| *cut = Some(why)).ok()).collect();
+        unconfirmed.lock().extend(lines.iter().cloned());
+        for line in lines {
+            outbox.feed(Frame::Data(line)).await?;
         }
         if source.is_empty() {
             outbox.flush().await?;
