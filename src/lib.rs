@@ -30,7 +30,8 @@ pub use error::{Error, ErrorKind};
 pub use manager::Manager;
 pub use region::{
     Absent, CloseRegionError, ClusterError, FailedBookie, Memory, Misplaced, MissingBookie,
-    OpenRegionError, Region, RegionBuilder, RenewRegionBookieError, SetQuorumsError, TopicHeld,
+    MoveBookieError, OpenRegionError, Region, RegionBuilder, RenewRegionBookieError,
+    SetQuorumsError, TopicHeld,
 };
 
 /// The readme's example is compiled and run with the tests.

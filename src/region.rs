@@ -16,6 +16,7 @@ mod inspect;
 mod orphans;
 mod owners;
 mod quorums;
+mod relocation;
 mod renewal;
 mod repair;
 mod sharing;
@@ -33,6 +34,7 @@ pub(crate) use events::TopicEvent;
 pub use handle::{Memory, Region};
 pub use owners::TopicHeld;
 pub use quorums::SetQuorumsError;
+pub use relocation::MoveBookieError;
 
 #[cfg(test)]
 mod tests;

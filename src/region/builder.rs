@@ -289,7 +289,7 @@ pub(super) async fn hold(path: &Path, wanted: Wanted) -> Result<Held, OpenRegion
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The tasks of a region that was just dropped keep its files open until the runtime next polls them.
-fn lock_directory(path: &Path, wanted: &Wanted) -> Result<Directory, OpenRegionError> {
+pub(super) fn lock_directory(path: &Path, wanted: &Wanted) -> Result<Directory, OpenRegionError> {
     let started = Instant::now();
     loop {
         match Directory::open(path, wanted) {

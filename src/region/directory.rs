@@ -4,11 +4,12 @@
 //! |---|---|
 //! | `region.json` | the manifest: format, name, bookies, and a digest of them; written first, and never changed |
 //! | `lock` | locked as long as any file of the region is open; the lock dies with the process |
-//! | `metadata.redb`, `bookie-ID.redb` | what the region holds |
+//! | `metadata.redb`, `bookie-ID.redb`, `bookie-ID.entries` | what the region holds |
 //! | `socket` | where the process that holds it may serve others |
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Seek, Write};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use georepl_storage::{DirectoryDisk, Disk, FileId, Presence};
@@ -219,6 +220,18 @@ impl Disk for HeldDisk {
         self.files.free_bytes()
     }
 
+    fn free_bytes_for(&self, name: &str) -> Option<u64> {
+        self.files.free_bytes_for(name)
+    }
+
+    fn discard(&self, name: &str, ranges: &[Range<u64>]) -> io::Result<()> {
+        self.files.discard(name, ranges)
+    }
+
+    fn set_aside(&self, name: &str) -> io::Result<()> {
+        self.files.set_aside(name)
+    }
+
     fn misplaced(&self, name: &str) -> Option<PathBuf> {
         self.files.misplaced(name).or_else(|| {
             self.gone().map(|gone| match gone {
@@ -252,7 +265,8 @@ fn refuse_remains(path: &Path) -> Result<(), OpenRegionError> {
     for entry in entries {
         let name = entry.map_err(|error| disk(path, "list", error))?.file_name();
         let found = name.to_string_lossy();
-        if ((found.starts_with("bookie-") && found.ends_with(".redb")) || found == METADATA)
+        let is_stored = found.ends_with(".redb") || found.ends_with(".entries");
+        if ((found.starts_with("bookie-") && is_stored) || found == METADATA)
             // A region that is begun just now has its manifest before it has anything else.
             && read_manifest(path)?.is_none()
         {

@@ -1,6 +1,6 @@
-//! Where the durable half keeps its files: one redb database per bookie and one for the metadata, on a disk that tests
-//! replace.
+//! The files of embedded storage: redb databases and their companion files, on a disk that tests replace.
 
+mod companion;
 mod database;
 mod error;
 mod file_id;
@@ -11,13 +11,15 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io;
-use std::path::PathBuf;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use redb::backends::FileBackend;
 use redb::{DatabaseError, StorageBackend};
 
+pub(crate) use companion::{Companion, CompanionFile};
 pub(crate) use database::{Changed, DatabaseFile, FileSpec, holds_something};
 pub(crate) use error::FileError;
 pub use error::{OpenFileError, Remedy};
@@ -48,6 +50,32 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// How many bytes all files together may still grow by; none if that is not known.
     fn free_bytes(&self) -> Option<u64> {
         None
+    }
+
+    /// Like [`free_bytes`](Self::free_bytes), for the file system that stores this file.
+    fn free_bytes_for(&self, name: &str) -> Option<u64> {
+        let _ = name;
+        self.free_bytes()
+    }
+
+    /// Returns ranges of an open file to the file system. Their content is undefined afterwards, and the file keeps
+    /// its length. The default does nothing; the bookie then reuses the ranges.
+    ///
+    /// # Errors
+    /// The file system's error.
+    fn discard(&self, name: &str, ranges: &[Range<u64>]) -> io::Result<()> {
+        let _ = (name, ranges);
+        Ok(())
+    }
+
+    /// Durably renames a closed file that is about to be replaced, so that an operator can still use it. The default
+    /// does nothing; the file is then emptied.
+    ///
+    /// # Errors
+    /// The file system's error.
+    fn set_aside(&self, name: &str) -> io::Result<()> {
+        let _ = name;
+        Ok(())
     }
 }
 
@@ -100,8 +128,8 @@ impl DirectoryDisk {
             let entry = entry?;
             let name = entry.file_name().to_string_lossy().into_owned();
             if name.starts_with("bookie-")
-                && name.ends_with(".redb")
-                && entry.metadata().is_ok_and(|file| file.len() > 0)
+                && (name.ends_with(".redb") || name.ends_with(".entries"))
+                && std::fs::metadata(entry.path()).is_ok_and(|file| file.len() > 0)
             {
                 return Ok(Some(entry.path()));
             }
@@ -131,7 +159,9 @@ impl Disk for DirectoryDisk {
         })?;
         if file.metadata()?.len() == 0 {
             // Or a loss of power could take the name of a file away whose content is safe.
-            File::open(&self.directory)?.sync_all()?;
+            // A symbolic link may have put it in another directory.
+            let path = self.locate(name).canonicalize()?;
+            File::open(path.parent().unwrap_or(&self.directory))?.sync_all()?;
         }
         self.opened.lock().insert(name.to_owned(), FileId::of(&file)?);
         Ok(Box::new(FileBackend::new(file)?))
@@ -148,8 +178,41 @@ impl Disk for DirectoryDisk {
     }
 
     fn free_bytes(&self) -> Option<u64> {
-        // A file system without a size, such as ramfs, has no free blocks either.
-        let space = rustix::fs::statvfs(&self.directory).ok().filter(|space| space.f_blocks > 0)?;
-        Some(space.f_bavail.saturating_mul(space.f_frsize))
+        free_bytes_at(&self.directory)
     }
+
+    fn free_bytes_for(&self, name: &str) -> Option<u64> {
+        free_bytes_at(&self.locate(name))
+    }
+
+    /// Appends `.old-N` to the name. A symbolic link stays, and its target is renamed.
+    fn set_aside(&self, name: &str) -> io::Result<()> {
+        let path = self.locate(name).canonicalize()?;
+        let mut names = (1..).map(|number| path.with_added_extension(format!("old-{number}")));
+        let aside = names.find(|aside| !aside.exists()).expect("some name is unused");
+        std::fs::rename(&path, &aside)?;
+        tracing::warn!("{} has no index; delete it when you no longer need it", aside.display());
+        File::open(path.parent().unwrap_or(&self.directory))?.sync_all()
+    }
+
+    #[cfg(target_os = "linux")]
+    fn discard(&self, name: &str, ranges: &[Range<u64>]) -> io::Result<()> {
+        use rustix::fs::{FallocateFlags, fallocate};
+
+        let file = OpenOptions::new().write(true).open(self.locate(name))?;
+        if self.opened.lock().get(name) != Some(&FileId::of(&file)?) {
+            return Err(io::Error::other("the file was replaced"));
+        }
+        let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+        for range in ranges {
+            fallocate(&file, flags, range.start, range.end - range.start)?;
+        }
+        Ok(())
+    }
+}
+
+fn free_bytes_at(path: &Path) -> Option<u64> {
+    // A file system without a size, such as ramfs, has no free blocks either.
+    let space = rustix::fs::statvfs(path).ok().filter(|space| space.f_blocks > 0)?;
+    Some(space.f_bavail.saturating_mul(space.f_frsize))
 }

@@ -3,6 +3,7 @@
 mod api;
 mod commands;
 mod compare;
+mod migration;
 mod socket;
 mod stored;
 

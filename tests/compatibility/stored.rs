@@ -42,3 +42,14 @@ fn pause_interrupted_restore_and_forwarding_path_stay_in_force() {
         assert_eq!(regions.stdout(&format!("consume --region {region} orders")), all, "{region}");
     }
 }
+
+#[test]
+fn entry_files_are_replayed_and_their_holes_reused() {
+    let regions = Regions::of("../entry-files/regions.tar.gz");
+    regions.stdout("publish --region west replayed");
+    assert_eq!(regions.stdout("consume --region west replayed"), "a\nb\nc\nx\ny\n");
+    let numbers: String = (1..=600).map(|n| format!("{n}\n")).collect();
+    assert_eq!(regions.stdout("consume --region west bulk"), numbers);
+    let orders = regions.stdout("consume --region west orders");
+    assert_eq!(orders, "one\ntwo\nquarantined entry\nfour\nfive\nsix\nseven\neight\n");
+}

@@ -123,7 +123,7 @@ impl Patient {
     }
 
     fn damage(&self, name: &str, damage: Damage, rng: &mut Rng) {
-        let other = if name == BOOKIE { METADATA } else { BOOKIE };
+        let other = if name == BOOKIE || name == ENTRIES { METADATA } else { BOOKIE };
         damage.apply(&self.file(name), &self.site.beside("whole").join(other), rng);
     }
 
@@ -137,7 +137,7 @@ impl Patient {
     /// bytes again; a bookie's file is taken away, for others have what it had.
     fn repair(&self, name: &str, damage: Damage) {
         let file = self.file(name);
-        if name == BOOKIE {
+        if name == BOOKIE || name == ENTRIES {
             return fs::remove_file(file).expect("it is there");
         }
         let whole = self.site.beside("whole").join(name);
@@ -173,6 +173,7 @@ const METADATA: &str = "metadata.redb";
 /// What the key of a ledger begins with.
 const LEDGER: &[u8] = b"ledgers/L";
 const BOOKIE: &str = "bookie-west-bookie-2.redb";
+const ENTRIES: &str = "bookie-west-bookie-2.entries";
 
 #[test]
 fn file_that_is_cut_or_replaced_is_named_and_works_again_when_it_is_put_back() {
@@ -200,13 +201,15 @@ fn file_that_is_cut_or_replaced_is_named_and_works_again_when_it_is_put_back() {
 #[test]
 fn bookie_whose_file_is_cut_or_replaced_is_named_and_done_without() {
     let (patient, mut rng) = (Patient::new(), Rng::with_seed(seed()));
-    for damage in [Damage::Half, Damage::Another] {
-        patient.damage(BOOKIE, damage, &mut rng);
+    let index = [Damage::Half, Damage::Another].map(|damage| (BOOKIE, damage));
+    let entries = [Damage::Gone, Damage::Empty, Damage::Half, Damage::AllZeros, Damage::Another];
+    for (name, damage) in index.into_iter().chain(entries.map(|damage| (ENTRIES, damage))) {
+        patient.damage(name, damage, &mut rng);
         let status = patient.site.on_west(&["status", "--json"]);
         let said = refusal_or_report(&status);
-        assert!(said.contains(BOOKIE), "{damage:?}: {said}");
+        assert!(said.contains(name), "{damage:?}: {said}");
         assert_eq!(consumed(&patient.site.west).as_ref(), Ok(&patient.lines), "{damage:?}");
-        patient.put_back(BOOKIE);
+        patient.put_back(name);
         assert_ok(&patient.site.on_west(&["status"]));
         assert_ok(&patient.site.on_west(&["ledger", "check"]));
         assert_eq!(consumed(&patient.site.west).as_ref(), Ok(&patient.lines), "{damage:?}");
@@ -284,7 +287,7 @@ fn files_of_all_bookies_that_were_away_for_a_command_are_as_before() {
 #[test]
 fn page_that_is_overwritten_costs_nothing_or_is_named() {
     let (patient, mut rng) = (Patient::new(), Rng::with_seed(seed()));
-    for name in [METADATA, BOOKIE] {
+    for name in [METADATA, BOOKIE, ENTRIES] {
         let pages = patient.pages(name, &mut rng).into_iter();
         let damages = pages.flat_map(|page| [Damage::Zeros(page), Damage::Noise(page)]);
         assert_costs_nothing_or_is_named(&patient, name, damages.collect(), &mut rng);

@@ -7,6 +7,7 @@ mod damage;
 mod disk_errors;
 mod file_log;
 mod kills;
+mod separate_disks;
 
 use std::fs;
 use std::io::Write;

@@ -215,7 +215,7 @@ Examples:
     /// On a BookKeeper cluster, these commands cover the ledgers of all clients.
     #[command(subcommand)]
     Ledger(LedgerCommand),
-    /// List, decommission and renew bookies.
+    /// List, move, decommission and renew bookies.
     #[command(subcommand)]
     Bookie(BookieCommand),
     /// Restore lost and corrupt replicas.
@@ -354,10 +354,29 @@ Examples:
   georepl bookie decommission --metadata zk://zk1:2181/ledgers bookie3:3181 --dry-run
   georepl bookie decommission --metadata zk://zk1:2181/ledgers bookie3:3181 --yes")]
     Decommission(DecommissionArgs),
-    /// Replace a bookie whose file is lost with an empty one.
+    /// Move a bookie's files to a directory on another disk.
     ///
-    /// No process may have the region open, and the file must be absent: move a damaged file away
-    /// and keep it. The region refuses the old file afterwards.
+    /// No process may have the region open. Symbolic links replace the files, so back the region up
+    /// with cp -aL. To move them back, name the region's directory.
+    #[command(after_help = "\
+Examples:
+  georepl bookie move --region data/west west-bookie-2 --to /mnt/disk2/georepl")]
+    Move {
+        #[command(flatten)]
+        at: RegionArg,
+        /// Bookie ID, as georepl status shows it
+        bookie: String,
+        /// Destination directory; created if needed
+        #[arg(long, value_name = "DIR")]
+        to: std::path::PathBuf,
+        #[command(flatten)]
+        output: Output,
+    },
+    /// Replace a bookie whose files are lost with an empty one.
+    ///
+    /// No process may have the region open, and the bookie's .redb file must be absent. Move a
+    /// damaged one away and keep it. The .entries file is renamed to .entries.old-N when the region
+    /// next opens. The region refuses the old files afterwards.
     #[command(after_help = "\
 Examples:
   georepl ledger check --region data/west

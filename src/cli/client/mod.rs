@@ -7,6 +7,7 @@ mod consume;
 mod input;
 mod ledger;
 mod publish;
+mod relocate;
 mod remote;
 mod renew;
 mod replicate;
@@ -64,6 +65,9 @@ pub(crate) async fn run(command: RegionCommand, interrupt: Interrupt) -> Result<
         On::Ledger(command) => ledger::run(command, interrupt).await,
         On::Bookie(BookieCommand::Renew { at, bookie, yes, output }) => {
             renew::run(&at.region, bookie, consent(yes), &output).await
+        }
+        On::Bookie(BookieCommand::Move { at, bookie, to, output }) => {
+            relocate::run(&at.region, bookie, to, &output).await
         }
         On::Bookie(BookieCommand::List(on)) => autorecovery::list_bookies(on, interrupt).await,
         On::Bookie(BookieCommand::Decommission(args)) => {

@@ -4,17 +4,18 @@ use std::collections::BTreeMap;
 use std::mem;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use redb::{
-    Builder, Database, ReadTransaction, ReadableDatabase, ReadableTable, TableDefinition,
-    TableError, WriteTransaction,
+    Builder, Database, Durability, ReadTransaction, ReadableDatabase, ReadableTable,
+    TableDefinition, TableError, WriteTransaction,
 };
 
-use super::error::{FORMAT, FileError, OpenFileError, Remedy, refusal};
+use super::companion::{Companion, CompanionFile};
+use super::error::{FileError, OpenFileError, Remedy, refusal};
 use super::watched::{AFTER_A_FAILED_SYNC, Watch, WatchedFile, prepare};
 use super::{Disk, Presence};
 
@@ -34,6 +35,8 @@ pub(crate) struct FileSpec {
     pub(crate) name: String,
     /// Whose it is, as it is stored in the file.
     pub(crate) owner: String,
+    /// The formats that are read, oldest first. A new file gets the last one.
+    pub(crate) formats: &'static [&'static str],
     /// Memory for pages, in bytes.
     pub(crate) cache_bytes: usize,
     /// What to do when it is damaged.
@@ -48,6 +51,8 @@ pub(crate) struct FileSpec {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Changed {
     Something,
+    /// The [`Companion`] has synced the change and replays it after a crash, so the database does not sync.
+    Replayable,
     Nothing,
 }
 
@@ -64,6 +69,7 @@ pub(crate) struct DatabaseFile {
     slot: RwLock<Slot>,
     /// Then it is open, and the slot is locked for long.
     is_compacting: AtomicBool,
+    companion: OnceLock<Arc<dyn Companion>>,
 }
 
 #[derive(Debug)]
@@ -100,10 +106,37 @@ impl DatabaseFile {
             bytes_max: AtomicU64::new(u64::MAX),
             full: AtomicBool::new(false),
             sync_failed: AtomicBool::new(false),
+            is_recovering: AtomicBool::new(false),
         });
         let (database, meta) = open_database(&*disk, &spec, &watch, presence)?;
         let slot = RwLock::new(Slot { access: Access::Open(database), opening: 0, meta });
-        Ok(Self { disk, spec, watch, slot, is_compacting: AtomicBool::new(false) })
+        let (is_compacting, companion) = (AtomicBool::new(false), OnceLock::new());
+        Ok(Self { disk, spec, watch, slot, is_compacting, companion })
+    }
+
+    /// A closed file on the same disk. It shares this file's size limit, and a failed sync of either ends both.
+    pub(crate) fn companion_file(&self, name: String) -> CompanionFile {
+        CompanionFile::new(self.disk.clone(), name, self.watch.clone())
+    }
+
+    /// Recovers a companion whose file is open. From now on, it is reopened and recovered with the database. Blocks.
+    pub(crate) fn attach(&self, companion: Arc<dyn Companion>) -> Result<(), OpenFileError> {
+        let companion = self.companion.get_or_init(|| companion);
+        let slot = self.slot.write();
+        match &slot.access {
+            Access::Open(database) => self.recover(&**companion, database),
+            Access::Closed { error, .. } => {
+                Err(OpenFileError::Disk { file: self.path(), reason: error.to_string() })
+            }
+        }
+    }
+
+    fn recover(&self, companion: &dyn Companion, database: &Database) -> Result<(), OpenFileError> {
+        self.watch.is_recovering.store(true, Ordering::Relaxed);
+        let recovered =
+            guarded(|| commit(database, |transaction| Ok(((), companion.recover(transaction)?))));
+        self.watch.is_recovering.store(false, Ordering::Relaxed);
+        recovered.map_err(|error| refusal(self.path(), self.spec.remedy, error))
     }
 
     fn failed(&self, reason: impl ToString) -> FileError {
@@ -137,7 +170,8 @@ impl DatabaseFile {
     /// and before the answer: a file that is removed while it is open takes with it what is in it. It stays open all the
     /// same, so that no other file is taken for it when it is put back.
     pub(crate) fn in_place(&self) -> Result<(), FileError> {
-        match self.disk.misplaced(&self.spec.name) {
+        let companion = || self.disk.misplaced(self.companion.get()?.file().name());
+        match self.disk.misplaced(&self.spec.name).or_else(companion) {
             None => Ok(()),
             Some(missing) => Err(FileError::Misplaced { missing }),
         }
@@ -153,7 +187,17 @@ impl DatabaseFile {
         &self,
         rows: [(&str, String); N],
     ) -> Result<(), FileError> {
+        self.set_meta_with(rows, |_| Ok(()))
+    }
+
+    /// Like [`set_meta`](Self::set_meta), in one commit with another change.
+    pub(crate) fn set_meta_with<const N: usize>(
+        &self,
+        rows: [(&str, String); N],
+        change: impl FnOnce(&WriteTransaction) -> Result<(), redb::Error>,
+    ) -> Result<(), FileError> {
         self.change(|transaction| {
+            change(transaction)?;
             let mut meta = transaction.open_table(META)?;
             for (name, value) in &rows {
                 meta.insert(*name, value.as_str())?;
@@ -178,21 +222,14 @@ impl DatabaseFile {
         &self,
         change: impl FnOnce(&WriteTransaction) -> Result<(R, Changed), redb::Error>,
     ) -> Result<R, FileError> {
-        self.with_database(|database| {
-            let mut transaction = database.begin_write()?;
-            transaction.set_quick_repair(true);
-            let (result, changed) = change(&transaction)?;
-            match changed {
-                Changed::Something => transaction.commit()?,
-                Changed::Nothing => transaction.abort()?,
-            }
-            Ok(result)
-        })
+        self.with_database(|database| commit(database, change))
     }
 
-    /// See [`Disk::free_bytes`].
+    /// The free space for this file or for its companion, whichever is less.
     pub(crate) fn free_bytes(&self) -> Option<u64> {
-        self.disk.free_bytes()
+        let companion = self.companion.get().map(|companion| companion.file().name());
+        let names = companion.into_iter().chain([self.spec.name.as_str()]);
+        names.filter_map(|name| self.disk.free_bytes_for(name)).min()
     }
 
     /// Moves what the file holds to its beginning and cuts the rest off. Nothing is read meanwhile. Blocks for as long as it
@@ -203,6 +240,8 @@ impl DatabaseFile {
         let Access::Open(database) = &mut slot.access else { return Ok(()) };
         self.is_compacting.store(true, Ordering::Relaxed);
         let compacted = guarded(|| {
+            // A failed integrity check would roll back replayable changes.
+            commit(database, |_| Ok(((), Changed::Something)))?;
             // A compaction that is cut short needs a repair, which refuses the whole file for one bit that has flipped.
             database.check_integrity()?;
             Ok(database.compact()?)
@@ -219,6 +258,9 @@ impl DatabaseFile {
         let closed = Access::Closed { error: self.failed("it was closed"), retry_at: None };
         if let Access::Open(database) = mem::replace(&mut self.slot.write().access, closed) {
             close(database);
+        }
+        if let Some(companion) = self.companion.get() {
+            companion.file().close();
         }
     }
 
@@ -286,6 +328,14 @@ impl DatabaseFile {
         if meta != *known {
             return Err(self.failed("the file was replaced; restore the original"));
         }
+        if let Some(companion) = self.companion.get()
+            && let Err(error) =
+                companion.reopen().and_then(|()| self.recover(&**companion, &database))
+        {
+            companion.file().close();
+            close(database);
+            return Err(self.failed(error));
+        }
         Ok(database)
     }
 
@@ -325,6 +375,21 @@ impl Drop for DatabaseFile {
     }
 }
 
+fn commit<R>(
+    database: &Database,
+    change: impl FnOnce(&WriteTransaction) -> Result<(R, Changed), redb::Error>,
+) -> Result<R, redb::Error> {
+    let mut transaction = database.begin_write()?;
+    let (result, changed) = change(&transaction)?;
+    match changed {
+        Changed::Something => transaction.set_quick_repair(true),
+        Changed::Replayable => transaction.set_durability(Durability::None)?,
+        Changed::Nothing => return Ok(transaction.abort().map(|()| result)?),
+    }
+    transaction.commit()?;
+    Ok(result)
+}
+
 /// Closing writes what makes the next opening quick. If it fails, the next opening is a repair.
 fn close(database: Database) {
     let closed = guarded(|| {
@@ -358,7 +423,7 @@ fn open_database(
         None => Err(failed(redb::Error::Corrupted(format!("its header has no {name}")))),
     };
     let (found, owner) = (stored("format")?, stored("owner")?);
-    if found != FORMAT {
+    if !spec.formats.contains(&found.as_str()) {
         return Err(OpenFileError::OtherFormat { file, found });
     }
     if owner != spec.owner {
@@ -389,7 +454,8 @@ fn identity(database: &Database, spec: &FileSpec, presence: Presence) -> Result<
     }
     let mut transaction = database.begin_write()?;
     transaction.set_quick_repair(true);
-    let rows = [("format", FORMAT), ("owner", spec.owner.as_str())];
+    let format = *spec.formats.last().expect("a file has a format");
+    let rows = [("format", format), ("owner", spec.owner.as_str())];
     {
         let mut meta = transaction.open_table(META)?;
         for (name, value) in rows {

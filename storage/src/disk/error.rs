@@ -4,9 +4,6 @@ use std::fmt;
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
-/// The version of what is stored in the files. Another one is refused by name.
-pub(super) const FORMAT: &str = "3";
-
 /// What to do about a damaged file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Remedy {
@@ -56,7 +53,7 @@ pub enum OpenFileError {
         remedy: Remedy,
     },
     /// It was written by a version of this program with another format.
-    #[error("{} has format {found}, but this version reads format {FORMAT}; use the georepl version that wrote it", .file.display())]
+    #[error("{} has format {found}, which this version does not read; use the georepl version that wrote it", .file.display())]
     OtherFormat {
         /// The file.
         file: PathBuf,

@@ -18,6 +18,8 @@ pub(super) struct Watch {
     pub(super) bytes_max: AtomicU64,
     pub(super) full: AtomicBool,
     pub(super) sync_failed: AtomicBool,
+    /// Lifts the limit while a companion recovers, so that a file at its limit can be reopened.
+    pub(super) is_recovering: AtomicBool,
 }
 
 /// A file of the disk that keeps a watch and a limit.
@@ -61,7 +63,9 @@ impl StorageBackend for WatchedFile {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        if offset + data.len() as u64 > self.watch.bytes_max.load(Ordering::Relaxed) {
+        if offset + data.len() as u64 > self.watch.bytes_max.load(Ordering::Relaxed)
+            && !self.watch.is_recovering.load(Ordering::Relaxed)
+        {
             return self.watched(Err(ErrorKind::StorageFull.into()));
         }
         self.watched(self.backend.write(offset, data))

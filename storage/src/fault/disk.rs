@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{self, ErrorKind};
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -233,6 +234,22 @@ impl Disk for CrashDisk {
         content.opening = opening;
         let name = name.to_owned();
         Ok(Box::new(CrashFile { disk: self.clone(), name, opening }))
+    }
+
+    /// Zeroes the ranges, like an unsynced write.
+    fn discard(&self, name: &str, ranges: &[Range<u64>]) -> io::Result<()> {
+        let mut state = self.state.lock();
+        if *state.power.borrow() == Power::Off {
+            return Err(powerless());
+        }
+        let content = state.files.get_mut(name).ok_or(ErrorKind::NotFound)?;
+        for range in ranges {
+            let end = content.shown.len().min(range.end as usize);
+            if let Some(bytes @ 1..) = end.checked_sub(range.start as usize) {
+                content.change(Change::Write { offset: end - bytes, data: vec![0; bytes] });
+            }
+        }
+        Ok(())
     }
 
     fn locate(&self, name: &str) -> PathBuf {

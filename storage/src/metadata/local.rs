@@ -36,6 +36,9 @@ use crate::id::LedgerId;
 use rows::{Counter, Rows, Stop};
 
 const FILE_NAME: &str = "metadata.redb";
+/// It has the tables of format 3. The number is raised before any bookie is migrated, so that older versions refuse
+/// the whole directory.
+const FORMAT: &str = "4";
 
 /// Memory for pages: records are small, and those in use fit.
 const CACHE_BYTES: usize = 16 << 20;
@@ -100,7 +103,7 @@ where
 
     fn tell(self: Box<Self>, committed: Result<(), &FileError>, in_place: Result<(), &FileError>) {
         let turn = match self.changed {
-            Changed::Something => committed.and(in_place),
+            Changed::Something | Changed::Replayable => committed.and(in_place),
             // What the file holds can be read wherever it is.
             Changed::Nothing => committed,
         };
@@ -150,12 +153,19 @@ impl LocalMetadataStore {
             let spec = FileSpec {
                 name: FILE_NAME.into(),
                 owner: "metadata".into(),
+                formats: &["3", FORMAT],
                 cache_bytes: CACHE_BYTES,
                 remedy: Remedy::Copy,
                 create: |transaction| Rows::begin(transaction),
                 check: rows::check,
             };
-            DatabaseFile::open(disk, spec, presence)
+            let file = DatabaseFile::open(disk, spec, presence)?;
+            if file.meta("format").as_deref() != Some(FORMAT) {
+                file.set_meta([("format", FORMAT.into())]).map_err(|error| {
+                    OpenFileError::Disk { file: file.path(), reason: error.to_string() }
+                })?;
+            }
+            Ok(file)
         });
         // A runtime that is shutting down drops its blocking tasks.
         let file = opening.await.unwrap_or_else(|error| {
@@ -292,7 +302,7 @@ fn serve(file: &DatabaseFile, queue: &WorkQueue<Box<dyn Operation>>) {
             Ok(((changed_ephemeral, changed), changed))
         });
         let in_place = match &committed {
-            Ok((_, Changed::Something)) => file.in_place(),
+            Ok((_, Changed::Something | Changed::Replayable)) => file.in_place(),
             Ok((_, Changed::Nothing)) | Err(_) => Ok(()),
         };
         let committed = committed.map(|(changed, _)| {

@@ -8,9 +8,11 @@ use tokio::sync::oneshot;
 
 use super::ANSWER_BYTES_MAX;
 use super::commit_limit::{CommitLimit, allowance};
+use super::records;
 use super::serving::{Ask, Bookie, Standing, Stop};
 use super::space::Freed;
-use super::tables::{Snapshot, Turn};
+use super::tables::Snapshot;
+use super::turn::{Deleted, Turn};
 use crate::bookie::lac_waits::{LacWait, LacWaits};
 use crate::bookie::rules::Mode;
 use crate::disk::{Door, FileError, Patience};
@@ -19,6 +21,9 @@ use crate::transport::{BookieError, RequestBody, ResponseBody};
 
 /// How many rows are deleted in one commit. More: who adds meanwhile waits longer. Less: more commits.
 pub(super) const DELETED_PER_COMMIT_MAX: usize = 1_000;
+
+/// A deletion commits after this many bytes, because other requests wait while the file system frees them.
+const DELETED_BYTES_PER_COMMIT_MAX: u64 = 64 << 20;
 
 /// What the thread is asked for.
 pub(super) enum Change {
@@ -166,18 +171,14 @@ impl Bookie {
 
     fn try_commit(&self, asks: &[Ask], mode: Mode) -> Result<Vec<Option<Answer>>, FileError> {
         let answers = self.file.change(|transaction| {
-            let mut turn = Turn::open(transaction, mode)?;
+            let mut turn = Turn::open(transaction, &self.entries, mode)?;
             let (mut answers, mut bytes) = (Vec::with_capacity(asks.len()), 0);
             for ask in asks {
                 if waits(ask) {
                     answers.push(None);
                     continue;
                 }
-                let answer = match turn.apply(ask.request.ledger, &ask.request.body) {
-                    Ok(body) => Ok(body),
-                    Err(Stop::Refused(error)) => Err(error),
-                    Err(Stop::Failed(error)) => return Err(error),
-                };
+                let answer = Stop::split(turn.apply(ask.request.ledger, &ask.request.body))?;
                 if let Ok(ResponseBody::Entry(entry)) = &answer {
                     bytes += entry.size_bytes();
                 }
@@ -203,14 +204,10 @@ impl Bookie {
             return;
         }
         let lacs = self.file.read(|transaction| {
-            let snapshot = Snapshot::open(transaction)?;
+            let snapshot = Snapshot::open(transaction, &self.entries)?;
             let lac = |ledger: LedgerId| {
                 let Some(digester) = waits.digester(ledger) else { return Ok((ledger, Ok(None))) };
-                match snapshot.awaited_lac(ledger, &digester) {
-                    Ok(lac) => Ok((ledger, Ok(lac))),
-                    Err(Stop::Refused(error)) => Ok((ledger, Err(error))),
-                    Err(Stop::Failed(error)) => Err(error),
-                }
+                Ok((ledger, Stop::split(snapshot.awaited_lac(ledger, &digester))?))
             };
             moved.iter().copied().map(lac).collect::<Result<Vec<_>, redb::Error>>()
         });
@@ -242,7 +239,7 @@ impl Bookie {
     }
 
     fn list(&self, done: oneshot::Sender<Vec<LedgerId>>) {
-        let ledgers = self.file.read(|transaction| Snapshot::open(transaction)?.ledgers());
+        let ledgers = self.file.read(records::ledgers);
         if let Ok(ledgers) = self.settle(ledgers) {
             // Who asked may have lost interest.
             let _ = done.send(ledgers);
@@ -255,7 +252,7 @@ impl Bookie {
         let Some(mut deletion) = deletions.pop_front() else {
             return;
         };
-        let gone = match self.settle(self.delete(&deletion.doomed, &mut freed.bytes)) {
+        let gone = match self.settle(self.delete(&deletion.doomed, freed)) {
             Ok(gone) => gone,
             Err(error) => {
                 // Who asked may have lost interest.
@@ -280,31 +277,22 @@ impl Bookie {
     }
 
     /// Deletes what one commit may. Returns how many of the ledgers are gone.
-    fn delete(
-        &self,
-        doomed: &VecDeque<LedgerId>,
-        freed_bytes: &mut u64,
-    ) -> Result<usize, FileError> {
+    fn delete(&self, doomed: &VecDeque<LedgerId>, freed: &mut Freed) -> Result<usize, FileError> {
         if doomed.is_empty() {
             return Ok(0);
         }
-        self.file.change(|transaction| {
-            let mut turn = Turn::open(transaction, Mode::ReadOnly)?;
-            let (mut gone, mut left) = (0, DELETED_PER_COMMIT_MAX);
-            for ledger in doomed {
-                let deleted = turn.delete(*ledger, left, freed_bytes)?;
-                if deleted == left {
-                    break;
-                }
-                // A ledger without entries costs something as well.
-                left = left.saturating_sub(deleted + 1);
+        let mut deleted = Deleted::up_to(DELETED_PER_COMMIT_MAX, DELETED_BYTES_PER_COMMIT_MAX);
+        let gone = self.file.change(|transaction| {
+            let mut turn = Turn::open(transaction, &self.entries, Mode::ReadOnly)?;
+            let mut gone = 0;
+            while gone < doomed.len() && turn.delete(doomed[gone], &mut deleted)? {
                 gone += 1;
-                if left == 0 {
-                    break;
-                }
             }
             Ok((gone, turn.finish()?))
-        })
+        })?;
+        freed.record(&deleted);
+        self.discard(&deleted.extents)?;
+        Ok(gone)
     }
 }
 

@@ -145,15 +145,17 @@ impl Given {
         self.group(table, (ledger.get(), 0)).map(drop)
     }
 
-    /// Notes that an entry is given.
+    /// Records that an entry is given. Returns whether it was given before.
     pub(super) fn note(
         &mut self,
         table: &impl ReadableTable<Place, &'static Row>,
         ledger: LedgerId,
         entry: EntryId,
-    ) -> Result<(), Stop> {
-        self.group(table, (ledger.get(), entry.get() / GROUP_ENTRIES))?.insert(entry);
-        Ok(())
+    ) -> Result<bool, Stop> {
+        let group = self.group(table, (ledger.get(), entry.get() / GROUP_ENTRIES))?;
+        let was_given = group.contains(entry);
+        group.insert(entry);
+        Ok(was_given)
     }
 
     /// Writes what was noted.

@@ -1,24 +1,30 @@
-//! Bookies in this process that keep what they hold on disk.
+//! Bookies in this process that store their entries on disk.
 //!
-//! Each has a database file and two threads. One makes the changes: it takes what gathered while the previous
-//! commit ran, up to a [limit](commit_limit), commits it once, and answers all of it; nothing is answered before the commit is
-//! synced, a fence no more than an entry. The other one reads what is committed and never waits for a commit. An idle
-//! bookie is two parked threads and no timer. The last thread to end closes the file.
+//! A bookie has an [entry file](entry_file), an [index](tables) in redb and two threads. The writer thread takes the
+//! requests that arrived during the previous commit, up to a [limit](commit_limit), and responds once they are durable.
+//! The reader thread reads what is committed and never waits for a commit. An idle bookie has no timer.
 //!
-//! A commit is two syncs: of what is new, then of the page that makes it count. So an opening after a crash reads no
-//! more than one after an orderly end, and a bit that has flipped since is never taken for a commit that was cut short.
-//! The price was measured when it was introduced, in one run on two busy cores with appends of 1 KiB to three bookies:
-//! with one append in flight half as many a second as with commits of one sync, with 64 four fifths, with 1 024 as many.
-//! What appends cost now is among the benches.
+//! A commit takes one of two paths:
+//!
+//! - A few small adds to ledgers that have a [tail](tails) take one sync of the entry file. Reopening replays them.
+//! - Everything else syncs the entry file and then commits the index in two phases. The index refers only to synced
+//!   bytes, so a mismatch there is damage and never a torn write.
 
 mod changes;
 mod commit_limit;
+mod entry_file;
+mod extents;
 mod held;
+mod layout;
+mod locations;
 mod open;
 mod reads;
+mod records;
 mod serving;
 mod space;
 mod tables;
+mod tails;
+mod turn;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -47,11 +53,10 @@ const ANSWER_BYTES_MAX: usize = 4 << 20;
 /// Settings of durable bookies, the same for each.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DurableConfig {
-    /// How many bytes a bookie's file may take before the bookie is read-only; none for what the disk has. With a limit
+    /// How many bytes each of a bookie's two files may take before the bookie is read-only; none for what the disk has. With a limit
     /// 8 MiB more are kept for fences, recoveries and deletions, which a disk that is really full may refuse.
     pub bytes_max: Option<u64>,
-    /// Memory for pages of a bookie's file, in bytes. More: fewer reads of the disk. Less: a reader that is far behind
-    /// the writer reads the disk.
+    /// Memory for pages of a bookie's index, in bytes. The operating system caches the entries.
     pub cache_bytes: usize,
     /// How many requests may wait at a bookie; the ones beyond are refused as too many. As many may be under way.
     pub queue_requests_max: usize,
@@ -64,7 +69,7 @@ impl Default for DurableConfig {
     fn default() -> Self {
         Self {
             bytes_max: None,
-            cache_bytes: 64 << 20,
+            cache_bytes: 4 << 20,
             queue_requests_max: 1 << 16,
             queue_bytes_max: 64 << 20,
         }
@@ -122,8 +127,9 @@ impl DurableBookies {
         let registry = Arc::new(MemoryBookieRegistry::new([]));
         let (mut bookies, mut failed) = (BTreeMap::new(), Vec::new());
         for (id, opened) in open::open_all(disk, ids, store, config).await {
-            let started = opened.and_then(|(file, instance)| {
-                let bookie = Bookie::new(id.clone(), instance, file, registry.clone(), config);
+            let started = opened.and_then(|(file, entries, instance)| {
+                let bookie =
+                    Bookie::new(id.clone(), instance, file, entries, registry.clone(), config);
                 Running::start(Arc::new(bookie))
             });
             match started {
@@ -135,7 +141,8 @@ impl DurableBookies {
     }
 
     /// Lets a bookie whose file is lost begin another life, empty and in another instance, when it is next opened. The
-    /// file must not be there, and is refused for ever if it is put back later. What the bookie had has one copy less:
+    /// index (`.redb`) must not be there, and is refused for ever if it is put back later. An entry file that is still
+    /// there is [set aside](Disk::set_aside). What the bookie had has one copy less:
     /// look first whether others hold copies of all of it ([`LedgerClient::check`](crate::client::LedgerClient::check)).
     ///
     /// If the future is dropped, the bookie may be renewed or not.

@@ -4,8 +4,9 @@
 //! number of the opening:
 //!
 //! 1. The file notes that opening n has begun.
-//! 2. The store notes n.
-//! 3. The file notes that n is confirmed.
+//! 2. The [entry file](super::entry_file) notes n.
+//! 3. The store notes n.
+//! 4. The file notes that n is confirmed.
 //!
 //! A crash leaves the store at what the file has begun or at what it has confirmed. If the store is ahead of that, the
 //! file is an older copy of the one there was; if it is behind, the store is. A copy of one side that was made while
@@ -14,6 +15,9 @@
 //!
 //! While the store has an opening noted, no file is made: that one is gone is not for the bookie to settle, who would
 //! then deny in good faith what it had. Renewing a bookie takes the note away.
+//!
+//! A new bookie, or one of format 3, gets an empty entry file before step 1. The commit of step 1 also sets format 4, so
+//! the migration is atomic and copies nothing.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -21,8 +25,8 @@ use std::sync::Arc;
 use tokio::runtime::Handle;
 use tokio::task::{JoinHandle, spawn_blocking};
 
-use super::tables::Snapshot;
-use super::{DurableConfig, tables};
+use super::entry_file::EntryFile;
+use super::{DurableConfig, records, tables};
 use crate::disk::{
     DatabaseFile, Disk, FileError, FileSpec, OpenFileError, Presence, Remedy, holds_something,
 };
@@ -141,8 +145,8 @@ pub enum RenewBookieError {
     Metadata(#[from] MetadataError),
 }
 
-/// A bookie's file, and the life it is in.
-type Opened = Result<(Arc<DatabaseFile>, Instance), OpenBookieError>;
+/// A bookie's index, entry file and instance.
+type Opened = Result<(Arc<DatabaseFile>, Arc<EntryFile>, Instance), OpenBookieError>;
 
 /// Opens the files side by side, then settles which life each bookie is in.
 pub(super) async fn open_all(
@@ -184,19 +188,24 @@ async fn start_opening(
         Some(cookie) if cookie.opening > 0 => Presence::MustExist,
         _ => Presence::MayBeNew,
     };
-    let spec = FileSpec {
-        name,
-        owner: format!("bookie {id}"),
-        cache_bytes: config.cache_bytes,
-        remedy: Remedy::Replicas,
-        create: tables::create,
-        check: tables::check,
-    };
+    let spec = index_spec(name, id, config.cache_bytes);
     let id = id.clone();
     Ok(spawn_blocking(move || open_file(disk, &id, spec, presence)))
 }
 
-/// The name of a bookie's file; none if its id cannot be part of one.
+pub(super) fn index_spec(name: String, id: &BookieId, cache_bytes: usize) -> FileSpec {
+    FileSpec {
+        name,
+        owner: format!("bookie {id}"),
+        formats: &["3", tables::FORMAT],
+        cache_bytes,
+        remedy: Remedy::Replicas,
+        create: tables::create,
+        check: tables::check,
+    }
+}
+
+/// The name of a bookie's index; none if its id cannot be part of one.
 fn file_name(id: &BookieId) -> Option<String> {
     let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
     let valid = !id.as_str().is_empty() && id.as_str().chars().all(allowed);
@@ -256,7 +265,7 @@ fn open_file(
             })
         }
     };
-    let last_ledger = file.read(|transaction| Snapshot::open(transaction)?.last_ledger())?;
+    let last_ledger = file.read(records::last_ledger)?;
     Ok(Found { file: Parked(Some(Arc::new(file))), life, last_ledger })
 }
 
@@ -268,14 +277,13 @@ async fn enter_life(
     next_ledger: &mut Option<LedgerId>,
 ) -> Opened {
     let Found { file, life, last_ledger } = found;
-    let instance = match note_opening(id, &file, life, last_ledger, store, next_ledger).await {
-        Ok(instance) => instance,
+    match note_opening(id, &file, life, last_ledger, store, next_ledger).await {
+        Ok((entries, instance)) => Ok((file.take(), entries, instance)),
         Err(error) => {
             file.close().await;
-            return Err(error);
+            Err(error)
         }
-    };
-    Ok((file.take(), instance))
+    }
 }
 
 async fn note_opening(
@@ -285,7 +293,7 @@ async fn note_opening(
     last_ledger: Option<LedgerId>,
     store: &dyn MetadataStore,
     next_ledger: &mut Option<LedgerId>,
-) -> Result<Instance, OpenBookieError> {
+) -> Result<(Arc<EntryFile>, Instance), OpenBookieError> {
     let cookie = match life {
         Some(life) => confirm(id, life, store).await?,
         None => begin_life(id, store).await?,
@@ -301,16 +309,43 @@ async fn note_opening(
     }
     let Cookie { instance, opening, version } = cookie;
     let next = opening + 1;
-    file.set_meta([
-        ("instance", instance.to_string()),
-        ("opening", next.to_string()),
-        ("confirmed", opening.to_string()),
-    ])
-    .await?;
+    let bookie = id.clone();
+    let entries = file.run(move |file| begin_opening(file, &bookie, instance, opening)).await?;
     let noted = format!("{instance} {next}");
     store.put(&cookie_key(id), noted.into(), Expected::Version(version)).await?;
-    file.set_meta([("confirmed", next.to_string())]).await?;
-    Ok(instance)
+    file.run(move |file| Ok(file.set_meta([("confirmed", next.to_string())])?)).await?;
+    Ok((entries, instance))
+}
+
+/// Records the next opening in both files, and recovers the entry file. `opening` is the one that the store has. Blocks.
+fn begin_opening(
+    index: &DatabaseFile,
+    id: &BookieId,
+    instance: Instance,
+    opening: u64,
+) -> Result<Arc<EntryFile>, OpenBookieError> {
+    let entries = Arc::new(EntryFile::new(index, id, instance));
+    let has_entry_file =
+        index.meta("instance").is_some() && index.meta("format").as_deref() == Some(tables::FORMAT);
+    if has_entry_file {
+        entries.open(opening).map_err(|error| match error {
+            OpenFileError::Gone { file } => OpenBookieError::FileGone { bookie: id.clone(), file },
+            error => error.into(),
+        })?;
+    } else {
+        entries.create(opening)?;
+    }
+    let rows = [
+        ("format", tables::FORMAT.to_owned()),
+        ("instance", instance.to_string()),
+        ("opening", (opening + 1).to_string()),
+        ("confirmed", opening.to_string()),
+    ];
+    index
+        .set_meta_with(rows, |index| if has_entry_file { Ok(()) } else { tables::create(index) })?;
+    entries.record_opening(opening + 1)?;
+    index.attach(entries.clone())?;
+    Ok(entries)
 }
 
 /// What the store has recorded of a bookie: `INSTANCE OPENING`, or nothing while its first opening is not noted.
@@ -404,12 +439,12 @@ pub(super) async fn renew(
 struct Parked(Option<Arc<DatabaseFile>>);
 
 impl Parked {
-    async fn set_meta<const N: usize>(
+    async fn run<T: Send + 'static>(
         &self,
-        rows: [(&'static str, String); N],
-    ) -> Result<(), OpenBookieError> {
+        work: impl FnOnce(&DatabaseFile) -> Result<T, OpenBookieError> + Send + 'static,
+    ) -> Result<T, OpenBookieError> {
         let file = self.0.clone().expect("a file is taken once, at the end");
-        joined(spawn_blocking(move || Ok(file.set_meta(rows)?))).await
+        joined(spawn_blocking(move || work(&file))).await
     }
 
     fn take(mut self) -> Arc<DatabaseFile> {

@@ -1,7 +1,6 @@
 //! The thread that reads.
 
-use super::ANSWER_BYTES_MAX;
-use super::serving::{Ask, Bookie, Stop};
+use super::serving::{Ask, Bookie};
 use super::tables::Snapshot;
 use crate::disk::{Door, Patience};
 use crate::transport::{BookieError, ResponseBody};
@@ -34,25 +33,11 @@ impl Bookie {
 
     /// The answers to the first of the requests, as many as fit into one turn, from one snapshot.
     fn read_some(&self, asks: &[Ask]) -> Vec<Result<ResponseBody, BookieError>> {
+        let reading = self.reading.read();
         let read = self.file.read(|transaction| {
-            let snapshot = Snapshot::open(transaction)?;
-            let (mut answers, mut bytes) = (Vec::new(), 0);
-            for Ask { request, .. } in asks {
-                let answer = match snapshot.serve(request.ledger, &request.body) {
-                    Err(Stop::Failed(error)) => return Err(error),
-                    Err(Stop::Refused(error)) => Err(error),
-                    Ok(body) => Ok(body),
-                };
-                if let Ok(ResponseBody::Entry(entry)) = &answer {
-                    bytes += entry.size_bytes();
-                }
-                answers.push(answer);
-                if bytes >= ANSWER_BYTES_MAX {
-                    break;
-                }
-            }
-            Ok(answers)
+            Snapshot::open(transaction, &self.entries)?.serve(asks.iter().map(|ask| &ask.request))
         });
+        drop(reading);
         self.settle(read).unwrap_or_else(|error| vec![Err(error); asks.len()])
     }
 }

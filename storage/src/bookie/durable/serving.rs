@@ -5,9 +5,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 
 use super::changes::Change;
+use super::entry_file::EntryFile;
 use super::{DurableConfig, REQUEST_BYTES, THREADS};
 use crate::activity::Activity;
 use crate::bookie::rules::Mode;
@@ -51,7 +52,11 @@ pub(super) enum Stop {
 pub(super) struct Bookie {
     pub(super) id: BookieId,
     pub(super) instance: Instance,
+    /// The index. Use `entries` only inside one of its transactions, so that a failure reopens both files.
     pub(super) file: Arc<DatabaseFile>,
+    pub(super) entries: Arc<EntryFile>,
+    /// Held by the reader thread for as long as it has a snapshot, whose extents must not be reused meanwhile.
+    pub(super) reading: RwLock<()>,
     bytes_max: Option<u64>,
     registry: Arc<MemoryBookieRegistry>,
     pub(super) standing: Mutex<Standing>,
@@ -78,6 +83,7 @@ impl Bookie {
         id: BookieId,
         instance: Instance,
         file: Arc<DatabaseFile>,
+        entries: Arc<EntryFile>,
         registry: Arc<MemoryBookieRegistry>,
         config: &DurableConfig,
     ) -> Self {
@@ -87,6 +93,8 @@ impl Bookie {
             id,
             instance,
             file,
+            entries,
+            reading: RwLock::default(),
             bytes_max: config.bytes_max,
             registry,
             standing: Mutex::new(Standing::Failed),
@@ -171,8 +179,17 @@ impl Bookie {
             for Ask { request, sink } in self.reads.end().into_iter().chain(changes) {
                 self.abandon(request.id, &*sink);
             }
-            self.file.close();
+            self.close_files();
         }
+    }
+
+    fn close_files(&self) {
+        if self.file.fault().is_none()
+            && let Err(error) = self.file.change(|index| Ok(((), self.entries.checkpoint(index)?)))
+        {
+            tracing::warn!(bookie = %self.id, %error, "the next opening replays the latest entries");
+        }
+        self.file.close();
     }
 
     /// Answers a request that nobody will carry out. A sink that panics here, where a panic may be what ends the thread,
@@ -262,6 +279,23 @@ impl From<BookieError> for Stop {
 impl From<redb::StorageError> for Stop {
     fn from(error: redb::StorageError) -> Self {
         Self::Failed(error.into())
+    }
+}
+
+impl From<redb::Error> for Stop {
+    fn from(error: redb::Error) -> Self {
+        Self::Failed(error)
+    }
+}
+
+impl Stop {
+    /// Separates the failure of a whole turn from the result of one request.
+    pub(super) fn split<T>(result: Result<T, Self>) -> Result<Result<T, BookieError>, redb::Error> {
+        match result {
+            Ok(value) => Ok(Ok(value)),
+            Err(Self::Refused(error)) => Ok(Err(error)),
+            Err(Self::Failed(error)) => Err(error),
+        }
     }
 }
 

@@ -2,18 +2,30 @@
 //!
 //! Deleting writes too, so a disk that is full to its last block could not be emptied.
 
+use std::ops::Range;
+
 use super::serving::{Ask, Bookie, RESERVE_BYTES, Standing};
-use super::tables::{self, Snapshot};
+use super::tables;
+use super::turn::Deleted;
 use crate::bookie::rules::Mode;
-use crate::disk::FileError;
+use crate::disk::{Changed, FileError};
 use crate::transport::RequestBody;
 
-/// Entries that were deleted since the file was opened or compacted.
+/// Bytes of the index that were deleted since it was opened or compacted.
 #[derive(Default)]
 pub(super) struct Freed {
-    pub(super) bytes: u64,
-    /// What that was when a compaction was last found not to be worth it.
+    bytes: u64,
+    /// The share of `bytes` that were entries of format 3.
+    inline_bytes: u64,
+    /// The value of `bytes` when a compaction was last found not to be worth it.
     looked_at: u64,
+}
+
+impl Freed {
+    pub(super) fn record(&mut self, deleted: &Deleted) {
+        self.bytes += deleted.location_bytes + deleted.inline_bytes;
+        self.inline_bytes += deleted.inline_bytes;
+    }
 }
 
 impl Bookie {
@@ -31,16 +43,27 @@ impl Bookie {
         }
     }
 
-    /// Lets the file shrink after deletions, if that is quick or the disk is full. Otherwise the pages stay in the file, and
-    /// are used for new entries.
+    /// Returns extents to the file system once the index no longer refers to them.
+    pub(super) fn discard(&self, extents: &[Range<u64>]) -> Result<(), FileError> {
+        if extents.is_empty() {
+            return Ok(());
+        }
+        // Waits for a read whose snapshot is older than the deletion.
+        drop(self.reading.write());
+        self.file.read(|_| Ok(self.entries.discard(extents)?))
+    }
+
+    /// Compacts the index after deletions if that is quick. Otherwise its free pages are reused.
+    ///
+    /// A compaction blocks the bookie. A long one runs only on a full disk, to return entries of format 3.
     pub(super) fn return_space(&self, freed: &mut Freed) {
-        let is_due = if self.room_bytes() == 0 {
-            Ok(freed.bytes >= FREED_BYTES_MIN)
+        let is_due = if freed.inline_bytes >= FREED_BYTES_MIN && self.room_bytes() == 0 {
+            Ok(true)
         } else if freed.bytes - freed.looked_at >= FREED_BYTES_MIN {
             // No more than was deleted, so that all this costs no more than a share of the deleting.
             let worth = (freed.bytes - freed.looked_at).min(MOVED_BYTES_MAX);
             freed.looked_at = freed.bytes;
-            self.file.read(|transaction| Snapshot::open(transaction)?.holds_less_than(worth))
+            self.file.read(|transaction| tables::holds_less_than(transaction, worth))
         } else {
             Ok(false)
         };
@@ -57,8 +80,7 @@ impl Bookie {
             return;
         }
         self.file.limit(self.limit(Mode::Writable));
-        let found = self.file.change(tables::take_space);
-        match found.and_then(|()| self.file.change(tables::free_space)) {
+        match self.probe() {
             Ok(()) => {
                 let [writable, read_only] = [Mode::Writable, Mode::ReadOnly].map(Standing::Serving);
                 self.change_standing(read_only, writable);
@@ -70,12 +92,25 @@ impl Bookie {
         }
     }
 
+    /// Writes to both files and frees the space again.
+    fn probe(&self) -> Result<(), FileError> {
+        let extent = self.file.change(|transaction| {
+            let extent = self.entries.probe(transaction, PROBE_BYTES)?;
+            tables::take_space(transaction, PROBE_BYTES)?;
+            Ok((extent, Changed::Something))
+        })?;
+        self.discard(&[extent])?;
+        self.file.change(tables::free_space)
+    }
+
     fn room_bytes(&self) -> u64 {
         self.file.free_bytes().unwrap_or(u64::MAX).saturating_sub(RESERVE_BYTES)
     }
 }
 
-/// Bytes of the disk for a byte of an entry: pages may be half empty, and the other bookies of a region write at the same time.
+/// How much space a read-only bookie must find to become writable.
+const PROBE_BYTES: usize = 1 << 19;
+/// Bytes of the disk for a byte of an entry: a tail doubles, and the other bookies of a region write at the same time.
 const GROWTH: u64 = 8;
 /// Less is not worth the syncs.
 const FREED_BYTES_MIN: u64 = 1 << 20;

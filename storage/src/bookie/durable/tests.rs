@@ -4,23 +4,37 @@ mod copies;
 mod crashes;
 mod damage;
 mod endings;
+mod entry_files;
 mod failures;
+mod format_3;
 mod opening;
+mod replay;
 mod space;
 
 use parking_lot::Mutex;
 
-use super::serving::Stop;
 use super::*;
-use crate::bookie::conformance::{Kind, b1, conformance};
+use crate::bookie::conformance::{Kind, b1, conformance, key};
 use crate::bookie::rules::Mode;
 use crate::disk::DatabaseFile;
-use crate::fault::CrashDisk;
+use crate::entry::{Digester, Entry};
+use crate::fault::{CrashDisk, Unsynced};
+use crate::id::EntryId;
 use crate::metadata::MemoryMetadataStore;
 use crate::registry::RegisteredBookie;
-use crate::transport::{RequestBody, RequestId, ResponseBody};
+use crate::transport::{AddKind, RequestBody, RequestId, ResponseBody};
 
 conformance!(Durable::new().await);
+
+/// An entry whose payload has this many bytes, none of them zero.
+fn sized(ledger: LedgerId, id: u64, bytes: usize) -> Entry {
+    let payload = vec![(ledger.get() + id) as u8 | 0x80; bytes].into();
+    Entry::seal(&Digester::Crc32c, ledger, EntryId(id), None, 0, payload)
+}
+
+fn add_of(entry: Entry) -> RequestBody {
+    RequestBody::Add { entry, key: key(""), kind: AddKind::Normal }
+}
 
 /// A bookie on a disk that can lose power.
 struct Durable {
@@ -31,6 +45,10 @@ struct Durable {
 }
 
 const FILE: &str = "bookie-b1.redb";
+const ENTRIES: &str = "bookie-b1.entries";
+
+/// Entries this far apart each have their own row in the index.
+const ROW_STRIDE: u64 = locations::GROUP_ENTRIES as u64;
 
 impl Durable {
     async fn new() -> Self {
@@ -67,6 +85,20 @@ impl Durable {
 
     fn stop(&mut self) {
         self.bookies = None;
+    }
+
+    /// Loses power, so that the bookie cannot close its files. It is stopped afterwards.
+    fn crash(&mut self) {
+        let survivor = self.disk.survivor(Unsynced::Lost);
+        self.stop();
+        self.disk = survivor;
+    }
+
+    /// Changes the bytes of a file that is not open.
+    fn edit(&self, name: &str, edit: impl FnOnce(&mut Vec<u8>)) {
+        let mut bytes = self.disk.content(name).expect("the file exists");
+        edit(&mut bytes);
+        self.disk.replace(name, bytes);
     }
 
     fn bookies(&self) -> &DurableBookies {

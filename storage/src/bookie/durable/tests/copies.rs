@@ -65,7 +65,7 @@ async fn an_older_copy_of_the_store_is_refused_and_copies_of_both_are_not() {
     let disk = CrashDisk::new();
     assert_eq!(live_once(&disk).await, Ok(()));
     let copy = |name| disk.content(name).expect("the file is there");
-    let (store, bookie) = (copy(STORE_FILE), copy(FILE));
+    let (store, bookie, entries) = (copy(STORE_FILE), copy(FILE), copy(ENTRIES));
     assert_eq!(live_once(&disk).await, Ok(()));
     disk.replace(STORE_FILE, store.clone());
     let older = OpenBookieError::OlderStore { bookie: b1() };
@@ -73,6 +73,7 @@ async fn an_older_copy_of_the_store_is_refused_and_copies_of_both_are_not() {
     assert!(older.to_string().starts_with("the metadata store is older"), "{older}");
     disk.replace(STORE_FILE, store);
     disk.replace(FILE, bookie);
+    disk.replace(ENTRIES, entries);
     assert_eq!(live_once(&disk).await, Ok(()));
 }
 

@@ -15,11 +15,15 @@ const DELETED_ENTRIES: u64 = DELETED_PER_COMMIT_MAX as u64 + 100;
 /// Entries that make the file grow.
 const LARGE: std::ops::Range<u64> = 100..104;
 
+/// Entries of several sectors, which fill one tail after another.
+const FRAMED: std::ops::Range<u64> = 60..68;
+
 /// What was answered before power was lost.
 #[derive(Debug, Default)]
 struct Promised {
     entries: Vec<u64>,
     large: Vec<u64>,
+    framed: Vec<u64>,
     fenced: bool,
     lac: bool,
     doomed_fenced: bool,
@@ -30,11 +34,15 @@ fn large(id: u64) -> Entry {
     Entry::seal(&Digester::Crc32c, LEDGER, EntryId(id), None, 0, vec![7; 64 << 10].into())
 }
 
+fn framed(id: u64) -> Entry {
+    sized(LEDGER, id, 1_500)
+}
+
 /// Adds entries, tells the LAC, fences, recovers and deletes, until power is lost or the script is over.
 async fn run_script(one: &mut One<Durable>) -> Promised {
     let mut promised = Promised::default();
     let doomed = |id| RequestBody::Add {
-        entry: entry(DELETED, id, "doomed"),
+        entry: entry(DELETED, id * ROW_STRIDE, "doomed"),
         key: key(""),
         kind: AddKind::Normal,
     };
@@ -49,6 +57,11 @@ async fn run_script(one: &mut One<Durable>) -> Promised {
                 ADDED => promised.entries.push(id),
                 refused => assert_eq!(refused, Err(BookieError::Io)),
             }
+        }
+    }
+    for id in FRAMED {
+        if one.ask(add_of(framed(id))).await == ADDED {
+            promised.framed.push(id);
         }
     }
     for id in LARGE {
@@ -76,6 +89,18 @@ async fn audit(one: &mut One<Durable>, promised: &Promised, context: &str) {
         let whole = Ok(ResponseBody::Entry(large(*id)));
         assert!(one.ask(read(*id)).await == whole, "entry {id}, {context}");
     }
+    for id in &promised.framed {
+        let whole = Ok(ResponseBody::Entry(framed(*id)));
+        assert_eq!(one.ask(read(*id)).await, whole, "{context}");
+    }
+    // A torn write is never taken for damage.
+    let small = (0..=20).map(|id| entry(LEDGER, id, "payload"));
+    for sent in small.chain(FRAMED.map(framed)).chain(LARGE.map(large)) {
+        match one.ask(read(sent.entry().get())).await {
+            Err(BookieError::NoSuchEntry | BookieError::NoSuchLedger) => {}
+            answer => assert_eq!(answer, Ok(ResponseBody::Entry(sent)), "{context}"),
+        }
+    }
     if promised.lac {
         let told = one.ask(RequestBody::ReadLac { fence: None, digester: Digester::Crc32c }).await;
         assert_eq!(told, lac(Some(19)), "{context}");
@@ -84,7 +109,7 @@ async fn audit(one: &mut One<Durable>, promised: &Promised, context: &str) {
         let refused = one.ask(add(99, AddKind::Normal)).await;
         assert_eq!(refused, Err(BookieError::Fenced), "{context}");
     }
-    let last = one.ask_of(DELETED, read(DELETED_ENTRIES - 1)).await;
+    let last = one.ask_of(DELETED, read((DELETED_ENTRIES - 1) * ROW_STRIDE)).await;
     let gone = last == Err(BookieError::NoSuchLedger);
     assert!(gone || !promised.deleted, "{last:?}, {context}");
     assert_ne!(last, Err(BookieError::Io), "{context}");
@@ -119,7 +144,7 @@ async fn lose_power_everywhere(unsynced: impl Fn(u64) -> Unsynced) {
         audit(&mut one, &promised, &context).await;
         if survived && survived_closing {
             assert!(promised.fenced && promised.deleted && promised.entries.len() == 21);
-            assert_eq!(promised.large.len(), 4);
+            assert_eq!((promised.large.len(), promised.framed.len()), (4, 8));
             return;
         }
     }

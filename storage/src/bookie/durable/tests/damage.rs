@@ -1,6 +1,6 @@
 //! Entries whose bytes are damaged, in a file that is whole otherwise.
 
-use super::opening::{content, places, written};
+use super::opening::{places, written};
 use super::*;
 use crate::bookie::conformance::{ADDED, LEDGER, One, add, entry, fence, found, key, lac, read};
 use crate::entry::Digester;
@@ -19,13 +19,13 @@ async fn damaged(ids: impl IntoIterator<Item = u64>, part: usize) -> One<Durable
 
 async fn damage(one: &mut One<Durable>, ids: impl IntoIterator<Item = u64>, part: usize) {
     one.kind.stop();
-    let mut file = content(one);
+    let mut file = one.kind.disk.content(ENTRIES).expect("the file exists");
     for id in ids {
         let copies = places(&file, &entry(LEDGER, id, "payload").to_bytes());
         assert!(!copies.is_empty(), "entry {id} is stored");
         copies.into_iter().for_each(|at| file[at + part] ^= 0xFF);
     }
-    one.kind.disk.replace(FILE, file);
+    one.kind.disk.replace(ENTRIES, file);
     one.kind.start().await;
 }
 

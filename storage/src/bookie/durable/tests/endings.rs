@@ -67,7 +67,7 @@ async fn dropped_bookies_are_not_registered_and_have_closed_their_files() {
 
 fn doomed(ledger: LedgerId, count: u64) -> Vec<RequestBody> {
     let add = |id| RequestBody::Add {
-        entry: entry(ledger, id, "doomed"),
+        entry: entry(ledger, id * ROW_STRIDE, "doomed"),
         key: key(""),
         kind: AddKind::Normal,
     };
@@ -174,9 +174,9 @@ async fn a_bookie_that_is_dropped_stops_deleting_and_what_is_left_keeps_its_fenc
     assert!(deleted.await.is_err(), "nobody may take it for done");
     one.kind.start().await;
     assert_eq!(one.ask_of(SHORT, read(0)).await, Err(BookieError::NoSuchLedger));
-    let last = entry(LONG, LONG_ENTRIES - 1, "doomed");
+    let last = entry(LONG, (LONG_ENTRIES - 1) * ROW_STRIDE, "doomed");
     assert_eq!(
-        one.ask_of(LONG, read(LONG_ENTRIES - 1)).await,
+        one.ask_of(LONG, read(last.entry().get())).await,
         Ok(ResponseBody::Entry(last.clone()))
     );
     let late = RequestBody::Add { entry: last, key: key(""), kind: AddKind::Normal };
@@ -184,38 +184,39 @@ async fn a_bookie_that_is_dropped_stops_deleting_and_what_is_left_keeps_its_fenc
 }
 
 /// What becomes of a file under an open bookie.
-type Misfortune = fn(&CrashDisk, Vec<u8>);
+type Misfortune = fn(&CrashDisk, &str, Vec<u8>);
 
 #[tokio::test]
 async fn a_file_that_goes_while_it_is_open_is_not_begun_anew() {
     let misfortunes: [Misfortune; 3] = [
-        |disk, _| disk.remove(FILE),
-        |disk, _| disk.truncate(FILE),
-        |disk, older| {
-            disk.remove(FILE);
-            disk.replace(FILE, older);
+        |disk, name, _| disk.remove(name),
+        |disk, name, _| disk.truncate(name),
+        |disk, name, older| {
+            disk.remove(name);
+            disk.replace(name, older);
         },
     ];
-    for misfortune in misfortunes {
+    let cases = [FILE, ENTRIES].into_iter().flat_map(|name| misfortunes.map(|one| (name, one)));
+    for (name, misfortune) in cases {
         let mut one = One::new(Durable::new().await);
         assert_eq!(one.ask(add(0, AddKind::Normal)).await, ADDED);
         one.kind.stop();
-        let older = one.kind.disk.content(FILE).expect("the bookie has a file");
+        let older = one.kind.disk.content(name).expect("the bookie has a file");
         one.kind.start().await;
         assert_eq!(one.ask(add(1, AddKind::Normal)).await, ADDED);
-        let newest = one.kind.disk.content(FILE).expect("the bookie has a file");
+        let newest = one.kind.disk.content(name).expect("the bookie has a file");
         let mut registered = one.kind.bookies().registry().bookies();
-        misfortune(&one.kind.disk, older.clone());
+        misfortune(&one.kind.disk, name, older.clone());
         one.kind.disk.inject(DiskFault::Write);
         assert_eq!(one.ask(add(2, AddKind::Normal)).await, IO);
         assert_eq!(one.ask(read(1)).await, IO);
         assert_eq!(one.ask(fence()).await, IO);
         assert_eq!(registered.borrow_and_update().len(), 0);
-        let left = one.kind.disk.content(FILE);
+        let left = one.kind.disk.content(name);
         assert!(left.is_none_or(|left| left.is_empty() || left.len() == older.len()));
         // Put back, it is found again.
-        one.kind.disk.remove(FILE);
-        one.kind.disk.replace(FILE, newest);
+        one.kind.disk.remove(name);
+        one.kind.disk.replace(name, newest);
         while one.ask(read(1)).await != found(1) {}
         assert_eq!(registered.borrow_and_update().len(), 1);
         assert_eq!(one.ask(add(2, AddKind::Normal)).await, ADDED);
@@ -226,6 +227,8 @@ async fn a_file_that_goes_while_it_is_open_is_not_begun_anew() {
 async fn a_file_that_is_gone_is_not_looked_for_again_with_every_request() {
     let mut one = One::new(Durable::new().await);
     assert_eq!(one.ask(add(0, AddKind::Normal)).await, ADDED);
+    // Closes the tail, so that the next add writes to the index.
+    one.kind.restart().await;
     one.kind.disk.remove(FILE);
     let begun = std::time::Instant::now();
     let openings = one.kind.disk.openings();

@@ -139,7 +139,9 @@ async fn a_full_bookie_is_writable_again_only_if_space_is_found() {
 #[tokio::test]
 async fn the_space_of_deleted_ledgers_is_used_again() {
     let mut one = One::new(Durable::new().await);
-    let bytes = |one: &One<Durable>| one.kind.disk.content(FILE).map_or(0, |file| file.len());
+    let bytes = |one: &One<Durable>| -> usize {
+        [FILE, ENTRIES].iter().filter_map(|name| one.kind.disk.content(name)).map(|f| f.len()).sum()
+    };
     for round in 0..24 {
         for first in [0, 20, 40] {
             one.send(first, LEDGER, large(first, 20));

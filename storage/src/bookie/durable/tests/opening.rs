@@ -5,12 +5,13 @@ use std::fs;
 
 use tokio::sync::mpsc;
 
+use super::entry_file::EntryFile;
 use super::*;
 use crate::bookie::conformance::{ADDED, LEDGER, One, add, entry, fence, found, key, read};
 use crate::check::CopyState;
 use crate::client::{LedgerClient, LedgerOptions};
 use crate::config::ClientConfig;
-use crate::disk::{FileSpec, OpenFileError, Presence, Remedy};
+use crate::disk::{FileSpec, OpenFileError, Presence};
 use crate::entry::{DigestType, Digester, Password};
 use crate::fault::Unsynced;
 use crate::id::EntryId;
@@ -29,19 +30,12 @@ pub(super) async fn written() -> One<Durable> {
 }
 
 /// The file of b1, on its own.
-fn opened(disk: &CrashDisk) -> DatabaseFile {
+pub(super) fn opened(disk: &CrashDisk) -> DatabaseFile {
     try_open(disk).expect("the file is usable")
 }
 
 fn spec() -> FileSpec {
-    FileSpec {
-        name: FILE.into(),
-        owner: "bookie b1".into(),
-        cache_bytes: 1 << 20,
-        remedy: Remedy::Replicas,
-        create: tables::create,
-        check: tables::check,
-    }
+    open::index_spec(FILE.into(), &b1(), 1 << 20)
 }
 
 fn try_open(disk: &CrashDisk) -> Result<DatabaseFile, OpenFileError> {
@@ -253,11 +247,12 @@ async fn a_bookie_answers_for_nothing_while_its_file_does_not_lie_in_its_place()
     assert_eq!(failed, []);
     durable.bookies = Some(bookies);
     let mut one = One::new(durable);
-    let (file, away) = (directory.path().join(FILE), directory.path().join("away"));
+    let away = directory.path().join("away");
     let registered = one.kind.bookies().registry().bookies();
     let registered = || registered.borrow().len();
     assert_eq!(one.ask(add(0, AddKind::Normal)).await, ADDED);
-    for replaced in [false, true] {
+    for (name, replaced) in [(FILE, false), (FILE, true), (ENTRIES, false), (ENTRIES, true)] {
+        let file = directory.path().join(name);
         fs::rename(&file, &away).expect("it is there");
         if replaced {
             fs::copy(&away, &file).expect("there is room");
@@ -266,12 +261,12 @@ async fn a_bookie_answers_for_nothing_while_its_file_does_not_lie_in_its_place()
         assert_eq!(registered(), 0);
         assert_eq!(one.ask(read(0)).await, found(0), "what it has answered for is not lost yet");
         let failed = one.kind.bookies().failed();
-        assert!(failed[0].1.contains(FILE) && failed[0].1.contains("restore it"), "{failed:?}");
+        assert!(failed[0].1.contains(name) && failed[0].1.contains("restore it"), "{failed:?}");
         fs::rename(&away, &file).expect("they are on one disk");
         assert_eq!(one.kind.bookies().failed(), []);
         assert_eq!((registered(), one.ask(add(2, AddKind::Normal)).await), (1, ADDED));
     }
-    fs::remove_file(&file).expect("it is there");
+    fs::remove_file(directory.path().join(FILE)).expect("it is there");
     assert_eq!((one.kind.bookies().failed().len(), registered()), (1, 0), "nobody has to ask it");
 }
 
@@ -326,14 +321,14 @@ async fn a_flipped_bit_in_a_stored_entry_is_found_named_and_served_from_another_
     let ledger = writer.id();
     writer.close().await.expect("all bookies are well");
     drop((first, writer));
-    while disk.is_open(FILE) {
+    while disk.is_open(FILE) || disk.is_open(ENTRIES) {
         tokio::task::yield_now().await;
     }
-    let mut file = disk.content(FILE).expect("b1 has a file");
+    let mut file = disk.content(ENTRIES).expect("b1 has a file");
     for at in places(&file, payloads[1].as_bytes()) {
         file[at] ^= 1;
     }
-    disk.replace(FILE, file);
+    disk.replace(ENTRIES, file);
     let (bookies, failed) = open().await;
     assert_eq!(failed, [], "a file that was closed well is not read through");
     let second = client(bookies);
@@ -356,13 +351,13 @@ async fn a_flipped_bit_in_the_newest_entry_undoes_no_commit() {
     one.kind.disk.cut_at(one.kind.disk.syncs() + 1);
     one.kind.stop();
     one.kind.disk.restart(Unsynced::Lost);
-    let mut file = content(&one);
+    let mut file = one.kind.disk.content(ENTRIES).expect("the file exists");
     let newest = entry(LEDGER, 9, "payload").to_bytes();
     let [at] = places(&file, &newest)[..] else {
         panic!("the newest entry was stored once");
     };
     file[at + newest.len() - 1] ^= 1;
-    one.kind.disk.replace(FILE, file);
+    one.kind.disk.replace(ENTRIES, file);
     one.kind.start().await;
     let Ok(ResponseBody::Entry(damaged)) = one.ask(read(9)).await else {
         panic!("it is there, and whoever reads it sees that it is damaged");
@@ -392,45 +387,47 @@ const BEFORE: LedgerId = LedgerId(0x1122_3344_5566_3399);
 const FENCED: LedgerId = LedgerId(0x1122_3344_5566_7799);
 
 /// What a file says, whatever the damage does to the database that reads it.
-fn serve(file: &DatabaseFile, body: &RequestBody) -> Result<ResponseBody, BookieError> {
-    let answer = file.read(|transaction| {
-        Ok(match tables::Snapshot::open(transaction)?.serve(FENCED, body) {
-            Err(Stop::Failed(_)) => Err(BookieError::Io),
-            Err(Stop::Refused(error)) => Err(error),
-            Ok(answer) => Ok(answer),
-        })
-    });
-    answer.unwrap_or(Err(BookieError::Io))
+fn serve(
+    file: &DatabaseFile,
+    entries: &EntryFile,
+    body: RequestBody,
+) -> Result<ResponseBody, BookieError> {
+    let request = [Request { id: RequestId(0), ledger: FENCED, body }];
+    let answers = file.read(|index| tables::Snapshot::open(index, entries)?.serve(request.iter()));
+    answers.map_or(Err(BookieError::Io), |mut answers| answers.remove(0))
 }
 
-/// Checks what a damaged file says of entries 0 to 9 of a fenced ledger, and of one that is empty.
+/// Checks what a damaged file says of the ten entries of a fenced ledger, and of one that is empty.
 fn check_damaged(disk: &CrashDisk, context: &str) {
     let Ok(file) = try_open(disk) else {
         return;
     };
-    if file.meta("instance").is_none() {
+    let Some(instance) = file.meta("instance").and_then(|instance| instance.parse().ok()) else {
         // The bookie would be refused: it has had a life.
         return;
+    };
+    let entries = Arc::new(EntryFile::new(&file, &b1(), Instance(instance)));
+    entries.open(0).expect("the entry file is intact");
+    if file.attach(entries.clone()).is_err() {
+        return;
     }
-    for id in 0..10 {
-        match serve(&file, &read(id)) {
+    for id in (0..10).map(|n| n * ROW_STRIDE) {
+        match serve(&file, &entries, read(id)) {
             Ok(ResponseBody::Entry(entry)) => assert_eq!(entry.entry(), EntryId(id)),
             Err(BookieError::Io | BookieError::Damaged) => {}
             answer => panic!("{answer:?} of entry {id}, {context}"),
         }
     }
-    match serve(&file, &RequestBody::ReadLac { fence: None, digester: Digester::Crc32c }) {
-        Ok(ResponseBody::LastAddConfirmed { lac }) => assert!(lac <= Some(EntryId(8)), "{context}"),
+    match serve(&file, &entries, RequestBody::ReadLac { fence: None, digester: Digester::Crc32c }) {
+        Ok(ResponseBody::LastAddConfirmed { lac }) => {
+            assert!(lac < Some(EntryId(9 * ROW_STRIDE)), "{context}")
+        }
         answer => assert_eq!(answer, Err(BookieError::Io), "the LAC, {context}"),
     }
     for (ledger, id) in [(FENCED, 10), (EMPTY, 0)] {
         let added = file.change(|transaction| {
-            let mut turn = tables::Turn::open(transaction, Mode::Writable)?;
-            let body = RequestBody::Add {
-                entry: entry(ledger, id, "late"),
-                key: key(""),
-                kind: AddKind::Normal,
-            };
+            let body = add_of(entry(ledger, id, "late"));
+            let mut turn = turn::Turn::open(transaction, &entries, Mode::Writable)?;
             let added = turn.apply(ledger, &body).is_ok();
             Ok((added, crate::disk::Changed::Nothing))
         });
@@ -443,7 +440,7 @@ async fn fenced() -> One<Durable> {
     let mut one = One::new(Durable::new().await);
     for (ledger, count) in [(EMPTY, 0), (BEFORE, 10), (FENCED, 10)] {
         let in_ledger = |id| RequestBody::Add {
-            entry: entry(ledger, id, "payload"),
+            entry: entry(ledger, id * ROW_STRIDE, "payload"),
             key: key(""),
             kind: AddKind::Normal,
         };
@@ -456,12 +453,22 @@ async fn fenced() -> One<Durable> {
     one
 }
 
+/// Such a bookie, and one that has the same entries from format 3.
+async fn fenced_in_both_formats() -> [One<Durable>; 2] {
+    let mut migrated = fenced().await;
+    format_3::move_entries_into_index(&mut migrated.kind);
+    [fenced().await, migrated]
+}
+
 /// The head of a page says what kind it is, and of how many things: with one less, the last of them is hidden.
 #[tokio::test]
 async fn a_flipped_bit_in_the_head_of_a_page_is_never_a_denial_and_forgets_no_fence() {
+    fenced_in_both_formats().await.iter().for_each(flip_page_heads);
+}
+
+fn flip_page_heads(one: &One<Durable>) {
     const PAGE_BYTES: usize = 4096;
-    let one = fenced().await;
-    let whole = content(&one);
+    let whole = content(one);
     // The pages of the bookie's tables, also such as no commit needs any more.
     let keys = [FENCED, EMPTY].map(|ledger| places(&whole, &ledger.get().to_le_bytes())).concat();
     let pages: BTreeSet<_> = keys.into_iter().map(|at| at - at % PAGE_BYTES).collect();
@@ -478,8 +485,11 @@ async fn a_flipped_bit_in_the_head_of_a_page_is_never_a_denial_and_forgets_no_fe
 
 #[tokio::test]
 async fn a_flipped_bit_in_a_key_is_never_a_denial_and_forgets_no_fence() {
-    let one = fenced().await;
-    let whole = content(&one);
+    fenced_in_both_formats().await.iter().for_each(flip_keys);
+}
+
+fn flip_keys(one: &One<Durable>) {
+    let whole = content(one);
     // The keys of the records, and of the entries with the entry's id behind it.
     let keys = places(&whole, &FENCED.get().to_le_bytes());
     assert!(keys.len() >= 11, "{keys:?}");

@@ -1,0 +1,120 @@
+//! Moves a bookie's files to another disk, and leaves symbolic links in the region's directory.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+
+use georepl_storage::{BookieId, DirectoryDisk};
+
+use super::builder::lock_directory;
+use super::directory::{Absent, Wanted};
+use super::error::OpenRegionError;
+use super::handle::Region;
+
+/// Why a bookie was not moved. The region still finds both of its files, and the move can be repeated.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum MoveBookieError {
+    /// The region cannot be locked.
+    #[error(transparent)]
+    Region(#[from] OpenRegionError),
+    /// The region has no such bookie.
+    #[error("the region has no bookie {bookie}; it has {}", .bookies.join(", "))]
+    UnknownBookie {
+        /// The requested bookie.
+        bookie: BookieId,
+        /// The region's bookies.
+        bookies: Vec<String>,
+    },
+    /// The destination has another file of the same name.
+    #[error("{} already exists; remove it if an interrupted move left it, or choose another directory", .0.display())]
+    Exists(PathBuf),
+    /// The file system failed.
+    #[error("cannot move {} to {}: {error}", .file.display(), .to.display())]
+    Disk {
+        /// The file in the region's directory.
+        file: PathBuf,
+        /// The destination directory.
+        to: PathBuf,
+        /// The file system's error.
+        error: io::Error,
+    },
+}
+
+impl Region {
+    /// Moves a bookie's files to the directory `to`, which is created if needed, and returns their new paths. No process
+    /// may have the region open. Blocks while it copies.
+    ///
+    /// A file that is missing gets a link too, so that a renewed bookie is created at the destination.
+    ///
+    /// # Errors
+    /// [`MoveBookieError`].
+    pub fn move_bookie(
+        directory: &Path,
+        bookie: &BookieId,
+        to: &Path,
+    ) -> Result<Vec<PathBuf>, MoveBookieError> {
+        let wanted = Wanted { name: None, bookies: 0, absent: Absent::Refuse };
+        let held = lock_directory(directory, &wanted)?;
+        let bookies = &held.manifest.bookies;
+        if !bookies.iter().any(|id| id == bookie.as_str()) {
+            let (bookie, bookies) = (bookie.clone(), bookies.clone());
+            return Err(MoveBookieError::UnknownBookie { bookie, bookies });
+        }
+        let mut moved = Vec::new();
+        for name in ["redb", "entries"].map(|kind| format!("bookie-{bookie}.{kind}")) {
+            moved.push(move_file(directory, &name, to).map_err(|error| match error.kind() {
+                io::ErrorKind::AlreadyExists if to.is_dir() => {
+                    MoveBookieError::Exists(to.join(&name))
+                }
+                _ => MoveBookieError::Disk { file: directory.join(&name), to: to.into(), error },
+            })?);
+        }
+        Ok(moved)
+    }
+}
+
+/// One rename switches the region from the old file to a synced copy. The old file is removed afterwards.
+fn move_file(region: &Path, name: &str, to: &Path) -> io::Result<PathBuf> {
+    DirectoryDisk::new(to).create()?;
+    let (region, to) = (region.canonicalize()?, to.canonicalize()?);
+    let (path, target) = (region.join(name), to.join(name));
+    let source = unless_missing(path.canonicalize())?;
+    if source.as_ref() == Some(&target) {
+        return Ok(target);
+    }
+    let replacement = region.join(format!("moving-{name}"));
+    unless_missing(fs::remove_file(&replacement))?;
+    match &source {
+        Some(source) if to == region => copy(source, &replacement)?,
+        None if to == region => return unless_missing(fs::remove_file(&path)).map(|_| target),
+        Some(source) => copy(source, &target).and_then(|()| symlink(&target, &replacement))?,
+        None => symlink(&target, &replacement)?,
+    }
+    File::open(&to)?.sync_all()?;
+    fs::rename(&replacement, &path)?;
+    File::open(&region)?.sync_all()?;
+    if let Some(source) = source.filter(|source| *source != path) {
+        fs::remove_file(source)?;
+    }
+    Ok(target)
+}
+
+/// Copies to a new file, with the same permissions, and syncs it. An incomplete copy is removed.
+fn copy(source: &Path, target: &Path) -> io::Result<()> {
+    let (mut from, mut to) = (File::open(source)?, File::create_new(target)?);
+    let mut fill = || {
+        to.set_permissions(from.metadata()?.permissions())?;
+        io::copy(&mut from, &mut to)?;
+        to.sync_all()
+    };
+    fill().inspect_err(|_| drop(fs::remove_file(target)))
+}
+
+fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
