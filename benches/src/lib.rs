@@ -14,6 +14,8 @@ mod machine;
 
 mod process;
 
+pub mod binary;
+
 mod delay;
 
 mod ledgers;

@@ -68,6 +68,17 @@ pub fn cpu_of(process: u32) -> Result<Duration, Failed> {
     cpu_in(&fs::read_to_string(format!("/proc/{process}/stat"))?)
 }
 
+/// Processor time of this process's children that have been reaped.
+pub(crate) fn cpu_of_children() -> Result<Duration, Failed> {
+    ticks_in(&fs::read_to_string("/proc/self/stat")?, 13)
+}
+
+/// The number after a name in a file of `/proc`.
+pub(crate) fn field_of(text: &str, name: &str) -> Result<u64, Failed> {
+    let value = text.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next());
+    Ok(value.ok_or_else(|| format!("/proc has no {name}"))?.parse()?)
+}
+
 /// As [`cpu_of`], of those of its threads whose names begin in one of these ways. Linux keeps 15 bytes of a name.
 ///
 /// # Errors
@@ -81,9 +92,14 @@ pub fn cpu_of_threads(process: u32, names: &[&str]) -> Result<Duration, Failed> 
 }
 
 fn cpu_in(stat: &str) -> Result<Duration, Failed> {
+    ticks_in(stat, 11)
+}
+
+/// The sum of a user time and the system time that follows it.
+fn ticks_in(stat: &str, user_field: usize) -> Result<Duration, Failed> {
     // The name of the program, in brackets, may hold anything.
     let (_, figures) = stat.rsplit_once(") ").ok_or("stat has no name")?;
-    let mut figures = figures.split(' ').skip(11);
+    let mut figures = figures.split(' ').skip(user_field);
     let mut ticks =
         || figures.next().ok_or("stat has no times")?.parse::<u64>().map_err(Failed::from);
     Ok(TICK * u32::try_from(ticks()? + ticks()?)?)

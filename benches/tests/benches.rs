@@ -64,11 +64,11 @@ fn nats_compares_with_the_peer_if_there_is_one() {
     let arguments =
         ["--sizes", "100", "--rounds", "2", "--entries", "50", "--directory", directory];
     let report_with = report(env!("CARGO_BIN_EXE_nats"), &arguments);
-    let ours = "100 B, memory, georepl";
+    let ours = "100 B, georepl";
     assert!(rates(&report_with).contains(&ours));
     let absent = ["--server", "/nonexistent/nats-server"];
     let without = report(env!("CARGO_BIN_EXE_nats"), &[&arguments[..], &absent].concat());
-    let expected = ["100 B, memory, RAW", ours, "100 B, files, RAW", "100 B, files, georepl"];
+    let expected = ["100 B, RAW", ours];
     assert_eq!(rates(&without), expected);
 }
 
@@ -93,6 +93,16 @@ fn append_measures_a_disk() {
     let report =
         report(env!("CARGO_BIN_EXE_append"), &[&arguments[..], &["--seconds", "1"]].concat());
     assert_eq!(rates(&report), [format!("{directory}, 8 in flight")]);
+}
+
+#[test]
+fn disk_measures_the_binary() {
+    let directory = tempfile::tempdir().unwrap();
+    let arguments = ["--directory", directory.path().to_str().unwrap(), "--entries", "500"];
+    let report = report(env!("CARGO_BIN_EXE_disk"), &[&arguments[..], &["--rounds", "1"]].concat());
+    assert_eq!(rates(&report), ["RAW", "publish", "replicate"]);
+    assert!(figure(&report, "replicate, peak memory") > 0.0);
+    assert!(figure(&report, "ledger list after kill -9") > 0.0);
 }
 
 #[test]

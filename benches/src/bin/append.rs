@@ -7,7 +7,8 @@ use bytes::Bytes;
 use clap::Parser;
 use cpu_time::ProcessTime;
 use georepl_benches::{
-    Appender, Failed, Report, Row, Sample, at_least_one, count, machine_limits, on_disk, progress,
+    Appender, Failed, Figure, Report, Row, Sample, Unit, at_least_one, count, machine_limits,
+    on_disk, progress, spread,
 };
 
 /// Appends entries of 1 KiB to a ledger on three bookies on disk, each entry to all of them.
@@ -42,8 +43,9 @@ async fn main() -> Result<(), Failed> {
     let Arguments { directory, in_flight, rounds, seconds, json } = Arguments::parse();
     let limits = machine_limits(&Vec::from_iter(directory.iter().map(PathBuf::as_path)))?;
     let progress = progress(directory.len() * in_flight.len() * rounds);
-    let mut rows = Vec::new();
-    for directory in &directory {
+    let (mut rows, mut figures) = (Vec::new(), Vec::new());
+    let syncs = &limits[limits.len() - directory.len()..];
+    for (directory, sync) in directory.iter().zip(syncs) {
         for &in_flight in &in_flight {
             let what = format!("{}, {} in flight", directory.display(), count(in_flight));
             progress.set_message(what.clone());
@@ -52,11 +54,19 @@ async fn main() -> Result<(), Failed> {
                 samples.push(round(directory, in_flight, Duration::from_secs(seconds)).await?);
                 progress.inc(1);
             }
+            if in_flight == 1 {
+                let value = spread(samples.iter().map(|one| 1e9 / one.rate() / sync.value.median));
+                figures.push(Figure {
+                    what: format!("{what}, in syncs"),
+                    unit: Unit::Ratio,
+                    value,
+                });
+            }
             rows.push(Row::new(what, &samples, &[], &[]));
         }
     }
     progress.finish_and_clear();
-    Report { bench: "append", rounds, limits, rows, figures: Vec::new() }.print(json)?;
+    Report { bench: "append", rounds, limits, rows, figures }.print(json)?;
     Ok(())
 }
 

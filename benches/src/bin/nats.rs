@@ -2,9 +2,9 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use async_nats::Client;
@@ -16,30 +16,32 @@ use bytes::Bytes;
 use clap::Parser;
 use futures::StreamExt;
 use futures::future::try_join_all;
+use georepl_benches::binary::{
+    Binary, Process, TOPIC, line_payloads, run, synced_copies, write_lines,
+};
 use georepl_benches::{
-    Case, Copies, Failed, Mode, Report, Row, Sample, Storage, at_least_one, cpu_of, entries_of,
-    in_turns, machine_limits, payload, payloads, progress, raw, replicate,
+    Failed, Report, Row, Sample, at_least_one, cpu_of, entries_of, in_turns, machine_limits,
+    payload, progress,
 };
 use tempfile::TempDir;
 
-/// Drains a backlog from a region to another, and from a NATS server to a mirror on another, in turns.
+/// Drains a backlog from one georepl server to another, and from one NATS server to a mirror on another, in turns.
 ///
-/// Both keep one copy, in memory or in files in the same directory, which should be on tmpfs: there a sync costs nothing.
-/// The NATS servers are two processes, joined by a leaf node on 127.0.0.1; the regions are in this process, without a
-/// socket between them. What is timed is from the creation of the mirror, or the start of the replicator, until the last
-/// message is there, and has been acknowledged in the source region; afterwards every payload there is compared. The
-/// processor time is that of both servers, user and system, or of this process. RAW copies the same bytes once, for the
-/// other region, and makes two checksums of them.
+/// Each side runs two processes, joined over TCP on 127.0.0.1, and keeps one replica in files. georepl syncs every entry
+/// before it acknowledges it. NATS has its default sync policy, which is a timer, so its time includes no sync.
+///
+/// The time runs from the start of the replication or the creation of the mirror until the last message has arrived.
+/// Every payload is compared afterwards. The processor time is that of both servers. RAW is one synced copy with dd.
 #[derive(Debug, Parser)]
 #[command(
-    after_help = "Example:\n  cargo run --profile dist -p georepl-benches --bin nats -- --sizes 1024 --rounds 3\n\nThe server is Debian's package nats-server."
+    after_help = "Example:\n  cargo build --profile dist -p georepl -p georepl-benches\n  target/dist/nats --sizes 1024 --rounds 3\n\nThe server is Debian's package nats-server."
 )]
 struct Arguments {
     /// Sizes of payloads, in bytes
     #[arg(long, value_delimiter = ',', default_values_t = [100, 1024, 65_536])]
     sizes: Vec<usize>,
-    /// A directory for what is kept in files
-    #[arg(long, value_name = "DIR", default_value = "/dev/shm")]
+    /// A directory on the disk to measure
+    #[arg(long, value_name = "DIR", default_value = ".")]
     directory: PathBuf,
     /// How often each is measured
     #[arg(long, default_value_t = 11, value_parser = at_least_one)]
@@ -50,6 +52,8 @@ struct Arguments {
     /// The server's program
     #[arg(long, value_name = "FILE", default_value = "nats-server")]
     server: PathBuf,
+    #[command(flatten)]
+    binary: Binary,
     /// Print the report as JSON
     #[arg(long)]
     json: bool,
@@ -57,65 +61,79 @@ struct Arguments {
 
 #[tokio::main]
 async fn main() -> Result<(), Failed> {
-    let arguments = Arguments::parse();
-    let limits = machine_limits(&[&arguments.directory])?;
-    let version = match version(&arguments.server) {
+    let Arguments { sizes, directory, rounds, entries, server, binary, json } = Arguments::parse();
+    let limits = machine_limits(&[&directory])?;
+    let version = match version(&server) {
         Ok(version) => Some(version),
         Err(error) => {
-            let program = arguments.server.display();
+            let program = server.display();
             eprintln!("no peer: {program} does not run ({error}); apt-get install nats-server");
             None
         }
     };
-    let storages = [
-        (Storage::Memory, StorageType::Memory, "memory"),
-        (Storage::Directory(arguments.directory.clone()), StorageType::File, "files"),
-    ];
-    let progress = progress(storages.len() * arguments.sizes.len() * arguments.rounds);
+    let directory = tempfile::tempdir_in(directory)?;
+    let input = directory.path().join("input");
+    let progress = progress(sizes.len() * rounds);
     let mut rows = Vec::new();
-    for (storage, kind, name) in storages {
-        for &size in &arguments.sizes {
-            let entries = entries_of(size, arguments.entries, ENTRIES);
-            let payloads = payloads(size);
-            let case = Case {
-                storage: storage.clone(),
-                copies: Copies::One,
-                topics: 1,
-                entries,
-                window_entries: None,
-                mode: Mode::Backlog,
-            };
-            let what = format!("{}, {name}", payload(size));
-            progress.set_message(what.clone());
-            let mut found = Turns::default();
-            for round in 0..arguments.rounds {
+    for size in sizes {
+        let (entries, payloads) = (entries_of(size, entries, ENTRIES), line_payloads(size));
+        write_lines(&input, &payloads, entries)?;
+        progress.set_message(payload(size));
+        let mut found = Turns::default();
+        for round in 0..rounds {
+            found.limits.push(synced_copies(&input, 1, entries)?.sample);
+            let ours = async { drain(&binary, &input, &payloads, entries) };
+            if version.is_some() {
                 let peer = Box::pin(async {
-                    let Arguments { server, directory, .. } = &arguments;
-                    let servers = Servers::start(server, directory).await?;
-                    servers.mirror(kind, &payloads, entries).await
+                    let servers = Servers::start(&server, directory.path()).await?;
+                    servers.mirror(&payloads, entries).await
                 });
-                let limit = async { raw(case.raw(), &payloads, entries) };
-                let ours = Box::pin(replicate(&case, &payloads));
-                if version.is_some() {
-                    let turns = in_turns(round, ours, peer);
-                    let (limit, (ours, peer)) = in_turns(round, limit, turns).await;
-                    found.limits.push(limit);
-                    found.ours.push(ours?);
-                    found.peers.push(peer?);
-                } else {
-                    let (limit, ours) = in_turns(round, limit, ours).await;
-                    found.limits.push(limit);
-                    found.ours.push(ours?);
-                }
-                progress.inc(1);
+                let (ours, peer) = in_turns(round, ours, peer).await;
+                found.ours.push(ours?);
+                found.peers.push(peer?);
+            } else {
+                found.ours.push(ours.await?);
             }
-            rows.append(&mut found.rows(&what, version.as_deref()));
+            progress.inc(1);
         }
+        rows.append(&mut found.rows(&payload(size), version.as_deref()));
     }
     progress.finish_and_clear();
-    let (rounds, figures) = (arguments.rounds, Vec::new());
-    Report { bench: "nats", rounds, limits, rows, figures }.print(arguments.json)?;
+    Report { bench: "nats", rounds, limits, rows, figures: Vec::new() }.print(json)?;
     Ok(())
+}
+
+/// Publishes the input to one georepl server, and times its replication to another. Blocks.
+fn drain(
+    binary: &Binary,
+    input: &Path,
+    payloads: &[Bytes],
+    entries: u64,
+) -> Result<Sample, Failed> {
+    let directory = tempfile::tempdir_in(input.parent().ok_or("the input is in a directory")?)?;
+    let [west, east] = ["west", "east"].map(|name| directory.path().join(name));
+    let address = format!("127.0.0.1:{}", free_ports()?[0]);
+    let mut servers = Vec::new();
+    for (region, serve) in [(&west, "serve".into()), (&east, format!("serve --listen {address}"))] {
+        run(&mut [&mut binary.on(region, "quorums --set 1,1,1")?], 0)?;
+        servers.push(Process(binary.on(region, &serve)?.stderr(Stdio::null()).spawn()?));
+    }
+    let begun = Instant::now();
+    while !west.join("socket").exists() || TcpStream::connect(&address).is_err() {
+        if begun.elapsed() > START_TIME_MAX {
+            return Err("georepl serve did not start".into());
+        }
+        std::thread::sleep(POLL);
+    }
+    run(&mut [binary.on(&west, &format!("publish {TOPIC}"))?.arg("--input").arg(input)], 0)?;
+    let cpu = || servers.iter().map(|server| cpu_of(server.0.id())).sum::<Result<Duration, _>>();
+    let mut replicate =
+        binary.on(&west, &format!("replicate {TOPIC} --to georepl://{address}#east"))?;
+    let before = cpu()?;
+    let client = run(&mut [&mut replicate], entries)?.sample;
+    let sample = Sample { cpu: client.cpu + cpu()? - before, ..client };
+    binary.verify(&east, payloads, entries)?;
+    Ok(sample)
 }
 
 /// What the turns of one case have found.
@@ -160,17 +178,6 @@ struct Server {
     context: Context,
 }
 
-/// A process that ends when it is dropped.
-struct Process(Child);
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        // Neither fails, except for a process that has ended.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 impl Servers {
     async fn start(program: &Path, directory: &Path) -> Result<Self, Failed> {
         let directory = tempfile::tempdir_in(directory)?;
@@ -186,12 +193,8 @@ impl Servers {
     }
 
     /// Fills a stream, and times how long a mirror takes until it has all of it.
-    async fn mirror(
-        &self,
-        storage: StorageType,
-        payloads: &[Bytes],
-        entries: u64,
-    ) -> Result<Sample, Failed> {
+    async fn mirror(&self, payloads: &[Bytes], entries: u64) -> Result<Sample, Failed> {
+        let storage = StorageType::File;
         let stream = Config {
             name: STREAM.into(),
             subjects: vec![STREAM.into()],
@@ -266,7 +269,7 @@ impl Server {
         let store = store.display();
         let text = format!(
             "server_name: {name}\nlisten: \"127.0.0.1:{port}\"\n{leaf}\njetstream {{ \
-             store_dir: \"{store}\", domain: {name}, max_mem: {MEMORY_MAX}, max_file: {FILES_MAX} }}\n"
+             store_dir: \"{store}\", domain: {name}, max_file: {FILES_MAX} }}\n"
         );
         fs::write(&config, text)?;
         let process = Command::new(program)
@@ -329,7 +332,6 @@ const ENTRIES: u64 = 200_000;
 const STREAM: &str = "bench";
 const MIRROR: &str = "copy";
 const BATCH_ENTRIES: u64 = 1_024;
-const MEMORY_MAX: u64 = 4 << 30;
 const FILES_MAX: u64 = 8 << 30;
 /// How often a mirror is asked how far it is.
 const POLL: Duration = Duration::from_millis(5);
