@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use georepl::replicator::pulsar::wire::{self, Command, ServerError};
-use georepl::replicator::pulsar::{OAuth2, PulsarRemote, Remedy, Secret};
+use georepl::replicator::pulsar::{OAuth2, PulsarError, PulsarRemote, Remedy, Secret};
 use georepl_tests::broker::{Broker, Deed, say};
 use georepl_tests::issuer::Issuer;
 
@@ -46,18 +46,35 @@ async fn token_is_replaced_before_it_expires_and_outlasts_an_outage_of_the_issue
     log_in_after(0).await;
     log_in_after(2_000).await;
     assert_eq!(tokens(&broker), ["token-1"]);
+    let log_in_until = async |condition: &dyn Fn(&PulsarError) -> bool| {
+        let start = std::time::Instant::now();
+        while !condition(&remote.log_in().await.unwrap_err()) {
+            assert!(start.elapsed() < PATIENCE, "{:?}", tokens(&broker));
+        }
+    };
+    // A login does not wait for the issuer while the token is valid.
     log_in_after(800).await;
-    assert_eq!(tokens(&broker), ["token-1", "token-2"]);
+    assert_eq!(tokens(&broker), ["token-1"]);
+    log_in_until(&|_| tokens(&broker) == ["token-1", "token-2"]).await;
 
     issuer.state().is_down = true;
-    assert!(log_in_after(2_800).await.to_string().contains("the broker closed"));
-    assert_eq!((issuer.state().requests.len(), broker.state().heard.len()), (3, 4));
-    let expired = log_in_after(1_000).await;
-    assert!(expired.to_string().contains("OAuth2 request failed: 503"), "{expired}");
-    assert_eq!((expired.remedy(), broker.state().heard.len()), (Remedy::Reconnect, 4));
+    advance(2_800).await;
+    log_in_until(&|error| {
+        assert!(error.to_string().contains("the broker closed"), "{error}");
+        issuer.state().requests.len() > 2
+    })
+    .await;
+    advance(1_000).await;
+    let logins = broker.state().heard.len();
+    log_in_until(&|error| {
+        error.to_string().contains("OAuth2 request failed: 503")
+            && error.remedy() == Remedy::Reconnect
+    })
+    .await;
+    assert_eq!(broker.state().heard.len(), logins, "an expired token is not used");
     issuer.state().is_down = false;
     log_in_after(2).await;
-    assert_eq!(tokens(&broker), ["token-1", "token-2", "token-5"]);
+    assert_eq!(tokens(&broker).len(), 3);
 }
 
 #[tokio::test]

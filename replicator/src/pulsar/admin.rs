@@ -130,7 +130,7 @@ impl<'a> Admin<'a> {
         if let Some(token) =
             token.filter(|_| response.status() == StatusCode::UNAUTHORIZED && is_login())
         {
-            self.config.discard_token(token.as_bytes()).await;
+            self.config.discard_token(token.as_bytes());
         }
         Ok(response)
     }

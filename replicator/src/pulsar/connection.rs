@@ -103,7 +103,7 @@ impl Connection {
         let token = login.auth_data.clone().unwrap_or_default();
         let greeted = config.in_time(&route.address, Box::pin(greet(&config, &route, login))).await;
         if greeted.as_ref().is_err_and(|error| error.is(wire::ServerError::AuthenticationError)) {
-            config.discard_token(&token).await;
+            config.discard_token(&token);
         }
         let (stream, buffer, connected) = greeted?;
         let limit = connected.max_message_size.and_then(|bytes| usize::try_from(bytes).ok());
@@ -442,7 +442,7 @@ impl Shared {
 
     async fn renew_login(&self) -> Result<wire::AuthData, PulsarError> {
         let expired = self.token.lock().clone();
-        self.config.discard_token(&expired).await;
+        self.config.discard_token(&expired);
         let login = credentials(&self.config).await?;
         *self.token.lock() = login.auth_data.clone().unwrap_or_default();
         Ok(login)

@@ -1,13 +1,14 @@
 //! Access tokens by the OAuth 2.0 client credentials grant.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::header::{ACCEPT, CONTENT_TYPE};
 use hyper::http::request::Builder;
 use hyper::{Request, StatusCode};
+use parking_lot::Mutex;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
-use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::address::{Address, BROKER};
@@ -45,15 +46,14 @@ pub(super) struct Tokens {
     oauth2: OAuth2,
     discovery: (Address, String),
     tls: Option<Tls>,
-    cache: Mutex<Cache>,
+    config: PulsarConfig,
+    token: Mutex<Option<Token>>,
+    /// Locked during a request.
+    failure: Arc<tokio::sync::Mutex<Option<Failure>>>,
 }
 
-#[derive(Default)]
-struct Cache {
-    token: Option<Token>,
-    /// The last request's error, and when to try again.
-    failure: Option<(PulsarError, Instant)>,
-}
+/// The last request's error, and when to try again.
+type Failure = (PulsarError, Instant);
 
 struct Token {
     value: String,
@@ -87,44 +87,58 @@ impl Tokens {
             ));
         }
         let tls = authorities.map(|authorities| Tls { authorities, identity: None });
-        Ok(Self { oauth2, discovery, tls, cache: Mutex::default() })
+        let (token, failure) = Default::default();
+        Ok(Self { oauth2, discovery, tls, config: config.clone(), token, failure })
     }
 
-    /// A valid token. After three quarters of its lifetime it is replaced if the issuer responds.
-    pub(super) async fn get(&self, config: &PulsarConfig) -> Result<String, PulsarError> {
-        let mut cache = self.cache.lock().await;
-        let young = |token: &&Token| token.requested.elapsed() < token.lifetime / 4 * 3;
-        if let Some(token) = cache.token.as_ref().filter(young) {
-            return Ok(token.value.clone());
-        }
-        let error = match &cache.failure {
-            Some((error, retry)) if Instant::now() < *retry => error.clone(),
-            _ => match Box::pin(self.fetch(config)).await {
-                Ok(token) => return Ok(cache.token.insert(token).value.clone()),
-                Err(error) => {
-                    tracing::warn!("cannot get an OAuth2 token: {error}");
-                    cache.failure = Some((error.clone(), Instant::now() + REQUEST_INTERVAL));
-                    error
-                }
-            },
+    /// A valid token. After three quarters of its lifetime a task replaces it, so that no caller
+    /// waits for the issuer.
+    pub(super) async fn get(self: &Arc<Self>) -> Result<String, PulsarError> {
+        let Some((token, is_old)) = self.current() else {
+            return self.refresh(&mut *self.failure.lock().await).await;
         };
-        let valid = |token: &&Token| token.requested.elapsed() < token.lifetime;
-        cache.token.as_ref().filter(valid).map(|token| token.value.clone()).ok_or(error)
+        if is_old && let Ok(mut failure) = self.failure.clone().try_lock_owned() {
+            let tokens = self.clone();
+            tokio::spawn(async move { tokens.refresh(&mut failure).await.map(drop) });
+        }
+        Ok(token)
     }
 
     /// Drops a token that a broker has rejected or challenged, unless it is brand new.
-    pub(super) async fn discard(&self, rejected: &[u8]) {
-        self.cache.lock().await.token.take_if(|token| {
+    pub(super) fn discard(&self, rejected: &[u8]) {
+        self.token.lock().take_if(|token| {
             token.value.as_bytes() == rejected && token.requested.elapsed() >= REQUEST_INTERVAL
         });
     }
 
-    async fn fetch(&self, config: &PulsarConfig) -> Result<Token, PulsarError> {
+    /// The token if it is valid, and whether it is due to be replaced.
+    fn current(&self) -> Option<(String, bool)> {
+        let token = self.token.lock();
+        let Token { value, requested, lifetime } = token.as_ref()?;
+        let age = requested.elapsed();
+        (age < *lifetime).then(|| (value.clone(), age >= *lifetime / 4 * 3))
+    }
+
+    async fn refresh(&self, failure: &mut Option<Failure>) -> Result<String, PulsarError> {
+        if let Some((token, false)) = self.current() {
+            return Ok(token);
+        }
+        if let Some((error, _)) = failure.as_ref().filter(|(_, retry)| Instant::now() < *retry) {
+            return Err(error.clone());
+        }
+        let token = Box::pin(self.fetch()).await.inspect_err(|error| {
+            tracing::warn!("cannot get an OAuth2 token: {error}");
+            *failure = Some((error.clone(), Instant::now() + REQUEST_INTERVAL));
+        })?;
+        Ok(self.token.lock().insert(token).value.clone())
+    }
+
+    async fn fetch(&self) -> Result<Token, PulsarError> {
         let form = self.form().await?;
-        let (address, target) = self.token_endpoint(config).await?;
+        let (address, target) = self.token_endpoint().await?;
         let requested = Instant::now();
         let request = Request::post(target).header(CONTENT_TYPE, FORM);
-        let (status, body) = self.call(config, &address, request, form).await?;
+        let (status, body) = self.call(&address, request, form).await?;
         let value = body["access_token"].as_str();
         let is_token = |text: &&str| !text.is_empty() && text.chars().all(|c| c.is_ascii_graphic());
         let Some(value) = value.filter(is_token).filter(|_| status.is_success()) else {
@@ -163,12 +177,9 @@ impl Tokens {
         Ok(fields.collect::<Vec<_>>().join("&"))
     }
 
-    async fn token_endpoint(
-        &self,
-        config: &PulsarConfig,
-    ) -> Result<(Address, String), PulsarError> {
+    async fn token_endpoint(&self) -> Result<(Address, String), PulsarError> {
         let (issuer, target) = &self.discovery;
-        let (status, body) = self.call(config, issuer, Request::get(target), String::new()).await?;
+        let (status, body) = self.call(issuer, Request::get(target), String::new()).await?;
         match body["token_endpoint"].as_str().and_then(|url| http::split_url(url.as_bytes())) {
             Some(endpoint) if endpoint.0.tls || !issuer.tls => Ok(endpoint),
             Some(_) => Err(PulsarError::Unfit(format!(
@@ -182,7 +193,6 @@ impl Tokens {
 
     async fn call(
         &self,
-        config: &PulsarConfig,
         address: &Address,
         request: Builder,
         body: String,
@@ -194,7 +204,7 @@ impl Tokens {
         };
         let unavailable =
             |reason| PulsarError::link(address, format!("OAuth2 request failed: {reason}"));
-        let response = match config.in_time(address, Box::pin(exchange)).await {
+        let response = match self.config.in_time(address, Box::pin(exchange)).await {
             Err(PulsarError::Link { reason, .. }) => return Err(unavailable(reason)),
             response => response?,
         };

@@ -1,6 +1,7 @@
 //! A cluster's configuration together with its source of tokens.
 
 use std::ops::Deref;
+use std::sync::Arc;
 
 use super::config::{PulsarConfig, read};
 use super::error::PulsarError;
@@ -8,12 +9,12 @@ use super::oauth2::{OAuth2, Tokens};
 
 pub(super) struct Settings {
     config: PulsarConfig,
-    oauth2: Option<Tokens>,
+    oauth2: Option<Arc<Tokens>>,
 }
 
 impl Settings {
     pub(super) fn new(config: PulsarConfig, oauth2: Option<OAuth2>) -> Result<Self, PulsarError> {
-        let oauth2 = oauth2.map(|oauth2| Tokens::new(oauth2, &config)).transpose()?;
+        let oauth2 = oauth2.map(|oauth2| Tokens::new(oauth2, &config).map(Arc::new)).transpose()?;
         Ok(Self { config, oauth2 })
     }
 
@@ -24,16 +25,16 @@ impl Settings {
     /// The token for the binary protocol and the admin API.
     pub(super) async fn token(&self) -> Result<Option<String>, PulsarError> {
         Ok(match (&self.oauth2, &self.config.token) {
-            (Some(tokens), _) => Some(tokens.get(&self.config).await?),
+            (Some(tokens), _) => Some(tokens.get().await?),
             (None, Some(token)) => Some(read(token, "token").await?.trim().to_owned()),
             (None, None) => None,
         })
     }
 
     /// Records that a broker no longer accepts this token.
-    pub(super) async fn discard_token(&self, token: &[u8]) {
+    pub(super) fn discard_token(&self, token: &[u8]) {
         if let Some(tokens) = &self.oauth2 {
-            tokens.discard(token).await;
+            tokens.discard(token);
         }
     }
 }
