@@ -93,9 +93,9 @@ fn pulsars_replicator_is_replaced_under_load() {
     SHARED.java(format!("admin west schemas {} taken", route.namespace));
     SHARED.java(format!("admin east schemas {} taken", route.namespace));
 
-    let [start, look, remove] = blocks("Take over");
+    let [start, look, remove, restart] = blocks("Take over");
     SHARED.java(format!("load west {topic} --from 5 --rate 50"));
-    let _following = route.follow(start);
+    let following = route.follow(start);
     for look in [look, &look.replace("orders", "mixed")] {
         until("the anchor", || route.bash(look).output().unwrap().status.success().then_some(()));
     }
@@ -122,6 +122,12 @@ fn pulsars_replicator_is_replaced_under_load() {
     let end = SHARED.java(format!("finish west {topic}")).as_u64().unwrap();
     route.produce(&topic, end..end + 3);
     route.arrive(&topic, 0..end + 3);
+
+    drop(following);
+    let _following = route.follow(restart);
+    let later = route.topic("later");
+    route.produce(&later, 0..2);
+    route.arrive(&later, 0..2);
 
     route.produce(&mixed, 0..1);
     SHARED.java_until(format!("admin west internals {mixed}"), |stats| {
