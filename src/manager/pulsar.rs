@@ -133,6 +133,11 @@ impl Diagnostics for PulsarTarget {
         self.client.read_back_problem(&self.names.apply(topic))
     }
 
+    async fn is_empty(&self, topic: &str) -> bool {
+        let first = async { self.client.reader(&self.names.apply(topic)).await?.read().await };
+        first.await.is_ok_and(|entries| entries.is_empty())
+    }
+
     async fn has_copies(&self, Source { cluster, topic }: Source) -> Result<bool, Error> {
         let topic = self.names.apply(&topic);
         self.client.log_in().await?;

@@ -299,7 +299,7 @@ impl Supervisor {
         let (mut producer, mut probe) = (remote.producer.clone(), None);
         if !options.restore {
             restore::resume_after(&cursor, remote.name()).await?;
-        } else if restore::must_begin(&cursor) {
+        } else if restore::must_begin(&cursor) || self.is_remote_emptied().await {
             match remote_is_empty || !producer.keeps_watermark() {
                 true => restore::begin(&cursor).await?,
                 false => producer = probe.insert(Probe::new(producer)).clone(),
@@ -308,6 +308,12 @@ impl Supervisor {
         let schemas = Arc::new(region.schema_store());
         let replicator = self.run_replicator(cursor.clone(), producer, schemas).await?;
         Ok(Started::Running(cursor, replicator, probe))
+    }
+
+    /// Pulsar has no watermark that would show that it has lost an earlier restore.
+    async fn is_remote_emptied(&self) -> bool {
+        let Some(diagnostics) = &self.remote.diagnostics else { return false };
+        diagnostics.is_empty(self.replication.topic()).await
     }
 
     async fn run_replicator(

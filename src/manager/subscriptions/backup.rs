@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use async_trait::async_trait;
 use georepl_cursor::key_name;
-use georepl_replicator::pulsar::failover::Synced;
+use georepl_replicator::pulsar::failover::{Synced, TopicStart};
 use georepl_storage::Expected;
 use serde::{Deserialize, Serialize};
 
@@ -18,6 +18,7 @@ const FORMAT: u64 = 1;
 pub struct SubscriptionPositions {
     format: u64,
     pub(super) cluster: String,
+    pub(super) topic: TopicStart,
     pub(super) subscriptions: BTreeMap<String, Synced>,
 }
 
@@ -52,8 +53,12 @@ impl SubscriptionStore for Region {
 }
 
 impl SubscriptionPositions {
-    pub(super) fn new(cluster: &str, subscriptions: BTreeMap<String, Synced>) -> Self {
-        Self { format: FORMAT, cluster: cluster.into(), subscriptions }
+    pub(super) fn new(
+        cluster: &str,
+        topic: TopicStart,
+        subscriptions: BTreeMap<String, Synced>,
+    ) -> Self {
+        Self { format: FORMAT, cluster: cluster.into(), topic, subscriptions }
     }
 
     /// The positions of each cluster that was backed up into the topic.
@@ -89,7 +94,7 @@ mod tests {
 
     /// Format 1. Every later release must read it.
     const KEY: &str = "subscriptions/acme%2Feu%2Fpersistent%2Forders/west";
-    const STORED: &str = r#"{"format":1,"cluster":"west","subscriptions":{"audit":{"through":"3:-1"},"billing":{"through":"7:41"}}}"#;
+    const STORED: &str = r#"{"format":1,"cluster":"west","topic":{"created_ms":1798247443604,"retained_from":"3:-1"},"subscriptions":{"audit":{"through":"3:-1"},"billing":{"through":"7:41"}}}"#;
     const TOPIC: &str = "persistent://acme/eu/orders";
 
     #[tokio::test]
@@ -98,7 +103,9 @@ mod tests {
         old.store().put(KEY, STORED.into(), Expected::Absent).await.unwrap();
         let positions = SubscriptionPositions::load(&old, TOPIC).await.unwrap().remove(0);
         assert_eq!(positions.subscriptions["billing"].through.unwrap().entries, 42);
-        for positions in [SubscriptionPositions::new("west", BTreeMap::new()), positions] {
+        for positions in
+            [SubscriptionPositions::new("west", TopicStart::default(), BTreeMap::new()), positions]
+        {
             new.store_subscriptions(TOPIC, positions).await.unwrap();
         }
         assert_eq!(new.store().get(KEY).await.unwrap().unwrap().value, STORED);

@@ -102,7 +102,8 @@ impl Follower {
                 let places = positions.mark_deletes.iter();
                 let new: BTreeMap<_, _> =
                     places.map(|(name, place)| (name.clone(), Synced::through(*place))).collect();
-                let stored = SubscriptionPositions::new(self.source.name(), new.clone());
+                let stored =
+                    SubscriptionPositions::new(self.source.name(), positions.start, new.clone());
                 match store.store_subscriptions(topic, stored).await {
                     Ok(()) => synced = new,
                     Err(error) => {

@@ -79,8 +79,7 @@ impl Restore {
     fn origin(&self, entry: bytes::Bytes) -> Option<(&SubscriptionPositions, Position)> {
         let frame = Frame::parse(entry).ok()?;
         let facts = frame.facts().ok()?;
-        let stored = self.stored.iter().find(|it| facts.sender() == Some(&it.cluster))?;
-        Some((stored, facts.source_position()?))
+        self.stored.iter().find_map(|it| Some((it, it.topic.origin(&facts, &it.cluster)?)))
     }
 }
 

@@ -79,15 +79,16 @@ impl Machine {
         }
     }
 
-    /// Takes the remote subscription's current cursor.
-    pub fn on_cursor(&mut self, acked: Acked) {
+    /// Takes the remote subscription's current cursor. Returns whether it has moved back.
+    pub fn on_cursor(&mut self, acked: Acked) -> bool {
         if !acked.includes(&self.acked) {
             *self = Self::new(acked, None, self.runs_max);
-            return;
+            return true;
         }
         self.acked_through = self.acked_through.max(self.copies.remove(&acked));
         self.echoes.remove(&acked);
         self.acked = acked;
+        false
     }
 
     /// Where the scan of this side continues. `None` if it is paused or not needed.

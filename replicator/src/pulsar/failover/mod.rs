@@ -6,14 +6,17 @@ mod runs;
 #[doc(hidden)]
 pub mod machine;
 
-mod topic;
-
 mod report;
+
+mod origin;
+
+mod topic;
 
 mod subscriptions;
 
 mod sync;
 
+pub use self::origin::TopicStart;
 pub use self::report::{Failover, Synced};
 pub use self::subscriptions::{Positions, Subscriptions};
 pub use self::sync::SubscriptionSync;

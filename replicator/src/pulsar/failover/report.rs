@@ -70,21 +70,21 @@ impl Synced {
 }
 
 /// A place as Pulsar prints a mark-delete position.
-mod place_text {
+pub(super) mod place_text {
     use georepl_cursor::Place;
     use serde::de::Error;
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
     use crate::pulsar::source::parse_place;
 
-    pub(super) fn serialize<S: Serializer>(
+    pub(crate) fn serialize<S: Serializer>(
         place: &Option<Place>,
         to: S,
     ) -> Result<S::Ok, S::Error> {
         place.map(|place| place.to_string()).serialize(to)
     }
 
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
         from: D,
     ) -> Result<Option<Place>, D::Error> {
         let place = parse_place(&serde_json::Value::deserialize(from)?);

@@ -5,6 +5,7 @@ use std::fmt;
 
 use georepl_cursor::Place;
 
+use super::origin::TopicStart;
 use super::report::{Failover, Synced};
 use super::topic::{Cursors, Topic};
 use crate::pulsar::source::ORIGIN;
@@ -15,6 +16,7 @@ pub struct Subscriptions {
     topic: Topic,
     /// By subscription name. Only a cursor with a new name causes a request for the topic's stats.
     is_durable: BTreeMap<String, bool>,
+    created_ms: u64,
 }
 
 /// The mark-delete positions of a topic's subscriptions.
@@ -23,13 +25,15 @@ pub struct Subscriptions {
 pub struct Positions {
     /// By subscription name.
     pub mark_deletes: BTreeMap<String, Place>,
+    /// The topic that they belong to.
+    pub start: TopicStart,
     /// The topic's end when they were read.
     pub(super) end: Place,
 }
 
 impl From<BTreeMap<String, Place>> for Positions {
     fn from(mark_deletes: BTreeMap<String, Place>) -> Self {
-        Self { mark_deletes, end: ORIGIN }
+        Self { mark_deletes, start: TopicStart::default(), end: ORIGIN }
     }
 }
 
@@ -37,7 +41,7 @@ impl Subscriptions {
     /// Sends no request.
     pub fn of(source: &PulsarSource, topic: &str) -> Self {
         let topic = Topic { cluster: source.cluster.clone(), name: topic.into() };
-        Self { topic, is_durable: BTreeMap::new() }
+        Self { topic, is_durable: BTreeMap::new(), created_ms: 0 }
     }
 
     /// Reads the positions. It leaves out readers, replicators, compaction and georepl itself.
@@ -48,11 +52,13 @@ impl Subscriptions {
         let Cursors { ledgers, mut acked } = self.topic.cursors().await?;
         acked.retain(|name, _| !is_internal(name));
         if acked.keys().any(|name| !self.is_durable.contains_key(name)) {
-            self.is_durable = self.topic.subscriptions().await?;
+            (self.is_durable, self.created_ms) = self.topic.subscriptions().await?;
         }
         let wanted = acked.into_iter().filter(|(name, _)| self.is_durable.get(name) == Some(&true));
         let mark_deletes = wanted.map(|(name, acked)| (name, acked.mark_delete)).collect();
-        Ok(Positions { mark_deletes, end: ledgers.end() })
+        let start =
+            TopicStart { created_ms: self.created_ms, retained_from: Some(ledgers.start()) };
+        Ok(Positions { mark_deletes, start, end: ledgers.end() })
     }
 
     /// What a failover would cost each of the `synced` subscriptions that still exists. The remote

@@ -10,6 +10,7 @@ use georepl_cursor::Place;
 use georepl_storage::Backoff;
 
 use super::machine::{Acks, Machine, Side};
+use super::origin::TopicStart;
 use super::report::Synced;
 use super::subscriptions::Positions;
 use super::topic::{Cursors, Topic};
@@ -83,7 +84,7 @@ impl SubscriptionSync {
             if attempts > 0 {
                 tokio::time::sleep(CONFIRMATION.delay(attempts)).await;
             }
-            let scanned = self.refresh(&pending, positions.end, synced).await;
+            let scanned = self.refresh(&pending, positions, synced).await;
             for (name, mut state) in std::mem::take(&mut pending) {
                 let is_done = match &scanned {
                     Ok(ledgers) => self.step(name, &mut state, ledgers).await,
@@ -110,13 +111,21 @@ impl SubscriptionSync {
     async fn refresh(
         &mut self,
         pending: &BTreeMap<&str, Pending>,
-        source_end: Place,
+        positions: &Positions,
         synced: &BTreeMap<String, Synced>,
     ) -> Result<Ledgers, PulsarError> {
         let Cursors { ledgers, mut acked } = self.remote.cursors().await?;
         for &name in pending.keys() {
             match (acked.remove(name), self.machines.get_mut(name)) {
-                (Some(acked), Some(machine)) => machine.on_cursor(acked),
+                (Some(acked), Some(machine)) => {
+                    if machine.on_cursor(acked) {
+                        tracing::warn!(
+                            topic = self.remote.name,
+                            subscription = name,
+                            "the remote subscription has moved back, by a reset or a broker restart; acknowledging again what was consumed at the source"
+                        );
+                    }
+                }
                 (Some(acked), None) => {
                     let machine = Machine::new(acked, synced[name].through, RUNS_MAX);
                     self.machines.insert(name.into(), machine);
@@ -124,9 +133,10 @@ impl SubscriptionSync {
                 (None, _) => drop(self.machines.remove(name)),
             }
         }
-        let echoes =
-            self.echoes.as_ref().map(|(topic, name)| (Side::Source, topic, name, source_end));
-        let copies = (Side::Remote, &self.remote, &self.sender, ledgers.end());
+        let echoes = self.echoes.as_ref().map(|(topic, name)| {
+            (Side::Source, topic, (&**name, TopicStart::default()), positions.end)
+        });
+        let copies = (Side::Remote, &self.remote, (&*self.sender, positions.start), ledgers.end());
         for (side, topic, other, end) in [copies].into_iter().chain(echoes) {
             let from = self.machines.values().filter_map(|machine| machine.scan_from(side)).min();
             let is_new = |from: &Place| {

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 
 use super::acked::Acked;
 use super::machine::Scanned;
+use super::origin::TopicStart;
 use crate::message::Frame;
 use crate::partition::partition_of;
 use crate::pulsar::admin::{Admin, topic_path};
@@ -50,14 +51,14 @@ impl Topic {
         Ok(Cursors { ledgers, acked: acked.collect() })
     }
 
-    /// The subscriptions, and whether each is durable.
-    pub(super) async fn subscriptions(&self) -> Result<BTreeMap<String, bool>, PulsarError> {
+    /// The subscriptions, whether each is durable, and the topic's creation time in Unix milliseconds.
+    pub(super) async fn subscriptions(&self) -> Result<(BTreeMap<String, bool>, u64), PulsarError> {
         let stats =
             self.request(Method::GET, "stats?subscriptionBacklogSize=false", Value::Null).await?;
         let all = stats["subscriptions"].as_object().into_iter().flatten();
-        Ok(all
-            .map(|(name, it)| (name.clone(), it["isDurable"] == true || it["durable"] == true))
-            .collect())
+        let all =
+            all.map(|(name, it)| (name.clone(), it["isDurable"] == true || it["durable"] == true));
+        Ok((all.collect(), stats["topicCreationTimeStamp"].as_u64().unwrap_or(0)))
     }
 
     /// Creates a subscription at the earliest entry, unless it exists.
@@ -101,7 +102,7 @@ impl Topic {
     pub(super) async fn scan(
         &self,
         (from, to): (Place, Place),
-        other: &str,
+        other: (&str, TopicStart),
         mut visit: impl FnMut(Scanned) -> ControlFlow<()>,
     ) -> Result<(), PulsarError> {
         let _turn = self.cluster.scans.acquire().await;
@@ -140,12 +141,12 @@ fn resource_of(name: &str) -> String {
     subscription(&utf8_percent_encode(name, NON_ALPHANUMERIC).to_string())
 }
 
-fn parse_entry(id: MessageId, entry: Bytes, other: &str) -> Option<Scanned> {
+fn parse_entry(id: MessageId, entry: Bytes, (other, start): (&str, TopicStart)) -> Option<Scanned> {
     let frame = Frame::parse(entry).ok()?;
     let facts = frame.facts().ok()?;
     Some(Scanned {
         at: place_after(id).entry_before()?,
-        origin: facts.source_position().filter(|_| facts.sender() == Some(other)),
+        origin: start.origin(&facts, other),
         publish_time_ms: facts.publish_time(),
     })
 }

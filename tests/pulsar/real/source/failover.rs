@@ -96,6 +96,25 @@ fn daemon_syncs_two_way_topics_and_follows_a_reset_of_both_subscriptions() {
 }
 
 #[test]
+fn unconsumed_copies_of_a_deleted_topic_are_kept() {
+    let route = Route::new(&SHARED);
+    let topic = route.topic("t");
+    let sync = format!("{topic} --subscriptions");
+    route.admin(format!("subscribe {topic} app"));
+    route.produce(&topic, 0..3);
+    route.replicate(&sync, 0);
+    route.admin(format!("delete {topic}"));
+    route.topic("t");
+    route.admin(format!("subscribe {topic} app"));
+    route.produce(&topic, 3..5);
+    route.consume(&topic, "app --count 1");
+    route.shell.run(&route.line("replicate", &sync), 1);
+    route.operate(&format!("skip {topic} --gap --yes"), 0);
+    route.replicate(&sync, 0);
+    assert_eq!(route.backlog_in_east(&topic, "app"), [0, 1, 2, 4]);
+}
+
+#[test]
 fn backup_restores_schemas_partitions_and_subscriptions() {
     let route = Route::new(&SHARED);
     let root = format!("persistent://{}/t", route.namespace);
@@ -122,6 +141,9 @@ fn backup_restores_schemas_partitions_and_subscriptions() {
         route.shell.run(&restore, 0);
         assert_eq!(route.backlog_in_east(&first, "app"), [2, 3, 4, 5]);
     }
+    // The first restore was a drill, and east has lost these messages again.
+    SHARED.java(format!("admin east delete {second}"));
+    route.shell.run(&restore, 0);
     assert_eq!(route.backlog_in_east(&second, "app"), [3, 4, 5]);
     assert!(SHARED.java(format!("admin east internals {empty}"))["cursors"]["app"].is_object());
     assert_eq!(SHARED.java(format!("admin east partitions-of {root}")), 3);

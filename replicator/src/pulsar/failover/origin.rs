@@ -1,0 +1,31 @@
+//! Tells the copies of a source topic from those of a deleted topic with the same name.
+
+use georepl_cursor::{Place, Position};
+use serde::{Deserialize, Serialize};
+
+use super::report::place_text;
+use crate::message::Facts;
+
+/// When a source topic was created, and where its retained entries start. The default is unknown.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TopicStart {
+    /// In Unix milliseconds. Older brokers do not report it.
+    pub(super) created_ms: u64,
+    #[serde(default, with = "place_text", skip_serializing_if = "Option::is_none")]
+    pub(super) retained_from: Option<Place>,
+}
+
+impl TopicStart {
+    /// The position in this topic of a message that the cluster `sender` has replicated.
+    ///
+    /// A recreated topic has higher ledger IDs, so its subscriptions would seem to have consumed
+    /// the deleted topic's messages. Those get no position.
+    pub fn origin(&self, facts: &Facts<'_>, sender: &str) -> Option<Position> {
+        let position = facts.source_position().filter(|_| facts.sender() == Some(sender))?;
+        // A forwarded message can be older than the topic.
+        let is_of_deleted_topic = Some(Place::before(position)) < self.retained_from
+            && facts.via().next().is_none()
+            && facts.publish_time() < self.created_ms;
+        (!is_of_deleted_topic).then_some(position)
+    }
+}
