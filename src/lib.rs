@@ -30,7 +30,7 @@ pub use error::{Error, ErrorKind};
 pub use manager::Manager;
 pub use region::{
     Absent, CloseRegionError, ClusterError, FailedBookie, Memory, Misplaced, MissingBookie,
-    MoveBookieError, OpenRegionError, Region, RegionBuilder, RenewRegionBookieError,
+    MoveBookieError, MovedBookie, OpenRegionError, Region, RegionBuilder, RenewRegionBookieError,
     SetQuorumsError, TopicHeld,
 };
 

@@ -34,7 +34,7 @@ pub(crate) use events::TopicEvent;
 pub use handle::{Memory, Region};
 pub use owners::TopicHeld;
 pub use quorums::SetQuorumsError;
-pub use relocation::MoveBookieError;
+pub use relocation::{MoveBookieError, MovedBookie};
 
 #[cfg(test)]
 mod tests;

@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{FileExt, symlink};
 use std::path::{Path, PathBuf};
 
 use georepl_storage::{BookieId, DirectoryDisk};
@@ -11,6 +11,8 @@ use super::builder::lock_directory;
 use super::directory::{Absent, Wanted};
 use super::error::OpenRegionError;
 use super::handle::Region;
+
+const COPY_BYTES: usize = 64 << 10;
 
 /// Why a bookie was not moved. The region still finds both of its files, and the move can be repeated.
 #[derive(Debug, thiserror::Error)]
@@ -28,7 +30,7 @@ pub enum MoveBookieError {
         bookies: Vec<String>,
     },
     /// The destination has another file of the same name.
-    #[error("{} already exists; remove it if an interrupted move left it, or choose another directory", .0.display())]
+    #[error("{} already exists; remove it if an earlier move left it, or choose another directory", .0.display())]
     Exists(PathBuf),
     /// The file system failed.
     #[error("cannot move {} to {}: {error}", .file.display(), .to.display())]
@@ -42,8 +44,18 @@ pub enum MoveBookieError {
     },
 }
 
+/// The result of [`Region::move_bookie`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MovedBookie {
+    /// The bookie's files now.
+    pub files: Vec<PathBuf>,
+    /// Its previous files outside the region's directory. They are kept, because a copy of the region may link to them.
+    pub left: Vec<PathBuf>,
+}
+
 impl Region {
-    /// Moves a bookie's files to the directory `to`, which is created if needed, and returns their new paths. No process
+    /// Moves a bookie's files to the directory `to`, which is created if needed. No process
     /// may have the region open. Blocks while it copies.
     ///
     /// A file that is missing gets a link too, so that a renewed bookie is created at the destination.
@@ -54,7 +66,7 @@ impl Region {
         directory: &Path,
         bookie: &BookieId,
         to: &Path,
-    ) -> Result<Vec<PathBuf>, MoveBookieError> {
+    ) -> Result<MovedBookie, MoveBookieError> {
         let wanted = Wanted { name: None, bookies: 0, absent: Absent::Refuse };
         let held = lock_directory(directory, &wanted)?;
         let bookies = &held.manifest.bookies;
@@ -62,27 +74,41 @@ impl Region {
             let (bookie, bookies) = (bookie.clone(), bookies.clone());
             return Err(MoveBookieError::UnknownBookie { bookie, bookies });
         }
-        let mut moved = Vec::new();
+        let mut moved = MovedBookie::default();
         for name in ["redb", "entries"].map(|kind| format!("bookie-{bookie}.{kind}")) {
-            moved.push(move_file(directory, &name, to).map_err(|error| match error.kind() {
-                io::ErrorKind::AlreadyExists if to.is_dir() => {
-                    MoveBookieError::Exists(to.join(&name))
-                }
-                _ => MoveBookieError::Disk { file: directory.join(&name), to: to.into(), error },
-            })?);
+            let file =
+                move_file(directory, &name, to, &mut moved.left).map_err(|error| {
+                    match error.kind() {
+                        io::ErrorKind::AlreadyExists if to.is_dir() => {
+                            MoveBookieError::Exists(to.join(&name))
+                        }
+                        _ => MoveBookieError::Disk {
+                            file: directory.join(&name),
+                            to: to.into(),
+                            error,
+                        },
+                    }
+                })?;
+            moved.files.push(file);
         }
         Ok(moved)
     }
 }
 
-/// One rename switches the region from the old file to a synced copy. The old file is removed afterwards.
-fn move_file(region: &Path, name: &str, to: &Path) -> io::Result<PathBuf> {
+/// One rename switches the region from the old file to a synced copy. An old file elsewhere is added to `left`.
+fn move_file(region: &Path, name: &str, to: &Path, left: &mut Vec<PathBuf>) -> io::Result<PathBuf> {
     DirectoryDisk::new(to).create()?;
     let (region, to) = (region.canonicalize()?, to.canonicalize()?);
     let (path, target) = (region.join(name), to.join(name));
     let source = unless_missing(path.canonicalize())?;
     if source.as_ref() == Some(&target) {
         return Ok(target);
+    }
+    if let (None, false, Ok(link)) = (&source, target.exists(), fs::read_link(&path)) {
+        return Err(io::Error::other(format!(
+            "it links to {}, which is missing; mount that disk, or remove the link if the file is lost",
+            link.display()
+        )));
     }
     let replacement = region.join(format!("moving-{name}"));
     unless_missing(fs::remove_file(&replacement))?;
@@ -95,18 +121,27 @@ fn move_file(region: &Path, name: &str, to: &Path) -> io::Result<PathBuf> {
     File::open(&to)?.sync_all()?;
     fs::rename(&replacement, &path)?;
     File::open(&region)?.sync_all()?;
-    if let Some(source) = source.filter(|source| *source != path) {
-        fs::remove_file(source)?;
-    }
+    left.extend(source.filter(|source| *source != path));
     Ok(target)
 }
 
-/// Copies to a new file, with the same permissions, and syncs it. An incomplete copy is removed.
+/// Copies to a new file, with the same permissions and holes, and syncs it. An incomplete copy is removed.
 fn copy(source: &Path, target: &Path) -> io::Result<()> {
-    let (mut from, mut to) = (File::open(source)?, File::create_new(target)?);
-    let mut fill = || {
-        to.set_permissions(from.metadata()?.permissions())?;
-        io::copy(&mut from, &mut to)?;
+    let from = File::open(source)?;
+    // Another region's process has it open if this directory is a copy that kept the links.
+    from.try_lock()?;
+    let (metadata, to) = (from.metadata()?, File::create_new(target)?);
+    let fill = || {
+        to.set_permissions(metadata.permissions())?;
+        to.set_len(metadata.len())?;
+        let (mut buffer, zeros) = (vec![0; COPY_BYTES], vec![0; COPY_BYTES]);
+        for offset in (0..metadata.len()).step_by(COPY_BYTES) {
+            let block = &mut buffer[..(metadata.len() - offset).min(COPY_BYTES as u64) as usize];
+            from.read_exact_at(block, offset)?;
+            if *block != zeros[..block.len()] {
+                to.write_all_at(block, offset)?;
+            }
+        }
         to.sync_all()
     };
     fill().inspect_err(|_| drop(fs::remove_file(target)))

@@ -34,6 +34,9 @@ fn bookie_moves_to_other_disks_and_back_with_all_its_entries() {
         let moved = move_to(&site, &places[to]);
         assert_ok(&moved);
         assert_eq!(report(&moved)["files"].as_array().map(Vec::len), Some(2));
+        for left in report(&moved)["left"].as_array().expect("a list") {
+            fs::remove_file(left.as_str().expect("a path")).expect("it was kept");
+        }
         for (at, place) in places.iter().enumerate() {
             assert_eq!(FILES.map(|name| is_plain_file(&place.join(name))), [at == to; 2]);
         }
@@ -54,10 +57,24 @@ fn bookie_on_an_unmounted_disk_is_named_and_a_renewed_one_is_created_there() {
     let status = site.on_west(&["status"]);
     assert!(status.status.code() == Some(1) && stdout(&status).contains(FILES[0]), "{status:?}");
     assert_eq!(fs::read_dir(&disk).expect("it exists").count(), 0, "nothing is created");
+    assert!(refusal(&move_to(&site, &site.beside("other")), 1).contains("mount that disk"));
     assert_eq!(consumed(&site.west), Ok(published));
     assert_ok(&site.on_west(&["bookie", "renew", BOOKIE, "--yes"]));
     assert_ok(&site.on_west(&["status"]));
     assert!(FILES.iter().all(|name| is_plain_file(&disk.join(name))));
+}
+
+#[test]
+fn move_in_a_copy_with_links_leaves_the_original_whole() {
+    let site = Site::new();
+    assert_ok(&publish(&site.west, &lines(0..5)));
+    assert_ok(&move_to(&site, &site.beside("disk")));
+    let copied = std::process::Command::new("cp").args(["-a", &site.west, &site.east]).status();
+    assert!(copied.is_ok_and(|status| status.success()));
+    assert_ok(&super::on(&site.east, &["bookie", "move", BOOKIE, "--to", &site.east]));
+    for region in [&site.east, &site.west] {
+        assert_ok(&super::on(region, &["status"]));
+    }
 }
 
 #[test]
@@ -109,4 +126,9 @@ fn space_of_a_deleted_topic_returns_although_later_entries_stay() {
     assert!(allocated() > 12_000_000);
     assert_ok(&site.on_west(&["topic", "delete", "orders", "--yes"]));
     assert!(allocated() < 1_000_000, "{} bytes", allocated());
+    for bookie in ["west-bookie-1", "west-bookie-3"] {
+        let to = site.beside("disk");
+        assert_ok(&site.on_west(&["bookie", "move", bookie, "--to", to.to_str().expect("UTF-8")]));
+    }
+    assert!(allocated() < 1_000_000, "a move keeps the holes: {} bytes", allocated());
 }

@@ -15,6 +15,7 @@ use crate::control::{Exit, Failure};
 struct Moved {
     bookie: String,
     files: Vec<String>,
+    left: Vec<String>,
 }
 
 pub(super) async fn run(
@@ -30,11 +31,15 @@ pub(super) async fn run(
     };
     let (directory, id) = (directory.clone(), bookie.as_str().into());
     let moving = tokio::task::spawn_blocking(move || Region::move_bookie(&directory, &id, &to));
-    let files = moving.await.map_err(Failure::failed)?.map_err(Failure::failed)?;
-    let files = files.iter().map(|file| file.display().to_string()).collect();
-    let report = serde_json::to_value(Moved { bookie, files }).expect("it has only text");
-    show::print(&report, output, |out, Moved { bookie, files }| {
+    let moved = moving.await.map_err(Failure::failed)?.map_err(Failure::failed)?;
+    let [files, left] = [moved.files, moved.left]
+        .map(|paths| paths.iter().map(|path| path.display().to_string()).collect());
+    let report = serde_json::to_value(Moved { bookie, files, left }).expect("it has only text");
+    show::print(&report, output, |out, Moved { bookie, files, left }| {
         writeln!(out, "bookie {bookie} is now in {}", files.join(" and "))?;
+        for file in left {
+            writeln!(out, "delete {file}, unless another copy of the region links to it")?;
+        }
         Ok(Health::Healthy)
     })
 }

@@ -18,7 +18,7 @@ impl fmt::Display for Remedy {
         f.write_str(match self {
             Self::Replicas => {
                 "restore it from a backup; if there is none, and other bookies have replicas of all its \
-                 entries (georepl ledger check), move it away and renew the bookie (georepl bookie renew)"
+                 entries (georepl ledger check), move the bookie's files away and renew it (georepl bookie renew)"
             }
             Self::Copy => {
                 "restore it from a backup, and keep the damaged file; no ledger can be found without it"

@@ -290,7 +290,7 @@ impl Bookie {
             }
             Ok((gone, turn.finish()?))
         })?;
-        freed.record(&deleted);
+        freed.bytes += deleted.index_bytes;
         self.discard(&deleted.extents)?;
         Ok(gone)
     }

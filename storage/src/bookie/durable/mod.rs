@@ -15,6 +15,7 @@ mod commit_limit;
 mod entry_file;
 mod extents;
 mod held;
+mod inline;
 mod layout;
 mod locations;
 mod open;

@@ -26,7 +26,7 @@ use tokio::runtime::Handle;
 use tokio::task::{JoinHandle, spawn_blocking};
 
 use super::entry_file::EntryFile;
-use super::{DurableConfig, records, tables};
+use super::{DurableConfig, inline, records, tables};
 use crate::disk::{
     DatabaseFile, Disk, FileError, FileSpec, OpenFileError, Presence, Remedy, holds_something,
 };
@@ -345,6 +345,9 @@ fn begin_opening(
         .set_meta_with(rows, |index| if has_entry_file { Ok(()) } else { tables::create(index) })?;
     entries.record_opening(opening + 1)?;
     index.attach(entries.clone())?;
+    if let Err(error) = inline::compact_at_opening(index) {
+        tracing::warn!(bookie = %id, %error, "cannot compact the index");
+    }
     Ok(entries)
 }
 

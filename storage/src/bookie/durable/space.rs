@@ -4,9 +4,9 @@
 
 use std::ops::Range;
 
+use super::inline::{self, FREED_BYTES_MIN};
 use super::serving::{Ask, Bookie, RESERVE_BYTES, Standing};
 use super::tables;
-use super::turn::Deleted;
 use crate::bookie::rules::Mode;
 use crate::disk::{Changed, FileError};
 use crate::transport::RequestBody;
@@ -14,18 +14,9 @@ use crate::transport::RequestBody;
 /// Bytes of the index that were deleted since it was opened or compacted.
 #[derive(Default)]
 pub(super) struct Freed {
-    bytes: u64,
-    /// The share of `bytes` that were entries of format 3.
-    inline_bytes: u64,
+    pub(super) bytes: u64,
     /// The value of `bytes` when a compaction was last found not to be worth it.
     looked_at: u64,
-}
-
-impl Freed {
-    pub(super) fn record(&mut self, deleted: &Deleted) {
-        self.bytes += deleted.location_bytes + deleted.inline_bytes;
-        self.inline_bytes += deleted.inline_bytes;
-    }
 }
 
 impl Bookie {
@@ -55,9 +46,11 @@ impl Bookie {
 
     /// Compacts the index after deletions if that is quick. Otherwise its free pages are reused.
     ///
-    /// A compaction blocks the bookie. A long one runs only on a full disk, to return entries of format 3.
+    /// A compaction blocks the bookie. A long one runs only to return entries of format 3: on a full disk, or when the
+    /// last of them is deleted.
     pub(super) fn return_space(&self, freed: &mut Freed) {
-        let is_due = if freed.inline_bytes >= FREED_BYTES_MIN && self.room_bytes() == 0 {
+        let inline = self.file.read(inline::freed_and_left).unwrap_or_default();
+        let is_due = if inline.is_some_and(|(_, left)| left == 0 || self.room_bytes() == 0) {
             Ok(true)
         } else if freed.bytes - freed.looked_at >= FREED_BYTES_MIN {
             // No more than was deleted, so that all this costs no more than a share of the deleting.
@@ -70,7 +63,7 @@ impl Bookie {
         if !matches!(is_due, Ok(false)) {
             // A failure is logged, and the deletion stands. It is not tried again before more is deleted.
             *freed = Freed::default();
-            let _ = self.settle(is_due.and_then(|_| self.file.compact()));
+            let _ = self.settle(is_due.and_then(|_| inline::compact(&self.file)));
         }
     }
 
@@ -112,7 +105,5 @@ impl Bookie {
 const PROBE_BYTES: usize = 1 << 19;
 /// Bytes of the disk for a byte of an entry: a tail doubles, and the other bookies of a region write at the same time.
 const GROWTH: u64 = 8;
-/// Less is not worth the syncs.
-const FREED_BYTES_MIN: u64 = 1 << 20;
 /// What a bookie that serves may hold while its file is compacted, since requests wait for that.
 const MOVED_BYTES_MAX: u64 = 16 << 20;

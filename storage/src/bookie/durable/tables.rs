@@ -8,6 +8,7 @@
 //! | `held` | [Which entries the bookie was given](super::held) |
 //! | `entries` | The entries that format 3 stored here, by ledger and entry ID. They are only read and deleted. |
 //! | `extents`, `free`, `tails`, `layout` | The space of the entry file |
+//! | `inline_freed` | [How many of those were deleted](super::inline) |
 //! | `probe` | Bytes that test for disk space |
 //!
 //! redb does not verify checksums on reads, so a flipped bit can hide a row. The bookie reports an entry or a ledger as

@@ -21,7 +21,8 @@
 //! |---|---|---|
 //! | Filler for a header, or more filler cells than the header says | The sync never completed | The tail ends here. |
 //! | A valid header and no extra filler | The entry may be acknowledged | It is indexed, even if its bytes are damaged. |
-//! | An invalid header | Damage hides unknown entries | The ledger is in limbo on this bookie. |
+//! | An invalid header before filler | Damage to unused space | The tail ends here. |
+//! | Any other invalid header | Damage hides unknown entries | The ledger is in limbo on this bookie. |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -208,11 +209,13 @@ pub(super) fn replay(
     let mut at = 0;
     while let Some(cell) = bytes[at..].first_chunk().filter(|cell| *cell != FILLER) {
         let offset = unread.start + at as u64;
-        let numbers = cell.as_chunks().0;
-        let fields @ [entry, length, fillers] = [0, 1, 2].map(|n| u64::from_be_bytes(numbers[n]));
-        let is_valid = *cell == header(ledger, offset, fields);
-        let frame = is_valid.then(|| bytes[at..].get(..frame_bytes(length as usize) as usize));
-        let Some(frame) = frame.flatten() else {
+        let Some([entry, length, fillers]) = parse_header(ledger, offset, *cell) else {
+            // An acknowledged frame would continue with its entry's own header.
+            let next = bytes[at + CELL_BYTES..].first_chunk();
+            replay.is_complete = next.is_none_or(|next| next == FILLER);
+            break;
+        };
+        let Some(frame) = bytes[at..].get(..frame_bytes(length as usize) as usize) else {
             replay.is_complete = false;
             break;
         };
@@ -234,6 +237,19 @@ const fn frame_bytes(entry_bytes: usize) -> u64 {
 
 fn filler_cells(frame: &[u8]) -> u64 {
     frame.as_chunks().0.iter().filter(|cell| *cell == FILLER).count() as u64
+}
+
+/// The three numbers of a header. The checksum is strong enough to correct one flipped bit.
+fn parse_header(ledger: LedgerId, offset: u64, cell: [u8; CELL_BYTES]) -> Option<[u64; 3]> {
+    let flipped = (0..CELL_BYTES * 8).map(|bit| {
+        let mut cell = cell;
+        cell[bit / 8] ^= 1 << (bit % 8);
+        cell
+    });
+    std::iter::once(cell).chain(flipped).find_map(|cell| {
+        let fields = [0, 1, 2].map(|n| u64::from_be_bytes(cell.as_chunks().0[n]));
+        (cell == header(ledger, offset, fields)).then_some(fields)
+    })
 }
 
 fn header(ledger: LedgerId, offset: u64, [entry, bytes, fillers]: [u64; 3]) -> [u8; CELL_BYTES] {

@@ -9,6 +9,7 @@ use redb::{Table, WriteTransaction};
 
 use super::entry_file::{EntryFile, Space};
 use super::held::{self, Given, HELD};
+use super::inline;
 use super::locations::{self, Key, LOCATIONS, Location};
 use super::records::{self, LEDGERS};
 use super::serving::Stop;
@@ -55,8 +56,7 @@ pub(super) struct Deleted {
     rows_max: usize,
     pub(super) extents: Vec<Range<u64>>,
     extent_bytes_left: u64,
-    pub(super) location_bytes: u64,
-    pub(super) inline_bytes: u64,
+    pub(super) index_bytes: u64,
 }
 
 impl Deleted {
@@ -66,8 +66,7 @@ impl Deleted {
             rows_max,
             extents: Vec::new(),
             extent_bytes_left: extent_bytes,
-            location_bytes: 0,
-            inline_bytes: 0,
+            index_bytes: 0,
         }
     }
 
@@ -95,6 +94,7 @@ impl Deleted {
             bytes += row?.1.value().len() as u64;
             self.rows += 1;
         }
+        self.index_bytes += bytes;
         Ok(bytes)
     }
 }
@@ -281,8 +281,10 @@ impl<'t> Turn<'t> {
     ) -> Result<bool, redb::Error> {
         self.needs_index_sync = true;
         self.space.tails.close(ledger);
-        deleted.location_bytes += deleted.extract(&mut self.stored.locations, ledger)?;
-        deleted.inline_bytes += deleted.extract(&mut self.stored.inline, ledger)?;
+        deleted.extract(&mut self.stored.locations, ledger)?;
+        let rows_before = deleted.rows;
+        let bytes = deleted.extract(&mut self.stored.inline, ledger)?;
+        inline::record_freed(self.index, (deleted.rows - rows_before) as u64, bytes)?;
         self.space.free.release_ledger(self.index, ledger, deleted)?;
         if !deleted.is_full() {
             deleted.rows += held::forget(&mut self.stored.held, ledger, deleted.rows_left())?;

@@ -57,6 +57,10 @@ async fn damage_to_the_last_frame_is_never_taken_for_a_torn_write() {
             one.kind.restart().await;
             assert_eq!(one.ask(read(1)).await, found(1));
             match one.ask(read(2)).await {
+                // One flipped bit in the frame's header is corrected.
+                answer if fill.is_none() && range.start < FILLER.len() => {
+                    assert_eq!(answer, Ok(ResponseBody::Entry(last.clone())));
+                }
                 Ok(ResponseBody::Entry(damaged)) => assert_ne!(damaged, last),
                 Err(BookieError::Damaged | BookieError::Io) => {}
                 answer => panic!("{answer:?} after {fill:?} at {range:?}"),
@@ -87,6 +91,19 @@ async fn unwritten_cell_anywhere_in_the_last_frame_is_a_torn_write() {
 }
 
 #[tokio::test]
+async fn damage_to_the_first_unused_cell_costs_nothing() {
+    let last = entry(LEDGER, 2, "payload");
+    let mut one = crashed(&last).await;
+    one.kind.edit(ENTRIES, |file| {
+        let unused = frame_of(file, &last) + 3 * FILLER.len();
+        file[unused..][..FILLER.len()].fill(0);
+    });
+    one.kind.start().await;
+    assert_eq!(one.ask(read(2)).await, found(2));
+    assert_eq!(one.ask(read(3)).await, Err(BookieError::NoSuchEntry));
+}
+
+#[tokio::test]
 async fn payload_that_looks_like_filler_is_replayed() {
     // The entry's header and digest take 36 bytes.
     let payload = [&[0; 28][..], &FILLER.repeat(40)].concat().into();
@@ -101,7 +118,7 @@ async fn damaged_frame_header_puts_only_its_ledger_in_limbo_until_it_is_deleted(
     let mut one = crashed(&entry(LEDGER, 2, "payload")).await;
     one.kind.edit(ENTRIES, |file| {
         let at = frame_of(file, &entry(LEDGER, 1, "payload"));
-        file[at] ^= 1;
+        file[at] ^= 0xff;
     });
     one.kind.start().await;
     assert_eq!(one.ask(read(0)).await, found(0));

@@ -33,13 +33,31 @@ fn used_bytes(disk: &CrashDisk, store: &str) -> usize {
 
 #[tokio::test]
 async fn space_that_was_not_worth_a_compaction_is_returned_when_others_fill_the_disk() {
-    let one = filled(FILE, &[OTHER, LedgerId(50), LedgerId(51)], None).await;
-    let bytes = || used_bytes(&one.kind.disk, FILE);
+    let mut one = filled(FILE, &[OTHER, LedgerId(50), LedgerId(51)], None).await;
+    let disk = one.kind.disk.clone();
+    let bytes = || used_bytes(&disk, FILE);
     one.kind.bookies().delete_ledgers([OTHER]).await.expect("it serves");
+    one.kind.restart().await;
     let before = bytes();
     one.kind.disk.say_free(0);
     one.kind.bookies().delete_ledgers([]).await.expect("it serves");
     assert!(bytes() + 1_000_000 < before, "{} of {before} bytes", bytes());
+}
+
+#[tokio::test]
+async fn opening_compacts_the_index_once_half_of_its_entries_are_deleted() {
+    let mut one = filled(FILE, &[OTHER, LedgerId(50), LedgerId(51)], None).await;
+    for ledger in [OTHER, LedgerId(50)] {
+        one.kind.bookies().delete_ledgers([ledger]).await.expect("it serves");
+    }
+    one.kind.stop();
+    let before = used_bytes(&one.kind.disk, FILE);
+    one.kind.start().await;
+    assert!(used_bytes(&one.kind.disk, FILE) + 2_000_000 < before);
+    assert_eq!(one.ask(read(3)).await, found(3));
+    one.kind.stop();
+    let counted = opening::opened(&one.kind.disk).read(inline::freed_and_left);
+    assert_eq!(counted, Ok(None), "the next opening does not compact again");
 }
 
 #[tokio::test]
