@@ -6,6 +6,7 @@
 use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
+use std::time::Duration;
 
 use georepl_replicator::metrics::ReplicationState;
 use georepl_replicator::pulsar::source::{Begin, CursorError, CursorOptions, Gap};
@@ -17,6 +18,8 @@ use super::{Next, Outcome, Supervisor, drain, subscriptions};
 use crate::manager::replication::{Finish, Phase, Wait};
 use crate::manager::{Start, monitor, pause, source, stall};
 
+const STANDBY_DELAY: Duration = Duration::from_secs(2);
+const STANDBY_DELAY_PER_TOPIC: Duration = Duration::from_millis(8);
 const STOPPED: Next = Next::Finish(Finish::StoppedOrFailed);
 
 impl Supervisor {
@@ -198,8 +201,11 @@ impl Supervisor {
                 STOPPED
             }
             CursorError::Standby(_) => {
+                let detail = format!("{detail} in cluster {}", source.name());
                 self.wait_for(OwnedElsewhere, "standby", detail, 0);
-                Next::Standby(source.survey_interval() * 2 / 5)
+                // Each replication to the remote holds its quota.
+                let topics = u32::try_from(Arc::strong_count(&self.quota)).unwrap_or(u32::MAX);
+                Next::Standby(STANDBY_DELAY.max(STANDBY_DELAY_PER_TOPIC * topics))
             }
             CursorError::Unavailable(_) => {
                 self.wait_for(Retrying, "source-unavailable", detail, earlier.backlog);

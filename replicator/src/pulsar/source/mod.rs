@@ -63,7 +63,7 @@ use crate::verify::{Item, Scan, Stored};
 const CONCURRENT_REQUESTS: usize = 16;
 const SURVEY_INTERVAL_MIN: Duration = Duration::from_secs(5);
 /// Limits the surveys of all topics together to about 50 per second.
-const SURVEY_INTERVAL_PER_ANCHOR: Duration = Duration::from_millis(20);
+const SURVEY_INTERVAL_PER_CURSOR: Duration = Duration::from_millis(20);
 
 /// A Pulsar cluster to replicate from. One value serves all its topics.
 pub struct PulsarSource {
@@ -72,8 +72,10 @@ pub struct PulsarSource {
     requests: Semaphore,
     /// One permit per byte.
     prefetch: Arc<Semaphore>,
-    /// The anchors that this process has tried to open, with the last position that it had in each.
-    anchors: Mutex<HashMap<AnchorKey, Option<Stamp>>>,
+    /// Each open cursor holds a clone.
+    open_cursors: Arc<()>,
+    /// The last position that this process had in each anchor.
+    anchors: Mutex<HashMap<AnchorKey, Stamp>>,
 }
 
 /// The topic and the subscription.
@@ -107,6 +109,7 @@ impl PulsarSource {
             name,
             requests: Semaphore::new(CONCURRENT_REQUESTS),
             prefetch: Arc::new(Semaphore::new(prefetch::POOL_BYTES)),
+            open_cursors: Arc::default(),
             anchors: Mutex::default(),
         }))
     }
@@ -149,7 +152,7 @@ impl PulsarSource {
         options: &CursorOptions,
     ) -> Result<Arc<PulsarCursor>, CursorError> {
         let key = (topic.to_owned(), self.anchor_name(remote));
-        let remembered = *self.anchors.lock().entry(key).or_default();
+        let remembered = self.anchors.lock().get(&key).copied();
         let open = async {
             let (anchor, erased) =
                 Anchor::connect(self.clone(), topic, remote, options.evict).await?;
@@ -168,12 +171,6 @@ impl PulsarSource {
         self.unsubscribe(topic, &name).await?;
         self.anchors.lock().remove(&(topic.to_owned(), name));
         Ok(())
-    }
-
-    /// The time between two polls of one topic. It grows with the number of topics.
-    pub fn survey_interval(&self) -> Duration {
-        let anchors = u32::try_from(self.anchors.lock().len()).unwrap_or(u32::MAX);
-        SURVEY_INTERVAL_MIN.max(SURVEY_INTERVAL_PER_ANCHOR * anchors)
     }
 
     /// The tenants. It needs a superuser.
@@ -256,7 +253,13 @@ impl PulsarSource {
         self.cluster.owner(&self.entrance().await?, topic).await
     }
 
-    fn remember(&self, topic: &str, anchor: &str, stamp: Option<Stamp>) {
+    /// The time between two polls of one topic.
+    fn survey_interval(&self) -> Duration {
+        let cursors = u32::try_from(Arc::strong_count(&self.open_cursors)).unwrap_or(u32::MAX);
+        SURVEY_INTERVAL_MIN.max(SURVEY_INTERVAL_PER_CURSOR * cursors)
+    }
+
+    fn remember(&self, topic: &str, anchor: &str, stamp: Stamp) {
         self.anchors.lock().insert((topic.to_owned(), anchor.to_owned()), stamp);
     }
 

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
+use super::PulsarSource;
 use super::anchor::{Anchor, Loaded, start_at};
 use super::error::CursorError;
 use super::ledgers::ORIGIN;
@@ -62,6 +63,7 @@ pub(super) struct Session {
     surveys: u32,
     next_survey: Instant,
     next_ack: Instant,
+    _counted: Arc<()>,
 }
 
 struct Reader {
@@ -82,6 +84,8 @@ impl Session {
         let queue = Mutex::new(Queue::new(record.place, record.progress.clone()));
         let status = watch::Sender::new(Status { gap: record.gap, ..Status::default() });
         let mut session = Self {
+            _counted: anchor.source.open_cursors.clone(),
+            next_survey: next_survey(&anchor.source),
             anchor,
             shared: Arc::new(Shared { queue, wake: Notify::new(), status }),
             machine: record.machine(),
@@ -93,7 +97,6 @@ impl Session {
             awaited: None,
             reopenings: 0,
             surveys: 0,
-            next_survey: Instant::now(),
             next_ack: Instant::now(),
         };
         session.take_survey(&internals, is_stamped, unix_time_ms())?;
@@ -120,9 +123,9 @@ impl Session {
         self.regulate().await?;
         if self.next_survey <= Instant::now() {
             news.shrink_to_fit();
-            self.review().await?;
+            Box::pin(self.review()).await?;
         }
-        let is_dirty = self.follow_queue() != self.stamped && !self.record.is_blocked();
+        let is_dirty = Some(self.follow_queue()) != self.stamped && !self.record.is_blocked();
         if is_dirty && self.next_ack <= Instant::now() {
             self.acknowledge();
         }
@@ -195,6 +198,7 @@ impl Session {
     /// Stores the final place, after the withheld entries at the end of the topic.
     pub(super) async fn finish(&mut self) -> Result<(), CursorError> {
         self.close_reader();
+        self.survey().await?;
         self.probe().await?;
         self.store().await?;
         self.anchor.seat.close().await.map_err(Into::into)
@@ -205,7 +209,7 @@ impl Session {
     }
 
     /// Updates the record from the queue, and returns its stamp.
-    pub(super) fn follow_queue(&mut self) -> Option<Stamp> {
+    pub(super) fn follow_queue(&mut self) -> Stamp {
         let (queue, record) = (self.shared.queue.lock(), &mut self.record);
         record.place = queue.place();
         record.progress.clone_from(&queue.progress);
@@ -215,7 +219,7 @@ impl Session {
         if let Some((_, time)) = self.milestone.take_if(|(end, _)| *end <= record.place) {
             record.caught_up_ms = time;
         }
-        Some(record.stamp())
+        record.stamp()
     }
 
     pub(super) fn close_reader(&mut self) {
@@ -366,15 +370,11 @@ impl Session {
         let mut queue = self.shared.queue.lock();
         queue.entry_bytes = internals.bytes / internals.entries().max(1);
         queue.unread = internals.ledgers.count(self.machine.place(), internals.ledgers.end());
-        // The jitter spreads the topics that were opened together.
-        let interval = self.anchor.source.survey_interval().mul_f64(1.0 - fastrand::f64() / 4.0);
-        self.next_survey = Instant::now() + interval;
         Ok(())
     }
 
-    /// Surveys the topic, and moves past the withheld entries at its end.
-    pub(super) async fn probe(&mut self) -> Result<(), CursorError> {
-        self.survey().await?;
+    /// Examines the end of the topic after a survey, unless entries are waiting.
+    async fn probe(&mut self) -> Result<(), CursorError> {
         self.advance().await?;
         if !self.record.is_blocked() && self.shared.queue.lock().first().is_none() {
             self.machine.probe();
@@ -385,21 +385,24 @@ impl Session {
 
     /// The periodic work.
     async fn review(&mut self) -> Result<(), CursorError> {
-        let caught_up_ms = self.stamped.map(|stamp| stamp.caught_up_ms);
-        Box::pin(self.probe()).await?;
+        let surveyed = self.survey().await;
+        self.next_survey = next_survey(&self.anchor.source);
+        if let Err(CursorError::Unavailable(why)) = &surveyed {
+            // Entries without holes need no admin API.
+            tracing::debug!(topic = &*self.anchor.topic, "cannot poll the topic: {why}");
+            return Ok(());
+        }
+        surveyed?;
+        self.probe().await?;
         if self.reader.as_mut().is_none_or(|reader| reader.prefetch.review()) {
             self.shared.queue.lock().shrink();
         }
         self.surveys += 1;
         let stamp = self.follow_queue();
-        let has_moved = self.stored.as_ref().is_none_or(|it| it.place != self.record.place);
         if !self.surveys.is_multiple_of(SURVEYS_PER_CHECKPOINT) {
-            // An idle topic does not get a write for each new time.
-            if self.stamped.map(|it| it.place) == stamp.map(|it| it.place) && caught_up_ms.is_some()
-            {
-                self.stamped = stamp;
-            }
-        } else if has_moved {
+            // An idle topic does not get an ack for each new time.
+            self.stamped.iter_mut().for_each(|sent| sent.caught_up_ms = stamp.caught_up_ms);
+        } else if self.stored.as_ref().is_none_or(|stored| stored.place != stamp.place) {
             self.write().await?;
         }
         Ok(())
@@ -468,6 +471,11 @@ impl Session {
             is_modified
         });
     }
+}
+
+/// The jitter spreads the topics that were opened together.
+fn next_survey(source: &PulsarSource) -> Instant {
+    Instant::now() + source.survey_interval().mul_f64(1.0 - fastrand::f64() / 4.0)
 }
 
 /// A broker setting decides whether consumers get this prefix, and checksums must not depend on it.

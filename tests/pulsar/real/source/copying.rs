@@ -76,6 +76,7 @@ fn compacted_history_is_copied_before_the_retained_entries() {
 }
 
 #[test]
+#[ignore = "slow: .ci/full servers"]
 fn two_way_replication_follows_new_topics_and_partitions_and_does_not_loop() {
     let route = Route::new(&SHARED);
     let (namespace, west, east) = (&route.namespace, &route.west, &route.east);

@@ -98,6 +98,7 @@ fn transactions_and_faults_of_both_clusters_lose_and_repeat_nothing() {
 }
 
 #[test]
+#[ignore = "slow: .ci/full servers"]
 fn cut_links_to_the_source_and_the_remote_lose_and_repeat_nothing() {
     let clusters = &*crate::real::SHARED;
     let mut route = Route::new(clusters);

@@ -53,6 +53,7 @@ fn deleted_backlog_that_was_seen_blocks_until_the_gap_is_accepted() {
 }
 
 #[test]
+#[ignore = "slow: .ci/full servers"]
 fn expired_backlog_that_was_never_seen_is_reported_until_it_is_dismissed() {
     let route = Route::new(&SHARED);
     let topic = route.topic("t");
@@ -76,6 +77,7 @@ fn expired_backlog_that_was_never_seen_is_reported_until_it_is_dismissed() {
 }
 
 #[test]
+#[ignore = "slow: .ci/full servers"]
 fn recreated_topic_blocks_a_running_and_a_new_process() {
     let route = Route::new(&SHARED);
     let topic = route.topic("t");
