@@ -65,7 +65,9 @@ impl Admin {
             };
             let cursors = state.anchors.iter().map(|(remote, anchor)| {
                 let status = self.explain_anchor(&topic, remote, anchor);
-                let is_stopped = status.reason == "not-running" && status.stopped.is_none();
+                let is_stopped = status.reason == "not-running"
+                    && status.stopped.is_none()
+                    && anchor.is_recorded;
                 let paused = source::paused_for(&anchor.notes).is_some();
                 CursorStatus {
                     cursor: source.anchor_name(remote),
@@ -165,7 +167,17 @@ impl Admin {
                      <address of {remote}> {topic}"
                 );
                 let since = stall.map_or(Duration::ZERO, |(ago, ..)| ago);
-                ("not-running", since, *backlog > 0 || stall.is_some(), Some(why))
+                let why = if anchor.is_recorded {
+                    why
+                } else {
+                    format!("no position is stored, and {why}")
+                };
+                (
+                    "not-running",
+                    since,
+                    *backlog > 0 || stall.is_some() || !anchor.is_recorded,
+                    Some(why),
+                )
             }
         };
         let why: Vec<_> = why.into_iter().chain(gap_text).collect();
@@ -248,7 +260,10 @@ impl Admin {
         cursor.close().await?;
         let CursorMove { skipped, sent_again, .. } = report;
         tracing::warn!(topic, remote, skipped, sent_again, "an operator moved the cursor");
-        Ok(report)
+        Ok(CursorMove {
+            unrecoverable: anchor.gap.map(|gap| format!("accepted the {gap}")),
+            ..report
+        })
     }
 }
 

@@ -253,7 +253,7 @@ impl World for Model {
         self.seen = 0;
         match action {
             Action::Append { is_marker } => {
-                self.ledgers.last_mut().unwrap().push(is_marker);
+                self.ledgers.last_mut().expect("the action is enabled").push(is_marker);
                 self.left.appends -= 1;
             }
             Action::Rollover => {
@@ -278,7 +278,7 @@ impl World for Model {
                 self.stamp = None;
             }
             Action::Dispatch => {
-                let next = self.listed().next(self.reader.read).unwrap();
+                let next = self.listed().next(self.reader.read).expect("the action is enabled");
                 self.reader.read = Place::after(next);
                 if !self.is_marker(next) {
                     self.reader.in_flight.push_back(next);
@@ -291,10 +291,10 @@ impl World for Model {
             }
             Action::Poll => self.request = Some((Question::Survey, None)),
             Action::Handle => {
-                let (question, _) = self.request.take().unwrap();
+                let (question, _) = self.request.take().expect("the action is enabled");
                 self.request = Some((question, Some(self.answer(question))));
             }
-            Action::Respond => match self.request.take().unwrap() {
+            Action::Respond => match self.request.take().expect("the action is enabled") {
                 (_, Some(Answer::Survey(ledgers, named, is_stamped))) => {
                     self.machine.surveyed(Survey::new(ledgers, named, is_stamped));
                     self.machine.probe();
@@ -331,7 +331,7 @@ impl World for Model {
                 self.left.restarts -= 1;
             }
             Action::AcceptGap => {
-                let at = self.blocking.take().unwrap().to;
+                let at = self.blocking.take().expect("the action is enabled").to;
                 self.restart(at, Machine::new(at, None, None));
                 (self.stored, self.request) = (at, Some((Question::Survey, None)));
             }

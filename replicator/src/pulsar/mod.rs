@@ -191,6 +191,12 @@ impl PulsarRemote {
             return Ok(());
         }
         let Err(refused) = admin.create(topic, count).await else { return Ok(()) };
+        let refused = match refused {
+            PulsarError::Unfit(why) => PulsarError::Unfit(format!(
+                "cannot create {topic} at the remote: {why}; its namespace must exist there, and the role must be allowed to create topics"
+            )),
+            other => other,
+        };
         // Somebody else may have been faster.
         partitions(&entrance, topic).await?.map(drop).ok_or(refused)
     }

@@ -12,6 +12,9 @@ use super::consumer::{EXCLUSIVE, FAILOVER, KEY_SHARED, SHARED, Subscribe};
 use super::error::PulsarError;
 use super::wire::{MessageId, ServerError};
 
+/// The fixed part of a non-durable subscription's name.
+pub(super) const READER: &str = "georepl-reader";
+
 /// Subscribes to one topic, and remembers the name prefix and the type that the broker accepted.
 pub(super) struct Subscriber<'a> {
     connection: &'a Arc<Connection>,
@@ -81,7 +84,7 @@ impl<'a> Subscriber<'a> {
         start: MessageId,
     ) -> Result<Seat, PulsarError> {
         let prefix = self.prefix.as_ref().map_or_else(String::new, |prefix| format!("{prefix}-"));
-        let name = format!("{prefix}georepl-reader-{:016x}", fastrand::u64(..));
+        let name = format!("{prefix}{READER}-{:016x}", fastrand::u64(..));
         let subscribe = Subscribe {
             sub_type: self.types[0],
             start: Some(start),

@@ -50,7 +50,7 @@ pub(super) async fn run(args: ReplicateArgs, interrupt: Interrupt) -> Result<Hea
         let exchange = async |connection: &mut Connection| {
             accepted = true;
             let on_progress = |progress| {
-                log_stalls(&progress, &mut logged);
+                log_stalls(&progress, follow, &mut logged);
                 latest = progress;
             };
             Ok((connection.report_with(on_progress).await?, connection.is_interrupted()))
@@ -104,16 +104,16 @@ struct Logged {
     gap: Option<String>,
 }
 
-/// Without a terminal there is no progress line, so each stall gets one line in the log. A gap
-/// always gets one.
-fn log_stalls(progress: &Value, logged: &mut BTreeMap<String, Logged>) {
+/// Without a terminal there is no progress line, so each stall gets one line in the log. With
+/// `--follow`, a gap always gets one.
+fn log_stalls(progress: &Value, follow: bool, logged: &mut BTreeMap<String, Logged>) {
     let topics = progress["topics"].as_array().into_iter().flatten();
     let topics = topics.filter(|topic| topic["retrying"] == true || topic["gap"].is_string());
     for it in topics.flat_map(Progress::deserialize) {
         let Progress { topic, published, why, retrying, waiting, gap, .. } = it;
         let last = logged.entry(topic.clone()).or_default();
         let stall = Some((published, waiting));
-        if let Some(gap) = gap.as_ref().filter(|_| gap != last.gap) {
+        if let Some(gap) = gap.as_ref().filter(|_| follow && gap != last.gap) {
             say(format_args!("{topic}: {gap}"));
         }
         if retrying && stall != last.stall {

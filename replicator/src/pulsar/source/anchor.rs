@@ -101,13 +101,17 @@ impl Anchor {
         let (found, expired) = (subscription.record(&self.name)?, subscription.expired);
         let stored = found.clone().filter(|record| record.topic == *self.topic);
         let Some(mut record) = stored.clone() else {
-            // A partition that inherited the anchor was created after the replication.
-            let begin = if found.is_some() { &Begin::Earliest } else { begin };
-            let mut record = Record { expired, ..self.new_record(begin, &internals).await? };
+            let (mut record, is_stamped) = match &found {
+                Some(parent) => {
+                    let anchor = internals.cursor(&self.name)?;
+                    subscription.inherit(parent, &self.topic, &internals, anchor)
+                }
+                None => (Record { expired, ..self.new_record(begin, &internals).await? }, true),
+            };
             if let Some(Stamp { place: from, .. }) = remembered {
                 record.gap = Some(Gap { kind: GapKind::AnchorLost, from, to: record.floor() });
             }
-            return Ok(Loaded { record, stored, internals, is_stamped: true, expired });
+            return Ok(Loaded { record, stored, internals, is_stamped, expired });
         };
         let stamp = internals.cursor(&self.name)?.stamp.or(erased);
         let is_stamped = stamp.is_some_and(|stamp| record.advance(stamp));
@@ -126,12 +130,15 @@ impl Anchor {
             Begin::Latest => ledgers.end(),
             Begin::Time(time) => self.source.place_at_time(topic, *time).await?,
             Begin::Subscription(name) => {
-                let missing = || {
-                    CursorError::Refused(format!(
+                let Some(cursor) = internals.cursors.get(name) else {
+                    // An anchor without a replication would only retain a backlog.
+                    self.seat.close().await?;
+                    self.source.unsubscribe(topic, &self.name).await?;
+                    return Err(CursorError::Refused(format!(
                         "{topic} has no subscription {name} to start at; choose another start"
-                    ))
+                    )));
                 };
-                internals.cursors.get(name).ok_or_else(missing)?.mark_delete
+                cursor.mark_delete
             }
         };
         let (place, history_end) = start_at(place, internals);

@@ -7,10 +7,12 @@ use serde_json::Value;
 
 use super::PulsarSource;
 use super::error::CursorError;
+use super::rest::not_shown;
 use crate::partition::root;
 use crate::pulsar::PulsarRemote;
 use crate::pulsar::admin::{Admin, topic_path};
 use crate::pulsar::check::{Finding, Grade};
+use crate::pulsar::subscription::READER;
 use crate::pulsar::wire::MessageId;
 
 /// The result of one check. It serializes like a [`Finding`], and has more aspects.
@@ -28,6 +30,7 @@ pub struct Checked {
 }
 
 type Outcome = (Grade, String);
+type Judge = fn(&Value) -> Outcome;
 
 impl Checked {
     fn new(topic: Option<&str>, aspect: &str, (grade, detail): Outcome) -> Self {
@@ -48,10 +51,16 @@ impl PulsarSource {
         let checked = |aspect, outcome| Checked::new(Some(topic), aspect, outcome);
         let readable = async {
             self.inspect(topic).await?;
-            self.reader(topic, MessageId::LATEST).await?.close().await?;
-            Ok::<_, CursorError>(())
+            let reader = self.reader(topic, MessageId::LATEST).await?;
+            let is_shown = self.subscriptions(topic).await?.keys().any(|it| it.contains(READER));
+            reader.close().await?;
+            Ok::<_, CursorError>(is_shown)
         };
-        if let Err(error) = Box::pin(readable).await {
+        let readable = Box::pin(readable).await;
+        if readable == Ok(false) {
+            return vec![checked("source-access", (Grade::Failed, not_shown(READER).to_string()))];
+        }
+        if let Err(error) = readable {
             let remedy = if matches!(error, CursorError::Refused(_)) {
                 "; grant the role consume"
             } else {
@@ -61,7 +70,7 @@ impl PulsarSource {
         }
         let mut findings =
             vec![checked("source-access", ok("the role can read the topic and its stats"))];
-        let policies: [(_, _, fn(&Value) -> Outcome); 4] = [
+        let policies: [(_, _, Judge); 4] = [
             ("source-ttl", "messageTTL", ttl),
             ("source-backlog-quota", "backlogQuotaMap", quota),
             ("source-subscription-expiry", "subscriptionExpirationTime", expiry),

@@ -6,7 +6,7 @@ use georepl_cursor::{Place, Progress};
 
 use super::PulsarSource;
 use super::error::CursorError;
-use super::ledgers::Ledgers;
+use super::ledgers::{Ledgers, ORIGIN};
 use super::machine::{Gap, Question, Step};
 use super::record::Record;
 use super::rest::{Cursor, Internals};
@@ -29,6 +29,8 @@ pub struct TopicState {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct AnchorState {
+    /// False if no process has stored a position with the anchor.
+    pub is_recorded: bool,
     /// Everything before this place is replicated.
     pub place: Place,
     /// The retained entries after it, including markers. The compacted history counts as one.
@@ -60,22 +62,33 @@ impl PulsarSource {
             else {
                 continue;
             };
-            let stored = subscription.record(&name)?.filter(|record| record.topic == topic);
-            let mut record =
-                stored.unwrap_or_else(|| Record::new(topic, internals.ledgers.start()));
-            let is_stamped = cursor.stamp.is_some_and(|stamp| record.advance(stamp));
+            let stored = subscription.record(&name)?;
+            let is_recorded = stored.is_some();
+            let (mut record, is_stamped) = match stored {
+                Some(mut record) if record.topic == topic => {
+                    let is_stamped = cursor.stamp.is_some_and(|stamp| record.advance(stamp));
+                    (record, is_stamped)
+                }
+                Some(parent) => subscription.inherit(&parent, topic, &internals, cursor),
+                None => (Record::new(topic, internals.ledgers.start()), true),
+            };
             if subscription.consumer.is_none() && !record.is_blocked() {
                 let found =
                     self.find_gap(&record, &internals, cursor, is_stamped, subscription.expired);
                 found.await?.into_iter().for_each(|gap| record.add_gap(gap));
+            }
+            if record.place == ORIGIN && record.history_end.is_none() && record.gap.is_none() {
+                record.place = internals.ledgers.start();
             }
             let has_history = record.place < record.floor();
             let Record { place, gap, progress, notes, .. } = record;
             let backlog =
                 internals.ledgers.count(place, internals.ledgers.end()) + u64::from(has_history);
             let owner = subscription.consumer;
-            anchors
-                .insert(remote.into(), AnchorState { place, backlog, owner, gap, progress, notes });
+            anchors.insert(
+                remote.into(),
+                AnchorState { is_recorded, place, backlog, owner, gap, progress, notes },
+            );
         }
         let (entries, bytes) = (internals.entries(), internals.bytes);
         Ok(TopicState { ledgers: internals.ledgers, entries, bytes, anchors })

@@ -254,7 +254,7 @@ impl PulsarSource {
     }
 
     /// The time between two polls of one topic.
-    fn survey_interval(&self) -> Duration {
+    pub fn survey_interval(&self) -> Duration {
         let cursors = u32::try_from(Arc::strong_count(&self.open_cursors)).unwrap_or(u32::MAX);
         SURVEY_INTERVAL_MIN.max(SURVEY_INTERVAL_PER_CURSOR * cursors)
     }

@@ -5,6 +5,7 @@
 //! the record of the same epoch.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use georepl_cursor::{Place, Position, Progress, Published};
 use georepl_storage::{EntryId, LedgerId};
@@ -33,6 +34,8 @@ pub(super) struct Record {
     pub(super) caught_up_ms: u64,
     /// The subscription's `totalMsgExpired` when it was last accounted for.
     pub(super) expired: u64,
+    /// The topic's TTL when it was last read. An operator may raise it before the next opening.
+    pub(super) ttl: Option<Duration>,
     pub(super) gap: Option<Gap>,
     /// The remote was not asked yet whether it has copies from an earlier anchor.
     pub(super) is_new: bool,
@@ -62,6 +65,8 @@ struct Stored {
     history_end: Option<Pair>,
     caught_up_ms: u64,
     expired: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    ttl_s: Option<u64>,
     gap: Option<(GapKind, Pair, Pair)>,
     new: bool,
     progress: BTreeMap<String, i64>,
@@ -96,6 +101,7 @@ impl Record {
             history_end: None,
             caught_up_ms: 0,
             expired: 0,
+            ttl: None,
             gap: None,
             is_new: true,
             progress: Progress::default(),
@@ -118,6 +124,7 @@ impl Record {
             history_end: it.history_end.map(place),
             caught_up_ms: it.caught_up_ms,
             expired: it.expired,
+            ttl: it.ttl_s.map(Duration::from_secs),
             gap: it.gap.map(|(kind, from, to)| Gap { kind, from: place(from), to: place(to) }),
             is_new: it.new,
             progress: Progress::from_properties(it.progress).map_err(|error| error.to_string())?,
@@ -136,6 +143,7 @@ impl Record {
             history_end: self.history_end.map(pair),
             caught_up_ms: self.caught_up_ms,
             expired: self.expired,
+            ttl_s: self.ttl.map(|ttl| ttl.as_secs()),
             gap: self.gap.map(|gap| (gap.kind, pair(gap.from), pair(gap.to))),
             new: self.is_new,
             progress: self.progress.to_properties(),

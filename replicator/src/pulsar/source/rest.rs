@@ -41,6 +41,8 @@ pub(super) struct Cursor {
 pub(super) struct Subscription {
     record: Option<String>,
     pub(super) expired: u64,
+    /// When the topic was created, in Unix milliseconds. 0 on brokers that do not report it.
+    created_ms: u64,
     /// The address of the connected consumer.
     pub(super) consumer: Option<String>,
 }
@@ -105,6 +107,24 @@ impl Internals {
 }
 
 impl Subscription {
+    /// The record of a partition that has inherited its anchor from partition 0, and whether only
+    /// expiry can have moved that anchor. It starts before every ledger, so the gap rules apply.
+    pub(super) fn inherit(
+        &self,
+        parent: &Record,
+        topic: &str,
+        internals: &Internals,
+        anchor: Cursor,
+    ) -> (Record, bool) {
+        let record = Record {
+            history_end: internals.is_compacted.then(|| internals.ledgers.start()),
+            caught_up_ms: parent.caught_up_ms.max(self.created_ms),
+            ttl: parent.ttl,
+            ..Record::new(topic, ORIGIN)
+        };
+        (record, anchor.mark_delete.entries == 0)
+    }
+
     /// The stored record. It may be that of another partition.
     pub(super) fn record(&self, name: &str) -> Result<Option<Record>, CursorError> {
         self.record.as_deref().map(Record::decode).transpose().map_err(|why| {
@@ -130,10 +150,13 @@ impl PulsarSource {
         let stats = self.get(&path).await?;
         let subscriptions = stats["subscriptions"].as_object().into_iter().flatten();
         let subscriptions = subscriptions.map(|(name, it)| {
-            let address = |consumer: &Value| consumer["address"].as_str().unwrap_or("?").to_owned();
+            let address = |consumer: &Value| {
+                consumer["address"].as_str().unwrap_or("?").trim_start_matches('/').to_owned()
+            };
             let subscription = Subscription {
                 record: it["subscriptionProperties"][PROPERTY].as_str().map(Into::into),
                 expired: it["totalMsgExpired"].as_u64().unwrap_or(0),
+                created_ms: stats["topicCreationTimeStamp"].as_u64().unwrap_or(0),
                 consumer: it["consumers"].get(0).map(address),
             };
             (name.clone(), subscription)
@@ -146,8 +169,7 @@ impl PulsarSource {
         topic: &str,
         name: &str,
     ) -> Result<Subscription, CursorError> {
-        let missing = || CursorError::Unavailable(format!("the subscription {name} was deleted"));
-        self.subscriptions(topic).await?.remove(name).ok_or_else(missing)
+        self.subscriptions(topic).await?.remove(name).ok_or_else(|| not_shown(name))
     }
 
     pub(super) async fn write_record(
@@ -194,7 +216,10 @@ impl PulsarSource {
 
     /// The message TTL that applies to the topic. `None` if it is off.
     pub(super) async fn ttl(&self, topic: &str) -> Result<Option<Duration>, CursorError> {
-        let seconds = self.policy(topic, "messageTTL").await?.as_u64();
+        let seconds = match self.policy(topic, "messageTTL").await {
+            Err(CursorError::Refused(_)) => return Ok(Some(ASSUMED_TTL)),
+            policy => policy?.as_u64(),
+        };
         Ok(seconds.filter(|seconds| *seconds > 0).map(Duration::from_secs))
     }
 
@@ -214,10 +239,7 @@ impl PulsarSource {
         if expired > 0 && expired != record.expired {
             return Ok(true);
         }
-        let ttl = match self.ttl(&record.topic).await {
-            Err(CursorError::Refused(_)) => Some(ASSUMED_TTL),
-            ttl => ttl?,
-        };
+        let ttl = self.ttl(&record.topic).await?.into_iter().chain(record.ttl).min();
         let behind = Duration::from_millis(unix_time_ms().saturating_sub(record.caught_up_ms));
         Ok(ttl.is_some_and(|ttl| ttl <= behind))
     }
@@ -255,6 +277,14 @@ impl PulsarSource {
         let body = if body.is_null() { String::new() } else { body.to_string() };
         Ok(Box::pin(Admin::of(&self.cluster.config)?.request(method, path, body)).await?)
     }
+}
+
+/// For a subscription to which we are connected.
+pub(super) fn not_shown(name: &str) -> CursorError {
+    CursorError::Refused(format!(
+        "the source's admin API does not show the subscription {name}; check that admin=URL \
+         belongs to the same cluster as the brokers"
+    ))
 }
 
 fn topic_resource(topic: &str, resource: &str) -> Result<String, CursorError> {

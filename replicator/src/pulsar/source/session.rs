@@ -102,6 +102,7 @@ impl Session {
         session.take_survey(&internals, is_stamped, unix_time_ms())?;
         session.advance().await?;
         session.record.expired = expired;
+        session.note_ttl().await;
         if !session.record.is_blocked() {
             session.write().await?;
             session.anchor.retain(&session.record, &internals).await?;
@@ -402,10 +403,20 @@ impl Session {
         if !self.surveys.is_multiple_of(SURVEYS_PER_CHECKPOINT) {
             // An idle topic does not get an ack for each new time.
             self.stamped.iter_mut().for_each(|sent| sent.caught_up_ms = stamp.caught_up_ms);
-        } else if self.stored.as_ref().is_none_or(|stored| stored.place != stamp.place) {
+            return Ok(());
+        }
+        self.note_ttl().await;
+        let current = (stamp.place, self.record.ttl);
+        if self.stored.as_ref().is_none_or(|stored| (stored.place, stored.ttl) != current) {
             self.write().await?;
         }
         Ok(())
+    }
+
+    /// After a failure the last known TTL stays.
+    async fn note_ttl(&mut self) {
+        let ttl = self.anchor.source.ttl(&self.anchor.topic).await;
+        self.record.ttl = ttl.unwrap_or(self.record.ttl);
     }
 
     /// Opens and closes the reader, and sends it permits.

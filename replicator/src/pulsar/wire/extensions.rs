@@ -4,7 +4,7 @@ use bytes::BufMut;
 use prost::Message;
 use prost::encoding::{bool as bool_field, bytes as bytes_field, int32, string};
 
-use super::{Lookup, MessageId, Packets, SIZE_BYTES, Subscribe, size};
+use super::{Lookup, MessageId, Packets, SIZE_BYTES, Schema, Subscribe, size};
 
 impl Packets {
     /// A lookup with its `advertised_listener_name`.
@@ -19,6 +19,9 @@ impl Packets {
     /// A subscribe with its `read_compacted`. A new durable subscription starts at the earliest entry.
     pub(in super::super) fn subscribe(subscribe: &Subscribe, read_compacted: bool) -> Self {
         let mut command = subscribe.encode_to_vec();
+        // Any other consumer keeps an application's consumer from registering the topic's first schema.
+        let schema = Schema { kind: AUTO_CONSUME, ..Schema::default() };
+        prost::encoding::message::encode(SCHEMA_FIELD, &schema, &mut command);
         if read_compacted {
             bool_field::encode(READ_COMPACTED_FIELD, &true, &mut command);
         }
@@ -100,3 +103,5 @@ const LISTENER_FIELD: u32 = 7;
 const READ_COMPACTED_FIELD: u32 = 11;
 const INITIAL_POSITION_FIELD: u32 = 13;
 const EARLIEST: i32 = 1;
+const SCHEMA_FIELD: u32 = 12;
+const AUTO_CONSUME: i32 = 21;

@@ -1,4 +1,4 @@
-//! The rules of `LogSource`.
+//! The rules of `LogSource`, and what the source's own applications may expect.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -39,6 +39,10 @@ impl Fixture {
 async fn exchange(stream: &mut TcpStream, command: impl Into<Command>, message: &[u8]) -> Command {
     let mut buffer = BytesMut::new();
     wire::put(&mut buffer, command, &[message]);
+    send(stream, buffer).await
+}
+
+async fn send(stream: &mut TcpStream, mut buffer: BytesMut) -> Command {
     stream.write_all_buf(&mut buffer).await.unwrap();
     loop {
         match Packet::take(&mut buffer, 1 << 20).unwrap() {
@@ -67,8 +71,8 @@ impl SourceFixture for Fixture {
         exchange(stream, wire::Producer { topic: self.topic(topic), ..Default::default() }, &[])
             .await;
         for (sequence_id, message) in (0..).zip(messages) {
-            let send = wire::Send { sequence_id, ..Default::default() };
-            let response = exchange(stream, send, &message.encode("test", sequence_id)).await;
+            let command = wire::Send { sequence_id, ..Default::default() };
+            let response = exchange(stream, command, &message.encode("test", sequence_id)).await;
             assert!(matches!(response, Command::SendReceipt(_)), "{response:?}");
         }
     }
@@ -88,4 +92,28 @@ async fn cursor_follows_the_rules_of_a_log_source() {
     };
     let fixture = Fixture { route: Route::new(&SHARED), config, created: Mutex::default() };
     check_source(&fixture).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn application_can_register_the_first_schema_while_georepl_follows() {
+    let route = Route::new(&SHARED);
+    let topic = route.topic("t");
+    let _following = route.shell.spawn(&route.line("replicate", &format!("{topic} --follow")));
+    SHARED.java_until(format!("admin west stats {topic}"), |stats| {
+        stats["subscriptions"]
+            .as_object()
+            .is_some_and(|anchor_and_reader| anchor_and_reader.len() == 2)
+    });
+    let broker = SHARED.servers.variable("WEST_BROKER");
+    let stream = &mut TcpStream::connect(broker.trim_start_matches("pulsar://")).await.unwrap();
+    exchange(stream, wire::Connect { protocol_version: Some(21), ..Default::default() }, &[]).await;
+    // `wire::Subscribe` has no field 12, which here is the schema STRING.
+    let field = |tag: u8, bytes: &[u8]| [&[tag << 3 | 2, bytes.len() as u8], bytes].concat();
+    let (numbers, schema) =
+        (vec![0x18, 0, 0x20, 1, 0x28, 1], field(12, &[0x0a, 0, 0x1a, 0, 0x20, 1]));
+    let subscribe = [field(1, topic.as_bytes()), field(2, b"app"), numbers, schema].concat();
+    let command = [vec![0x08, 4], field(4, &subscribe)].concat();
+    let [whole, own] = [4, 0].map(|more| (command.len() as u32 + more).to_be_bytes());
+    let response = send(stream, BytesMut::from(&[&whole, &own, &command[..]].concat()[..])).await;
+    assert!(matches!(response, Command::Success(_)), "{response:?}");
 }

@@ -57,16 +57,18 @@ fn deleted_backlog_that_was_seen_blocks_until_the_gap_is_accepted() {
 fn expired_backlog_that_was_never_seen_is_reported_until_it_is_dismissed() {
     let route = Route::new(&SHARED);
     let topic = route.topic("t");
+    route.admin(format!("ttl {} 1", route.namespace));
     route.produce(&topic, 0..2);
     route.replicate(&topic, 0);
     route.produce(&topic, 2..5);
-    route.admin(format!("ttl {} 1", route.namespace));
     let is_empty = |it: &serde_json::Value| it["subscriptions"]["georepl.east"]["msgBacklog"] == 0;
     georepl_tests::daemon::until("the expiry", || {
         SHARED.java.lock().ask(&[&format!("admin west expire {topic} georepl.east 1")]);
         is_empty(&route.admin(format!("stats {topic}"))).then_some(())
     });
     route.trim(&topic);
+    // An operator's first reaction must not erase the evidence.
+    route.admin(format!("ttl {} 86400", route.namespace));
     route.produce(&topic, 5..7);
     let report = route.replicate(&topic, 1);
     assert!(report["gap"].as_str().unwrap().starts_with("possible gap"), "{report}");
@@ -100,4 +102,23 @@ fn recreated_topic_blocks_a_running_and_a_new_process() {
     route.operate(&format!("skip {topic} --gap --yes"), 0);
     route.replicate(&topic, 0);
     route.arrive(&topic, 0..6);
+}
+
+#[test]
+fn partition_that_was_added_and_skipped_while_stopped_reports_a_gap() {
+    let route = Route::new(&SHARED);
+    let root = format!("persistent://{}/t", route.namespace);
+    route.admin(format!("partitioned {root} 1"));
+    route.replicate(&root, 0);
+    route.admin(format!("grow {root} 3"));
+    let [skipped, intact] = [1, 2].map(|index| format!("{root}-partition-{index}"));
+    route.produce(&intact, 0..2);
+    route.produce(&skipped, 0..2);
+    route.admin(format!("clear {skipped} georepl.east"));
+    route.trim(&skipped);
+    route.produce(&skipped, 2..4);
+    route.admin(format!("skip {skipped} georepl.east 1"));
+    assert!(route.replicate(&skipped, 1)["gap"].is_string());
+    route.arrive(&skipped, 2..4);
+    assert_eq!(route.replicate(&intact, 0)["published"], 2);
 }

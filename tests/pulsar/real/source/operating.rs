@@ -92,7 +92,16 @@ fn check_warns_of_policies_and_what_needs_a_region_is_refused() {
     until("the policies", || (shell.check(&both, 0, "warning") == expected).then_some(()));
     assert_eq!(shell.check(&format!("--from {west} {topic}-none"), 1, "failed"), ["source-access"]);
 
+    let [west_admin, east_admin] =
+        ["WEST_ADMIN", "EAST_ADMIN"].map(|it| SHARED.servers.variable(it));
+    let mixed = format!("--from {} {topic}", west.replace(&west_admin, &east_admin));
+    assert_eq!(shell.check(&mixed, 1, "failed"), ["source-access"]);
+    let unreplicated = route.topic("u");
+    shell.run(&route.line("replicate", &format!("{unreplicated} --start replicator")), 1);
+    assert!(route.why(&unreplicated).is_null(), "it leaves no anchor");
+
     for (line, status, words) in [
+        (format!("replicate {mixed} --to {east}"), 1, "admin=URL"),
         (route.line("replicate", &format!("{topic} --quarantine-after 1")), 2, "no quarantine"),
         (route.line("replicate", &format!("{topic}-none")), 1, "there is no topic"),
         (format!("publish --region {west} {topic} --input lines"), 2, "not a region"),
