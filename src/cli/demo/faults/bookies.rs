@@ -91,12 +91,15 @@ async fn until_noticed(
             );
         }
         let member = Member::of_ensemble(pipeline).await?;
+        let changes = async || ledgers::ensemble_changes(&pipeline.regions, &pipeline.topic).await;
+        let before = changes().await?;
         fail(&member.bookie);
         // Never all of it, so that there is some for the next ledger.
         pipeline.let_through(pipeline.allowed() + left.div_ceil(2).min(BURST_MESSAGES));
         match member.until_done_without(pipeline).await? {
-            Done::EnsembleChanged => return Ok(member.bookie),
-            Done::LedgerFull => repair(&member.bookie),
+            Done::EnsembleChanged if changes().await? > before => return Ok(member.bookie),
+            // A change before a ledger's first entry replaces its ensemble, so the audit cannot count it.
+            Done::EnsembleChanged | Done::LedgerFull => repair(&member.bookie),
         }
     }
 }
