@@ -70,7 +70,9 @@ fn index(at: Position) -> usize {
 }
 
 fn place(entries: usize) -> Place {
-    entries.checked_sub(1).map_or(Place::before(position(0)), |last| Place::after(position(last)))
+    entries
+        .checked_sub(1)
+        .map_or_else(|| Place::before(position(0)), |last| Place::after(position(last)))
 }
 
 impl Model {

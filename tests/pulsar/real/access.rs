@@ -59,7 +59,7 @@ async fn logins_are_checked_and_tokens_and_certificates_are_rotated() {
     guarded.check_names_what_is_wrong();
     guarded.oauth2_tokens_are_renewed().await;
     guarded.subscriptions_start_with_the_role().await;
-    guarded.token_is_refreshed_expires_and_is_renewed().await;
+    Box::pin(guarded.token_is_refreshed_expires_and_is_renewed()).await;
     Box::pin(guarded.certificates_are_rotated()).await;
 }
 
