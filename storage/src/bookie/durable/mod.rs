@@ -141,10 +141,10 @@ impl DurableBookies {
         (Self { bookies, registry }, failed)
     }
 
-    /// Lets a bookie whose file is lost begin another life, empty and in another instance, when it is next opened. The
-    /// index (`.redb`) must not be there, and is refused for ever if it is put back later. An entry file that is still
-    /// there is [set aside](Disk::set_aside). What the bookie had has one copy less:
-    /// look first whether others hold copies of all of it ([`LedgerClient::check`](crate::client::LedgerClient::check)).
+    /// Makes a bookie whose files are lost start empty, with a new instance ID, when it is next opened. Its index
+    /// (`.redb`) must be missing, and the old one is refused from then on. A remaining entry file is
+    /// [set aside](Disk::set_aside). Each of its entries loses a replica, so first check that other bookies have them all
+    /// ([`LedgerClient::check`](crate::client::LedgerClient::check)).
     ///
     /// If the future is dropped, the bookie may be renewed or not.
     ///
