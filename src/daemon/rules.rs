@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::num::{NonZeroU32, NonZeroU64};
 
-use georepl::Error;
 use georepl::manager::{Options, Pattern, Remote, Rule, Rules};
 use georepl::replicator::{Poison, Rate};
+use georepl::{Error, Region};
 
 use crate::config::file::{Config, RemoteTable, RuleTable, Size, Text};
 use crate::config::{self, Location, full_pattern};
@@ -154,14 +154,16 @@ fn check_remote(config: &Config, name: &str, table: &RemoteTable) -> Result<(), 
     if !is_name(name) {
         return Err(error("", &"a cluster name consists of letters, digits and `-:._`"));
     }
-    // An existing directory may have been renamed, and the manager checks its real name.
-    let own_name = match &config.region.0 {
-        Location::Directory(path) if path.exists() => None,
-        Location::Directory(path) => path.file_name().and_then(|name| name.to_str()),
-        Location::Cluster(cluster) => cluster.name(),
-        Location::Pulsar(pulsar) => pulsar.name(),
+    let is_own_name = match &config.region.0 {
+        // The directory of an existing region may have been renamed.
+        Location::Directory(path) => match Region::name_in(path) {
+            Some(stored) => stored == name,
+            None => path.ends_with(name),
+        },
+        Location::Cluster(cluster) => cluster.name() == Some(name),
+        Location::Pulsar(pulsar) => pulsar.name() == Some(name),
     };
-    if own_name == Some(name) {
+    if is_own_name {
         return Err(error("", &"the region has this name too; cluster names must differ"));
     }
     let (name_in_url, has_admin, client) = match &table.url.0 {

@@ -40,6 +40,18 @@ fn editors_variants_mean_the_same() {
     assert!(latin1.starts_with("g.toml, line 2: invalid UTF-8"), "{latin1}");
 }
 
+#[tokio::test]
+async fn remote_with_the_name_of_a_renamed_region_is_refused() {
+    let directory = tempfile::tempdir().unwrap();
+    let [old, new] = ["east", "north"].map(|name| directory.path().join(name));
+    georepl::Region::open(&old).await.unwrap().close().await.unwrap();
+    std::fs::rename(old, &new).unwrap();
+    let text = MINIMAL.replace("data/west", new.to_str().unwrap());
+    let error = load(&text).err().unwrap();
+    assert!(error.contains("remote.east: the region has this name too"), "{error}");
+    assert!(load(text.replace("east", "north")).is_ok());
+}
+
 #[test]
 fn error_names_key_and_line_and_never_a_secret() {
     let mut wrong = Vec::new();

@@ -337,7 +337,7 @@ fn lock(path: &Path) -> Result<File, OpenRegionError> {
     Ok(file)
 }
 
-fn read_manifest(path: &Path) -> Result<Option<Manifest>, OpenRegionError> {
+pub(super) fn read_manifest(path: &Path) -> Result<Option<Manifest>, OpenRegionError> {
     /// What every version of the manifest has.
     #[derive(Deserialize)]
     struct Versioned {

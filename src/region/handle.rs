@@ -238,6 +238,11 @@ impl Region {
         directory::lock_in(directory)
     }
 
+    /// The name of the region in this directory, which need not be open. `None` if it has no readable region. Blocks.
+    pub fn name_in(directory: &Path) -> Option<String> {
+        Some(directory::read_manifest(directory).ok()??.name)
+    }
+
     /// What of the region is no longer where it was opened. While something is, its bookies acknowledge nothing.
     pub fn misplaced(&self) -> Option<Misplaced> {
         self.disk().and_then(HeldDisk::gone)
