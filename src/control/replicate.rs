@@ -52,8 +52,20 @@ pub(super) async fn run(
     let budget = request.settings.memory_budget.map(Limit::MemoryBudget);
     let rate = request.remote_rate().map(|rate| Limit::RemoteRate(remote.name().to_owned(), rate));
     let overrides = [budget, rate].map(|it| it.map(|it| owner.overrides.begin(manager, it)));
-    let mut group = Group::start(manager, &remote, &request, selection).await;
-    let outcome = group.follow(owner, inbox, outbox).await;
+    let mut group = Group::new(manager, &remote, &request, selection);
+    let cancelled = tokio::select! {
+        biased;
+        () = group.start(&request.topics) => None,
+        () = inbox.end() => Some(Failure::failed("interrupted while starting; run the command again")),
+        () = owner.closing() => Some(owner.shut_down("run the command again")),
+    };
+    let outcome = match cancelled {
+        Some(failure) => {
+            group.stop().await;
+            Err(failure)
+        }
+        None => group.follow(owner, inbox, outbox).await,
+    };
     drop(overrides);
     let closed = target.close().await;
     outcome.and(closed)?;

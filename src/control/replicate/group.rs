@@ -15,7 +15,7 @@ use crate::control::protocol::{ReplicateRequest, Replicated, Reply, Until};
 use crate::control::request::{PROGRESS_INTERVAL, report};
 
 /// A progress report lists every topic, so many topics make reports less frequent.
-const PROGRESS_DELAY_PER_TOPIC: Duration = Duration::from_micros(200);
+const PROGRESS_DELAY_PER_TOPIC: Duration = Duration::from_millis(1);
 /// How long the start waits for operations such as `seek` or `resume` on its topics.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -42,7 +42,7 @@ struct Member {
 }
 
 impl<'a> Group<'a> {
-    pub(super) async fn start(
+    pub(super) fn new(
         manager: &'a Manager,
         remote: &'a Remote,
         request: &ReplicateRequest,
@@ -51,17 +51,27 @@ impl<'a> Group<'a> {
         let (options, until) = (request.options(manager.has_pulsar_source()), request.until);
         let selection = selection.filter(|_| until == Until::Stopped);
         let (members, index) = Default::default();
-        let mut group = Self { manager, remote, options, until, selection, members, index };
+        Self { manager, remote, options, until, selection, members, index }
+    }
+
+    /// Starts the topics, and waits for an operation that has locked one. Cancel-safe.
+    pub(super) async fn start(&mut self, topics: &[String]) {
+        let Self { manager, remote, options, .. } = *self;
         let deadline = Instant::now() + OPERATION_TIMEOUT;
-        for topic in &request.topics {
-            group.add(topic.clone(), options);
-            let member = group.members.last_mut().expect("it was just added");
+        for topic in topics {
+            self.add(topic.clone(), options);
+            let member = self.members.last_mut().expect("it was just added");
             while member.waits_for_operation(manager, remote) && Instant::now() < deadline {
                 sleep(RETRY_DELAY).await;
                 member.started = manager.start(topic, remote, options);
             }
         }
-        group
+    }
+
+    /// Stops the replications. The future waits until they have finished.
+    pub(super) fn stop(&self) -> impl Future<Output = ()> {
+        self.started().for_each(Replication::stop);
+        finished(&self.members)
     }
 
     /// Reports progress until all replications have finished, the client leaves, or the owner
@@ -101,8 +111,7 @@ impl<'a> Group<'a> {
                 break Err(error.into());
             }
         };
-        self.started().for_each(Replication::stop);
-        finished(&self.members).await;
+        self.stop().await;
         if outcome.is_err() {
             // The client adds these counts to those of the next owner.
             let _ = outbox.send(&Reply::Progress(report(self.report()))).await;
@@ -233,8 +242,8 @@ mod tests {
         let request =
             json!({ "to": "pulsar://127.0.0.1:1#east", "topics": [ORDERS], "until": Until::End });
         let request = serde_json::from_value(request).unwrap();
-        let (group, ()) =
-            tokio::join!(biased; Group::start(&manager, &east, &request, None), operation);
+        let mut group = Group::new(&manager, &east, &request, None);
+        tokio::join!(biased; group.start(&request.topics), operation);
         assert_eq!(group.started().count(), 1);
     }
 }
