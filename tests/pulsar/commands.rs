@@ -18,9 +18,10 @@ pub(crate) struct Shell(pub(crate) TempDir);
 pub(crate) struct Background(std::process::Child);
 
 impl Background {
-    pub(crate) fn says(&mut self, words: &str) {
-        let mut lines = BufReader::new(self.0.stderr.as_mut().unwrap()).lines();
-        assert!(lines.any(|line| line.unwrap().contains(words)), "it exited without {words:?}");
+    pub(crate) fn says(&mut self, words: &str) -> String {
+        let lines = BufReader::new(self.0.stderr.as_mut().unwrap()).lines();
+        let line = lines.map(Result::unwrap).find(|line| line.contains(words));
+        line.unwrap_or_else(|| panic!("it exited without {words:?}"))
     }
 
     #[cfg(feature = "interop")]

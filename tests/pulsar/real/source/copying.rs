@@ -120,3 +120,19 @@ fn directory_gets_each_message_once_across_runs() {
         .run(&format!("skip --region {} {topic} --remote backup --gap --yes", route.west), 0);
     assert_eq!(route.shell.json(&format!("replicate {between}"), 0)["topics"][0]["duplicate"], 5);
 }
+
+#[test]
+fn georepl_peer_gets_each_message_once_across_runs() {
+    let route = Route::new(&SHARED);
+    let topic = route.topic("t");
+    let mut server = route.shell.spawn("serve --region backup --listen 127.0.0.1:0");
+    let said = server.says("listening for peers on ");
+    let address = said.rsplit(' ').next().unwrap();
+    let between = format!("--from {} --to georepl://{address}#backup {topic}", route.west);
+    for numbers in [0..3, 3..5] {
+        route.produce(&topic, numbers.clone());
+        let report = route.shell.json(&format!("replicate {between}"), 0);
+        assert_eq!(report["topics"][0]["published"], numbers.count());
+    }
+    assert_eq!(route.shell.json(&format!("verify {between}"), 0)["topics"][0]["matched"], 5);
+}
