@@ -25,7 +25,7 @@ pub struct ManagedLedgerConfig {
     pub ledger_bytes_max: u64,
     /// Bytes of payload that may be reserved or unconfirmed at once. This bounds the memory of
     /// appends; who finds it used up waits. More: longer pauses of the storage pass unnoticed.
-    /// Default 64 MiB.
+    /// Default 32 MiB.
     pub append_bytes_in_flight_max: u32,
     /// The largest entry, in bytes. Default 5 MiB - 16 KiB: with what the bookies' protocol puts
     /// around it, it fits their frame of 5 MiB.
@@ -45,7 +45,7 @@ impl Default for ManagedLedgerConfig {
             password: Password::default(),
             ledger_entries_max: LEDGER_ENTRIES_DEFAULT,
             ledger_bytes_max: 2 << 30,
-            append_bytes_in_flight_max: 64 << 20,
+            append_bytes_in_flight_max: 32 << 20,
             entry_bytes_max: (5 << 20) - (16 << 10),
             retention: Retention::FOREVER,
             backlog_quota: None,

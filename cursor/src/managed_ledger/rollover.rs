@@ -195,6 +195,7 @@ impl Inner {
             }
             return Err(self.refusal_for(&error));
         }
+        next.inherit_send_limit(&old);
         let mut state = self.state.lock();
         let current = state.current.replace(Current::new(next));
         if let Some(old) = current {

@@ -123,6 +123,27 @@ async fn appends_wait_when_the_byte_budget_is_used_up() {
     assert_eq!(second.await.unwrap(), Ok(1));
 }
 
+#[tokio::test(start_paused = true)]
+async fn send_limit_survives_a_rollover() {
+    const ENTRIES: usize = 256;
+    let region = Region::new();
+    let config = ManagedLedgerConfig { ledger_entries_max: ENTRIES as u64, ..Default::default() };
+    let topic = region.topic_with(config).await;
+    let entry = Bytes::from(vec![7; 64 << 10]);
+    for entries in [ENTRIES, 1] {
+        let permit = topic.reserve((entries * entry.len()) as u64).await.unwrap();
+        topic.append_batch(permit, vec![entry.clone(); entries]).await.unwrap();
+    }
+    for bookie in &region.bookies {
+        region.faults.inject(bookie, Fault::HoldResponses);
+    }
+    let permit = topic.reserve(4 << 20).await.unwrap();
+    let batch = topic.append_batch(permit, vec![entry; 64]);
+    assert!(tokio::time::timeout(Duration::from_secs(1), batch).await.is_err());
+    let held = region.bookies.iter().map(|bookie| region.faults.held(bookie)).max();
+    assert!(held >= Some(64), "{held:?} in flight; a new writer starts with 16");
+}
+
 #[tokio::test]
 async fn concurrent_appenders_keep_call_order() {
     let topic = Region::new().topic().await;

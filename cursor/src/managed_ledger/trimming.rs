@@ -476,7 +476,8 @@ impl Inner {
         let mut deletions = self.deletions.lock();
         // Those that have ended.
         while deletions.try_join_next().is_some() {}
-        deletions.spawn_on(deletion, &self.runtime);
+        // Boxed, because the set keeps the memory of a finished task until the next call.
+        deletions.spawn_on(Box::pin(deletion), &self.runtime);
     }
 
     /// Ends the tasks that delete ledgers: those that do not end by then are dropped.

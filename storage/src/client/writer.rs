@@ -45,6 +45,12 @@ impl LedgerWriter {
         self.writing.append(payloads)
     }
 
+    /// Starts with the send limit that `previous` has reached, instead of growing it again from 1 MiB. Call it at a
+    /// rollover, before the first append.
+    pub fn inherit_send_limit(&self, previous: &Self) {
+        self.writing.inherit_send_limit(&previous.writing);
+    }
+
     /// Everything up to this entry is acknowledged. Once the ledger takes no more entries: or is known to be part of it,
     /// because a [`reader`](Self::reader) of this writer has learnt what others found.
     #[must_use]

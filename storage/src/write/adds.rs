@@ -384,6 +384,14 @@ impl Adds {
         InFlight { entries, bytes: self.length - self.confirmed.length }
     }
 
+    /// Frees the queue's memory if no add is pending.
+    #[cfg(feature = "io")]
+    pub(super) fn shrink(&mut self) {
+        if self.pending.is_empty() {
+            self.pending = VecDeque::new();
+        }
+    }
+
     /// Records a shortfall for each confirmed entry that a member has not acknowledged yet. The writer calls it when it
     /// stops waiting for those acks.
     pub(super) fn note_unacknowledged(&mut self) {

@@ -15,7 +15,7 @@ use fastrand::Rng;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
-use super::pacer::Pacer;
+use super::pacer::{self, Pacer};
 use super::{CloseError, Config, Error, Input, LeaseGuard, Machine, Output, WriterStats};
 use crate::exchange::RecordExchange;
 use crate::id::{BookieId, EntryId, LedgerId};
@@ -24,6 +24,7 @@ use crate::marks;
 use crate::metadata::{LedgerEnd, LedgerMetadata, RecordAnswer, RecordRequest, Version};
 use crate::read::Core;
 use crate::registry::{BookieRegistry, RegisteredBookie};
+use crate::send_limit::InFlight;
 use crate::shortfall::Shortfall;
 use crate::time::Time;
 use crate::transport::{CompletionSink, Response};
@@ -76,6 +77,9 @@ struct InboxState {
     next: EntryId,
     intake: Intake,
     wish: Wish,
+    /// The pacer's limit as of the driver's last turn.
+    send_limit: InFlight,
+    inherited_limit: Option<InFlight>,
 }
 
 /// Whether appends are taken.
@@ -109,6 +113,8 @@ pub(crate) fn start(
         next: EntryId::FIRST,
         intake: Intake::Open,
         wish: Wish::Nothing,
+        send_limit: pacer::INITIAL,
+        inherited_limit: None,
     };
     let inbox = Arc::new(Inbox { state: Mutex::new(state), arrived: Notify::new() });
     let lac = Arc::new(SharedLac::default());
@@ -159,6 +165,11 @@ impl Writing {
             self.inbox.arrived.notify_one();
         }
         Ok(first)
+    }
+
+    pub(crate) fn inherit_send_limit(&self, previous: &Self) {
+        let limit = previous.inbox.state.lock().send_limit;
+        self.inbox.state.lock().inherited_limit = Some(limit);
     }
 
     pub(crate) const fn lac(&self) -> &Arc<SharedLac> {
@@ -304,6 +315,10 @@ impl Driver {
                 let mut state = self.inbox.state.lock();
                 mem::swap(&mut state.appends, &mut appends);
                 mem::swap(&mut state.responses, &mut responses);
+                if let Some(limit) = state.inherited_limit.take() {
+                    pacer.inherit(limit);
+                }
+                state.send_limit = pacer.limit();
                 match state.wish {
                     Wish::Drop => Wish::Drop,
                     Wish::Close | Wish::Nothing => mem::replace(&mut state.wish, Wish::Nothing),
@@ -368,10 +383,22 @@ impl Driver {
                     self.machine.handle(self.core.clock.now(), Input::Record(answer));
                 }
                 () = self.inbox.arrived.notified() => {}
-                () = timer.as_mut(), if armed.is_some() => armed = None,
+                () = timer.as_mut(), if armed.is_some() => {
+                    armed = None;
+                    (appends, responses) = Default::default();
+                    self.release_buffers();
+                }
                 () = change_of(&mut self.bookies) => self.bookies_due = true,
             }
         }
+    }
+
+    /// An idle ledger must not keep the buffers of its last burst. A busy one regrows them once per timer interval.
+    fn release_buffers(&mut self) {
+        self.machine.adds.shrink();
+        let mut state = self.inbox.state.lock();
+        state.appends.shrink_to_fit();
+        state.responses.shrink_to_fit();
     }
 
     fn count(&mut self, now: Time, appends: &[Bytes]) {

@@ -16,7 +16,7 @@ use crate::id::{BookieId, EntryId};
 use crate::send_limit::{InFlight, SendLimit};
 use crate::time::Time;
 
-const INITIAL: InFlight = InFlight { entries: 4_096, bytes: 1 << 20 };
+pub(super) const INITIAL: InFlight = InFlight { entries: 4_096, bytes: 1 << 20 };
 /// At least the size of an entry's header and digest.
 const OVERHEAD_BYTES: u64 = 64;
 
@@ -53,6 +53,15 @@ impl Pacer {
             close: Close::NotRequested,
             wake_at: None,
         }
+    }
+
+    pub(super) const fn limit(&self) -> InFlight {
+        self.limit.get()
+    }
+
+    /// Continues from a limit that another writer has measured.
+    pub(super) const fn inherit(&mut self, limit: InFlight) {
+        self.limit = SendLimit::new(limit);
     }
 
     pub(super) const fn request_close(&mut self) {
