@@ -79,8 +79,12 @@ impl CompanionFile {
 
     pub(crate) fn read(&self, offset: u64, len: usize) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; len];
-        self.with(|file| file.read(offset, &mut bytes))?;
+        self.read_into(offset, &mut bytes)?;
         Ok(bytes)
+    }
+
+    pub(crate) fn read_into(&self, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
+        self.with(|file| file.read(offset, bytes))
     }
 
     /// Writes within the file's length.

@@ -92,12 +92,20 @@ impl Bookie {
             if changes.is_empty() && door == Door::Closed {
                 return;
             }
-            let mut asks = Vec::with_capacity(changes.len());
+            // Requests are moved one commit at a time, so a long queue is neither copied nor shifted.
+            let (mut asks, mut bytes) = (Vec::new(), 0);
             for change in changes.drain(..) {
                 match change {
-                    Change::Ask(ask) => asks.push(ask),
+                    Change::Ask(ask) => {
+                        bytes += ask.bytes();
+                        asks.push(ask);
+                    }
                     Change::List(done) => self.list(done),
                     Change::Delete(deletion) => writer.deletions.push_back(deletion),
+                }
+                if limit.is_reached(bytes) {
+                    self.serve_some(&mut asks, &mut writer.waits, &mut limit);
+                    bytes = asks.iter().map(Ask::bytes).sum();
                 }
             }
             while !asks.is_empty() {
@@ -123,7 +131,7 @@ impl Bookie {
         } else {
             vec![None; asks.len()]
         };
-        let (mut answered, mut waiting) = (Vec::with_capacity(asks.len()), Vec::new());
+        let (mut answered, mut waiting) = (Vec::with_capacity(answers.len()), Vec::new());
         let mut moved = BTreeSet::new();
         for (ask, answer) in asks.drain(..answers.len()).zip(answers) {
             if waits.contains(ask.request.ledger) || answer.is_none() {

@@ -34,12 +34,16 @@ impl CommitLimit {
     pub(super) fn take(self, sizes: impl Iterator<Item = usize>) -> (usize, usize) {
         let (mut count, mut bytes) = (0, 0);
         for size in sizes {
-            if bytes >= self.0 {
+            if self.is_reached(bytes) {
                 break;
             }
             (count, bytes) = (count + 1, bytes + size);
         }
         (count, bytes)
+    }
+
+    pub(super) const fn is_reached(self, bytes: usize) -> bool {
+        bytes >= self.0
     }
 
     pub(super) fn on_commit(&mut self, bytes: usize, took: Duration) {

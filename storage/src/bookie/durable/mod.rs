@@ -19,6 +19,7 @@ mod inline;
 mod layout;
 mod locations;
 mod open;
+mod read_buffers;
 mod reads;
 mod records;
 mod serving;

@@ -147,7 +147,8 @@ impl Bookie {
         &self,
         answers: impl IntoIterator<Item = (Ask, Result<ResponseBody, BookieError>)>,
     ) {
-        let mut batch = Vec::new();
+        let answers = answers.into_iter();
+        let mut batch = Vec::with_capacity(answers.size_hint().0);
         let mut to: Option<Arc<dyn CompletionSink>> = None;
         for (Ask { request, sink }, result) in answers {
             match &to {

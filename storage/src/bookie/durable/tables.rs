@@ -25,6 +25,7 @@ use super::extents::{BLOCK_BYTES, FreeList};
 use super::held::{self, HELD};
 use super::layout::Layout;
 use super::locations::{Group, Key, LOCATIONS, Location};
+use super::read_buffers;
 use super::records::{self, LEDGERS};
 use super::serving::Stop;
 use crate::bookie::rules::{self, LedgerRecord};
@@ -42,8 +43,6 @@ const PROBE: TableDefinition<'_, (), &[u8]> = TableDefinition::new("probe");
 /// How many entry IDs, from the last one back, are tried for an intact header with a LAC.
 const LAC_ENTRIES_MAX: usize = 16;
 
-/// Entries of one read share a buffer, so this also bounds the memory that one retained entry keeps alive.
-const READ_BYTES_MAX: u64 = 120 << 10;
 /// One read covers entries that are at most this far apart, as frames are.
 const READ_GAP_MAX: u64 = 64;
 
@@ -269,7 +268,8 @@ impl<'f> Snapshot<'f> {
             return Ok(());
         };
         let start = first.offset;
-        let bytes = Bytes::from(self.entries.file.read(start, (last.end() - start) as usize)?);
+        let read = |bytes: &mut [u8]| self.entries.file.read_into(start, bytes);
+        let bytes = read_buffers::filled((last.end() - start) as usize, read)?;
         answers.extend(run.drain(..).map(|(ledger, id, at)| {
             let stored = bytes.slice((at.offset - start) as usize..(at.end() - start) as usize);
             entry_at(ledger, id, stored).map(ResponseBody::Entry)
@@ -281,7 +281,7 @@ impl<'f> Snapshot<'f> {
 fn continues(run: &Run, next: Location) -> bool {
     let (Some((.., first)), Some((.., last))) = (run.first(), run.last()) else { return true };
     (last.end()..=last.end() + READ_GAP_MAX).contains(&next.offset)
-        && next.end() - first.offset <= READ_BYTES_MAX
+        && next.end() - first.offset <= read_buffers::BUFFER_BYTES as u64
 }
 
 /// The entry in these bytes, if its header has the right IDs. The reader checks the digest.

@@ -1,0 +1,73 @@
+//! Buffers for large reads, reused by all bookies of the process.
+//!
+//! Each bookie reads on its own thread, and glibc keeps freed memory per thread. Without reuse, a reader that moves from
+//! ledger to ledger would leave a full window of memory at every bookie.
+
+use std::{io, mem};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+/// Entries of one read share a buffer, so this also bounds the memory that one retained entry keeps alive.
+pub(super) const BUFFER_BYTES: usize = 120 << 10;
+/// A smaller read gets its own allocation, because memory budgets count only the bytes that were read.
+const USED_BYTES_MIN: usize = BUFFER_BYTES / 4 * 3;
+
+/// 15 MiB, which is what two commits of the remote confirm at once.
+const IDLE_MAX: usize = 128;
+
+static IDLE: Mutex<Vec<Vec<u8>>> = Mutex::new(Vec::new());
+
+struct Buffer(Vec<u8>);
+
+/// The `len` bytes that `read` provides. It must overwrite all of them.
+pub(super) fn filled(
+    len: usize,
+    read: impl FnOnce(&mut [u8]) -> io::Result<()>,
+) -> io::Result<Bytes> {
+    if !(USED_BYTES_MIN..=BUFFER_BYTES).contains(&len) {
+        let mut bytes = vec![0; len];
+        return read(&mut bytes).map(|()| bytes.into());
+    }
+    let idle = IDLE.lock().pop();
+    let mut buffer = Buffer(idle.unwrap_or_else(|| vec![0; BUFFER_BYTES]));
+    read(&mut buffer.0[..len])?;
+    Ok(Bytes::from_owner(buffer).slice(..len))
+}
+
+impl AsRef<[u8]> for Buffer {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl Drop for Buffer {
+    fn drop(&mut self) {
+        let mut idle = IDLE.lock();
+        if idle.len() < IDLE_MAX {
+            idle.push(mem::take(&mut self.0));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn buffer_in_use_is_not_reused_and_few_stay_idle() {
+        let fill = |byte: u8, len| {
+            let read = |bytes: &mut [u8]| {
+                bytes.fill(byte);
+                Ok(())
+            };
+            filled(len, read).unwrap()
+        };
+        for len in [1, BUFFER_BYTES, USED_BYTES_MIN, BUFFER_BYTES + 1] {
+            let held = Vec::from_iter((0..200).map(|byte| fill(byte, len)));
+            assert!(held.iter().zip(0..).all(|(bytes, byte)| *bytes == vec![byte; len]), "{len}");
+            drop(held);
+            assert!(IDLE.lock().len() <= IDLE_MAX);
+        }
+    }
+}
