@@ -1,11 +1,12 @@
 //! The `publish` command.
 
 use std::mem;
-use std::pin::pin;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use futures::FutureExt;
+use futures::future::BoxFuture;
+use georepl::cursor::Position;
 use georepl::replicator::message::{MessageMetadata, compose};
 use georepl::replicator::{EmbeddedTopics, PublishError};
 
@@ -16,60 +17,109 @@ use super::protocol::{Published, Reply, Rest};
 use super::request::report;
 
 /// Publishes the client's messages and adds them to `published`. It reports a batch once it is durable.
+///
+/// A full batch does not wait for the previous one, so the bookies have work when they finish a commit.
 pub(super) async fn run(
     owner: &Owner,
-    mut published: Published,
+    published: Published,
     inbox: &mut Inbox,
     outbox: &mut Outbox,
 ) -> Result<Published, Failure> {
     // Created with the first message, so that invalid input leaves no topic behind.
-    let mut topic = None;
+    let (mut topic, name) = (None, published.topic.clone());
     let mut next = Batch::starting_at(published.messages);
+    let mut progress = Progress { owner, outbox, published };
+    let mut in_flight: Option<(Append, usize)> = None;
     loop {
-        tokio::select! {
-            () = next.wait(inbox) => {}
-            () = owner.closing() => return Err(owner.shut_down(published.remedy(Rest::NotWritten))),
-        }
-        // Batch what has already arrived, without waiting.
-        next.fill(inbox).now_or_never();
-        if next.frames.is_empty() {
-            return next.end.unwrap_or(Ok(())).map(|()| published).map_err(Failure::failed);
-        }
-        let (batch, bytes) = next.take();
-        let messages = batch.len() as u64;
-        let with_remedy = |failure: Failure, rest| Failure {
-            message: format!("{failure}; {}", published.remedy(rest)),
-            ..failure
-        };
-        let misplaced = |rest| owner.writable().map_err(|failure| with_remedy(failure, rest));
-        misplaced(Rest::NotWritten)?;
-        let topic = match &topic {
-            Some(topic) => topic,
-            None => {
-                let opened = owner.region().topic(&published.topic).await.map_err(Failure::failed);
-                topic.insert(opened.map_err(|failure| with_remedy(failure, Rest::NotWritten))?)
+        if let Some((append, bytes)) = &mut in_flight {
+            let is_closing = owner.closing().now_or_never().is_some();
+            tokio::select! {
+                biased;
+                appended = append => {
+                    progress.record(appended, *bytes).await?;
+                    in_flight = None;
+                    continue;
+                }
+                () = next.fill(inbox), if !is_closing => {}
             }
-        };
-        // Only one append is in flight, so that nothing is written after a failed one.
-        let mut append = pin!(topic.publish_batch(batch));
-        let appended = tokio::select! {
-            biased;
-            appended = &mut append => appended,
-            () = next.fill(inbox) => append.await,
-        };
-        let positions = match appended {
-            Ok(positions) => positions,
-            Err(error) => {
-                // If the directory has vanished, the bookies report only that they failed.
-                misplaced(Rest::InDoubt)?;
-                return Err(failure(&published, &error));
+        } else {
+            tokio::select! {
+                () = next.wait(inbox) => {}
+                () = owner.closing() => {
+                    return Err(owner.shut_down(progress.published.remedy(Rest::NotWritten)));
+                }
             }
+            // Batch what has already arrived, without waiting.
+            next.fill(inbox).now_or_never();
+        }
+        let (frames, bytes) = next.take();
+        let enqueue = async {
+            if frames.is_empty() {
+                return Ok(None);
+            }
+            owner.writable()?;
+            let topic = match &topic {
+                Some(topic) => topic,
+                None => topic.insert(owner.region().topic(&name).await.map_err(Failure::failed)?),
+            };
+            Ok(Some(topic.enqueue_batch(frames).await))
         };
-        published.messages += messages;
+        let previous = async {
+            let Some((mut append, bytes)) = in_flight.take() else { return Ok(()) };
+            let appended = tokio::select! {
+                biased;
+                appended = &mut append => appended,
+                () = next.fill(inbox) => append.await,
+            };
+            progress.record(appended, bytes).await
+        };
+        // If the previous batch fails, this cancels `enqueue`, so nothing is written after it.
+        match tokio::try_join!(previous, enqueue.map(Ok))?.1 {
+            Ok(Some(Ok(append))) => in_flight = Some((Box::pin(append), bytes)),
+            Ok(Some(Err(error))) => return Err(progress.append_failure(&error)),
+            Ok(None) => {
+                next.end.unwrap_or(Ok(())).map_err(Failure::failed)?;
+                return Ok(progress.published);
+            }
+            Err(failure) => return Err(progress.with_remedy(failure, Rest::NotWritten)),
+        }
+    }
+}
+
+type Append = BoxFuture<'static, Result<Vec<Position>, PublishError>>;
+
+/// What is durable, and the client that is told.
+struct Progress<'a> {
+    owner: &'a Owner,
+    outbox: &'a mut Outbox,
+    published: Published,
+}
+
+impl Progress<'_> {
+    async fn record(
+        &mut self,
+        appended: Result<Vec<Position>, PublishError>,
+        bytes: usize,
+    ) -> Result<(), Failure> {
+        let positions = appended.map_err(|error| self.append_failure(&error))?;
+        let published = &mut self.published;
+        published.messages += positions.len() as u64;
         published.bytes += bytes as u64;
         published.first.get_or_insert_with(|| positions[0].to_string());
         published.last = positions.last().map(ToString::to_string);
-        outbox.send(&Reply::Progress(report(&published))).await?;
+        Ok(self.outbox.send(&Reply::Progress(report(&*published))).await?)
+    }
+
+    fn append_failure(&self, error: &PublishError) -> Failure {
+        // If the directory has vanished, the bookies report only that they failed.
+        match self.owner.writable() {
+            Ok(()) => failure(&self.published, error),
+            Err(misplaced) => self.with_remedy(misplaced, Rest::InDoubt),
+        }
+    }
+
+    fn with_remedy(&self, failure: Failure, rest: Rest) -> Failure {
+        Failure { message: format!("{failure}; {}", self.published.remedy(rest)), ..failure }
     }
 }
 

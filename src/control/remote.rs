@@ -10,7 +10,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use georepl::manager::{NameMap, Remote, SubscriptionPositions, SubscriptionStore};
 use georepl::replicator::{
-    EmbeddedRemote, OpenError, OpenedSession, Opening, RemoteProducer, SessionEvents,
+    EmbeddedRemote, Limits, OpenError, OpenedSession, Opening, RemoteProducer, SessionEvents,
 };
 use georepl::{Absent, Error, Region};
 use tokio::net::UnixStream;
@@ -23,6 +23,9 @@ use super::protocol::{Command, Purpose, ReplicateRequest};
 use super::startup::NotReady;
 use super::{peer, pulsar, session, socket};
 use crate::config::{self, Location};
+
+/// Three commits of a bookie. A directory has no round trip to cover, so more would only use memory.
+const DIRECTORY_WINDOW_BYTES: u64 = 24 << 20;
 
 /// A remote, and the region that this process may have opened for it.
 pub(crate) struct Target {
@@ -141,7 +144,12 @@ impl RemoteRegion {
     }
 
     fn as_remote(self: &Arc<Self>) -> Remote {
-        Remote::new(self.name.as_str(), self.clone()).subscription_store(self.clone())
+        let mut limits = Limits::default();
+        if let Location::Directory(_) = self.location {
+            limits.window_bytes = DIRECTORY_WINDOW_BYTES;
+        }
+        let remote = Remote::new(self.name.as_str(), self.clone()).limits(limits);
+        remote.subscription_store(self.clone())
     }
 
     /// Closes the region if this process owns it. No session opens afterwards.

@@ -90,7 +90,7 @@ impl RegionBuilder {
         self
     }
 
-    /// Settings of what reads and writes the ledgers.
+    /// Settings of the ledger client. In a directory, the default `read_run_entries` reads each ledger from one bookie.
     #[must_use]
     pub fn client(mut self, client: ClientConfig) -> Self {
         self.settings.client = client;
@@ -190,6 +190,10 @@ impl RegionBuilder {
         }
         let sizes = quorums::stored(&store, self.settings.ledgers.sizes).await?;
         self.settings.ledgers.sizes = sizes;
+        // If reads took turns, the kernel's read-ahead would fetch every replica from the disk.
+        if self.settings.client.read_run_entries == 1 {
+            self.settings.client.read_run_entries = u32::MAX;
+        }
         let (opened, needed) = (bookies - missing.len(), sizes.ensemble());
         if opened < needed && !(1..sizes.ack()).contains(&missing.len()) {
             return Err(OpenRegionError::TooFewBookies { region: name, opened, needed, missing });

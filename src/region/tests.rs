@@ -207,6 +207,42 @@ async fn region_on_disk_has_after_reopening_what_was_acknowledged() {
 }
 
 #[tokio::test]
+async fn directory_reads_a_ledger_from_one_bookie() {
+    let temporary = tempfile::tempdir().unwrap();
+    let east = Region::open(temporary.path().join("east")).await.unwrap();
+    let topic = east.topic(TOPIC).await.unwrap();
+    let positions = topic.publish_batch((0..30).map(message).collect()).await.unwrap();
+    topic.ledger().close().await.unwrap();
+    let reader = east.client().open(positions[0].ledger, &Password::default()).await.unwrap();
+    let members = reader.metadata().last_ensemble().1.to_vec();
+    members.iter().for_each(|bookie| east.transport().inject(bookie, Fault::HoldRequests));
+    assert!(reader.read(EntryId(0), EntryId(29)).now_or_never().is_none());
+    assert_eq!(Vec::from_iter(members.iter().map(|it| east.transport().held(it))), [30, 0, 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn nothing_is_stored_after_a_failed_batch_until_its_error_is_received() {
+    let east = region("east");
+    let topic = east.topic(TOPIC).await.unwrap();
+    let first = topic.enqueue_batch(vec![message(0)]).await.unwrap();
+    topic.enqueue_batch(vec![message(1)]).await.unwrap().await.unwrap();
+    first.await.unwrap();
+    let down = fail_writes(&east);
+    let failed = topic.enqueue_batch(vec![message(2)]).await.unwrap();
+    while topic.ledger().write_epoch() == 0 {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    down.iter().for_each(|bookie| memory(&east).up(bookie));
+    let next = tokio::time::timeout(Duration::from_secs(60), topic.publish(message(3))).await;
+    assert!(!matches!(next, Ok(Ok(_))), "{next:?}");
+    failed.await.unwrap_err();
+    while topic.publish(message(4)).await.is_err() {}
+    let stored = payloads(&topic).await;
+    assert_eq!(stored[..2], [payload(0), payload(1)]);
+    assert!(!stored.contains(&payload(3)), "{stored:?}");
+}
+
+#[tokio::test]
 async fn directory_is_held_as_long_as_anything_writes_in_it() {
     let temporary = tempfile::tempdir().unwrap();
     let directory = temporary.path().join("east");

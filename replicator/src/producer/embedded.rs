@@ -118,7 +118,8 @@ struct State {
     /// Of the next message.
     index: u64,
     /// By cluster: a topic takes entries of its namesakes.
-    sources: BTreeMap<Arc<str>, Inbound>,
+    /// Boxed, because the map allocates eleven values at once.
+    sources: BTreeMap<Arc<str>, Box<Inbound>>,
     /// Entries and bytes since the last checkpoint.
     unkept: (u64, u64),
     /// The ledger takes no appends any more. The first reason stays.
@@ -173,6 +174,22 @@ impl EmbeddedTopic {
     /// # Errors
     /// [`PublishError`]. A frame that is damaged or too large keeps the whole batch out.
     pub async fn publish_batch(&self, frames: Vec<Bytes>) -> Result<Vec<Position>, PublishError> {
+        self.enqueue_batch(frames).await?.await
+    }
+
+    /// The first half of [`publish_batch`](Self::publish_batch): it returns once the messages have
+    /// their place in the topic's order. The returned future waits until they are durable.
+    ///
+    /// Use it to keep several batches in flight. After a failed batch, the topic stores nothing
+    /// until that batch's future has returned the error or was dropped. Cancel-safe.
+    ///
+    /// # Errors
+    /// [`PublishError`]; no message of the batch was stored.
+    pub async fn enqueue_batch(
+        &self,
+        frames: Vec<Bytes>,
+    ) -> Result<impl Future<Output = Result<Vec<Position>, PublishError>> + use<>, PublishError>
+    {
         let inner = &*self.0;
         let bytes = frames.iter().map(|frame| frame.len() + Unstamped::ROOM_BYTES).sum();
         let mut buffer = BytesMut::with_capacity(bytes);
@@ -202,9 +219,12 @@ impl EmbeddedTopic {
             inner.ledger.append_batch(permit, entries)
         };
         self.checkpoint_if_due();
-        append.await.map_err(|error| {
-            inner.append_failed(epoch, &error);
-            error.into()
+        let inner = self.0.clone();
+        Ok(async move {
+            append.await.map_err(|error| {
+                inner.append_failed(epoch, &error);
+                error.into()
+            })
         })
     }
 
@@ -333,7 +353,7 @@ impl State {
             return Err(error.clone());
         }
         let nothing = SessionId::default();
-        let unknown = || Inbound::new(Target::new(nothing, incarnation, revision, None));
+        let unknown = || Box::new(Inbound::new(Target::new(nothing, incarnation, revision, None)));
         let inbound = self.sources.entry(cluster.clone()).or_insert_with(unknown);
         let opening = inbound.target.open(session, incarnation, revision);
         inbound.newer.notify_waiters();

@@ -175,7 +175,7 @@ impl State {
     pub(super) fn adopt(&mut self, known: BTreeMap<Arc<str>, Known>) {
         for (cluster, Known { session, incarnation, revision, watermark }) in known {
             let target = || Target::new(session, incarnation, revision, watermark);
-            self.sources.entry(cluster).or_insert_with(|| Inbound::new(target()));
+            self.sources.entry(cluster).or_insert_with(|| Box::new(Inbound::new(target())));
         }
     }
 
