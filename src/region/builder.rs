@@ -90,7 +90,7 @@ impl RegionBuilder {
         self
     }
 
-    /// Settings of the ledger client. In a directory, the default `read_run_entries` reads each ledger from one bookie.
+    /// Settings of the ledger client. In a directory, a `read_run_entries` of 1, the default, means the whole ledger.
     #[must_use]
     pub fn client(mut self, client: ClientConfig) -> Self {
         self.settings.client = client;

@@ -181,7 +181,8 @@ impl EmbeddedTopic {
     /// their place in the topic's order. The returned future waits until they are durable.
     ///
     /// Use it to keep several batches in flight. After a failed batch, the topic stores nothing
-    /// until that batch's future has returned the error or was dropped. Cancel-safe.
+    /// until that batch's future has returned the error or was dropped. So poll the earlier
+    /// futures while this call waits. Cancel-safe.
     ///
     /// # Errors
     /// [`PublishError`]; no message of the batch was stored.

@@ -128,8 +128,8 @@ impl Range {
         let replicas = metadata.sizes().write();
         let unsent = std::mem::take(&mut self.unsent);
         // Runs begin at each bookie of the ensemble in turn.
-        let share =
-            unsent.len().min(unsent.len() / metadata.sizes().ensemble() + self.run as usize);
+        let even = unsent.len() / metadata.sizes().ensemble();
+        let share = unsent.len().min(even.saturating_add(self.run as usize));
         // The batch that took the last request: within a run it is not looked up by its name again.
         let mut last: Option<(&BookieId, &mut Vec<Request>)> = None;
         for &index in &unsent {

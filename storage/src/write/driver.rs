@@ -386,6 +386,7 @@ impl Driver {
                 () = timer.as_mut(), if armed.is_some() => {
                     armed = None;
                     (appends, responses) = Default::default();
+                    pacer.shrink();
                     self.release_buffers();
                 }
                 () = change_of(&mut self.bookies) => self.bookies_due = true,

@@ -64,6 +64,13 @@ impl Pacer {
         self.limit = SendLimit::new(limit);
     }
 
+    /// Frees the queue's memory if it is empty.
+    pub(super) fn shrink(&mut self) {
+        if self.queue.is_empty() {
+            self.queue = VecDeque::new();
+        }
+    }
+
     pub(super) const fn request_close(&mut self) {
         if let Close::NotRequested = self.close {
             self.close = Close::Requested;
