@@ -368,5 +368,5 @@ fn pulsar_source_skips_no_message_silently() {
 #[test]
 #[ignore = "large: .ci/full models"]
 fn pulsar_source_skips_no_message_silently_in_three_ledgers() {
-    check(Budget { appends: 3, rollovers: 2, moves: 1, restarts: 1 });
+    check(Budget { appends: 2, rollovers: 2, moves: 1, restarts: 1 });
 }

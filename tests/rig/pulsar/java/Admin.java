@@ -5,6 +5,7 @@ import java.util.Set;
 import org.apache.pulsar.client.admin.LongRunningProcessStatus;
 import org.apache.pulsar.client.admin.Namespaces;
 import org.apache.pulsar.client.admin.PulsarAdmin;
+import org.apache.pulsar.client.admin.PulsarAdminException;
 import org.apache.pulsar.client.api.MessageId;
 import org.apache.pulsar.client.api.SubscriptionType;
 import org.apache.pulsar.common.naming.TopicName;
@@ -136,9 +137,15 @@ final class Admin {
         String before = admin.lookups().lookupTopic(topic);
         for (int attempt = 0; attempt < 10; attempt++) {
             for (String broker : admin.brokers().getActiveBrokers()) {
-                admin.namespaces().unloadNamespaceBundle(
-                        TopicName.get(topic).getNamespace(), admin.lookups().getBundleRange(topic), broker);
-                String owner = admin.lookups().lookupTopic(topic);
+                String owner;
+                try {
+                    admin.namespaces().unloadNamespaceBundle(
+                            TopicName.get(topic).getNamespace(), admin.lookups().getBundleRange(topic), broker);
+                    owner = admin.lookups().lookupTopic(topic);
+                } catch (PulsarAdminException.ServerSideErrorException raced) {
+                    // A reconnecting client made the other broker claim the bundle at the same moment.
+                    continue;
+                }
                 if (!owner.equals(before)) {
                     return owner;
                 }
