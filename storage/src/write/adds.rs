@@ -19,6 +19,7 @@ use crate::entry::{DigestType, Digester, Entry, MasterKey};
 use crate::id::{BookieId, EntryId, Instance, LedgerId};
 use crate::metadata::{LedgerEnd, LedgerMetadata};
 use crate::quorum::{AckSet, Coverage, QuorumSizes, Slot, SlotSet};
+#[cfg(feature = "io")]
 use crate::send_limit::InFlight;
 use crate::shortfall::Shortfall;
 use crate::time::Time;
