@@ -184,7 +184,7 @@ pub(crate) async fn check(
         }
         if fragment.end == FragmentEnd::Unknown {
             let first = EntryId::following(last_add_confirmed);
-            let tail = read_tail(core, ledger, (&metadata, &digester), first, &mut silent).await?;
+            let tail = read_tail(core, &reader, (&metadata, &digester), first, &mut silent).await?;
             last = tail.last().map(|(entry, _)| *entry).or(last);
             tail.into_iter().for_each(|(entry, found)| tally.add(entry, found));
         }
@@ -212,33 +212,41 @@ pub(crate) async fn check(
 /// The replicas of one entry.
 type Replicas = BTreeMap<Slot, CopyState>;
 
-/// Reads one window of entries above the LAC of an open ledger, which its writer may have acknowledged. Returns them up
+/// Reads the entries above the LAC of an open ledger, which its writer may have acknowledged. Returns them up
 /// to the last one with a replica that is corrupt or unknown. NoSuchEntry from an intact member is no damage, because the
 /// add may be in flight.
 async fn read_tail(
     core: &Core,
-    ledger: LedgerId,
+    reader: &LedgerReader,
     (metadata, digester): (&LedgerMetadata, &Digester),
-    first: EntryId,
+    mut first: EntryId,
     silent: &mut BTreeSet<BookieId>,
 ) -> Result<Vec<(EntryId, Replicas)>, MetadataError> {
+    let (ledger, lac) = (reader.id(), first.checked_prev());
     let mut trust = Trust::load(core, ledger, metadata).await?;
     let members = metadata.last_ensemble().1.iter().filter(|it| !silent.contains(it));
     let unproven: Vec<_> = members.filter(|it| trust.doubts(metadata, it, None)).cloned().collect();
     trust.prove(core, ledger, metadata, *digester, &unproven).await;
-    let range = (first, EntryId(first.get() + ENTRIES_IN_FLIGHT_MAX - 1));
-    let copies = read_copies(core, ledger, (metadata, digester), Some(&trust), range, silent).await;
     let mut tail = Vec::new();
-    for (entry, found) in copies {
-        let count = |state| found.values().filter(|found| **found == state).count();
-        if count(CopyState::Absent) >= metadata.sizes().absence() {
+    'windows: loop {
+        let range = (first, EntryId(first.get() + ENTRIES_IN_FLIGHT_MAX - 1));
+        let copies = read_copies(core, ledger, (metadata, digester), Some(&trust), range, silent);
+        for (entry, found) in copies.await {
+            let count = |state| found.values().filter(|found| **found == state).count();
+            if count(CopyState::Absent) >= metadata.sizes().absence() {
+                break 'windows;
+            }
+            let exists = count(CopyState::Present) + count(CopyState::Corrupt) > 0;
+            tail.push((entry, found));
+            if !exists {
+                break 'windows;
+            }
+        }
+        // A running writer could stay ahead of the check for ever.
+        if reader.read_last_add_confirmed().await.is_ok_and(|now| now > lac) {
             break;
         }
-        let exists = count(CopyState::Present) + count(CopyState::Corrupt) > 0;
-        tail.push((entry, found));
-        if !exists {
-            break;
-        }
+        first = range.1.next();
     }
     let is_intact = |state: &CopyState| matches!(state, CopyState::Present | CopyState::Absent);
     let damaged = tail.iter().rposition(|(_, found)| !found.values().all(is_intact));

@@ -7,11 +7,17 @@
 //! A bookie that was wiped can get that entry in two ways, and both are accounted for. A repair
 //! writes it after all others. A recovery writes it back, so it proves nothing once the ledger is in
 //! recovery. The compare-and-set that starts a recovery therefore records the proofs for later ones.
+//!
+//! A slot without entries has no witness entry, so a repair records the instance that it has refilled.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::id::{BookieId, Instance};
 use crate::metadata::LedgerMetadata;
+
+/// The folder of those records. Each has lines of `INSTANCE BOOKIE`.
+#[cfg(feature = "io")]
+pub(crate) const REFILLED: &str = "refilled";
 
 /// What is known about the members of one ledger. The default doubts none.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -20,7 +26,7 @@ pub(crate) struct Trust {
     pub(crate) created: Option<Instance>,
     /// Without `created`: the members that the auditor has reported, which includes the wipes it saw.
     pub(crate) reported: BTreeSet<BookieId>,
-    /// The members that returned their witness entry, and the instance that did.
+    /// The members that returned their witness entry or were refilled, and that instance.
     pub(crate) proven: BTreeMap<BookieId, Option<Instance>>,
     /// Whether a response without an instance is doubted even if the ledger records one. It comes from
     /// the address of an unregistered bookie, where another bookie may listen now.

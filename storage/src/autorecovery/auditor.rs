@@ -185,6 +185,7 @@ impl AutoRecovery {
         let skipped = self.scan(self.all_ledgers().await?, Phase::Audit, progress, audit).await;
         let mut audited = Audited { skipped, ..std::mem::take(&mut *audited.lock()) };
         self.add_recorded_losses(&mut audited.skipped).await?;
+        self.drop_outdated_refills().await?;
         self.shared.meters.audits.increment(1);
         self.set_gauges(&audited);
         Ok(audited)
@@ -287,7 +288,7 @@ impl AutoRecovery {
             }
             return Err(Blocker::SingleReplica { bookie: bookie.clone() });
         }
-        self.publish(ledger.id, missing).await?;
+        self.mark(ledger, missing).await?;
         Ok(None)
     }
 }

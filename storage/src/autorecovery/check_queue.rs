@@ -3,8 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::losses::Losses;
-use crate::id::{BookieId, LedgerId};
+use crate::id::LedgerId;
 use crate::metadata::{LedgerMetadata, LedgerState};
 use crate::time::Time;
 
@@ -31,16 +30,9 @@ pub(super) struct CheckQueue {
     waiting: BTreeSet<(Reason, Reverse<LedgerId>)>,
     /// The ledgers whose last check could not read a replica.
     pub(super) unverified: BTreeSet<LedgerId>,
-    /// The members that may lack entries anywhere in a ledger, until a check has read them all.
-    gaps: BTreeMap<LedgerId, Gaps>,
-}
-
-/// The members that may have missed adds, which a sample would not show.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Gaps {
-    pub(super) members: BTreeSet<BookieId>,
-    /// Tells a request from the one that a running check has read.
-    noticed: Time,
+    /// When a ledger's close or ensemble change was noticed, until a check has read every entry of the
+    /// members that failed meanwhile.
+    changed: BTreeMap<LedgerId, Time>,
 }
 
 impl CheckQueue {
@@ -48,23 +40,22 @@ impl CheckQueue {
         self.waiting.extend(ledgers.into_iter().map(|ledger| (reason, Reverse(ledger))));
     }
 
-    pub(super) fn add_gaps(&mut self, now: Time, ledger: LedgerId, members: BTreeSet<BookieId>) {
-        if !members.is_empty() {
-            let gaps = self.gaps.entry(ledger).or_default();
-            gaps.members.extend(members);
-            gaps.noticed = now;
+    pub(super) fn on_noticed(&mut self, now: Time, ledger: LedgerId, reason: Reason) {
+        if matches!(reason, Reason::EnsembleChange | Reason::Closed) {
+            self.changed.insert(ledger, now);
         }
+        self.push(reason, [ledger]);
     }
 
-    pub(super) fn gaps(&self, ledgers: &BTreeSet<LedgerId>) -> BTreeMap<LedgerId, Gaps> {
-        ledgers.iter().filter_map(|id| Some((*id, self.gaps.get(id)?.clone()))).collect()
+    pub(super) fn changed(&self, ledgers: &BTreeSet<LedgerId>) -> BTreeMap<LedgerId, Time> {
+        ledgers.iter().filter_map(|id| Some((*id, *self.changed.get(id)?))).collect()
     }
 
-    /// A check that started with these gaps has read every replica that it had to.
-    pub(super) fn on_verified(&mut self, ledger: LedgerId, gaps: Option<&Gaps>) {
+    /// A check that knew of this change has read every replica that it had to.
+    pub(super) fn on_verified(&mut self, ledger: LedgerId, changed: Option<&Time>) {
         self.unverified.remove(&ledger);
-        if self.gaps.get(&ledger) == gaps {
-            self.gaps.remove(&ledger);
+        if self.changed.get(&ledger) == changed {
+            self.changed.remove(&ledger);
         }
     }
 
@@ -87,65 +78,42 @@ impl CheckQueue {
 pub(super) struct Closes {
     /// The ledgers that existed when this auditor started, until their metadata is read.
     preexisting: Option<BTreeSet<LedgerId>>,
-    /// The ledgers that are not known to be closed, with their last state and number of fragments,
-    /// and a time before their creation.
-    open: BTreeMap<LedgerId, (LedgerState, usize, Time)>,
-    /// When the last listing started.
-    listed: Time,
+    /// The ledgers that are not known to be closed, with their last state and number of fragments.
+    open: BTreeMap<LedgerId, (LedgerState, usize)>,
     /// The ledgers that need no further reads.
     settled: BTreeSet<LedgerId>,
 }
 
 impl Closes {
-    /// Takes all ledgers, and when their listing started. Returns those whose metadata has to be
-    /// read, newest first.
-    pub(super) fn on_listed(
-        &mut self,
-        started: Time,
-        ledgers: &BTreeSet<LedgerId>,
-    ) -> Vec<LedgerId> {
+    /// Takes all ledgers. Returns those whose metadata has to be read, newest first.
+    pub(super) fn on_listed(&mut self, ledgers: &BTreeSet<LedgerId>) -> Vec<LedgerId> {
         self.preexisting.get_or_insert_with(|| ledgers.clone());
         self.open.retain(|ledger, _| ledgers.contains(ledger));
         self.settled.retain(|ledger| ledgers.contains(ledger));
-        let unsettled = ledgers.iter().rev().filter(|ledger| !self.settled.contains(ledger));
-        let unsettled: Vec<_> = unsettled.copied().collect();
-        let since = std::mem::replace(&mut self.listed, started);
-        for ledger in &unsettled {
-            self.open.entry(*ledger).or_insert((LedgerState::Open, 1, since));
-        }
-        unsettled
+        ledgers.iter().rev().filter(|ledger| !self.settled.contains(ledger)).copied().collect()
     }
 
-    /// Returns why to check the ledger, and the members of which to read every entry. A Java writer
-    /// with `delayEnsembleChange` keeps writing to a failed member, which then has a gap.
+    /// Returns why to check the ledger.
     pub(super) fn on_metadata(
         &mut self,
         id: LedgerId,
         metadata: &LedgerMetadata,
-        losses: &Losses,
-    ) -> Option<(Reason, BTreeSet<BookieId>)> {
+    ) -> Option<Reason> {
         let is_old = self.preexisting.as_mut().is_some_and(|ledgers| ledgers.remove(&id));
         let (state, fragments) = (metadata.state(), metadata.ensembles().len());
-        let (old_state, old_fragments, since) = self.open.remove(&id)?;
+        let before = self.open.remove(&id).unwrap_or((LedgerState::Open, 1));
         let is_own = metadata.records_instances();
         if is_own || matches!(state, LedgerState::Closed(_)) {
             self.settled.insert(id);
         } else {
-            self.open.insert(id, (state, fragments, since));
+            self.open.insert(id, (state, fragments));
         }
-        if is_own || (state, fragments) == (old_state, old_fragments) {
-            None
-        } else if is_old {
-            let reason = if fragments > 1 { Reason::Backlog } else { Reason::Preexisting };
-            Some((reason, BTreeSet::new()))
-        } else {
-            let has_failed = |member: &&BookieId| {
-                !metadata.last_ensemble().1.contains(member)
-                    || losses.was_unwritable_since(since, member)
-            };
-            let failed = metadata.ensembles().values().flatten().filter(has_failed);
-            let reason = if fragments > 1 { Reason::EnsembleChange } else { Reason::Closed };
-            Some((reason, failed.cloned().collect()))
+        match (is_old, fragments > 1) {
+            _ if is_own || (state, fragments) == before => None,
+            (true, true) => Some(Reason::Backlog),
+            (true, false) => Some(Reason::Preexisting),
+            (false, true) => Some(Reason::EnsembleChange),
+            (false, false) => Some(Reason::Closed),
         }
     }
 }

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use super::AutoRecovery;
 use super::auditor::RETRY;
-use super::check_queue::{Gaps, Reason};
+use super::check_queue::Reason;
 use super::daemon::View;
 use super::plan::Ledger;
 use super::report::{Blocker, Phase, Progress};
@@ -21,7 +21,7 @@ use super::store::{if_authorized, last_check};
 use crate::backoff::Backoff;
 use crate::id::{BookieId, EntryId, LedgerId};
 use crate::marks;
-use crate::metadata::{LedgerMetadata, LedgerState, MetadataError};
+use crate::metadata::{LedgerMetadata, LedgerState, MetadataError, ledger_key};
 use crate::shortfall::Shortfall;
 use crate::transport::BookieError;
 
@@ -150,10 +150,9 @@ impl AutoRecovery {
         };
         let closes = &self.shared.closes;
         let notice = |id, metadata| {
-            let noticed = closes.lock().on_metadata(id, &metadata, &self.shared.losses.borrow());
-            if let Some((reason, failed)) = noticed {
-                self.shared.checks.lock().add_gaps(self.now(), id, failed);
-                self.queue_checks(reason, [id].into());
+            if let Some(reason) = closes.lock().on_metadata(id, &metadata) {
+                self.shared.checks.lock().on_noticed(self.now(), id, reason);
+                self.shared.checks_changed.notify_one();
             }
             std::future::ready(Ok(None::<()>))
         };
@@ -162,8 +161,7 @@ impl AutoRecovery {
             // The next round repeats whatever fails here.
             let listed = self.all_ledgers().await;
             let listing = self.now().saturating_since(started);
-            let ledgers =
-                listed.map(|all| closes.lock().on_listed(started, &all)).unwrap_or_default();
+            let ledgers = listed.map(|all| closes.lock().on_listed(&all)).unwrap_or_default();
             for some in ledgers.chunks(READS_IN_FLIGHT) {
                 self.scan(some.iter().copied().collect(), Phase::Audit, &mut |_| {}, notice).await;
                 sleep(PAUSE_PER_READ * some.len() as u32).await;
@@ -182,12 +180,17 @@ impl AutoRecovery {
     ) -> Result<Findings<()>, MetadataError> {
         let (losses, recorded) =
             (&self.recorded_losses().await?, &self.recorded_unverified().await?);
-        let gaps = &self.shared.checks.lock().gaps(&ledgers);
+        let changed = &self.shared.checks.lock().changed(&ledgers);
         let check = |id, metadata| async move {
             let is_full = self.options().check_every_entry
                 || (recorded.contains(&id) && self.needs_full_check(id).await?);
             let has_loss = losses.contains(&id);
-            Box::pin(self.check_ledger(id, &metadata, has_loss, is_full, gaps.get(&id))).await
+            let failed = match changed.contains_key(&id) {
+                true => self.failed_members(id, &metadata).await?,
+                false => BTreeSet::new(),
+            };
+            let every_entry = |member: &BookieId| has_loss || is_full || failed.contains(member);
+            Box::pin(self.check_ledger(id, &metadata, has_loss, every_entry)).await
         };
         let findings = self.scan(ledgers.clone(), Phase::Check, progress, check).await;
         let mut room = UNVERIFIED_RECORDS_MAX.saturating_sub(recorded.len());
@@ -199,12 +202,12 @@ impl AutoRecovery {
             });
             let Some(blocker) = unknown else {
                 if !recorded.contains(&ledger) || self.clear_unverified(ledger).await.is_ok() {
-                    self.shared.checks.lock().on_verified(ledger, gaps.get(&ledger));
+                    self.shared.checks.lock().on_verified(ledger, changed.get(&ledger));
                 }
                 continue;
             };
             self.shared.checks.lock().unverified.insert(ledger);
-            let is_full = self.options().check_every_entry || gaps.contains_key(&ledger);
+            let is_full = self.options().check_every_entry || changed.contains_key(&ledger);
             if room > 0 && !recorded.contains(&ledger) {
                 // The retry records the ledger if this fails.
                 let is_recorded = self.record_unverified(ledger, blocker, is_full).await.is_ok();
@@ -222,20 +225,38 @@ impl AutoRecovery {
         Ok(findings)
     }
 
+    /// The members that the writer replaced, or that have not been writable since the ledger was created. A
+    /// Java writer with `delayEnsembleChange` keeps writing to a failed member, which then has a gap.
+    async fn failed_members(
+        &self,
+        id: LedgerId,
+        metadata: &LedgerMetadata,
+    ) -> Result<BTreeSet<BookieId>, MetadataError> {
+        let core = self.core();
+        let order_of =
+            async |key: &str| core.metadata(key, core.store.newest_instance_at_creation(key)).await;
+        let (created, mut failed) = (order_of(&ledger_key(id)).await?, BTreeSet::new());
+        for member in BTreeSet::from_iter(metadata.ensembles().values().flatten()) {
+            // A bookie creates this znode whenever it starts or becomes writable again.
+            let registered = order_of(&format!("available/{member}")).await?;
+            let was_replaced = !metadata.last_ensemble().1.contains(member);
+            if was_replaced || created.is_some_and(|it| registered.is_none_or(|since| since > it)) {
+                failed.insert(member.clone());
+            }
+        }
+        Ok(failed)
+    }
+
     async fn check_ledger(
         &self,
         id: LedgerId,
         metadata: &LedgerMetadata,
         has_loss: bool,
-        is_full: bool,
-        gaps: Option<&Gaps>,
+        every_entry: impl Fn(&BookieId) -> bool,
     ) -> Result<Option<()>, Blocker> {
         let ledger = Ledger { id, metadata, bookies: &self.bookies_now() };
-        let every_entry = |member: &BookieId| {
-            has_loss || is_full || gaps.is_some_and(|gaps| gaps.members.contains(member))
-        };
         let trust = self.trust(ledger).await?;
-        let examined = self.examine(ledger, &trust, ledger.members(), every_entry).await;
+        let examined = self.examine(ledger, &trust, ledger.members(), &every_entry).await;
         self.shared.meters.ledgers_checked.increment(1);
         // A lost member gets a marker, which makes a worker verify it when it returns.
         let absent = ledger.members().into_iter().find(|bookie| self.is_spared(ledger, bookie));

@@ -103,12 +103,15 @@ impl AutoRecovery {
             skipped = self.check(audited.suspect, &mut progress).await?;
         }
         skipped.extend(audited.skipped);
-        self.warn_if_markers_are_hidden().await;
         let mut report = Report::default();
         self.settle(&self.marked().await?, &Task::default(), &mut report, &mut progress).await;
         report
             .blocked
             .extend(skipped.into_iter().filter_map(|(id, found)| Some((id, found.err()?))));
+        // A full check has read whatever a marker or a record can report.
+        if !(check && self.options().check_every_entry) {
+            self.require_complete(report.blocked.is_empty()).await?;
+        }
         Ok(report)
     }
 

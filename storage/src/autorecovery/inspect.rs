@@ -107,7 +107,6 @@ impl AutoRecovery {
         let all = self.all_ledgers().await?;
         let found = Box::pin(self.scan(all, Phase::Audit, &mut progress, visit)).await;
         let mut ledgers: BTreeSet<_> = found.into_keys().chain(self.marked().await?).collect();
-        self.warn_if_markers_are_hidden().await;
         ledgers.extend(self.recorded_losses().await?);
         ledgers.extend(self.recorded_unverified().await?);
         let describe = |ledger| async move {
@@ -116,7 +115,9 @@ impl AutoRecovery {
             })
         };
         let rows = stream::iter(ledgers).map(describe).buffered(DESCRIBED_AT_ONCE);
-        Ok(rows.filter_map(std::future::ready).collect().await)
+        let rows: Vec<_> = rows.filter_map(std::future::ready).collect().await;
+        self.require_complete(rows.is_empty()).await?;
+        Ok(rows)
     }
 
     async fn describe(&self, id: LedgerId) -> Result<Option<UnderReplicated>, Blocker> {

@@ -8,7 +8,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::bookie::rules::Mode;
 use crate::id::{BookieId, Instance};
 use crate::registry::RegisteredBookie;
 use crate::time::Time;
@@ -39,8 +38,6 @@ pub(super) struct Losses {
     delayed: BTreeMap<BookieId, Time>,
     /// The bookies that were never seen registered, and that a ledger names.
     named: BTreeSet<BookieId>,
-    /// Since when each writable bookie has been writable.
-    writable: BTreeMap<BookieId, Time>,
     new: BTreeMap<BookieId, Instance>,
     wiped: BTreeSet<BookieId>,
     delay: Duration,
@@ -60,10 +57,7 @@ impl Losses {
         registered: &[RegisteredBookie],
         cookies: impl IntoIterator<Item = BookieId>,
     ) {
-        let since = if std::mem::take(&mut self.starting) { Time::ZERO } else { now };
-        let writable = registered.iter().filter(|bookie| bookie.mode == Mode::Writable);
-        let since = |id| self.writable.get(id).copied().unwrap_or(since);
-        self.writable = writable.map(|bookie| (bookie.id.clone(), since(&bookie.id))).collect();
+        self.starting = false;
         for RegisteredBookie { id, instance, .. } in registered {
             self.lost.remove(id);
             self.delayed.remove(id);
@@ -97,11 +91,6 @@ impl Losses {
         if self.delayed.keys().filter(counts).count() > 1 {
             self.end_delay(now);
         }
-    }
-
-    /// Whether the bookie was absent or read-only at any moment after `time`.
-    pub(super) fn was_unwritable_since(&self, time: Time, bookie: &BookieId) -> bool {
-        self.writable.get(bookie).is_none_or(|since| *since > time)
     }
 
     /// The delay was written. As in BookKeeper, writing the same value is the trigger.

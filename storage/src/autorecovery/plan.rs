@@ -26,7 +26,7 @@ use crate::trust::Trust;
 pub(super) type Range = (EntryId, EntryId);
 
 /// A suspect range that ends here covers whatever is confirmed.
-const UNBOUNDED: EntryId = EntryId(u64::MAX);
+pub(super) const UNBOUNDED: EntryId = EntryId(u64::MAX);
 
 /// What a repair has to look at, besides lost bookies.
 #[derive(Clone, Debug, Default)]

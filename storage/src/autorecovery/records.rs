@@ -4,14 +4,22 @@
 //! stays until a check finds every entry or the ledger is deleted.
 //!
 //! `unverified/L…` says why a check could not read a replica. It stays until a check can.
+//!
+//! `refilled/L…` proves the members of an open ledger that were refilled and have no witness entry.
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
+
 use super::AutoRecovery;
+use super::plan::Ledger;
 use super::report::Blocker;
 use super::store::if_authorized;
 use crate::id::{BookieId, LedgerId};
-use crate::metadata::MetadataError;
+use crate::marks;
+use crate::metadata::{LedgerState, MetadataError};
+use crate::registry::RegisteredBookie;
+use crate::trust::REFILLED;
 
 const LOSSES: &str = "possible-data-loss";
 const UNVERIFIED: &str = "unverified";
@@ -68,6 +76,49 @@ impl AutoRecovery {
 
     pub(super) async fn is_unverified(&self, ledger: LedgerId) -> Result<bool, MetadataError> {
         Ok(self.recorded(UNVERIFIED, ledger).await?.is_some())
+    }
+
+    /// Records those of the refilled members that are still doubted, because their slot has no entry.
+    pub(super) async fn record_refills(
+        &self,
+        ledger: Ledger<'_>,
+        mut refilled: Vec<&RegisteredBookie>,
+    ) -> Result<(), MetadataError> {
+        if !refilled.is_empty() {
+            let doubted = ledger.doubted(&self.trust(ledger).await?);
+            refilled.retain(|bookie| doubted.contains(&bookie.id));
+        }
+        let key = key(REFILLED, ledger.id);
+        for RegisteredBookie { id, instance, .. } in refilled {
+            let line = format!("{instance} {id}\n");
+            let append = |found: Option<&_>| {
+                [found.map_or(&[][..], Bytes::as_ref), line.as_bytes()].concat().into()
+            };
+            if_authorized(self.update(&key, append).await)?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn drop_outdated_refills(&self) -> Result<(), MetadataError> {
+        for ledger in self.recorded_in(REFILLED).await? {
+            let Ok(found) = self.latest_metadata(ledger).await else { continue };
+            if found.is_none_or(|(it, _)| matches!(it.state(), LedgerState::Closed(_))) {
+                if_authorized(self.remove(&key(REFILLED, ledger)).await)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if this login may not read georepl's markers or records and the report has no other
+    /// finding, because it would then claim that all ledgers are healthy.
+    pub(super) async fn require_complete(&self, is_empty: bool) -> Result<(), MetadataError> {
+        let (writers, losses) = (marks::all(self.core()), self.children(LOSSES));
+        match futures::try_join!(writers, losses, self.children(UNVERIFIED)) {
+            Err(error) if is_empty => return Err(error),
+            Err(error) => tracing::warn!("further ledgers may be under-replicated: {error}"),
+            Ok(_) => {}
+        }
+        Ok(())
     }
 
     async fn record(

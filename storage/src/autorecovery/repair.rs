@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use super::copy::{Outcome, Purpose};
 use super::lock::Lock;
 use super::meters::Meters;
-use super::plan::{Job, Ledger, Plan, Task};
+use super::plan::{Job, Ledger, Plan, Task, UNBOUNDED};
 use super::report::{Blocker, Repaired};
 use super::store::{WRITES_MAX, if_authorized};
 use super::{AutoRecovery, Options};
@@ -60,10 +60,12 @@ impl Markers {
         self.auditor.is_some() || self.writer.1.is_some()
     }
 
-    /// Whether the auditor's marker names the bookie, or may name it.
+    /// Whether an auditor has reported the bookie, or may have. A writer reports only bounded ranges.
     fn reports(&self, bookie: &BookieId) -> bool {
         let names = |marker: &Marker| marker.replicas.contains(bookie);
         self.auditor.as_ref().is_some_and(|(marker, _)| marker.as_ref().map_or(true, names))
+            || matches!(&self.writer.0, Mark::Shortfalls(list)
+                if list.iter().any(|it| it.bookie == *bookie && it.last == UNBOUNDED))
     }
 
     fn is_placement(&self) -> bool {
@@ -274,8 +276,11 @@ impl Repair<'_> {
         let wiped = finished.iter().filter(|job| ledger.names_wiped_target(job));
         let wiped: Vec<_> = wiped.map(|job| job.target.id.clone()).collect();
         if !wiped.is_empty() {
-            recovery.publish(id, &wiped).await?;
+            recovery.mark(ledger, &wiped).await?;
         }
+        let refilled = finished.iter().filter(|job| job.open.is_some() && ledger.has(job));
+        let refilled = refilled.filter(|job| task.doubted.contains(job.member()));
+        recovery.record_refills(ledger, refilled.map(|job| &job.target).collect()).await?;
         if !damage.is_empty() || self.task.failed.len() > failed_before {
             return Ok(None);
         }
@@ -314,7 +319,7 @@ impl Repair<'_> {
         if examined.damaged.is_empty() {
             return examined.unverified.map_or(Ok(true), Err);
         }
-        self.recovery.publish(ledger.id, &examined.damaged).await?;
+        self.recovery.mark(ledger, &examined.damaged).await?;
         Ok(false)
     }
 

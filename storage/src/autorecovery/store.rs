@@ -20,11 +20,13 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::AutoRecovery;
+use super::plan::{Ledger, UNBOUNDED};
 use super::report::Error;
-use crate::id::{BookieId, LedgerId};
+use crate::id::{BookieId, EntryId, LedgerId};
 use crate::marks;
 use crate::metadata::underreplication::{self as format, MARKERS, Marker, marker_key};
-use crate::metadata::{Expected, MetadataError, Version, Versioned};
+use crate::metadata::{Expected, LedgerState, MetadataError, Version, Versioned, ledger_key};
+use crate::shortfall::Shortfall;
 
 const LAYOUT: &str = "underreplication/LAYOUT";
 const DISABLE: &str = "underreplication/disable";
@@ -130,7 +132,48 @@ impl AutoRecovery {
         self.update(LAST_CHECK, |_| value.clone().into()).await
     }
 
-    /// Adds bookies to a ledger's marker. No bookies make a placement marker.
+    /// Marks a ledger for these members.
+    ///
+    /// A Java worker closes a marked ledger, and believes the NoSuchEntry of a wiped bookie when it does.
+    /// An open ledger with such a member therefore gets a marker that only georepl's workers read.
+    pub(super) async fn mark(
+        &self,
+        ledger: Ledger<'_>,
+        bookies: &[BookieId],
+    ) -> Result<(), MetadataError> {
+        if !self.is_unsafe_for_java(ledger).await? {
+            return self.publish(ledger.id, bookies).await;
+        }
+        let merge = |found: Option<&Bytes>| {
+            let Some(mut list) = found.map_or(Some(Vec::new()), |found| Shortfall::decode(found))
+            else {
+                return found.cloned().unwrap_or_default();
+            };
+            for bookie in bookies {
+                Shortfall::note(&mut list, bookie, EntryId::FIRST, UNBOUNDED);
+            }
+            Shortfall::encode(&list)
+        };
+        self.update(&marks::mark_key(ledger.id), merge).await?;
+        self.shared.meters.markers_published.increment(1);
+        Ok(())
+    }
+
+    async fn is_unsafe_for_java(&self, ledger: Ledger<'_>) -> Result<bool, MetadataError> {
+        if matches!(ledger.metadata.state(), LedgerState::Closed(_)) {
+            return Ok(false);
+        }
+        // Java's workers need ZooKeeper, which orders its keys.
+        let (core, key) = (self.core(), ledger_key(ledger.id));
+        if core.metadata(&key, core.store.newest_instance_at_creation(&key)).await?.is_none() {
+            return Ok(false);
+        }
+        let is_wiped = |member| ledger.registered(member).is_some() && ledger.is_lost(member);
+        Ok(ledger.metadata.last_ensemble().1.iter().any(is_wiped)
+            || !ledger.doubted(&self.trust(ledger).await?).is_empty())
+    }
+
+    /// Adds bookies to BookKeeper's marker. No bookies make a placement marker.
     ///
     /// The version changes even if the marker already names them, so that a worker that has just
     /// verified them cannot remove it.
@@ -165,13 +208,6 @@ impl AutoRecovery {
         let (names, by_writers) = futures::join!(self.children(MARKERS), marks::all(self.core()));
         let (names, by_writers) = (names?, if_authorized(by_writers)?.unwrap_or_default());
         Ok(names.iter().filter_map(|name| format::ledger_of(name)).chain(by_writers).collect())
-    }
-
-    /// Warns if a report omits the writers' markers, because of this login.
-    pub(super) async fn warn_if_markers_are_hidden(&self) {
-        if let Err(error @ MetadataError::NotAuthorized { .. }) = marks::all(self.core()).await {
-            tracing::warn!("the ledgers that georepl's writers have marked are left out: {error}");
-        }
     }
 
     /// Records, for [`list`](Self::list), when and why a ledger is tried again.

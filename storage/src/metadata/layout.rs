@@ -236,7 +236,7 @@ fn marker_path(ledger: LedgerId) -> String {
 }
 
 /// The folders below the root of the ledgers that AutoRecovery shares with BookKeeper.
-const OF_BOOKKEEPER: [&str; 2] = ["underreplication", "cookies"];
+const OF_BOOKKEEPER: [&str; 3] = ["underreplication", "cookies", "available"];
 
 /// The folders that brokers of Apache Pulsar keep beside the ledgers, and clients of theirs look for: topics with their
 /// cursors, and the brokers that are there.

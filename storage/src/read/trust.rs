@@ -5,14 +5,32 @@ use std::sync::Arc;
 
 use super::record::Core;
 use crate::entry::Digester;
-use crate::id::{BookieId, LedgerId};
+use crate::id::{BookieId, Instance, LedgerId};
 use crate::mailbox::Mailbox;
 use crate::metadata::underreplication::{Marker, marker_key};
 use crate::metadata::{LedgerMetadata, LedgerState, MetadataError, ledger_key};
 use crate::registry::RegisteredBookie;
 use crate::replica::verified;
 use crate::transport::{CompletionSink, Request, RequestBody, RequestId, Response};
-use crate::trust::Trust;
+use crate::trust::{REFILLED, Trust};
+
+/// The recorded refills of an open ledger. A record that cannot be used proves nothing.
+async fn refilled(
+    core: &Core,
+    ledger: LedgerId,
+) -> Result<Vec<(BookieId, Instance)>, MetadataError> {
+    let key = format!("{REFILLED}/{}", ledger.name());
+    let record = match core.metadata(&key, core.store.get(&key)).await {
+        Err(MetadataError::NotAuthorized { .. }) | Ok(None) => return Ok(Vec::new()),
+        Ok(Some(found)) => found.value,
+        Err(error) => return Err(error),
+    };
+    let parse = |line: &str| {
+        let (instance, bookie) = line.split_once(' ')?;
+        Some((bookie.into(), Instance(instance.parse().ok()?)))
+    };
+    Ok(String::from_utf8_lossy(&record).lines().filter_map(parse).collect())
+}
 
 impl Trust {
     /// Reads what the store knows. A ledger that records all its instances needs no request.
@@ -26,8 +44,14 @@ impl Trust {
         }
         let key = ledger_key(ledger);
         let created = core.metadata(&key, core.store.newest_instance_at_creation(&key)).await?;
-        let proven = metadata.witnesses();
+        let mut proven = metadata.witnesses();
         if created.is_some() {
+            if !matches!(metadata.state(), LedgerState::Closed(_)) {
+                for (bookie, instance) in refilled(core, ledger).await? {
+                    let newest = proven.entry(bookie).or_default();
+                    *newest = Some(instance).max(*newest);
+                }
+            }
             return Ok(Self { created, proven, ..Self::default() });
         }
         let key = marker_key(ledger);

@@ -12,6 +12,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::session::Session;
+use crate::autorecovery::plan::UNBOUNDED;
 use crate::autorecovery::{AutoRecovery, Options};
 use crate::bookie::rules::Mode;
 use crate::fault::FaultTransport;
@@ -39,6 +40,8 @@ pub(super) struct History {
     /// Instances and ledgers share one order, like the transactions of ZooKeeper.
     new_instances: u64,
     pub(super) created: BTreeMap<LedgerId, Instance>,
+    /// Each writable bookie's registration, in that order.
+    pub(super) registered: BTreeMap<BookieId, Instance>,
     pub(super) hides_creation_order: bool,
     /// How many entries each ledger of [`Cluster::ledger`] has acknowledged.
     acknowledged: BTreeMap<LedgerId, u64>,
@@ -155,6 +158,15 @@ impl Cluster {
         if !self.is_registered(&id) {
             self.history.lock().returned.insert(id.clone(), Instant::now());
         }
+        let mut history = self.history.lock();
+        if mode != Mode::Writable {
+            history.registered.remove(&id);
+        } else if !history.registered.contains_key(&id) {
+            history.new_instances += u64::from(!history.created.is_empty());
+            let order = Instance(1 + history.new_instances);
+            history.registered.insert(id.clone(), order);
+        }
+        drop(history);
         self.bookies.up(&id);
         self.bookies.set_mode(&id, mode);
         self.set(&format!("cookies/{id}"), "cookie".into());
@@ -165,6 +177,7 @@ impl Cluster {
     pub(super) fn kill(&self, number: usize) {
         *self.last_damage.lock() = Instant::now();
         self.bookies.down(&b(number));
+        self.history.lock().registered.remove(&b(number));
         self.registry.unregister(&b(number));
     }
 
@@ -298,10 +311,19 @@ impl Cluster {
         entry: u64,
         size: u64,
     ) -> Result<(), BookieError> {
+        self.add_with_lac(ledger, metadata, (entry, EntryId(entry).checked_prev()), size)
+    }
+
+    pub(super) fn add_with_lac(
+        &self,
+        ledger: LedgerId,
+        metadata: &LedgerMetadata,
+        (entry, lac): (u64, Option<EntryId>),
+        size: u64,
+    ) -> Result<(), BookieError> {
         let (id, payload) = (EntryId(entry), vec![entry as u8; size as usize].into());
         let length = (entry + 1) * size;
-        let entry =
-            Entry::seal(&digester(metadata), ledger, id, id.checked_prev(), length, payload);
+        let entry = Entry::seal(&digester(metadata), ledger, id, lac, length, payload);
         let (key, mailbox) =
             (MasterKey::of(metadata.password()), Arc::new(Mailbox::<Response>::new()));
         let sink: Arc<dyn CompletionSink> = mailbox.clone();
@@ -361,7 +383,10 @@ impl Cluster {
     }
 
     pub(super) fn is_marked(&self, ledger: LedgerId) -> bool {
+        let own =
+            self.get(&crate::marks::mark_key(ledger)).and_then(|it| Shortfall::decode(&it.value));
         self.get(&marker_key(ledger)).is_some()
+            || own.is_some_and(|list| list.iter().any(|it| it.last == UNBOUNDED))
     }
 
     /// All markers and locks.

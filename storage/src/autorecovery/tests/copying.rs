@@ -290,6 +290,22 @@ async fn a_worker_without_access_to_the_regions_keys_still_repairs() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn no_report_is_empty_while_markers_or_records_are_hidden() {
+    for folder in ["underreplicated", "unverified", "possible-data-loss"] {
+        let cluster = Cluster::new(2);
+        cluster.ledger(&Spec::on(&[1, 2]));
+        let (recovery, session) =
+            cluster.session(Options { check_every_entry: true, ..Options::default() });
+        session.script(move |_, key| key.starts_with(folder).then_some(Trouble::Refuse));
+        assert!(recovery.list(|_| {}).await.unwrap_err().to_string().contains(folder));
+        assert!(recovery.run_once(|_| {}).await.is_err());
+        assert_eq!(codes(&recovery.check_and_run_once(|_| {}).await.unwrap()), []);
+        cluster.kill(2);
+        assert_eq!(recovery.list(|_| {}).await.unwrap().len(), 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_rate_limit_covers_all_ledgers_together() {
     let cluster = Cluster::new(4);
     for _ in 0..4 {

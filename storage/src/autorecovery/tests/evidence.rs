@@ -37,6 +37,58 @@ async fn a_wiped_bookie_does_not_end_a_java_ledger() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn java_workers_get_no_marker_for_an_open_ledger_with_a_wiped_member() {
+    for (instances, is_other_lost) in [(false, false), (false, true), (true, false)] {
+        let cluster = Cluster::new(4);
+        let closed = cluster.ledger(&Spec { instances, ..Spec::on(&[1, 2, 3]) });
+        let ledger = cluster.ledger(&Spec { instances, ..open(&[1, 2, 3]) });
+        let daemon = cluster.daemon();
+        sleep(MINUTE).await;
+        let published = Arc::new(parking_lot::Mutex::new(Vec::new()));
+        let log = published.clone();
+        daemon.session.script(move |operation, key| {
+            log.lock().extend((operation == Operation::Write).then(|| key.to_owned()));
+            None
+        });
+        cluster.wipe(1);
+        if is_other_lost {
+            cluster.kill(2);
+        }
+        cluster.repaired(closed).await;
+        cluster.start(2);
+        cluster.repaired(ledger).await;
+        daemon.stop().await;
+        let was_marked = |ledger| published.lock().contains(&marker_key(ledger));
+        assert!(was_marked(closed) && !was_marked(ledger));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refilled_member_of_an_empty_ledger_is_believed_until_it_is_wiped_again() {
+    for is_wiped_again in [false, true] {
+        let cluster = Cluster::new(4);
+        let ledger = cluster.ledger(&Spec { entries: 0, ..open(&[1, 2, 3]) });
+        let daemon = cluster.daemon();
+        sleep(MINUTE).await;
+        cluster.wipe(3);
+        sleep(MINUTE).await;
+        daemon.stop().await;
+        // This is a stored format.
+        let key = format!("refilled/L{:010}", ledger.get());
+        assert_eq!(cluster.get(&key).unwrap().value, "2 b3\n");
+        if is_wiped_again {
+            cluster.wipe(3);
+        }
+        cluster.kill(1);
+        for _ in 0..2 {
+            cluster.recovery().run_once(|_| {}).await.unwrap();
+        }
+        assert_eq!(entries(&cluster, ledger), (!is_wiped_again).then_some(0));
+        assert_eq!(cluster.get(&key).is_some(), is_wiped_again);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn no_command_believes_a_bookie_that_was_wiped_while_no_daemon_ran() {
     let cluster = Cluster::new(3);
     let ledger = cluster.ledger(&open(&[1, 2]));
@@ -317,6 +369,18 @@ async fn a_ledger_check_finds_a_lost_replica_above_the_lac() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_ledger_check_reads_a_long_tail_above_the_lac() {
+    let cluster = Cluster::new(2);
+    let ledger = cluster.ledger(&Spec { entries: 0, ..open(&[1, 2]) });
+    for entry in 0..200 {
+        cluster.add_with_lac(ledger, &cluster.metadata(ledger), (entry, None), 16).unwrap();
+    }
+    cluster.corrupt(1, ledger, 150);
+    let report = cluster.other_client(ClientConfig::default()).check(ledger, |_| {}).await.unwrap();
+    assert_eq!((report.stored_lac, report.under_replicated().count()), (None, 1));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_ledger_check_does_not_report_an_add_in_flight() {
     for ensemble in [&[1, 2][..], &[1, 2, 3]] {
         let cluster = Cluster::new(3);
@@ -359,6 +423,19 @@ async fn an_unknown_bookie_at_the_address_of_a_member_ends_no_ledger() {
     cluster.start(2);
     client.recover(ledger, &"secret".into()).await.unwrap();
     assert_eq!(entries(&cluster, ledger), Some(10));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_ledger_check_does_not_believe_an_unknown_bookie() {
+    let cluster = Cluster::new(2);
+    let ledger = cluster.ledger(&Spec { entries: 1, ..open(&[1, 2]) });
+    cluster.wipe(1);
+    cluster.registry.unregister(&b(1));
+    let store = Arc::new(super::session::Session::new(cluster.clone()));
+    let transport = Arc::new(Anonymous(cluster.bookies.clone()));
+    let client =
+        LedgerClient::new(transport, store, cluster.registry.clone(), ClientConfig::default());
+    assert_eq!(client.check(ledger, |_| {}).await.unwrap().under_replicated().count(), 1);
 }
 
 #[tokio::test(start_paused = true)]

@@ -265,7 +265,8 @@ async fn seed_001_a_java_writers_ledger_is_checked_soon_after_it_closes_or_chang
 /// With `delayEnsembleChange`, a Java writer keeps a failed member until it has a replacement.
 #[tokio::test(start_paused = true)]
 async fn seed_001_a_gap_on_a_member_that_failed_is_found_after_the_close() {
-    for failure in ["restart", "restart across the close", "read-only", "replaced", "none"] {
+    for failure in ["restart", "crash", "restart across the close", "read-only", "replaced", "none"]
+    {
         let cluster = Cluster::new(4);
         cluster.recovery().set_last_check(std::time::SystemTime::now()).await.unwrap();
         cluster.recovery().set_lost_bookie_delay(10 * MINUTE).await.unwrap();
@@ -277,6 +278,8 @@ async fn seed_001_a_gap_on_a_member_that_failed_is_found_after_the_close() {
         cluster.bookies.remove_entry(&b(3), ledger, EntryId(7));
         match failure {
             "restart" | "restart across the close" => cluster.kill(3),
+            // Its new registration follows the old one at once.
+            "crash" => drop(cluster.history.lock().registered.remove(&b(3))),
             "read-only" => cluster.start_in(3, crate::bookie::rules::Mode::ReadOnly),
             _ => {}
         }

@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::cluster::Cluster;
+use crate::autorecovery::plan::UNBOUNDED;
 use crate::metadata::underreplication::{LOCKS, MARKERS, Marker, ledger_of};
 use crate::*;
 
@@ -117,6 +118,11 @@ impl Session {
             }
             (Operation::Read, MARKERS, Some(marker)) => {
                 let named = Marker::decode(&marker.value).unwrap_or_default().replicas;
+                self.reported.lock().entry(ledger).or_default().extend(named);
+            }
+            (Operation::Read, "underreplicated", Some(marker)) => {
+                let ranges = Shortfall::decode(&marker.value).unwrap_or_default().into_iter();
+                let named = ranges.filter(|it| it.last == UNBOUNDED).map(|it| it.bookie);
                 self.reported.lock().entry(ledger).or_default().extend(named);
             }
             (Operation::Write, "ledgers", Some(before)) => {
@@ -258,7 +264,9 @@ impl MetadataStore for Session {
             let history = self.cluster.history.lock();
             let ledger = key.strip_prefix("ledgers/").and_then(LedgerId::of_name);
             let created = ledger.and_then(|ledger| history.created.get(&ledger).copied());
-            created.filter(|_| !history.hides_creation_order)
+            let registered =
+                key.strip_prefix("available/").and_then(|id| history.registered.get(&id.into()));
+            created.or(registered.copied()).filter(|_| !history.hides_creation_order)
         };
         self.request(Operation::Read, key, |_| async move { Ok(created) }).await
     }
