@@ -209,8 +209,9 @@ impl Replicator {
     /// Why nothing moves, or what it does just now.
     pub fn why(&self) -> Why {
         let shared = self.shared();
-        let backlog = shared.source.backlog();
-        shared.machine.lock().why(shared.clock.now(), backlog)
+        // Entries are acknowledged under this lock, so the backlog belongs to the reason.
+        let machine = shared.machine.lock();
+        machine.why(shared.clock.now(), shared.source.backlog())
     }
 
     /// Resolves once the replicator has handled an event after this call, so that

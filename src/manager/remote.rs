@@ -40,11 +40,14 @@ pub(super) struct Quota {
     pub(super) limiter: RateLimiter,
     pub(super) memory: MemoryShare,
     pub(super) starts: Semaphore,
+    /// Spaces out the handshakes of idle replications.
+    pub(super) rechecks: Semaphore,
 }
 
 impl Quota {
     pub(super) fn new(memory: MemoryShare) -> Self {
-        Self { limiter: RateLimiter::default(), memory, starts: Semaphore::new(CONCURRENT_STARTS) }
+        let (starts, rechecks) = (Semaphore::new(CONCURRENT_STARTS), Semaphore::new(1));
+        Self { limiter: RateLimiter::default(), memory, starts, rechecks }
     }
 }
 

@@ -38,6 +38,12 @@ const RECONNECTS: u32 = 3;
 /// A start that takes longer no longer counts as concurrent, so that topics whose storage hangs do
 /// not keep the others from starting.
 const SLOW_START: Duration = Duration::from_secs(2);
+/// An idle replication repeats its handshake after so many idle timeouts, and the last one for ever.
+/// Each handshake writes metadata on both sides, so topics that stay quiet get fewer.
+const RECHECK_AFTER_TIMEOUTS: [u32; 3] = [5, 25, 120];
+const RECHECK_SPACING: Duration = Duration::from_millis(200);
+/// The idle timeout of a replicator that was started only for its handshake.
+const RECHECK_IDLE_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(super) struct Supervisor {
     pub(super) region: Arc<Region>,
@@ -145,6 +151,7 @@ impl Supervisor {
 
     async fn run(&mut self) -> Finish {
         let (mut failures, mut was_parked, mut remote_is_empty) = (0_u32, false, false);
+        let (idle_timeout, mut rechecks) = (self.options.idle_timeout, 0);
         loop {
             let start = Instant::now();
             // Boxed, so that a waiting supervisor is small.
@@ -169,12 +176,17 @@ impl Supervisor {
             if matches!(next, Next::Missing) {
                 self.options = self.options.for_new_topic();
             }
+            self.options.idle_timeout = idle_timeout;
             tokio::select! {
                 biased;
                 () = self.replication.stop_requested() => return Finish::StoppedOrFailed,
                 () = self.replication.reload_requested() => {}
                 () = self.restore_noticed(), if matches!(next, Next::Idle(..) | Next::Retry) => {}
-                () = self.wait(&next, failures) => {}
+                () = self.wait(&next, failures) => rechecks = 0,
+                () = self.recheck_due(rechecks), if matches!(next, Next::Idle(..)) => {
+                    rechecks = (rechecks + 1).min(RECHECK_AFTER_TIMEOUTS.len() - 1);
+                    self.options.idle_timeout = idle_timeout.min(RECHECK_IDLE_TIMEOUT);
+                }
             }
             if matches!(next, Next::Idle(..)) {
                 self.replication.wake();
@@ -191,6 +203,17 @@ impl Supervisor {
             return;
         }
         std::future::pending().await
+    }
+
+    /// Only a handshake reveals that the remote has lost the topic or was restored.
+    async fn recheck_due(&self, rechecks: usize) {
+        let delay = self.options.idle_timeout.saturating_mul(RECHECK_AFTER_TIMEOUTS[rechecks]);
+        if delay.is_zero() || !self.remote.producer.keeps_watermark() {
+            return std::future::pending().await;
+        }
+        sleep(delay).await;
+        let _turn = self.quota.rechecks.acquire().await;
+        sleep(RECHECK_SPACING).await;
     }
 
     async fn wait(&self, next: &Next, failures: u32) {

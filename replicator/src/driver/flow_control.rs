@@ -65,8 +65,8 @@ impl Replicator {
     /// Like [`Replicator::why`], with the reasons that [`Reason`](crate::Reason) cannot express.
     pub fn diagnose(&self) -> Diagnosis {
         let shared = self.shared();
-        let backlog = shared.source.backlog();
-        shared.machine.lock().diagnose(shared.clock.now(), backlog)
+        let machine = shared.machine.lock();
+        machine.diagnose(shared.clock.now(), shared.source.backlog())
     }
 
     /// Whether the idle timeout has closed the session, and there is no backlog.

@@ -52,9 +52,8 @@ impl Observed for Shared {
     }
 
     fn status(&self) -> Status {
-        let backlog = self.source.backlog();
         let machine = self.machine.lock();
-        let diagnosis = machine.diagnose(self.clock.now(), backlog);
+        let diagnosis = machine.diagnose(self.clock.now(), self.source.backlog());
         Status {
             state: match diagnosis.wait {
                 Some(Wait::Idle) => ReplicationState::Idle,

@@ -246,6 +246,10 @@ impl Handshake<'_> {
             AtMark::Different => Cause::OtherLog,
             _ if self.own.is_none() && confirmed.is_some() => Cause::CannotRewind,
             AtMark::Trimmed if confirmed > mark => Cause::TrimmedHere,
+            // The cursor is younger than the mark, so it has not kept the entries after it.
+            AtMark::Trimmed if confirmed.is_none() && self.passed(record) < mark => {
+                Cause::TrimmedHere
+            }
             _ if evidence.cannot_return => Cause::TrimmedHere,
             _ if evidence.uncounted.is_some() => Cause::HoleInRestore,
             AtMark::Trimmed | AtMark::Same => return None,

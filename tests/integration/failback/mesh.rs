@@ -174,6 +174,27 @@ async fn third_region_blocks_if_it_has_trimmed_what_the_restore_lacked() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn new_cursor_blocks_if_the_entries_after_the_restored_ones_may_be_trimmed() {
+    for start in [Start::Earliest, Start::Latest] {
+        let (west, east, north) = (small("west"), small("east"), small("north"));
+        publish(&north, "n1").await;
+        copy(&north, &east, Options::new()).await;
+        copy(&east, &west, Options::new().restore()).await;
+        publish_all(&north, "n2 n3").await;
+        copy(&north, &east, Options::new()).await;
+        trim(&north).await;
+        if start == Start::Latest {
+            assert_eq!(copy(&north, &west, Options::new().start(start)).await, 0);
+            continue;
+        }
+        blocked(&north, &west, "lacked entries which are trimmed here").await;
+        seek_to_earliest(&north, "west").await;
+        copy(&north, &west, Options::new()).await;
+        assert_eq!(payloads(&west).await, "n1 n3");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn origin_that_both_sides_have_trimmed_continues() {
     let (west, east, north) = (small("west"), small("east"), small("north"));
     publish(&north, "n1").await;
@@ -375,6 +396,34 @@ async fn idle_and_blocked_replications_resume_after_a_restore() {
         until(|| stored.ledger().end().get() == expected.split(' ').count() as u64).await;
         assert_eq!(payloads(&west).await, expected);
         from_west.drained().await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_replication_notices_by_itself_that_its_remote_was_replaced() {
+    for (is_terminated, is_restored) in [(false, false), (false, true), (true, false), (true, true)]
+    {
+        let (west, east, north) = (small("west"), small("east"), small("north"));
+        let place = Arc::new(Replaceable(west.into()));
+        let to_west = Remote::new("west", Arc::new(EmbeddedRemote::new(place.clone())));
+        publish(&north, "n1").await;
+        copy(&north, &east, Options::new()).await;
+        publish(&north, "n2").await;
+        if is_terminated {
+            north.topic(ORDERS).await.unwrap().ledger().terminate().await.unwrap();
+        }
+        let manager = Manager::new(north.clone());
+        let from_north = manager.start(ORDERS, &to_west, Options::new()).unwrap();
+        until(|| from_north.snapshot().state == State::Idle && from_north.why().is_none()).await;
+
+        let west = small("west");
+        if is_restored {
+            copy(&east, &west, Options::new().restore()).await;
+        }
+        *place.0.lock() = west.clone();
+        tokio::time::sleep(Duration::from_secs(6 * 60)).await;
+        assert_eq!(from_north.snapshot().needs_operator, !is_restored);
+        assert_eq!(payloads(&west).await, if is_restored { "n1 n2" } else { "" });
     }
 }
 
