@@ -20,6 +20,9 @@ pub(crate) struct RecoveryStatus {
     pub(crate) auditor: Option<String>,
     pub(crate) lost_bookie_delay_seconds: u64,
     pub(crate) marked: usize,
+    /// The login may not read georepl's own markers.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) markers_hidden: bool,
     pub(crate) locked: usize,
     pub(crate) last_check: Option<u64>,
 }
@@ -31,6 +34,7 @@ impl From<autorecovery::Status> for RecoveryStatus {
             auditor: status.auditor,
             lost_bookie_delay_seconds: status.lost_bookie_delay.as_secs(),
             marked: status.marked,
+            markers_hidden: !status.marked_is_complete,
             locked: status.locked,
             last_check: status.last_check.map(millis),
         }

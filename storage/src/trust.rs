@@ -8,7 +8,9 @@
 //! writes it after all others. A recovery writes it back, so it proves nothing once the ledger is in
 //! recovery. The compare-and-set that starts a recovery therefore records the proofs for later ones.
 //!
-//! A slot without entries has no witness entry, so a repair records the instance that it has refilled.
+//! A cookie that is newer than the metadata's last change belongs to a member that has not joined since.
+//! It may have lost only its newest entries, so its witness entry proves nothing. A repair records the
+//! instance that it has refilled, for such a member and for one whose slot has no entry.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,6 +26,8 @@ pub(crate) const REFILLED: &str = "refilled";
 pub(crate) struct Trust {
     /// The newest instance that existed when the ledger was created, if the store knows it.
     pub(crate) created: Option<Instance>,
+    /// The same for the last change of an open ledger's metadata.
+    pub(crate) changed: Option<Instance>,
     /// Without `created`: the members that the auditor has reported, which includes the wipes it saw.
     pub(crate) reported: BTreeSet<BookieId>,
     /// The members that returned their witness entry or were refilled, and that instance.

@@ -129,6 +129,12 @@ fn status(out: &mut dyn Write, status: &RecoveryStatus) -> io::Result<Health> {
     writeln!(out, "auditor: {}", status.auditor.as_deref().unwrap_or("none is running"))?;
     writeln!(out, "lost-bookie delay: {} s", status.lost_bookie_delay_seconds)?;
     writeln!(out, "ledgers: {} marked, {} locked by a worker", status.marked, status.locked)?;
+    if status.markers_hidden {
+        writeln!(
+            out,
+            "warning: more may be marked; permission denied for georepl's own markers, so check the login"
+        )?;
+    }
     writeln!(
         out,
         "last check of replicas: {}",

@@ -38,12 +38,23 @@ pub(super) struct Audited {
 impl AutoRecovery {
     /// Audits and checks whenever this instance is the auditor and AutoRecovery is enabled.
     pub(super) async fn audit_while_elected(&self, mut view: watch::Receiver<View>) {
+        while view.wait_for(|view| view.elected).await.is_ok() {
+            let audit = Box::pin(self.audit_while_enabled(view.clone()));
+            tokio::select! {
+                biased;
+                _ = view.wait_for(|view| !view.elected) => {}
+                // Closes are noticed during maintenance too, and checked afterwards.
+                _ = futures::future::join(audit, Box::pin(self.keep_noticing_closes())) => {}
+            }
+        }
+    }
+
+    async fn audit_while_enabled(&self, mut view: watch::Receiver<View>) {
         while view.wait_for(View::is_auditing).await.is_ok() {
-            let duties = futures::future::join4(
+            let duties = futures::future::join3(
                 Box::pin(self.keep_auditing()),
                 Box::pin(self.keep_checking_all(view.clone())),
                 Box::pin(self.keep_checking_queued()),
-                Box::pin(self.keep_noticing_closes()),
             );
             tokio::select! {
                 biased;
@@ -258,8 +269,10 @@ impl AutoRecovery {
         for ledger in self.recorded_losses().await? {
             if let Ok(None) = self.latest_metadata(ledger).await {
                 self.clear_loss(ledger).await?;
-            } else if let Some(bookie) = self.recorded_loss(ledger).await? {
-                skipped.insert(ledger, Err(Blocker::SingleReplica { bookie }));
+            } else if let Some(found) = self.recorded_loss(ledger).await.transpose() {
+                let blocker =
+                    found.map_or_else(Blocker::from, |bookie| Blocker::SingleReplica { bookie });
+                skipped.insert(ledger, Err(blocker));
             }
         }
         Ok(())

@@ -232,13 +232,10 @@ impl AutoRecovery {
         id: LedgerId,
         metadata: &LedgerMetadata,
     ) -> Result<BTreeSet<BookieId>, MetadataError> {
-        let core = self.core();
-        let order_of =
-            async |key: &str| core.metadata(key, core.store.newest_instance_at_creation(key)).await;
-        let (created, mut failed) = (order_of(&ledger_key(id)).await?, BTreeSet::new());
+        let (created, mut failed) = (self.creation_order(&ledger_key(id)).await?, BTreeSet::new());
         for member in BTreeSet::from_iter(metadata.ensembles().values().flatten()) {
             // A bookie creates this znode whenever it starts or becomes writable again.
-            let registered = order_of(&format!("available/{member}")).await?;
+            let registered = self.creation_order(&format!("available/{member}")).await?;
             let was_replaced = !metadata.last_ensemble().1.contains(member);
             if was_replaced || created.is_some_and(|it| registered.is_none_or(|since| since > it)) {
                 failed.insert(member.clone());

@@ -282,7 +282,10 @@ impl<'a> Copier<'a> {
             }
             // The entry may be on its way, so a check has nothing to report.
             Step::Verify
-                if !is_confirmed && error.is_denial() && self.purpose == Purpose::Check => {}
+                if !is_confirmed && error.is_denial() && self.purpose == Purpose::Check =>
+            {
+                self.rest = 0..0;
+            }
             Step::Verify if !is_confirmed => self.read(now, entry, vec![(self.job.slot, error)]),
             Step::Verify => {
                 self.outcome.damaged.insert(self.job.slot);

@@ -27,7 +27,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(20);
 #[derive(Clone, Debug, Default)]
 pub(super) struct View {
     pub(super) settings: Settings,
-    elected: bool,
+    pub(super) elected: bool,
     pub(super) last_check: Option<Versioned>,
     pub(super) marked: Arc<BTreeSet<LedgerId>>,
 }

@@ -12,6 +12,9 @@ use crate::metadata::{LedgerMetadata, LedgerState, MetadataError};
 use crate::read::RecordError;
 use crate::trust::Trust;
 
+/// A running writer could stay ahead of a check for ever.
+const TAIL_ENTRIES_MAX: u64 = 1 << 16;
+
 /// What reading the replicas of some members has shown.
 #[derive(Debug, Default)]
 pub(super) struct Examined {
@@ -62,8 +65,9 @@ impl AutoRecovery {
             }
         }
         let mut damaged = BTreeSet::new();
-        if metadata.state() == LedgerState::InRecovery {
-            // No read can clear such a member before the recovery has ended.
+        // No read can clear such a member, only a refill or a recovery.
+        let can_refill = metadata.state() == LedgerState::Open && metadata.sizes().write() > 1;
+        if can_refill || metadata.state() == LedgerState::InRecovery {
             damaged.extend(task.doubted.iter().filter(|bookie| members.contains(bookie)).cloned());
         }
         for job in ledger.plan(&task, stored_lac).jobs.iter().filter(|job| job.is_in_place()) {
@@ -91,7 +95,9 @@ fn sample(metadata: &LedgerMetadata, job: &Job, every_entry: bool) -> Vec<Job> {
         None => last,
     };
     if every_entry {
-        return vec![job.part((first, last))];
+        // The check stops at the first entry above the LAC that the member lacks.
+        let tail = job.open.as_ref().map_or(0, |_| TAIL_ENTRIES_MAX);
+        return vec![job.part((first, EntryId(last.get() + tail)))];
     }
     let entries = (first.get()..=last.get()).map(EntryId);
     let mut stored = entries.filter(|entry| sizes.stores(job.slot, *entry));

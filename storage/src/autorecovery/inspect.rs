@@ -9,9 +9,10 @@ use parking_lot::Mutex;
 use super::AutoRecovery;
 use super::plan::{Ledger, Task};
 use super::report::{Blocker, Error, Phase, Progress};
-use super::store::{Attempt, COOKIES, LAST_CHECK, from_millis, last_check};
+use super::store::{Attempt, COOKIES, LAST_CHECK, from_millis, if_authorized, last_check};
 use crate::bookie::rules::Mode;
 use crate::id::{BookieId, LedgerId};
+use crate::marks;
 use crate::metadata::MetadataError;
 use crate::metadata::underreplication::{LOCKS, decode_owner, lock_key};
 use crate::trust::Trust;
@@ -35,6 +36,8 @@ pub struct Status {
     pub lost_bookie_delay: Duration,
     /// How many ledgers are marked.
     pub marked: usize,
+    /// False if the login may not read georepl's own markers, so that `marked` omits them.
+    pub marked_is_complete: bool,
     /// How many ledgers a worker has locked.
     pub locked: usize,
     /// When the last complete check of replicas ended.
@@ -83,6 +86,7 @@ impl AutoRecovery {
             auditor: self.auditor().await?,
             lost_bookie_delay: settings.delay,
             marked: self.marked().await?.len(),
+            marked_is_complete: if_authorized(marks::all(self.core()).await)?.is_some(),
             locked: self.children(LOCKS).await?.len(),
             last_check: self.get(LAST_CHECK).await?.as_ref().and_then(last_check),
         })
@@ -135,7 +139,10 @@ impl AutoRecovery {
         };
         let missing: Vec<_> = ledger.members().into_iter().filter(is_missing).cloned().collect();
         if missing.is_empty() && !markers.exist() {
-            return self.describe_unmarked(ledger).await;
+            return match markers.denied {
+                Some(error) => Err(error.into()),
+                None => self.describe_unmarked(ledger).await,
+            };
         }
         let attempt = self.last_attempt(id).await.filter(|_| markers.exist());
         let next_attempt = attempt.as_ref().map(|attempt| attempt.next);

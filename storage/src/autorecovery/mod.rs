@@ -144,7 +144,6 @@ struct Shared {
     losses: watch::Sender<losses::Losses>,
     checks: Mutex<check_queue::CheckQueue>,
     checks_changed: Notify,
-    /// It lasts while this instance is elected, so a close is noticed after AutoRecovery was disabled.
     closes: Mutex<check_queue::Closes>,
     /// The rate limit admits no new reads before this time.
     throttled_until: Mutex<Time>,

@@ -144,7 +144,7 @@ impl AutoRecovery {
         folder: &str,
         ledger: LedgerId,
     ) -> Result<Option<String>, MetadataError> {
-        let found = if_authorized(self.get(&key(folder, ledger)).await)?.flatten();
+        let found = self.get(&key(folder, ledger)).await?;
         Ok(found.map(|found| String::from_utf8_lossy(&found.value).into_owned()))
     }
 }

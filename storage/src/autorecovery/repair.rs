@@ -53,6 +53,8 @@ pub(super) struct Markers {
     /// The auditor's marker, or `Err` if it cannot be decoded.
     pub(super) auditor: Option<(Result<Marker, ()>, Version)>,
     writer: (Mark, Option<Version>),
+    /// georepl's own marker exists, and this login may not read it.
+    pub(super) denied: Option<MetadataError>,
 }
 
 impl Markers {
@@ -188,10 +190,13 @@ impl AutoRecovery {
     pub(super) async fn markers(&self, ledger: LedgerId) -> Result<Markers, MetadataError> {
         let key = marker_key(ledger);
         let (auditor, writer) = futures::join!(self.get(&key), marks::read(self.core(), ledger));
-        let (auditor, writer) = (auditor?, if_authorized(writer)?.unwrap_or((Mark::None, None)));
+        let (writer, denied) = match writer {
+            Err(error @ MetadataError::NotAuthorized { .. }) => ((Mark::None, None), Some(error)),
+            writer => (writer?, None),
+        };
         let auditor =
-            auditor.map(|found| (Marker::decode(&found.value).map_err(drop), found.version));
-        Ok(Markers { auditor, writer })
+            auditor?.map(|found| (Marker::decode(&found.value).map_err(drop), found.version));
+        Ok(Markers { auditor, writer, denied })
     }
 
     /// The ledger's current metadata, or `None` if it was deleted.
@@ -299,7 +304,11 @@ impl Repair<'_> {
         let is_complete = finished.iter().all(|job| ledger.has(job))
             && ledger.plan(&Task { suspects: Vec::new(), ..task }, None) == Plan::default();
         let repaired = if self.changed { Repaired::Restored } else { Repaired::Healthy };
-        Ok((is_complete && self.unmark(&markers).await?).then_some(repaired))
+        let repaired = (is_complete && self.unmark(&markers).await?).then_some(repaired);
+        markers
+            .denied
+            .filter(|_| repaired.is_some())
+            .map_or(Ok(repaired), |error| Err(error.into()))
     }
 
     /// Samples the members that may have been wiped and that no marker names. Returns `false` if it

@@ -22,7 +22,7 @@ use prost::Message;
 use super::AutoRecovery;
 use super::plan::{Ledger, UNBOUNDED};
 use super::report::Error;
-use crate::id::{BookieId, EntryId, LedgerId};
+use crate::id::{BookieId, EntryId, Instance, LedgerId};
 use crate::marks;
 use crate::metadata::underreplication::{self as format, MARKERS, Marker, marker_key};
 use crate::metadata::{Expected, LedgerState, MetadataError, Version, Versioned, ledger_key};
@@ -135,13 +135,16 @@ impl AutoRecovery {
     /// Marks a ledger for these members.
     ///
     /// A Java worker closes a marked ledger, and believes the NoSuchEntry of a wiped bookie when it does.
-    /// An open ledger with such a member therefore gets a marker that only georepl's workers read.
+    /// An open ledger therefore gets a marker that only georepl's workers read.
     pub(super) async fn mark(
         &self,
         ledger: Ledger<'_>,
         bookies: &[BookieId],
     ) -> Result<(), MetadataError> {
-        if !self.is_unsafe_for_java(ledger).await? {
+        // Java's workers need ZooKeeper, which orders its keys.
+        if matches!(ledger.metadata.state(), LedgerState::Closed(_))
+            || self.creation_order(&ledger_key(ledger.id)).await?.is_none()
+        {
             return self.publish(ledger.id, bookies).await;
         }
         let merge = |found: Option<&Bytes>| {
@@ -154,23 +157,31 @@ impl AutoRecovery {
             }
             Shortfall::encode(&list)
         };
-        self.update(&marks::mark_key(ledger.id), merge).await?;
-        self.shared.meters.markers_published.increment(1);
-        Ok(())
+        match self.update(&marks::mark_key(ledger.id), merge).await {
+            Err(MetadataError::NotAuthorized { .. }) if !self.has_new_cookie(ledger).await? => {
+                self.publish(ledger.id, bookies).await
+            }
+            marked => marked.inspect(|()| self.shared.meters.markers_published.increment(1)),
+        }
     }
 
-    async fn is_unsafe_for_java(&self, ledger: Ledger<'_>) -> Result<bool, MetadataError> {
-        if matches!(ledger.metadata.state(), LedgerState::Closed(_)) {
-            return Ok(false);
+    /// Whether a member of the last ensemble, registered or not, has a cookie that is newer than the ledger.
+    async fn has_new_cookie(&self, ledger: Ledger<'_>) -> Result<bool, MetadataError> {
+        let created = self.creation_order(&ledger_key(ledger.id)).await?;
+        for member in ledger.metadata.last_ensemble().1 {
+            let joined = ledger.metadata.instance_of(member).or(created);
+            if self.creation_order(&format!("{COOKIES}/{member}")).await? > joined {
+                return Ok(true);
+            }
         }
-        // Java's workers need ZooKeeper, which orders its keys.
-        let (core, key) = (self.core(), ledger_key(ledger.id));
-        if core.metadata(&key, core.store.newest_instance_at_creation(&key)).await?.is_none() {
-            return Ok(false);
-        }
-        let is_wiped = |member| ledger.registered(member).is_some() && ledger.is_lost(member);
-        Ok(ledger.metadata.last_ensemble().1.iter().any(is_wiped)
-            || !ledger.doubted(&self.trust(ledger).await?).is_empty())
+        Ok(false)
+    }
+
+    pub(super) async fn creation_order(
+        &self,
+        key: &str,
+    ) -> Result<Option<Instance>, MetadataError> {
+        self.core().metadata(key, self.core().store.newest_instance_at_creation(key)).await
     }
 
     /// Adds bookies to BookKeeper's marker. No bookies make a placement marker.

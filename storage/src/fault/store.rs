@@ -221,6 +221,13 @@ impl MetadataStore for FaultStore {
         self.inner.newest_instance_at_creation(key).await
     }
 
+    async fn newest_instance_at_change(
+        &self,
+        key: &str,
+    ) -> Result<Option<crate::Instance>, MetadataError> {
+        self.inner.newest_instance_at_change(key).await
+    }
+
     async fn get_latest(&self, key: &str) -> Result<Option<Versioned>, MetadataError> {
         self.meet(key, Operation::Read).await?;
         self.inner.get_latest(key).await

@@ -119,6 +119,17 @@ pub trait MetadataStore: Send + Sync {
         Ok(None)
     }
 
+    /// As [`newest_instance_at_creation`](Self::newest_instance_at_creation), for the key's last change.
+    ///
+    /// # Errors
+    /// [`MetadataError`].
+    async fn newest_instance_at_change(
+        &self,
+        _key: &str,
+    ) -> Result<Option<Instance>, MetadataError> {
+        Ok(None)
+    }
+
     /// The BookKeeper cluster whose ledgers this store lists. `None` if no other cluster can share the store's keys.
     ///
     /// # Errors

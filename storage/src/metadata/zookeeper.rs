@@ -350,6 +350,21 @@ impl ZooKeeperMetadata {
     }
 }
 
+impl ZooKeeperMetadata {
+    async fn stat(&self, key: &str) -> Result<Option<zk::Stat>, MetadataError> {
+        let (path, session) = (self.tree.path(key), &*self.session);
+        let stat = async {
+            loop {
+                match session.client(key).await?.check_stat(&path).await {
+                    Ok(stat) => return Ok(stat),
+                    Err(error) => session.after(key, &error).await?,
+                }
+            }
+        };
+        session.in_time(key, stat).await
+    }
+}
+
 #[async_trait]
 impl MetadataStore for ZooKeeperMetadata {
     async fn get(&self, key: &str) -> Result<Option<Versioned>, MetadataError> {
@@ -454,16 +469,14 @@ impl MetadataStore for ZooKeeperMetadata {
         &self,
         key: &str,
     ) -> Result<Option<Instance>, MetadataError> {
-        let (path, session) = (self.tree.path(key), &*self.session);
-        let created = async {
-            loop {
-                match session.client(key).await?.check_stat(&path).await {
-                    Ok(stat) => return Ok(stat.map(|stat| Instance(stat.czxid.unsigned_abs()))),
-                    Err(error) => session.after(key, &error).await?,
-                }
-            }
-        };
-        session.in_time(key, created).await
+        Ok(self.stat(key).await?.map(|stat| Instance(stat.czxid.unsigned_abs())))
+    }
+
+    async fn newest_instance_at_change(
+        &self,
+        key: &str,
+    ) -> Result<Option<Instance>, MetadataError> {
+        Ok(self.stat(key).await?.map(|stat| Instance(stat.mzxid.unsigned_abs())))
     }
 
     async fn cluster_identity(&self) -> Result<Option<ClusterIdentity>, MetadataError> {

@@ -44,15 +44,16 @@ impl Trust {
         }
         let key = ledger_key(ledger);
         let created = core.metadata(&key, core.store.newest_instance_at_creation(&key)).await?;
-        let mut proven = metadata.witnesses();
+        let (mut proven, mut changed) = (metadata.witnesses(), None);
         if created.is_some() {
             if !matches!(metadata.state(), LedgerState::Closed(_)) {
+                changed = core.metadata(&key, core.store.newest_instance_at_change(&key)).await?;
                 for (bookie, instance) in refilled(core, ledger).await? {
                     let newest = proven.entry(bookie).or_default();
                     *newest = Some(instance).max(*newest);
                 }
             }
-            return Ok(Self { created, proven, ..Self::default() });
+            return Ok(Self { created, changed, proven, ..Self::default() });
         }
         let key = marker_key(ledger);
         let marker = core.metadata(&key, core.store.get(&key)).await?;
@@ -117,6 +118,7 @@ impl Trust {
             for mut response in responses.drain(..) {
                 if let Some(entry) = waiting.remove(&response.id)
                     && verified(ledger, entry, &digester, &mut response.result).is_ok()
+                    && self.changed.zip(response.instance).is_none_or(|(then, it)| it <= then)
                 {
                     self.proven.insert(response.bookie, response.instance);
                 }

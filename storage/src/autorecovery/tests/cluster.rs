@@ -40,6 +40,7 @@ pub(super) struct History {
     /// Instances and ledgers share one order, like the transactions of ZooKeeper.
     new_instances: u64,
     pub(super) created: BTreeMap<LedgerId, Instance>,
+    pub(super) changed: BTreeMap<LedgerId, Instance>,
     /// Each writable bookie's registration, in that order.
     pub(super) registered: BTreeMap<BookieId, Instance>,
     pub(super) hides_creation_order: bool,
@@ -352,6 +353,13 @@ impl Cluster {
     pub(super) fn set(&self, key: &str, value: Bytes) {
         let expected = self.get(key).map_or(Expected::Absent, |old| Expected::Version(old.version));
         at_once(self.store.put(key, value, expected));
+        self.note_change(key);
+    }
+
+    pub(super) fn note_change(&self, key: &str) {
+        let (ledger, newest) =
+            (key.strip_prefix("ledgers/").and_then(LedgerId::of_name), self.newest_instance());
+        self.history.lock().changed.extend(ledger.map(|ledger| (ledger, newest)));
     }
 
     pub(super) fn delete(&self, key: &str) {

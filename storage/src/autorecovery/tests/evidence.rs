@@ -37,7 +37,7 @@ async fn a_wiped_bookie_does_not_end_a_java_ledger() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn java_workers_get_no_marker_for_an_open_ledger_with_a_wiped_member() {
+async fn java_workers_get_no_marker_for_an_open_ledger() {
     for (instances, is_other_lost) in [(false, false), (false, true), (true, false)] {
         let cluster = Cluster::new(4);
         let closed = cluster.ledger(&Spec { instances, ..Spec::on(&[1, 2, 3]) });
@@ -68,11 +68,8 @@ async fn a_refilled_member_of_an_empty_ledger_is_believed_until_it_is_wiped_agai
     for is_wiped_again in [false, true] {
         let cluster = Cluster::new(4);
         let ledger = cluster.ledger(&Spec { entries: 0, ..open(&[1, 2, 3]) });
-        let daemon = cluster.daemon();
-        sleep(MINUTE).await;
         cluster.wipe(3);
-        sleep(MINUTE).await;
-        daemon.stop().await;
+        cluster.recovery().run_once(|_| {}).await.unwrap();
         // This is a stored format.
         let key = format!("refilled/L{:010}", ledger.get());
         assert_eq!(cluster.get(&key).unwrap().value, "2 b3\n");
@@ -85,6 +82,48 @@ async fn a_refilled_member_of_an_empty_ledger_is_believed_until_it_is_wiped_agai
         }
         assert_eq!(entries(&cluster, ledger), (!is_wiped_again).then_some(0));
         assert_eq!(cluster.get(&key).is_some(), is_wiped_again);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_with_a_new_cookie_is_not_believed_for_its_first_entry() {
+    let cluster = Cluster::new(3);
+    let ledger = cluster.ledger(&open(&[1, 2]));
+    cluster.wipe(1);
+    (0..9).for_each(|entry| cluster.add(ledger, &cluster.metadata(ledger), entry, 16).unwrap());
+    cluster.kill(2);
+    let report = cluster.recovery().run_once(|_| {}).await.unwrap();
+    assert_eq!(codes(&report), [(ledger, "recovery-failed")]);
+    cluster.start(2);
+    assert_eq!(cluster.recovery().run_once(|_| {}).await.unwrap().repaired, [ledger]);
+    cluster.kill(2);
+    cluster.recovery().run_once(|_| {}).await.unwrap();
+    assert_eq!(entries(&cluster, ledger), Some(10));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_full_check_repairs_a_replica_above_the_lac() {
+    let cluster = Cluster::new(2);
+    let ledger = cluster.ledger(&open(&[1, 2]));
+    cluster.corrupt(1, ledger, 9);
+    let (recovery, _session) =
+        cluster.session(Options { check_every_entry: true, ..Options::default() });
+    assert_eq!(recovery.check_and_run_once(|_| {}).await.unwrap().repaired, [ledger]);
+    assert!(cluster.is_whole(ledger));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_record_or_marker_that_may_not_be_read_is_listed() {
+    for folder in ["possible-data-loss", "unverified", "underreplicated"] {
+        let cluster = Cluster::new(1);
+        let ledger = cluster.ledger(&Spec::on(&[1]));
+        let key = format!("{folder}/{}", ledger.name());
+        cluster.set(&key, "b1".into());
+        let (recovery, session) = cluster.session(Options::default());
+        session.script(move |_, asked| (asked == key).then_some(Trouble::Refuse));
+        assert_eq!(recovery.list(|_| {}).await.unwrap()[0].code, "metadata-store", "{folder}");
+        let report = recovery.run_once(|_| {}).await;
+        assert!(!report.is_ok_and(|it| it.blocked.is_empty()), "{folder}");
     }
 }
 

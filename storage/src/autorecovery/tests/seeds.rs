@@ -312,6 +312,8 @@ async fn seed_001_a_ledger_that_closed_while_nobody_audited_is_checked() {
     cluster.repaired(before_start).await;
 
     daemon.recovery.set_enabled(false).await.unwrap();
+    daemon.stop().await;
+    let daemon = cluster.daemon_with(Options::default());
     sleep(MINUTE).await;
     let while_disabled = lacking(7);
     cluster.kill(3);

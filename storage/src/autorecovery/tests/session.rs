@@ -102,6 +102,9 @@ impl Session {
         let (before, store) = (self.cluster.get(key), self.current.lock().clone());
         let result = run(store).await;
         if result.is_ok() {
+            if operation == Operation::Write {
+                self.cluster.note_change(key);
+            }
             self.check(operation, key, before);
         }
         if matches!(trouble, Some(Trouble::LoseResponse)) { Err(lost()) } else { result }
@@ -269,6 +272,15 @@ impl MetadataStore for Session {
             created.or(registered.copied()).filter(|_| !history.hides_creation_order)
         };
         self.request(Operation::Read, key, |_| async move { Ok(created) }).await
+    }
+
+    async fn newest_instance_at_change(
+        &self,
+        key: &str,
+    ) -> Result<Option<Instance>, MetadataError> {
+        let ledger = key.strip_prefix("ledgers/").and_then(LedgerId::of_name);
+        let changed = ledger.and_then(|it| self.cluster.history.lock().changed.get(&it).copied());
+        self.request(Operation::Read, key, |_| async move { Ok(changed) }).await
     }
 
     async fn allocate_ledger_id(&self) -> Result<LedgerId, MetadataError> {
