@@ -90,6 +90,7 @@ impl Context {
             pulsar: self.pulsar.clone(),
             remote,
             quota,
+            idle_timeout: options.idle_timeout,
             options,
             replication,
         }

@@ -51,7 +51,7 @@ pub(super) async fn handshake(replicator: &Replicator) -> Result<(), String> {
         if is_blocked(&why) {
             return Err(describe_blocked(&why));
         }
-        if started || why.reason == Reason::Stopped(StopReason::Drained) {
+        if started || is_complete(&why) {
             return Ok(());
         }
         state.changed().await.expect("the replicator owns the sender");
@@ -69,6 +69,12 @@ pub(super) async fn drained(replicator: &Replicator) -> Result<Result<(), String
         replicator.drained().await?;
     }
     Ok(verified)
+}
+
+/// Whether the topic is terminated on either side, and nothing is left to send.
+pub(super) const fn is_complete(why: &Why) -> bool {
+    use StopReason::{Drained, RemoteTerminated};
+    why.backlog == 0 && matches!(why.reason, Reason::Stopped(Drained | RemoteTerminated(_)))
 }
 
 /// Whether only a new replicator can continue.
@@ -110,6 +116,6 @@ fn is_remote_full(why: &Why) -> bool {
 
 /// Data loss on either side counts even without a backlog. A deliberate stop does not.
 fn waits_for_operator(why: &Why) -> bool {
-    let deliberate = can_start(why) || why.reason == Reason::Stopped(StopReason::Drained);
+    let deliberate = can_start(why) || is_complete(why);
     why.wake == Wake::Operator && (why.backlog > 0 || !deliberate)
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 use georepl_cursor::{ManagedCursor, ManagedLedger, Offset};
 use georepl_replicator::source::LogSource;
 use georepl_replicator::{
-    EmbeddedTopic, Reason, RemoteProducer, Replicator, SchemaSource, StopReason, Why, WithSchemas,
+    EmbeddedTopic, Reason, RemoteProducer, Replicator, SchemaSource, Why, WithSchemas,
 };
 use georepl_storage::Backoff;
 use parking_lot::Mutex;
@@ -52,6 +52,8 @@ pub(super) struct Supervisor {
     pub(super) remote: Remote,
     pub(super) quota: Arc<Quota>,
     pub(super) options: Options,
+    /// That of the next replicator.
+    pub(super) idle_timeout: Duration,
     pub(super) replication: Replication,
     /// Keeps the topic from being trimmed until the remote has its cursor.
     pub(super) hold: Hold,
@@ -87,6 +89,8 @@ enum Outcome {
     Parked {
         _turn: OwnedMutexGuard<()>,
     },
+    /// The remote had lost data, and may have been restored since.
+    Outdated,
     /// The probe has found no watermark.
     RemoteIsEmpty,
     /// An operator has to act.
@@ -151,7 +155,7 @@ impl Supervisor {
 
     async fn run(&mut self) -> Finish {
         let (mut failures, mut was_parked, mut remote_is_empty) = (0_u32, false, false);
-        let (idle_timeout, mut rechecks) = (self.options.idle_timeout, 0);
+        let mut rechecks = 0;
         loop {
             let start = Instant::now();
             // Boxed, so that a waiting supervisor is small.
@@ -176,7 +180,7 @@ impl Supervisor {
             if matches!(next, Next::Missing) {
                 self.options = self.options.for_new_topic();
             }
-            self.options.idle_timeout = idle_timeout;
+            self.idle_timeout = self.options.idle_timeout;
             tokio::select! {
                 biased;
                 () = self.replication.stop_requested() => return Finish::StoppedOrFailed,
@@ -185,7 +189,7 @@ impl Supervisor {
                 () = self.wait(&next, failures) => rechecks = 0,
                 () = self.recheck_due(rechecks), if matches!(next, Next::Idle(..)) => {
                     rechecks = (rechecks + 1).min(RECHECK_AFTER_TIMEOUTS.len() - 1);
-                    self.options.idle_timeout = idle_timeout.min(RECHECK_IDLE_TIMEOUT);
+                    self.idle_timeout = self.idle_timeout.min(RECHECK_IDLE_TIMEOUT);
                 }
             }
             if matches!(next, Next::Idle(..)) {
@@ -207,13 +211,18 @@ impl Supervisor {
 
     /// Only a handshake reveals that the remote has lost the topic or was restored.
     async fn recheck_due(&self, rechecks: usize) {
-        let delay = self.options.idle_timeout.saturating_mul(RECHECK_AFTER_TIMEOUTS[rechecks]);
-        if delay.is_zero() || !self.remote.producer.keeps_watermark() {
-            return std::future::pending().await;
-        }
-        sleep(delay).await;
+        sleep(self.recheck_delay(rechecks)).await;
         let _turn = self.quota.rechecks.acquire().await;
         sleep(RECHECK_SPACING).await;
+    }
+
+    fn recheck_delay(&self, rechecks: usize) -> Duration {
+        let delay = self.options.idle_timeout.saturating_mul(RECHECK_AFTER_TIMEOUTS[rechecks]);
+        if delay.is_zero() || !self.remote.producer.keeps_watermark() {
+            Duration::MAX
+        } else {
+            delay
+        }
     }
 
     async fn wait(&self, next: &Next, failures: u32) {
@@ -382,7 +391,7 @@ impl Supervisor {
             Replicator::builder(remote.config(region.name(), replication.topic(), options))
                 .forward(options.forward)
                 .message_ttl(options.ttl)
-                .idle_timeout(options.idle_timeout)
+                .idle_timeout(self.idle_timeout)
                 .rate_limiter(replication.limiter())
                 .rate_limiter(quota.limiter.clone())
                 .memory(quota.memory.clone())
@@ -427,6 +436,7 @@ impl Supervisor {
             {
                 (None, Phase::Starting, Next::Restore)
             }
+            (Outcome::Outdated, _) => (reason, Phase::Starting, Next::Reload),
             (Outcome::Blocked(cause), _) => {
                 (reason, Phase::Failed(loss::with_unrecoverable(cause.clone(), cursor)), stopped)
             }
@@ -477,7 +487,20 @@ impl Supervisor {
             outcome = self.drain_region(topic, replicator), if options.until_drained => outcome,
             () = replication.stop_requested() => Outcome::at_stop(replicator),
             why = monitor::run(record, replicator, options.stop_when_blocked) => Outcome::of(&why),
+            () = self.loss_outdated(replicator) => Outcome::Outdated,
             turn = self.park(replicator) => Outcome::Parked { _turn: turn },
+        }
+    }
+
+    /// A replicator whose remote has lost data makes no further handshake by itself.
+    async fn loss_outdated(&self, replicator: &Replicator) {
+        let is_behind = || matches!(replicator.why().reason, Reason::RemoteBehind { .. });
+        loop {
+            sleep(self.recheck_delay(0)).await;
+            let _turn = self.replication.turn().await;
+            if is_behind() {
+                return;
+            }
         }
     }
 
@@ -496,16 +519,14 @@ impl Supervisor {
 
     /// Waits until the replicator is idle or has to be replaced, and no operation is using it.
     async fn park(&self, replicator: &Replicator) -> OwnedMutexGuard<()> {
-        let is_done = || {
-            replicator.is_idle() || replicator.why().reason == Reason::Stopped(StopReason::Drained)
-        };
+        let is_done = || replicator.is_idle() || stall::is_complete(&replicator.why());
         // The replicator of a terminated topic stops instead of becoming idle.
         let terminated = async || {
             let mut state = replicator.watch();
             while !is_done() {
                 state.changed().await.expect("the replicator owns the sender");
             }
-            sleep(self.options.idle_timeout).await;
+            sleep(self.idle_timeout).await;
         };
         loop {
             tokio::select! {

@@ -113,8 +113,12 @@ impl ReplicatorBuilder {
         let log = self.region.as_ref().filter(|_| remote.keeps_watermark()).map_or(0, |it| it.log);
         let start =
             self.region.as_ref().and_then(|it| it.topic.position_before(source.acknowledged()));
+        let is_trimmed = match &self.region {
+            Some(region) if source.progress().incarnation == 0 => region.was_trimmed().await,
+            _ => false,
+        };
         let prepare = |progress: &mut Progress| {
-            Record::note_start(progress, start);
+            Record::note_start(progress, start, is_trimmed);
             Record::start(progress, log, self.forward);
         };
         let mut prepared = source.progress();

@@ -29,6 +29,16 @@ pub(super) struct RegionTopic {
     pub(super) ttl: Option<Duration>,
 }
 
+impl RegionTopic {
+    /// Also true if the first entry cannot be read.
+    pub(super) async fn was_trimmed(&self) -> bool {
+        let start = self.topic.ledger().start();
+        let Ok(first) = self.topic.entry_at(start).await else { return true };
+        let first = first.and_then(|entry| Frame::parse(entry.payload).ok());
+        start.get() > 0 || first.as_ref().is_some_and(has_predecessors)
+    }
+}
+
 /// How a handshake continues.
 pub(super) enum Outcome {
     /// Compare the watermark with the source's log. False if another region wrote the watermark.

@@ -247,10 +247,13 @@ impl Handshake<'_> {
             _ if self.own.is_none() && confirmed.is_some() => Cause::CannotRewind,
             AtMark::Trimmed if confirmed > mark => Cause::TrimmedHere,
             // The cursor is younger than the mark, so it has not kept the entries after it.
-            AtMark::Trimmed if confirmed.is_none() && self.passed(record) < mark => {
+            AtMark::Trimmed
+                if confirmed.is_none()
+                    && (self.passed(record) < mark || (mark.is_none() && record.is_late)) =>
+            {
                 Cause::TrimmedHere
             }
-            _ if evidence.cannot_return => Cause::TrimmedHere,
+            _ if evidence.cannot_return || evidence.unreached.is_some() => Cause::TrimmedHere,
             _ if evidence.uncounted.is_some() => Cause::HoleInRestore,
             AtMark::Trimmed | AtMark::Same => return None,
         };

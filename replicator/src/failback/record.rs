@@ -17,6 +17,7 @@ const FORWARDS: &str = "forward";
 const SKIPS: &str = "restore.skip";
 const PASSED: &str = "restore.passed/";
 const START: &str = "restore.start/";
+const LATE: &str = "restore.late";
 const LAST: &str = "restore.last/";
 const TRIMMED: &str = "restore.trimmed";
 const BEGINS: &str = "restore.begin";
@@ -67,16 +68,16 @@ impl Cause {
     pub(crate) const fn describe(self) -> &'static str {
         match self {
             Self::TrimmedHere => {
-                "the remote was restored from a region that lacked entries which are trimmed here; \
-                 once the remote has replicated its own messages, delete its topic and restore it \
-                 from a region that has them, or accept the loss with a seek to earliest, which \
-                 repeats no restored message"
+                "the remote was restored from a region that may have lacked entries which are trimmed here; \
+                 if another region has messages that the remote lacks, let the remote replicate its own \
+                 messages, delete its topic and restore it from there; otherwise continue with a seek to \
+                 earliest, which repeats no restored message"
             }
             Self::HoleInLostLog => {
-                "this topic was restored, and it lacks the next messages that the remote needs, \
-                 because they were trimmed here or before the restore; once the remote has replicated \
-                 its own messages, delete its topic and restore it from a region that has them, or \
-                 accept the loss with a seek to earliest, which repeats no restored message"
+                "this topic was restored, and it lacks the next messages that the remote needs, or cannot \
+                 rule that out, because entries were trimmed here or before the restore; if another region has \
+                 messages that the remote lacks, let the remote replicate its own messages, delete its topic and \
+                 restore it from there; otherwise continue with a seek to earliest, which repeats no restored message"
             }
             Self::HoleInRestore => {
                 "the remote was restored from a region that never received some messages which this \
@@ -120,6 +121,8 @@ pub(crate) struct Record {
     pub(super) passed: Option<Position>,
     /// The cursor was created after this entry.
     pub(super) start: Option<Position>,
+    /// The topic had been trimmed when the cursor was created at its first entry.
+    pub(super) is_late: bool,
     pub(crate) restore: Restore,
 }
 
@@ -146,6 +149,7 @@ impl Record {
             skips: properties.contains_key(SKIPS),
             passed: find_position(PASSED, properties),
             start: find_position(START, properties),
+            is_late: properties.contains_key(LATE),
             restore: Restore {
                 begins: properties.contains_key(BEGINS),
                 last: find_position(LAST, properties),
@@ -165,9 +169,16 @@ impl Record {
     }
 
     /// Call it before [`start`](Self::start), with the last acknowledged entry.
-    pub(crate) fn note_start(progress: &mut Progress, acknowledged: Option<Position>) {
-        let start = acknowledged.filter(|_| progress.incarnation == 0);
-        progress.others.extend(start.map(|start| position_property(START, start)));
+    pub(crate) fn note_start(
+        progress: &mut Progress,
+        acknowledged: Option<Position>,
+        is_trimmed: bool,
+    ) {
+        match acknowledged {
+            _ if progress.incarnation != 0 => {}
+            Some(start) => progress.others.extend([position_property(START, start)]),
+            None => set(progress, LATE, is_trimmed.then_some(1)),
+        }
     }
 
     /// Records what the remote has of the lost logs of `local`. Store it before a [`Resync`](super::Resync).

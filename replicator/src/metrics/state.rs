@@ -40,9 +40,10 @@ impl ReplicationState {
 
     /// The state of a replicator with this wait reason.
     pub fn of(why: &Why) -> Self {
-        use StopReason::{Drained, NotStarted, Requested};
+        use StopReason::{Drained, NotStarted, RemoteTerminated, Requested};
         match why.reason {
             Reason::Stopped(NotStarted | Requested | Drained) | Reason::Stopping => Self::Stopped,
+            Reason::Stopped(RemoteTerminated(_)) if why.backlog == 0 => Self::Stopped,
             _ if why.wake == Wake::Operator => Self::Blocked,
             Reason::RemoteNotWritable { .. } => Self::Blocked,
             Reason::Connecting { failures: 0, .. } => Self::Starting,

@@ -175,13 +175,21 @@ async fn third_region_blocks_if_it_has_trimmed_what_the_restore_lacked() {
 
 #[tokio::test(start_paused = true)]
 async fn new_cursor_blocks_if_the_entries_after_the_restored_ones_may_be_trimmed() {
-    for start in [Start::Earliest, Start::Latest] {
+    for (start, has_mark) in
+        [(Start::Earliest, true), (Start::Earliest, false), (Start::Latest, true)]
+    {
         let (west, east, north) = (small("west"), small("east"), small("north"));
-        publish(&north, "n1").await;
-        copy(&north, &east, Options::new()).await;
+        publish(if has_mark { &north } else { &east }, "n1").await;
+        if has_mark {
+            copy(&north, &east, Options::new()).await;
+        } else {
+            copy(&east, &north, Options::new()).await;
+        }
         copy(&east, &west, Options::new().restore()).await;
         publish_all(&north, "n2 n3").await;
         copy(&north, &east, Options::new()).await;
+        // A handshake moves the cursor that a receiving topic has.
+        copy(&east, &north, Options::new()).await;
         trim(&north).await;
         if start == Start::Latest {
             assert_eq!(copy(&north, &west, Options::new().start(start)).await, 0);
@@ -192,6 +200,38 @@ async fn new_cursor_blocks_if_the_entries_after_the_restored_ones_may_be_trimmed
         copy(&north, &west, Options::new()).await;
         assert_eq!(payloads(&west).await, "n1 n3");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn restored_region_blocks_if_it_has_trimmed_what_a_second_restore_lacked() {
+    let (west, east, north) = (small("west"), small("east"), small("north"));
+    publish(&north, "n1").await;
+    copy(&north, &east, Options::new()).await;
+    publish_all(&north, "n2 n3").await;
+    copy(&north, &west, Options::new()).await;
+    let north = small("north");
+    copy(&west, &north, Options::new().restore()).await;
+    copy(&north, &west, Options::new()).await;
+    let west = small("west");
+    copy(&east, &west, Options::new().restore()).await;
+    copy(&north, &east, Options::new()).await;
+    copy(&east, &north, Options::new()).await;
+    trim(&north).await;
+    blocked(&north, &west, "lacked entries which are trimmed here").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn topic_that_is_terminated_on_both_sides_stays_idle() {
+    let (west, north) = (small("west"), small("north"));
+    publish(&north, "n1").await;
+    let manager = Manager::new(north.clone());
+    let replication = manager.start(ORDERS, &Remote::region(west.clone()), Options::new()).unwrap();
+    replication.drained().await.unwrap();
+    for region in [&west, &north] {
+        region.topic(ORDERS).await.unwrap().ledger().terminate().await.unwrap();
+    }
+    tokio::time::sleep(Duration::from_secs(3_600)).await;
+    assert_eq!(replication.snapshot().state, State::Idle);
 }
 
 #[tokio::test(start_paused = true)]
@@ -423,7 +463,11 @@ async fn idle_replication_notices_by_itself_that_its_remote_was_replaced() {
         *place.0.lock() = west.clone();
         tokio::time::sleep(Duration::from_secs(6 * 60)).await;
         assert_eq!(from_north.snapshot().needs_operator, !is_restored);
-        assert_eq!(payloads(&west).await, if is_restored { "n1 n2" } else { "" });
+        if !is_restored {
+            copy(&east, &west, Options::new().restore()).await;
+            tokio::time::sleep(Duration::from_secs(6 * 60)).await;
+        }
+        assert_eq!(payloads(&west).await, "n1 n2");
     }
 }
 
