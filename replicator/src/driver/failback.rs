@@ -72,7 +72,9 @@ impl Shared {
         }
         let instance = self.region.as_ref().map_or(0, |region| region.instance);
         let is_acknowledged = |position| self.source.is_acknowledged(position);
-        Ok(Request::new(&self.source.progress(), (instance, self.log_id()), is_acknowledged))
+        let request =
+            Request::new(&self.source.progress(), (instance, self.log_id()), is_acknowledged);
+        Ok(request.with_history(history.as_ref(), &self.config.remote_cluster))
     }
 }
 
@@ -121,6 +123,7 @@ pub(super) async fn examine(
     let held = match cause {
         Cause::TrimmedHere | Cause::HoleInRestore => Some(rebuilt.unwrap_or(Held::Through(None))),
         Cause::CannotRewind => Some(Held::Through(None)),
+        Cause::TwoLogs => None,
         Cause::Unidentified => watermark.map(|it| Held::Foreign(it.position)),
         Cause::HoleInLostLog | Cause::OtherLog => position.map(Held::Foreign),
     };

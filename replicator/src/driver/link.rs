@@ -8,7 +8,7 @@ use tokio::task::JoinHandle;
 
 use super::failback::{self, Outcome};
 use super::{Event, Shared};
-use crate::failback::History;
+use crate::failback::{History, Resync};
 use crate::machine::{Held, Input, note_disagreement};
 use crate::port::RemotePort;
 use crate::producer::{
@@ -192,6 +192,13 @@ async fn opened(shared: &Arc<Shared>, remote: &dyn RemoteProducer, opening: Open
                     failed(OpenError::Unreachable(message.into()))
                 }
             }
+        }
+        Err(OpenError::Terminated(refusal))
+            if shared.region.is_some()
+                && let Some(resync) =
+                    Resync::for_terminated(&shared.source.progress(), &refusal) =>
+        {
+            Event::Resync { id, resync }
         }
         Err(error @ OpenError::LaterOwner { newest, .. }) => match follow(shared, newest).await {
             Ok(Some(owner)) => {

@@ -28,6 +28,8 @@ const TRIMMED: &str = "history/trimmed";
 const SENDER_LOG: &str = "history/sender/";
 const UNIDENTIFIED: &str = "history/unidentified/";
 const INSTANCE: &str = "history/instance/";
+const FIRST_LOG: &str = "history/first-log/";
+const RESTORED_FIRST_LOG: &str = "history/restored-first-log";
 const FIRST_INCARNATION: &str = "history/since/";
 
 /// A topic's origin watermarks. They cover only durable entries.
@@ -54,6 +56,11 @@ pub(crate) struct History {
     pub(super) unidentified: BTreeSet<Arc<str>>,
     /// For each sender, the instance ID of the region that its watermark belongs to.
     instances: BTreeMap<Arc<str>, u64>,
+    /// For each sender, the instance ID of the region that wrote its log 0. A topic that is created
+    /// in a replaced region has that log ID too.
+    pub(super) first_logs: BTreeMap<Arc<str>, u64>,
+    /// The same for this topic's restored messages of its own cluster, or 0.
+    pub(super) restored_first_log: u64,
     /// For each sender, the incarnation of its first handshake.
     first_incarnations: BTreeMap<Arc<str>, u64>,
     /// The log ID of each sender that was restored.
@@ -75,6 +82,8 @@ pub(crate) struct Request {
     pub(super) begins: Option<Marks>,
     /// With `begins`: whether it has trimmed any entry.
     pub(super) follows_trimmed: bool,
+    /// With `begins`: the instance ID of the region that wrote its copies of the remote's log 0.
+    pub(super) first_log: u64,
 }
 
 /// What a received entry means for the history.
@@ -158,6 +167,20 @@ impl Returns {
 impl History {
     /// How a topic refuses a sender during its restore. The restorer's name follows.
     pub(crate) const RESTORING: &str = "the remote's topic is being restored from";
+    /// How the refusal of a terminated topic ends if it was restored. Its log ID follows.
+    const RESTORED_AS: &str = "; it was restored with log ID ";
+
+    /// A terminated topic responds to no handshake, so its refusal has to reveal a restore.
+    pub(crate) fn describe_terminated(&self, refusal: &str) -> String {
+        match self.log {
+            0 => refusal.to_owned(),
+            log => format!("{refusal}{}{log}", Self::RESTORED_AS),
+        }
+    }
+
+    pub(super) fn log_in_refusal(refusal: &str) -> Option<u64> {
+        refusal.rsplit_once(Self::RESTORED_AS)?.1.parse().ok()
+    }
 
     /// The cluster whose restore of this topic is in progress.
     pub(crate) fn restoring_from(&self) -> Option<&Arc<str>> {
@@ -213,6 +236,9 @@ impl History {
                 || !self.instances.contains_key(sender))
         {
             self.instances.insert(sender.clone(), request.instance);
+            if request.log == 0 {
+                self.first_logs.insert(sender.clone(), request.instance);
+            }
         }
         let Some((announced, now_us)) = request.begins.as_ref().zip(empty_at_us) else {
             if request.restoring.is_none() {
@@ -224,6 +250,7 @@ impl History {
         self.log = now_us.max(logs.max().unwrap_or(0) + LOG_STEP).min(NUMBER_MAX);
         (self.restorer, self.restoring) = (Some(sender.clone()), request.restoring);
         (self.restored, self.follows_trimmed) = (announced.clone(), request.follows_trimmed);
+        self.restored_first_log = request.first_log;
         if self.restoring.is_none() {
             self.complete_restore();
         }
@@ -277,6 +304,14 @@ impl History {
         instance != 0 && self.instances.get(sender).is_some_and(|known| *known != instance)
     }
 
+    /// Whether this restored topic of the cluster `name` and `other` have copies of two different
+    /// logs with the ID 0.
+    pub(super) fn conflicts_with(&self, other: &Self, name: &str) -> bool {
+        let is_other = |id: &u64| ![0, *id].contains(&self.restored_first_log);
+        other.first_logs.get(name).is_some_and(is_other)
+            && [self, other].iter().all(|side| side.marks.last(name, 0).is_some())
+    }
+
     /// Whether the sender has connected from a log before this one.
     pub(super) fn knew_before(&self, sender: &str, log: u64) -> bool {
         self.first_incarnations.get(sender).is_some_and(|first| *first < log)
@@ -287,6 +322,7 @@ impl History {
         let mut history = self.clone();
         history.instances.retain(|cluster, _| **cluster == *sender);
         history.first_incarnations.retain(|cluster, _| **cluster == *sender);
+        history.first_logs.retain(|cluster, _| **cluster == *sender);
         history.sender_logs.clear();
         history.to_properties()
     }
@@ -312,6 +348,9 @@ impl History {
         properties.extend(self.tallied.map(|last| position_property(TALLIED, last)));
         properties.extend(self.follows_trimmed.then(|| named(TRIMMED, "", 1)));
         properties.extend(self.sender_logs.iter().map(|(name, log)| named(SENDER_LOG, name, *log)));
+        properties.extend(self.first_logs.iter().map(|(name, id)| named(FIRST_LOG, name, *id)));
+        let restored = Some(self.restored_first_log).filter(|id| *id != 0);
+        properties.extend(restored.map(|id| named(RESTORED_FIRST_LOG, "", id)));
         let first = self.first_incarnations.iter();
         properties.extend(first.map(|(name, it)| named(FIRST_INCARNATION, name, *it)));
         properties
@@ -338,6 +377,8 @@ impl History {
             tallied: find_position(TALLIED, properties),
             follows_trimmed: properties.contains_key(TRIMMED),
             sender_logs: named(SENDER_LOG).collect(),
+            first_logs: named(FIRST_LOG).collect(),
+            restored_first_log: named(RESTORED_FIRST_LOG).next().map_or(0, |(_, id)| id),
             first_incarnations: named(FIRST_INCARNATION).collect(),
         }))
     }
@@ -359,6 +400,7 @@ impl History {
 
 impl Request {
     const BEGINS: &str = "begins";
+    const FIRST_LOG: &str = "first-log";
     const INSTANCE: &str = "instance";
     const VERSION: &str = "version";
     const LOG: &str = "log";
@@ -372,6 +414,7 @@ impl Request {
             (Self::VERSION, self.reads_history.into()),
             (Self::INSTANCE, self.instance),
             (Self::LOG, self.log),
+            (Self::FIRST_LOG, self.first_log),
             (Self::TRIMMED, self.follows_trimmed.into()),
         ];
         for (name, number) in numbers.into_iter().filter(|(_, number)| *number != 0) {
@@ -392,6 +435,7 @@ impl Request {
             instance: properties.get(Self::INSTANCE).map_or(0, |id| id.cast_unsigned()),
             reads_history: properties.contains_key(Self::VERSION),
             log: properties.get(Self::LOG).map_or(0, |log| log.cast_unsigned()),
+            first_log: properties.get(Self::FIRST_LOG).map_or(0, |id| id.cast_unsigned()),
             follows_trimmed: properties.contains_key(Self::TRIMMED),
             restoring: find_position(Self::RESTORING, properties),
             begins: properties.contains_key(Self::BEGINS).then_some(marks),

@@ -154,8 +154,7 @@ impl Handshake<'_> {
                 && !record.restore.begins
                 && record.blocked.is_none_or(|it| it.1 == self.progress.incarnation)
         })?;
-        let (mut recount, passed) =
-            (theirs.tallies.recount(theirs.follows_trimmed), self.passed(&record));
+        let (mut recount, passed) = (theirs.tallies.recount(), self.passed(&record));
         Some(move |facts: &Facts<'_>, at: Position| {
             let is_sent = facts.is_meant_for(self.remote) && facts.marker().is_none();
             let (origin, id) = match facts.replicated_from() {
@@ -171,10 +170,14 @@ impl Handshake<'_> {
                 }
                 _ => return true,
             };
+            // Trimming at the restorer does not excuse an entry that the lost remote never had.
+            let is_owed = facts.replicated_from().is_none() && Some(at) > self.acknowledged;
             id.is_none_or(|(log, position)| {
                 theirs.restorer.as_deref() == Some(origin)
                     || !theirs.restored.covers(origin, facts.audience(), log, position)
-                    || recount.matches(origin, log, position)
+                    || recount
+                        .matches(origin, log, position)
+                        .unwrap_or(theirs.follows_trimmed && !is_owed)
             })
         })
     }
@@ -243,6 +246,9 @@ impl Handshake<'_> {
             _ if theirs.unidentified.iter().any(|origin| would_repeat(origin)) => {
                 Cause::Unidentified
             }
+            _ if self.own.is_some_and(|own| theirs.conflicts_with(own, self.remote)) => {
+                Cause::TwoLogs
+            }
             AtMark::Different => Cause::OtherLog,
             _ if self.own.is_none() && confirmed.is_some() => Cause::CannotRewind,
             AtMark::Trimmed if confirmed > mark => Cause::TrimmedHere,
@@ -275,6 +281,9 @@ impl Handshake<'_> {
         {
             return Some((Cause::Unidentified, self.watermark.map(|it| it.position)));
         }
+        if self.theirs.is_some_and(|theirs| own.conflicts_with(theirs, self.local)) {
+            return Some((Cause::TwoLogs, None));
+        }
         evidence.unreached.map(|position| (Cause::HoleInLostLog, position))
     }
 }
@@ -285,6 +294,21 @@ const fn rebuilt(position: Position) -> Published {
 }
 
 impl Resync {
+    /// Turns the log into a backlog again, if a remote was restored and then terminated before this
+    /// cursor learnt what it has.
+    pub(crate) fn for_terminated(progress: &Progress, refusal: &str) -> Option<Self> {
+        let (record, remote_log) = (Record::of(progress), Some(History::log_in_refusal(refusal)?));
+        (progress.last_published.is_some() && record.remote_log != remote_log).then_some(Self {
+            rewinds: true,
+            own_log: record.own_log,
+            remote_log,
+            skips: false,
+            passed: None,
+            is_refilled: false,
+            mark: None,
+        })
+    }
+
     pub(crate) fn apply(&self, progress: &mut Progress) {
         let Self { rewinds, own_log, remote_log, skips, passed, is_refilled, mark } = *self;
         if rewinds {

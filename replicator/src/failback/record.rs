@@ -37,6 +37,8 @@ pub(crate) enum Cause {
     HoleInLostLog,
     /// The remote has copies of another log of this cluster.
     OtherLog,
+    /// Each side has copies of another topic of the restored cluster, with the same log ID.
+    TwoLogs,
     /// One side cannot tell which messages it has.
     Unidentified,
     /// The source is not a region.
@@ -44,11 +46,12 @@ pub(crate) enum Cause {
 }
 
 impl Cause {
-    const ALL: [Self; 6] = [
+    const ALL: [Self; 7] = [
         Self::HoleInRestore,
         Self::TrimmedHere,
         Self::HoleInLostLog,
         Self::OtherLog,
+        Self::TwoLogs,
         Self::Unidentified,
         Self::CannotRewind,
     ];
@@ -59,6 +62,7 @@ impl Cause {
             Self::HoleInRestore => "hole-in-restore",
             Self::HoleInLostLog => "hole",
             Self::OtherLog => "other-log",
+            Self::TwoLogs => "two-logs",
             Self::Unidentified => "unidentified",
             Self::CannotRewind => "cannot-rewind",
         };
@@ -81,12 +85,17 @@ impl Cause {
             }
             Self::HoleInRestore => {
                 "the remote was restored from a region that never received some messages which this \
-                 topic has, for example after a start at latest, a skip or a TTL; once the remote has \
+                 topic has, for example after a start at latest, a skip or a TTL, or that had trimmed them; once the remote has \
                  replicated its own messages, delete its topic and restore it from this region, or \
                  do without them with a seek to earliest, which repeats no restored message"
             }
             Self::OtherLog => {
                 "the remote was restored with messages of this cluster that this topic does not have"
+            }
+            Self::TwoLogs => {
+                "the replaced region published to this topic before the topic was restored, so georepl \
+                 cannot tell those messages from the lost region's; continue with a seek to earliest, \
+                 then compare all regions with georepl consume, and publish again what one of them lacks"
             }
             Self::Unidentified => {
                 "after a restore, georepl cannot tell which messages the remote has, because a \
@@ -224,7 +233,23 @@ impl Request {
         let announced = || Marks::from_properties(ANNOUNCED, &progress.others).unwrap_or_default();
         let restoring = last.filter(|last| !is_acknowledged(*last));
         let (begins, follows_trimmed) = (begins.then(announced), begins && follows_trimmed);
-        Self { reads_history: true, instance, log, restoring, begins, follows_trimmed }
+        Self {
+            reads_history: true,
+            instance,
+            log,
+            restoring,
+            begins,
+            follows_trimmed,
+            first_log: 0,
+        }
+    }
+
+    /// Completes the announcement of a restore of the cluster `remote`.
+    #[must_use]
+    pub(crate) fn with_history(self, own: Option<&History>, remote: &str) -> Self {
+        let first_log =
+            own.filter(|_| self.begins.is_some()).and_then(|it| it.first_logs.get(remote));
+        Self { first_log: first_log.copied().unwrap_or(0), ..self }
     }
 }
 

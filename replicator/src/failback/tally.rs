@@ -25,8 +25,6 @@ type Ranges = Vec<(Position, u64)>;
 pub(super) struct Recount {
     /// The entries of each range that have not been matched yet.
     left: Tallies,
-    /// Whether entries before the first range were trimmed at the restorer.
-    follows_trimmed: bool,
     last: BTreeMap<(Arc<str>, u64), Position>,
 }
 
@@ -58,8 +56,8 @@ impl Tallies {
         }
     }
 
-    pub(super) fn recount(&self, follows_trimmed: bool) -> Recount {
-        Recount { left: self.clone(), follows_trimmed, last: BTreeMap::new() }
+    pub(super) fn recount(&self) -> Recount {
+        Recount { left: self.clone(), last: BTreeMap::new() }
     }
 
     /// Each range is named `PREFIX LOG/POSITION/ORIGIN`.
@@ -91,18 +89,18 @@ impl Tallies {
 }
 
 impl Recount {
-    /// Counts an entry. Returns false if the restore has fewer entries in its range.
-    pub(super) fn matches(&mut self, origin: &str, log: u64, position: Position) -> bool {
+    /// Counts an entry. Returns false if the restore has fewer entries in its range, and `None`
+    /// if it lies before the first range.
+    pub(super) fn matches(&mut self, origin: &str, log: u64, position: Position) -> Option<bool> {
         let key = (Arc::from(origin), log);
         // A repeated entry counts once.
         if self.last.get(&key).is_some_and(|last| *last >= position) {
-            return true;
+            return Some(true);
         }
         let ranges = self.left.0.get_mut(&key);
         let left = ranges.and_then(|ranges| range_of(ranges, position).map(|it| &mut ranges[it].1));
         self.last.insert(key, position);
-        let Some(left) = left else { return self.follows_trimmed };
-        left.checked_sub(1).map(|fewer| *left = fewer).is_some()
+        left.map(|left| left.checked_sub(1).map(|fewer| *left = fewer).is_some())
     }
 }
 
@@ -122,9 +120,12 @@ mod tests {
             held.for_each(|position| tallies.count(&"north".into(), 0, *position));
             let stored: Properties = tallies.to_properties("t/").collect();
             assert_eq!(stored.len(), RANGES_MAX);
-            let mut recount = Tallies::from_properties("t/", &stored).unwrap().recount(false);
+            let mut recount = Tallies::from_properties("t/", &stored).unwrap().recount();
             let twice = all.iter().flat_map(|it| [it, it]);
-            assert_eq!(twice.clone().all(|it| recount.matches("north", 0, *it)), missing.is_none());
+            assert_eq!(
+                twice.clone().all(|it| recount.matches("north", 0, *it) == Some(true)),
+                missing.is_none()
+            );
         }
     }
 }

@@ -251,7 +251,13 @@ impl EmbeddedTopic {
         let known = self.0.state.lock().epoch;
         let epoch = self.0.ledger.resumed().await.map_err(|refusal| {
             self.0.append_failed(known, &refusal.clone().into());
-            open_error(&refusal)
+            match open_error(&refusal) {
+                OpenError::Terminated(refusal) => {
+                    let refusal = self.0.state.lock().history.describe_terminated(&refusal);
+                    OpenError::Terminated(refusal.into())
+                }
+                error => error,
+            }
         })?;
         self.0.catch_up(epoch).await.map_err(|refusal| open_error(&refusal))?;
         self.0.begin_keeping().await.map_err(|error| unreachable(&error))?;

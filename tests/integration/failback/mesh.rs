@@ -235,6 +235,60 @@ async fn topic_that_is_terminated_on_both_sides_stays_idle() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn remote_that_is_restored_and_terminated_is_not_taken_for_complete() {
+    let (west, east, north) = (small("west"), small("east"), small("north"));
+    publish(&north, "n1").await;
+    copy(&north, &east, Options::new()).await;
+    publish(&north, "n2").await;
+    copy(&north, &west, Options::new()).await;
+    let west = small("west");
+    copy(&east, &west, Options::new().restore()).await;
+    west.topic(ORDERS).await.unwrap().ledger().terminate().await.unwrap();
+    blocked(&north, &west, "terminated").await;
+    let admin = Admin::new(Manager::new(north.clone()));
+    admin.clear_backlog(ORDERS, "west", Mode::Force).await.unwrap();
+    assert_eq!(copy(&north, &west, Options::new()).await, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn topic_that_was_used_before_its_restore_blocks_in_both_directions() {
+    let (west, east, north) = (small("west"), small("east"), small("north"));
+    publish_all(&west, "w1 w2").await;
+    copy(&west, &north, Options::new()).await;
+    let west = small("west");
+    publish(&west, "w3").await;
+    copy(&west, &east, Options::new()).await;
+    Admin::new(Manager::new(west.clone())).delete(ORDERS, Mode::Force).await.unwrap();
+    copy(&north, &west, Options::new().restore()).await;
+    for (from, to) in [(&west, &east), (&east, &west)] {
+        blocked(from, to, "before the topic was restored").await;
+        seek_to_earliest(from, to.name()).await;
+    }
+    publish(&west, "w4").await;
+    for (from, to) in [(&west, &east), (&east, &west), (&west, &north)] {
+        copy(from, to, Options::new()).await;
+    }
+    for region in [&east, &north] {
+        assert_eq!(payloads(region).await.matches("w4").count(), 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn backlog_that_the_restorer_has_trimmed_is_not_skipped() {
+    let (west, east, north) = (small("west"), small("east"), small("north"));
+    publish(&north, "n1").await;
+    copy(&north, &west, Options::new()).await;
+    publish_all(&north, "n2 n3 n4 n5").await;
+    for _ in 0..2 {
+        copy(&north, &east, Options::new()).await;
+    }
+    trim(&east).await;
+    let west = small("west");
+    copy(&east, &west, Options::new().restore()).await;
+    blocked(&north, &west, "restore it from this region").await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn origin_that_both_sides_have_trimmed_continues() {
     let (west, east, north) = (small("west"), small("east"), small("north"));
     publish(&north, "n1").await;
