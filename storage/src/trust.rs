@@ -10,14 +10,15 @@
 //!
 //! A cookie that is newer than the metadata's last change belongs to a member that has not joined since.
 //! It may have lost only its newest entries, so its witness entry proves nothing. A repair records the
-//! instance that it has refilled, for such a member and for one whose slot has no entry.
+//! instance that it has refilled, for such a member and for one whose slot has no entry. It records the
+//! doubt before it changes the metadata itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::id::{BookieId, Instance};
 use crate::metadata::LedgerMetadata;
 
-/// The folder of those records. Each has lines of `INSTANCE BOOKIE`.
+/// The folder of those records. Each has lines of `INSTANCE BOOKIE` or `doubted INSTANCE BOOKIE`.
 #[cfg(feature = "io")]
 pub(crate) const REFILLED: &str = "refilled";
 
@@ -28,6 +29,8 @@ pub(crate) struct Trust {
     pub(crate) created: Option<Instance>,
     /// The same for the last change of an open ledger's metadata.
     pub(crate) changed: Option<Instance>,
+    /// The instances that were doubted when a repair changed the metadata.
+    pub(crate) doubted_before: BTreeSet<(BookieId, Instance)>,
     /// Without `created`: the members that the auditor has reported, which includes the wipes it saw.
     pub(crate) reported: BTreeSet<BookieId>,
     /// The members that returned their witness entry or were refilled, and that instance.

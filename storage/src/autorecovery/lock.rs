@@ -17,6 +17,13 @@ use crate::metadata::{MetadataError, Version};
 /// How often the locks are swept even though no request failed: a caller may have dropped a future.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 
+/// Whether a lock's owner is a georepl worker. Java writes its host name.
+pub(super) fn is_identity(owner: &str) -> bool {
+    owner
+        .rsplit_once('-')
+        .is_some_and(|(_, id)| id.len() == 16 && u64::from_str_radix(id, 16).is_ok())
+}
+
 /// Keeps the other tasks of this instance away from a ledger's lock.
 struct Claim<'a> {
     recovery: &'a AutoRecovery,

@@ -2,8 +2,8 @@
 //!
 //! One absent bookie gets the lost-bookie delay to come back, which allows rolling restarts. A
 //! second absent bookie, a new instance, or an operator's trigger starts the audit at once. A
-//! bookie that is known only by its cookie may have left long ago, so it counts as the second one only
-//! if a ledger names it.
+//! bookie that is known only by its cookie may have left long ago, and one whose cookie was deleted may
+//! be decommissioned. Either counts as the second one only if a ledger names it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -36,7 +36,10 @@ pub(super) struct Losses {
     lost: BTreeSet<BookieId>,
     /// The absent bookies within their delay, and since when they are absent.
     delayed: BTreeMap<BookieId, Time>,
-    /// The bookies that were never seen registered, and that a ledger names.
+    cookies: BTreeSet<BookieId>,
+    /// The absent bookies whose cookie was deleted.
+    retired: BTreeSet<BookieId>,
+    /// The bookies that were never seen registered or are retired, and that a ledger names.
     named: BTreeSet<BookieId>,
     new: BTreeMap<BookieId, Instance>,
     wiped: BTreeSet<BookieId>,
@@ -58,8 +61,15 @@ impl Losses {
         cookies: impl IntoIterator<Item = BookieId>,
     ) {
         self.starting = false;
+        let before = std::mem::replace(&mut self.cookies, cookies.into_iter().collect());
+        for id in &before - &self.cookies {
+            self.named.remove(&id);
+            self.retired.insert(id);
+            self.request_audit(now);
+        }
         for RegisteredBookie { id, instance, .. } in registered {
             self.lost.remove(id);
+            self.retired.remove(id);
             self.delayed.remove(id);
             let old = self.instances.insert(id.clone(), *instance);
             if old != Some(*instance) {
@@ -69,7 +79,7 @@ impl Losses {
             }
         }
         self.expire(now);
-        for id in self.instances.keys().cloned().chain(cookies) {
+        for id in self.instances.keys().chain(&self.cookies).cloned() {
             if !self.lost.contains(&id) && registered.iter().all(|bookie| bookie.id != id) {
                 self.delayed.entry(id).or_insert(now);
             }
@@ -79,15 +89,22 @@ impl Losses {
 
     /// A ledger names this unregistered bookie. Returns whether that is news.
     pub(super) fn on_named(&mut self, now: Time, bookie: &BookieId) -> bool {
-        let is_news = !self.instances.contains_key(bookie) && self.named.insert(bookie.clone());
+        let is_news = !self.is_member(bookie) && self.named.insert(bookie.clone());
         if is_news {
+            if !self.lost.contains(bookie) {
+                self.delayed.entry(bookie.clone()).or_insert(now);
+            }
             self.count_absent(now);
         }
         is_news
     }
 
+    fn is_member(&self, bookie: &BookieId) -> bool {
+        self.instances.contains_key(bookie) && !self.retired.contains(bookie)
+    }
+
     fn count_absent(&mut self, now: Time) {
-        let counts = |id: &&BookieId| self.instances.contains_key(id) || self.named.contains(id);
+        let counts = |id: &&BookieId| self.is_member(id) || self.named.contains(id);
         if self.delayed.keys().filter(counts).count() > 1 {
             self.end_delay(now);
         }

@@ -12,14 +12,14 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::AutoRecovery;
-use super::plan::Ledger;
+use super::plan::{Job, Ledger};
 use super::report::Blocker;
 use super::store::if_authorized;
 use crate::id::{BookieId, LedgerId};
 use crate::marks;
 use crate::metadata::{LedgerState, MetadataError};
 use crate::registry::RegisteredBookie;
-use crate::trust::REFILLED;
+use crate::trust::{REFILLED, Trust};
 
 const LOSSES: &str = "possible-data-loss";
 const UNVERIFIED: &str = "unverified";
@@ -88,15 +88,39 @@ impl AutoRecovery {
             let doubted = ledger.doubted(&self.trust(ledger).await?);
             refilled.retain(|bookie| doubted.contains(&bookie.id));
         }
-        let key = key(REFILLED, ledger.id);
         for RegisteredBookie { id, instance, .. } in refilled {
-            let line = format!("{instance} {id}\n");
-            let append = |found: Option<&_>| {
-                [found.map_or(&[][..], Bytes::as_ref), line.as_bytes()].concat().into()
-            };
-            if_authorized(self.update(&key, append).await)?;
+            if_authorized(self.add_to_refills(ledger.id, format!("{instance} {id}\n")).await)?;
         }
         Ok(())
+    }
+
+    /// After a change of an open ledger's metadata, a doubted member would look as if it had just joined.
+    pub(super) async fn record_doubts(
+        &self,
+        ledger: Ledger<'_>,
+        trust: &Trust,
+        finished: &[Job],
+    ) -> Result<(), MetadataError> {
+        if trust.changed.is_none() || ledger.commit(finished) == *ledger.metadata {
+            return Ok(());
+        }
+        for id in ledger.doubted(trust) {
+            let is_refilled = finished.iter().any(|job| job.open.is_some() && job.target.id == id);
+            if let Some(RegisteredBookie { instance, .. }) = ledger.registered(&id)
+                && !is_refilled
+                && !trust.doubted_before.contains(&(id.clone(), *instance))
+            {
+                self.add_to_refills(ledger.id, format!("doubted {instance} {id}\n")).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn add_to_refills(&self, ledger: LedgerId, line: String) -> Result<(), MetadataError> {
+        let append = |found: Option<&_>| {
+            [found.map_or(&[][..], Bytes::as_ref), line.as_bytes()].concat().into()
+        };
+        self.update(&key(REFILLED, ledger), append).await.map(drop)
     }
 
     pub(super) async fn drop_outdated_refills(&self) -> Result<(), MetadataError> {

@@ -11,7 +11,7 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use super::copy::{Outcome, Purpose};
-use super::lock::Lock;
+use super::lock::{Lock, is_identity};
 use super::meters::Meters;
 use super::plan::{Job, Ledger, Plan, Task, UNBOUNDED};
 use super::report::{Blocker, Repaired};
@@ -20,7 +20,7 @@ use super::{AutoRecovery, Options};
 use crate::client::LedgerClient;
 use crate::id::{BookieId, EntryId, LedgerId};
 use crate::marks::{self, Mark};
-use crate::metadata::underreplication::{Marker, marker_key};
+use crate::metadata::underreplication::{Marker, decode_owner, lock_key, marker_key};
 use crate::metadata::{
     Expected, LedgerMetadata, LedgerState, MetadataError, Version, decode, encode, ledger_key,
 };
@@ -35,6 +35,9 @@ const PASSES_MAX: usize = 6;
 /// One a second. A store that is unreachable for longer has ended the session, and with it the lock.
 const RELEASE_ATTEMPTS: usize = 60;
 
+/// Another worker gets this many attempts' time before replicas are restored without the lock.
+const LOCKED_ATTEMPTS: u32 = 4;
+
 /// No key has this version.
 const NO_VERSION: Version = Version(0);
 
@@ -46,6 +49,8 @@ pub(super) struct History {
     /// An entry without a readable replica. It is tried first, so that retries stay cheap.
     pub(super) unreadable: Option<EntryId>,
     pub(super) bytes_copied: u64,
+    /// The attempts that have found the ledger locked.
+    locked: u32,
 }
 
 /// The markers of a ledger, as read under its lock.
@@ -159,7 +164,17 @@ impl AutoRecovery {
         history: &mut History,
         stop: impl Future<Output = ()>,
     ) -> Result<Repaired, Blocker> {
-        let lock = self.lock(ledger).await?;
+        let lock = self.lock(ledger).await;
+        history.locked += u32::from(matches!(lock, Err(Blocker::Locked)));
+        let lock = match lock {
+            Err(Blocker::Locked) if history.locked == LOCKED_ATTEMPTS => tokio::select! {
+                () = stop => return Err(Blocker::Interrupted),
+                refilled = Box::pin(self.refill_without_lock(ledger, history)) => {
+                    return refilled.and(Err(Blocker::Locked));
+                }
+            },
+            lock => lock?,
+        };
         let repair = Repair {
             recovery: self,
             ledger,
@@ -185,6 +200,29 @@ impl AutoRecovery {
             Err(blocker) => Meters::count_blocked(blocker),
         }
         result
+    }
+
+    /// A Java worker keeps the lock of a ledger for which it has no spare bookie. Copying a closed ledger to
+    /// its own members changes no metadata, so it needs no lock. That worker then removes the marker.
+    async fn refill_without_lock(
+        &self,
+        id: LedgerId,
+        history: &mut History,
+    ) -> Result<(), Blocker> {
+        let holder = self.get(&lock_key(id)).await?.map(|found| decode_owner(&found.value));
+        let found = self.latest_metadata(id).await?;
+        let closed = found.filter(|(it, _)| matches!(it.state(), LedgerState::Closed(_)));
+        let Some((metadata, _)) = closed.filter(|_| holder.is_some_and(|it| !is_identity(&it)))
+        else {
+            return Ok(());
+        };
+        let ledger = Ledger { id, metadata: &metadata, bookies: &self.bookies_now() };
+        let task = self.markers(id).await?.extend(Task::default(), ledger);
+        for job in ledger.plan(&task, None).jobs.into_iter().filter(Job::is_in_place) {
+            history.bytes_copied +=
+                self.transfer(id, &metadata, &job, Purpose::Repair).await.bytes_written;
+        }
+        Ok(())
     }
 
     pub(super) async fn markers(&self, ledger: LedgerId) -> Result<Markers, MetadataError> {
@@ -272,6 +310,7 @@ impl Repair<'_> {
             if_authorized(marks::add(recovery.core(), id, &damage).await)?;
             self.task.suspects.extend_from_slice(&damage);
         }
+        recovery.record_doubts(ledger, &trust, &finished).await?;
         let Some(metadata) = self.commit((metadata, version), &finished).await? else {
             return Ok(None);
         };

@@ -1,6 +1,6 @@
 //! Collects the evidence for a ledger's [`Trust`] from the metadata store and the bookies.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::record::Core;
@@ -14,22 +14,19 @@ use crate::replica::verified;
 use crate::transport::{CompletionSink, Request, RequestBody, RequestId, Response};
 use crate::trust::{REFILLED, Trust};
 
-/// The recorded refills of an open ledger. A record that cannot be used proves nothing.
-async fn refilled(
-    core: &Core,
-    ledger: LedgerId,
-) -> Result<Vec<(BookieId, Instance)>, MetadataError> {
+/// The record of an open ledger's refills. One that cannot be read proves nothing.
+async fn refills(core: &Core, ledger: LedgerId) -> Result<String, MetadataError> {
     let key = format!("{REFILLED}/{}", ledger.name());
-    let record = match core.metadata(&key, core.store.get(&key)).await {
-        Err(MetadataError::NotAuthorized { .. }) | Ok(None) => return Ok(Vec::new()),
-        Ok(Some(found)) => found.value,
-        Err(error) => return Err(error),
-    };
-    let parse = |line: &str| {
-        let (instance, bookie) = line.split_once(' ')?;
-        Some((bookie.into(), Instance(instance.parse().ok()?)))
-    };
-    Ok(String::from_utf8_lossy(&record).lines().filter_map(parse).collect())
+    match core.metadata(&key, core.store.get(&key)).await {
+        Err(MetadataError::NotAuthorized { .. }) | Ok(None) => Ok(String::new()),
+        Ok(Some(found)) => Ok(String::from_utf8_lossy(&found.value).into_owned()),
+        Err(error) => Err(error),
+    }
+}
+
+fn parse(line: &str) -> Option<(BookieId, Instance)> {
+    let (instance, bookie) = line.split_once(' ')?;
+    Some((bookie.into(), Instance(instance.parse().ok()?)))
 }
 
 impl Trust {
@@ -46,14 +43,18 @@ impl Trust {
         let created = core.metadata(&key, core.store.newest_instance_at_creation(&key)).await?;
         let (mut proven, mut changed) = (metadata.witnesses(), None);
         if created.is_some() {
+            let mut doubted_before = BTreeSet::new();
             if !matches!(metadata.state(), LedgerState::Closed(_)) {
                 changed = core.metadata(&key, core.store.newest_instance_at_change(&key)).await?;
-                for (bookie, instance) in refilled(core, ledger).await? {
+                let record = refills(core, ledger).await?;
+                doubted_before
+                    .extend(record.lines().filter_map(|it| parse(it.strip_prefix("doubted ")?)));
+                for (bookie, instance) in record.lines().filter_map(parse) {
                     let newest = proven.entry(bookie).or_default();
                     *newest = Some(instance).max(*newest);
                 }
             }
-            return Ok(Self { created, changed, proven, ..Self::default() });
+            return Ok(Self { created, changed, doubted_before, proven, ..Self::default() });
         }
         let key = marker_key(ledger);
         let marker = core.metadata(&key, core.store.get(&key)).await?;
@@ -119,6 +120,9 @@ impl Trust {
                 if let Some(entry) = waiting.remove(&response.id)
                     && verified(ledger, entry, &digester, &mut response.result).is_ok()
                     && self.changed.zip(response.instance).is_none_or(|(then, it)| it <= then)
+                    && response.instance.is_none_or(|it| {
+                        !self.doubted_before.contains(&(response.bookie.clone(), it))
+                    })
                 {
                     self.proven.insert(response.bookie, response.instance);
                 }

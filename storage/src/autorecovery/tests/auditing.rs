@@ -203,3 +203,35 @@ async fn leftover_cookies_do_not_shorten_the_delay_of_another_bookie() {
     cluster.repaired(ledger).await;
     daemon.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_bookie_without_a_cookie_ends_the_delay_only_if_a_ledger_names_it() {
+    for (retired, is_spared) in [(6, true), (2, false)] {
+        let cluster = Cluster::new(6);
+        let ledger = cluster.ledger(&Spec::on(&[1, 2, 3]));
+        cluster.recovery().set_lost_bookie_delay(10 * MINUTE).await.unwrap();
+        let daemon = cluster.daemon();
+        sleep(MINUTE).await;
+        cluster.kill(retired);
+        sleep(MINUTE).await;
+        cluster.delete(&format!("cookies/b{retired}"));
+        cluster.kill(3);
+        sleep(MINUTE).await;
+        assert_eq!(cluster.ensembles(ledger) == [[1, 2, 3]], is_spared);
+        daemon.stop().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_daemon_gives_a_bookie_without_a_cookie_its_delay() {
+    let cluster = Cluster::new(4);
+    let ledger = cluster.ledger(&Spec::on(&[1, 2, 3]));
+    cluster.recovery().set_lost_bookie_delay(10 * MINUTE).await.unwrap();
+    cluster.kill(3);
+    cluster.delete("cookies/b3");
+    let daemon = cluster.daemon();
+    sleep(9 * MINUTE).await;
+    assert_eq!(cluster.ensembles(ledger), [[1, 2, 3]]);
+    cluster.repaired(ledger).await;
+    daemon.stop().await;
+}

@@ -1,7 +1,7 @@
 //! Closing, fencing, unmarking and "healthy" each need positive evidence.
 
 use super::*;
-use crate::metadata::underreplication::marker_key;
+use crate::metadata::underreplication::{encode_owner, lock_key, marker_key};
 use crate::transport::{BookieTransport, CompletionSink, Request, Response};
 use crate::{BookieId, ClientConfig, encode_metadata, ledger_key};
 
@@ -99,6 +99,38 @@ async fn a_member_with_a_new_cookie_is_not_believed_for_its_first_entry() {
     cluster.kill(2);
     cluster.recovery().run_once(|_| {}).await.unwrap();
     assert_eq!(entries(&cluster, ledger), Some(10));
+}
+
+#[tokio::test(start_paused = true)]
+async fn repairing_an_earlier_fragment_does_not_end_the_doubt() {
+    let cluster = Cluster::new(4);
+    let ensembles = vec![(0, vec![3, 2]), (4, vec![1, 2])];
+    let ledger = cluster.ledger(&Spec { ensembles, ..open(&[1, 2]) });
+    cluster.wipe(1);
+    (4..9).for_each(|entry| cluster.add(ledger, &cluster.metadata(ledger), entry, 16).unwrap());
+    cluster.kill(2);
+    let report = cluster.recovery().run_once(|_| {}).await.unwrap();
+    assert_eq!(codes(&report), [(ledger, "recovery-failed")]);
+    assert_ne!(cluster.ensembles(ledger)[0], [3, 2]);
+    // This is a stored format.
+    let record = cluster.get(&format!("refilled/{}", ledger.name())).unwrap();
+    assert_eq!(record.value, "doubted 2 b1\n");
+    cluster.start(2);
+    cluster.recovery().run_once(|_| {}).await.unwrap();
+    cluster.kill(2);
+    cluster.recovery().run_once(|_| {}).await.unwrap();
+    assert_eq!(entries(&cluster, ledger), Some(10));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_wiped_bookie_is_refilled_although_a_java_worker_keeps_the_lock() {
+    let cluster = Cluster::new(3);
+    let ledger = cluster.ledger(&Spec::on(&[1, 2, 3]));
+    cluster.wipe(3);
+    cluster.set(&lock_key(ledger), encode_owner("bookie-1.example"));
+    let report = cluster.recovery().run_once(|_| {}).await.unwrap();
+    assert_eq!(codes(&report), [(ledger, "locked")]);
+    assert!(cluster.is_whole(ledger) && cluster.is_marked(ledger));
 }
 
 #[tokio::test(start_paused = true)]
