@@ -236,9 +236,6 @@ impl History {
                 || !self.instances.contains_key(sender))
         {
             self.instances.insert(sender.clone(), request.instance);
-            if request.log == 0 {
-                self.first_logs.insert(sender.clone(), request.instance);
-            }
         }
         let Some((announced, now_us)) = request.begins.as_ref().zip(empty_at_us) else {
             if request.restoring.is_none() {
@@ -263,6 +260,13 @@ impl History {
         let raise =
             |(audience, id)| self.marks.raise(&Mark { origin: origin.clone(), audience, id });
         let is_marked = mark.is_some_and(raise);
+        if **origin == *sender
+            && mark.is_some_and(|(_, id)| id.log == 0)
+            && !self.sender_logs.contains_key(sender)
+            && let Some(instance) = self.instances.get(sender)
+        {
+            self.first_logs.insert(origin.clone(), *instance);
+        }
         let is_restorer = self.restorer.as_deref() == Some(sender);
         if let Some((_, id)) = mark.filter(|_| is_marked && is_restorer && **origin != *sender)
             && self.restoring.is_some()

@@ -298,7 +298,7 @@ impl Resync {
     /// cursor learnt what it has.
     pub(crate) fn for_terminated(progress: &Progress, refusal: &str) -> Option<Self> {
         let (record, remote_log) = (Record::of(progress), Some(History::log_in_refusal(refusal)?));
-        (progress.last_published.is_some() && record.remote_log != remote_log).then_some(Self {
+        (!record.restore.begins && record.remote_log != remote_log).then_some(Self {
             rewinds: true,
             own_log: record.own_log,
             remote_log,

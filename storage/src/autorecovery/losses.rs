@@ -62,11 +62,7 @@ impl Losses {
     ) {
         self.starting = false;
         let before = std::mem::replace(&mut self.cookies, cookies.into_iter().collect());
-        for id in &before - &self.cookies {
-            self.named.remove(&id);
-            self.retired.insert(id);
-            self.request_audit(now);
-        }
+        self.retired.extend(&before - &self.cookies);
         for RegisteredBookie { id, instance, .. } in registered {
             self.lost.remove(id);
             self.retired.remove(id);
@@ -83,6 +79,11 @@ impl Losses {
             if !self.lost.contains(&id) && registered.iter().all(|bookie| bookie.id != id) {
                 self.delayed.entry(id).or_insert(now);
             }
+        }
+        // Their ledgers may have been repaired since, so the audit has to name them again.
+        self.named.clear();
+        if self.delayed.len() > 1 {
+            self.request_audit(now);
         }
         self.count_absent(now);
     }

@@ -18,7 +18,7 @@ use super::report::{Blocker, Repaired};
 use super::store::{WRITES_MAX, if_authorized};
 use super::{AutoRecovery, Options};
 use crate::client::LedgerClient;
-use crate::id::{BookieId, EntryId, LedgerId};
+use crate::id::{BookieId, EntryId, Instance, LedgerId};
 use crate::marks::{self, Mark};
 use crate::metadata::underreplication::{Marker, decode_owner, lock_key, marker_key};
 use crate::metadata::{
@@ -51,6 +51,8 @@ pub(super) struct History {
     pub(super) bytes_copied: u64,
     /// The attempts that have found the ledger locked.
     locked: u32,
+    /// The fragments that were copied to a member without the lock.
+    refilled: BTreeSet<(EntryId, BookieId, Instance)>,
 }
 
 /// The markers of a ledger, as read under its lock.
@@ -167,7 +169,7 @@ impl AutoRecovery {
         let lock = self.lock(ledger).await;
         history.locked += u32::from(matches!(lock, Err(Blocker::Locked)));
         let lock = match lock {
-            Err(Blocker::Locked) if history.locked == LOCKED_ATTEMPTS => tokio::select! {
+            Err(Blocker::Locked) if history.locked >= LOCKED_ATTEMPTS => tokio::select! {
                 () = stop => return Err(Blocker::Interrupted),
                 refilled = Box::pin(self.refill_without_lock(ledger, history)) => {
                     return refilled.and(Err(Blocker::Locked));
@@ -219,8 +221,12 @@ impl AutoRecovery {
         let ledger = Ledger { id, metadata: &metadata, bookies: &self.bookies_now() };
         let task = self.markers(id).await?.extend(Task::default(), ledger);
         for job in ledger.plan(&task, None).jobs.into_iter().filter(Job::is_in_place) {
-            history.bytes_copied +=
-                self.transfer(id, &metadata, &job, Purpose::Repair).await.bytes_written;
+            let done = (job.fragment, job.target.id.clone(), job.target.instance);
+            if !history.refilled.contains(&done) {
+                let outcome = self.transfer(id, &metadata, &job, Purpose::Repair).await;
+                history.bytes_copied += outcome.bytes_written;
+                history.refilled.extend(outcome.failure.is_none().then_some(done));
+            }
         }
         Ok(())
     }

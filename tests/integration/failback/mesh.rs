@@ -251,6 +251,34 @@ async fn remote_that_is_restored_and_terminated_is_not_taken_for_complete() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn region_that_never_published_notices_a_restored_and_terminated_remote() {
+    let (west, east, north) = (small("west"), small("east"), small("north"));
+    publish(&west, "w1").await;
+    copy(&west, &east, Options::new()).await;
+    publish(&west, "w2").await;
+    copy(&west, &north, Options::new()).await;
+    copy(&north, &west, Options::new()).await;
+    let west = small("west");
+    copy(&east, &west, Options::new().restore()).await;
+    west.topic(ORDERS).await.unwrap().ledger().terminate().await.unwrap();
+    blocked(&north, &west, "terminated").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn topic_that_only_connected_before_its_restore_continues() {
+    let (west, east, north) = (small("west"), small("east"), small("north"));
+    publish_all(&west, "w1 w2").await;
+    copy(&west, &north, Options::new()).await;
+    let west = small("west");
+    west.topic(ORDERS).await.unwrap();
+    copy(&west, &east, Options::new()).await;
+    copy(&north, &west, Options::new().restore()).await;
+    copy(&west, &east, Options::new()).await;
+    copy(&east, &west, Options::new()).await;
+    assert_eq!(payloads(&east).await, "w1 w2");
+}
+
+#[tokio::test(start_paused = true)]
 async fn topic_that_was_used_before_its_restore_blocks_in_both_directions() {
     let (west, east, north) = (small("west"), small("east"), small("north"));
     publish_all(&west, "w1 w2").await;

@@ -235,3 +235,19 @@ async fn a_new_daemon_gives_a_bookie_without_a_cookie_its_delay() {
     cluster.repaired(ledger).await;
     daemon.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_bookie_that_no_ledger_names_any_more_does_not_end_the_delay() {
+    let cluster = Cluster::new(6);
+    let ledger = cluster.ledger(&Spec::on(&[1, 2, 3]));
+    cluster.recovery().set_lost_bookie_delay(10 * MINUTE).await.unwrap();
+    cluster.kill(3);
+    cluster.delete("cookies/b3");
+    let daemon = cluster.daemon();
+    sleep(MINUTE).await;
+    assert_eq!(cluster.recovery().run_once(|_| {}).await.unwrap().repaired, [ledger]);
+    cluster.kill(1);
+    sleep(5 * MINUTE).await;
+    assert!(cluster.ensembles(ledger)[0].contains(&1));
+    daemon.stop().await;
+}

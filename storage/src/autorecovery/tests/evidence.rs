@@ -131,6 +131,14 @@ async fn a_wiped_bookie_is_refilled_although_a_java_worker_keeps_the_lock() {
     let report = cluster.recovery().run_once(|_| {}).await.unwrap();
     assert_eq!(codes(&report), [(ledger, "locked")]);
     assert!(cluster.is_whole(ledger) && cluster.is_marked(ledger));
+
+    cluster.kill(3);
+    let daemon = cluster.daemon();
+    sleep(10 * MINUTE).await;
+    cluster.wipe(3);
+    sleep(MINUTE).await;
+    assert!(cluster.is_whole(ledger), "the replacement came late");
+    daemon.stop().await;
 }
 
 #[tokio::test(start_paused = true)]
