@@ -1,11 +1,14 @@
 //! The error of the operations on a region.
 
+use georepl_storage::Advice;
+
 /// Why an operation failed. The message names the cause and, where there is one, the remedy.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct Error {
     kind: ErrorKind,
     message: String,
+    is_permanent: bool,
 }
 
 /// The class of an [`Error`].
@@ -30,7 +33,7 @@ pub enum ErrorKind {
 impl Error {
     /// An error of the given kind.
     pub fn new(kind: ErrorKind, message: impl ToString) -> Self {
-        Self { kind, message: message.to_string() }
+        Self { kind, message: message.to_string(), is_permanent: false }
     }
 
     /// An error of kind [`ErrorKind::InvalidInput`].
@@ -41,6 +44,16 @@ impl Error {
     /// An error of kind [`ErrorKind::Other`].
     pub fn other(message: impl ToString) -> Self {
         Self::new(ErrorKind::Other, message)
+    }
+
+    /// A failure of a lower layer, with that layer's advice.
+    pub(crate) fn advised(advice: Advice, message: impl ToString) -> Self {
+        Self { is_permanent: advice == Advice::GiveUp, ..Self::other(message) }
+    }
+
+    /// Whether no retry can succeed before an operator has acted.
+    pub(crate) fn is_permanent(&self) -> bool {
+        self.is_permanent || self.kind == ErrorKind::InvalidInput
     }
 
     /// The class of the error.

@@ -21,6 +21,7 @@ mod pattern;
 #[cfg(feature = "peer")]
 pub mod peer;
 mod region;
+mod source;
 
 pub use georepl_cursor as cursor;
 pub use georepl_replicator as replicator;

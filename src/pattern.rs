@@ -37,6 +37,49 @@ impl Pattern {
         self.0.matches(topic) || partitioned.is_some_and(|(name, _)| self.0.matches(name))
     }
 
+    /// What is probably wrong with a pattern that matches no topic, and how to write it instead.
+    pub fn likely_mistake(&self) -> Option<&'static str> {
+        let glob = self.to_string();
+        let path = glob.strip_prefix("persistent://");
+        let is_regex = glob.contains(['^', '$', '|', '(', '[', '{', '\\'])
+            || ["/.*", ".+"].iter().any(|it| glob.contains(it))
+            || glob.starts_with(".*");
+        Some(match path {
+            _ if is_regex => {
+                "it is not a regular expression: `*` matches any text, and `?` one character"
+            }
+            _ if glob.contains(',') => {
+                "a comma does not separate patterns: give each one by itself"
+            }
+            _ if glob.contains(char::is_whitespace) => "it contains a space",
+            Some(path)
+                if path.ends_with('/')
+                    || (path.matches('/').count() < 2 && !path.contains('*')) =>
+            {
+                "it names a tenant or a namespace: end it with `/*` to select their topics"
+            }
+            None if !glob.starts_with(['*', '?']) && !glob.starts_with("persistent") => {
+                "full topic names start with persistent://tenant/namespace/"
+            }
+            _ if glob.ends_with(".*") => {
+                "if it is meant as a regular expression, write `*` for `.*`"
+            }
+            _ => return None,
+        })
+    }
+
+    /// A warning for a pattern that matches no topic.
+    pub fn describe_unmatched(&self) -> String {
+        let is_short = self.to_string().starts_with("persistent://public/default/");
+        let usual = match is_short {
+            true => {
+                "if it should, check its spelling; a name without `/` is in public/default, and `TENANT/*` selects a tenant"
+            }
+            false => "if it should, check its spelling with georepl topic list",
+        };
+        format!("the pattern {self:?} matches no topic; {}", self.likely_mistake().unwrap_or(usual))
+    }
+
     pub(crate) fn unchecked(glob: &str) -> Self {
         Self(WildMatch::new(glob))
     }

@@ -93,6 +93,8 @@ pub struct Chain {
     /// Where the ledgers that were taken out ended.
     trimmed: Offset,
     trimmed_bytes: u64,
+    /// The place after the last entry that was taken out.
+    trimmed_place: Option<Place>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -183,7 +185,16 @@ impl Chain {
             self.bytes -= link.info.bytes;
             self.trimmed = link.end();
             self.trimmed_bytes = link.bytes_end();
+            let LedgerInfo { ledger, entries, .. } = link.info;
+            self.trimmed_place =
+                (entries > 0).then_some(Place { ledger, entries }).or(self.trimmed_place);
         }
+    }
+
+    /// Whether trimming has taken out exactly the entries before this place.
+    #[cfg(feature = "io")]
+    pub(crate) fn is_trimmed_up_to(&self, place: Place) -> bool {
+        self.trimmed_place == Some(place)
     }
 
     /// Removes the closed ledgers that have no entries, and returns them. Offsets do not change.

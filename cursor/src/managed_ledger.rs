@@ -345,6 +345,12 @@ impl ManagedLedger {
         self.with_chain(|chain| chain.locate(Place::after(position)).is_trimmed())
     }
 
+    /// Whether trimming may have deleted an entry at or after this position. A reader that had read every deleted entry
+    /// has missed none, but that is known only until the topic is reopened.
+    pub fn may_have_missed(&self, next: Position) -> bool {
+        self.is_trimmed(next) && !self.with_chain(|it| it.is_trimmed_up_to(Place::before(next)))
+    }
+
     /// The state of the topic and its cursors, for operators.
     pub fn internal_stats(&self) -> ManagedLedgerInternalStats {
         // First the cursors, without the topic's lock: they use it.

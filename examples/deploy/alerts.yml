@@ -21,6 +21,13 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Replication from {{ $labels.local }} to {{ $labels.remote }} needs an operator. Run georepl why."
+      # The backlog and the lag of a topic that has not opened are unknown, so the next two rules miss it.
+      - alert: GeoreplReplicationNotRunning
+        expr: sum by (local, remote) (georepl_replication_state{state=~"starting|retrying"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Replication from {{ $labels.local }} to {{ $labels.remote }} keeps starting or retrying. Run georepl why."
       # Set the threshold to your recovery point objective. A paused topic counts too.
       - alert: GeoreplLagHigh
         expr: max by (local, remote) (georepl_replication_oldest_age_seconds) > 300
@@ -54,11 +61,39 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.remote }} lacks {{ $value }} quarantined entries. Run georepl quarantine list."
+      # increase() misses an event before the first scrape. The "or" parts catch it in a new series,
+      # and in a restarted process.
       - alert: GeoreplMessagesExpired
-        expr: sum by (local, remote) (increase(georepl_replication_expired_total[10m])) > 0
+        expr: |
+          sum by (local, remote) (
+            increase(georepl_replication_expired_total[10m]) > 0
+              or georepl_replication_expired_total unless georepl_replication_expired_total offset 10m
+              or georepl_replication_expired_total and on (instance) time() - georepl_start_timestamp_seconds < 600
+          ) > 0
         labels: {severity: warning}
         annotations:
           summary: "Messages reached their TTL before they were sent to {{ $labels.remote }}."
+      - alert: GeoreplMessagesDropped
+        expr: |
+          sum by (local, remote, cause) (
+            (
+              increase(georepl_replication_dropped_total[10m]) > 0
+                or georepl_replication_dropped_total unless georepl_replication_dropped_total offset 10m
+                or georepl_replication_dropped_total and on (instance) time() - georepl_start_timestamp_seconds < 600
+            ) unless georepl_replication_dropped_total{cause=~"ttl|quarantine"}
+          ) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "An operator gave up messages of {{ $labels.local }} for {{ $labels.remote }} ({{ $labels.cause }}). See the log."
+      - alert: GeoreplSourceGap
+        expr: |
+          sum by (instance, kind) (
+            increase(georepl_source_gaps_total[1h]) > 0
+              or georepl_source_gaps_total unless georepl_source_gaps_total offset 1h
+          ) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "The Pulsar source of {{ $labels.instance }} deleted messages before they were replicated. Run georepl why."
       - alert: GeoreplOrderOrDuplicates
         expr: |
           sum by (local, remote) (
@@ -113,6 +148,18 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} could not read replicas of {{ $value }} ledgers. Run georepl autorecovery list."
+      - alert: GeoreplDiskLow
+        expr: georepl_disk_free_bytes / georepl_disk_size_bytes < 0.1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.path }} on {{ $labels.instance }} has {{ $value | humanizePercentage }} free."
+      - alert: GeoreplCertificateExpiring
+        expr: georepl_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate {{ $labels.certificate }} of {{ $labels.instance }} expires within 14 days, or cannot be read."
       - alert: GeoreplReloadFailed
         expr: georepl_config_last_reload_successful == 0
         for: 5m

@@ -208,10 +208,7 @@ impl Replicator {
 
     /// Why nothing moves, or what it does just now.
     pub fn why(&self) -> Why {
-        let shared = self.shared();
-        // Entries are acknowledged under this lock, so the backlog belongs to the reason.
-        let machine = shared.machine.lock();
-        machine.why(shared.clock.now(), shared.source.backlog())
+        self.diagnose().why
     }
 
     /// Resolves once the replicator has handled an event after this call, so that

@@ -235,7 +235,14 @@ impl<E> Machine<E> {
             }
         };
         let since = now.saturating_since(self.reason_since.1);
-        Diagnosis { why: Why { reason, since, wake, backlog }, wait }
+        let quarantines = matches!(self.poison, Poison::Quarantine { .. });
+        let loss = (self.progress.loss.zip(self.progress.last_published))
+            .map(|(loss, last_published)| Reason::RemoteBehind {
+                watermark: loss.left,
+                last_published,
+            })
+            .filter(|_| !matches!(reason, Reason::RemoteBehind { .. }));
+        Diagnosis { why: Why { reason, since, wake, backlog }, wait, quarantines, loss }
     }
 
     /// Why it ended for good, if it did: no start has an effect any more.

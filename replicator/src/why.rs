@@ -443,6 +443,9 @@ impl fmt::Display for Why {
         let behind = counted(*backlog, "entry", "entries");
         write!(f, "{behind} behind: {reason}, for {:.1} s; ", since.as_secs_f64())?;
         match wake {
+            Wake::Operator if *reason == Reason::Stopped(StopReason::Drained) => {
+                write!(f, "nothing is left to do")
+            }
             Wake::Operator => write!(f, "operator action needed"),
             Wake::Timer(after) => write!(f, "retrying in {:.1} s", after.as_secs_f64()),
             Wake::Remote(after) => {

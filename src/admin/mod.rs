@@ -5,13 +5,10 @@
 
 mod cursors;
 mod ledgers;
-mod mode;
 #[cfg(feature = "pulsar")]
 mod pulsar;
 mod quarantine;
 mod remotes;
-#[cfg(feature = "pulsar")]
-mod source;
 mod status;
 mod topics;
 mod verify;
@@ -24,11 +21,9 @@ use futures::{FutureExt, StreamExt, stream};
 use georepl_cursor::{ManagedCursor, ManagedLedger};
 use georepl_replicator::{EmbeddedTopic, position_text as text};
 
-pub use self::cursors::{CursorMove, resolve_position};
 pub use self::ledgers::{
     Ensemble, FragmentCheck, LedgerCheck, LedgerInfo, Ledgers, Quorums, Replicas,
 };
-pub use self::mode::Mode;
 pub use self::quarantine::{QuarantineState, QuarantineSummary, QuarantinedEntry};
 pub use self::remotes::{RemoteChange, RemoteSummary, Remotes};
 pub use self::status::{
@@ -37,8 +32,13 @@ pub use self::status::{
 pub use self::topics::RetentionChange;
 pub use self::why::ReplicationStatus;
 use crate::error::Error;
-use crate::manager::{Manager, lookup};
+use crate::manager::Manager;
+use crate::manager::slots::Access;
 use crate::region::Region;
+use crate::source::TopicSource;
+use crate::source::region::lookup;
+pub use crate::source::region::search::resolve_position;
+pub use crate::source::{Arrival, CursorMove, Mode};
 
 /// The number of topics that an operation inspects concurrently.
 const CONCURRENT_TOPICS: usize = 32;
@@ -77,7 +77,7 @@ impl Admin {
         &self.manager
     }
 
-    /// The region.
+    /// The region, as [`Manager::region`] returns it.
     pub fn region(&self) -> &Arc<Region> {
         self.manager.region()
     }
@@ -87,13 +87,20 @@ impl Admin {
     /// # Errors
     /// [`InvalidInput`](crate::ErrorKind::InvalidInput) if the source is a Pulsar cluster.
     pub fn require_region(&self) -> Result<(), Error> {
-        if self.manager.has_pulsar_source() {
-            return Err(Error::invalid(
+        self.try_region().map(drop)
+    }
+
+    /// The source region.
+    ///
+    /// # Errors
+    /// As for [`require_region`](Self::require_region).
+    pub fn try_region(&self) -> Result<&Arc<Region>, Error> {
+        self.source().region().ok_or_else(|| {
+            Error::invalid(
                 "a Pulsar cluster is not a region; it supports replicate, verify, check, status, why, \
                  seek, skip, clear, pause, resume, remote and topic list, and has no quarantine",
-            ));
-        }
-        Ok(())
+            )
+        })
     }
 
     /// Opens an existing topic for writing, which takes ownership of it.
@@ -101,8 +108,7 @@ impl Admin {
     /// # Errors
     /// [`NotFound`](crate::ErrorKind::NotFound), or the topic does not open.
     pub async fn open_topic(&self, topic: &str) -> Result<EmbeddedTopic, Error> {
-        self.require_region()?;
-        lookup::open_topic(self.region(), topic).await
+        lookup::open_topic(self.try_region()?, topic).await
     }
 
     /// Checks that a topic can be replicated. In a region this takes ownership of it.
@@ -110,11 +116,7 @@ impl Admin {
     /// # Errors
     /// [`NotFound`](crate::ErrorKind::NotFound), or the topic does not open.
     pub async fn require_topic(&self, topic: &str) -> Result<(), Error> {
-        #[cfg(feature = "pulsar")]
-        if let Some(source) = self.manager.pulsar_source() {
-            return Ok(source.inspect(topic).await.map(drop)?);
-        }
-        self.open_topic(topic).await.map(drop)
+        self.source().require(topic).await
     }
 
     /// Opens an existing topic for reading, without taking ownership.
@@ -122,22 +124,34 @@ impl Admin {
     /// # Errors
     /// [`NotFound`](crate::ErrorKind::NotFound), or the topic does not open.
     pub async fn inspect_topic(&self, topic: &str) -> Result<ManagedLedger, Error> {
-        self.require_region()?;
-        let view = self.region().inspect_topic(topic).await.map_err(Error::other)?;
-        view.ok_or_else(|| lookup::no_such_topic(self.region(), topic))
+        self.topic_for(topic, Mode::DryRun).await
     }
 
-    /// Whether a topic that does not open belongs to another process that shares the rules' work.
-    async fn is_owned_elsewhere(&self, topic: &str) -> bool {
-        self.manager.has_rules() && self.region().other_owner(topic).await.is_some()
-    }
-
-    /// A dry run does not take ownership of the topic.
-    async fn topic_for(&self, topic: &str, mode: Mode) -> Result<ManagedLedger, Error> {
-        match mode {
-            Mode::DryRun => self.inspect_topic(topic).await,
-            Mode::Guarded | Mode::Force => Ok(self.open_topic(topic).await?.ledger().clone()),
+    /// The topics, with each partitioned topic of a Pulsar source replaced by its partitions.
+    ///
+    /// # Errors
+    /// The source is unreachable.
+    pub async fn partitions_of(&self, topics: &[String]) -> Result<Vec<String>, Error> {
+        if !topics.is_empty() {
+            self.source().log_in().await?;
         }
+        let partitions = stream::iter(topics.to_vec()).map(|it| self.source().partitions_of(it));
+        Ok(partitions.buffered(CONCURRENT_TOPICS).concat().await)
+    }
+
+    fn source(&self) -> &dyn TopicSource {
+        self.manager.source()
+    }
+
+    /// Makes a parked replication read its cursor again. A Pulsar source disconnects it instead.
+    fn announce_change(&self, access: &Access) {
+        if self.source().region().is_some() {
+            access.announce_change();
+        }
+    }
+
+    async fn topic_for(&self, topic: &str, mode: Mode) -> Result<ManagedLedger, Error> {
+        lookup::topic_for(self.try_region()?, topic, mode).await
     }
 
     /// The remote's existing cursor.
@@ -147,14 +161,7 @@ impl Admin {
         remote: &str,
         mode: Mode,
     ) -> Result<Arc<ManagedCursor>, Error> {
-        let ledger = self.topic_for(topic, mode).await?;
-        if !lookup::has_cursor(&ledger, remote) {
-            return Err(lookup::never_replicated(topic, remote));
-        }
-        match mode {
-            Mode::DryRun => lookup::inspect_cursor(&ledger, remote).await,
-            Mode::Guarded | Mode::Force => lookup::open_cursor(&ledger, remote).await,
-        }
+        lookup::cursor_for(&self.topic_for(topic, mode).await?, remote, mode).await
     }
 
     /// Runs `inspect` for each of the topics, or for all if none is given, and keeps their order. A
@@ -181,7 +188,7 @@ impl Admin {
 
 impl fmt::Debug for Admin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Admin").field("region", self.region().name()).finish_non_exhaustive()
+        f.debug_struct("Admin").field("region", self.manager.name()).finish_non_exhaustive()
     }
 }
 

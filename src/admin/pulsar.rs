@@ -6,9 +6,9 @@ use georepl_replicator::message::{Frame, FrameError, Splicer};
 use georepl_replicator::pulsar::{Aspect, Finding, Grade, Needs, PulsarRemote, partition_of};
 
 use super::Admin;
-use super::mode::Mode;
 use crate::error::Error;
 use crate::manager::pulsar::partition_counts;
+use crate::source::Mode;
 
 const READ_BYTES: u64 = 1 << 20;
 
@@ -59,7 +59,7 @@ impl Admin {
         {
             at = cursor.mark_delete_offset();
         }
-        let (end, splicer) = (ledger.end(), Splicer::new(self.region().name()));
+        let (end, splicer) = (ledger.end(), Splicer::new(self.manager.name()));
         while at.max(ledger.start()) < end {
             let entries = ledger.read(at.max(ledger.start()), end, READ_BYTES).await;
             for entry in entries.map_err(Error::other)? {

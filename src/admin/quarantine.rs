@@ -9,10 +9,11 @@ use georepl_replicator::Change;
 use georepl_replicator::message::Frame;
 use serde::{Deserialize, Serialize};
 
-use super::mode::Mode;
 use super::{Admin, text};
 use crate::error::{Error, ErrorKind};
+use crate::manager::Cause;
 use crate::manager::slots::Access;
+use crate::source::Mode;
 
 const CONCURRENT_READS: usize = 32;
 
@@ -141,6 +142,7 @@ impl Admin {
                 None => store(&access, &cursor, Change::Discard(position)).await?,
             }
             tracing::warn!(topic, remote, %position, "an operator discarded a quarantined entry");
+            self.manager.losses().record((topic, remote), Cause::Discard, 1);
         }
         Ok(())
     }

@@ -2,14 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use georepl_cursor::ManagedCursor;
 use serde::{Deserialize, Serialize};
 
 use super::Admin;
-use super::mode::Mode;
+use super::why::Unopened;
 use crate::error::{Error, ErrorKind};
-use crate::manager::stops::{self, Stop};
-use crate::manager::{lookup, pause};
+use crate::manager::Cause;
+use crate::source::{Depth, Mode, never_replicated};
 
 /// The remotes that a region's topics are replicated to.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -31,10 +30,12 @@ pub struct RemoteSummary {
     pub remote: String,
     /// Topics that have a cursor or a recorded failure for it.
     pub topics: usize,
-    /// Those of them that this process is replicating, including idle ones.
+    /// Those of them that are being replicated, including idle ones.
     pub replicating: usize,
     /// Those of them that are paused.
     pub paused: usize,
+    /// Those of them that need an operator.
+    pub stuck: usize,
     /// Entries that are not replicated. Retention cannot delete them.
     pub backlog: u64,
 }
@@ -67,21 +68,24 @@ impl Admin {
     /// The topics cannot be listed.
     pub async fn remotes(&self) -> Result<Remotes, Error> {
         let (mut remotes, mut unopened) = (BTreeMap::new(), BTreeMap::new());
-        for status in self.why(&[]).await? {
-            let Some(remote) = status.remote else {
-                unopened.insert(status.topic, status.why);
-                continue;
-            };
-            let paused = status.reason == "paused";
-            let running = self.manager.replication(&status.topic, &remote).is_some()
-                || (self.manager.has_pulsar_source()
-                    && !["not-running", "gap"].contains(&&*status.reason));
-            let new = || RemoteSummary { remote: remote.clone(), ..RemoteSummary::default() };
-            let summary = remotes.entry(remote.clone()).or_insert_with(new);
-            summary.topics += 1;
-            summary.replicating += usize::from(running && !paused);
-            summary.paused += usize::from(paused);
-            summary.backlog += status.backlog.unwrap_or(0);
+        let assess = async |topic: String| {
+            let assessed = self.assess(&topic, Depth::Replications).await;
+            (topic, assessed.map(|it| it.replications))
+        };
+        for (topic, assessed) in self.for_topics(&[], assess).await? {
+            let replications = assessed.unwrap_or_else(|Unopened { error, .. }| {
+                unopened.insert(topic, error.to_string());
+                Vec::new()
+            });
+            for (remote, stored, found) in replications {
+                let new = RemoteSummary { remote: remote.clone(), ..RemoteSummary::default() };
+                let summary = remotes.entry(remote).or_insert(new);
+                summary.topics += 1;
+                summary.replicating += usize::from(found.is_replicating);
+                summary.paused += usize::from(stored.paused_for.is_some());
+                summary.stuck += usize::from(found.needs_operator);
+                summary.backlog += found.backlog.unwrap_or(0);
+            }
         }
         Ok(Remotes { remotes: remotes.into_values().collect(), unopened })
     }
@@ -155,29 +159,24 @@ impl Admin {
         if !mode.applies() {
             return Ok(plan);
         }
-        self.region().remove_from_rules(remote, topics).await.map_err(Error::other)?;
+        let region = self.source().region();
+        if let Some(region) = region {
+            region.remove_from_rules(remote, topics).await.map_err(Error::other)?;
+        }
         let removed = self.carry_out(plan, |topic| self.remove_cursor(topic, remote)).await;
-        self.region().return_space().await;
+        if let Some(region) = region {
+            region.return_space().await;
+        }
         removed
     }
 
     async fn set_paused(&self, topic: &str, remote: &str, paused: bool) -> Result<bool, Error> {
-        #[cfg(feature = "pulsar")]
-        if let Some(source) = self.manager.pulsar_source() {
-            return Box::pin(super::source::set_paused(source, topic, remote, paused)).await;
-        }
-        let ledger = self.open_topic(topic).await?.ledger().clone();
         let access = self.manager.slots().access(topic, remote).await?;
         let replication = access.replication().cloned();
-        if replication.is_none()
-            && !lookup::has_cursor(&ledger, remote)
-            && Stop::last(&ledger, remote).await.is_none()
-        {
-            return Err(lookup::never_replicated(topic, remote));
-        }
-        let changed = pause::record(&ledger, remote, paused).await?;
+        let changed =
+            self.source().set_paused((topic, remote), paused, replication.is_some()).await?;
         if paused || access.replicator().is_none() {
-            access.announce_change();
+            self.announce_change(&access);
         }
         drop(access);
         if let Some(replication) = replication {
@@ -191,25 +190,20 @@ impl Admin {
     }
 
     async fn remove_cursor(&self, topic: String, remote: &str) -> Result<bool, Error> {
-        #[cfg(feature = "pulsar")]
-        if let Some(source) = self.manager.pulsar_source() {
-            return Ok(source.remove(&topic, remote).await.map(|()| true)?);
-        }
-        let ledger = self.open_topic(&topic).await?.ledger().clone();
-        // The cursor goes last, so that a repeated call still finds the topic.
-        pause::record(&ledger, remote, false).await?;
-        stops::record(&ledger, remote, None).await;
-        ManagedCursor::remove(&ledger, &lookup::cursor_name(remote)).await.map_err(Error::other)?;
+        let stored =
+            self.source().inspect(&topic, Depth::Replications).await?.replications.remove(remote);
+        self.source().remove((&topic, remote)).await?;
         tracing::warn!(topic, remote, "an operator removed the cursor");
+        let entries = stored.map_or(0, |it| it.undelivered());
+        self.manager.losses().record((&topic, remote), Cause::Removal, entries);
         Ok(true)
     }
 
     /// Lists the topics that have the remote as `changed`.
     async fn plan_change(&self, remote: &str, topics: &[String]) -> Result<RemoteChange, Error> {
         let mut plan = RemoteChange { remote: remote.to_owned(), ..RemoteChange::default() };
-        #[cfg(feature = "pulsar")]
         let topics = &self.partitions_of(topics).await?;
-        let unknown = |topic: &String| lookup::never_replicated(topic, remote).to_string();
+        let unknown = |topic: &String| never_replicated(topic, remote).to_string();
         plan.failed = topics.iter().map(|topic| (topic.clone(), unknown(topic))).collect();
         let topics: Vec<_> = plan.failed.keys().cloned().collect();
         for status in self.why(&topics).await? {

@@ -2,14 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use georepl_cursor::{ManagedCursor, ManagedLedger, ManagedLedgerInternalStats, Position};
+use georepl_cursor::{ManagedCursor, ManagedLedgerInternalStats, Position};
 use georepl_storage::{LedgerId, bookie_rules};
 use serde::{Deserialize, Serialize};
 
 use super::quarantine::QuarantineSummary;
+use super::why::{Assessed, Unopened};
 use super::{Admin, text};
 use crate::error::Error;
-use crate::manager::{Replication, State, lookup, pause};
+use crate::manager::State;
+use crate::source::{Arrival, CursorRecord, Depth};
 
 const HEALTHY_TOPIC_STATES: [&str; 4] =
     ["LedgerOpened", "ClosingLedger", "Terminated", "OwnedElsewhere"];
@@ -83,6 +85,9 @@ pub struct TopicStatus {
     pub bytes: u64,
     /// Its cursors, including internal ones.
     pub cursors: Vec<CursorStatus>,
+    /// The clusters that replicate to it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub received: Vec<Arrival>,
 }
 
 /// The state of a cursor.
@@ -134,32 +139,31 @@ impl Admin {
     /// # Errors
     /// The metadata store fails.
     pub async fn status(&self, topics: &[String]) -> Result<Status, Error> {
-        #[cfg(feature = "pulsar")]
-        if let Some(source) = self.manager.pulsar_source() {
-            return Box::pin(self.source_status(source, topics)).await;
-        }
-        let (region, bookies) = (self.region(), self.bookies());
-        let topics = self.for_topics(topics, |name| self.topic_status(name)).await?;
+        let (topics, bookies) = (self.partitions_of(topics).await?, self.bookies());
+        let topics = self.for_topics(&topics, |name| self.topic_status(name)).await?;
         let (topics, warnings): (Vec<_>, Vec<_>) = topics.into_iter().unzip();
-        let mut warnings: Vec<_> = warnings.into_iter().flatten().collect();
+        let (mut warnings, mut marked, region) =
+            (warnings.concat(), Vec::new(), self.source().region());
         let writable = bookies.iter().filter(|it| it.state == BookieState::Writable).count();
-        let ensemble = region.quorums().ensemble();
-        if writable < ensemble {
-            warnings.push(format!(
-                "a new ledger needs {ensemble} writable bookies and the region has {writable}; restore bookies, free disk \
-                 space, or lower the ensemble size with georepl quorums"
-            ));
+        if let Some(region) = region {
+            let ensemble = region.quorums().ensemble();
+            if writable < ensemble {
+                warnings.push(format!(
+                    "a new ledger needs {ensemble} writable bookies and the region has {writable}; restore bookies, free disk \
+                     space, or lower the ensemble size with georepl quorums"
+                ));
+            }
+            marked = region.client().marked().await.map_err(Error::other)?;
         }
-        let marked = region.client().marked().await.map_err(Error::other)?;
         let healthy = writable == bookies.len()
             && marked.is_empty()
             && warnings.is_empty()
             && topics.iter().all(|topic| HEALTHY_TOPIC_STATES.contains(&topic.state.as_str()))
-            && topics.iter().flat_map(|topic| &topic.cursors).all(|cursor| cursor.reason.is_none());
+            && topics.iter().flat_map(|topic| &topic.cursors).all(CursorStatus::is_healthy);
         Ok(Status {
-            region: region.name().to_string(),
-            pulsar: false,
-            process: Some(std::process::id()),
+            region: self.manager.name().to_string(),
+            pulsar: region.is_none(),
+            process: region.map(|_| std::process::id()),
             healthy,
             bookies,
             under_replicated_ledgers: marked.into_iter().map(LedgerId::get).collect(),
@@ -197,10 +201,8 @@ impl Admin {
 
     /// The health of the bookies, sorted by ID. It reads no metadata.
     pub fn bookies(&self) -> Vec<BookieStatus> {
-        if self.manager.has_pulsar_source() {
-            return Vec::new();
-        }
-        let (region, mut bookies) = (self.region(), Vec::new());
+        let Some(region) = self.source().region() else { return Vec::new() };
+        let mut bookies = Vec::new();
         let mut add = |bookie, state, reason| bookies.push(BookieStatus { bookie, state, reason });
         // This call detects failures and unregisters the bookies, so it comes first.
         for failed in region.failed() {
@@ -221,57 +223,59 @@ impl Admin {
         bookies
     }
 
-    /// Also returns the topic's warning.
-    async fn topic_status(&self, name: String) -> (TopicStatus, Option<String>) {
-        let topic = match self.inspect_topic(&name).await {
-            Ok(topic) => topic,
-            Err(error) => {
-                let elsewhere = self.is_owned_elsewhere(&name).await;
-                let state = if elsewhere { "OwnedElsewhere" } else { "Unopened" };
+    /// Also returns the topic's warnings.
+    async fn topic_status(&self, topic: String) -> (TopicStatus, Vec<String>) {
+        let Assessed { record, replications } = match self.assess(&topic, Depth::Everything).await {
+            Ok(assessed) => assessed,
+            Err(Unopened { error, is_owned_elsewhere }) => {
+                let state = if is_owned_elsewhere { "OwnedElsewhere" } else { "Unopened" };
                 let (state, reason) = (state.to_owned(), Some(error.to_string()));
-                return (TopicStatus { topic: name, state, reason, ..Default::default() }, None);
+                return (TopicStatus { topic, state, reason, ..Default::default() }, Vec::new());
             }
         };
-        let mut cursors = Vec::new();
-        for cursor in topic.cursors() {
-            cursors.push(self.cursor_status(&topic, cursor).await);
+        let mut warnings = Vec::from_iter(record.warning.map(|it| format!("topic {topic}: {it}")));
+        let mut cursors = Vec::from_iter(record.cursors.into_iter().map(CursorStatus::of));
+        for (remote, stored, found) in replications {
+            let reason = (found.state == State::Blocked).then_some(found.detail);
+            // It has no cursor to show.
+            if stored.lacks_position && stored.cursor.mark_delete.is_none() {
+                warnings.extend(reason.map(|it| format!("topic {topic}, remote {remote}: {it}")));
+                continue;
+            }
+            cursors.push(CursorStatus {
+                reason,
+                replicating: found.is_replicating,
+                paused: stored.paused_for.is_some(),
+                owner: stored.owner,
+                #[cfg(feature = "pulsar")]
+                subscriptions: stored.subscriptions,
+                quarantine: QuarantineSummary::new(
+                    &self.address,
+                    &topic,
+                    &remote,
+                    &stored.quarantine,
+                ),
+                ..CursorStatus::of(stored.cursor)
+            });
         }
-        let stats = topic.internal_stats();
-        let warning = topic.metadata_warning().await.map(|it| format!("topic {name}: {it}"));
-        let refusal = topic.refusal().filter(|_| !topic.is_read_only() || topic.is_terminated());
-        let status = TopicStatus {
-            topic: name,
-            state: stats.state,
-            reason: refusal.map(|refusal| refusal.to_string()),
-            entries: stats.number_of_entries,
-            bytes: stats.total_size,
-            cursors,
-        };
-        (status, warning)
+        cursors.sort_by(|a, b| a.cursor.cmp(&b.cursor));
+        let (state, reason, received) = (record.state, record.refusal, record.arrivals);
+        let (entries, bytes) = (record.entries, record.bytes);
+        (TopicStatus { topic, state, reason, entries, bytes, cursors, received }, warnings)
+    }
+}
+
+impl CursorStatus {
+    fn of(CursorRecord { name, mark_delete, backlog, error }: CursorRecord) -> Self {
+        let reason = error.map(|error| error.to_string());
+        Self { cursor: name, mark_delete, backlog, reason, ..Self::default() }
     }
 
-    async fn cursor_status(&self, topic: &ManagedLedger, name: String) -> CursorStatus {
-        let (remote, mut status) = (lookup::remote_of(&name), CursorStatus::default());
-        if let Some(remote) = remote {
-            let running =
-                |it: Replication| it.why().is_some() || it.snapshot().state == State::Idle;
-            status.replicating =
-                self.manager.replication(topic.name(), remote).is_some_and(running);
-            status.paused = pause::paused_for(topic, remote).await.is_some();
+    fn is_healthy(&self) -> bool {
+        #[cfg(feature = "pulsar")]
+        if self.subscriptions.iter().any(|it| it.problem.is_some()) {
+            return false;
         }
-        match ManagedCursor::inspect(topic, &name).await {
-            Ok(cursor) => {
-                if let Some(remote) = remote {
-                    let entries = cursor.progress().kept;
-                    status.quarantine =
-                        QuarantineSummary::new(&self.address, topic.name(), remote, &entries);
-                    status.reason = self.blocker(&cursor, remote, status.paused).await;
-                }
-                status.mark_delete = cursor.mark_delete_position();
-                status.backlog = Some(cursor.backlog());
-            }
-            Err(error) => status.reason = Some(error.to_string()),
-        }
-        CursorStatus { cursor: name, ..status }
+        self.reason.is_none()
     }
 }

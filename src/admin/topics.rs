@@ -3,9 +3,9 @@
 use georepl_cursor::{Expired, Position, Retention};
 
 use super::Admin;
-use super::mode::Mode;
 use crate::error::{Error, ErrorKind};
-use crate::manager::Replication;
+use crate::manager::{Cause, Replication};
+use crate::source::{Depth, Mode};
 
 /// A topic's retention after a change, and what the change deletes.
 #[derive(Clone, Copy, Debug)]
@@ -33,7 +33,8 @@ impl Admin {
     /// [`ErrorKind::NotFound`], or the storage fails.
     pub async fn trim(&self, topic: &str) -> Result<u64, Error> {
         let ledgers = self.open_topic(topic).await?.ledger().trim().await.map_err(Error::other)?;
-        self.region().return_space().await;
+        tracing::warn!(topic, ledgers, "an operator trimmed the topic");
+        self.try_region()?.return_space().await;
         Ok(ledgers)
     }
 
@@ -56,9 +57,18 @@ impl Admin {
             mode.guard(format!("{} entries of {topic} would be deleted", deleted.entries))?;
         }
         if mode.applies() {
-            let topic = self.open_topic(topic).await?;
-            self.region().set_retention(&topic, retention).await.map_err(Error::other)?;
-            self.region().return_space().await;
+            let region = self.try_region()?;
+            region
+                .set_retention(&self.open_topic(topic).await?, retention)
+                .await
+                .map_err(Error::other)?;
+            tracing::warn!(
+                topic,
+                ?retention,
+                deleted = deleted.entries,
+                "an operator changed the retention"
+            );
+            region.return_space().await;
         }
         Ok(RetentionChange { retention, deleted })
     }
@@ -70,10 +80,12 @@ impl Admin {
     pub async fn terminate(&self, topic: &str, mode: Mode) -> Result<Option<Position>, Error> {
         let ledger = self.topic_for(topic, mode).await?;
         mode.guard(format!("{topic} would never accept a message again"))?;
-        match mode.applies() {
-            true => ledger.terminate().await.map_err(Error::other),
-            false => Ok(ledger.last_confirmed()),
+        if !mode.applies() {
+            return Ok(ledger.last_confirmed());
         }
+        let last = ledger.terminate().await.map_err(Error::other)?;
+        tracing::warn!(topic, "an operator terminated the topic");
+        Ok(last)
     }
 
     /// Deletes a topic with its cursors. Returns the number of its entries, or `None` if the topic
@@ -83,7 +95,7 @@ impl Admin {
     /// [`ErrorKind::Unconfirmed`], [`ErrorKind::NotFound`], or [`ErrorKind::Busy`] while the topic
     /// is being replicated. The replications of rules are stopped instead.
     pub async fn delete(&self, topic: &str, mode: Mode) -> Result<Option<u64>, Error> {
-        self.require_region()?;
+        let region = self.try_region()?;
         let entries = match self.topic_for(topic, mode).await {
             Ok(ledger) => {
                 let entries = ledger.end().since(ledger.start());
@@ -104,11 +116,20 @@ impl Admin {
             for replication in replications {
                 replication.finished().await;
             }
-            let region = self.region();
+            let stored =
+                self.source().inspect(topic, Depth::Replications).await.unwrap_or_default();
             if entries.is_some() {
                 region.delete_topic(&self.open_topic(topic).await?).await.map_err(Error::other)?;
             } else {
                 region.delete_unopened_topic(topic).await.map_err(Error::other)?;
+            }
+            tracing::warn!(topic, entries, "an operator deleted the topic");
+            for (remote, record) in stored.replications {
+                self.manager.losses().record(
+                    (topic, &remote),
+                    Cause::Removal,
+                    record.undelivered(),
+                );
             }
             region.return_space().await;
         }

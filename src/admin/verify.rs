@@ -2,15 +2,12 @@
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use georepl_cursor::{Offset, Position, Progress};
-use georepl_replicator::verify::{
-    CopyReader, Passes, Report, Scan, Stored, VerifyError, scan_topic,
-};
-use georepl_replicator::{EmbeddedTopic, Source};
+use georepl_replicator::Source;
+use georepl_replicator::verify::{CopyReader, Passes, Report, VerifyError};
 
 use super::Admin;
 use crate::error::{Error, ErrorKind};
-use crate::manager::lookup;
+use crate::source::Replicated;
 
 impl Admin {
     /// Compares a topic, by content, with what the cluster `remote` has received of it. That
@@ -29,48 +26,28 @@ impl Admin {
     ) -> BoxFuture<'a, Result<Report, Error>> {
         async move {
             self.manager().check_remote_name(remote)?;
-            let source = Source { cluster: self.region().name().clone(), topic: topic.into() };
+            let source = Source { cluster: self.manager.name().clone(), topic: topic.into() };
             // In this order, the remote's scan includes every acknowledged entry, and the source's
             // scan includes the original of every copy.
-            let mut passes = self.plan_passes(topic, remote).await?;
+            let Replicated { log_id, progress, mark_delete } =
+                self.source().replicated((topic, remote)).await?;
+            let mut passes = Passes::new(
+                (source.cluster.clone(), remote.into()),
+                log_id,
+                &progress,
+                mark_delete,
+            );
             while let Some(series) = passes.pending() {
                 let copies = reader.copies(&source).await?;
-                passes.compare(series, self.scan(topic).await?, copies, |_, _| on_entry()).await?;
+                passes
+                    .compare(series, self.source().originals(topic).await?, copies, |_, _| {
+                        on_entry()
+                    })
+                    .await?;
             }
             Ok(passes.finish())
         }
         .boxed()
-    }
-
-    async fn plan_passes(&self, topic: &str, remote: &str) -> Result<Passes, Error> {
-        let names = (self.region().name().clone(), remote.into());
-        #[cfg(feature = "pulsar")]
-        if let Some(cluster) = self.manager.pulsar_source() {
-            let state = cluster.inspect(topic).await?;
-            let anchor = state.anchors.get(remote);
-            let mark_delete =
-                anchor.and_then(|it| super::source::mark_delete(&state.ledgers, it.place));
-            let progress = anchor.map(|it| it.progress.clone()).unwrap_or_default();
-            return Ok(Passes::new(names, 0, &progress, mark_delete));
-        }
-        let ledger = self.inspect_topic(topic).await?;
-        let log = EmbeddedTopic::stored_log_id(&ledger).await.map_err(Error::other)?;
-        if !lookup::has_cursor(&ledger, remote) {
-            return Ok(Passes::new(names, log, &Progress::default(), None));
-        }
-        let cursor = lookup::inspect_cursor(&ledger, remote).await?;
-        Ok(Passes::new(names, log, &cursor.progress(), cursor.mark_delete_position()))
-    }
-
-    /// The source's entries, and the position of the last one.
-    async fn scan(&self, topic: &str) -> Result<(Scan<Stored>, Option<Position>), Error> {
-        #[cfg(feature = "pulsar")]
-        if let Some(cluster) = self.manager.pulsar_source() {
-            return Ok(cluster.scan(topic).await?);
-        }
-        let ledger = self.inspect_topic(topic).await?;
-        let last = ledger.end().get().checked_sub(1).map(Offset::new);
-        Ok((scan_topic(ledger.clone()), last.and_then(|last| ledger.position_of(last))))
     }
 }
 

@@ -1,16 +1,13 @@
 //! Explains why replications are stalled.
 
-use std::collections::BTreeSet;
-use std::time::Duration;
-
-use georepl_cursor::{ManagedCursor, ManagedLedger, Retention};
+use georepl_cursor::Retention;
 use serde::{Deserialize, Serialize};
 
 use super::Admin;
 use super::quarantine::QuarantineSummary;
 use crate::error::Error;
-use crate::manager::stops::{self, Stop};
-use crate::manager::{Replication, Snapshot, State, lookup, loss, pause, stall};
+use crate::manager::assess::{Assessment, Reason, Subject, assess};
+use crate::source::{Depth, ReplicationRecord, TopicRecord, region};
 
 /// The state of one topic's replication to one remote.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -39,15 +36,17 @@ pub struct ReplicationStatus {
     pub quarantine: Option<QuarantineSummary>,
 }
 
-impl ReplicationStatus {
-    pub(super) fn not_opened(error: Error) -> Self {
-        Self {
-            reason: "not-opened".to_owned(),
-            why: error.to_string(),
-            stuck: true,
-            ..Self::default()
-        }
-    }
+/// A topic's stored state, with each of its replications assessed.
+pub(super) struct Assessed {
+    pub(super) record: TopicRecord,
+    pub(super) replications: Vec<(String, ReplicationRecord, Assessment)>,
+}
+
+/// Why a topic cannot be assessed.
+pub(super) struct Unopened {
+    pub(super) error: Error,
+    /// It belongs to another process that shares the rules' work.
+    pub(super) is_owned_elsewhere: bool,
 }
 
 impl Admin {
@@ -57,183 +56,94 @@ impl Admin {
     /// # Errors
     /// The topics cannot be listed.
     pub async fn why(&self, topics: &[String]) -> Result<Vec<ReplicationStatus>, Error> {
-        #[cfg(feature = "pulsar")]
-        if let Some(source) = self.manager.pulsar_source() {
-            return Box::pin(self.source_why(source, topics)).await;
-        }
-        Ok(self.for_topics(topics, |topic| self.explain_topic(topic)).await?.concat())
+        let topics = self.partitions_of(topics).await?;
+        Ok(self.for_topics(&topics, |topic| self.explain(topic)).await?.concat())
     }
 
-    async fn explain_topic(&self, name: String) -> Vec<ReplicationStatus> {
-        let not_opened = ReplicationStatus::not_opened;
-        let topic = match self.inspect_topic(&name).await {
-            Ok(topic) => topic,
-            Err(error) => {
-                let mut status = ReplicationStatus { topic: name, ..not_opened(error) };
-                if self.is_owned_elsewhere(&status.topic).await {
-                    (status.reason, status.stuck) = ("owned-elsewhere".to_owned(), false);
-                }
-                return vec![status];
-            }
-        };
-        let cursors = topic.cursors();
-        let with_cursor = cursors.iter().filter_map(|cursor| lookup::remote_of(cursor));
-        // A remote that was never reached has a stop record but no cursor.
-        let mut remotes: BTreeSet<_> = with_cursor.map(str::to_owned).collect();
-        remotes.extend(Stop::remotes(&topic).await);
-        // The stored rules keep such a topic from being trimmed, and no manager here creates its cursors.
-        if topic.retention() != Retention::FOREVER && !self.manager.has_rules() {
-            match self.region().remotes_by_rules(&name).await {
-                Ok(by_rules) => remotes.extend(by_rules),
-                Err(error) => {
-                    return vec![ReplicationStatus {
-                        topic: name,
-                        ..not_opened(Error::other(error))
-                    }];
-                }
-            }
-        }
-        let mut statuses = Vec::new();
-        for remote in remotes {
-            let status = match cursors.contains(&lookup::cursor_name(&remote)) {
-                true => self.explain(&topic, &remote).await.unwrap_or_else(not_opened),
-                false => self.never_reached(&topic, &remote).await,
-            };
-            statuses.push(ReplicationStatus {
-                topic: name.clone(),
+    async fn explain(&self, topic: String) -> Vec<ReplicationStatus> {
+        let explain = |(remote, record, found): (String, ReplicationRecord, Assessment)| {
+            let stop = record.stop.filter(|_| found.reason == Reason::NotRunning);
+            ReplicationStatus {
+                topic: topic.clone(),
+                backlog: found.backlog,
+                reason: found.reason.name().to_owned(),
+                since_seconds: found.since.as_secs_f64(),
+                why: found.explanation(),
+                stuck: found.needs_operator,
+                stopped_reason: stop.as_ref().and_then(|stop| stop.reason.clone()),
+                stopped: stop.map(|stop| stop.why),
+                quarantine: QuarantineSummary::new(
+                    &self.address,
+                    &topic,
+                    &remote,
+                    &record.quarantine,
+                ),
                 remote: Some(remote),
-                ..status
-            });
-        }
-        statuses
-    }
-
-    async fn explain(
-        &self,
-        topic: &ManagedLedger,
-        remote: &str,
-    ) -> Result<ReplicationStatus, Error> {
-        let replication = self.manager.replication(topic.name(), remote);
-        let cursor = lookup::inspect_cursor(topic, remote).await?;
-        let (backlog, lost) = (cursor.backlog(), loss::unresolved(&cursor));
-        let running = replication.as_ref().and_then(Replication::replicator);
-        let quarantine =
-            running.as_ref().map_or_else(|| cursor.progress().kept, |it| it.quarantine());
-        let behind = format!("{backlog} {} behind", entries(backlog));
-        let status = |reason: &str, since: Duration, stuck: bool, why| ReplicationStatus {
-            backlog: Some(backlog),
-            reason: reason.to_owned(),
-            since_seconds: since.as_secs_f64(),
-            stuck: stuck || lost.is_some(),
-            why: with_loss(why, lost.clone()),
-            ..ReplicationStatus::default()
-        };
-        let status = match (running, pause::paused_for(topic, remote).await, replication) {
-            (Some(replicator), ..) => {
-                let it = replicator.diagnose();
-                let stuck = stall::needs_operator(&it.why);
-                let status = status(it.name(), it.why.since, stuck, stall::describe(&it));
-                ReplicationStatus { backlog: Some(it.why.backlog), ..status }
             }
-            (None, Some(since), _) => {
-                let (name, region, cause) = (topic.name(), &self.address, pause::describe(remote));
-                status(
-                    "paused",
-                    since,
-                    false,
-                    format!("{behind}: {cause} --region {region} {name}"),
-                )
-            }
-            (None, None, Some(replication)) => {
-                let Snapshot { state, reason, since, .. } = replication.snapshot();
-                let why = format!("{behind}: {}", replication.progress().why);
-                status(reason, since, state == State::Retrying, why)
-            }
-            (None, None, None) => self.not_running(topic, remote, backlog, lost.clone()).await,
         };
-        Ok(ReplicationStatus {
-            quarantine: QuarantineSummary::new(&self.address, topic.name(), remote, &quarantine),
-            why: loss::with_unrecoverable(status.why, &cursor),
-            ..status
-        })
-    }
-
-    async fn never_reached(&self, topic: &ManagedLedger, remote: &str) -> ReplicationStatus {
-        let backlog = topic.end().since(topic.start());
-        let status = self.not_running(topic, remote, backlog, None).await;
-        let (name, region) = (topic.name(), &self.address);
-        let clear = match status.stopped {
-            Some(_) => format!("georepl clear {name} --remote {remote} --region {region} --yes"),
-            // Only the stored rules name the remote.
-            None => format!("georepl remote remove {remote} {name} --region {region} --yes"),
-        };
-        ReplicationStatus { why: format!("{}, or dismiss this with {clear}", status.why), ..status }
-    }
-
-    async fn not_running(
-        &self,
-        topic: &ManagedLedger,
-        remote: &str,
-        backlog: u64,
-        lost: Option<String>,
-    ) -> ReplicationStatus {
-        let stop = Stop::last(topic, remote).await;
-        let ago = stop.as_ref().map(Stop::ago).unwrap_or_default();
-        let last = stop.as_ref().map_or_else(String::new, |Stop { why, reason, .. }| {
-            let name =
-                reason.as_ref().map_or_else(String::new, |name| format!("with reason {name} "));
-            format!("; the last one stopped {name}{} ago: {why}", stops::approximate(ago))
-        });
-        let stuck = backlog > 0 || stop.is_some() || lost.is_some();
-        let (last, name, from) = (with_loss(last, lost), topic.name(), &self.address);
-        let entries = entries(backlog);
-        ReplicationStatus {
-            backlog: Some(backlog),
-            reason: "not-running".to_owned(),
-            since_seconds: ago.as_secs_f64(),
-            stuck,
-            why: format!(
-                "{backlog} {entries} behind: no replicator is running{last}; run georepl replicate \
-                 --from {from} --to <address of {remote}> {name}"
-            ),
-            stopped_reason: stop.as_ref().and_then(|stop| stop.reason.clone()),
-            stopped: stop.map(|stop| stop.why),
-            ..ReplicationStatus::default()
+        match self.assess(&topic, Depth::Replications).await {
+            Ok(assessed) => assessed.replications.into_iter().map(explain).collect(),
+            Err(Unopened { error, is_owned_elsewhere }) => {
+                let reason =
+                    if is_owned_elsewhere { Reason::OwnedElsewhere } else { Reason::NotOpened };
+                let (reason, why, stuck) =
+                    (reason.name().to_owned(), error.to_string(), !is_owned_elsewhere);
+                vec![ReplicationStatus {
+                    topic,
+                    reason,
+                    why,
+                    stuck,
+                    ..ReplicationStatus::default()
+                }]
+            }
         }
     }
 
-    /// What an operator has to resolve before this cursor's replication can continue.
-    pub(super) async fn blocker(
-        &self,
-        cursor: &ManagedCursor,
-        remote: &str,
-        paused: bool,
-    ) -> Option<String> {
-        let ledger = cursor.ledger();
-        let reason = match self.manager.slots().replicator(ledger.name(), remote) {
-            Some(replicator) => {
-                let why = replicator.why();
-                stall::needs_operator(&why).then(|| why.reason.to_string())
+    pub(super) async fn assess(&self, topic: &str, depth: Depth) -> Result<Assessed, Unopened> {
+        let has_rules = self.manager.has_rules();
+        let mut record = match Box::pin(self.inspect(topic, depth)).await {
+            Ok(record) => record,
+            Err(error) => {
+                let is_owned_elsewhere = match self.source().region() {
+                    Some(region) if has_rules => region.other_owner(topic).await.is_some(),
+                    _ => false,
+                };
+                return Err(Unopened { error, is_owned_elsewhere });
             }
-            None if paused => None,
-            None => Stop::last(ledger, remote).await.map(|stop| stop.why),
         };
-        match reason {
-            Some(reason) => Some(with_loss(reason, loss::unresolved(cursor))),
-            None => loss::unresolved(cursor),
-        }
+        let assess = |(remote, stored): (String, ReplicationRecord)| {
+            let activity = self.manager.replication(topic, &remote).and_then(|it| it.activity());
+            let subject =
+                Subject { topic, remote: &remote, address: Some(&self.address), has_rules };
+            let found = assess(subject, &stored, activity.as_ref());
+            (remote, stored, found)
+        };
+        let replications =
+            std::mem::take(&mut record.replications).into_iter().map(assess).collect();
+        Ok(Assessed { record, replications })
     }
-}
 
-const fn entries(count: u64) -> &'static str {
-    if count == 1 { "entry" } else { "entries" }
-}
-
-/// Appends the remote's data loss, unless the message already states it.
-fn with_loss(message: String, lost: Option<String>) -> String {
-    match lost {
-        Some(lost) if !message.contains(&lost) => format!("{message}; {lost}"),
-        _ => message,
+    /// The topic's record, with the replications that have stored nothing yet.
+    async fn inspect(&self, topic: &str, depth: Depth) -> Result<TopicRecord, Error> {
+        let mut record = self.source().inspect(topic, depth).await?;
+        let running = self.manager.slots().replications_of(topic);
+        let mut remotes: Vec<_> = running.iter().map(|it| it.remote().to_owned()).collect();
+        // The stored rules keep such a topic from being trimmed, and no manager here creates its cursors.
+        if let Some((region, ledger)) = self.source().region().zip(record.ledger.as_ref())
+            && ledger.retention() != Retention::FOREVER
+            && !self.manager.has_rules()
+        {
+            remotes.extend(region.remotes_by_rules(topic).await.map_err(Error::other)?);
+        }
+        remotes.retain(|remote| !record.replications.contains_key(remote));
+        for remote in remotes {
+            let stored = match &record.ledger {
+                Some(ledger) => region::replication(ledger, &remote).await,
+                None => ReplicationRecord { lacks_position: true, ..ReplicationRecord::default() },
+            };
+            record.replications.insert(remote, stored);
+        }
+        Ok(record)
     }
 }
 
@@ -241,7 +151,7 @@ fn with_loss(message: String, lost: Option<String>) -> String {
 mod tests {
     use std::sync::Arc;
 
-    use georepl_cursor::{Loss, Progress};
+    use georepl_cursor::{Loss, Progress, StartAt};
     use georepl_replicator::{EmbeddedTopics, FaultyRemote, RemoteFaults};
 
     use super::*;
@@ -251,18 +161,19 @@ mod tests {
     #[tokio::test]
     async fn loss_known_to_the_cursor_is_reported_without_a_stop_record_or_a_session() {
         const TOPIC: &str = "persistent://public/default/orders";
-        let region = |name| Arc::new(Region::builder().name(name).in_memory());
-        let admin = Admin::new(Manager::new(region("west")));
+        let new = |name| Arc::new(Region::builder().name(name).in_memory());
+        let admin = Admin::new(Manager::new(new("west")));
         let topic = admin.region().topic(TOPIC).await.unwrap();
         let last = topic.ledger().append("one".into()).await.unwrap();
-        let cursor = lookup::open_cursor(topic.ledger(), "east").await.unwrap();
+        let cursor =
+            region::lookup::open_cursor(topic.ledger(), "east", StartAt::Earliest).await.unwrap();
         cursor.mark_delete(last).await.unwrap();
         let lose = |progress: &mut Progress| {
             progress.note_published(last);
             progress.loss = Some(Loss { left: None });
         };
         cursor.store_progress(lose).await.unwrap();
-        let lost = loss::unresolved(&cursor).unwrap();
+        let lost = region::replication(topic.ledger(), "east").await.loss.unwrap();
         assert!(lost.contains(&last.to_string()), "{lost}");
         let check = async |reason| {
             let statuses = admin.why(&[]).await.unwrap();
@@ -280,8 +191,7 @@ mod tests {
         check("not-running").await;
         let faults = RemoteFaults::new();
         faults.fail_opens(u32::MAX);
-        let east =
-            FaultyRemote::new(georepl_replicator::EmbeddedRemote::new(region("east")), faults);
+        let east = FaultyRemote::new(georepl_replicator::EmbeddedRemote::new(new("east")), faults);
         let east = Remote::new("east", Arc::new(east));
         let replication = admin.manager().start(TOPIC, &east, Options::new()).unwrap();
         while replication.why().is_none_or(|why| why.reason.name() != "connecting") {

@@ -32,7 +32,7 @@ const SECRETS: [&str; 9] = {
 /// How to connect to a cluster. The process that connects reads the secrets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Access {
-    secrets: SecretOptions,
+    pub(super) secrets: SecretOptions,
     /// The name in every bookie's certificate, if it is not the host name.
     bookie_name: Option<String>,
     pub(super) frame_bytes_max: Option<usize>,

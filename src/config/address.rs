@@ -93,6 +93,12 @@ impl SecretOptions {
         self.0.get(name)
     }
 
+    /// The options that refer to certificates.
+    pub(super) fn certificates(&self) -> Vec<(&'static str, &Reference)> {
+        let options = self.0.iter().map(|(name, reference)| (*name, reference));
+        options.filter(|(name, _)| name.ends_with("ca") || name.ends_with("cert")).collect()
+    }
+
     /// Checks the options for CA certificates, client certificate and key. `required` means that TLS is in use.
     pub(super) fn check_tls(
         &self,

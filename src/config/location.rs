@@ -36,7 +36,7 @@ pub(crate) enum Location {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Cluster {
     uri: MetadataServiceUri,
-    access: Box<Access>,
+    pub(super) access: Box<Access>,
     name: Option<String>,
 }
 

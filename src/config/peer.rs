@@ -22,7 +22,7 @@ const OTHER_OPTIONS: &str =
 #[serde(try_from = "String", into = "String")]
 pub(crate) struct Peer {
     url: String,
-    secrets: SecretOptions,
+    pub(super) secrets: SecretOptions,
     server_name: Option<String>,
     timeout_seconds: Option<NonZeroU16>,
     keepalive_seconds: Option<NonZeroU16>,

@@ -20,7 +20,7 @@ use super::address::{Address, Malformed, SecretOptions, check_name, scheme, writ
 #[serde(try_from = "String", into = "String")]
 pub(crate) struct Pulsar {
     url: String,
-    secrets: SecretOptions,
+    pub(super) secrets: SecretOptions,
     admin: Option<String>,
     /// The values of [`OAUTH2`] that are set.
     oauth2: BTreeMap<String, String>,

@@ -8,6 +8,7 @@ use super::address::{Malformed, has_scheme};
 use super::location::Location;
 use super::peer::Peer;
 use super::pulsar::Pulsar;
+use super::secret::Reference;
 
 /// The destination of a replication.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,6 +26,48 @@ impl Remote {
             Some(text) if has_scheme(text, "georepl") => text.parse().map(Self::Peer),
             _ => Location::read(text).map(Self::Region),
         }
+    }
+
+    /// The name that the address states.
+    pub(crate) fn name(&self) -> Option<&str> {
+        match self {
+            Self::Pulsar(to) => to.name(),
+            Self::Peer(to) => to.name(),
+            Self::Region(Location::Cluster(cluster)) => cluster.name(),
+            Self::Region(_) => None,
+        }
+    }
+
+    /// A new region takes the name of its directory.
+    pub(crate) fn likely_name(&self) -> Option<&str> {
+        match self {
+            Self::Region(Location::Directory(directory)) => directory.file_name()?.to_str(),
+            _ => self.name(),
+        }
+    }
+
+    /// The likely name, or else the address.
+    pub(crate) fn label(&self) -> String {
+        match (self.likely_name(), self) {
+            (Some(name), _) => name.to_owned(),
+            (None, Self::Pulsar(to)) => to.url().to_owned(),
+            (None, Self::Peer(to)) => to.url().to_owned(),
+            (None, Self::Region(location)) => location.to_string(),
+        }
+    }
+
+    /// The options of the address that refer to certificates.
+    pub(crate) fn certificates(&self) -> Vec<(&'static str, &Reference)> {
+        match self {
+            Self::Pulsar(to) => to.secrets.certificates(),
+            Self::Peer(to) => to.secrets.certificates(),
+            Self::Region(Location::Cluster(cluster)) => cluster.access.secrets.certificates(),
+            Self::Region(_) => Vec::new(),
+        }
+    }
+
+    pub(crate) fn has_admin(&self) -> bool {
+        matches!(self, Self::Pulsar(to) if to.has_admin())
     }
 
     /// Checks that this remote can take subscription positions from the source.

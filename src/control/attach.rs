@@ -5,14 +5,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use georepl::{ClusterError, MissingBookie, OpenRegionError, Region, RegionBuilder};
-use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
 
+use super::client::ask;
 use super::failure::{Exit, Failure, say};
-use super::framing::{self, Frame, FramingError};
 use super::lock_file::LockFile;
 use super::owner::{DRAIN_TIMEOUT, Handler, Owner, RETRY_DELAY};
-use super::protocol::{Command, OwnerInfo, Purpose, Reply, Request};
+use super::protocol::{Command, OwnerInfo, Purpose};
 use super::socket;
 use crate::config::{Cluster, Location};
 
@@ -81,32 +80,6 @@ pub(crate) async fn identify(
     stream: UnixStream,
 ) -> Result<Option<OwnerInfo>, Failure> {
     ask(location, stream, Command::Owner).await
-}
-
-/// Sends a command that has a quick response. `None` if the owner is exiting.
-pub(super) async fn ask<T: DeserializeOwned>(
-    location: &Location,
-    stream: UnixStream,
-    command: Command,
-) -> Result<Option<T>, Failure> {
-    let request = Request::new(command);
-    let response = async {
-        let (mut inbox, _outbox) = framing::send_request(Box::new(stream), &request).await?;
-        while let Some(Frame::Json(message)) = inbox.next().await? {
-            match framing::parse(&message)? {
-                Reply::Accepted | Reply::Progress(_) => {}
-                Reply::Done(info) => return Ok(Some(Ok(info))),
-                Reply::Failed(failure) => return Ok(Some(Err(failure))),
-            }
-        }
-        Ok::<_, FramingError>(None)
-    };
-    match tokio::time::timeout(framing::HANDSHAKE_TIMEOUT, response).await {
-        Ok(Ok(Some(info))) => serde_json::from_value(info?).map(Some).map_err(Failure::failed),
-        Ok(Ok(None) | Err(FramingError::Connection(_))) => Ok(None),
-        Ok(Err(error)) => Err(error.into()),
-        Err(_) => Err(framing::timed_out(location)),
-    }
 }
 
 async fn open(

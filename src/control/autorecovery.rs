@@ -164,6 +164,14 @@ async fn execute(
         RecoveryRequest::Decommission { bookie, dry_run, drain, delete_cookie, .. } => {
             let mut how = Decommission::default();
             (how.dry_run, how.drain, how.delete_cookie) = (dry_run, drain, delete_cookie);
+            if !dry_run {
+                tracing::warn!(
+                    bookie,
+                    drain,
+                    delete_cookie,
+                    "an operator is decommissioning the bookie"
+                );
+            }
             return Ok(repairs(
                 recovery.decommission(&bookie.into(), how, progress).await?,
                 dry_run,
@@ -180,9 +188,13 @@ async fn execute(
             )));
         }
         RecoveryRequest::Status => {}
-        RecoveryRequest::Enable(enabled) => recovery.set_enabled(enabled).await?,
+        RecoveryRequest::Enable(enabled) => {
+            recovery.set_enabled(enabled).await?;
+            tracing::warn!(enabled, "an operator switched AutoRecovery");
+        }
         RecoveryRequest::Delay { seconds } => {
-            recovery.set_lost_bookie_delay(Duration::from_secs(seconds)).await?
+            recovery.set_lost_bookie_delay(Duration::from_secs(seconds)).await?;
+            tracing::warn!(seconds, "an operator changed the lost-bookie delay");
         }
         RecoveryRequest::Trigger { check } => {
             if recovery.status().await?.auditor.is_none() {
@@ -194,6 +206,7 @@ async fn execute(
             if check {
                 recovery.trigger_check().await?;
             }
+            tracing::warn!(check, "an operator triggered an audit");
         }
     }
     Ok(report(RecoveryStatus::from(recovery.status().await?)))

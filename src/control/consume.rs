@@ -26,6 +26,7 @@ pub(super) async fn run(
     inbox: &mut Inbox,
     outbox: &mut Outbox,
 ) -> Result<Consumed, Failure> {
+    let region = owner.region()?;
     let mut ledger = owner.admin.inspect_topic(&request.topic).await?;
     let mut end = ledger.end();
     // A resume position may have been deleted, but one that the user named must exist.
@@ -67,7 +68,7 @@ pub(super) async fn run(
                 consumed.left = if request.until == Until::End { wanted } else { 0 };
                 return Ok(consumed);
             }
-            newer = owner.region().follow_topic(&consumed.topic), if exhausted || outdated => {
+            newer = region.follow_topic(&consumed.topic), if exhausted || outdated => {
                 let last = ledger.position_of(Offset::new(end.get().saturating_sub(1)));
                 let newer = newer.map_err(Failure::failed)?;
                 let deleted = || Failure::failed(format!("topic {} was deleted", consumed.topic));

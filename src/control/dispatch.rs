@@ -24,7 +24,7 @@ use super::protocol::{
     StatsOrError, position,
 };
 use super::request::{self, Accepted, ProgressSender, cancellable, report, with_progress};
-use super::{autorecovery, consume, publish, pulsar, replicate, session, source, verify};
+use super::{autorecovery, consume, copies, publish, pulsar, replicate, session, source, verify};
 use crate::config::Location;
 
 /// Connects to the region's owner process, or makes this process the owner. Waits up to `timeout`
@@ -62,7 +62,7 @@ async fn execute(
     source::admit(admin, &command)?;
     Ok(match command {
         Command::Owner => report(OwnerInfo {
-            region: owner.region().name().to_string(),
+            region: owner.name().to_owned(),
             process: std::process::id(),
             purpose: owner.purpose,
         }),
@@ -75,15 +75,17 @@ async fn execute(
         }
         Command::Copies { cluster, topic } => {
             let source = Source { cluster: cluster.into(), topic: topic.into() };
-            report(verify::send_copies(owner, source, outbox).await?)
+            report(copies::send(owner, source, outbox).await?)
         }
         Command::StoreSubscriptions { topic, positions } => {
-            report(owner.region().store_subscriptions(&topic, positions).await.map(|()| topic)?)
+            report(owner.region()?.store_subscriptions(&topic, positions).await.map(|()| topic)?)
         }
-        Command::Ledger(command) => LedgerServer::of(admin).execute(command, inbox, outbox).await?,
+        Command::Ledger(command) => {
+            LedgerServer::of(admin)?.execute(command, inbox, outbox).await?
+        }
         Command::AutoRecovery(request) => {
             let shutdown = owner.closing().map(|()| owner.shut_down("run the command again"));
-            Box::pin(autorecovery::run(owner.region().client(), request, inbox, outbox, shutdown))
+            Box::pin(autorecovery::run(owner.region()?.client(), request, inbox, outbox, shutdown))
                 .await?
         }
         Command::Check { to, topics } => {
@@ -128,9 +130,10 @@ async fn execute(
         Command::Quorums { set } => {
             if let Some(Quorums { ensemble, write, ack }) = set {
                 let sizes = QuorumSizes::new(ensemble, write, ack).map_err(Error::invalid)?;
-                owner.region().set_quorums(sizes).await.map_err(Failure::failed)?;
+                owner.region()?.set_quorums(sizes).await.map_err(Failure::failed)?;
+                tracing::warn!(ensemble, write, ack, "an operator changed the quorums");
             }
-            report(Quorums::from(owner.region().quorums()))
+            report(Quorums::from(owner.region()?.quorums()))
         }
         Command::Remotes => cancellable(inbox, outbox, &progress, admin.remotes()).await?,
         Command::RemoveRemote { remote, topics, run, consent } => {

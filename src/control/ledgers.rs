@@ -31,12 +31,13 @@ pub(crate) struct LedgerServer {
 }
 
 impl LedgerServer {
-    pub(super) fn of(admin: &Admin) -> Self {
-        Self {
+    pub(super) fn of(admin: &Admin) -> Result<Self, Failure> {
+        let region = admin.try_region()?;
+        Ok(Self {
             ledgers: admin.ledgers(),
-            default_password: admin.region().ledgers().password.clone(),
-            default_sizes: admin.region().quorums(),
-        }
+            default_password: region.ledgers().password.clone(),
+            default_sizes: region.quorums(),
+        })
     }
 
     pub(crate) async fn on(cluster: &Cluster) -> Result<Self, Failure> {

@@ -5,7 +5,9 @@
 
 mod attach;
 pub(crate) mod autorecovery;
+pub(crate) mod client;
 mod consume;
+mod copies;
 mod dispatch;
 mod failure;
 pub(crate) mod framing;

@@ -103,8 +103,13 @@ impl Owner {
         &self.admin
     }
 
-    pub(super) fn region(&self) -> &Arc<Region> {
-        self.admin.region()
+    pub(super) fn name(&self) -> &str {
+        self.admin.manager().name()
+    }
+
+    /// Fails for a Pulsar source.
+    pub(crate) fn region(&self) -> Result<&Arc<Region>, Failure> {
+        Ok(self.admin.try_region()?)
     }
 
     /// Serves a connection in the background.
@@ -133,7 +138,8 @@ impl Owner {
             connections.shutdown().await;
         }
         self.admin.manager().shutdown().await;
-        self.region().close().await.map_err(Failure::failed)
+        let Ok(region) = self.region() else { return Ok(()) };
+        region.close().await.map_err(Failure::failed)
     }
 
     /// Resolves when the shutdown begins.
@@ -144,15 +150,16 @@ impl Owner {
 
     /// The failure of a command that the shutdown interrupts.
     pub(super) fn shut_down(&self, remedy: impl std::fmt::Display) -> Failure {
-        let region = self.region().name();
+        let region = self.name();
         Failure::new(Exit::Ended, format!("the owner of region {region} shut down; {remedy}"))
     }
 
     /// Fails if the region's directory was renamed or removed, because writes would be lost.
     pub(super) fn in_place(&self) -> Result<(), Failure> {
-        let Some(Misplaced::Directory(_)) = self.region().misplaced() else { return Ok(()) };
-        let (location, region, process) =
-            (&self.location, self.region().name(), std::process::id());
+        let Ok(Some(Misplaced::Directory(_))) = self.region().map(|it| it.misplaced()) else {
+            return Ok(());
+        };
+        let (location, region, process) = (&self.location, self.name(), std::process::id());
         let next = match self.purpose {
             Purpose::Serve => "that process is exiting",
             Purpose::Command => "stop that process",
@@ -168,8 +175,8 @@ impl Owner {
     /// Also fails if the metadata file was removed or replaced. The region is still readable then.
     pub(super) fn writable(&self) -> Result<(), Failure> {
         self.in_place()?;
-        let Some(Misplaced::Metadata(file)) = self.region().misplaced() else { return Ok(()) };
-        let (file, process, region) = (file.display(), std::process::id(), self.region().name());
+        let Some(Misplaced::Metadata(file)) = self.region()?.misplaced() else { return Ok(()) };
+        let (file, process, region) = (file.display(), std::process::id(), self.name());
         Err(Failure::failed(format!(
             "{file} was removed or replaced while process {process} owned region {region}, which is \
              now read-only; move the file back, or stop that process and restore the whole region"

@@ -16,7 +16,7 @@ impl Owner {
         &self,
         config: ListenerConfig,
     ) -> Result<PeerListener, Failure> {
-        Ok(peer::listen(self.region().clone(), config).await?)
+        Ok(peer::listen(self.region()?.clone(), config).await?)
     }
 }
 

@@ -60,7 +60,7 @@ pub(super) async fn run(
             owner.writable()?;
             let topic = match &topic {
                 Some(topic) => topic,
-                None => topic.insert(owner.region().topic(&name).await.map_err(Failure::failed)?),
+                None => topic.insert(owner.region()?.topic(&name).await.map_err(Failure::failed)?),
             };
             Ok(Some(topic.enqueue_batch(frames).await))
         };

@@ -1,11 +1,9 @@
 //! The commands that take a Pulsar address.
 
-use std::sync::Arc;
-
 use georepl::Error;
 use georepl::admin::Admin;
 use georepl::manager::{NameMap, PulsarTarget, Remote};
-use georepl::replicator::pulsar::{Finding, PulsarRemote, SchemaSource};
+use georepl::replicator::pulsar::{Finding, PulsarRemote};
 
 use super::failure::Failure;
 use super::protocol::{ReplicateRequest, Until};
@@ -56,6 +54,25 @@ pub(super) fn named(
     Ok(creating(admin, to, target, create_topics.then(Vec::new)).named(name))
 }
 
+/// The cluster's name, and a client that has created no topic.
+pub(super) async fn for_reading(
+    to: &Pulsar,
+    topics: &[String],
+) -> Result<(String, PulsarRemote), Error> {
+    let client = to.remote(None)?;
+    client.log_in().await?;
+    if let Some(name) = to.name() {
+        return Ok((name.to_owned(), client));
+    }
+    // Asking through a topic that does not exist would create it.
+    for topic in topics {
+        if client.look_up(topic).await == Ok(true) {
+            return Ok((client.name(topic).await?.to_string(), client));
+        }
+    }
+    Err(Error::other(format!("{} has none of the topics; add #CLUSTER to its address", to.url())))
+}
+
 /// Creates missing topics if there are `expected` ones, and for a Pulsar source whenever it can.
 fn creating(
     admin: &Admin,
@@ -63,9 +80,9 @@ fn creating(
     target: PulsarTarget,
     expected: Option<Vec<String>>,
 ) -> PulsarTarget {
-    match (admin.manager().pulsar_source(), expected) {
+    match (admin.manager().pulsar_source(), admin.manager().source_region().zip(expected)) {
         (Some(source), _) if to.has_admin() => target.create_topics_like(source.clone()),
-        (None, Some(expected)) => target.create_topics(admin.region().clone(), expected),
+        (_, Some((region, expected))) => target.create_topics(region.clone(), expected),
         _ => target,
     }
 }
@@ -79,9 +96,5 @@ pub(super) async fn check(
 }
 
 fn client(admin: &Admin, to: &Pulsar, names: &NameMap) -> Result<PulsarRemote, Error> {
-    let schemas: Arc<dyn SchemaSource> = match admin.manager().pulsar_source() {
-        Some(source) => source.clone(),
-        None => Arc::new(admin.region().schema_store()),
-    };
-    to.remote(Some(names.schemas(schemas)))
+    to.remote(Some(names.schemas(admin.manager().schemas())))
 }

@@ -9,27 +9,30 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use georepl::manager::{NameMap, Remote, SubscriptionPositions, SubscriptionStore};
+use georepl::replicator::verify::{Copied, CopyReader, Scan, VerifyError};
 use georepl::replicator::{
     EmbeddedRemote, Limits, OpenError, OpenedSession, Opening, RemoteProducer, SessionEvents,
+    Source,
 };
 use georepl::{Absent, Error, Region};
 use tokio::net::UnixStream;
 use tokio::sync::Mutex;
 
-use super::attach::{ATTACH_TIMEOUT, Attached, ask, connect_or_open, identify};
-use super::failure::Failure;
+use super::attach::{ATTACH_TIMEOUT, Attached, connect_or_open, identify};
+use super::client::ask;
+use super::failure::{Exit, Failure};
 use super::owner::{Handler, Owner, RETRY_DELAY};
 use super::protocol::{Command, Purpose, ReplicateRequest};
 use super::startup::NotReady;
-use super::{peer, pulsar, session, socket};
+use super::{copies, peer, pulsar, session, socket};
 use crate::config::{self, Location};
 
 /// Three commits of a bookie. A directory has no round trip to cover, so more would only use memory.
 const DIRECTORY_WINDOW_BYTES: u64 = 24 << 20;
 
 /// A remote, and the region that this process may have opened for it.
-pub(crate) struct Target {
-    pub(crate) remote: Remote,
+pub(crate) struct Target<T = Remote> {
+    pub(crate) remote: T,
     region: Option<Arc<RemoteRegion>>,
 }
 
@@ -63,22 +66,24 @@ impl Target {
         let (remote, region) = match &request.to {
             config::Remote::Region(location) => {
                 // Do not create a region only to refuse it.
-                name_if_created(location).map(check).transpose()?;
+                if !matches!(location, Location::Directory(directory) if !is_empty(directory)) {
+                    request.to.likely_name().map(check).transpose()?;
+                }
                 // Retrying cannot fix an unusable socket path, such as a symlink loop.
                 socket::connect(&location.socket_directory()).await.map_err(NotReady::Fatal)?;
-                let region = RemoteRegion::connect(location.clone(), source.handler).await?;
-                let region = Arc::new(region);
+                let region =
+                    RemoteRegion::connect(location, Absent::Create, source.handler).await?;
                 (region.as_remote(), Some(region))
             }
             config::Remote::Peer(to) => {
-                (peer::connect(source.region().name(), to, request.until).await?, None)
+                (peer::connect(source.name(), to, request.until).await?, None)
             }
             config::Remote::Pulsar(to) => {
                 (pulsar::connect(&source.admin, to, &names, request).await?, None)
             }
         };
         let remote = remote.subscriptions(request.settings.subscriptions.clone());
-        let remote = remote.map(names).provisional_name(&likely_name(&request.to));
+        let remote = remote.map(names).provisional_name(&request.to.label());
         let target = Self { remote, region };
         if let Err(same_name) = check(target.remote.name()) {
             target.close().await?;
@@ -119,7 +124,35 @@ impl Target {
         };
         Ok(Self { remote: remote.map(names), region })
     }
+}
 
+impl Target<Arc<dyn CopyReader>> {
+    /// Also returns the remote's name. It creates no region and no topic.
+    pub(super) async fn for_reading(
+        source: &Owner,
+        to: &config::Remote,
+        topics: &[String],
+    ) -> Result<(String, Self), Failure> {
+        Ok(match to {
+            config::Remote::Peer(to) => {
+                let client = to.client()?;
+                let name = client.name(source.name()).await.map_err(Error::from)?;
+                (name.to_string(), Self { remote: Arc::new(client), region: None })
+            }
+            config::Remote::Pulsar(to) => {
+                let (name, client) = pulsar::for_reading(to, topics).await?;
+                (name, Self { remote: Arc::new(client), region: None })
+            }
+            config::Remote::Region(location) => {
+                let region =
+                    RemoteRegion::connect(location, Absent::Refuse, source.handler).await?;
+                (region.name.clone(), Self { remote: region.clone(), region: Some(region) })
+            }
+        })
+    }
+}
+
+impl<T> Target<T> {
     pub(crate) async fn close(&self) -> Result<(), Failure> {
         let Some(region) = &self.region else { return Ok(()) };
         region.close().await
@@ -127,20 +160,25 @@ impl Target {
 }
 
 impl RemoteRegion {
-    /// Finds the region's owner, or opens the region, or creates it.
-    async fn connect(location: Location, handler: Handler) -> Result<Self, Failure> {
+    /// Finds the region's owner, or opens the region.
+    async fn connect(
+        location: &Location,
+        absent: Absent,
+        handler: Handler,
+    ) -> Result<Arc<Self>, Failure> {
         let (name, ownership) = loop {
-            match attach(&location, Absent::Create, handler).await? {
+            match attach(location, absent, handler).await? {
                 Attached::Local(owner) => {
-                    break (owner.region().name().to_string(), Ownership::ThisProcess(owner));
+                    break (owner.name().to_owned(), Ownership::ThisProcess(owner));
                 }
-                Attached::Remote(stream) => match identify(&location, stream).await? {
+                Attached::Remote(stream) => match identify(location, stream).await? {
                     Some(owner) => break (owner.region, Ownership::OtherProcess),
                     None => tokio::time::sleep(RETRY_DELAY).await,
                 },
             }
         };
-        Ok(Self { name, location, handler, ownership: Arc::new(Mutex::new(ownership)) })
+        let (location, ownership) = (location.clone(), Arc::new(Mutex::new(ownership)));
+        Ok(Arc::new(Self { name, location, handler, ownership }))
     }
 
     fn as_remote(self: &Arc<Self>) -> Remote {
@@ -171,9 +209,9 @@ impl RemoteRegion {
             }
         };
         if found != *name {
-            return Err(Failure::failed(format!(
-                "the region at {location} is now {found}, not {name}; run the command again with the right location"
-            )));
+            let message =
+                format!("the region at {location} is now {found}, not {name}; correct the address");
+            return Err(Failure::new(Exit::Usage, message));
         }
         self.route().await
     }
@@ -186,7 +224,8 @@ impl RemoteRegion {
             let mut ownership = ownership.lock().await;
             match &*ownership {
                 Ownership::ThisProcess(owner) => {
-                    return Ok(Route::InProcess(owner.region().clone()));
+                    owner.writable().map_err(|failure| Failure::new(Exit::Usage, failure))?;
+                    return Ok(Route::InProcess(owner.region()?.clone()));
                 }
                 Ownership::Closed => return Err(Failure::failed("the replication has ended")),
                 Ownership::OtherProcess => {}
@@ -195,7 +234,7 @@ impl RemoteRegion {
             match attach(&location, Absent::Refuse, handler).await? {
                 Attached::Remote(stream) => Ok(Route::Socket(stream)),
                 Attached::Local(owner) => {
-                    let region = owner.region().clone();
+                    let region = owner.region()?.clone();
                     *ownership = Ownership::ThisProcess(owner);
                     Ok(Route::InProcess(region))
                 }
@@ -212,10 +251,24 @@ impl RemoteProducer for RemoteRegion {
         opening: Opening,
         events: SessionEvents,
     ) -> Result<OpenedSession, OpenError> {
-        let unreachable = |failure: Failure| OpenError::Unreachable(failure.message.into());
-        match self.verified_route().await.map_err(unreachable)? {
+        // A usage error means that the address leads to the wrong place, or to none.
+        let failed = |failure: Failure| match failure.exit {
+            Exit::Usage => OpenError::NotWritable(failure.message.into()),
+            _ => OpenError::Unreachable(failure.message.into()),
+        };
+        match self.verified_route().await.map_err(failed)? {
             Route::InProcess(region) => EmbeddedRemote::new(region).open(opening, events).await,
-            Route::Socket(stream) => session::open(stream, opening, events).await,
+            Route::Socket(stream) => session::open(&self.location, stream, opening, events).await,
+        }
+    }
+}
+
+#[async_trait]
+impl CopyReader for RemoteRegion {
+    async fn copies(&self, source: &Source) -> Result<Scan<Copied>, VerifyError> {
+        match self.verified_route().await.map_err(|it| VerifyError::Unreachable(it.message))? {
+            Route::InProcess(region) => region.copies(source).await,
+            Route::Socket(stream) => copies::request(&self.location, stream, source).await,
         }
     }
 }
@@ -249,33 +302,6 @@ async fn attach(
     Box::pin(connect_or_open(location, builder, ATTACH_TIMEOUT, Purpose::Command, handler)).await
 }
 
-/// The remote's name as far as its address shows it, or else the address.
-pub(super) fn likely_name(remote: &config::Remote) -> String {
-    match remote {
-        config::Remote::Region(location) => {
-            name_in(location).map_or_else(|| location.to_string(), ToOwned::to_owned)
-        }
-        config::Remote::Peer(to) => to.name().unwrap_or_else(|| to.url()).to_owned(),
-        config::Remote::Pulsar(to) => to.name().unwrap_or_else(|| to.url()).to_owned(),
-    }
-}
-
-/// A new region takes the name of its directory, or the one in its cluster's address.
-fn name_in(location: &Location) -> Option<&str> {
-    match location {
-        Location::Directory(directory) => directory.file_name()?.to_str(),
-        Location::Cluster(cluster) => cluster.name(),
-        Location::Pulsar(pulsar) => pulsar.name(),
-    }
-}
-
-fn name_if_created(location: &Location) -> Option<&str> {
-    match location {
-        Location::Directory(directory) if !is_empty(directory) => None,
-        _ => name_in(location),
-    }
-}
-
 fn is_empty(directory: &Path) -> bool {
     fs::read_dir(directory).map_or_else(|_| !directory.exists(), |mut files| files.next().is_none())
 }
@@ -289,10 +315,10 @@ mod tests {
     async fn region_that_replaces_the_remote_gets_no_session() {
         let temporary = tempfile::tempdir().unwrap();
         let location = Location::Directory(temporary.path().join("north"));
-        let north = RemoteRegion::connect(location.clone(), serve).await.unwrap();
+        let north = RemoteRegion::connect(&location, Absent::Create, serve).await.unwrap();
         let ownership = Arc::new(Mutex::new(Ownership::OtherProcess));
         let east = RemoteRegion { name: "east".into(), location, handler: serve, ownership };
-        for closing in [&north, &east] {
+        for closing in [&*north, &east] {
             let refused = east.verified_route().await.err().unwrap();
             assert!(refused.message.contains("is now north, not east"), "{refused}");
             closing.close().await.unwrap();
@@ -303,8 +329,8 @@ mod tests {
     async fn closed_target_opens_no_region_again() {
         let temporary = tempfile::tempdir().unwrap();
         let directory = temporary.path().join("east");
-        let east = RemoteRegion::connect(Location::Directory(directory.clone()), serve);
-        let east = east.await.unwrap();
+        let location = Location::Directory(directory.clone());
+        let east = RemoteRegion::connect(&location, Absent::Create, serve).await.unwrap();
         east.close().await.unwrap();
         assert!(east.route().await.is_err());
         Region::open(directory).await.expect("it has no owner").close().await.unwrap();

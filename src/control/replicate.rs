@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use georepl::Admin;
-use georepl::manager::{Manager, Options, Progress, Rate, Remote};
+use georepl::manager::{Manager, Options, Pattern, Progress, Rate, Remote};
 use georepl::replicator::Poison;
+use serde_json::json;
 
 use self::group::{Group, not_started};
 use self::selection::Selection;
@@ -19,7 +20,7 @@ use super::framing::{Inbox, Outbox};
 use super::overrides::Limit;
 use super::owner::Owner;
 use super::protocol::{InitialPosition, ReplicateRequest, Replicated, Reply, Until};
-use super::remote::{Target, likely_name};
+use super::remote::Target;
 use super::request::report;
 use super::startup::{CONCURRENT_TOPICS, NotReady, first_success};
 
@@ -40,7 +41,7 @@ pub(super) async fn run(
         if let Some(source) = manager.pulsar_source() {
             source.log_in().await.map_err(georepl::Error::from)?;
         }
-        let selection = select(&owner.admin, &mut request).await?;
+        let selection = select(&owner.admin, &mut request, outbox).await?;
         Ok::<_, Failure>((selection, connect(owner, &request, outbox).await?))
     };
     let (selection, target) = tokio::select! {
@@ -82,6 +83,7 @@ pub(super) async fn run(
 async fn select(
     admin: &Admin,
     request: &mut ReplicateRequest,
+    outbox: &mut Outbox,
 ) -> Result<Option<Selection>, Failure> {
     let (manager, patterns) = (admin.manager(), &request.settings.patterns);
     if patterns.is_empty() {
@@ -93,13 +95,18 @@ async fn select(
     }
     let mut selection = Selection::new(manager, patterns)?;
     request.topics = selection.next().await?;
+    let unmatched = Vec::from_iter(selection.unmatched(&request.topics));
+    if request.topics.is_empty() && request.until == Until::End {
+        let hint = unmatched.iter().find_map(|it| it.likely_mistake());
+        let hint = hint.unwrap_or("see georepl topic list, or wait for one with --follow");
+        return Err(Failure::failed(format!("no topic matches {}; {hint}", patterns.join(" or "))));
+    }
+    let doubtful = unmatched.into_iter().filter(|it| it.to_string() != "*");
+    let warnings = Vec::from_iter(doubtful.map(Pattern::describe_unmatched));
+    if !warnings.is_empty() {
+        outbox.send(&Reply::Progress(json!({ "warnings": warnings }))).await?;
+    }
     while request.topics.is_empty() {
-        if request.until == Until::End {
-            let patterns = patterns.join(" or ");
-            return Err(Failure::failed(format!(
-                "no topic matches {patterns}; see georepl topic list, or wait for one with --follow"
-            )));
-        }
         request.topics = selection.next().await.unwrap_or_default();
         if request.settings.start == InitialPosition::Latest {
             // These topics did not exist when the command started.
@@ -116,7 +123,7 @@ async fn connect(
     request: &ReplicateRequest,
     outbox: &mut Outbox,
 ) -> Result<Target, Failure> {
-    let (manager, to) = (owner.admin.manager(), likely_name(&request.to));
+    let (manager, to) = (owner.admin.manager(), request.to.label());
     loop {
         let not_ready = match open_any(owner, &request.topics).await {
             Ok(()) => match Target::connect(owner, request).await {
@@ -137,7 +144,7 @@ async fn connect(
             progress.retrying = true;
             progress
         });
-        let (from, topics) = (owner.region().name().to_string(), retrying.collect());
+        let (from, topics) = (owner.name().to_owned(), retrying.collect());
         outbox.send(&Reply::Progress(report(Replicated { from, to: to.clone(), topics }))).await?;
         tokio::time::sleep(CONNECT_RETRY_DELAY).await;
     }

@@ -24,10 +24,12 @@ use serde::{Deserialize, Serialize};
 use tokio::net::UnixStream;
 use tokio::sync::mpsc;
 
+use super::client::{self, ClientError};
 use super::failure::Failure;
 use super::framing::{self, Frame, FramingError, Inbox, Outbox};
 use super::owner::Owner;
 use super::protocol::{Command, Reply, Request, SessionRequest, position};
+use crate::config::Location;
 
 /// The remote's response to the opening of a session.
 #[derive(Debug, Serialize, Deserialize)]
@@ -40,6 +42,9 @@ enum Handshake {
     },
     Unreachable {
         message: String,
+        /// The remote responds, but its topic accepts no writes.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        not_writable: bool,
     },
     Terminated {
         message: String,
@@ -104,8 +109,11 @@ pub(super) async fn serve(
     let (sink, mut events) = mpsc::unbounded_channel();
     let listener = SessionEvents::new(opening.session, Arc::new(Events(sink)));
     let listener = listener.with_failback_request(failback);
-    let remote = EmbeddedRemote::new(server.region().clone());
-    let opened = remote.open(opening, listener.clone()).await;
+    let remote = EmbeddedRemote::new(server.region()?.clone());
+    let opened = match server.writable() {
+        Ok(()) => remote.open(opening, listener.clone()).await,
+        Err(failure) => Err(OpenError::NotWritable(failure.message.into())),
+    };
     let failback = listener.take_failback_response();
     // The queue of events ends when the session drops its sink.
     drop(listener);
@@ -184,19 +192,23 @@ impl EventSink for Events {
 
 /// Opens a session with the process at the other end.
 pub(super) async fn open(
+    location: &Location,
     stream: UnixStream,
     opening: Opening,
     events: SessionEvents,
 ) -> Result<OpenedSession, OpenError> {
-    let unreachable = |message: String| OpenError::Unreachable(message.into());
+    let handshake = handshake(location, stream, &opening, &events).await;
     let (opened, inbox, outbox) =
-        handshake(stream, &opening, &events).await.map_err(unreachable)?;
+        handshake.map_err(|error| OpenError::Unreachable(error.to_string().into()))?;
     let watermark = match opened {
         Handshake::Open { watermark, failback } => {
             events.set_failback_response(failback);
             watermark
         }
-        Handshake::Unreachable { message } => return Err(unreachable(message)),
+        Handshake::Unreachable { message, not_writable } => {
+            let error = if not_writable { OpenError::NotWritable } else { OpenError::Unreachable };
+            return Err(error(message.into()));
+        }
         Handshake::Terminated { message } => return Err(OpenError::Terminated(message.into())),
         Handshake::LaterOwner { owner, counter } => {
             let newest = SessionId { owner, counter };
@@ -228,11 +240,11 @@ pub(super) async fn open(
 }
 
 async fn handshake(
+    location: &Location,
     stream: UnixStream,
     opening: &Opening,
     events: &SessionEvents,
-) -> Result<(Handshake, Inbox, Outbox), String> {
-    let text = |error: FramingError| error.to_string();
+) -> Result<(Handshake, Inbox, Outbox), ClientError> {
     let Opening { source, session, incarnation, revision } = opening;
     let command = Command::Receive(SessionRequest {
         cluster: source.cluster.to_string(),
@@ -243,15 +255,9 @@ async fn handshake(
         revision: revision.0,
         failback: events.failback_request().clone(),
     });
-    let request = Request::new(command);
     let (mut inbox, outbox) =
-        framing::send_request(Box::new(stream), &request).await.map_err(text)?;
-    match next_json(&mut inbox).await.map_err(text)? {
-        Reply::Accepted => {}
-        Reply::Failed(failure) => return Err(failure.to_string()),
-        Reply::Progress(_) | Reply::Done(_) => return Err("unexpected response".into()),
-    }
-    Ok((next_json(&mut inbox).await.map_err(text)?, inbox, outbox))
+        client::send(location, Box::new(stream), &Request::new(command)).await?;
+    Ok((client::next_json(&mut inbox).await?, inbox, outbox))
 }
 
 /// Queues a session's sends for its connection.
@@ -320,18 +326,11 @@ fn closing_reason(message: &[u8]) -> String {
     }
 }
 
-async fn next_json<T: serde::de::DeserializeOwned>(inbox: &mut Inbox) -> Result<T, FramingError> {
-    match inbox.next().await? {
-        Some(Frame::Json(message)) => framing::parse(&message),
-        Some(_) => Err(FramingError::Invalid("expected JSON, got data".into())),
-        None => Err(FramingError::Invalid("unexpected end of the connection".into())),
-    }
-}
-
 fn refused(error: OpenError) -> Handshake {
+    let not_writable = matches!(error, OpenError::NotWritable(_));
     match error {
         OpenError::Unreachable(message) | OpenError::NotWritable(message) => {
-            Handshake::Unreachable { message: message.to_string() }
+            Handshake::Unreachable { message: message.to_string(), not_writable }
         }
         OpenError::Terminated(message) => Handshake::Terminated { message: message.to_string() },
         OpenError::LaterOwner { newest: SessionId { owner, counter }, .. } => {

@@ -56,7 +56,7 @@ async fn until<T>(look: impl AsyncFn() -> Option<T>) -> T {
 }
 
 async fn arrive(owner: &Owner, topic: &str, entries: u64) {
-    let log = owner.region().topic(topic).await.unwrap();
+    let log = owner.region().unwrap().topic(topic).await.unwrap();
     until(async || (log.ledger().end().get() >= entries).then_some(())).await;
 }
 
@@ -130,7 +130,7 @@ async fn topic_whose_cursor_was_closed_under_it_is_followed_by_another_replicato
     let (_directory, [west, east]) = directories();
     let (west, to, east) = (own(&west).await, east.clone(), own(&east).await);
     for topic in TOPICS {
-        publish(west.region(), topic, "one").await;
+        publish(west.region().unwrap(), topic, "one").await;
     }
     let mut client = Client::replicate(&west, &to, &TOPICS, Until::Stopped).await;
     for topic in TOPICS {
@@ -143,7 +143,7 @@ async fn topic_whose_cursor_was_closed_under_it_is_followed_by_another_replicato
     // As when its topic is opened again after a failed write.
     cursor.await.unwrap().close().await.unwrap();
     for topic in TOPICS {
-        publish(west.region(), topic, "two").await;
+        publish(west.region().unwrap(), topic, "two").await;
         arrive(&east, topic, 2).await;
     }
     client.interrupt().await;
@@ -159,10 +159,10 @@ async fn owner_that_shuts_down_reports_what_it_has_replicated() {
     let (_directory, [west, east]) = directories();
     let (west, to, east) = (own(&west).await, east.clone(), own(&east).await);
     let topic = TOPICS[0];
-    publish(west.region(), topic, "one").await;
+    publish(west.region().unwrap(), topic, "one").await;
     let client = Client::replicate(&west, &to, &[topic], Until::Stopped).await;
     arrive(&east, topic, 1).await;
-    publish(west.region(), topic, "two").await;
+    publish(west.region().unwrap(), topic, "two").await;
     arrive(&east, topic, 2).await;
     west.close().await.unwrap();
     let mut replies = client.replies().await;
@@ -177,9 +177,9 @@ async fn owner_that_shuts_down_reports_what_it_has_replicated() {
 async fn topic_that_blocks_is_recorded_while_the_others_are_followed() {
     let (_directory, [west, east]) = directories();
     let (west, to, east) = (own(&west).await, east.clone(), own(&east).await);
-    let orders = west.region().topic(TOPICS[0]).await.unwrap();
+    let orders = west.region().unwrap().topic(TOPICS[0]).await.unwrap();
     orders.ledger().append("no message".into()).await.unwrap();
-    publish(west.region(), TOPICS[1], "one").await;
+    publish(west.region().unwrap(), TOPICS[1], "one").await;
     let mut client = Client::replicate(&west, &to, &TOPICS, Until::Stopped).await;
     // The reason survives a kill from here on.
     let recorded = until(async || stop_reason(orders.ledger()).await).await;
@@ -189,7 +189,7 @@ async fn topic_that_blocks_is_recorded_while_the_others_are_followed() {
     let topics = client.report().await.topics;
     assert!(topics[0].failed.as_ref().unwrap().contains("is unreadable"), "{topics:?}");
     assert_eq!((&topics[1].failed, topics[1].backlog), (&None, 0));
-    let payments = west.region().topic(TOPICS[1]).await.unwrap();
+    let payments = west.region().unwrap().topic(TOPICS[1]).await.unwrap();
     assert_eq!(stop_reason(payments.ledger()).await, None);
     west.close().await.unwrap();
     east.close().await.unwrap();
@@ -201,8 +201,9 @@ async fn topic_that_is_being_opened_does_not_hold_up_an_interruption() {
     // Not closed, so that the next opening asks the bookies where the topic ends.
     publish(&Region::open(&west).await.unwrap(), TOPICS[0], "one").await;
     let west = own(&west).await;
-    let bookies: Vec<_> = west.region().registered().iter().map(|found| found.id.clone()).collect();
-    let transport = west.region().transport();
+    let bookies: Vec<_> =
+        west.region().unwrap().registered().iter().map(|found| found.id.clone()).collect();
+    let transport = west.region().unwrap().transport();
     bookies.iter().for_each(|bookie| transport.inject(bookie, Fault::HoldRequests));
     let mut client = Client::replicate(&west, &east, &TOPICS[..1], Until::End).await;
     client.interrupt().await;
@@ -228,7 +229,7 @@ async fn remote_at_its_quota_is_named_with_the_quota_and_what_to_do() {
         publish(&east, TOPICS[0], "its own").await;
         let location = Location::Directory(to.clone());
         let east = Owner::listen(east, &location, None, Purpose::Command, dispatch::serve).unwrap();
-        publish(west.region(), TOPICS[0], "one").await;
+        publish(west.region().unwrap(), TOPICS[0], "one").await;
         let client = Client::replicate(&west, &to, &TOPICS[..1], Until::End).await;
         let status = until(async || {
             let statuses = west.admin.why(&[TOPICS[0].to_owned()]).await.unwrap();

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use georepl::storage::MetadataError;
-use georepl::{Manager, TopicHeld};
+use georepl::{Manager, Region, TopicHeld};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -35,6 +35,7 @@ struct Member {
 
 pub(super) struct Division {
     manager: Manager,
+    region: Arc<Region>,
     id: String,
     own: Member,
     members: Mutex<BTreeMap<String, Member>>,
@@ -77,12 +78,12 @@ impl Share {
 
 impl Division {
     /// The manager replicates nothing until the first [`update`](Self::update).
-    pub(super) fn new(manager: Manager, http: Option<String>) -> Self {
+    pub(super) fn new(manager: Manager, region: Arc<Region>, http: Option<String>) -> Self {
         manager.set_topic_filter(|_| false);
         let id = format!("{:016x}", fastrand::u64(..));
         let own = Member { process: std::process::id(), host: host_name(), http };
         let share = Mutex::new(Arc::new(Share { id: id.clone(), ..Share::default() }));
-        Self { manager, id, own, members: Mutex::default(), share }
+        Self { manager, region, id, own, members: Mutex::default(), share }
     }
 
     pub(super) async fn run(self: Arc<Self>) {
@@ -98,7 +99,7 @@ impl Division {
     }
 
     async fn update(&self) -> Result<(), MetadataError> {
-        let (region, daemons) = (self.manager.region(), self.join().await?);
+        let (region, daemons) = (&self.region, self.join().await?);
         metrics::gauge!("georepl_daemons").set(daemons.len() as f64);
         let current = self.share.lock().clone();
         let (next, leaving) = current.next(daemons, region.leased_topics());
@@ -126,7 +127,7 @@ impl Division {
 
     /// Lists the daemons. It creates this one's key if that is missing, as after a session expiry.
     async fn join(&self) -> Result<BTreeSet<String>, MetadataError> {
-        let store = self.manager.region().store();
+        let store = self.region.store();
         let mut ids = BTreeSet::from_iter(store.children(FOLDER).await?);
         if ids.insert(self.id.clone()) {
             let own = serde_json::to_vec(&self.own).expect("it consists of text and numbers");
@@ -148,7 +149,7 @@ impl Division {
 
     /// Lets the other daemons take over without waiting for this one's session to expire.
     pub(super) async fn leave(&self) -> Result<(), MetadataError> {
-        let (store, key) = (self.manager.region().store(), key(&self.id));
+        let (store, key) = (self.region.store(), key(&self.id));
         match store.get(&key).await? {
             Some(found) => store.delete(&key, found.version).await,
             None => Ok(()),

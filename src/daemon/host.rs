@@ -7,7 +7,9 @@ use georepl::{Admin, Error, TopicHeld};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
+use super::arrivals::ArrivalGauges;
 use super::division::Division;
+use super::resources::Resources;
 use crate::http::{Host, Sample};
 
 /// Receives the result of a reload.
@@ -19,6 +21,8 @@ pub(super) struct DaemonHost {
     pub(super) division: Option<Arc<Division>>,
     pub(super) reloads: mpsc::Sender<ReloadRequest>,
     pub(super) reload_error: Mutex<Option<Error>>,
+    pub(super) resources: Arc<Resources>,
+    pub(super) arrivals: ArrivalGauges,
 }
 
 #[async_trait]
@@ -28,12 +32,21 @@ impl Host for DaemonHost {
     }
 
     fn samples(&self) -> Vec<Sample> {
-        self.admin.manager().snapshot().into_iter().filter_map(Sample::of).collect()
+        let manager = self.admin.manager();
+        manager.snapshot().into_iter().chain(manager.unattended()).filter_map(Sample::of).collect()
     }
 
     fn warnings(&self) -> Vec<String> {
         let warn = |error| format!("The last reload failed, and changed nothing: {error}");
-        self.reload_error.lock().iter().map(warn).collect()
+        let mut warnings = Vec::from_iter(self.reload_error.lock().iter().map(warn));
+        let unmatched = self.admin.manager().unmatched();
+        warnings.extend(unmatched.iter().map(|it| format!("Rules: {}", it.describe_unmatched())));
+        warnings.extend(self.resources.warnings());
+        warnings
+    }
+
+    fn refresh_gauges(&self) {
+        self.arrivals.export(self.admin.manager());
     }
 
     async fn reload(&self) -> Result<(), Error> {

@@ -1,9 +1,11 @@
 //! `georepl run`: serves a region as a configuration file describes it.
 
+mod arrivals;
 mod division;
 mod host;
 mod logging;
 mod recovery;
+mod resources;
 mod rules;
 mod service;
 mod settings;
@@ -12,6 +14,7 @@ mod stalls;
 use std::path::Path;
 
 use georepl::Error;
+use georepl::manager::Pattern;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 
@@ -19,12 +22,22 @@ use self::host::ReloadRequest;
 use self::logging::Log;
 use self::service::Service;
 use self::settings::Settings;
-use crate::control::{Failure, become_owner};
+use crate::config::full_pattern;
+use crate::control::{Failure, become_owner, say};
 use crate::http::{Server, install_recorder};
 
-/// Validates the file and its secrets, and returns a summary.
+/// Validates the file and its secrets, warns of doubtful patterns, and returns a summary.
 pub(crate) fn check(path: &Path) -> Result<String, Error> {
     let config = Settings::load(path)?.config;
+    for (number, rule) in (1..).zip(&config.rules) {
+        for glob in rule.patterns.0.iter().chain(&rule.except.0) {
+            if let Some(mistake) = Pattern::new(&full_pattern(glob))?.likely_mistake() {
+                say(format_args!(
+                    "warning: rule[{number}]: {glob:?} may match no topic; {mistake}"
+                ));
+            }
+        }
+    }
     let count = |count, noun| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
     let (remotes, rules) =
         (count(config.remotes.len(), "remote"), count(config.rules.len(), "rule"));

@@ -1,5 +1,7 @@
 //! Runs AutoRecovery with the settings of the `[autorecovery]` table.
 
+use std::sync::Arc;
+
 use georepl::Region;
 use georepl::storage::autorecovery::AutoRecovery;
 use tokio::sync::oneshot;
@@ -21,7 +23,8 @@ struct Running {
 
 impl Recovery {
     /// Starts, restarts or stops AutoRecovery.
-    pub(super) async fn apply(&mut self, config: &Config, region: &Region) {
+    pub(super) async fn apply(&mut self, config: &Config, region: Option<&Arc<Region>>) {
+        let Some(region) = region else { return };
         // On BookKeeper it repairs the ledgers of all clients, so the operator has to ask for it.
         let by_default = matches!(config.region.0, Location::Directory(_)).then(Default::default);
         let table =

@@ -166,14 +166,13 @@ fn check_remote(config: &Config, name: &str, table: &RemoteTable) -> Result<(), 
     if is_own_name {
         return Err(error("", &"the region has this name too; cluster names must differ"));
     }
-    let (name_in_url, has_admin, client) = match &table.url.0 {
-        config::Remote::Peer(peer) => (peer.name(), false, peer.client().map(drop)),
-        config::Remote::Pulsar(to) => (to.name(), to.has_admin(), to.remote(None).map(drop)),
-        config::Remote::Region(Location::Cluster(cluster)) => (cluster.name(), false, Ok(())),
-        config::Remote::Region(_) => (None, false, Ok(())),
+    let client = match &table.url.0 {
+        config::Remote::Peer(peer) => peer.client().map(drop),
+        config::Remote::Pulsar(to) => to.remote(None).map(drop),
+        config::Remote::Region(_) => Ok(()),
     };
     client.map_err(|why| error(".url", &why))?;
-    if let Some(other) = name_in_url.filter(|other| *other != name) {
+    if let Some(other) = table.url.0.name().filter(|other| *other != name) {
         return Err(error(".url", &format!("the address names the cluster {other}, not {name}")));
     }
     Renames(table.map.0.clone()).parse().map_err(|why| error(".map", &why))?;
@@ -184,7 +183,7 @@ fn check_remote(config: &Config, name: &str, table: &RemoteTable) -> Result<(), 
             .check_subscriptions(&config.region.0)
             .map_err(|why| error(".subscriptions", &why))?;
     }
-    if table.create_topics && !has_admin {
+    if table.create_topics && !table.url.0.has_admin() {
         return Err(error(".create_topics", &"it needs a Pulsar address with ?admin=URL"));
     }
     Ok(())

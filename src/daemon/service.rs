@@ -21,7 +21,7 @@ use super::settings::Settings;
 use super::stalls;
 use crate::config::Location;
 use crate::control::{Failure, Owner};
-use crate::http::Server;
+use crate::http::{Host, Server};
 
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -47,13 +47,17 @@ impl Service {
         reloads: mpsc::Sender<ReloadRequest>,
     ) -> Self {
         let admin = owner.admin().clone();
-        let division = matches!(settings.region(), Location::Cluster(_)).then(|| {
+        let division =
+            owner.region().ok().filter(|_| matches!(settings.region(), Location::Cluster(_)));
+        let division = division.map(|region| {
             let bound = http.as_ref().map(Server::address).filter(|it| !it.ip().is_unspecified());
             let advertised = settings.config.http.as_ref().and_then(|it| it.advertise.clone());
             let url = advertised.or_else(|| Some(format!("http://{}", bound?)));
-            Arc::new(Division::new(admin.manager().clone(), url))
+            Arc::new(Division::new(admin.manager().clone(), region.clone(), url))
         });
-        let host = Arc::new(DaemonHost { admin, division, reloads, reload_error: None.into() });
+        let (reload_error, resources, arrivals) = Default::default();
+        let host =
+            Arc::new(DaemonHost { admin, division, reloads, reload_error, resources, arrivals });
         let (listener, remotes, recovery, tasks) = Default::default();
         Self { settings, owner, log, host, http, listener, remotes, recovery, tasks }
     }
@@ -64,9 +68,10 @@ impl Service {
 
     /// Call [`stop`](Self::stop) afterwards, also if this fails or is cancelled.
     pub(super) async fn start(&mut self) -> Result<(), Error> {
-        let (config, region) = (&self.settings.config, self.manager().region().clone());
+        let config = &self.settings.config;
         let rules = self.remotes.rules(config, &self.owner).await?;
         if let Some(listener) = self.settings.listener.clone() {
+            let region = self.host.admin.try_region()?;
             let listener = georepl::peer::listen(region.clone(), listener).await?;
             tracing::info!(address = %listener.local_addr(), "listening for peers");
             self.listener = Some(listener);
@@ -74,17 +79,18 @@ impl Service {
         if let Some(division) = &self.host.division {
             self.tasks.spawn(division.clone().run());
         }
-        let manager = self.manager().clone();
-        self.tasks.spawn(stalls::log(move || manager.snapshot()));
+        let host = self.host.clone();
+        self.tasks.spawn(stalls::log(move || host.samples()));
         self.set_limits(&self.settings);
+        self.tasks.spawn(self.host.resources.clone().run());
         self.manager().apply(rules).await?;
-        self.recovery.apply(config, &region).await;
+        self.recovery.apply(config, self.host.admin.manager().source_region()).await;
         self.note_reload(&Ok(()));
         if let Some(http) = &mut self.http {
             http.attach(self.host.clone());
         }
         let (remotes, rules) = (config.remotes.len(), config.rules.len());
-        tracing::info!(region = &**region.name(), remotes, rules, "running");
+        tracing::info!(region = &**self.manager().name(), remotes, rules, "running");
         Ok(())
     }
 
@@ -120,13 +126,15 @@ impl Service {
         }
         self.set_limits(&settings);
         self.settings = settings;
-        self.recovery.apply(&self.settings.config, self.host.admin.region()).await;
+        self.recovery.apply(&self.settings.config, self.host.admin.manager().source_region()).await;
         self.manager().apply(rules).await
     }
 
     fn set_limits(&self, settings: &Settings) {
         let topics = settings.config.limits.metric_topics.unwrap_or(Metrics::DEFAULT_TOPIC_LIMIT);
         self.manager().metrics().set_topic_limit(topics);
+        self.host.arrivals.set_topic_limit(topics);
+        self.host.resources.configure(&settings.config);
         self.manager().set_memory_budget(settings.memory_bytes());
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use georepl::manager::{Snapshot, State};
+use crate::http::{Condition, Sample};
 
 const INTERVAL: Duration = Duration::from_secs(3);
 
@@ -16,13 +16,17 @@ struct Stalls {
 }
 
 /// Logs a remote's numbers when they have changed and then stayed for one interval.
-pub(super) async fn log(snapshot: impl Fn() -> Vec<Snapshot>) {
-    let (mut logged, mut previous) = (BTreeMap::new(), BTreeMap::new());
+pub(super) async fn log(samples: impl Fn() -> Vec<Sample>) {
+    let (mut logged, mut previous) = (BTreeMap::<Arc<str>, Stalls>::new(), BTreeMap::new());
     loop {
         tokio::time::sleep(INTERVAL).await;
-        let replications = snapshot();
+        let replications = samples();
         let current = count(&replications);
-        logged.retain(|remote, _| current.contains_key(remote));
+        for (remote, stalls) in logged.extract_if(.., |remote, _| !current.contains_key(remote)) {
+            if stalls != Stalls::default() {
+                report(&remote, Stalls::default(), &replications);
+            }
+        }
         for (remote, &stalls) in &current {
             if previous.get(remote) == Some(&stalls)
                 && logged.insert(remote.clone(), stalls).unwrap_or_default() != stalls
@@ -34,28 +38,22 @@ pub(super) async fn log(snapshot: impl Fn() -> Vec<Snapshot>) {
     }
 }
 
-fn is_stalled(replication: &Snapshot) -> bool {
-    replication.needs_operator || matches!(replication.state, State::Blocked | State::Retrying)
-}
-
-fn count(replications: &[Snapshot]) -> BTreeMap<Arc<str>, Stalls> {
+fn count(replications: &[Sample]) -> BTreeMap<Arc<str>, Stalls> {
     let mut remotes = BTreeMap::<_, Stalls>::new();
     for replication in replications {
         let stalls = remotes.entry(replication.remote.clone()).or_default();
-        match replication.needs_operator {
-            true => stalls.stuck += 1,
-            false => stalls.retrying += usize::from(is_stalled(replication)),
-        }
+        stalls.stuck += usize::from(replication.condition == Condition::Stuck);
+        stalls.retrying += usize::from(replication.condition == Condition::Retrying);
     }
     remotes
 }
 
-fn report(remote: &str, Stalls { stuck, retrying }: Stalls, replications: &[Snapshot]) {
-    let stalled = replications.iter().filter(|it| *it.remote == *remote && is_stalled(it));
-    match stalled.min_by_key(|it| !it.needs_operator) {
-        Some(Snapshot { topic, reason, detail, .. }) => {
+fn report(remote: &str, Stalls { stuck, retrying }: Stalls, replications: &[Sample]) {
+    let is_stalled = |it: &&Sample| *it.remote == *remote && it.condition >= Condition::Retrying;
+    match replications.iter().filter(is_stalled).min_by_key(|it| it.condition != Condition::Stuck) {
+        Some(Sample { topic, reason, why, .. }) => {
             // As fields, because they are escaped and a detail can quote the remote.
-            let (topic, detail) = (&**topic, detail.as_deref());
+            let (topic, detail) = (&**topic, &**why);
             tracing::warn!(
                 remote,
                 stuck,

@@ -17,9 +17,23 @@ pub(crate) enum Condition {
     #[default]
     Ok,
     Paused,
+    /// Its backlog is not known yet. The API has only the other four states.
+    #[serde(rename = "retrying")]
+    Opening,
     Retrying,
     /// An operator has to act.
     Stuck,
+}
+
+impl From<State> for Condition {
+    fn from(state: State) -> Self {
+        match state {
+            State::Blocked => Self::Stuck,
+            State::Retrying => Self::Retrying,
+            State::Paused | State::Stopped => Self::Paused,
+            _ => Self::Ok,
+        }
+    }
 }
 
 /// One replication at one moment.
@@ -31,6 +45,7 @@ pub(crate) struct Sample {
     pub(crate) reason: &'static str,
     pub(crate) why: String,
     pub(crate) backlog: u64,
+    pub(crate) quarantine: usize,
     pub(crate) lag: Duration,
     /// The entries and bytes that the remote has confirmed so far.
     pub(crate) published: [u64; 2],
@@ -41,17 +56,17 @@ impl Sample {
     pub(crate) fn of(snapshot: Snapshot) -> Option<Self> {
         let condition = match snapshot.state {
             State::OwnedElsewhere if snapshot.reason != "standby" => return None,
-            State::Paused => Condition::Paused,
             _ if snapshot.needs_operator => Condition::Stuck,
-            State::Blocked => Condition::Stuck,
-            State::Stopped if snapshot.backlog > 0 => Condition::Stuck,
-            State::Retrying => Condition::Retrying,
-            _ => Condition::Ok,
+            State::Starting if !snapshot.backlog_known => Condition::Opening,
+            // It has no backlog.
+            State::Stopped => Condition::Ok,
+            state => state.into(),
         };
-        let Snapshot { topic, remote, reason, detail, backlog, lag, counters, .. } = snapshot;
+        let Snapshot { topic, remote, reason, detail, backlog, quarantine, lag, counters, .. } =
+            snapshot;
         let published = [counters.published, counters.published_bytes];
         let why = detail.unwrap_or_default();
-        Some(Self { topic, remote, condition, reason, why, backlog, lag, published })
+        Some(Self { topic, remote, condition, reason, why, backlog, quarantine, lag, published })
     }
 }
 
@@ -72,6 +87,8 @@ pub(super) struct ReplicationRow {
     state: Condition,
     pub(super) reason: &'static str,
     why: String,
+    opening: bool,
+    quarantine: usize,
     #[serde(flatten)]
     load: Load,
     #[serde(skip)]
@@ -87,6 +104,8 @@ pub(super) struct RemoteRow {
     stuck: u64,
     retrying: u64,
     paused: u64,
+    opening: u64,
+    quarantine: usize,
     #[serde(flatten)]
     load: Load,
     history: VecDeque<Point>,
@@ -114,7 +133,17 @@ impl History {
         let before: HashMap<_, _> =
             self.replications.iter().map(|it| ((&it.topic, &it.remote), it.published)).collect();
         let row = |sample: Sample| {
-            let Sample { topic, remote, condition, reason, why, backlog, lag, published } = sample;
+            let Sample {
+                topic,
+                remote,
+                condition,
+                reason,
+                why,
+                backlog,
+                quarantine,
+                lag,
+                published,
+            } = sample;
             let before = before.get(&(&topic, &remote)).copied().unwrap_or_default();
             // A restarted replication counts from zero.
             let [entries_per_second, bytes_per_second] = [0, 1].map(|index| {
@@ -123,7 +152,18 @@ impl History {
             });
             let lag_seconds = lag.as_millis() as f64 / 1000.;
             let load = Load { backlog, lag_seconds, entries_per_second, bytes_per_second };
-            ReplicationRow { topic, remote, state: condition, reason, why, load, published }
+            let opening = condition == Condition::Opening;
+            ReplicationRow {
+                topic,
+                remote,
+                state: condition,
+                reason,
+                why,
+                opening,
+                quarantine,
+                load,
+                published,
+            }
         };
         let mut replications: Vec<_> = samples.into_iter().map(row).collect();
         let mut remotes = BTreeMap::<_, RemoteRow>::new();
@@ -155,13 +195,27 @@ fn rank(state: Condition, load: Load) -> impl Ord {
 }
 
 impl RemoteRow {
-    fn add(&mut self, ReplicationRow { remote, state, load, .. }: &ReplicationRow) {
+    /// What the remote lacks beyond the backlog that it shows.
+    pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
+        let Self { remote, opening, quarantine, .. } = self;
+        let opening = (*opening > 0).then(|| {
+            format!("Topics that are still opening, so that the backlog for {remote} lacks theirs: {opening}")
+        });
+        let quarantine = (*quarantine > 0).then(|| {
+            format!("Entries in quarantine, which {remote} lacks: {quarantine}; see georepl quarantine list")
+        });
+        opening.into_iter().chain(quarantine)
+    }
+
+    fn add(&mut self, ReplicationRow { remote, state, quarantine, load, .. }: &ReplicationRow) {
         self.remote.clone_from(remote);
         self.state = self.state.max(*state);
         self.topics += 1;
         self.stuck += u64::from(*state == Condition::Stuck);
         self.retrying += u64::from(*state == Condition::Retrying);
         self.paused += u64::from(*state == Condition::Paused);
+        self.opening += u64::from(*state == Condition::Opening);
+        self.quarantine += quarantine;
         self.load.backlog += load.backlog;
         self.load.lag_seconds = self.load.lag_seconds.max(load.lag_seconds);
         self.load.entries_per_second += load.entries_per_second;

@@ -18,6 +18,9 @@ pub(crate) trait Host: Send + Sync {
         Vec::new()
     }
 
+    /// Sets the gauges of the process, before a scrape. It must not block.
+    fn refresh_gauges(&self) {}
+
     /// Reads the configuration file again.
     async fn reload(&self) -> Result<(), Error> {
         Err(Error::invalid("this process has no configuration file"))

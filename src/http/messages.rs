@@ -67,7 +67,7 @@ pub(super) struct Page {
     messages: Vec<Outgoing>,
     /// The `from` of the next request.
     next: String,
-    /// Retention has deleted the requested position, so messages may have been missed.
+    /// Retention may have deleted messages at or after the requested position.
     trimmed: bool,
     /// The topic is terminated, and has no further message.
     terminated: bool,
@@ -78,9 +78,8 @@ pub(super) async fn publish(
     Path(path): Path<TopicPath>,
     body: Body,
 ) -> Result<Json<Published>> {
-    app.admin()?.require_region()?;
     let (region, name, limit) =
-        (app.admin()?.region(), path.name()?, app.settings().body_bytes_max);
+        (app.admin()?.try_region()?, path.name()?, app.settings().body_bytes_max);
     let too_large = || {
         ApiError::too_large(format!(
             "the body exceeds {limit} bytes; send fewer messages, or raise http.max_body_size"
@@ -191,13 +190,14 @@ async fn read_page(
     limits: ReadLimits,
     give_up: impl Future<Output = ()>,
 ) -> std::result::Result<Page, Error> {
+    let region = admin.try_region()?;
     let (mut ledger, mut page) = (admin.inspect_topic(topic).await?, Page::default());
     match from {
         StartAt::Earliest => {}
         StartAt::Latest => from = ledger.last_confirmed().map_or(StartAt::Earliest, after),
         StartAt::Position(at) => match resolve_position(&ledger, at) {
             Ok(_) => {}
-            Err(_) if ledger.is_trimmed(at) => page.trimmed = true,
+            Err(_) if ledger.is_trimmed(at) => page.trimmed = ledger.may_have_missed(at),
             Err(error) => return Err(error),
         },
     }
@@ -215,10 +215,14 @@ async fn read_page(
                     page.terminated = true;
                     break Vec::new();
                 }
-                Err(error) => return Err(Error::other(error)),
+                // The topic may have been deleted during the wait.
+                Err(error) => {
+                    admin.inspect_topic(topic).await?;
+                    return Err(Error::other(error));
+                }
             },
             () = &mut give_up, if is_empty => break Vec::new(),
-            newer = admin.region().follow_topic(topic), if is_exhausted => {
+            newer = region.follow_topic(topic), if is_exhausted => {
                 let deleted = || Error::new(georepl::ErrorKind::NotFound, "the topic was deleted");
                 ledger = newer.map_err(Error::other)?.ok_or_else(deleted)?;
             }

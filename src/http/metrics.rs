@@ -1,6 +1,7 @@
 //! The Prometheus recorder.
 
 use std::sync::OnceLock;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use metrics::{
     Counter, Gauge, Histogram, Key, KeyName, Label, Metadata, Recorder, SharedString, Unit,
@@ -27,6 +28,8 @@ pub(crate) fn install_recorder() {
         // It fails only if a recorder is installed, and this is the only place that installs one.
         let _ = metrics::set_global_recorder(Escaping(recorder));
         metrics::gauge!("georepl_build_info", "version" => env!("CARGO_PKG_VERSION")).set(1);
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        metrics::gauge!("georepl_start_timestamp_seconds").set(now.as_secs_f64());
         handle
     });
 }

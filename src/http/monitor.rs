@@ -49,10 +49,7 @@ impl Monitor {
     }
 
     async fn sample_storage(&self, probe: &Probe) {
-        let region = self.host.admin().region();
-        if self.host.admin().manager().has_pulsar_source() {
-            return;
-        }
+        let Ok(region) = self.host.admin().try_region() else { return };
         let read = || async {
             // Any key will do.
             region.store().get("daemons").await.map_err(|error| error.to_string())?;

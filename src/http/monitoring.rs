@@ -14,10 +14,10 @@ use super::state::{App, Role, State};
 /// public, so it has no details.
 pub(super) fn not_ready(state: &State) -> Option<&'static str> {
     let admin = state.admin().ok();
+    let region = admin.and_then(|admin| admin.manager().source_region());
     let has_too_few_bookies = |admin: &Admin| {
         let writable = admin.bookies().into_iter().filter(|it| it.state == BookieState::Writable);
-        !admin.manager().has_pulsar_source()
-            && writable.count() < admin.region().quorums().ensemble()
+        region.is_some_and(|region| writable.count() < region.quorums().ensemble())
     };
     let has_started = match state.role {
         Role::Region => admin.is_some(),
@@ -25,7 +25,7 @@ pub(super) fn not_ready(state: &State) -> Option<&'static str> {
     };
     if *state.draining.borrow() {
         Some("shutting down")
-    } else if admin.is_some_and(|admin| admin.region().misplaced().is_some()) {
+    } else if region.is_some_and(|region| region.misplaced().is_some()) {
         Some("the region's files were moved or removed")
     } else if state.probe.error.lock().is_some() {
         Some("the metadata store is unavailable")
@@ -62,6 +62,7 @@ pub(super) async fn metrics(app: App) -> Result<impl IntoResponse> {
             let count = bookies.iter().filter(|bookie| bookie.state == state).count();
             gauge!("georepl_bookies", "state" => name).set(count as f64);
         }
+        monitor.host.refresh_gauges();
         admin.manager().metrics().refresh().await;
     }
     let text = tokio::task::spawn_blocking(super::metrics::render).await.map_err(Error::other)?;

@@ -26,7 +26,12 @@ const RESPONSE_HEADERS: [(&str, &str); 4] = [
     ("referrer-policy", "no-referrer"),
 ];
 
+/// Their counters start at 0, because Prometheus sees no increase in a series' first sample.
+const STATUSES: [&str; 11] =
+    ["200", "400", "401", "403", "404", "405", "409", "413", "500", "503", "504"];
+
 pub(super) fn router(state: &Arc<State>) -> Router {
+    STATUSES.into_iter().for_each(|status| count_responses(status, 0));
     let of_role = match state.role {
         Role::Region => region_routes(state),
         Role::AutoRecovery => Router::new().fallback(async || {
@@ -123,9 +128,13 @@ async fn finish(state: App, request: Request, next: Next) -> Response {
     for (name, value) in RESPONSE_HEADERS {
         response.headers_mut().insert(name, HeaderValue::from_static(value));
     }
-    let status = response.status().as_str().to_owned();
-    metrics::counter!("georepl_http_requests_total", "status" => status).increment(1);
+    count_responses(response.status().as_str(), 1);
     response
+}
+
+fn count_responses(status: &str, count: u64) {
+    metrics::counter!("georepl_http_requests_total", "status" => status.to_owned())
+        .increment(count);
 }
 
 /// Gives axum's own refusals the form of all other errors.

@@ -125,9 +125,8 @@ impl State {
             Ok(value) => return Ok(value),
             Err(error) => error.into(),
         };
-        let Some(owner) = self.admin()?.region().other_owner(topic).await else {
-            return Err(error);
-        };
+        let Ok(region) = self.admin()?.try_region() else { return Err(error) };
+        let Some(owner) = region.other_owner(topic).await else { return Err(error) };
         let TopicHeld { process, host, .. } = &owner;
         let message =
             format!("{topic} is owned by process {process} on {host}; send the request there");

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use parking_lot::Mutex;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::{Instant, sleep_until};
@@ -28,7 +28,8 @@ pub struct TopicWatch {
     /// A Pulsar source lists only these.
     patterns: Vec<Pattern>,
     interval: Arc<Mutex<Duration>>,
-    events: UnboundedReceiver<TopicEvent>,
+    /// `None` for a Pulsar source.
+    events: Option<UnboundedReceiver<TopicEvent>>,
     topics: BTreeSet<Arc<str>>,
     /// For the new topic that the caller is handling.
     hold: Option<Hold>,
@@ -39,7 +40,8 @@ pub struct TopicWatch {
 
 impl TopicWatch {
     pub(super) fn new(context: Arc<Context>, interval: Arc<Mutex<Duration>>) -> Self {
-        let (events, topics) = (context.region.topic_events(), BTreeSet::new());
+        let (events, topics) =
+            (context.source.region().map(|it| it.topic_events()), BTreeSet::new());
         let patterns = vec![Pattern::unchecked("*")];
         let mut watch = Self {
             context,
@@ -59,7 +61,7 @@ impl TopicWatch {
     /// permissions. A region lists all its topics. Returns whether the listing changes.
     pub fn restrict(&mut self, patterns: Vec<Pattern>) -> bool {
         let globs = |patterns: &[Pattern]| Vec::from_iter(patterns.iter().map(Pattern::to_string));
-        let changes = self.context.is_pulsar() && globs(&patterns) != globs(&self.patterns);
+        let changes = self.events.is_none() && globs(&patterns) != globs(&self.patterns);
         self.patterns = patterns;
         self.rescan();
         changes
@@ -77,7 +79,7 @@ impl TopicWatch {
             if let Some(scan) = &mut self.scan {
                 let listed = scan.await;
                 let repeats =
-                    listed.is_err() || self.context.region.is_shared() || self.context.is_pulsar();
+                    listed.is_err() || self.context.source.region().is_none_or(|it| it.is_shared());
                 let next = Instant::now().checked_add(*self.interval.lock());
                 (self.scan, self.next_scan) = (None, next.filter(|_| repeats));
                 let listed: BTreeSet<Arc<str>> = listed?.into_iter().map(Arc::from).collect();
@@ -89,7 +91,7 @@ impl TopicWatch {
             tokio::select! {
                 biased;
                 () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => self.rescan(),
-                Some(event) = self.events.recv() => match event {
+                Some(Some(event)) = OptionFuture::from(self.events.as_mut().map(|it| it.recv())) => match event {
                     TopicEvent::Opened(name, hold) if self.topics.insert(name.clone()) => {
                         self.hold = Some(hold);
                         return Ok(vec![name]);
@@ -97,6 +99,7 @@ impl TopicWatch {
                     TopicEvent::Deleted(name) if self.topics.remove(&name) => return Ok(vec![name]),
                     _ => {}
                 },
+                else => std::future::pending().await,
             }
         }
     }
@@ -108,17 +111,9 @@ impl TopicWatch {
 
     /// Makes the next [`changed`](Self::changed) return the result of a new listing.
     pub(super) fn rescan(&mut self) {
-        #[cfg(feature = "pulsar")]
-        if let Some(cluster) = self.context.pulsar.clone() {
-            let patterns = self.patterns.clone();
-            self.scan = Some(async move { super::source::list(&cluster, &patterns).await }.boxed());
-            return;
-        }
-        let (region, known) = (self.context.region.clone(), self.topics.clone());
-        let scan = async move {
-            let listed = region.topics_assuming(&|name| known.contains(name)).await;
-            listed.map_err(|error| Error::other(format!("cannot list the topics: {error}")))
-        };
+        let (source, patterns, known) =
+            (self.context.source.clone(), self.patterns.clone(), self.topics.clone());
+        let scan = async move { source.topics(&patterns, &|name| known.contains(name)).await };
         self.scan = Some(scan.boxed());
     }
 }

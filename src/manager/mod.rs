@@ -5,14 +5,13 @@
 //! [`Manager::apply`] runs the replications that a set of [`Rules`] requires, and
 //! [`Manager::start`] starts a single one.
 
+pub(crate) mod assess;
 mod context;
 mod discovery;
-pub(crate) mod lookup;
-pub(crate) mod loss;
+mod losses;
 mod monitor;
 mod names;
 mod options;
-pub(crate) mod pause;
 mod progress;
 #[cfg(feature = "pulsar")]
 pub(crate) mod pulsar;
@@ -22,29 +21,31 @@ mod replication;
 mod restore;
 mod rules;
 pub(crate) mod slots;
+mod stall;
+mod start;
 #[cfg(feature = "pulsar")]
-pub(crate) mod source;
-pub(crate) mod stall;
-pub(crate) mod start;
-pub(crate) mod stops;
-#[cfg(feature = "pulsar")]
-pub(crate) mod subscriptions;
+mod subscriptions;
 mod supervisor;
+mod survey;
 
+use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use georepl_replicator::MemoryUsage;
 pub use georepl_replicator::Rate;
 use georepl_replicator::metrics::Metrics;
 pub use georepl_replicator::metrics::ReplicationState as State;
 #[cfg(feature = "pulsar")]
 use georepl_replicator::pulsar::PulsarSource;
+use georepl_replicator::{MemoryUsage, SchemaSource};
 use parking_lot::Mutex;
 
 use self::context::Context;
 pub use self::discovery::TopicWatch;
+pub(crate) use self::losses::Cause;
+pub use self::losses::Dropped;
+use self::losses::Losses;
 pub use self::names::{NameMap, Rename};
 pub use self::options::Options;
 pub use self::progress::{Counters, Progress, Snapshot};
@@ -63,6 +64,8 @@ pub use self::subscriptions::{SubscriptionPositions, SubscriptionStore};
 use crate::error::Error;
 pub use crate::pattern::Pattern;
 use crate::region::Region;
+use crate::source::region::{RegionSource, lookup, stops};
+use crate::source::{Arrival, TopicSource};
 
 const SCAN_INTERVAL: Duration = Duration::from_secs(5);
 const SCAN_INTERVAL_MIN: Duration = Duration::from_millis(10);
@@ -80,46 +83,62 @@ struct Inner {
     scan_interval: Arc<Mutex<Duration>>,
     /// It runs from the first `apply` until the shutdown.
     reconciler: Mutex<Option<Reconciler>>,
+    /// What [`Manager::region`] returns for a Pulsar source.
+    placeholder: OnceLock<Arc<Region>>,
 }
 
 impl Manager {
     /// A manager without replications.
     pub fn new(region: Arc<Region>) -> Self {
-        Self::with(Context::new(region))
+        Self::with(Arc::new(RegionSource(region)))
     }
 
     /// A manager that replicates the topics of a Pulsar cluster. It stores nothing locally. A
     /// second manager with the same rules stands by, and takes over the topics that this one releases.
     #[cfg(feature = "pulsar")]
     pub fn for_pulsar(source: Arc<PulsarSource>) -> Self {
-        let mut context =
-            Context::new(Arc::new(Region::builder().name(&**source.name()).in_memory()));
-        context.pulsar = Some(source);
-        Self::with(context)
+        Self::with(Arc::new(crate::source::pulsar::ClusterSource(source)))
     }
 
     /// The source, if it is a Pulsar cluster.
     #[cfg(feature = "pulsar")]
     pub fn pulsar_source(&self) -> Option<&Arc<PulsarSource>> {
-        self.0.context.pulsar.as_ref()
+        self.source().pulsar()
     }
 
     /// Whether the source is a Pulsar cluster.
     pub fn has_pulsar_source(&self) -> bool {
-        self.0.context.is_pulsar()
+        self.source().region().is_none()
     }
 
-    fn with(context: Context) -> Self {
+    fn with(source: Arc<dyn TopicSource>) -> Self {
         Self(Arc::new(Inner {
-            context: Arc::new(context),
+            context: Arc::new(Context::new(source)),
             scan_interval: Arc::new(Mutex::new(SCAN_INTERVAL)),
             reconciler: Mutex::default(),
+            placeholder: OnceLock::new(),
         }))
     }
 
     /// The source region. For a Pulsar source it is an empty region in memory, with the cluster's name.
     pub fn region(&self) -> &Arc<Region> {
-        &self.0.context.region
+        let empty = || Arc::new(Region::builder().name(&**self.name()).in_memory());
+        self.source().region().unwrap_or_else(|| self.0.placeholder.get_or_init(empty))
+    }
+
+    /// The source region, unless the source is a Pulsar cluster.
+    pub fn source_region(&self) -> Option<&Arc<Region>> {
+        self.source().region()
+    }
+
+    /// The source cluster's name.
+    pub fn name(&self) -> &Arc<str> {
+        self.source().name()
+    }
+
+    /// The schemas of the source's topics.
+    pub fn schemas(&self) -> Arc<dyn SchemaSource> {
+        self.source().schemas()
     }
 
     /// Replaces the remotes and rules. From then on the manager replicates every topic that they
@@ -151,7 +170,7 @@ impl Manager {
     /// # Errors
     /// As for [`Rules::validate`].
     pub fn check(&self, rules: &Rules) -> Result<(), Error> {
-        rules.validate(self.region().name())?;
+        rules.validate(self.name())?;
         rules.options().try_for_each(|options| options.check(self.has_pulsar_source()))
     }
 
@@ -248,6 +267,28 @@ impl Manager {
         self.replications().iter().map(Replication::snapshot).collect()
     }
 
+    /// The state of the stored cursors that no replication uses, for example after their rule was
+    /// removed. They are found while rules are in force, within a few seconds. It does no I/O.
+    pub fn unattended(&self) -> Vec<Snapshot> {
+        self.0.context.survey.snapshots()
+    }
+
+    /// The entries that were not sent, by remote and cause.
+    pub fn dropped(&self) -> Vec<Dropped> {
+        self.losses().all()
+    }
+
+    /// By topic, the clusters that replicate to it. Topics that are not open are found while rules are
+    /// in force. It does no I/O.
+    pub fn arrivals(&self) -> BTreeMap<Arc<str>, Vec<Arrival>> {
+        self.0.context.survey.arrivals()
+    }
+
+    /// The patterns of the rules that have matched no topic.
+    pub fn unmatched(&self) -> Vec<Pattern> {
+        self.0.context.unmatched.lock().clone()
+    }
+
     /// Drops the rules, stops all replications and waits for them. Entries in flight get 10 s.
     /// Call it before [`Region::close`].
     pub async fn shutdown(&self) {
@@ -271,6 +312,8 @@ impl Manager {
         for replication in stop_all() {
             replication.finished().await;
         }
+        self.0.context.survey.clear();
+        self.losses().flush();
     }
 
     /// Checks that a remote does not have the region's own name.
@@ -278,15 +321,17 @@ impl Manager {
     /// # Errors
     /// [`InvalidInput`](crate::ErrorKind::InvalidInput) if it has.
     pub fn check_remote_name(&self, remote: &str) -> Result<(), Error> {
-        Remote::check_name(self.region().name(), remote)
+        Remote::check_name(self.name(), remote)
     }
 
     /// Records why a replication could not be started, so that [`Admin::why`] reports it. Use it
-    /// when you fail to set up the [`Remote`]. Does nothing if the topic does not open.
+    /// when you fail to set up the [`Remote`]. Does nothing if the topic does not open, or the source is Pulsar.
     ///
     /// [`Admin::why`]: crate::admin::Admin::why
     pub async fn record_start_failure(&self, topic: &str, remote: &str, reason: &str) {
-        if let Ok(topic) = lookup::open_topic(self.region(), topic).await {
+        if let Some(region) = self.source_region()
+            && let Ok(topic) = lookup::open_topic(region, topic).await
+        {
             stops::record_retry(topic.ledger(), remote, reason).await;
         }
     }
@@ -294,12 +339,16 @@ impl Manager {
     /// The full names of the source's topics, sorted. With rules, those of a Pulsar source are
     /// limited to the rules' patterns.
     pub(crate) async fn topics(&self) -> Result<Vec<String>, Error> {
-        #[cfg(feature = "pulsar")]
-        if let Some(cluster) = self.pulsar_source() {
-            let patterns = self.0.context.patterns.lock().clone();
-            return source::list(cluster, &patterns).await;
-        }
-        self.region().topics().await.map_err(Error::other)
+        let patterns = self.0.context.patterns.lock().clone();
+        self.source().topics(&patterns, &|_| false).await
+    }
+
+    pub(crate) fn source(&self) -> &dyn TopicSource {
+        &*self.0.context.source
+    }
+
+    pub(crate) fn losses(&self) -> &Arc<Losses> {
+        &self.0.context.losses
     }
 
     pub(crate) fn slots(&self) -> &Slots {
@@ -320,6 +369,6 @@ impl Drop for Inner {
 
 impl fmt::Debug for Manager {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Manager").field("region", self.region().name()).finish_non_exhaustive()
+        f.debug_struct("Manager").field("region", self.name()).finish_non_exhaustive()
     }
 }

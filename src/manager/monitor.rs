@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
-use georepl_replicator::{Reason, Replicator, Why};
+use georepl_replicator::{Diagnosis, Reason, Replicator};
 use tokio::time::sleep;
 
+use super::assess::can_start;
+use super::replication::Replication;
 use super::stall;
 
 /// A busy replicator changes with every batch. Changes within this time cause one check.
@@ -15,21 +17,23 @@ const DEBOUNCE: Duration = Duration::from_millis(200);
 /// replicator waits for entries.
 pub(super) async fn run<F: Future<Output = ()>>(
     write: impl Fn(Option<Reason>) -> F,
-    replicator: &Replicator,
+    (replicator, replication): (&Replicator, &Replication),
     until_blocked: bool,
-) -> Why {
+) -> Diagnosis {
     let mut recorded: Option<Reason> = None;
     loop {
         let changed = replicator.changed();
-        let why = replicator.why();
+        let diagnosis = replicator.diagnose();
+        let why = diagnosis.why.clone();
+        replication.report_losses();
         let record = match &why.reason {
             // A seek clears the cause of a stop and leaves the replicator stopped.
-            _ if stall::can_start(&why) => {
+            _ if can_start(&why) => {
                 replicator.start();
                 recorded.clone()
             }
-            _ if stall::has_crashed(&why) => return why,
-            _ if stall::is_blocked(&why) && until_blocked => return why,
+            _ if stall::has_crashed(&why) => return diagnosis,
+            _ if stall::is_blocked(&why) && until_blocked => return diagnosis,
             reason if stall::is_blocked(&why) => Some(reason.clone()),
             // The details change with each attempt, so only a new kind of reason is recorded.
             reason if stall::is_prolonged(&why) => {

@@ -4,8 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use georepl_replicator::Accounting;
-use georepl_replicator::metrics::ReplicationState;
+use georepl_replicator::metrics::{Backlog, ReplicationState};
 use serde::{Deserialize, Serialize};
+
+use super::assess::Assessment;
 
 /// What a replication has done since it was started, including before restarts.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -97,6 +99,8 @@ pub struct Snapshot {
     pub connected: bool,
     /// Entries that are not acknowledged.
     pub backlog: u64,
+    /// False while the topic has not opened. `backlog` is then 0 or out of date.
+    pub backlog_known: bool,
     /// Their stored bytes.
     pub backlog_bytes: u64,
     /// The age of the oldest of them.
@@ -105,6 +109,33 @@ pub struct Snapshot {
     pub quarantine: usize,
     /// What the replication has done.
     pub counters: Counters,
+}
+
+impl Snapshot {
+    pub(super) fn of(
+        (topic, remote): (Arc<str>, Arc<str>),
+        found: Assessment,
+        size: Backlog,
+    ) -> Self {
+        use ReplicationState::{Idle, Replicating, Starting};
+        let Assessment { state, reason, needs_operator, since, backlog, detail, .. } = found;
+        Self {
+            topic,
+            remote,
+            state,
+            reason: reason.name(),
+            since,
+            needs_operator,
+            detail: Some(detail).filter(|_| !matches!(state, Starting | Replicating | Idle)),
+            connected: false,
+            backlog: backlog.unwrap_or(size.entries),
+            backlog_known: backlog.is_some(),
+            backlog_bytes: size.bytes,
+            lag: size.oldest_age,
+            quarantine: 0,
+            counters: Counters::default(),
+        }
+    }
 }
 
 /// What a replication has done since it was started, across failures and idle periods.

@@ -24,7 +24,7 @@ use super::discovery::TopicWatch;
 use super::remote::Quota;
 use super::rules::Rules;
 use crate::error::Error;
-use crate::region::{self, Region};
+use crate::region;
 
 const RETRY: Backoff = Backoff { first: Duration::from_secs(1), longest: Duration::from_secs(30) };
 const STORE_RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -49,7 +49,7 @@ pub struct Applied {
 
 /// The handle of the task.
 pub(super) struct Reconciler {
-    region: Arc<Region>,
+    context: Arc<Context>,
     requests: mpsc::UnboundedSender<Request>,
     pub(super) task: JoinHandle<()>,
 }
@@ -89,6 +89,7 @@ enum Entry {
 struct Round {
     replies: Vec<oneshot::Sender<Applied>>,
     listed: bool,
+    has_new_rules: bool,
     /// Whether the first attempt to store the rules is still in flight.
     is_storing: bool,
     pending: BTreeSet<Arc<str>>,
@@ -100,9 +101,9 @@ impl Reconciler {
         let (requests, received) = mpsc::unbounded_channel();
         let freed = context.slots.watch_freed();
         let lookups = Arc::new(Semaphore::new(CONCURRENT_LOOKUPS));
-        let (region, round) = (context.region.clone(), region::Round::default());
+        let (surveyed, round) = (context.clone(), region::Round::default());
         let task = Task {
-            plan: Arc::new(Plan { context, rules: Rules::new(), lookups, round }),
+            plan: Arc::new(Plan { context: context.clone(), rules: Rules::new(), lookups, round }),
             quotas: Vec::new(),
             watch,
             listed: false,
@@ -112,13 +113,22 @@ impl Reconciler {
             round: None,
             storing: None,
         };
-        Self { region, requests, task: tokio::spawn(task.run(received, freed)) }
+        let run = async move {
+            tokio::select! {
+                () = task.run(received, freed) => {}
+                () = Box::pin(surveyed.survey.run(|topic| surveyed.accepts(topic))) => {}
+            }
+        };
+        Self { context, requests, task: tokio::spawn(run) }
     }
 
     /// Reconciles all topics, whether or not the caller waits. The receiver fails after a shutdown.
     pub(super) fn request(&self, rules: Option<Rules>) -> oneshot::Receiver<Applied> {
         let (reply, applied) = oneshot::channel();
-        let round = self.region.holds().begin_round(rules.as_ref().map(Rules::to_stored));
+        let begin = |region: &Arc<region::Region>| {
+            region.holds().begin_round(rules.as_ref().map(Rules::to_stored))
+        };
+        let round = self.context.source.region().map(begin).unwrap_or_default();
         let _ = self.requests.send(Request { rules, round, reply });
         applied
     }
@@ -142,11 +152,17 @@ impl Task {
                 Some((topic, applied)) = self.in_flight.next() => self.reconciled(topic, applied),
                 Some(stored) = OptionFuture::from(self.storing.as_mut()) => self.stored(stored),
                 changed = self.watch.changed() => self.topics_changed(changed),
-                Some(name) = freed.recv() => self.retry_in(RETRY.first, name),
+                Some(name) = freed.recv() => {
+                    self.plan.context.survey.request(&name);
+                    self.retry_in(RETRY.first, name);
+                }
                 () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => self.retry(),
             }
             let is_done = |it: &mut Round| it.listed && !it.is_storing && it.pending.is_empty();
             if let Some(round) = self.round.take_if(is_done) {
+                if round.has_new_rules && self.listed {
+                    self.note_unmatched();
+                }
                 for reply in round.replies {
                     let _ = reply.send(round.applied.clone());
                 }
@@ -157,6 +173,8 @@ impl Task {
     fn start_round(&mut self, Request { rules, round, reply }: Request) {
         let (context, lookups) = (self.plan.context.clone(), self.plan.lookups.clone());
         let is_storing = rules.is_some() || self.round.as_ref().is_some_and(|it| it.is_storing);
+        let has_new_rules =
+            rules.is_some() || self.round.as_ref().is_some_and(|it| it.has_new_rules);
         if let Some(rules) = &rules {
             let quotas = rules.remotes.iter().map(|remote| {
                 let quota = context.quota(remote.name());
@@ -175,13 +193,21 @@ impl Task {
         names.iter().for_each(|name| self.reconcile(name));
         let mut replies = self.round.take().map(|round| round.replies).unwrap_or_default();
         replies.push(reply);
-        self.round = Some(Round { replies, is_storing, pending: names, ..Round::default() });
+        self.round =
+            Some(Round { replies, has_new_rules, is_storing, pending: names, ..Round::default() });
         self.watch.rescan();
     }
 
+    fn note_unmatched(&self) {
+        let unmatched = self.plan.rules.unmatched(self.topics.keys());
+        unmatched.iter().for_each(|pattern| tracing::warn!("{}", pattern.describe_unmatched()));
+        *self.plan.context.unmatched.lock() = unmatched;
+    }
+
     fn store_rules(&mut self, delay: Duration) {
-        let region = self.plan.context.region.clone();
+        let region = self.plan.context.source.region().cloned();
         let store = async move {
+            let Some(region) = region else { return Ok(()) };
             if !delay.is_zero() {
                 tokio::time::sleep(delay).await;
             }
@@ -215,6 +241,7 @@ impl Task {
             Ok(names) => names,
             Err(error) => return tracing::warn!("{error}; will retry"),
         };
+        self.plan.context.unmatched.lock().retain(|it| !names.iter().any(|name| it.matches(name)));
         for name in names {
             let topic = || Entry::Resting(Topic::new(name.clone(), self.listed));
             self.topics.entry(name.clone()).or_insert_with(topic);
@@ -236,6 +263,7 @@ impl Task {
 
     fn reconciled(&mut self, topic: Topic, applied: Applied) {
         let (name, failures) = (topic.name.clone(), topic.failures);
+        self.plan.context.survey.request(&name);
         let before = self.topics.insert(name.clone(), Entry::Resting(topic));
         if matches!(before, Some(Entry::InFlight { outdated: true })) {
             return self.reconcile(&name);

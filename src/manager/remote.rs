@@ -185,6 +185,49 @@ impl Remote {
     }
 }
 
+#[cfg(feature = "pulsar")]
+impl Remote {
+    /// Whether the remote has entries of a topic from this cluster, which a new anchor must know.
+    pub(super) async fn has_copies(
+        &self,
+        mut source: georepl_replicator::Source,
+    ) -> Result<bool, Error> {
+        use georepl_replicator::{
+            EventSink, Incarnation, OpenError, Opening, Revision, SessionEvent, SessionEvents,
+            SessionId,
+        };
+
+        use crate::error::ErrorKind;
+
+        struct Ignore;
+        impl EventSink for Ignore {
+            fn session_event(&self, _: SessionId, _: SessionEvent) {}
+        }
+
+        if let Some(diagnostics) = &self.diagnostics {
+            return diagnostics.has_copies(source).await;
+        }
+        source.topic = self.topic_name(&source.topic).into();
+        // The owners of an anchor are times, so this session is after the earlier anchors' and
+        // before the replicator's.
+        let session = SessionId { owner: crate::source::now_ms() - 1, counter: 0 };
+        let opening =
+            Opening { source, session, incarnation: Incarnation(1), revision: Revision(0) };
+        let open = self.producer.open(opening, SessionEvents::new(session, Arc::new(Ignore)));
+        match tokio::time::timeout(self.current_limits().open_timeout, open).await {
+            Ok(Ok(opened)) => Ok(opened.watermark.is_some()),
+            Ok(Err(
+                OpenError::LaterOwner { .. }
+                | OpenError::LaterIncarnation { .. }
+                | OpenError::LaterRevision { .. },
+            )) => Ok(true),
+            Ok(Err(error @ OpenError::NotWritable(_))) => Err(Error::other(error)),
+            Ok(Err(error)) => Err(Error::new(ErrorKind::Unreachable, error)),
+            Err(_) => Err(Error::new(ErrorKind::Unreachable, "the handshake timed out")),
+        }
+    }
+}
+
 impl fmt::Debug for Remote {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Remote").field("name", &self.name).finish_non_exhaustive()

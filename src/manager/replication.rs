@@ -7,15 +7,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use georepl_cursor::{ManagedLedger, Offset};
-use georepl_replicator::metrics::{ReplicationMetrics, ReplicationState};
+use georepl_replicator::metrics::ReplicationMetrics;
 use georepl_replicator::{Diagnosis, Rate, RateLimiter, Replicator, Why};
 use tokio::sync::{Mutex, OwnedMutexGuard, watch};
 use tokio::time::Instant;
 
+use super::assess::{Assessment, Reason, describe};
+use super::losses::{Cause, Losses};
 use super::progress::{Counters, Progress};
 use super::remote::Diagnostics;
 use super::stall;
 use crate::error::Error;
+use crate::source::{Gap, Link};
 
 /// How long a stop waits for receipts. The next start resolves what is still in flight then.
 pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -29,6 +32,9 @@ struct Shared {
     remote: Arc<str>,
     until_deleted: bool,
     limiter: RateLimiter,
+    losses: Arc<Losses>,
+    /// The expired and the quarantined entries that `losses` has counted.
+    reported: parking_lot::Mutex<[u64; 2]>,
     state: watch::Sender<State>,
     /// An operation holds it while it changes the cursor, and the supervisor while it starts or
     /// parks a replicator.
@@ -38,6 +44,8 @@ struct Shared {
 struct State {
     phase: Phase,
     since: Instant,
+    /// The attempts to start that have failed in a row.
+    failures: u32,
     /// The sum over the replicators that have ended.
     counters: Counters,
     /// What the last replicator left behind.
@@ -54,10 +62,12 @@ struct State {
 #[derive(Default)]
 struct Last {
     why: String,
-    backlog: u64,
+    backlog: Option<u64>,
     quarantine: usize,
     read_back_problem: Option<String>,
-    gap: Option<String>,
+    gap: Option<Gap>,
+    /// The remote's unresolved loss, when the replication was paused.
+    loss: Option<String>,
 }
 
 pub(super) enum Phase {
@@ -66,19 +76,10 @@ pub(super) enum Phase {
     /// Everything before the offset is replicated, and the cursor is closed.
     Idle(ManagedLedger, Offset),
     Paused(ManagedLedger, Offset),
-    OwnedElsewhere(String),
-    Failed(String),
-    #[cfg_attr(not(feature = "pulsar"), expect(dead_code, reason = "only a Pulsar source waits"))]
-    Waiting(Wait),
+    /// No replicator can run, for this reason.
+    Waiting(Reason, String),
+    Failed(Error),
     Stopped,
-}
-
-/// Why the topic of a Pulsar source has no replicator.
-pub(super) struct Wait {
-    pub(super) state: ReplicationState,
-    pub(super) reason: &'static str,
-    pub(super) detail: String,
-    pub(super) backlog: u64,
 }
 
 /// How a replication finished.
@@ -180,14 +181,14 @@ impl Replication {
 
     pub(super) fn new(
         (topic, remote): (Arc<str>, Arc<str>),
-        metrics: ReplicationMetrics,
+        (metrics, losses): (ReplicationMetrics, Arc<Losses>),
         limiter: RateLimiter,
         until_deleted: bool,
     ) -> Self {
-        metrics.set_state(Phase::Starting.state(), Phase::Starting.reason());
         let state = watch::Sender::new(State {
             phase: Phase::Starting,
             since: Instant::now(),
+            failures: 0,
             counters: Counters::default(),
             last: Last::default(),
             metrics: Some(metrics),
@@ -195,14 +196,53 @@ impl Replication {
             stop: None,
             finish: None,
         });
-        Self(Arc::new(Shared {
+        let (reported, turn) = Default::default();
+        let new = Self(Arc::new(Shared {
             topic,
             remote,
             until_deleted,
             limiter,
+            losses,
+            reported,
             state,
-            turn: Arc::default(),
-        }))
+            turn,
+        }));
+        new.change(|_| {});
+        new
+    }
+
+    fn link(&self) -> Link<'_> {
+        (self.topic(), self.remote())
+    }
+
+    /// Changes the state, and copies its assessment to the gauges.
+    fn change(&self, change: impl FnOnce(&mut State)) {
+        self.0.state.send_modify(|state| {
+            change(state);
+            let Some(metrics) = &state.metrics else { return };
+            // A running replicator reports to the metrics itself, but knows of no gap.
+            let is_running = matches!(state.phase, Phase::Running(..));
+            metrics.set_blocked(is_running && state.last.gap.is_some());
+            if !is_running {
+                let Assessment { state: now, reason, backlog, .. } = state.assess(self.link());
+                metrics.set_state(now, reason.name());
+                metrics.set_stored(backlog, state.last.quarantine);
+            }
+        });
+    }
+
+    /// Passes on the entries that have expired or gone to quarantine since the last call.
+    pub(super) fn report_losses(&self) {
+        let mut reported = self.0.reported.lock();
+        let Counters { expired, quarantined, .. } = self.0.state.borrow().counters();
+        let before = std::mem::replace(&mut *reported, [expired, quarantined]);
+        self.0.losses.record(self.link(), Cause::Ttl, expired - before[0]);
+        self.0.losses.record(self.link(), Cause::Quarantine, quarantined - before[1]);
+    }
+
+    #[cfg(feature = "pulsar")]
+    pub(super) fn report_skipped(&self, entries: u64) {
+        self.0.losses.record(self.link(), Cause::Skip, entries);
     }
 
     pub(super) fn allows_deletion(&self) -> bool {
@@ -244,7 +284,7 @@ impl Replication {
     /// Ends an attempt to start. It has read the cursor and the pause record, or it has failed and
     /// will be repeated.
     pub(super) fn started(&self, phase: Phase) {
-        self.0.state.send_modify(|state| {
+        self.change(|state| {
             state.reload = false;
             state.enter(phase);
         });
@@ -252,16 +292,16 @@ impl Replication {
 
     /// Adds the replicator's counters to the totals. `why` is its reason before it was shut down.
     pub(super) fn detach(&self, why: &Diagnosis, next: Phase) {
-        self.0.state.send_modify(|state| {
-            state.last.why = stall::describe(why);
-            state.last.backlog = why.why.backlog;
+        self.change(|state| {
             state.take_totals(self.topic());
             state.enter(next);
+            (state.last.why, state.last.backlog) = (describe(why), Some(why.why.backlog));
         });
+        self.report_losses();
     }
 
     pub(super) fn wake(&self) {
-        self.0.state.send_modify(|state| state.enter(Phase::Starting));
+        self.change(|state| state.enter(Phase::Starting));
     }
 
     pub(super) fn set_quarantine(&self, entries: usize) {
@@ -269,8 +309,12 @@ impl Replication {
     }
 
     #[cfg(feature = "pulsar")]
-    pub(super) fn set_gap(&self, gap: Option<String>) {
-        self.0.state.send_modify(|state| state.last.gap = gap);
+    pub(super) fn set_anchor(&self, gap: Option<Gap>, backlog: u64) {
+        self.change(|state| (state.last.gap, state.last.backlog) = (gap, Some(backlog)));
+    }
+
+    pub(super) fn set_loss(&self, loss: Option<String>) {
+        self.0.state.send_modify(|state| state.last.loss = loss);
     }
 
     pub(super) fn count_restart(&self) {
@@ -279,13 +323,15 @@ impl Replication {
 
     /// `failure` replaces the last failure.
     pub(super) fn finish(&self, finish: Finish, failure: Option<String>) {
-        self.0.state.send_modify(|state| {
-            let Progress { why, backlog, failed, .. } = state.progress(self.topic(), self.remote());
-            (state.last.why, state.last.backlog) = (why, backlog);
+        self.change(|state| {
+            let Progress { why, failed, .. } = state.progress(self.link());
             state.take_totals(self.topic());
-            state.enter(failure.or(failed).map_or(Phase::Stopped, Phase::Failed));
-            (state.finish, state.metrics) = (Some(finish), None);
+            state.enter(
+                failure.or(failed).map_or(Phase::Stopped, |it| Phase::Failed(Error::other(it))),
+            );
+            (state.last.why, state.finish) = (why, Some(finish));
         });
+        self.0.state.send_modify(|state| state.metrics = None);
     }
 
     async fn wait_for<T>(&self, condition: impl Fn(&State) -> Option<T>) {
@@ -296,19 +342,17 @@ impl Replication {
 
 impl State {
     fn enter(&mut self, phase: Phase) {
-        if let Phase::Paused(topic, acknowledged) = &self.phase {
-            self.last.backlog = topic.end().since(*acknowledged);
+        if !matches!(self.phase, Phase::Waiting(..)) {
+            self.last.backlog = self.backlog();
         }
-        let kind = |phase: &Phase| (std::mem::discriminant(phase), phase.reason());
+        let kind = |phase: &Phase| match phase {
+            Phase::Waiting(reason, _) => (std::mem::discriminant(phase), Some(*reason)),
+            _ => (std::mem::discriminant(phase), None),
+        };
         if kind(&self.phase) != kind(&phase) {
-            self.since = Instant::now();
+            (self.since, self.failures) = (Instant::now(), 0);
         }
-        // A running replicator reports to the metrics itself.
-        if let Some(metrics) =
-            self.metrics.as_ref().filter(|_| !matches!(phase, Phase::Running(..)))
-        {
-            metrics.set_state(phase.state(), phase.reason());
-        }
+        self.failures = self.failures.saturating_add(matches!(phase, Phase::Failed(_)).into());
         self.phase = phase;
     }
 
@@ -325,33 +369,6 @@ impl State {
     fn is_idle(&self) -> bool {
         let Phase::Idle(topic, acknowledged) = &self.phase else { return false };
         !self.reload && topic.is_quiet_at(*acknowledged)
-    }
-}
-
-impl Phase {
-    /// The state that applies while no replicator provides one.
-    const fn state(&self) -> ReplicationState {
-        match self {
-            Self::Starting | Self::Running(..) => ReplicationState::Starting,
-            Self::Idle(..) => ReplicationState::Idle,
-            Self::Paused(..) => ReplicationState::Paused,
-            Self::OwnedElsewhere(_) => ReplicationState::OwnedElsewhere,
-            Self::Failed(_) => ReplicationState::Retrying,
-            Self::Waiting(wait) => wait.state,
-            Self::Stopped => ReplicationState::Stopped,
-        }
-    }
-
-    const fn reason(&self) -> &'static str {
-        match self {
-            Self::Starting | Self::Running(..) => "starting",
-            Self::Idle(..) => "idle",
-            Self::Paused(..) => "paused",
-            Self::OwnedElsewhere(_) => "owned-elsewhere",
-            Self::Failed(_) => "not-opened",
-            Self::Waiting(wait) => wait.reason,
-            Self::Stopped => "not-running",
-        }
     }
 }
 

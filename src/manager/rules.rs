@@ -1,5 +1,6 @@
 //! Which topics are replicated to which remotes.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -166,6 +167,22 @@ impl Rules {
             Some(_) => vec![Pattern::unchecked("*")],
             None => self.rules.iter().map(|rule| rule.pattern.clone()).collect(),
         }
+    }
+
+    /// The patterns that match none of the topics. A topic may not exist yet, so `*` and an exception count
+    /// only if they look mistaken.
+    pub(super) fn unmatched<'a>(
+        &self,
+        topics: impl Iterator<Item = &'a Arc<str>> + Clone,
+    ) -> Vec<Pattern> {
+        let patterns = self.rules.iter().flat_map(|rule| {
+            let except = rule.except.iter().filter(|it| it.likely_mistake().is_some());
+            except.chain(Some(&rule.pattern).filter(|it| it.to_string() != "*"))
+        });
+        let unmatched = patterns.filter(|it| !topics.clone().any(|topic| it.matches(topic)));
+        BTreeMap::from_iter(unmatched.map(|it| (it.to_string(), it.clone())))
+            .into_values()
+            .collect()
     }
 
     /// What other processes need to know of the rules.

@@ -129,8 +129,10 @@ impl Slots {
         Ok((Slot { slots: self.clone(), key }, replications))
     }
 
-    pub(crate) fn replicator(&self, topic: &str, remote: &str) -> Option<Replicator> {
-        self.replication(topic, remote)?.replicator()
+    pub(crate) fn replications_of(&self, topic: &str) -> Vec<Replication> {
+        let (table, first) = (self.0.lock(), key(topic, ALL_REMOTES));
+        let slots = table.slots.range(first..).take_while(|(found, _)| *found.0 == *topic);
+        slots.filter_map(|(_, replication)| replication.clone()).collect()
     }
 
     pub(super) fn replication(&self, topic: &str, remote: &str) -> Option<Replication> {

@@ -1,44 +1,45 @@
-//! Classifies a replicator's wait reason.
+//! What a supervisor does about a replicator's wait reason.
 
 use std::time::Duration;
 
-use georepl_replicator::{Diagnosis, Ended, Reason, Replicator, State, StopReason, Wake, Why};
+use georepl_replicator::metrics::ReplicationState;
+use georepl_replicator::{Ended, Reason, Replicator, State, StopReason, Wake, Why};
+
+use super::assess::{can_start, describe};
 
 /// A shorter stall is not recorded, so that a brief outage costs no metadata writes.
 const PROLONGED_AFTER: Duration = Duration::from_secs(5);
-/// These take about three seconds.
-const PROLONGED_REFUSALS: u32 = 5;
+/// A busy producer name or a full backlog quota can pass by itself within this time.
+const REFUSED_SECONDS_MAX: u32 = 10;
 
-/// The reason as text, with the command that helps.
-pub(crate) fn describe(why: &Diagnosis) -> String {
-    format!("{why}{}", hint(&why.why))
-}
-
-/// As [`describe`], for a reason that [`is_blocked`].
-pub(super) fn describe_blocked(why: &Why) -> String {
-    format!("{why}{}", hint(why))
-}
-
-fn hint(why: &Why) -> &'static str {
-    match &why.reason {
-        Reason::RemoteNotWritable { message } if message.contains("backlog quota") => {
-            "; if the remote is a region, run georepl status there to see which cursors have a backlog"
-        }
-        Reason::RemoteBehind { watermark: None, .. } => {
-            "; replicate --restore refills an empty remote"
-        }
-        _ => "",
-    }
-}
-
-/// Whether an operator has to act, at the source or at the remote.
-pub(crate) fn needs_operator(why: &Why) -> bool {
-    waits_for_operator(why) || is_remote_full(why)
-}
-
-/// Whether an operator has to act at the source, and a plain start would not help.
+/// Whether the replicator has given up until an operator acts, and a plain start would not help.
 pub(super) fn is_blocked(why: &Why) -> bool {
-    waits_for_operator(why) && !can_start(why)
+    why.wake == Wake::Operator
+        && ReplicationState::of(why) == ReplicationState::Blocked
+        && !can_start(why)
+}
+
+/// Waits until the remote has needed an operator for some time, although the replicator retries.
+/// A failed read counts too if a directory `lacks_bookies`, because only a restart finds them again.
+pub(super) async fn refused_for_long(replicator: &Replicator, lacks_bookies: bool) -> String {
+    let mut polls = 0;
+    loop {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let diagnosis = replicator.diagnose();
+        match diagnosis.why.reason {
+            Reason::Refused { .. } | Reason::RemoteNotWritable { .. }
+                if diagnosis.state() == ReplicationState::Blocked =>
+            {
+                polls += 1
+            }
+            Reason::ReadFailed { .. } if lacks_bookies => polls += 1,
+            Reason::Connecting { .. } | Reason::Rewinding(_) | Reason::Reading => continue,
+            _ => polls = 0,
+        }
+        if polls >= REFUSED_SECONDS_MAX {
+            return describe(&diagnosis);
+        }
+    }
 }
 
 /// Waits for the remote's first response, which reveals data loss on either side even without a
@@ -47,11 +48,11 @@ pub(super) async fn handshake(replicator: &Replicator) -> Result<(), String> {
     let mut state = replicator.watch();
     loop {
         let started = *state.borrow_and_update() == State::Started;
-        let why = replicator.why();
-        if is_blocked(&why) {
-            return Err(describe_blocked(&why));
+        let diagnosis = replicator.diagnose();
+        if is_blocked(&diagnosis.why) {
+            return Err(describe(&diagnosis));
         }
-        if started || is_complete(&why) {
+        if started || is_complete(&diagnosis.why) {
             return Ok(());
         }
         state.changed().await.expect("the replicator owns the sender");
@@ -83,11 +84,6 @@ pub(super) const fn has_crashed(why: &Why) -> bool {
     matches!(why.reason, Reason::Stopped(CursorClosed | LaterOwner(_) | Failed(_)))
 }
 
-/// Whether the replicator is stopped and can be started again.
-pub(super) fn can_start(why: &Why) -> bool {
-    matches!(&why.reason, Reason::Stopped(reason) if reason.may_restart())
-}
-
 /// Whether the replicator has been retrying or waiting long enough to report it.
 pub(super) fn is_prolonged(why: &Why) -> bool {
     until_prolonged(why).is_some_and(|left| left.is_zero())
@@ -98,8 +94,9 @@ pub(super) fn until_prolonged(why: &Why) -> Option<Duration> {
     let retries = match &why.reason {
         Reason::Connecting { failures, .. } => *failures > 0,
         // Each attempt resets `since`.
-        Reason::Refused { times, .. } => {
-            return (*times >= PROLONGED_REFUSALS).then_some(Duration::ZERO);
+        Reason::Refused { .. } => {
+            return (ReplicationState::of(why) == ReplicationState::Blocked)
+                .then_some(Duration::ZERO);
         }
         Reason::RemoteNotWritable { .. }
         | Reason::ReadFailed { .. }
@@ -108,14 +105,4 @@ pub(super) fn until_prolonged(why: &Why) -> Option<Duration> {
         _ => false,
     };
     retries.then(|| PROLONGED_AFTER.saturating_sub(why.since))
-}
-
-fn is_remote_full(why: &Why) -> bool {
-    matches!(why.reason, Reason::RemoteNotWritable { .. })
-}
-
-/// Data loss on either side counts even without a backlog. A deliberate stop does not.
-fn waits_for_operator(why: &Why) -> bool {
-    let deliberate = can_start(why) || is_complete(why);
-    why.wake == Wake::Operator && (why.backlog > 0 || !deliberate)
 }

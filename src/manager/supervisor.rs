@@ -12,24 +12,27 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use georepl_cursor::{ManagedCursor, ManagedLedger, Offset};
+use georepl_cursor::{ManagedCursor, ManagedLedger, Offset, StartAt};
 use georepl_replicator::source::LogSource;
 use georepl_replicator::{
-    EmbeddedTopic, Reason, RemoteProducer, Replicator, SchemaSource, Why, WithSchemas,
+    Diagnosis, EmbeddedTopic, Reason, RemoteProducer, Replicator, WithSchemas,
 };
-use georepl_storage::Backoff;
+use georepl_storage::{Advice, Backoff};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedMutexGuard, watch};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::assess::{self, describe, describe_pause};
 use super::options::Options;
 use super::remote::{Quota, Remote};
 use super::replication::{Finish, Phase, Replication, STOP_TIMEOUT};
 use super::restore::Probe;
 use super::slots::Slot;
-use super::{lookup, loss, monitor, pause, restore, stall, stops};
+use super::{monitor, restore, stall};
 use crate::error::{Error, ErrorKind};
 use crate::region::{Hold, Region};
+use crate::source::TopicSource;
+use crate::source::region::{lookup, loss, pause, stops};
 
 const RESTART: Backoff =
     Backoff { first: Duration::from_secs(1), longest: Duration::from_secs(15) };
@@ -46,17 +49,15 @@ const RECHECK_SPACING: Duration = Duration::from_millis(200);
 const RECHECK_IDLE_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(super) struct Supervisor {
-    pub(super) region: Arc<Region>,
-    #[cfg(feature = "pulsar")]
-    pub(super) pulsar: Option<Arc<georepl_replicator::pulsar::PulsarSource>>,
+    pub(super) source: Arc<dyn TopicSource>,
     pub(super) remote: Remote,
     pub(super) quota: Arc<Quota>,
     pub(super) options: Options,
     /// That of the next replicator.
     pub(super) idle_timeout: Duration,
     pub(super) replication: Replication,
-    /// Keeps the topic from being trimmed until the remote has its cursor.
-    pub(super) hold: Hold,
+    /// Keeps a region's topic from being trimmed until the remote has its cursor.
+    pub(super) hold: Option<Hold>,
     /// Subscribed before each replicator starts. See [`EmbeddedTopic::watch_restores`].
     pub(super) restores: Mutex<Option<watch::Receiver<(u64, bool, u64)>>>,
 }
@@ -75,7 +76,7 @@ enum Next {
     /// Wait for entries after the offset.
     Idle(ManagedLedger, Offset),
     Paused(ManagedLedger),
-    OwnedElsewhere,
+    OwnedElsewhere(Arc<Region>),
     Reload,
     /// The remote has nothing of this source, so the restore can begin.
     Restore,
@@ -101,17 +102,17 @@ enum Outcome {
 
 impl Outcome {
     fn at_stop(replicator: &Replicator) -> Self {
-        match replicator.why() {
-            why if stall::is_blocked(&why) => Self::Blocked(stall::describe_blocked(&why)),
+        match replicator.diagnose() {
+            it if stall::is_blocked(&it.why) => Self::Blocked(describe(&it)),
             _ => Self::Stopped,
         }
     }
 
     /// From the reason for which the monitor has returned.
-    fn of(why: &Why) -> Self {
-        match stall::has_crashed(why) {
-            true => Self::Crashed(why.to_string()),
-            false => Self::Blocked(stall::describe_blocked(why)),
+    fn of(diagnosis: &Diagnosis) -> Self {
+        match stall::has_crashed(&diagnosis.why) {
+            true => Self::Crashed(diagnosis.why.to_string()),
+            false => Self::Blocked(describe(diagnosis)),
         }
     }
 }
@@ -161,7 +162,7 @@ impl Supervisor {
             // Boxed, so that a waiting supervisor is small.
             let next = match Box::pin(self.attempt(was_parked, remote_is_empty)).await {
                 Next::Finish(finish) => return finish,
-                Next::Missing | Next::Retry | Next::OwnedElsewhere
+                Next::Missing | Next::Retry | Next::OwnedElsewhere(_)
                     if self.options.until_drained =>
                 {
                     return Finish::StoppedOrFailed;
@@ -188,7 +189,7 @@ impl Supervisor {
                 () = self.restore_noticed(), if matches!(next, Next::Idle(..) | Next::Retry) => {}
                 () = self.wait(&next, failures) => rechecks = 0,
                 () = self.recheck_due(rechecks), if matches!(next, Next::Idle(..)) => {
-                    rechecks = (rechecks + 1).min(RECHECK_AFTER_TIMEOUTS.len() - 1);
+                    rechecks += 1;
                     self.idle_timeout = self.idle_timeout.min(RECHECK_IDLE_TIMEOUT);
                 }
             }
@@ -217,7 +218,8 @@ impl Supervisor {
     }
 
     fn recheck_delay(&self, rechecks: usize) -> Duration {
-        let delay = self.options.idle_timeout.saturating_mul(RECHECK_AFTER_TIMEOUTS[rechecks]);
+        let timeouts = RECHECK_AFTER_TIMEOUTS[rechecks.min(RECHECK_AFTER_TIMEOUTS.len() - 1)];
+        let delay = self.options.idle_timeout.saturating_mul(timeouts);
         if delay.is_zero() || !self.remote.producer.keeps_watermark() {
             Duration::MAX
         } else {
@@ -231,10 +233,13 @@ impl Supervisor {
             Next::Idle(topic, acknowledged) => topic.wait_while_quiet(*acknowledged).await,
             // No topic grows that far, so this waits until the topic is closed.
             Next::Paused(topic) => topic.wait_while_quiet(Offset::new(u64::MAX)).await,
-            Next::OwnedElsewhere => {
-                Box::pin(self.region.wait_for_release(self.replication.topic())).await;
+            Next::OwnedElsewhere(region) => {
+                Box::pin(region.wait_for_release(self.replication.topic())).await;
             }
-            Next::Missing => drop(timeout(RESTART.first, self.hold.topic_opened()).await),
+            Next::Missing => match &self.hold {
+                Some(hold) => drop(timeout(RESTART.first, hold.topic_opened()).await),
+                None => sleep(RESTART.first).await,
+            },
             Next::Standby(delay) => sleep(delay.mul_f64(1.0 - fastrand::f64() / 4.0)).await,
             Next::Retry | Next::Reconnect => {
                 // The jitter spreads the restarts after a common failure.
@@ -246,16 +251,17 @@ impl Supervisor {
 
     async fn attempt(&self, was_parked: bool, remote_is_empty: bool) -> Next {
         #[cfg(feature = "pulsar")]
-        if let Some(source) = &self.pulsar {
+        if let Some(source) = self.source.pulsar() {
             return Box::pin(self.attempt_pulsar(source)).await;
         }
-        let Self { region, options, replication, .. } = self;
+        let Self { source, options, replication, .. } = self;
+        let region = source.region().expect("a source is Pulsar or a region");
         let started = tokio::select! {
-            started = Box::pin(self.in_turn(self.start(remote_is_empty))) => started,
+            started = Box::pin(self.in_turn(self.start(region, remote_is_empty))) => started,
             // The region completes the opening by itself.
             () = replication.stop_requested() => {
                 if !was_parked && !options.until_deleted {
-                    self.fail("stopped while the topic was being opened; start it again".to_owned());
+                    self.fail(Error::other("stopped while the topic was being opened; start it again"));
                 }
                 return Next::Finish(Finish::StoppedOrFailed);
             }
@@ -268,21 +274,21 @@ impl Supervisor {
             Err(error) => error,
         };
         if error.kind() == ErrorKind::NotFound {
-            return self.missing(error.to_string());
+            return self.missing(error);
         }
         let owner = tokio::select! {
             owner = region.other_owner(replication.topic()) => owner,
             () = replication.stop_requested() => None,
         };
         if let Some(owner) = owner {
-            replication.started(Phase::OwnedElsewhere(owner.to_string()));
-            return Next::OwnedElsewhere;
+            replication.started(Phase::Waiting(assess::Reason::OwnedElsewhere, owner.to_string()));
+            return Next::OwnedElsewhere(region.clone());
         }
-        self.fail(error.to_string());
+        self.fail(error);
         Next::Retry
     }
 
-    fn missing(&self, cause: String) -> Next {
+    fn missing(&self, cause: Error) -> Next {
         if self.options.until_deleted {
             self.replication.started(Phase::Stopped);
             return Next::Finish(Finish::StoppedOrFailed);
@@ -291,14 +297,14 @@ impl Supervisor {
         Next::Missing
     }
 
-    fn fail(&self, cause: String) {
-        if self.replication.progress().failed.as_ref() != Some(&cause) {
+    fn fail(&self, cause: Error) {
+        if self.replication.progress().failed != Some(cause.to_string()) {
             self.warn(&cause);
         }
         self.replication.started(Phase::Failed(cause));
     }
 
-    fn warn(&self, cause: &str) {
+    fn warn(&self, cause: &dyn std::fmt::Display) {
         let (topic, remote) = (self.replication.topic(), self.remote.name());
         tracing::warn!(topic, remote, "replication failed: {cause}");
     }
@@ -314,8 +320,8 @@ impl Supervisor {
         start.await
     }
 
-    async fn start(&self, remote_is_empty: bool) -> Result<Started, Error> {
-        let Self { region, remote, options, replication, .. } = self;
+    async fn start(&self, region: &Region, remote_is_empty: bool) -> Result<Started, Error> {
+        let Self { remote, options, replication, .. } = self;
         // A topic that does not open must not end every retry delay at once.
         *self.restores.lock() = None;
         let embedded = lookup::open_topic(region, replication.topic()).await?;
@@ -326,7 +332,7 @@ impl Supervisor {
             stops::record(&topic, name, None).await;
         }
         let _turn = replication.turn().await;
-        let paused = pause::paused_for(&topic, remote.name()).await.is_some();
+        let paused = pause::paused_for(&topic.properties().await, remote.name()).is_some();
         if options.until_drained
             && !paused
             && let Some(diagnostics) = &remote.diagnostics
@@ -335,13 +341,18 @@ impl Supervisor {
             stops::record(&topic, remote.name(), Some(&error.to_string())).await;
             return Err(error);
         }
-        let cursor = lookup::open_cursor_at(&topic, remote.name(), options.start).await?;
+        let start = match lookup::has_cursor(&topic, remote.name()) {
+            true => StartAt::Earliest,
+            false => options.start.resolve(&topic).await?,
+        };
+        let cursor = lookup::open_cursor(&topic, remote.name(), start).await?;
         if paused {
             cursor.close().await.map_err(Error::other)?;
             replication.set_quarantine(cursor.progress().kept.len());
+            replication.set_loss(loss::unresolved(&cursor));
             replication.started(Phase::Paused(topic.clone(), cursor.mark_delete_offset()));
             return match options.until_drained {
-                true => Err(Error::other(pause::describe(remote.name()))),
+                true => Err(Error::other(describe_pause(remote.name()))),
                 false => Ok(Started::Paused(topic)),
             };
         }
@@ -367,9 +378,8 @@ impl Supervisor {
                 false => producer = probe.insert(Probe::new(producer)).clone(),
             }
         }
-        let schemas = Arc::new(region.schema_store());
-        let replicator =
-            self.run_replicator(cursor.clone(), Some(embedded), producer, schemas).await?;
+        let own = (embedded, region.instance().await.map_err(Error::other)?);
+        let replicator = self.run_replicator(cursor.clone(), Some(own), producer).await?;
         Ok(Started::Running(cursor, replicator, probe))
     }
 
@@ -379,16 +389,16 @@ impl Supervisor {
         diagnostics.is_empty(self.replication.topic()).await
     }
 
+    /// A region's `topic` comes with the region's instance ID.
     async fn run_replicator(
         &self,
         cursor: Arc<dyn LogSource>,
-        topic: Option<EmbeddedTopic>,
+        topic: Option<(EmbeddedTopic, u64)>,
         mut producer: Arc<dyn RemoteProducer>,
-        schemas: Arc<dyn SchemaSource>,
     ) -> Result<Replicator, Error> {
-        let Self { region, remote, quota, options, replication, .. } = self;
+        let Self { source, remote, quota, options, replication, .. } = self;
         let mut builder =
-            Replicator::builder(remote.config(region.name(), replication.topic(), options))
+            Replicator::builder(remote.config(source.name(), replication.topic(), options))
                 .forward(options.forward)
                 .message_ttl(options.ttl)
                 .idle_timeout(self.idle_timeout)
@@ -396,12 +406,12 @@ impl Supervisor {
                 .rate_limiter(quota.limiter.clone())
                 .memory(quota.memory.clone())
                 .metrics(replication.metrics());
-        if let Some(topic) = topic {
-            builder = builder.region_topic(topic, region.instance().await.map_err(Error::other)?);
+        if let Some((topic, instance)) = topic {
+            builder = builder.region_topic(topic, instance);
         }
         // Pulsar, which keeps no watermark, registers schemas through its own protocol.
         if producer.keeps_watermark() {
-            producer = Arc::new(WithSchemas::new(producer, remote.names.schemas(schemas)));
+            producer = Arc::new(WithSchemas::new(producer, remote.names.schemas(source.schemas())));
         }
         let replicator = builder.build(cursor, producer).await.map_err(Error::other)?;
         replicator.start();
@@ -438,16 +448,20 @@ impl Supervisor {
             }
             (Outcome::Outdated, _) => (reason, Phase::Starting, Next::Reload),
             (Outcome::Blocked(cause), _) => {
-                (reason, Phase::Failed(loss::with_unrecoverable(cause.clone(), cursor)), stopped)
+                let notes = loss::notes(cursor).into_iter().filter(|note| !cause.contains(note));
+                let cause = notes.fold(cause.clone(), |text, note| format!("{text}; {note}"));
+                (reason, Phase::Failed(Error::advised(Advice::GiveUp, cause)), stopped)
             }
-            (Outcome::Crashed(cause), _) => (reason, Phase::Failed(cause.clone()), Next::Retry),
+            (Outcome::Crashed(cause), _) => {
+                (reason, Phase::Failed(Error::other(cause)), Next::Retry)
+            }
             (Outcome::Parked { .. } | Outcome::RemoteIsEmpty, Err(error)) => {
-                (None, Phase::Failed(error.to_string()), Next::Retry)
+                (None, Phase::Failed(Error::other(error)), Next::Retry)
             }
             (Outcome::Drained | Outcome::Stopped, Err(error)) => {
                 stops::record(topic, remote, Some(&error.to_string())).await;
-                self.warn(&error.to_string());
-                self.replication.detach(&why, Phase::Failed(error.to_string()));
+                self.warn(&error);
+                self.replication.detach(&why, Phase::Failed(Error::other(error)));
                 return stopped;
             }
             (Outcome::Drained, Ok(())) => {
@@ -486,7 +500,7 @@ impl Supervisor {
             }
             outcome = self.drain_region(topic, replicator), if options.until_drained => outcome,
             () = replication.stop_requested() => Outcome::at_stop(replicator),
-            why = monitor::run(record, replicator, options.stop_when_blocked) => Outcome::of(&why),
+            why = monitor::run(record, (replicator, replication), options.stop_when_blocked) => Outcome::of(&why),
             () = self.loss_outdated(replicator) => Outcome::Outdated,
             turn = self.park(replicator) => Outcome::Parked { _turn: turn },
         }
@@ -507,7 +521,8 @@ impl Supervisor {
     /// A restore ends with the subscriptions in the backup.
     #[cfg_attr(not(feature = "pulsar"), expect(unused_variables))]
     async fn drain_region(&self, topic: &ManagedLedger, replicator: &Replicator) -> Outcome {
-        let outcome = drain(replicator).await;
+        let lacks_bookies = self.source.region().is_some_and(|it| !it.missing().is_empty());
+        let outcome = drain(replicator, lacks_bookies).await;
         #[cfg(feature = "pulsar")]
         if matches!(outcome, Outcome::Drained)
             && let Err(error) = Box::pin(self.restore_subscriptions(topic)).await
@@ -543,8 +558,12 @@ impl Supervisor {
     }
 }
 
-async fn drain(replicator: &Replicator) -> Outcome {
-    match stall::drained(replicator).await {
+async fn drain(replicator: &Replicator, lacks_bookies: bool) -> Outcome {
+    let drained = tokio::select! {
+        drained = stall::drained(replicator) => drained,
+        cause = stall::refused_for_long(replicator, lacks_bookies) => return Outcome::Blocked(cause),
+    };
+    match drained {
         Ok(verified) => verified.map_or_else(Outcome::Blocked, |()| Outcome::Drained),
         Err(ended) => Outcome::Crashed(ended.reason.to_string()),
     }

@@ -9,12 +9,14 @@ use georepl_cursor::{
     ChangeError, CloseError, DeleteError, EntryCache, ManagedLedger, ManagedLedgerConfig, Refusal,
     Retention, topic_exists, topics,
 };
-use georepl_replicator::{EmbeddedSchemas, EmbeddedTopic, EmbeddedTopicConfig, EmbeddedTopics};
+use georepl_replicator::{
+    EmbeddedSchemas, EmbeddedTopic, EmbeddedTopicConfig, EmbeddedTopics, OpenError,
+};
 use georepl_storage::autorecovery::{self, AutoRecovery};
 use georepl_storage::fault::FaultTransport;
 use georepl_storage::{
-    BookieRegistry, ClientConfig, EmbeddedStore, LedgerClient, MemoryBookieRegistry, MemoryBookies,
-    MetadataError, MetadataStore, QuorumSizes, RegisteredBookie,
+    Advice, BookieRegistry, ClientConfig, EmbeddedStore, LedgerClient, MemoryBookieRegistry,
+    MemoryBookies, MetadataError, MetadataStore, QuorumSizes, RegisteredBookie,
 };
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
@@ -28,6 +30,7 @@ use super::tenure::Tenure;
 use super::topics::Topics;
 use super::trimming::{Aging, aged_after, note_time, trim_periodically};
 use super::{binding, cluster, orphans, repair};
+use crate::error::Error;
 
 /// A region. Its topics are made when they are first asked for, and kept. After a storage outage a topic
 /// resumes by itself, and its handles and cursors stay valid. On a cluster, a topic that another process has had while
@@ -345,7 +348,12 @@ impl Region {
     /// # Errors
     /// What is wrong, for people.
     pub async fn existing_topic(&self, name: &str) -> Result<Option<EmbeddedTopic>, Arc<str>> {
-        match topic_exists(&*self.store, name).await.map_err(message)? {
+        self.open_existing(name).await.map_err(message)
+    }
+
+    /// As [`existing_topic`](Self::existing_topic), with the error's advice.
+    pub(crate) async fn open_existing(&self, name: &str) -> Result<Option<EmbeddedTopic>, Error> {
+        match topic_exists(&*self.store, name).await.map_err(Error::other)? {
             true => self.topic_or(name, Absent::Refuse).await,
             false => Ok(None),
         }
@@ -474,23 +482,28 @@ impl EmbeddedTopics for Region {
     }
 
     async fn topic(&self, name: &str) -> Result<EmbeddedTopic, Arc<str>> {
-        Ok(self.topic_or(name, Absent::Create).await?.expect("a missing topic is created"))
+        let topic = self.topic_or(name, Absent::Create).await.map_err(message)?;
+        Ok(topic.expect("a missing topic is created"))
+    }
+
+    async fn topic_to_receive(&self, name: &str) -> Result<EmbeddedTopic, OpenError> {
+        match self.topic_or(name, Absent::Create).await {
+            Ok(topic) => Ok(topic.expect("a missing topic is created")),
+            Err(error) if error.is_permanent() => Err(OpenError::NotWritable(message(error))),
+            Err(error) => Err(OpenError::Unreachable(message(error))),
+        }
     }
 }
 
 impl Region {
-    async fn topic_or(
-        &self,
-        name: &str,
-        absent: Absent,
-    ) -> Result<Option<EmbeddedTopic>, Arc<str>> {
-        let mut place = self.topics.hold(name).await.map_err(message)?;
+    async fn topic_or(&self, name: &str, absent: Absent) -> Result<Option<EmbeddedTopic>, Error> {
+        let mut place = self.topics.hold(name).await.map_err(Error::other)?;
         let failed = match &*place {
             None => None,
             Some(topic) => match topic.ledger().lasting_refusal() {
                 // The ownership lease may have expired with its session. A new owner then fences this one.
                 None | Some(Refusal::Terminated { .. }) => {
-                    if self.tenure.has_kept(name).await? {
+                    if self.tenure.has_kept(name).await.map_err(Error::other)? {
                         return Ok(Some(topic.clone()));
                     }
                     // Another process may have owned the topic meanwhile, so this handle may be stale.
@@ -500,13 +513,13 @@ impl Region {
                     place.take()
                 }
                 Some(refusal) if !self.tenure.opens_again(&refusal) => {
-                    return Err(message(refusal));
+                    return Err(Error::advised(Advice::GiveUp, refusal));
                 }
                 Some(_) => Some(topic.clone()),
             },
         };
-        self.before_write().await?;
-        self.in_time(self.holds.load(&*self.store)).await?;
+        self.before_write().await.map_err(Error::other)?;
+        self.in_time(self.holds.load(&*self.store)).await.map_err(Error::other)?;
         // Followers then wait for the place, which is held until the topic is open.
         self.topic_opened.notify_waiters();
         let (client, store, mut settings) =
@@ -523,7 +536,7 @@ impl Region {
                     Ok(()) | Err(CloseError::Fenced { .. }) => {}
                     Err(error @ CloseError::Lost { .. }) => {
                         *place = Some(failed.clone());
-                        return Err(message(error));
+                        return Err(Error::advised(Advice::GiveUp, error));
                     }
                     // Given up for a later owner, who may have deleted the ledgers that it would close.
                     Err(error) if place.is_none() => {
@@ -532,14 +545,14 @@ impl Region {
                             "giving up a topic that failed to close: {error}"
                         );
                     }
-                    Err(error) => return Err(message(error)),
+                    Err(error) => return Err(Error::other(error)),
                 }
             }
             let opened = match tenure.claim(&name).await {
                 Ok(Claimed::Before | Claimed::Anew) => {
                     open_topic(&name, absent, client, store, settings, &holds).await
                 }
-                Err(error) => Err(error),
+                Err(error) => Err(Error::other(error)),
             };
             match &opened {
                 Ok(Some(topic)) => {
@@ -552,7 +565,7 @@ impl Region {
             }
             opened
         });
-        opening.await.unwrap_or_else(|error| Err(message(error)))
+        opening.await.unwrap_or_else(|error| Err(Error::other(error)))
     }
 }
 
@@ -563,19 +576,21 @@ async fn open_topic(
     store: Arc<dyn MetadataStore>,
     settings: Settings,
     holds: &Holds,
-) -> Result<Option<EmbeddedTopic>, Arc<str>> {
+) -> Result<Option<EmbeddedTopic>, Error> {
     // It may have been deleted while the caller waited for its lock or its ownership.
-    if absent == Absent::Refuse && !topic_exists(&*store, name).await.map_err(message)? {
+    if absent == Absent::Refuse && !topic_exists(&*store, name).await.map_err(Error::other)? {
         return Ok(None);
     }
-    let log = ManagedLedger::open(name, client, store, settings.ledgers).await.map_err(message)?;
+    let log = ManagedLedger::open(name, client, store, settings.ledgers).await;
+    let log = log.map_err(|error| Error::advised(error.advice(), error))?;
     holds.guard(&log);
     log.set_entry_cache(&settings.cache.0);
-    let opened = EmbeddedTopic::open(log.clone(), settings.topics).await.map_err(message);
+    let opened = EmbeddedTopic::open(log.clone(), settings.topics).await;
+    let opened = opened.map_err(|error| Error::advised(error.advice(), error));
     if let Err(error) = &opened {
         // The caller gets the error of the open, because that is the cause.
         if let Err(unclosed) = log.close().await {
-            return Err(message(format!(
+            return Err(Error::other(format!(
                 "{error}; closing its managed ledger also failed: {unclosed}"
             )));
         }

@@ -3,12 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use georepl_cursor::{ManagedLedger, Refusal, StoredTopic};
+use georepl_cursor::{ManagedLedger, OpenError, Refusal, StoredTopic};
+use georepl_replicator::EmbeddedTopic;
+use georepl_storage::Advice;
 
 use super::error::message;
 use super::handle::Region;
 use super::owners::ClaimError;
 use super::tenure::Tenure;
+use crate::error::Error;
 
 /// How often a follower looks for entries that another process has appended.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -28,7 +31,22 @@ impl Region {
     /// # Errors
     /// A message with the cause, also if another process owns the topic.
     pub async fn inspect_topic(&self, name: &str) -> Result<Option<ManagedLedger>, Arc<str>> {
+        self.inspect(name).await.map_err(message)
+    }
+
+    /// As [`inspect_topic`](Self::inspect_topic), with the error's advice.
+    pub(crate) async fn inspect(&self, name: &str) -> Result<Option<ManagedLedger>, Error> {
         self.view(name, OwnedElsewhere::Fail).await
+    }
+
+    /// The topic, if this process has it open.
+    pub(crate) async fn open_handle(&self, name: &str) -> Option<EmbeddedTopic> {
+        self.topics.hold(name).await.ok()?.clone().filter(|topic| is_live(topic.ledger()))
+    }
+
+    /// The open topics that no operation has locked. It does not wait.
+    pub(crate) fn open_handles(&self) -> Vec<EmbeddedTopic> {
+        self.topics.places().iter().filter_map(|place| place.try_lock().ok()?.clone()).collect()
     }
 
     /// Waits until a read-only view of the topic may be out of date, and returns a current handle. A topic that another
@@ -56,18 +74,19 @@ impl Region {
             Err(_) => self.view(name, OwnedElsewhere::Tail).await,
             view => view,
         }
+        .map_err(message)
     }
 
     async fn view(
         &self,
         name: &str,
         elsewhere: OwnedElsewhere,
-    ) -> Result<Option<ManagedLedger>, Arc<str>> {
+    ) -> Result<Option<ManagedLedger>, Error> {
         // Held to the end, so that this process does not open the topic meanwhile.
-        let place = self.topics.hold(name).await.map_err(message)?;
+        let place = self.topics.hold(name).await.map_err(Error::other)?;
         if let Some(ledger) = place.as_ref().map(|topic| topic.ledger()) {
             if let Some(lost @ Refusal::Lost { .. }) = ledger.refusal() {
-                return Err(message(lost));
+                return Err(Error::advised(Advice::GiveUp, lost));
             }
             if matches!(self.tenure, Tenure::Claims(_)) {
                 // It marks a superseded handle as fenced.
@@ -77,8 +96,9 @@ impl Region {
                 return Ok(Some(ledger.clone()));
             }
         }
+        let advised = |error: OpenError| Error::advised(error.advice(), error);
         let stored = StoredTopic::read(name, self.client.clone(), self.store()).await;
-        let Some(stored) = stored.map_err(message)? else { return Ok(None) };
+        let Some(stored) = stored.map_err(advised)? else { return Ok(None) };
         let unowned = match &self.tenure {
             Tenure::Claims(owners) => owners.check_free(name).await,
             Tenure::Memory | Tenure::Directory(_) => Ok(()),
@@ -89,9 +109,9 @@ impl Region {
             Err(ClaimError::Held(_)) if elsewhere == OwnedElsewhere::Tail => {
                 stored.tail(config).await
             }
-            Err(error) => return Err(message(error)),
+            Err(error) => return Err(Error::other(error)),
         };
-        view.map(Some).map_err(message)
+        view.map(Some).map_err(advised)
     }
 }
 

@@ -114,8 +114,7 @@ fn remote_is_listed_and_removed_only_with_yes() {
     site.replicate();
     site.publish(&["two", "three"]);
     let listed = || report(&site.on_west(&["remote", "list", "--json"]))["remotes"].clone();
-    let east =
-        json!([{ "remote": "east", "topics": 1, "replicating": 0, "paused": 0, "backlog": 2 }]);
+    let east = json!([{ "remote": "east", "topics": 1, "replicating": 0, "paused": 0, "stuck": 1, "backlog": 2 }]);
     assert_refused(&site.on_west(&["remote", "remove", "east"]), 4, "2 entries in the backlog");
     assert_refused(&site.on_west(&["remote", "remove", "eats", "--yes"]), 1, "georepl remote list");
     let plan = site.on_west(&["remote", "remove", "east", "--dry-run"]);

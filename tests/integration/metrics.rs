@@ -303,8 +303,12 @@ async fn manager_reports_idle_paused_and_stopped_replications() {
 
     manager.apply(rules).await.unwrap();
     publish(7).await;
-    assert_eq!(reported("stopped"), (1.0, 507.0));
+    assert_eq!(reported("paused"), (1.0, 507.0));
     assert_age(value(&recorder, "oldest_age_seconds", ""), 2 * HOUR - TICK);
+
+    Admin::new(manager.clone()).resume(ORDERS, "east").await.unwrap();
+    publish(1).await;
+    assert_eq!(reported("blocked"), (1.0, 508.0));
 }
 
 #[tokio::test(start_paused = true)]

@@ -145,6 +145,8 @@ async fn messages_that_retention_deleted_too_early_block_until_a_seek() {
     pair.west.state().start = 4;
     let reason = stalled(&replicator).await.to_string();
     assert!(reason.contains("deleted messages 0 to 3 before they were replicated"), "{reason}");
+    assert_eq!(replicator.why().wake, georepl::replicator::Wake::Operator);
+    assert_eq!(replicator.diagnose().state(), georepl::manager::State::Blocked);
     assert_eq!(replicator.seek(StartAt::Earliest).await, Ok(4));
     drained(&replicator).await;
     assert_eq!(pair.replicated(), [4, 5]);

@@ -70,6 +70,12 @@ impl StoredTopic {
         Ok(Some(Self { cursors: Some(cursors), store: topic.store.read_only(), ..topic }))
     }
 
+    /// The names of its cursors, and of its properties.
+    #[doc(hidden)]
+    pub fn names(&self) -> (impl Iterator<Item = &String>, impl Iterator<Item = &String>) {
+        (self.cursors.iter().flat_map(BTreeMap::keys), self.record.properties.keys())
+    }
+
     /// Opens a read-only view. The view creates and deletes nothing, and does not see later changes. Its only write is
     /// the recovery of a ledger that was left open. Read its cursors with
     /// [`ManagedCursor::inspect`](crate::ManagedCursor::inspect).

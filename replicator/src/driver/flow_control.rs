@@ -65,8 +65,7 @@ impl Replicator {
     /// Like [`Replicator::why`], with the reasons that [`Reason`](crate::Reason) cannot express.
     pub fn diagnose(&self) -> Diagnosis {
         let shared = self.shared();
-        let machine = shared.machine.lock();
-        machine.diagnose(shared.clock.now(), shared.source.backlog())
+        shared.diagnose(&shared.machine.lock())
     }
 
     /// Whether the idle timeout has closed the session, and there is no backlog.

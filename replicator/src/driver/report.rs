@@ -3,10 +3,12 @@
 use std::sync::Arc;
 
 use super::{Replicator, Shared, Task};
-use crate::metrics::{Backlog, Observed, ReplicationState, Status};
+use crate::machine::Machine;
+use crate::metrics::{Backlog, Observed, Status};
+use crate::producer::Prepared;
 use crate::source::LogSource;
 use crate::stats::ReplicatorStats;
-use crate::why::Wait;
+use crate::why::{Diagnosis, Reason, Wake};
 use crate::window::Window;
 
 impl Replicator {
@@ -46,6 +48,17 @@ impl Task {
     }
 }
 
+impl Shared {
+    /// Entries are acknowledged under the machine's lock, so the backlog belongs to the reason.
+    pub(super) fn diagnose(&self, machine: &Machine<Prepared>) -> Diagnosis {
+        let mut diagnosis = machine.diagnose(self.clock.now(), self.source.backlog());
+        if matches!(diagnosis.why.reason, Reason::ReadFailed { .. }) && self.source.is_overtaken() {
+            diagnosis.why.wake = Wake::Operator;
+        }
+        diagnosis
+    }
+}
+
 impl Observed for Shared {
     fn source(&self) -> Arc<dyn LogSource> {
         self.source.clone()
@@ -53,12 +66,9 @@ impl Observed for Shared {
 
     fn status(&self) -> Status {
         let machine = self.machine.lock();
-        let diagnosis = machine.diagnose(self.clock.now(), self.source.backlog());
+        let diagnosis = self.diagnose(&machine);
         Status {
-            state: match diagnosis.wait {
-                Some(Wait::Idle) => ReplicationState::Idle,
-                _ => ReplicationState::of(&diagnosis.why),
-            },
+            state: diagnosis.state(),
             reason: diagnosis.name(),
             connected: machine.connected(),
             window_bytes: machine.window().map_or(0, Window::bytes),

@@ -53,6 +53,7 @@ struct State {
     cursor: Option<(WeakManagedLedger, Box<str>)>,
     /// Its state and reason apply while there is no replicator.
     status: Status,
+    is_blocked: bool,
     entries: u64,
     bytes: u64,
     ages: Ages,
@@ -95,6 +96,23 @@ impl ReplicationMetrics {
         if known.replicator.take().is_some() {
             known.change_source();
         }
+    }
+
+    /// Reports what the source has stored while no replicator runs. A watched cursor overrides the backlog.
+    #[doc(hidden)]
+    pub fn set_stored(&self, backlog: Option<u64>, quarantined: usize) {
+        let Tracker { series, clock, state } = &*self.tracker;
+        let mut state = state.lock();
+        state.status.quarantined = quarantined as u64;
+        if let Some(entries) = backlog.filter(|_| state.cursor.is_none()) {
+            state.advance(series, clock.now(), Offset::ZERO, entries);
+        }
+    }
+
+    /// Reports the state `blocked` for a cause that a running replicator does not know.
+    #[doc(hidden)]
+    pub fn set_blocked(&self, is_blocked: bool) {
+        self.tracker.state.lock().is_blocked = is_blocked;
     }
 
     /// The backlog, without waiting for storage. The size of a moving backlog is an estimate. If the oldest entry was not
@@ -159,6 +177,7 @@ impl Tracker {
             replicator: None,
             cursor: None,
             status: Status { state: ReplicationState::Starting, reason: "starting", ..STOPPED },
+            is_blocked: false,
             entries: 0,
             bytes: 0,
             ages: Ages::default(),
@@ -168,11 +187,15 @@ impl Tracker {
     }
 
     pub(super) fn status(&self) -> Status {
-        let (replicator, status) = {
+        let (replicator, status, is_blocked) = {
             let state = self.state.lock();
-            (state.replicator.clone(), state.status)
+            (state.replicator.clone(), state.status, state.is_blocked)
         };
-        replicator.and_then(|it| it.upgrade()).map_or(status, |it| it.status())
+        let status = replicator.and_then(|it| it.upgrade()).map_or(status, |it| it.status());
+        Status {
+            state: if is_blocked { ReplicationState::Blocked } else { status.state },
+            ..status
+        }
     }
 
     pub(super) fn backlog(&self) -> Backlog {
@@ -181,11 +204,13 @@ impl Tracker {
         Backlog { entries: state.entries, bytes: state.bytes, oldest_age }
     }
 
-    /// Marks a replication whose handles were all dropped as stopped. Returns whether its cursor still exists.
+    /// Marks a replication whose handles were all dropped as stopped, unless it has failed. Returns whether its cursor still exists.
     pub(super) fn abandon(&self) -> bool {
         {
             let mut state = self.state.lock();
-            state.status = Status { quarantined: state.status.quarantined, ..STOPPED };
+            if state.status.state != ReplicationState::Blocked {
+                state.status = Status { quarantined: state.status.quarantined, ..STOPPED };
+            }
         }
         matches!(self.log(), Log::Topic(..))
     }

@@ -1,6 +1,9 @@
 //! The coarse state of a replication.
 
-use crate::why::{Reason, StopReason, Wake, Why};
+use crate::why::{Diagnosis, Reason, StopReason, Wait, Wake, Why};
+
+/// An entry that was rejected this often will not pass by itself. The attempts take about three seconds.
+const REFUSALS_UNTIL_BLOCKED: u32 = 5;
 
 /// What a replication is doing. The wait reason has the detail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, serde::Serialize)]
@@ -38,14 +41,16 @@ impl ReplicationState {
         Self::Stopped,
     ];
 
-    /// The state of a replicator with this wait reason.
+    /// The state of a replicator with this wait reason. [`Diagnosis::state`] is more exact.
     pub fn of(why: &Why) -> Self {
         use StopReason::{Drained, NotStarted, RemoteTerminated, Requested};
         match why.reason {
             Reason::Stopped(NotStarted | Requested | Drained) | Reason::Stopping => Self::Stopped,
             Reason::Stopped(RemoteTerminated(_)) if why.backlog == 0 => Self::Stopped,
             _ if why.wake == Wake::Operator => Self::Blocked,
-            Reason::RemoteNotWritable { .. } => Self::Blocked,
+            Reason::Unexplained => Self::Blocked,
+            Reason::RemoteNotWritable { .. }
+            | Reason::Refused { times: REFUSALS_UNTIL_BLOCKED.., .. } => Self::Blocked,
             Reason::Connecting { failures: 0, .. } => Self::Starting,
             Reason::Connecting { .. }
             | Reason::Refused { .. }
@@ -66,6 +71,18 @@ impl ReplicationState {
             Self::Paused => "paused",
             Self::OwnedElsewhere => "owned-elsewhere",
             Self::Stopped => "stopped",
+        }
+    }
+}
+
+impl Diagnosis {
+    /// The replicator's state. It is [`Blocked`](ReplicationState::Blocked) if an operator has to act.
+    pub fn state(&self) -> ReplicationState {
+        match self.why.reason {
+            _ if self.loss.is_some() => ReplicationState::Blocked,
+            _ if self.wait == Some(Wait::Idle) => ReplicationState::Idle,
+            Reason::Refused { .. } if self.quarantines => ReplicationState::Retrying,
+            _ => ReplicationState::of(&self.why),
         }
     }
 }

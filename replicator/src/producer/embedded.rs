@@ -125,6 +125,8 @@ struct State {
     /// Boxed, because the map allocates eleven values at once.
     sources: BTreeMap<Arc<str>, Box<Inbound>>,
     history: History,
+    /// When each source's last entry was stored, in Unix milliseconds.
+    arrived: BTreeMap<Arc<str>, u64>,
     returns: Returns,
     /// Entries and bytes since the last checkpoint.
     unkept: (u64, u64),
@@ -449,6 +451,12 @@ pub trait EmbeddedTopics: Send + Sync {
     /// What is wrong, for people.
     async fn topic(&self, name: &str) -> Result<EmbeddedTopic, Arc<str>>;
 
+    /// As [`topic`](Self::topic), for a session. [`OpenError::NotWritable`] means that an operator has to act.
+    #[doc(hidden)]
+    async fn topic_to_receive(&self, name: &str) -> Result<EmbeddedTopic, OpenError> {
+        self.topic(name).await.map_err(OpenError::Unreachable)
+    }
+
     /// Where the schemas that other regions send are registered. By default they are not.
     fn schemas(&self) -> Option<EmbeddedSchemas> {
         None
@@ -481,11 +489,8 @@ impl RemoteProducer for EmbeddedRemote {
         opening: Opening,
         events: SessionEvents,
     ) -> Result<OpenedSession, OpenError> {
-        let topic = self.topics.topic(&opening.source.topic).await;
-        topic
-            .map_err(OpenError::Unreachable)?
-            .open_session(opening, events, self.topics.schemas())
-            .await
+        let topic = self.topics.topic_to_receive(&opening.source.topic).await?;
+        topic.open_session(opening, events, self.topics.schemas()).await
     }
 }
 

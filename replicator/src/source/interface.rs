@@ -106,6 +106,11 @@ pub trait LogSource: Send + Sync + 'static {
     /// unknown. See [`Frame::timestamp_ms`](crate::message::Frame::timestamp_ms).
     async fn timestamp_ms(&self, offset: Offset) -> Option<u64>;
 
+    /// Whether retention has deleted the first unacknowledged entry, so that reads fail until an operator seeks.
+    fn is_overtaken(&self) -> bool {
+        false
+    }
+
     /// Whether entries keep the clusters that have forwarded them. Forwarding needs that path to prevent loops.
     fn keeps_paths(&self) -> bool {
         true

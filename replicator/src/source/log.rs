@@ -310,6 +310,10 @@ impl LogSource for LogCursor {
         false
     }
 
+    fn is_overtaken(&self) -> bool {
+        self.acknowledged().get() < self.log.start()
+    }
+
     async fn acquire(&self) -> Result<u64, SourceError> {
         let acquire = |state: &mut State| {
             state.owner += 1;

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::{Why, counted};
+use super::{Reason, Why, counted};
 
 /// What a replicator waits for, where its [`Reason`](super::Reason) is only the nearest match.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -47,6 +47,10 @@ pub struct Diagnosis {
     pub why: Why,
     /// The exact reason, where `why` cannot express it. None of these needs an operator.
     pub wait: Option<Wait>,
+    /// Whether further rejections of an entry put it in quarantine.
+    pub(crate) quarantines: bool,
+    /// The data loss that an earlier handshake found, unless `why` reports it.
+    pub(crate) loss: Option<Reason>,
 }
 
 impl Diagnosis {
@@ -63,13 +67,16 @@ impl Diagnosis {
 
 impl From<Why> for Diagnosis {
     fn from(why: Why) -> Self {
-        Self { why, wait: None }
+        Self { why, wait: None, quarantines: false, loss: None }
     }
 }
 
 impl fmt::Display for Diagnosis {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Some([_, cause, wake_up]) = self.wait.map(Wait::words) else { return self.why.fmt(f) };
+        let Some([_, cause, wake_up]) = self.wait.map(Wait::words) else {
+            self.why.fmt(f)?;
+            return self.loss.iter().try_for_each(|loss| write!(f, "; {loss}"));
+        };
         let behind = counted(self.why.backlog, "entry", "entries");
         write!(f, "{behind} behind: {cause}, for {:.1} s; {wake_up}", self.why.since.as_secs_f64())
     }

@@ -15,9 +15,9 @@ use tokio::sync::watch;
 
 pub use self::reports::{Ensemble, FragmentCheck, LedgerCheck, LedgerInfo, Quorums, Replicas};
 use super::Admin;
-use super::mode::Mode;
 use super::status::BookieState;
 use crate::error::{Error, ErrorKind};
+use crate::source::Mode;
 
 const CONCURRENT_METADATA_READS: usize = 64;
 
@@ -31,7 +31,7 @@ pub struct Ledgers {
 }
 
 impl Admin {
-    /// The ledgers of the region's storage.
+    /// The ledgers of the region's storage. A Pulsar source has none.
     pub fn ledgers(&self) -> Ledgers {
         let ledgers = Ledgers::new(self.region().client().clone(), self.region().store());
         Ledgers { admin: Some(self.clone()), ..ledgers }
@@ -149,7 +149,9 @@ impl Ledgers {
         let reader = if mode.applies() {
             let intact = assume_intact.to_vec();
             let recovery = self.client.recover_assuming_intact(ledger, password, intact, progress);
-            recovery.await.map_err(Error::other)?
+            let reader = recovery.await.map_err(Error::other)?;
+            tracing::warn!(%ledger, ?assume_intact, "an operator recovered the ledger");
+            reader
         } else {
             self.client.open(ledger, password).await.map_err(Error::other)?
         };
@@ -189,6 +191,7 @@ impl Ledgers {
         }
         if mode.applies() {
             self.client.delete(ledger).await.map_err(Error::other)?;
+            tracing::warn!(%ledger, entries = info.entries, "an operator deleted the ledger");
         }
         Ok(info)
     }

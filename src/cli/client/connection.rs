@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use georepl::Absent;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::de::DeserializeOwned;
@@ -14,8 +13,10 @@ use crate::cli::args::Output;
 use crate::cli::exit::Health;
 use crate::cli::interrupt::Interrupt;
 use crate::config::Location;
-use crate::control::framing::{self, Duplex, Frame, FramingError, Inbox, Outbox};
-use crate::control::protocol::{Command, Purpose, Reply, Request};
+pub(super) use crate::control::client::Response;
+use crate::control::client::{self, ClientError};
+use crate::control::framing::{Duplex, Frame, Inbox, Outbox};
+use crate::control::protocol::{Command, Purpose, Request};
 use crate::control::{
     ATTACH_TIMEOUT, Attached, Exit, Failure, LedgerServer, Owner, RETRY_DELAY, attach,
 };
@@ -31,13 +32,6 @@ pub(super) struct Connection {
     pub(super) outbox: Outbox,
     pub(super) interrupt: Interrupt,
     interrupted: bool,
-}
-
-/// What the owner sends while it runs a command.
-pub(super) enum Response {
-    Data(Bytes),
-    Progress(Value),
-    Done(Value),
 }
 
 /// Runs a command on an existing region and prints its report.
@@ -90,11 +84,16 @@ pub(super) async fn with_connection<R>(
                     }
                 },
             };
-        match Connection::open(location, stream, &request, interrupt.clone()).await {
-            Ok(Ok(mut connection)) => break (exchange(&mut connection).await, owner),
-            Ok(Err(refused)) => break (Err(refused), owner),
+        match client::send(location, stream, &request).await {
+            Ok((inbox, outbox)) => {
+                let location = location.clone();
+                let mut connection =
+                    Connection { location, inbox, outbox, interrupt, interrupted: false };
+                break (exchange(&mut connection).await, owner);
+            }
+            Err(ClientError::Failed(failure)) => break (Err(failure), owner),
             Err(error) if owner.is_some() || start.elapsed() > timeout => {
-                break (Err(error.into()), owner);
+                break (Err(Failure::new(Exit::Unreachable, error)), owner);
             }
             // The owner was exiting.
             Err(_) => tokio::time::sleep(RETRY_DELAY).await,
@@ -106,33 +105,6 @@ pub(super) async fn with_connection<R>(
 }
 
 impl Connection {
-    /// The outer error is a broken connection, which is worth a retry. The inner one is final.
-    async fn open(
-        location: &Location,
-        stream: Box<dyn Duplex>,
-        request: &Request,
-        interrupt: Interrupt,
-    ) -> Result<Result<Self, Failure>, FramingError> {
-        let handshake = async {
-            let (mut inbox, outbox) = framing::send_request(stream, request).await?;
-            let Some(Frame::Json(first)) = inbox.next().await? else {
-                return Err(FramingError::Invalid("no response".into()));
-            };
-            let location = location.clone();
-            match framing::parse(&first)? {
-                Reply::Accepted => {
-                    Ok(Ok(Self { location, inbox, outbox, interrupt, interrupted: false }))
-                }
-                Reply::Failed(failure) => Ok(Err(failure)),
-                Reply::Progress(_) | Reply::Done(_) => {
-                    Err(FramingError::Invalid("unexpected response".into()))
-                }
-            }
-        };
-        let opened = tokio::time::timeout(framing::HANDSHAKE_TIMEOUT, handshake).await;
-        opened.unwrap_or_else(|_| Ok(Err(framing::timed_out(location))))
-    }
-
     /// Waits for the final report.
     pub(super) async fn report(&mut self) -> Result<Value, Failure> {
         self.report_with(|_| {}).await
@@ -184,20 +156,10 @@ pub(super) async fn next_response(
     location: &Location,
     inbox: &mut Inbox,
 ) -> Result<Response, Failure> {
-    let lost = |error| Failure::new(Exit::Gone, format!("the region in {location}: {error}"));
-    match inbox.next().await.map_err(lost)? {
-        Some(Frame::Data(data)) => Ok(Response::Data(data)),
-        Some(Frame::Json(message)) => match framing::parse(&message).map_err(lost)? {
-            Reply::Progress(progress) => Ok(Response::Progress(progress)),
-            Reply::Done(report) => Ok(Response::Done(report)),
-            Reply::Failed(failure) => Err(failure),
-            Reply::Accepted => Err(lost(FramingError::Invalid("unexpected response".into()))),
-        },
-        Some(Frame::End) | None => {
-            let message = format!("the owner process of {location} exited unexpectedly");
-            Err(Failure::new(Exit::Gone, message))
-        }
-    }
+    client::next(inbox).await.map_err(|error| match error {
+        ClientError::Failed(failure) => failure,
+        lost => Failure::new(Exit::Gone, format!("the region in {location}: {lost}")),
+    })
 }
 
 /// Shows a command's progress on a terminal.

@@ -67,6 +67,5 @@ async fn open(location: &Location) -> Result<(LedgerClient, Option<Arc<Owner>>),
     }
     let builder = Region::builder().absent(Absent::Refuse).auto_recovery(None);
     let owner = become_owner(location, builder).await?;
-    owner.admin().require_region()?;
-    Ok((owner.admin().region().client().clone(), Some(owner)))
+    Ok((owner.region()?.client().clone(), Some(owner)))
 }

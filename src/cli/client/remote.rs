@@ -39,14 +39,23 @@ pub(super) async fn set_paused(
 }
 
 fn remotes(out: &mut dyn Write, report: &Remotes) -> io::Result<Health> {
-    let mut table = show::table(&["remote", "topics", "replicating", "paused", "backlog"]);
-    for RemoteSummary { remote, topics, replicating, paused, backlog, .. } in &report.remotes {
+    let mut table = show::table(&["remote", "topics", "replicating", "paused", "backlog", "stuck"]);
+    for RemoteSummary { remote, topics, replicating, paused, backlog, stuck, .. } in &report.remotes
+    {
         let counts = [topics, replicating, paused].map(ToString::to_string);
-        table.add_row([remote.clone()].into_iter().chain(counts).chain([backlog.to_string()]));
+        table.add_row(
+            [remote.clone()]
+                .into_iter()
+                .chain(counts)
+                .chain([backlog.to_string(), stuck.to_string()]),
+        );
     }
     match report.remotes.is_empty() {
         true => writeln!(out, "no topic is replicated; see georepl replicate --help")?,
         false => writeln!(out, "{table}")?,
+    }
+    if report.remotes.iter().any(|remote| remote.stuck > 0) {
+        writeln!(out, "a stuck topic needs an operator; see georepl why")?;
     }
     for (topic, cause) in &report.unopened {
         writeln!(out, "{topic} is not counted: {cause}")?;

@@ -13,7 +13,6 @@ use super::show;
 use crate::cli::args::{ReplicateArgs, until};
 use crate::cli::exit::Health;
 use crate::cli::interrupt::Interrupt;
-use crate::config::Remote;
 use crate::control::protocol::{Command, ReplicateRequest, ReplicateSettings, Replicated};
 use crate::control::{ATTACH_TIMEOUT, Exit, Failure, HANDOVER_TIMEOUT, say};
 
@@ -29,7 +28,7 @@ pub(super) async fn run(args: ReplicateArgs, interrupt: Interrupt) -> Result<Hea
         settings,
         output,
     } = args;
-    let has_admin = matches!(&to, Remote::Pulsar(address) if address.has_admin());
+    let has_admin = to.has_admin();
     if create_topics && !has_admin {
         let message = "--create-topics needs a Pulsar address with ?admin=http://host:8080";
         return Err(Failure::new(Exit::Usage, message));
@@ -49,7 +48,11 @@ pub(super) async fn run(args: ReplicateArgs, interrupt: Interrupt) -> Result<Hea
         let (mut accepted, mut latest) = (false, Value::Null);
         let exchange = async |connection: &mut Connection| {
             accepted = true;
-            let on_progress = |progress| {
+            let on_progress = |progress: Value| {
+                let warnings = progress["warnings"].as_array().into_iter().flatten();
+                warnings
+                    .filter_map(Value::as_str)
+                    .for_each(|it| say(format_args!("warning: {it}")));
                 log_stalls(&progress, follow, &mut logged);
                 latest = progress;
             };

@@ -4,12 +4,13 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
+use std::time::{Duration, UNIX_EPOCH};
 
 use comfy_table::Table;
 use comfy_table::presets::ASCII_BORDERS_ONLY_CONDENSED;
 use georepl::admin::{
-    CursorMove, InternalStats, LedgerCheck, LedgerInfo, QuarantineSummary, QuarantinedEntry,
-    Quorums, Replicas, ReplicationStatus, Status,
+    Arrival, CursorMove, InternalStats, LedgerCheck, LedgerInfo, QuarantineSummary,
+    QuarantinedEntry, Quorums, Replicas, ReplicationStatus, Status,
 };
 use georepl::cursor::OWN_CURSORS;
 use georepl::replicator::pulsar::Grade;
@@ -256,11 +257,24 @@ pub(super) fn status(out: &mut dyn Write, report: &Status) -> Shown {
         }
     }
     writeln!(out, "{rows}")?;
+    arrivals(out, report)?;
     failovers(out, report)?;
     for warning in warnings {
         writeln!(out, "warning: {warning}")?;
     }
     Ok(if *healthy { Health::Healthy } else { Health::Unhealthy })
+}
+
+fn arrivals(out: &mut dyn Write, report: &Status) -> io::Result<()> {
+    let mut rows = table(&["topic", "peer", "last arrival"]);
+    for topic in &report.topics {
+        for Arrival { peer, last_arrival, .. } in &topic.received {
+            let time = last_arrival.map(|ms| UNIX_EPOCH + Duration::from_millis(ms));
+            let time = time.map(|time| humantime::format_rfc3339_seconds(time).to_string());
+            rows.add_row([&topic.topic, peer, time.as_deref().unwrap_or("unknown")]);
+        }
+    }
+    if rows.is_empty() { Ok(()) } else { writeln!(out, "received:\n{rows}") }
 }
 
 fn failovers(out: &mut dyn Write, report: &Status) -> io::Result<()> {

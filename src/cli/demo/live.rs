@@ -4,12 +4,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use georepl::replicator::{Reason, Replicator, Wake};
+use georepl::replicator::Replicator;
 use georepl::{Admin, Manager};
 
 use super::pipeline::Pipeline;
 use crate::control::Failure;
-use crate::http::{Condition, Host, Sample, Server, Settings, install_recorder};
+use crate::http::{Host, Sample, Server, Settings, install_recorder};
 
 struct Demo {
     admin: Admin,
@@ -42,20 +42,15 @@ impl Host for Demo {
 
     fn samples(&self) -> Vec<Sample> {
         let sample = |(topic, replicator): &(Arc<str>, Replicator)| {
-            let (why, stats) = (replicator.why(), replicator.stats());
-            let condition = match why.reason {
-                Reason::Stopped(_) => Condition::Paused,
-                _ if why.wake == Wake::Operator => Condition::Stuck,
-                Reason::Connecting { .. } | Reason::Refused { .. } => Condition::Retrying,
-                _ => Condition::Ok,
-            };
+            let (diagnosis, stats) = (replicator.diagnose(), replicator.stats());
             Sample {
                 topic: topic.clone(),
                 remote: self.remote.clone(),
-                condition,
-                reason: why.reason.name(),
-                why: why.to_string(),
-                backlog: why.backlog,
+                condition: diagnosis.state().into(),
+                reason: diagnosis.name(),
+                why: diagnosis.to_string(),
+                quarantine: replicator.quarantine().len(),
+                backlog: diagnosis.why.backlog,
                 lag: Duration::from_secs(stats.replication_delay_in_seconds),
                 published: [stats.msg_out_count, stats.bytes_out_count],
             }

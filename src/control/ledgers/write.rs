@@ -27,6 +27,7 @@ pub(super) async fn run(
     let mut writing = Writing::new(writer, lac);
     let written = writing.append_all(inbox, outbox).await;
     // Also after a failure: the ledger ends at its last durable entry.
+    tracing::warn!(ledger = %writing.writer.id(), "an operator wrote a ledger");
     let closed = writing.writer.close().await.map_err(Failure::failed);
     writing.written.under_replicated = Some(writing.writer.is_under_replicated());
     written.and(closed).map_err(|failure| {

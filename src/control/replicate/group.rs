@@ -120,7 +120,7 @@ impl<'a> Group<'a> {
     }
 
     pub(super) fn report(&self) -> Replicated {
-        let (from, to) = (self.manager.region().name().to_string(), self.remote.name().to_owned());
+        let (from, to) = (self.manager.name().to_string(), self.remote.name().to_owned());
         Replicated { from, to, topics: self.members.iter().map(Member::progress).collect() }
     }
 

@@ -36,6 +36,13 @@ impl Selection {
         }
     }
 
+    pub(super) fn unmatched<'a>(
+        &'a self,
+        topics: &'a [String],
+    ) -> impl Iterator<Item = &'a Pattern> {
+        self.patterns.iter().filter(|it| !topics.iter().any(|topic| it.matches(topic)))
+    }
+
     pub(super) fn contains(&self, topic: &str) -> bool {
         self.watch.contains(topic)
     }

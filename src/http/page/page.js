@@ -8,9 +8,10 @@
  * @property {number} bytes_per_second
  *
  * @typedef {Load & {time: number}} Point
- * @typedef {Load & {topic: string, remote: string, state: string, reason: string, why: string}} Replication
+ * @typedef {Load & {topic: string, remote: string, state: string, reason: string, why: string,
+ *   opening: boolean}} Replication
  * @typedef {Load & {remote: string, state: string, topics: number, stuck: number, retrying: number,
- *   paused: number, history: Point[]}} Remote
+ *   paused: number, opening: number, history: Point[]}} Remote
  * @typedef {{enabled: boolean, auditor: string | null, marked: number, locked: number,
  *   last_check: number | null}} Repairs
  *
@@ -23,6 +24,10 @@
  * @property {Remote[]} remotes
  * @property {number} matching
  * @property {Replication[]} replications
+ * @property {{remote: string, cause: string, entries: number, topic: string, time: number}[]} dropped
+ * @property {{peer: string, topics: number, last_arrival: number | null}[]} peers
+ * @property {number} received_matching
+ * @property {{topic: string, peer: string, last_arrival: number | null}[]} received
  * @property {{bookie: string, state: string, reason: string | null}[]} bookies
  * @property {Repairs | null} repairs
  */
@@ -94,6 +99,8 @@ const cell = (...content) => element("td", "", ...content);
 const number = (text) => element("td", "number", text);
 /** @param {string} state */
 const badge = (state) => cell(element("span", `badge ${state}`, state));
+/** @param {string} topic */
+const topicName = (topic) => element("td", "name", topic.replace(/^persistent:\/\//, ""));
 
 /**
  * Replaces the children that differ.
@@ -124,6 +131,10 @@ function update(parent, children) {
 function table(selector, rows, empty) {
   const notice = element("td", "muted text", empty);
   notice.setAttribute("colspan", "10");
+  const headers = find(selector).parentElement?.querySelectorAll("th");
+  for (const cells of rows) {
+    cells.forEach((shown, index) => shown.setAttribute("data-label", headers?.[index]?.textContent ?? ""));
+  }
   update(find(selector), (rows.length ? rows : [[notice]]).map((cells) => element("tr", "", ...cells)));
 }
 
@@ -167,6 +178,8 @@ function health({ remotes, bookies, warnings, repairs }) {
   const retrying = remotes.reduce((sum, remote) => sum + remote.retrying, 0);
   if (stuck) return ["stuck", `${exact.format(stuck)} stuck`];
   if (retrying) return ["retrying", `${exact.format(retrying)} retrying`];
+  const opening = remotes.reduce((sum, remote) => sum + remote.opening, 0);
+  if (opening) return ["opening", `${exact.format(opening)} opening`];
   const degraded = warnings.length || repairs?.marked || bookies.some((bookie) => bookie.state !== "writable");
   return degraded ? ["retrying", "Degraded"] : ["ok", "Healthy"];
 }
@@ -181,9 +194,15 @@ function showHealth(state, text) {
   if (shown.textContent !== text) shown.textContent = text;
 }
 
+/**
+ * The sent and the received topics are paged together.
+ * @param {Overview} overview
+ */
+const matchingRows = (overview) => Math.max(overview.matching, overview.received_matching);
+
 /** @param {Overview} overview */
 function render(overview) {
-  const { region, remotes, replications, matching, repairs } = overview;
+  const { region, remotes, replications, peers, received, dropped, repairs } = overview;
   const [state, summary] = health(overview);
   showHealth(state, summary);
   document.title = `${region}: ${summary} - georepl`;
@@ -205,23 +224,35 @@ function render(overview) {
 
   table("#remotes", remotes.map((remote) => [
     cell(element("span", `swatch ${colours.get(remote.remote)}`), remote.remote),
-    badge(remote.state),
+    badge(remote.opening && !remote.stuck && !remote.retrying ? "opening" : remote.state),
     ...[remote.topics, remote.stuck, remote.retrying, remote.paused, remote.backlog].map((n) => number(exact.format(n))),
     number(duration(remote.lag_seconds)),
     number(exact.format(remote.entries_per_second)),
     number(size(remote.bytes_per_second)),
   ]), "Nothing is being replicated. A remote appears when a rule matches a topic.");
 
+  /** @param {number | null} time */
+  const ago = (time) => number(time === null ? "unknown" : `${duration(Math.max(0, overview.time - time) / 1000)} ago`);
+  table("#peers", peers.map((row) => [cell(row.peer), number(exact.format(row.topics)), ago(row.last_arrival)]), "");
+  table("#received", received.map((row) => [topicName(row.topic), cell(row.peer), ago(row.last_arrival)]), "No matching topics.");
+  table("#dropped", dropped.map((row) => [
+    topicName(row.topic), cell(row.remote), cell(row.cause), number(exact.format(row.entries)), ago(row.time),
+  ]), "");
+  const onlyReceives = peers.length > 0 && remotes.length === 0;
+  for (const part of [find(".charts"), find("#sending"), find("#topics").parentElement]) part?.toggleAttribute("hidden", onlyReceives);
+  for (const part of [find("#receiving"), find("#received").parentElement]) part?.toggleAttribute("hidden", peers.length === 0);
+  find("#losses").toggleAttribute("hidden", dropped.length === 0);
+
   table("#topics", replications.map((row) => [
-    element("td", "name", row.topic.replace(/^persistent:\/\//, "")),
+    topicName(row.topic),
     cell(row.remote),
-    badge(row.state),
-    number(exact.format(row.backlog)),
+    badge(row.opening ? "opening" : row.state),
+    number(row.opening ? "unknown" : exact.format(row.backlog)),
     number(duration(row.lag_seconds)),
     number(exact.format(row.entries_per_second)),
     element("td", "text", element("b", "", row.reason), ...(row.state === "ok" ? [] : [" ", row.why])),
   ]), "No matching topics.");
-  const last = offset + replications.length;
+  const [last, matching] = [offset + Math.max(replications.length, received.length), matchingRows(overview)];
   find("#range").textContent = matching ? `${exact.format(offset + 1)}–${exact.format(last)} of ${exact.format(matching)}` : "";
   find("#previous").toggleAttribute("disabled", offset === 0);
   find("#next").toggleAttribute("disabled", last >= matching);
@@ -266,7 +297,7 @@ async function refresh(first) {
     showHealth("stuck", "Unreachable");
     document.title = "Unreachable - georepl";
     find("#offline").textContent = `georepl does not respond (${result}). The figures below are out of date.`;
-  } else if (offset > 0 && offset >= result.matching) {
+  } else if (offset > 0 && offset >= matchingRows(result)) {
     return refresh(0);
   } else {
     render(result);

@@ -24,6 +24,19 @@ fn sample(topic: &str, remote: &str, condition: Condition, lag_seconds: u64) -> 
     }
 }
 
+#[test]
+fn topic_that_is_still_opening_is_not_ok() {
+    let fixture = Fixture::starting();
+    *fixture.host.samples.lock() =
+        vec![sample("a", "east", Condition::Ok, 0), sample("b", "east", Condition::Opening, 0)];
+    let Fixture { anonymous, .. } = &fixture.attached();
+    let get = || anonymous.send("GET /v1/overview").json();
+    let page = until("the first sample", || Some(get()).filter(|it| it["matching"] == 2));
+    let east = ["state", "opening", "retrying"].map(|it| &page["remotes"][0][it]);
+    assert_eq!(json!(east), json!(["retrying", 1, 0]));
+    assert!(page["warnings"].to_string().contains("still opening"), "{page}");
+}
+
 /// 10,000 topics, of which the last four need attention.
 fn crowded() -> Fixture {
     let fixture = Fixture::starting();

@@ -66,10 +66,10 @@ impl Topic {
     pub(super) async fn reconcile(mut self, plan: Arc<Plan>, exists: bool) -> (Self, Applied) {
         let is_ours = exists && plan.context.accepts(&self.name);
         let targets = if is_ours { plan.targets(&self.name).await } else { Ok(Vec::new()) };
-        if plan.rules.policy.is_some() {
+        if let Some(region) = plan.context.source.region().filter(|_| plan.rules.policy.is_some()) {
             let decided = targets.as_ref().ok().filter(|_| is_ours);
             let remotes = decided.map(|all| all.iter().map(|it| it.0.name().to_owned()).collect());
-            plan.context.region.holds().set_routes(plan.round, &self.name, remotes);
+            region.holds().set_routes(plan.round, &self.name, remotes);
         }
         self.running.retain(|it| !it.replication.has_finished());
         let is_obsolete = |running: &mut Running| match &targets {
@@ -132,7 +132,7 @@ impl Plan {
         let routes = self.look_up(topic).await;
         // The rules were validated, so any error is the policy's.
         let targets =
-            routes.and_then(|it| self.rules.targets(self.context.region.name(), topic, &it));
+            routes.and_then(|it| self.rules.targets(self.context.source.name(), topic, &it));
         targets.map_err(|error| Error::new(error.kind(), format!("policy lookup failed: {error}")))
     }
 

@@ -3,64 +3,85 @@
 use georepl_replicator::metrics::ReplicationState;
 
 use super::{Phase, Replication, State};
+use crate::manager::assess::{Activity, Assessment, Reason, Subject, assess, describe_pause};
 use crate::manager::progress::{Counters, Progress, Snapshot};
-use crate::manager::{pause, stall};
+use crate::manager::stall;
+use crate::source::{CursorRecord, Link, ReplicationRecord, Stop};
 
 const IDLE: &str = "idle; the replication resumes with the next entry";
 
 impl Replication {
     /// The counters and the state in words.
     pub fn progress(&self) -> Progress {
-        self.0.state.borrow().progress(self.topic(), self.remote())
+        self.0.state.borrow().progress(self.link())
     }
 
     /// The counters, the state, the backlog and the lag.
     pub fn snapshot(&self) -> Snapshot {
         let state = self.0.state.borrow();
-        let backlog = state.metrics.as_ref().map(|it| it.last_backlog()).unwrap_or_default();
-        let phase = if state.finish.is_some() { &Phase::Stopped } else { &state.phase };
-        let is_well = matches!(phase, Phase::Starting | Phase::Running(..) | Phase::Idle(..));
-        let mut snapshot = Snapshot {
-            topic: self.0.topic.clone(),
-            remote: self.0.remote.clone(),
-            state: phase.state(),
-            reason: phase.reason(),
-            since: state.since.elapsed(),
-            needs_operator: (state.finish.is_some() && matches!(state.phase, Phase::Failed(_)))
-                || phase.state() == ReplicationState::Blocked,
-            detail: (!is_well).then(|| state.why(self.remote())),
-            connected: false,
-            backlog: state.backlog(),
-            backlog_bytes: backlog.bytes,
-            lag: backlog.oldest_age,
-            quarantine: state.last.quarantine,
-            counters: state.counters(),
+        let size = state.metrics.as_ref().map(|it| it.last_backlog()).unwrap_or_default();
+        let (connected, quarantine) = match &state.phase {
+            Phase::Running(replicator, _) => {
+                (replicator.stats().connected, replicator.quarantine().len())
+            }
+            _ => (false, state.last.quarantine),
         };
-        if let Phase::Running(replicator, _) = &state.phase {
-            let diagnosis = replicator.diagnose();
-            snapshot.state = ReplicationState::of(&diagnosis.why);
-            snapshot.reason = diagnosis.name();
-            snapshot.since = diagnosis.why.since;
-            snapshot.needs_operator = stall::needs_operator(&diagnosis.why);
-            snapshot.connected = replicator.stats().connected;
-            snapshot.quarantine = replicator.quarantine().len();
-            use ReplicationState::{Idle, Replicating, Starting};
-            let is_well = matches!(snapshot.state, Starting | Replicating | Idle);
-            snapshot.detail = (!is_well).then(|| stall::describe(&diagnosis));
-        }
-        snapshot.needs_operator |= state.last.gap.is_some();
-        snapshot.detail = snapshot.detail.or_else(|| state.last.gap.clone());
-        snapshot
+        let names = (self.0.topic.clone(), self.0.remote.clone());
+        let snapshot = Snapshot::of(names, state.assess(self.link()), size);
+        Snapshot { connected, quarantine, counters: state.counters(), ..snapshot }
+    }
+
+    /// `None` once it has stopped.
+    pub(crate) fn activity(&self) -> Option<Activity> {
+        self.0.state.borrow().activity(self.remote())
     }
 }
 
 impl State {
-    pub(super) fn progress(&self, topic: &str, remote: &str) -> Progress {
+    /// The assessment from what the supervisor knows, without I/O.
+    pub(super) fn assess(&self, (topic, remote): Link<'_>) -> Assessment {
+        let stop = match &self.phase {
+            Phase::Failed(error) => {
+                Some(Stop { ago: self.since.elapsed(), reason: None, why: error.to_string() })
+            }
+            _ => None,
+        };
+        let cursor = CursorRecord { backlog: self.backlog(), ..CursorRecord::default() };
+        let loss = self.last.loss.clone().filter(|_| matches!(self.phase, Phase::Paused(..)));
+        let record =
+            ReplicationRecord { cursor, stop, loss, gap: self.last.gap.clone(), ..<_>::default() };
+        let subject = Subject { topic, remote, address: None, has_rules: false };
+        assess(subject, &record, self.activity(remote).as_ref())
+    }
+
+    fn activity(&self, remote: &str) -> Option<Activity> {
+        let since = self.since.elapsed();
+        let (reason, detail) = match &self.phase {
+            _ if self.finish.is_some() => return None,
+            Phase::Stopped => return None,
+            Phase::Running(replicator, _) => return Some(Activity::Running(replicator.diagnose())),
+            Phase::Failed(error) => {
+                return Some(Activity::Failing {
+                    error: error.clone(),
+                    since,
+                    attempts: self.failures,
+                });
+            }
+            Phase::Starting => (Reason::Starting, "opening the topic and its cursor".to_owned()),
+            Phase::Idle(..) => (Reason::Idle, IDLE.to_owned()),
+            Phase::Paused(..) => (Reason::Paused, describe_pause(remote)),
+            Phase::Waiting(reason, detail) => (*reason, detail.clone()),
+        };
+        Some(Activity::Waiting { reason, since, detail })
+    }
+
+    pub(super) fn progress(&self, link @ (topic, _): Link<'_>) -> Progress {
+        let Assessment { state, backlog, detail, .. } = self.assess(link);
         let mut progress = Progress {
-            backlog: self.backlog(),
-            why: self.why(remote),
+            backlog: backlog.unwrap_or(0),
+            why: detail,
             read_back_problem: self.last.read_back_problem.clone(),
-            gap: self.last.gap.clone(),
+            gap: self.last.gap.as_ref().map(|gap| gap.text.clone()),
             ..self.counters().progress(topic)
         };
         match &self.phase {
@@ -69,43 +90,34 @@ impl State {
                 progress.read_back_problem = problem.or(progress.read_back_problem);
                 progress.retrying = stall::is_prolonged(&replicator.why());
             }
-            Phase::OwnedElsewhere(cause) | Phase::Failed(cause) => {
-                progress.failed = Some(cause.clone());
+            Phase::Failed(error) => {
+                (progress.why, progress.failed) = (error.to_string(), Some(error.to_string()));
             }
-            Phase::Waiting(wait) => {
-                (progress.retrying, progress.waiting) = (true, Some(wait.reason.to_owned()));
-                progress.failed =
-                    (wait.state == ReplicationState::Blocked).then(|| wait.detail.clone());
+            Phase::Waiting(Reason::OwnedElsewhere, cause) => progress.failed = Some(cause.clone()),
+            Phase::Waiting(reason, cause) => {
+                (progress.retrying, progress.waiting) = (true, Some(reason.name().to_owned()));
+                progress.failed = (state == ReplicationState::Blocked).then(|| cause.clone());
             }
-            Phase::Starting | Phase::Idle(..) | Phase::Paused(..) | Phase::Stopped => {}
+            Phase::Stopped => progress.why.clone_from(&self.last.why),
+            Phase::Starting | Phase::Idle(..) | Phase::Paused(..) => {}
         }
         progress
     }
 
-    fn why(&self, remote: &str) -> String {
+    /// `None` if the topic has not opened.
+    pub(super) fn backlog(&self) -> Option<u64> {
         match &self.phase {
-            Phase::Running(replicator, _) => stall::describe(&replicator.diagnose()),
-            Phase::Idle(..) => IDLE.to_owned(),
-            Phase::Paused(..) => pause::describe(remote),
-            Phase::OwnedElsewhere(cause) | Phase::Failed(cause) => cause.clone(),
-            Phase::Waiting(wait) => wait.detail.clone(),
-            Phase::Starting => "opening the topic and its cursor".to_owned(),
-            Phase::Stopped => self.last.why.clone(),
-        }
-    }
-
-    fn backlog(&self) -> u64 {
-        match &self.phase {
-            Phase::Running(replicator, _) => replicator.why().backlog,
-            Phase::Idle(topic, from) | Phase::Paused(topic, from) => topic.end().since(*from),
-            Phase::Waiting(wait) => wait.backlog,
+            Phase::Running(replicator, _) => Some(replicator.why().backlog),
+            Phase::Idle(topic, from) | Phase::Paused(topic, from) => Some(topic.end().since(*from)),
             // The owner reports it.
-            Phase::OwnedElsewhere(_) => 0,
-            Phase::Starting | Phase::Failed(_) | Phase::Stopped => self.last.backlog,
+            Phase::Waiting(Reason::OwnedElsewhere | Reason::Standby, _) => Some(0),
+            Phase::Starting | Phase::Waiting(..) | Phase::Failed(_) | Phase::Stopped => {
+                self.last.backlog
+            }
         }
     }
 
-    fn counters(&self) -> Counters {
+    pub(super) fn counters(&self) -> Counters {
         match &self.phase {
             Phase::Running(replicator, _) => self.counters.plus(&replicator.accounting()),
             _ => self.counters,

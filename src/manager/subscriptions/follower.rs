@@ -13,9 +13,8 @@ use wildmatch::WildMatch;
 use super::backup::{SubscriptionPositions, SubscriptionStore};
 use super::destination::Destination;
 use crate::error::Error;
+use crate::source::pulsar::{SUBSCRIPTIONS, synced};
 
-/// The anchor's note with each subscription's [`Synced`], as JSON.
-const NOTE: &str = "subscriptions";
 /// Gives the first session time to create the remote topic.
 const FIRST_DELAY: Duration = Duration::from_secs(1);
 /// Every so many polls the remote is checked although the source has not changed.
@@ -35,11 +34,6 @@ enum Sink {
     Pulsar(Box<SubscriptionSync>),
     /// With the topic's name there.
     Store(Arc<dyn SubscriptionStore>, String),
-}
-
-/// What an anchor's notes say about its subscriptions.
-pub(crate) fn synced(notes: &BTreeMap<String, String>) -> BTreeMap<String, Synced> {
-    notes.get(NOTE).and_then(|note| serde_json::from_str(note).ok()).unwrap_or_default()
 }
 
 impl Follower {
@@ -115,7 +109,7 @@ impl Follower {
             }
         }
         let note = serde_json::to_string(&synced).map_err(Error::other)?;
-        cursor.set_note(NOTE, (!synced.is_empty()).then_some(note)).await?;
+        cursor.set_note(SUBSCRIPTIONS, (!synced.is_empty()).then_some(note)).await?;
         if let Some((name, why)) =
             synced.iter().find_map(|(name, it)| Some((name, it.problem.as_ref()?)))
         {

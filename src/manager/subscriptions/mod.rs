@@ -9,5 +9,4 @@ mod restore;
 pub use self::backup::{SubscriptionPositions, SubscriptionStore};
 pub(super) use self::destination::Destination;
 pub(super) use self::follower::Follower;
-pub(crate) use self::follower::synced;
 pub(super) use self::restore::Restore;

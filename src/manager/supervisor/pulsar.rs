@@ -4,7 +4,6 @@
 //! change, from any process, disconnects it, and the next attempt reads the changed record.
 
 use std::convert::Infallible;
-use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,11 +14,15 @@ use georepl_replicator::source::LogSource;
 use georepl_replicator::{Replicator, Source};
 
 use super::{Next, Outcome, Supervisor, drain, subscriptions};
-use crate::manager::replication::{Finish, Phase, Wait};
-use crate::manager::{Start, monitor, pause, source, stall};
+use crate::error::{Error, ErrorKind};
+use crate::manager::assess::{Reason, describe_pause};
+use crate::manager::replication::{Finish, Phase};
+use crate::manager::{Start, monitor, stall};
+use crate::source::pulsar as source;
 
 const STANDBY_DELAY: Duration = Duration::from_secs(2);
 const STANDBY_DELAY_PER_TOPIC: Duration = Duration::from_millis(8);
+const BACKLOG_INTERVAL: Duration = Duration::from_secs(5);
 const STOPPED: Next = Next::Finish(Finish::StoppedOrFailed);
 
 impl Supervisor {
@@ -65,43 +68,40 @@ impl Supervisor {
         let Self { remote, options, replication, .. } = self;
         let topic = replication.topic();
         let failed = |error| self.source_failed(source, error);
-        replication.set_gap(cursor.gap().map(|gap| self.describe(gap)));
+        self.note_anchor(cursor);
+        replication.report_skipped(source::take_skipped(cursor).await.map_err(failed)?);
         if source::paused_for(&cursor.notes().await).is_some() {
-            let paused = pause::describe(remote.name());
-            return Err(self.hold(cursor, ReplicationState::Paused, "paused", paused).await);
+            return Err(self.hold(cursor, Reason::Paused, describe_pause(remote.name())).await);
         }
         if options.until_drained
             && let Some(diagnostics) = &remote.diagnostics
             && let Err(error) = diagnostics.preflight(topic).await
         {
-            self.fail(error.to_string());
+            self.fail(error);
             return Err(Next::Retry);
         }
         if cursor.gap().is_none() && cursor.is_new().await {
             let of = Source { cluster: source.name().clone(), topic: topic.into() };
             match Box::pin(self.in_turn(remote.has_copies(of))).await {
                 Ok(has_copies) => cursor.confirm(has_copies).await.map_err(failed)?,
-                Err(error) => {
+                Err(error) if error.kind() == ErrorKind::Unreachable => {
                     let detail = format!("connecting to the remote: {error}");
-                    self.wait_for(
-                        ReplicationState::Retrying,
-                        "connecting",
-                        detail,
-                        cursor.backlog(),
-                    );
+                    self.wait_for(Reason::recorded("connecting"), detail);
                     return Err(Next::Reconnect);
+                }
+                Err(error) => {
+                    let detail = format!("the remote is not accepting writes: {error}");
+                    self.wait_for(Reason::recorded("remote-not-writable"), detail);
+                    return Err(Next::Retry);
                 }
             }
         }
         if let Some(gap) = cursor.gap().filter(Gap::blocks) {
-            return Err(self
-                .hold(cursor, ReplicationState::Blocked, "gap", self.describe(gap))
-                .await);
+            let gap = source::describe_gap(gap, (topic, remote.name()));
+            return Err(self.hold(cursor, Reason::Gap, gap.text).await);
         }
         source::record_stall(cursor, None).await;
-        let built = self
-            .run_replicator(cursor.clone(), None, remote.producer.clone(), source.clone())
-            .await;
+        let built = self.run_replicator(cursor.clone(), None, remote.producer.clone()).await;
         built.map_err(|error| failed(CursorError::Unavailable(error.to_string())))
     }
 
@@ -118,12 +118,13 @@ impl Supervisor {
             biased;
             _ = cursor.closed() => None,
             _ = cursor.blocked() => None,
-            outcome = drain(&replicator), if options.until_drained => Some(outcome),
+            outcome = drain(&replicator, false), if options.until_drained => Some(outcome),
             () = replication.stop_requested() => Some(Outcome::at_stop(&replicator)),
-            why = monitor::run(record, &replicator, options.stop_when_blocked) => {
+            why = monitor::run(record, (&replicator, replication), options.stop_when_blocked) => {
                 Some(Outcome::of(&why))
             }
             never = self.beside(cursor) => match never {},
+            never = self.recheck_while_idle(&replicator) => match never {},
             never = subscriptions::follow(follower.as_deref_mut(), cursor) => match never {},
         };
         if let (Some(Outcome::Drained), Some(follower)) = (&outcome, &mut follower) {
@@ -138,12 +139,13 @@ impl Supervisor {
         }
         let closed = cursor.close().await;
         why.why.backlog = cursor.backlog();
-        replication.set_gap(cursor.gap().map(|gap| self.describe(gap)));
+        self.note_anchor(cursor);
         let (phase, next) = match (outcome, closed) {
-            (Some(Outcome::Blocked(cause)), _) => (Phase::Failed(cause), STOPPED),
-            (Some(Outcome::Stopped), Err(error)) => {
-                (Phase::Failed(format!("cannot store the position: {error}")), STOPPED)
-            }
+            (Some(Outcome::Blocked(cause)), _) => (Phase::Failed(Error::other(cause)), STOPPED),
+            (Some(Outcome::Stopped), Err(error)) => (
+                Phase::Failed(Error::other(format!("cannot store the position: {error}"))),
+                STOPPED,
+            ),
             (Some(Outcome::Stopped), Ok(())) => (Phase::Stopped, STOPPED),
             (_, Err(error)) => {
                 replication.detach(&why, Phase::Starting);
@@ -155,7 +157,7 @@ impl Supervisor {
                 (Phase::Starting, Next::Reload)
             }
             (Some(Outcome::Drained), Ok(())) => (Phase::Stopped, Next::Finish(Finish::Drained)),
-            (Some(_), Ok(())) => (Phase::Failed(why.to_string()), Next::Retry),
+            (Some(_), Ok(())) => (Phase::Failed(Error::other(&why)), Next::Retry),
         };
         if let Phase::Failed(cause) = &phase {
             self.warn(cause);
@@ -169,73 +171,84 @@ impl Supervisor {
         let mut known = None;
         loop {
             known = cursor.gap_other_than(known).await;
-            self.replication.set_gap(known.map(|gap| self.describe(gap)));
+            self.note_anchor(cursor);
+        }
+    }
+
+    /// Restarts an idle replicator now and then, for a new handshake.
+    async fn recheck_while_idle(&self, replicator: &Replicator) -> Infallible {
+        let mut rechecks = 0;
+        loop {
+            replicator.idle().await;
+            let read = replicator.accounting().read;
+            self.recheck_due(rechecks).await;
+            rechecks = if replicator.accounting().read == read { rechecks + 1 } else { 0 };
+            if replicator.is_idle() {
+                // The monitor starts it.
+                replicator.stop();
+            }
         }
     }
 
     /// Keeps the anchor until an operator's change closes the cursor.
-    async fn hold(
-        &self,
-        cursor: &PulsarCursor,
-        state: ReplicationState,
-        reason: &'static str,
-        detail: String,
-    ) -> Next {
-        let is_blocked = state == ReplicationState::Blocked;
-        self.wait_for(state, reason, detail.clone(), cursor.backlog());
-        if self.options.until_drained || (is_blocked && self.options.stop_when_blocked) {
-            self.replication.started(Phase::Failed(detail));
+    async fn hold(&self, cursor: &PulsarCursor, reason: Reason, detail: String) -> Next {
+        self.note_anchor(cursor);
+        self.wait_for(reason, detail.clone());
+        if self.options.until_drained || (reason == Reason::Gap && self.options.stop_when_blocked) {
+            self.replication.started(Phase::Failed(Error::other(detail)));
             return STOPPED;
         }
-        pending().await
+        // The backlog keeps growing.
+        loop {
+            tokio::time::sleep(BACKLOG_INTERVAL).await;
+            self.note_anchor(cursor);
+        }
     }
 
     fn source_failed(&self, source: &PulsarSource, error: CursorError) -> Next {
-        use ReplicationState::{Blocked, OwnedElsewhere, Retrying};
-        let (detail, earlier) = (error.to_string(), self.replication.snapshot());
+        let detail = error.to_string();
         match error {
-            CursorError::NotFound(_) => self.missing(detail),
+            CursorError::NotFound(_) => self.missing(error.into()),
             CursorError::Standby(_)
-                if self.options.until_drained && earlier.counters.restarts == 0 =>
+                if self.options.until_drained
+                    && self.replication.snapshot().counters.restarts == 0 =>
             {
-                self.fail(format!("{detail}; stop it, or use --follow to take over when it exits"));
+                self.fail(Error::other(format!(
+                    "{detail}; stop it, or use --follow to take over when it exits"
+                )));
                 STOPPED
             }
             CursorError::Standby(_) => {
-                let detail = format!("{detail} in cluster {}", source.name());
-                self.wait_for(OwnedElsewhere, "standby", detail, 0);
+                self.wait_for(Reason::Standby, format!("{detail} in cluster {}", source.name()));
                 // Each replication to the remote holds its quota.
                 let topics = u32::try_from(Arc::strong_count(&self.quota)).unwrap_or(u32::MAX);
                 Next::Standby(STANDBY_DELAY.max(STANDBY_DELAY_PER_TOPIC * topics))
             }
             CursorError::Unavailable(_) => {
-                self.wait_for(Retrying, "source-unavailable", detail, earlier.backlog);
+                self.wait_for(Reason::SourceUnavailable, detail);
                 Next::Reconnect
             }
             _ => {
-                self.wait_for(Blocked, "source-refused", detail, earlier.backlog);
+                self.wait_for(Reason::SourceRefused, detail);
                 Next::Retry
             }
         }
     }
 
-    fn wait_for(
-        &self,
-        state: ReplicationState,
-        reason: &'static str,
-        detail: String,
-        backlog: u64,
-    ) {
+    fn wait_for(&self, reason: Reason, detail: String) {
         let (topic, remote) = (self.replication.topic(), self.remote.name());
-        match state {
-            _ if self.replication.snapshot().reason == reason => {}
+        let is_new = self.replication.progress().waiting.as_deref() != Some(reason.name());
+        self.replication.started(Phase::Waiting(reason, detail.clone()));
+        match self.replication.snapshot().state {
+            _ if !is_new => {}
             ReplicationState::Blocked | ReplicationState::Retrying => self.warn(&detail),
             _ => tracing::info!(topic, remote, "{detail}"),
         }
-        self.replication.started(Phase::Waiting(Wait { state, reason, detail, backlog }));
     }
 
-    fn describe(&self, gap: Gap) -> String {
-        source::describe_gap(gap, self.replication.topic(), self.remote.name())
+    fn note_anchor(&self, cursor: &PulsarCursor) {
+        let link = (self.replication.topic(), self.remote.name());
+        let gap = cursor.gap().map(|gap| source::describe_gap(gap, link));
+        self.replication.set_anchor(gap, cursor.backlog());
     }
 }

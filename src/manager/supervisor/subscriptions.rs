@@ -40,7 +40,8 @@ impl Supervisor {
     pub(super) async fn subscription_restore(&self) -> Result<Option<Restore>, Error> {
         let (remote, topic) = (&self.remote, self.replication.topic());
         let destination = remote.destination.as_ref().filter(|_| self.options.restore);
-        Restore::of(&self.region, topic, destination, &remote.topic_name(topic)).await
+        let Some(region) = self.source.region() else { return Ok(None) };
+        Restore::of(region, topic, destination, &remote.topic_name(topic)).await
     }
 
     pub(super) async fn restore_subscriptions(&self, backup: &ManagedLedger) -> Result<(), Error> {

@@ -25,6 +25,7 @@ pub(super) struct Meters {
 
 impl Meters {
     pub(super) fn new() -> Self {
+        Blocker::CODES.into_iter().for_each(|code| blocked(code).increment(0));
         Self {
             is_auditor: gauge!("georepl_auditor_elected"),
             audits: counter!("georepl_auditor_audits_total"),
@@ -48,6 +49,11 @@ impl Meters {
     }
 
     pub(super) fn count_blocked(blocker: &Blocker) {
-        counter!("georepl_repair_blocked_total", "reason" => blocker.code()).increment(1);
+        debug_assert!(Blocker::CODES.contains(&blocker.code()));
+        blocked(blocker.code()).increment(1);
     }
+}
+
+fn blocked(reason: &'static str) -> Counter {
+    counter!("georepl_repair_blocked_total", "reason" => reason)
 }

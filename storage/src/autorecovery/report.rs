@@ -93,6 +93,22 @@ pub enum Blocker {
 }
 
 impl Blocker {
+    pub(super) const CODES: [&str; 13] = [
+        "single-replica",
+        "no-spare-bookie",
+        "grace-period",
+        "still-open",
+        "unreadable-entry",
+        "unverified",
+        "write-failed",
+        "placement",
+        "recovery-failed",
+        "unreadable-metadata",
+        "locked",
+        "interrupted",
+        "metadata-store",
+    ];
+
     /// A stable name for scripts and metric labels.
     #[must_use]
     pub const fn code(&self) -> &'static str {

@@ -180,8 +180,9 @@ async fn topic_that_does_not_open_is_retried_with_backoff_and_delays_no_other() 
     world.replicate_all(Options::new()).await;
     world.east.receives(PAYMENTS, &["one"]).await;
     sleep(Duration::from_secs(600)).await;
-    let broken = world.reaches(ORDERS, State::Retrying).await;
+    let broken = world.reaches(ORDERS, State::Blocked).await;
     assert!(broken.reason == "not-opened" && broken.detail.is_some(), "{broken:?}");
+    assert!(broken.needs_operator && !broken.backlog_known, "{broken:?}");
     assert!((40..60).contains(&broken.counters.restarts), "{broken:?}");
     store.delete(key, version).await.unwrap();
     world.publish(ORDERS, "one").await;

@@ -87,6 +87,7 @@ impl Listener {
         limits: ListenerLimits,
         policy: Policy,
     ) -> Self {
+        REFUSALS.into_iter().for_each(|reason| refusals(reason).increment(0));
         Self {
             destination,
             policy: watch::Sender::new(Arc::new(policy)),
@@ -183,5 +184,14 @@ pub(super) fn refusal(reason: &'static str, message: impl ToString) -> PeerError
 }
 
 pub(super) fn count_refusal(reason: &'static str) {
-    counter!("georepl_peer_refusals_total", "reason" => reason).increment(1);
+    debug_assert!(REFUSALS.contains(&reason), "{reason}");
+    refusals(reason).increment(1);
+}
+
+/// Their counters exist from the start, because Prometheus sees no increase in a series' first sample.
+const REFUSALS: [&str; 8] =
+    ["certificate", "access", "name", "version", "connections", "topics", "handshakes", "timeout"];
+
+fn refusals(reason: &'static str) -> Counter {
+    counter!("georepl_peer_refusals_total", "reason" => reason)
 }

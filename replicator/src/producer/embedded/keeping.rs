@@ -68,6 +68,21 @@ pub(super) struct Known {
 pub(super) struct Checkpoint {
     pub(super) sources: BTreeMap<Arc<str>, Known>,
     pub(super) history: History,
+    pub(super) arrived: BTreeMap<Arc<str>, u64>,
+}
+
+impl Checkpoint {
+    pub(super) fn of(cursor: &ManagedCursor) -> Result<Self, InvalidSource> {
+        let properties = cursor.progress().others;
+        let sources = from_properties(&properties)?;
+        let watermarks = sources.iter().map(|(name, it)| (name, it.incarnation, it.watermark));
+        let history =
+            history_in(&properties)?.unwrap_or_else(|| History::from_watermarks(watermarks));
+        let arrived = properties.iter().filter_map(|(name, time)| {
+            Some((name.strip_prefix(ARRIVED)?.into(), time.cast_unsigned()))
+        });
+        Ok(Self { sources, history, arrived: arrived.collect() })
+    }
 }
 
 /// What is kept of a source says something impossible.
@@ -97,12 +112,8 @@ impl Keeper {
         ledger: &ManagedLedger,
     ) -> Result<(Arc<ManagedCursor>, Checkpoint), OpenTopicError> {
         let cursor = ManagedCursor::open(ledger, KEEPER, StartAt::Latest).await?;
-        let properties = cursor.progress().others;
-        let sources = from_properties(&properties)?;
-        let watermarks = sources.iter().map(|(name, it)| (name, it.incarnation, it.watermark));
-        let history =
-            history_in(&properties)?.unwrap_or_else(|| History::from_watermarks(watermarks));
-        Ok((cursor, Checkpoint { sources, history }))
+        let known = Checkpoint::of(&cursor)?;
+        Ok((cursor, known))
     }
 
     pub(super) fn with(cursor: Arc<ManagedCursor>) -> Self {
@@ -179,6 +190,9 @@ impl Inner {
             progress.others.retain(|name, _| !name.starts_with(PREFIX));
             progress.others.extend(to_properties(&known.sources));
             known.history.store_in(&mut progress.others);
+            for (cluster, time) in &known.arrived {
+                progress.others.insert(format!("{ARRIVED}{cluster}"), time.cast_signed());
+            }
         });
         kept.await.map(drop)
     }
@@ -187,7 +201,7 @@ impl Inner {
 impl State {
     /// Call it before any session opens.
     pub(super) fn adopt(&mut self, known: Checkpoint) {
-        self.history = known.history;
+        (self.history, self.arrived) = (known.history, known.arrived);
         for (cluster, Known { session, incarnation, revision, watermark }) in known.sources {
             let target = || Target::new(session, incarnation, revision, watermark);
             self.sources.entry(cluster).or_insert_with(|| Box::new(Inbound::new(target())));
@@ -211,10 +225,12 @@ impl State {
         };
         let sources =
             self.sources.iter().map(|(cluster, inbound)| (cluster.clone(), known(inbound)));
-        Checkpoint { sources: sources.collect(), history: self.history.clone() }
+        let (history, arrived) = (self.history.clone(), self.arrived.clone());
+        Checkpoint { sources: sources.collect(), history, arrived }
     }
 }
 
+const ARRIVED: &str = "arrived/";
 /// In front of the cluster's name; behind it, after a slash, which of the numbers it is.
 const PREFIX: &str = "source/";
 const OWNER: &str = "session.owner";

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use georepl_cursor::{
-    Entry, Lost, ManagedLedger, Offset, OpenCursorError, Position, ReadError, Refusal,
+    Entry, Lost, ManagedCursor, ManagedLedger, Offset, OpenCursorError, Position, ReadError,
+    Refusal,
 };
 use georepl_storage::{Advice, EntryId, LedgerId};
 use parking_lot::Mutex;
@@ -87,6 +88,37 @@ impl EmbeddedTopic {
         let state = State { epoch, ..replay(&ledger, from, end, known).await? };
         let restores = tokio::sync::watch::Sender::new(state.history.restore_state());
         Ok(Self(Arc::new(Inner { ledger, config, state: Mutex::new(state), keeper, restores })))
+    }
+}
+
+/// The clusters that have connected to a topic, each with the Unix milliseconds of its last entry if they are known.
+type Arrivals = Vec<(Arc<str>, Option<u64>)>;
+
+impl State {
+    fn arrivals(&self) -> Arrivals {
+        self.sources.keys().map(|it| (it.clone(), self.arrived.get(it).copied())).collect()
+    }
+}
+
+impl EmbeddedTopic {
+    /// The clusters that send to this topic, and when their last entry arrived.
+    #[doc(hidden)]
+    pub fn arrivals(&self) -> Arrivals {
+        self.0.state.lock().arrivals()
+    }
+
+    /// The [`arrivals`](Self::arrivals) of a read-only view.
+    ///
+    /// # Errors
+    /// [`OpenTopicError`].
+    #[doc(hidden)]
+    pub async fn stored_arrivals(ledger: &ManagedLedger) -> Result<Arrivals, OpenTopicError> {
+        if !ledger.cursors().iter().any(|name| name == KEEPER) {
+            return Ok(Vec::new());
+        }
+        let cursor = ManagedCursor::inspect(ledger, KEEPER).await?;
+        let (from, known) = (cursor.mark_delete_offset(), Checkpoint::of(&cursor)?);
+        Ok(replay(ledger, from, ledger.end(), known).await?.arrivals())
     }
 }
 
@@ -194,7 +226,10 @@ impl Found {
         if let Some(facts) = facts
             && let Some(cluster) = facts.sender()
         {
-            self.stored(&cluster.into(), &facts, origin, entry.position);
+            let cluster = Arc::from(cluster);
+            self.stored(&cluster, &facts, origin, entry.position);
+            let time = stamp.and_then(|stamp| stamp.broker_timestamp);
+            self.known.arrived.extend(time.map(|time| (cluster, time)));
         }
     }
 

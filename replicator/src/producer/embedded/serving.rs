@@ -348,6 +348,7 @@ impl Serving {
         if state.failed.is_some() || state.epoch != self.epoch {
             return;
         }
+        state.arrived.insert(self.cluster.clone(), self.topic.0.timestamp_ms());
         let plain =
             arrivals.plain.map(|(at, checksum)| Arrival::plain(&self.cluster, at, checksum));
         for arrival in arrivals.others.iter().chain(&plain) {

@@ -26,6 +26,9 @@ impl From<PulsarError> for CursorError {
         let message = format!("source cluster: {error}");
         match error.remedy() {
             _ if error.is(ServerError::TopicNotFound) => Self::NotFound(message),
+            _ if error.is(ServerError::SubscriptionNotFound) => Self::Refused(format!(
+                "{message}; allow the automatic creation of subscriptions in the namespace"
+            )),
             _ if error.is(ServerError::ConsumerBusy) => Self::Standby(message),
             _ if error.is(ServerError::MetadataError) => Self::Unavailable(message),
             Remedy::Reconnect => Self::Unavailable(message),

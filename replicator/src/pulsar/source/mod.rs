@@ -91,12 +91,18 @@ pub struct CursorOptions {
     pub evict: bool,
 }
 
+fn gaps_found(is_certain: bool) -> metrics::Counter {
+    let kind = if is_certain { "certain" } else { "possible" };
+    metrics::counter!("georepl_source_gaps_total", "kind" => kind)
+}
+
 impl PulsarSource {
     /// A source that connects on first use.
     ///
     /// # Errors
     /// [`PulsarError::Config`], also without [`PulsarConfig::cluster`] or [`PulsarConfig::admin_url`].
     pub fn new(config: PulsarConfig, options: PulsarOptions) -> Result<Arc<Self>, PulsarError> {
+        [true, false].into_iter().for_each(|is_certain| gaps_found(is_certain).increment(0));
         let (Some(name), Some(_)) = (config.cluster.clone(), &config.admin_url) else {
             return Err(PulsarError::Config(
                 "a Pulsar source needs its admin API and its cluster name, as in \

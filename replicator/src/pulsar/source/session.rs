@@ -273,8 +273,7 @@ impl Session {
                         subscription = self.anchor.name,
                         "{gap}"
                     );
-                    let kind = if gap.blocks() { "certain" } else { "possible" };
-                    metrics::counter!("georepl_source_gaps_total", "kind" => kind).increment(1);
+                    super::gaps_found(gap.blocks()).increment(1);
                     self.record.add_gap(gap);
                     self.write().await?;
                     continue;

@@ -269,7 +269,7 @@ impl MetadataStore for Session {
             let created = ledger.and_then(|ledger| history.created.get(&ledger).copied());
             let registered =
                 key.strip_prefix("available/").and_then(|id| history.registered.get(&id.into()));
-            created.or(registered.copied()).filter(|_| !history.hides_creation_order)
+            created.or_else(|| registered.copied()).filter(|_| !history.hides_creation_order)
         };
         self.request(Operation::Read, key, |_| async move { Ok(created) }).await
     }

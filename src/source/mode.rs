@@ -16,14 +16,14 @@ pub enum Mode {
 
 impl Mode {
     /// Refuses a change with this consequence, unless it is forced or only simulated.
-    pub(super) fn guard(self, consequence: impl ToString) -> Result<(), Error> {
+    pub(crate) fn guard(self, consequence: impl ToString) -> Result<(), Error> {
         match self {
             Self::Guarded => Err(Error::new(ErrorKind::Unconfirmed, consequence)),
             Self::DryRun | Self::Force => Ok(()),
         }
     }
 
-    pub(super) fn applies(self) -> bool {
+    pub(crate) fn applies(self) -> bool {
         self != Self::DryRun
     }
 }

@@ -12,7 +12,7 @@ pub(crate) fn unresolved(cursor: &ManagedCursor) -> Option<String> {
 
 /// The lost entries that no seek can resend. The count is a lower bound, because a topic does not
 /// keep the sizes of its deleted ledgers.
-pub(crate) fn unrecoverable(cursor: &ManagedCursor) -> Option<String> {
+pub(super) fn unrecoverable(cursor: &ManagedCursor) -> Option<String> {
     let Progress { loss, last_published, .. } = cursor.progress();
     let (loss, last) = (loss?, last_published?);
     // Positions of different incarnations are not comparable. A restore has incarnation 0.
@@ -32,12 +32,10 @@ pub(crate) fn unrecoverable(cursor: &ManagedCursor) -> Option<String> {
     ))
 }
 
-/// Appends [`unrecoverable`] to a message, and the cause of a blocked failback.
-pub(crate) fn with_unrecoverable(message: String, cursor: &ManagedCursor) -> String {
+/// The [`unrecoverable`] entries, and the cause of a blocked failback.
+pub(crate) fn notes(cursor: &ManagedCursor) -> Vec<String> {
     let failback = failback::explain(&cursor.progress()).map(str::to_owned);
-    let details =
-        unrecoverable(cursor).into_iter().chain(failback.filter(|it| !message.contains(it)));
-    details.fold(message.clone(), |message, detail| format!("{message}; {detail}"))
+    unrecoverable(cursor).into_iter().chain(failback).collect()
 }
 
 /// `left` is the last entry that the remote still has, and `last` the last that it confirmed.

@@ -7,47 +7,30 @@
 //!
 //! A replicator that drains the backlog removes the record.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::collections::BTreeMap;
+use std::time::Duration;
 
 use georepl_cursor::ManagedLedger;
 use georepl_replicator::Reason;
 
-/// Why a replicator stopped, and when.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Stop {
-    at: SystemTime,
-    pub(crate) why: String,
-    /// The [`Reason::name`], if a replicator was running.
-    pub(crate) reason: Option<String>,
+use crate::source::{Stop, age, cut, now_ms};
+
+/// The record for a remote, among a topic's properties.
+pub(super) fn last(properties: &BTreeMap<String, String>, remote: &str) -> Option<Stop> {
+    let (at, why) = parse(properties.get(&property(remote))?)?;
+    let name = properties.get(&reason_property(remote)).and_then(|text| parse(text));
+    // Version 0.1.0 replaces only the first property.
+    let reason = name.filter(|name| name.0 == at).map(|name| name.1.to_owned());
+    Some(Stop { ago: age(at), reason, why: why.to_owned() })
 }
 
-impl Stop {
-    /// The record for a remote.
-    pub(crate) async fn last(ledger: &ManagedLedger, remote: &str) -> Option<Self> {
-        let properties = ledger.properties().await;
-        let stop = Self::parse(properties.get(&property(remote))?)?;
-        let name = properties.get(&reason_property(remote)).and_then(|text| Self::parse(text));
-        // Version 0.1.0 replaces only the first property.
-        Some(Self { reason: name.filter(|name| name.at == stop.at).map(|name| name.why), ..stop })
-    }
+/// The remote whose record a property is.
+pub(super) fn remote_of(property: &str) -> Option<&str> {
+    property.strip_prefix(PROPERTY)
+}
 
-    /// The remotes that have a record.
-    pub(crate) async fn remotes(ledger: &ManagedLedger) -> Vec<String> {
-        let properties = ledger.properties().await;
-        let remotes = properties.keys().filter_map(|name| name.strip_prefix(PROPERTY));
-        remotes.map(ToOwned::to_owned).collect()
-    }
-
-    /// The age of the record. Zero if the clock was set back.
-    pub(crate) fn ago(&self) -> Duration {
-        SystemTime::now().duration_since(self.at).unwrap_or_default()
-    }
-
-    fn parse(text: &str) -> Option<Self> {
-        let (at, why) = text.split_once(' ')?;
-        let at = UNIX_EPOCH.checked_add(Duration::from_millis(at.parse().ok()?))?;
-        Some(Self { at, why: why.to_owned(), reason: None })
-    }
+fn parse(text: &str) -> Option<(&str, &str)> {
+    text.split_once(' ').filter(|(at, _)| at.parse::<u64>().is_ok())
 }
 
 /// Writes or removes the record. A failed write is only logged.
@@ -56,7 +39,7 @@ pub(crate) async fn record(ledger: &ManagedLedger, remote: &str, why: Option<&st
 }
 
 /// As [`record`], with a replicator's reason.
-pub(super) async fn record_reason(ledger: &ManagedLedger, remote: &str, reason: Option<&Reason>) {
+pub(crate) async fn record_reason(ledger: &ManagedLedger, remote: &str, reason: Option<&Reason>) {
     write(ledger, remote, reason.map(Reason::to_string).as_deref(), reason.map(Reason::name)).await;
 }
 
@@ -65,7 +48,7 @@ async fn write(ledger: &ManagedLedger, remote: &str, why: Option<&str>, name: Op
     if why.is_none() && !ledger.properties().await.contains_key(&property(remote)) {
         return;
     }
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
+    let now = now_ms();
     let value = |text: Option<&str>| text.map(|text| format!("{now} {}", cut(text)));
     let changes = [(property(remote), value(why)), (reason_property(remote), value(name))];
     if let Err(error) = ledger.set_properties(changes).await {
@@ -75,19 +58,10 @@ async fn write(ledger: &ManagedLedger, remote: &str, why: Option<&str>, name: Op
 
 /// As [`record`], for a failure that recurs with every retry. An unchanged reason is written once a minute.
 pub(crate) async fn record_retry(ledger: &ManagedLedger, remote: &str, why: &str) {
-    let last = Stop::last(ledger, remote).await;
-    if last.is_none_or(|last| last.why != cut(why) || last.ago() > Duration::from_secs(60)) {
+    let last = last(&ledger.properties().await, remote);
+    if last.is_none_or(|last| last.why != cut(why) || last.ago > Duration::from_secs(60)) {
         record(ledger, remote, Some(why)).await;
     }
-}
-
-/// A duration in its largest unit.
-pub(crate) fn approximate(time: Duration) -> String {
-    let seconds = time.as_secs();
-    let units = [(86_400, "days"), (3_600, "h"), (60, "min")];
-    let unit = units.into_iter().find(|(unit, _)| seconds >= 2 * unit);
-    let (unit, name) = unit.unwrap_or((1, "s"));
-    format!("{} {name}", seconds / unit)
 }
 
 fn property(remote: &str) -> String {
@@ -99,13 +73,6 @@ fn reason_property(remote: &str) -> String {
 }
 
 const PROPERTY: &str = "georepl.stopped@";
-
-pub(super) fn cut(why: &str) -> &str {
-    &why[..why.floor_char_boundary(WHY_BYTES_MAX)]
-}
-
-/// The reason includes text from the remote, and a topic's metadata must stay small.
-const WHY_BYTES_MAX: usize = 1_000;
 
 #[cfg(test)]
 mod tests {
@@ -119,13 +86,14 @@ mod tests {
         let region = Region::builder().in_memory();
         let topic = region.topic("persistent://public/default/orders").await.unwrap();
         let ledger = topic.ledger();
-        let last = async |remote| Stop::last(ledger, remote).await.map(|stop| stop.why);
+        let stop = async |remote| super::last(&ledger.properties().await, remote);
+        let last = async |remote| stop(remote).await.map(|stop| stop.why);
         record(ledger, "east", Some("no answer")).await;
-        record(ledger, "north", Some(&"é".repeat(WHY_BYTES_MAX))).await;
+        record(ledger, "north", Some(&"é".repeat(1_000))).await;
         assert_eq!(last("east").await.as_deref(), Some("no answer"));
-        assert_eq!(last("north").await, Some("é".repeat(WHY_BYTES_MAX / 2)));
+        assert_eq!(last("north").await, Some("é".repeat(500)));
         assert_eq!(last("south").await, None);
-        assert!(Stop::last(ledger, "east").await.unwrap().ago() < Duration::from_secs(3_600));
+        assert!(stop("east").await.unwrap().ago < Duration::from_secs(3_600));
         record(ledger, "east", None).await;
         assert_eq!(last("east").await, None);
         assert!(last("north").await.is_some());
@@ -142,7 +110,7 @@ mod tests {
             ];
             let stored = stored.map(|(name, value)| (name.to_owned(), Some(value.to_owned())));
             topic.ledger().set_properties(stored).await.unwrap();
-            let stop = Stop::last(topic.ledger(), "east").await.unwrap();
+            let stop = last(&topic.ledger().properties().await, "east").unwrap();
             assert_eq!(stop.reason.as_deref(), expected);
         }
     }
@@ -150,21 +118,7 @@ mod tests {
     #[test]
     fn malformed_record_is_ignored() {
         for text in ["", "17", "x y", "-1 why", "99999999999999999999 why"] {
-            assert_eq!(Stop::parse(text), None, "{text}");
-        }
-    }
-
-    #[test]
-    fn durations_are_shown_in_their_largest_unit() {
-        for (seconds, text) in [
-            (0, "0 s"),
-            (119, "119 s"),
-            (120, "2 min"),
-            (7_199, "119 min"),
-            (7_200, "2 h"),
-            (172_800, "2 days"),
-        ] {
-            assert_eq!(approximate(Duration::from_secs(seconds)), text);
+            assert_eq!(parse(text), None, "{text}");
         }
     }
 }

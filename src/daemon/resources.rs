@@ -1,0 +1,190 @@
+//! Watches what runs out with time: the space on the daemon's disks, and its certificates.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use bytesize::ByteSize;
+use metrics::gauge;
+use parking_lot::Mutex;
+use x509_parser::pem::Pem;
+
+use crate::config::file::Config;
+use crate::config::{Location, Reference, Remote};
+
+const INTERVAL: Duration = Duration::from_secs(5);
+/// These two are the thresholds of the shipped alerts.
+const EXPIRY_WARNING: Duration = Duration::from_secs(14 * 86_400);
+const FREE_PERCENT_MIN: u64 = 10;
+
+#[derive(Default)]
+pub(super) struct Resources {
+    watched: Mutex<Arc<Watched>>,
+    /// By the certificate or the directory that they are about.
+    warnings: Mutex<BTreeMap<String, String>>,
+}
+
+#[derive(Default)]
+struct Watched {
+    directories: Vec<PathBuf>,
+    /// By configuration key, such as `listener.cert` or `remote.east.ca`.
+    certificates: BTreeMap<String, Certificate>,
+}
+
+#[derive(Clone)]
+enum Certificate {
+    /// Each connection reads it again.
+    Rotating(Reference),
+    /// The clients of ZooKeeper and the bookies keep the one that they started with.
+    Loaded(Result<SystemTime, String>),
+}
+
+impl Resources {
+    pub(super) fn configure(&self, config: &Config) {
+        let (old, mut new) = (self.watched.lock().clone(), Watched::default());
+        let source = match &config.region.0 {
+            Location::Pulsar(pulsar) => ("source".to_owned(), Remote::Pulsar((**pulsar).clone())),
+            region => ("region".to_owned(), Remote::Region(region.clone())),
+        };
+        let remotes =
+            config.remotes.iter().map(|(name, it)| (format!("remote.{name}"), it.url.0.clone()));
+        for (table, address) in remotes.chain([source]) {
+            for (option, reference) in address.certificates() {
+                let key = format!("{table}.{option}");
+                let loaded = || Certificate::Loaded(expiry(&key, reference));
+                let certificate = match address {
+                    Remote::Region(_) => old.certificates.get(&key).cloned().unwrap_or_else(loaded),
+                    _ => Certificate::Rotating(reference.clone()),
+                };
+                new.certificates.insert(key, certificate);
+            }
+            if let Remote::Region(Location::Directory(directory)) = address {
+                new.directories.push(directory);
+            }
+        }
+        for (option, reference) in
+            config.listener.iter().flat_map(|it| [("ca", &it.ca), ("cert", &it.cert)])
+        {
+            let rotating = reference.iter().map(|it| Certificate::Rotating(it.0.clone()));
+            new.certificates.extend(rotating.map(|it| (format!("listener.{option}"), it)));
+        }
+        *self.watched.lock() = Arc::new(new);
+    }
+
+    pub(super) fn warnings(&self) -> Vec<String> {
+        self.warnings.lock().values().cloned().collect()
+    }
+
+    pub(super) async fn run(self: Arc<Self>) {
+        let mut exported = BTreeSet::new();
+        loop {
+            let watched = self.watched.lock().clone();
+            let Ok(findings) = tokio::task::spawn_blocking(move || watched.check()).await else {
+                return;
+            };
+            // A recorder keeps every series, and no alert compares true with NaN.
+            for (name, label, subject) in std::mem::take(&mut exported) {
+                if !findings.iter().any(|it| it.subject == subject) {
+                    gauge!(name, label => subject).set(f64::NAN);
+                }
+            }
+            let mut warnings = BTreeMap::new();
+            for Finding { label, subject, gauges, warning } in findings {
+                for (name, value) in gauges {
+                    gauge!(name, label => subject.clone()).set(value);
+                    exported.insert((name, label, subject.clone()));
+                }
+                let Some(warning) = warning else { continue };
+                if !self.warnings.lock().contains_key(&subject) {
+                    tracing::warn!("{warning}");
+                }
+                warnings.insert(subject, warning);
+            }
+            *self.warnings.lock() = warnings;
+            tokio::time::sleep(INTERVAL).await;
+        }
+    }
+}
+
+struct Finding {
+    label: &'static str,
+    subject: String,
+    gauges: Vec<(&'static str, f64)>,
+    warning: Option<String>,
+}
+
+impl Watched {
+    fn check(&self) -> Vec<Finding> {
+        let mut devices = BTreeSet::new();
+        let paths = self.directories.iter().rev().flat_map(|it| places_in(it));
+        let disks =
+            paths.filter(|path| fs::metadata(path).is_ok_and(|it| devices.insert(it.dev())));
+        let disks = disks.filter_map(|path| check_disk(&path));
+        disks.chain(self.certificates.iter().map(|(key, it)| check_certificate(key, it))).collect()
+    }
+}
+
+/// A region's directory, and whatever in it may be a link to another disk or a mount point.
+fn places_in(directory: &Path) -> Vec<PathBuf> {
+    let children = |path: &Path| {
+        BTreeSet::from_iter(fs::read_dir(path).into_iter().flatten().flatten().map(|it| it.path()))
+    };
+    let first = children(directory);
+    let second = Vec::from_iter(first.iter().flat_map(|child| children(child)));
+    [directory.to_owned()].into_iter().chain(first).chain(second).collect()
+}
+
+/// `None` for a file system without a size, such as ramfs.
+fn check_disk(path: &Path) -> Option<Finding> {
+    let space = rustix::fs::statvfs(path).ok().filter(|space| space.f_blocks > 0)?;
+    let [free, size] = [space.f_bavail, space.f_blocks].map(|it| it.saturating_mul(space.f_frsize));
+    let subject = path.display().to_string();
+    let warning = (free < size / 100 * FREE_PERCENT_MIN).then(|| {
+        let (free, size) = (ByteSize(free), ByteSize(size));
+        format!("The disk of {subject} has {free} free of {size}; add space, or set a retention")
+    });
+    let gauges =
+        vec![("georepl_disk_free_bytes", free as f64), ("georepl_disk_size_bytes", size as f64)];
+    Some(Finding { label: "path", subject, gauges, warning })
+}
+
+fn check_certificate(key: &str, certificate: &Certificate) -> Finding {
+    let (expiry, remedy) = match certificate {
+        Certificate::Rotating(reference @ Reference::File(_)) => {
+            (expiry(key, reference), "replace the file")
+        }
+        Certificate::Rotating(reference) => {
+            (expiry(key, reference), "replace it and restart georepl")
+        }
+        Certificate::Loaded(expiry) => (expiry.clone(), "replace it and restart georepl"),
+    };
+    let now = SystemTime::now();
+    let warning = match &expiry {
+        Ok(time) if *time > now + EXPIRY_WARNING => None,
+        Ok(time) => {
+            let (verb, time) =
+                (if *time > now { "expires" } else { "expired" }, humantime::format_rfc3339(*time));
+            Some(format!("The certificate {key} {verb} at {time}; {remedy}"))
+        }
+        Err(error) => Some(format!("The expiry of the certificate {key} is unknown: {error}")),
+    };
+    let seconds =
+        expiry.ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
+    let gauges = vec![("georepl_certificate_expiry_timestamp_seconds", seconds.as_secs_f64())];
+    Finding { label: "certificate", subject: key.to_owned(), gauges, warning }
+}
+
+/// A chain expires with its first certificate. A CA bundle expires with its last, because it may
+/// hold a retired CA beside the new one.
+fn expiry(key: &str, reference: &Reference) -> Result<SystemTime, String> {
+    let text = reference.fetch("certificate").map_err(|error| error.to_string())?;
+    let blocks = Pem::iter_from_buffer(text.expose().as_bytes()).flatten();
+    let times =
+        blocks.filter_map(|pem| Some(pem.parse_x509().ok()?.validity().not_after.timestamp()));
+    let seconds = if key.ends_with("ca") { times.max() } else { times.min() };
+    let seconds = seconds.ok_or_else(|| format!("{reference} contains no certificate"))?;
+    Ok(UNIX_EPOCH + Duration::from_secs(seconds.try_into().unwrap_or(0)))
+}

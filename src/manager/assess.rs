@@ -1,0 +1,302 @@
+//! Decides a replication's state, and whether an operator has to act. It is free of I/O.
+//!
+//! Every report copies from [`assess`]. A running replicator's state is its [`Diagnosis::state`],
+//! which its gauges show as well.
+
+use std::time::Duration;
+
+use georepl_replicator::metrics::ReplicationState as State;
+use georepl_replicator::{Diagnosis, Reason as Stall, Why};
+
+use crate::error::{Error, ErrorKind};
+use crate::source::{ReplicationRecord, Stop};
+
+/// A start that has failed this often in a row will not succeed by itself. That takes about 7 s.
+const FAILURES_UNTIL_BLOCKED: u32 = 4;
+
+/// The reasons that a replicator records for other processes, and the state that each implies.
+const RECORDED: [(&str, State); 12] = [
+    ("connecting", State::Retrying),
+    ("read-failed", State::Retrying),
+    ("storing", State::Retrying),
+    ("transaction-open", State::Replicating),
+    ("refused", State::Blocked),
+    ("remote-not-writable", State::Blocked),
+    ("remote-behind", State::Blocked),
+    ("remote-ahead", State::Blocked),
+    ("cursor-behind", State::Blocked),
+    ("unreadable", State::Blocked),
+    ("quarantine-full", State::Blocked),
+    ("stopped", State::Blocked),
+];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(not(feature = "pulsar"), expect(dead_code, reason = "some are for a Pulsar source"))]
+pub(crate) enum Reason {
+    Starting,
+    Idle,
+    Paused,
+    OwnedElsewhere,
+    Standby,
+    NotOpened,
+    NotRunning,
+    Gap,
+    SourceUnavailable,
+    SourceRefused,
+    /// With its name and its state.
+    OfReplicator(&'static str, State),
+}
+
+/// What this process does for a replication.
+#[derive(Clone, Debug)]
+pub(crate) enum Activity {
+    Running(Diagnosis),
+    Waiting {
+        reason: Reason,
+        since: Duration,
+        detail: String,
+    },
+    /// The last attempts to start have failed, and the supervisor retries.
+    Failing {
+        error: Error,
+        since: Duration,
+        attempts: u32,
+    },
+}
+
+/// The replication that is assessed.
+#[derive(Clone, Copy)]
+pub(crate) struct Subject<'a> {
+    pub(crate) topic: &'a str,
+    pub(crate) remote: &'a str,
+    /// The source's address, for the commands that remedies suggest.
+    pub(crate) address: Option<&'a str>,
+    /// Whether rules are in force. A backlog then cannot be waiting for the next `replicate`.
+    pub(crate) has_rules: bool,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Assessment {
+    /// It is `Blocked` if an operator has to act, unless nothing more is wrong than that no
+    /// replicator was started.
+    pub(crate) state: State,
+    pub(crate) reason: Reason,
+    pub(crate) needs_operator: bool,
+    /// Whether a process replicates the topic, or will with its next entry.
+    pub(crate) is_replicating: bool,
+    pub(crate) since: Duration,
+    /// `None` if it is unknown.
+    pub(crate) backlog: Option<u64>,
+    /// The cause and the remedy.
+    pub(crate) detail: String,
+}
+
+impl Reason {
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Starting => "starting",
+            Self::Idle => "idle",
+            Self::Paused => "paused",
+            Self::OwnedElsewhere => "owned-elsewhere",
+            Self::Standby => "standby",
+            Self::NotOpened => "not-opened",
+            Self::NotRunning => "not-running",
+            Self::Gap => "gap",
+            Self::SourceUnavailable => "source-unavailable",
+            Self::SourceRefused => "source-refused",
+            Self::OfReplicator(name, _) => name,
+        }
+    }
+
+    /// A newer version may have stored a name that this one does not know.
+    pub(crate) fn recorded(name: &str) -> Self {
+        let known = RECORDED.into_iter().find(|(known, _)| *known == name);
+        let (name, state) = known.unwrap_or(("other", State::Blocked));
+        Self::OfReplicator(name, state)
+    }
+
+    const fn state(self) -> State {
+        match self {
+            Self::Starting => State::Starting,
+            Self::Idle => State::Idle,
+            Self::Paused => State::Paused,
+            Self::OwnedElsewhere | Self::Standby => State::OwnedElsewhere,
+            Self::NotRunning => State::Stopped,
+            Self::NotOpened | Self::SourceUnavailable => State::Retrying,
+            Self::Gap | Self::SourceRefused => State::Blocked,
+            Self::OfReplicator(_, state) => state,
+        }
+    }
+}
+
+impl Assessment {
+    /// The detail, after the backlog.
+    pub(crate) fn explanation(&self) -> String {
+        let behind = match self.backlog {
+            None => return self.detail.clone(),
+            Some(1) => "1 entry behind: ".to_owned(),
+            Some(entries) => format!("{entries} entries behind: "),
+        };
+        format!("{behind}{}", self.detail.strip_prefix(&behind).unwrap_or(&self.detail))
+    }
+}
+
+pub(crate) fn assess(
+    subject: Subject<'_>,
+    record: &ReplicationRecord,
+    activity: Option<&Activity>,
+) -> Assessment {
+    // A standby knows less than the owner's record.
+    let is_standby = matches!(activity, Some(Activity::Waiting { reason: Reason::Standby, .. }));
+    let activity = activity.filter(|_| !is_standby || record.cursor.name.is_empty());
+    let (reason, since, mut detail) = cause(subject, record, activity);
+    let backlog = match activity {
+        Some(Activity::Running(diagnosis)) => Some(diagnosis.why.backlog),
+        _ => record.cursor.backlog,
+    };
+    let is_unattended = reason == Reason::NotRunning;
+    let has_failed = match activity {
+        _ if record.cursor.error.is_some() || record.loss.is_some() || record.gap.is_some() => true,
+        Some(Activity::Failing { error, attempts, .. }) if reason == Reason::NotOpened => {
+            // A replication may wait for its topic to be created.
+            error.is_permanent()
+                || (*attempts >= FAILURES_UNTIL_BLOCKED && error.kind() != ErrorKind::NotFound)
+        }
+        _ => is_unattended && (record.stop.is_some() || record.lacks_position),
+    };
+    let is_left_behind = is_unattended && backlog != Some(0);
+    let is_blocked = has_failed || (is_left_behind && subject.has_rules);
+    let state = if is_blocked { State::Blocked } else { reason.state() };
+    let gap = record.gap.as_ref().map(|gap| format!("{}{}", gap.text, subject.region_option()));
+    for note in gap.iter().chain(&record.loss).chain(&record.notes) {
+        if !detail.contains(note) {
+            detail += &format!("{}{note}", if detail.is_empty() { "" } else { "; " });
+        }
+    }
+    let is_replicating = match reason {
+        Reason::Idle | Reason::OfReplicator(..) => true,
+        Reason::OwnedElsewhere => record.owner.is_some(),
+        _ => false,
+    };
+    let needs_operator = state == State::Blocked || is_left_behind;
+    Assessment { state, reason, needs_operator, is_replicating, since, backlog, detail }
+}
+
+/// The first reason that applies.
+fn cause(
+    subject: Subject<'_>,
+    record: &ReplicationRecord,
+    activity: Option<&Activity>,
+) -> (Reason, Duration, String) {
+    let now = Duration::ZERO;
+    match (activity, &record.owner, &record.stop) {
+        _ if let Some(error) = &record.cursor.error => (Reason::NotOpened, now, error.to_string()),
+        _ if record.gap.as_ref().is_some_and(|gap| gap.blocks) => (Reason::Gap, now, String::new()),
+        _ if let Some(since) = record.paused_for => (Reason::Paused, since, subject.paused()),
+        // The supervisor starts it in a moment.
+        (Some(Activity::Running(it)), ..) if can_start(&it.why) => {
+            (Reason::Starting, now, "starting the replicator".to_owned())
+        }
+        (Some(Activity::Running(it)), ..) => {
+            (Reason::OfReplicator(it.name(), it.state()), it.why.since, describe(it))
+        }
+        (Some(Activity::Waiting { reason, since, detail }), ..) => {
+            (*reason, *since, detail.clone())
+        }
+        (Some(Activity::Failing { error, since, .. }), ..) => {
+            (Reason::NotOpened, *since, error.to_string())
+        }
+        (None, Some(owner), Some(Stop { ago, reason, why })) => {
+            let reason = Reason::recorded(reason.as_deref().unwrap_or_default());
+            (reason, *ago, format!("the process at {owner} reports: {why}"))
+        }
+        (None, Some(owner), None) => {
+            let detail = format!("the process at {owner} is replicating, and reports no stall");
+            (Reason::OwnedElsewhere, now, detail)
+        }
+        (None, None, stop) => (
+            Reason::NotRunning,
+            stop.as_ref().map_or(now, |it| it.ago),
+            subject.not_running(record),
+        ),
+    }
+}
+
+impl Subject<'_> {
+    fn region_option(&self) -> String {
+        self.address.map(|address| format!(" --region {address}")).unwrap_or_default()
+    }
+
+    fn paused(&self) -> String {
+        format!("{}{} {}", describe_pause(self.remote), self.region_option(), self.topic)
+    }
+
+    fn not_running(&self, record: &ReplicationRecord) -> String {
+        let (Self { topic, remote, .. }, region) = (self, self.region_option());
+        let mut text = "no replicator is running".to_owned();
+        if record.lacks_position && record.cursor.mark_delete.is_some() {
+            text += ", and no position is stored";
+        }
+        if let Some(Stop { ago, reason, why }) = &record.stop {
+            let reason = reason.as_ref().map(|it| format!("with reason {it} ")).unwrap_or_default();
+            text += &format!("; the last one stopped {reason}{} ago: {why}", approximate(*ago));
+        }
+        let remove = format!("georepl remote remove {remote} {topic}{region} --yes");
+        if self.has_rules {
+            return format!(
+                "{text}; no rule sends this topic to {remote}, so add one, or run {remove}"
+            );
+        }
+        let from = self.address.unwrap_or("<region>");
+        text +=
+            &format!("; run georepl replicate --from {from} --to <address of {remote}> {topic}");
+        match (record.lacks_position, &record.stop) {
+            (false, _) => text,
+            (true, None) => format!("{text}, or dismiss this with {remove}"),
+            (true, Some(_)) => {
+                format!(
+                    "{text}, or dismiss this with georepl clear {topic} --remote {remote}{region} --yes"
+                )
+            }
+        }
+    }
+}
+
+/// Whether the replicator is stopped and can be started again.
+pub(super) fn can_start(why: &Why) -> bool {
+    matches!(&why.reason, Stall::Stopped(reason) if reason.may_restart())
+}
+
+pub(super) fn describe_pause(remote: &str) -> String {
+    format!("an operator paused the replication; resume it with georepl resume --remote {remote}")
+}
+
+/// A replicator's reason, with the command that helps.
+pub(super) fn describe(diagnosis: &Diagnosis) -> String {
+    let Why { reason, .. } = &diagnosis.why;
+    let hint = match reason {
+        Stall::RemoteNotWritable { message } if message.contains("backlog quota") => {
+            "; if the remote is a region, run georepl status there to see which cursors have a backlog"
+        }
+        Stall::RemoteBehind { watermark: None, .. } => {
+            "; replicate --restore refills an empty remote"
+        }
+        Stall::Refused { .. } if diagnosis.state() == State::Blocked => {
+            "; allow the entry at the remote, or skip or quarantine it"
+        }
+        _ => "",
+    };
+    format!("{diagnosis}{hint}")
+}
+
+/// A duration in its largest unit.
+fn approximate(time: Duration) -> String {
+    let seconds = time.as_secs();
+    let units = [(86_400, "days"), (3_600, "h"), (60, "min")];
+    let unit = units.into_iter().find(|(unit, _)| seconds >= 2 * unit);
+    let (unit, name) = unit.unwrap_or((1, "s"));
+    format!("{} {name}", seconds / unit)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,143 @@
+//! Counts and logs the entries that a remote will never get.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use serde::Serialize;
+
+use crate::source::{Link, now_ms};
+
+/// A TTL drops entries continuously, so each remote and cause gets one log line in this time.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Cause {
+    Ttl,
+    Quarantine,
+    Skip,
+    Discard,
+    Removal,
+}
+
+/// The entries that were not sent to one remote for one cause, since the manager was created.
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct Dropped {
+    /// The remote's name.
+    pub remote: String,
+    /// `ttl`, `quarantine`, `skip`, `discard` or `removal`. A quarantined entry can still be released.
+    pub cause: &'static str,
+    /// Their number.
+    pub entries: u64,
+    /// The topic of the last one.
+    pub topic: String,
+    /// When that was dropped, in Unix milliseconds.
+    pub time: u64,
+}
+
+pub(crate) struct Losses {
+    local: Arc<str>,
+    tallies: Mutex<BTreeMap<(String, Cause), Tally>>,
+}
+
+struct Tally {
+    dropped: Dropped,
+    /// The entries that are in the log.
+    logged: u64,
+    /// Whether a task will log the rest.
+    is_throttled: bool,
+}
+
+impl Cause {
+    const ALL: [Self; 5] = [Self::Ttl, Self::Quarantine, Self::Skip, Self::Discard, Self::Removal];
+
+    /// The name, and what has happened to the entries.
+    const fn words(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Ttl => ("ttl", "they expired under the TTL"),
+            Self::Quarantine => ("quarantine", "they were put in quarantine"),
+            Self::Skip => ("skip", "an operator skipped them"),
+            Self::Discard => ("discard", "an operator discarded them from quarantine"),
+            Self::Removal => ("removal", "an operator removed their cursor or their topic"),
+        }
+    }
+}
+
+impl Losses {
+    pub(super) fn new(local: Arc<str>) -> Self {
+        Self { local, tallies: Mutex::default() }
+    }
+
+    /// Creates the remote's counters, because Prometheus sees no increase in a series' first sample.
+    pub(super) fn expect(&self, remote: &str) {
+        Cause::ALL.into_iter().for_each(|cause| self.count(remote, cause, 0));
+    }
+
+    pub(crate) fn record(self: &Arc<Self>, (topic, remote): Link<'_>, cause: Cause, entries: u64) {
+        if entries == 0 {
+            return;
+        }
+        self.count(remote, cause, entries);
+        let (key, mut tallies) = ((remote.to_owned(), cause), self.tallies.lock());
+        let before = tallies.remove(&key);
+        let (earlier, logged, is_throttled) =
+            before.map_or((0, 0, false), |it| (it.dropped.entries, it.logged, it.is_throttled));
+        let (remote, topic, entries) = (remote.to_owned(), topic.to_owned(), earlier + entries);
+        let dropped = Dropped { remote, cause: cause.words().0, entries, topic, time: now_ms() };
+        let mut tally = Tally { dropped, logged, is_throttled: true };
+        if !is_throttled {
+            tally.log(cause);
+            tokio::spawn(self.clone().keep_logging(key.clone()));
+        }
+        tallies.insert(key, tally);
+    }
+
+    pub(super) fn all(&self) -> Vec<Dropped> {
+        self.tallies.lock().values().map(|tally| tally.dropped.clone()).collect()
+    }
+
+    /// Logs what the throttle has held back.
+    pub(super) fn flush(&self) {
+        for ((_, cause), tally) in self.tallies.lock().iter_mut() {
+            tally.log(*cause);
+        }
+    }
+
+    async fn keep_logging(self: Arc<Self>, key: (String, Cause)) {
+        loop {
+            tokio::time::sleep(LOG_INTERVAL).await;
+            let mut tallies = self.tallies.lock();
+            let tally = tallies.get_mut(&key).expect("a tally is never removed");
+            tally.is_throttled = tally.log(key.1);
+            if !tally.is_throttled {
+                return;
+            }
+        }
+    }
+
+    fn count(&self, remote: &str, cause: Cause, entries: u64) {
+        let (local, remote, cause) = (self.local.clone(), remote.to_owned(), cause.words().0);
+        metrics::counter!("georepl_replication_dropped_total", "local" => local, "remote" => remote, "cause" => cause)
+            .increment(entries);
+    }
+}
+
+impl Tally {
+    /// Returns whether there was anything new.
+    fn log(&mut self, cause: Cause) -> bool {
+        let Dropped { remote, entries: total, topic, .. } = &self.dropped;
+        let entries = total - std::mem::replace(&mut self.logged, *total);
+        if entries > 0 {
+            let what = cause.words().1;
+            tracing::warn!(
+                remote,
+                entries,
+                last_topic = topic,
+                "entries were not replicated: {what}"
+            );
+        }
+        entries > 0
+    }
+}

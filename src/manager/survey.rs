@@ -1,0 +1,197 @@
+//! Reports from stored state what no running replication reports: the cursors that no rule uses, and
+//! the senders of topics that are not open.
+//!
+//! A topic is surveyed after it was reconciled or one of its slots became free, and periodically while
+//! it has such a cursor.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::{StreamExt, stream};
+use georepl_cursor::ManagedLedger;
+use georepl_replicator::metrics::{Metrics, ReplicationMetrics};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::assess::{Subject, assess};
+use super::progress::Snapshot;
+use super::slots::Slots;
+use crate::error::{Error, ErrorKind};
+use crate::source::region::{arrivals, lookup};
+use crate::source::{Arrival, CursorRecord, Depth, ReplicationRecord, TopicRecord, TopicSource};
+
+/// Lets a replication that is being restarted take its slot again.
+const DEBOUNCE: Duration = Duration::from_millis(500);
+const INTERVAL: Duration = Duration::from_secs(5);
+const CONCURRENT_TOPICS: usize = 8;
+
+pub(super) struct Survey {
+    source: Arc<dyn TopicSource>,
+    slots: Slots,
+    metrics: Metrics,
+    due: Mutex<BTreeSet<Arc<str>>>,
+    changed: Notify,
+    /// By topic and remote.
+    unattended: Mutex<BTreeMap<Arc<str>, BTreeMap<String, Unattended>>>,
+    arrivals: Mutex<BTreeMap<Arc<str>, Vec<Arrival>>>,
+}
+
+struct Unattended {
+    record: ReplicationRecord,
+    metrics: ReplicationMetrics,
+    /// Keeps a read-only view open for the metrics.
+    ledger: Option<ManagedLedger>,
+}
+
+impl Survey {
+    pub(super) fn new(source: Arc<dyn TopicSource>, slots: Slots, metrics: Metrics) -> Self {
+        let (due, changed, unattended, arrivals) = Default::default();
+        Self { source, slots, metrics, due, changed, unattended, arrivals }
+    }
+
+    pub(super) fn request(&self, topic: &Arc<str>) {
+        self.due.lock().insert(topic.clone());
+        self.changed.notify_one();
+    }
+
+    /// Starts a replication, which takes over the report of its cursor.
+    pub(super) fn attend<T>(
+        &self,
+        (topic, remote): (&str, &str),
+        start: impl FnOnce() -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let mut unattended = self.unattended.lock();
+        start().inspect(|_| drop(unattended.get_mut(topic).map(|remotes| remotes.remove(remote))))
+    }
+
+    /// `accepts` says whether a topic is this process's to report.
+    pub(super) async fn run(&self, accepts: impl Fn(&str) -> bool) {
+        let mut repeat_at = None;
+        loop {
+            let wait = repeat_at.map_or(Duration::MAX, |at| at - Instant::now());
+            if wait.is_zero() || timeout(wait, self.changed.notified()).await.is_err() {
+                self.due.lock().extend(self.unattended.lock().keys().cloned());
+                repeat_at = None;
+            }
+            sleep(DEBOUNCE).await;
+            let (topics, started) = (std::mem::take(&mut *self.due.lock()), Instant::now());
+            let visit = |topic: Arc<str>| self.visit(accepts(&topic), topic);
+            stream::iter(topics).for_each_concurrent(CONCURRENT_TOPICS, visit).await;
+            // The surveys get at most a tenth of the time.
+            let next = Instant::now() + INTERVAL.max(started.elapsed() * 9);
+            repeat_at = repeat_at.or(Some(next)).filter(|_| !self.unattended.lock().is_empty());
+        }
+    }
+
+    async fn visit(&self, is_ours: bool, topic: Arc<str>) {
+        let is_unattended = |remote: &String| self.slots.replication(&topic, remote).is_none();
+        let outline =
+            if is_ours { self.source.outline(&topic).await } else { Some(<_>::default()) };
+        let inspected = match &outline {
+            Some((remotes, has_senders)) if !has_senders && !remotes.iter().any(is_unattended) => {
+                Ok(TopicRecord::default())
+            }
+            Some((_, true)) => self.source.inspect(&topic, Depth::Everything).await,
+            _ => self.source.inspect(&topic, Depth::Replications).await,
+        };
+        let record = match inspected {
+            Ok(record) => record,
+            Err(error) if error.kind() == ErrorKind::NotFound => TopicRecord::default(),
+            Err(_) if self.is_owned_elsewhere(&topic).await => TopicRecord::default(),
+            Err(error) => {
+                let known =
+                    self.unattended.lock().get(&topic).map(|it| it.keys().cloned().collect());
+                let cursor = CursorRecord { error: Some(error), ..CursorRecord::default() };
+                let failed = ReplicationRecord { cursor, ..ReplicationRecord::default() };
+                let remotes: Vec<_> = outline.map(|it| it.0).or(known).unwrap_or_default();
+                let replications = remotes.into_iter().map(|it| (it, failed.clone())).collect();
+                TopicRecord { replications, ..TopicRecord::default() }
+            }
+        };
+        self.update(topic, record);
+    }
+
+    async fn is_owned_elsewhere(&self, topic: &str) -> bool {
+        let Some(region) = self.source.region() else { return false };
+        region.other_owner(topic).await.is_some()
+    }
+
+    fn update(
+        &self,
+        topic: Arc<str>,
+        TopicRecord { replications, arrivals, ledger, .. }: TopicRecord,
+    ) {
+        match arrivals.is_empty() {
+            true => self.arrivals.lock().remove(&topic),
+            false => self.arrivals.lock().insert(topic.clone(), arrivals),
+        };
+        let (mut all, mut remotes) = (self.unattended.lock(), BTreeMap::new());
+        for (remote, record) in replications {
+            // Another process reports an anchor that it is connected to.
+            if self.slots.replication(&topic, &remote).is_some() || record.owner.is_some() {
+                continue;
+            }
+            let metrics = self.metrics.replication(self.source.name(), &remote, &topic);
+            if let Some(ledger) = ledger.as_ref().filter(|_| !record.lacks_position) {
+                metrics.watch_cursor(ledger, &lookup::cursor_name(&remote));
+            }
+            metrics.set_stored(record.cursor.backlog, record.quarantine.len());
+            let unattended = Unattended { record, metrics, ledger: ledger.clone() };
+            let Snapshot { state, reason, .. } = unattended.snapshot(&topic, &remote);
+            unattended.metrics.set_state(state, reason);
+            remotes.insert(remote, unattended);
+        }
+        // A cursor that is gone must not stay blocked in the gauges.
+        for (remote, gone) in all.remove(&topic).unwrap_or_default() {
+            if !remotes.contains_key(&remote) {
+                gone.metrics.set_state(super::State::Stopped, "not-running");
+            }
+        }
+        if !remotes.is_empty() {
+            all.insert(topic, remotes);
+        }
+    }
+
+    pub(super) fn snapshots(&self) -> Vec<Snapshot> {
+        let all = self.unattended.lock();
+        let of_topic = |(topic, remotes): (&Arc<str>, &BTreeMap<String, Unattended>)| {
+            Vec::from_iter(remotes.iter().map(|(remote, it)| it.snapshot(topic, remote)))
+        };
+        all.iter().flat_map(of_topic).collect()
+    }
+
+    pub(super) fn arrivals(&self) -> BTreeMap<Arc<str>, Vec<Arrival>> {
+        let mut known = self.arrivals.lock();
+        for topic in self.source.region().iter().flat_map(|region| region.open_handles()) {
+            let (name, senders) = (topic.ledger().name(), topic.arrivals());
+            if !senders.is_empty() {
+                known.insert(
+                    georepl_cursor::full_name(name).unwrap_or_default().into(),
+                    arrivals(senders),
+                );
+            }
+        }
+        known.clone()
+    }
+
+    /// The rules are no longer in force.
+    pub(super) fn clear(&self) {
+        self.unattended.lock().clear();
+    }
+}
+
+impl Unattended {
+    fn snapshot(&self, topic: &Arc<str>, remote: &str) -> Snapshot {
+        let (mut record, backlog) = (self.record.clone(), self.metrics.last_backlog());
+        // An open topic may have grown since the survey.
+        if self.ledger.is_some() {
+            record.cursor.backlog = record.cursor.backlog.map(|it| it.max(backlog.entries));
+        }
+        let subject = Subject { topic, remote, address: None, has_rules: true };
+        let snapshot =
+            Snapshot::of((topic.clone(), remote.into()), assess(subject, &record, None), backlog);
+        Snapshot { quarantine: record.quarantine.len(), ..snapshot }
+    }
+}

@@ -1,0 +1,124 @@
+//! The two kinds of source, a region and a Pulsar cluster, behind one trait.
+//!
+//! A source reports what it has stored, and changes cursors. It decides nothing about health.
+
+mod mode;
+mod moves;
+#[cfg(feature = "pulsar")]
+pub(crate) mod pulsar;
+mod record;
+pub(crate) mod region;
+
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use async_trait::async_trait;
+use georepl_cursor::{Position, Progress, StartAt};
+#[cfg(feature = "pulsar")]
+use georepl_replicator::pulsar::PulsarSource;
+use georepl_replicator::verify::{Scan, Stored};
+use georepl_replicator::{Replicator, SchemaSource};
+
+pub use self::mode::Mode;
+pub use self::moves::CursorMove;
+pub(crate) use self::moves::Move;
+pub use self::record::Arrival;
+pub(crate) use self::record::{
+    CursorRecord, Gap, ReplicationRecord, Stop, TopicRecord, age, cut, never_replicated, now_ms,
+};
+use crate::error::Error;
+use crate::pattern::Pattern;
+use crate::region::Region;
+
+/// A topic's full name, and a remote's name.
+pub(crate) type Link<'a> = (&'a str, &'a str);
+
+/// How much of a topic an inspection reads.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Depth {
+    Replications,
+    /// Also its other cursors, its senders and its subscriptions.
+    Everything,
+}
+
+/// What `verify` needs to know of a replication.
+#[derive(Default)]
+pub(crate) struct Replicated {
+    pub(crate) log_id: u64,
+    pub(crate) progress: Progress,
+    pub(crate) mark_delete: Option<Position>,
+}
+
+#[async_trait]
+pub(crate) trait TopicSource: Send + Sync {
+    /// The cluster's name.
+    fn name(&self) -> &Arc<str>;
+
+    fn region(&self) -> Option<&Arc<Region>> {
+        None
+    }
+
+    #[cfg(feature = "pulsar")]
+    fn pulsar(&self) -> Option<&Arc<PulsarSource>> {
+        None
+    }
+
+    fn schemas(&self) -> Arc<dyn SchemaSource>;
+
+    /// Fails if the source cannot be reached.
+    async fn log_in(&self) -> Result<(), Error> {
+        Ok(())
+    }
+
+    /// The topics, sorted. Those that match no pattern may be left out, and `known` ones need no check.
+    async fn topics(
+        &self,
+        patterns: &[Pattern],
+        known: &(dyn for<'a> Fn(&'a str) -> bool + Sync),
+    ) -> Result<Vec<String>, Error>;
+
+    /// The partitions of a partitioned topic, or else the topic itself.
+    async fn partitions_of(&self, topic: String) -> Vec<String> {
+        vec![topic]
+    }
+
+    /// Checks that a topic can be replicated.
+    async fn require(&self, topic: &str) -> Result<(), Error>;
+
+    /// Reads a topic's stored state, and changes nothing.
+    async fn inspect(&self, topic: &str, depth: Depth) -> Result<TopicRecord, Error>;
+
+    /// The remotes that a topic has records for, and whether it has senders, if that is cheaper to
+    /// find out than an inspection.
+    async fn outline(&self, _topic: &str) -> Option<(Vec<String>, bool)> {
+        None
+    }
+
+    /// The first entry that was published at or after `time`.
+    async fn position_at(&self, topic: &str, time: SystemTime) -> Result<StartAt, Error>;
+
+    /// `replicator` is the one that runs in this process.
+    async fn move_cursor(
+        &self,
+        link: Link<'_>,
+        how: Move,
+        mode: Mode,
+        replicator: Option<&Replicator>,
+    ) -> Result<CursorMove, Error>;
+
+    /// Returns whether the state has changed. A replication that is running needs no cursor yet.
+    async fn set_paused(
+        &self,
+        link: Link<'_>,
+        paused: bool,
+        is_running: bool,
+    ) -> Result<bool, Error>;
+
+    /// Deletes the remote's cursor and its records.
+    async fn remove(&self, link: Link<'_>) -> Result<(), Error>;
+
+    async fn replicated(&self, link: Link<'_>) -> Result<Replicated, Error>;
+
+    /// A topic's entries, and the position of the last one.
+    async fn originals(&self, topic: &str) -> Result<(Scan<Stored>, Option<Position>), Error>;
+}

@@ -1,0 +1,54 @@
+//! The request and the report of a cursor move.
+
+use georepl_cursor::StartAt;
+use serde::{Deserialize, Serialize};
+
+use super::mode::Mode;
+use crate::error::Error;
+
+/// The effect of a cursor move, actual or predicted.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct CursorMove {
+    /// The topic's full name.
+    pub topic: String,
+    /// The remote's name.
+    pub remote: String,
+    /// False for a dry run.
+    pub done: bool,
+    /// Entries that will not be replicated.
+    #[serde(rename = "passed_over")]
+    pub skipped: u64,
+    /// Acknowledged entries that will be sent again.
+    pub sent_again: u64,
+    /// An upper bound on the entries in flight that may arrive twice.
+    pub may_repeat: u64,
+    /// An upper bound on the entries that the remote has lost and that will not be resent.
+    pub given_up: u64,
+    /// Describes entries that the remote has lost and the source has deleted.
+    #[serde(rename = "gone")]
+    pub unrecoverable: Option<String>,
+    /// The backlog after the move.
+    pub backlog: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Move {
+    Seek(StartAt),
+    Skip(u64),
+    Clear,
+}
+
+pub(super) fn guard(report: &CursorMove, mode: Mode) -> Result<(), Error> {
+    let counts = [
+        (report.skipped, "would not be replicated"),
+        (report.sent_again, "would be sent again"),
+        (report.may_repeat, "in flight may arrive twice"),
+        (report.given_up, "that the remote has lost would not be sent again"),
+    ];
+    let counts = counts.into_iter().filter(|(entries, _)| *entries > 0);
+    let costs = counts.map(|(entries, what)| format!("{entries} entries {what}"));
+    let costs: Vec<_> = costs.chain(report.unrecoverable.clone()).collect();
+    if costs.is_empty() { Ok(()) } else { mode.guard(costs.join("; ")) }
+}

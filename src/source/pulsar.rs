@@ -1,0 +1,339 @@
+//! A Pulsar cluster as a source. Its state is in the cluster, so operations work from any process.
+//!
+//! | note of an anchor | value |
+//! |---|---|
+//! | `paused` | when it was paused, in milliseconds since 1970 |
+//! | `stalled` | milliseconds since 1970, the reason's name, and the reason, with spaces between |
+//! | `skipped` | the entries that operators have skipped, until a replication has reported them |
+//! | `subscriptions` | each subscription's [`Synced`], as JSON |
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use async_trait::async_trait;
+use futures::{StreamExt, TryStreamExt, stream};
+use georepl_cursor::{Place, Position, StartAt};
+use georepl_replicator::pulsar::failover::{Subscriptions, Synced};
+use georepl_replicator::pulsar::source::{
+    self as anchor, AnchorState, CursorError, CursorOptions, Ledgers, TopicState,
+};
+use georepl_replicator::pulsar::{PulsarCursor, PulsarSource};
+use georepl_replicator::source::LogSource;
+use georepl_replicator::verify::{Scan, Stored};
+use georepl_replicator::{Change, Reason, Replicator, SchemaSource};
+use georepl_storage::{Advice, EntryId};
+
+use super::moves::guard;
+use super::{
+    CursorMove, CursorRecord, Depth, Gap, Link, Mode, Move, Replicated, ReplicationRecord, Stop,
+    TopicRecord, TopicSource, age, cut, never_replicated, now_ms,
+};
+use crate::error::{Error, ErrorKind};
+use crate::pattern::Pattern;
+
+const PAUSED: &str = "paused";
+const STALLED: &str = "stalled";
+const SKIPPED: &str = "skipped";
+pub(crate) const SUBSCRIPTIONS: &str = "subscriptions";
+const CONCURRENT_LISTINGS: usize = 8;
+
+pub(crate) struct ClusterSource(pub(crate) Arc<PulsarSource>);
+
+#[async_trait]
+impl TopicSource for ClusterSource {
+    fn name(&self) -> &Arc<str> {
+        self.0.name()
+    }
+
+    fn pulsar(&self) -> Option<&Arc<PulsarSource>> {
+        Some(&self.0)
+    }
+
+    fn schemas(&self) -> Arc<dyn SchemaSource> {
+        self.0.clone()
+    }
+
+    async fn log_in(&self) -> Result<(), Error> {
+        Ok(self.0.log_in().await?)
+    }
+
+    async fn topics(
+        &self,
+        patterns: &[Pattern],
+        _: &(dyn for<'a> Fn(&'a str) -> bool + Sync),
+    ) -> Result<Vec<String>, Error> {
+        list(&self.0, patterns).await
+    }
+
+    async fn partitions_of(&self, topic: String) -> Vec<String> {
+        match self.0.partitions(&topic).await {
+            Ok(Some(count @ 1..)) => {
+                (0..count).map(|it| format!("{topic}-partition-{it}")).collect()
+            }
+            // The operation itself reports what is wrong with the topic.
+            _ => vec![topic],
+        }
+    }
+
+    async fn require(&self, topic: &str) -> Result<(), Error> {
+        Ok(self.0.inspect(topic).await.map(drop)?)
+    }
+
+    async fn inspect(&self, topic: &str, depth: Depth) -> Result<TopicRecord, Error> {
+        let TopicState { ledgers, anchors, entries, bytes, .. } = self.0.inspect(topic).await?;
+        let mut replications = BTreeMap::new();
+        for (remote, AnchorState { is_recorded, place, backlog, owner, gap, notes, .. }) in anchors
+        {
+            let (name, synced) = (self.0.anchor_name(&remote), synced(&notes));
+            let mark_delete = mark_delete(&ledgers, place);
+            let mut record = ReplicationRecord {
+                cursor: CursorRecord { name, mark_delete, backlog: Some(backlog), error: None },
+                lacks_position: !is_recorded,
+                paused_for: paused_for(&notes),
+                stop: stall(&notes),
+                owner,
+                gap: gap.map(|gap| describe_gap(gap, (topic, &remote))),
+                ..ReplicationRecord::default()
+            };
+            if depth == Depth::Everything && !synced.is_empty() {
+                record.subscriptions =
+                    Subscriptions::of(&self.0, topic).failover(&synced, place).await?;
+            }
+            replications.insert(remote, record);
+        }
+        let state = "LedgerOpened".to_owned();
+        Ok(TopicRecord { state, entries, bytes, replications, ..TopicRecord::default() })
+    }
+
+    async fn position_at(&self, topic: &str, time: SystemTime) -> Result<StartAt, Error> {
+        Ok(StartAt::Position(at(self.0.place_at_time(topic, time).await?)))
+    }
+
+    async fn move_cursor(
+        &self,
+        (topic, remote): Link<'_>,
+        how: Move,
+        mode: Mode,
+        _: Option<&Replicator>,
+    ) -> Result<CursorMove, Error> {
+        let source = &self.0;
+        let (ledgers, anchor) = anchor_of(source, topic, remote).await?;
+        let (from, end) = (anchor.place, ledgers.end());
+        let in_history = from < ledgers.start() && anchor.gap.is_none();
+        let to = match how {
+            Move::Skip(2..) if in_history => {
+                return Err(Error::invalid("in the compacted history, skip one entry at a time"));
+            }
+            Move::Skip(entries) => ledgers.advance(from, entries),
+            Move::Clear | Move::Seek(StartAt::Latest) => end,
+            Move::Seek(StartAt::Earliest) => ledgers.start(),
+            Move::Seek(StartAt::Position(at)) if ledgers.has(Place::before(at)) => {
+                Place::before(at)
+            }
+            Move::Seek(StartAt::Position(at)) => {
+                return Err(Error::invalid(format!("topic {topic} has no entry {at}")));
+            }
+        };
+        let (backlog, is_seek) = (ledgers.count(to, end), matches!(how, Move::Seek(_)));
+        let keeps_history = matches!(how, Move::Skip(0) | Move::Seek(StartAt::Earliest));
+        let report = CursorMove {
+            skipped: ledgers.count(from, to).max(u64::from(in_history && !keeps_history)),
+            sent_again: ledgers.count(to, from),
+            // Only the owner knows what it has in flight.
+            may_repeat: if is_seek && anchor.owner.is_some() {
+                backlog.min(anchor.backlog)
+            } else {
+                0
+            },
+            unrecoverable: anchor.gap.map(|gap| gap.to_string()),
+            backlog,
+            ..CursorMove::default()
+        };
+        guard(&report, mode)?;
+        if !mode.applies() || (!is_seek && report.skipped == 0 && anchor.gap.is_none()) {
+            return Ok(report);
+        }
+        let cursor = evict(source, topic, remote).await?;
+        // The move ends at the planned place, whatever was replicated or published since.
+        let moved = match how {
+            Move::Seek(wanted) => {
+                let to =
+                    if wanted == StartAt::Earliest { wanted } else { StartAt::Position(at(to)) };
+                let seek = Change::seek(to, &cursor.progress());
+                cursor.seek(to, &|progress| seek.apply(progress)).await
+            }
+            Move::Skip(entries) if in_history => cursor.skip(entries).await,
+            Move::Clear if in_history => cursor.skip(u64::MAX).await,
+            Move::Skip(_) | Move::Clear => cursor.skip(ledgers.count(cursor.place(), to)).await,
+        };
+        moved.map_err(Error::other)?;
+        record_stall(&cursor, None).await;
+        let skipped = report.skipped + skipped(&cursor.notes().await);
+        cursor.set_note(SKIPPED, (skipped > 0).then(|| skipped.to_string())).await?;
+        cursor.close().await?;
+        Ok(CursorMove {
+            unrecoverable: anchor.gap.map(|gap| format!("accepted the {gap}")),
+            ..report
+        })
+    }
+
+    async fn set_paused(
+        &self,
+        (topic, remote): Link<'_>,
+        paused: bool,
+        _: bool,
+    ) -> Result<bool, Error> {
+        let (_, anchor) = anchor_of(&self.0, topic, remote).await?;
+        if paused_for(&anchor.notes).is_some() == paused {
+            return Ok(false);
+        }
+        let cursor = evict(&self.0, topic, remote).await?;
+        cursor.set_note(PAUSED, paused.then(|| now_ms().to_string())).await?;
+        cursor.close().await?;
+        Ok(true)
+    }
+
+    async fn remove(&self, (topic, remote): Link<'_>) -> Result<(), Error> {
+        Ok(self.0.remove(topic, remote).await?)
+    }
+
+    async fn replicated(&self, (topic, remote): Link<'_>) -> Result<Replicated, Error> {
+        let TopicState { ledgers, mut anchors, .. } = self.0.inspect(topic).await?;
+        Ok(anchors.remove(remote).map_or_else(Replicated::default, |anchor| Replicated {
+            log_id: 0,
+            mark_delete: mark_delete(&ledgers, anchor.place),
+            progress: anchor.progress,
+        }))
+    }
+
+    async fn originals(&self, topic: &str) -> Result<(Scan<Stored>, Option<Position>), Error> {
+        Ok(self.0.scan(topic).await?)
+    }
+}
+
+/// The topics and partitions that match any of the patterns, sorted. It lists only the tenants and
+/// namespaces that the patterns leave open, because that needs more permissions.
+async fn list(source: &PulsarSource, patterns: &[Pattern]) -> Result<Vec<String>, Error> {
+    let (mut tenants, mut namespaces, mut lists_tenants) =
+        (BTreeSet::new(), BTreeSet::new(), false);
+    for glob in patterns.iter().map(Pattern::to_string) {
+        let literal = glob.split(['*', '?']).next().unwrap_or_default();
+        match literal.strip_prefix("persistent://").unwrap_or("").split('/').collect::<Vec<_>>()[..]
+        {
+            [tenant, namespace, _, ..] => drop(namespaces.insert(format!("{tenant}/{namespace}"))),
+            [tenant, _] => drop(tenants.insert(tenant.to_owned())),
+            _ => lists_tenants = true,
+        }
+    }
+    if lists_tenants {
+        tenants.extend(existing(source.tenants().await)?);
+    }
+    for tenant in tenants {
+        namespaces.extend(existing(source.namespaces(&tenant).await)?);
+    }
+    let listings =
+        stream::iter(namespaces).map(|it| async move { existing(source.topics(&it).await) });
+    let mut topics: Vec<String> =
+        listings.buffer_unordered(CONCURRENT_LISTINGS).try_concat().await?;
+    topics.retain(|topic| patterns.iter().any(|pattern| pattern.matches(topic)));
+    topics.sort();
+    Ok(topics)
+}
+
+/// A tenant or a namespace may be created later.
+fn existing(listed: Result<Vec<String>, CursorError>) -> Result<Vec<String>, Error> {
+    match listed {
+        Err(CursorError::NotFound(_)) => Ok(Vec::new()),
+        Err(CursorError::Refused(why)) => Err(Error::other(format!(
+            "{why}; grant the role consume on the namespace, and name the tenant and the namespace \
+             unless it is their administrator"
+        ))),
+        listed => Ok(listed?),
+    }
+}
+
+/// The entry that starts at a place.
+fn at(place: Place) -> Position {
+    Position::new(place.ledger, EntryId(place.entries))
+}
+
+/// The last acknowledged entry, as far as the ledgers still show it.
+fn mark_delete(ledgers: &Ledgers, place: Place) -> Option<Position> {
+    place.entry_before().or_else(|| ledgers.end_before(place)?.entry_before())
+}
+
+async fn anchor_of(
+    source: &PulsarSource,
+    topic: &str,
+    remote: &str,
+) -> Result<(Ledgers, AnchorState), Error> {
+    if let Some(count @ 1..) = source.partitions(topic).await? {
+        let message =
+            format!("{topic} has {count} partitions; name one, such as {topic}-partition-0");
+        return Err(Error::new(ErrorKind::InvalidInput, message));
+    }
+    let TopicState { ledgers, mut anchors, .. } = source.inspect(topic).await?;
+    Ok((ledgers, anchors.remove(remote).ok_or_else(|| never_replicated(topic, remote))?))
+}
+
+/// The disconnected owner reopens the anchor after a delay, and then finds the change.
+async fn evict(
+    source: &Arc<PulsarSource>,
+    topic: &str,
+    remote: &str,
+) -> Result<Arc<PulsarCursor>, Error> {
+    let mut options = CursorOptions::default();
+    options.evict = true;
+    Ok(source.open(topic, remote, &options).await?)
+}
+
+pub(crate) fn describe_gap(gap: anchor::Gap, (topic, remote): Link<'_>) -> Gap {
+    let effect = if gap.blocks() { "continue without them" } else { "dismiss this" };
+    let text =
+        format!("{gap}; to {effect}, run georepl skip {topic} --remote {remote} --gap --yes");
+    Gap { text, blocks: gap.blocks() }
+}
+
+/// For how long the replication has been paused.
+pub(crate) fn paused_for(notes: &BTreeMap<String, String>) -> Option<Duration> {
+    notes.get(PAUSED).map(|since| age(since))
+}
+
+pub(crate) fn synced(notes: &BTreeMap<String, String>) -> BTreeMap<String, Synced> {
+    notes.get(SUBSCRIPTIONS).and_then(|note| serde_json::from_str(note).ok()).unwrap_or_default()
+}
+
+fn skipped(notes: &BTreeMap<String, String>) -> u64 {
+    notes.get(SKIPPED).and_then(|note| note.parse().ok()).unwrap_or(0)
+}
+
+/// The entries that were skipped, by any process, since the last call.
+pub(crate) async fn take_skipped(cursor: &PulsarCursor) -> Result<u64, CursorError> {
+    let skipped = skipped(&cursor.notes().await);
+    cursor.set_note(SKIPPED, None).await.map(|()| skipped)
+}
+
+fn stall(notes: &BTreeMap<String, String>) -> Option<Stop> {
+    let (since, rest) = notes.get(STALLED)?.split_once(' ')?;
+    let (name, why) = rest.split_once(' ')?;
+    Some(Stop { ago: age(since), reason: Some(name.to_owned()), why: why.to_owned() })
+}
+
+/// Writes or removes the record of a stall. A failure closes the cursor, which reports it.
+pub(crate) async fn record_stall(cursor: &PulsarCursor, reason: Option<Reason>) {
+    let note = reason.map(|it| format!("{} {} {}", now_ms(), it.name(), cut(&it.to_string())));
+    let _ = cursor.set_note(STALLED, note).await;
+}
+
+impl From<CursorError> for Error {
+    fn from(error: CursorError) -> Self {
+        let kind = match error {
+            CursorError::NotFound(_) => ErrorKind::NotFound,
+            CursorError::Standby(_) => ErrorKind::Busy,
+            CursorError::Unavailable(_) => ErrorKind::Unreachable,
+            _ => return Self::advised(Advice::GiveUp, error),
+        };
+        Self::new(kind, error)
+    }
+}

@@ -1,0 +1,115 @@
+//! What a source has stored about a topic and its replications.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use georepl_cursor::{Kept, ManagedLedger, Position};
+use serde::{Deserialize, Serialize};
+
+use crate::error::{Error, ErrorKind};
+
+/// A stop's text quotes the remote, and a topic's metadata must stay small.
+const WHY_BYTES_MAX: usize = 1_000;
+
+#[derive(Default)]
+pub(crate) struct TopicRecord {
+    /// Pulsar's name for the managed ledger's state.
+    pub(crate) state: String,
+    /// Why it rejects appends.
+    pub(crate) refusal: Option<String>,
+    pub(crate) warning: Option<String>,
+    pub(crate) entries: u64,
+    pub(crate) bytes: u64,
+    /// By remote.
+    pub(crate) replications: BTreeMap<String, ReplicationRecord>,
+    /// The cursors that belong to no replication.
+    pub(crate) cursors: Vec<CursorRecord>,
+    pub(crate) arrivals: Vec<Arrival>,
+    /// A region's topic, or a read-only view of it.
+    pub(crate) ledger: Option<ManagedLedger>,
+}
+
+#[derive(Clone, Default)]
+pub(crate) struct CursorRecord {
+    pub(crate) name: String,
+    pub(crate) mark_delete: Option<Position>,
+    /// Why it does not open.
+    pub(crate) error: Option<Error>,
+    pub(crate) backlog: Option<u64>,
+}
+
+#[derive(Clone, Default)]
+pub(crate) struct ReplicationRecord {
+    pub(crate) cursor: CursorRecord,
+    /// The remote was never reached, or an anchor has lost its record.
+    pub(crate) lacks_position: bool,
+    pub(crate) paused_for: Option<Duration>,
+    pub(crate) stop: Option<Stop>,
+    /// The address of the process that is connected to a Pulsar source's anchor.
+    pub(crate) owner: Option<String>,
+    pub(crate) gap: Option<Gap>,
+    /// The entries that the remote has lost, until an operator resolves that.
+    pub(crate) loss: Option<String>,
+    /// How many of them the source still has.
+    pub(crate) lost_entries: u64,
+    /// Which of them cannot be resent, and why a failback blocks.
+    pub(crate) notes: Vec<String>,
+    pub(crate) quarantine: BTreeMap<Position, Kept>,
+    #[cfg(feature = "pulsar")]
+    pub(crate) subscriptions: Vec<georepl_replicator::pulsar::failover::Failover>,
+}
+
+impl ReplicationRecord {
+    /// The entries that the remote would never get if the cursor were deleted now.
+    pub(crate) fn undelivered(&self) -> u64 {
+        let backlog = self.cursor.backlog.filter(|_| !self.lacks_position);
+        backlog.unwrap_or(0) + self.lost_entries + self.quarantine.len() as u64
+    }
+}
+
+/// Why the last replicator stopped or stalled.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Stop {
+    pub(crate) ago: Duration,
+    /// The name of the replicator's reason, if one was running.
+    pub(crate) reason: Option<String>,
+    pub(crate) why: String,
+}
+
+/// Entries that a Pulsar source has deleted, or may have deleted, before they were replicated.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Gap {
+    /// With the command that accepts it.
+    pub(crate) text: String,
+    pub(crate) blocks: bool,
+}
+
+/// A cluster that replicates to one of a region's topics.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Arrival {
+    /// The sending cluster.
+    pub peer: String,
+    /// When its last entry was stored, in Unix milliseconds. `None` if it has sent none, or none
+    /// recently to a topic of version 0.1.1.
+    pub last_arrival: Option<u64>,
+}
+
+pub(crate) fn never_replicated(topic: &str, remote: &str) -> Error {
+    let message = format!("{topic} was never replicated to {remote}; see georepl status");
+    Error::new(ErrorKind::NotFound, message)
+}
+
+pub(crate) fn now_ms() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
+}
+
+/// The time since a stored timestamp. Zero if it is invalid, or the clock was set back.
+pub(crate) fn age(unix_ms: &str) -> Duration {
+    Duration::from_millis(unix_ms.parse().map_or(0, |ms| now_ms().saturating_sub(ms)))
+}
+
+pub(crate) fn cut(why: &str) -> &str {
+    &why[..why.floor_char_boundary(WHY_BYTES_MAX)]
+}

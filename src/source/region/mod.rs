@@ -1,0 +1,204 @@
+//! A region as a source.
+
+pub(crate) mod lookup;
+pub(crate) mod loss;
+mod moves;
+pub(crate) mod pause;
+pub(crate) mod search;
+pub(crate) mod stops;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use async_trait::async_trait;
+use georepl_cursor::{ManagedCursor, ManagedLedger, Position, StartAt, StoredTopic};
+use georepl_replicator::verify::{Scan, Stored, scan_topic};
+use georepl_replicator::{EmbeddedTopic, KEEPER, Replicator, SchemaSource};
+
+use super::{
+    Arrival, CursorMove, CursorRecord, Depth, Link, Mode, Move, Replicated, ReplicationRecord,
+    TopicRecord, TopicSource, never_replicated,
+};
+use crate::error::Error;
+use crate::pattern::Pattern;
+use crate::region::Region;
+
+pub(crate) struct RegionSource(pub(crate) Arc<Region>);
+
+#[async_trait]
+impl TopicSource for RegionSource {
+    fn name(&self) -> &Arc<str> {
+        self.0.name()
+    }
+
+    fn region(&self) -> Option<&Arc<Region>> {
+        Some(&self.0)
+    }
+
+    fn schemas(&self) -> Arc<dyn SchemaSource> {
+        Arc::new(self.0.schema_store())
+    }
+
+    async fn topics(
+        &self,
+        _: &[Pattern],
+        known: &(dyn for<'a> Fn(&'a str) -> bool + Sync),
+    ) -> Result<Vec<String>, Error> {
+        let listed = self.0.topics_assuming(known).await;
+        listed.map_err(|error| Error::other(format!("cannot list the topics: {error}")))
+    }
+
+    async fn require(&self, topic: &str) -> Result<(), Error> {
+        lookup::open_topic(&self.0, topic).await.map(drop)
+    }
+
+    async fn inspect(&self, topic: &str, depth: Depth) -> Result<TopicRecord, Error> {
+        let ledger = lookup::topic_for(&self.0, topic, Mode::DryRun).await?;
+        let (cursors, properties) = (ledger.cursors(), ledger.properties().await);
+        let mut record = TopicRecord::default();
+        for remote in remotes(cursors.iter(), properties.keys()) {
+            let (paused_for, stop) =
+                (pause::paused_for(&properties, remote), stops::last(&properties, remote));
+            let stored =
+                ReplicationRecord { paused_for, stop, ..replication(&ledger, remote).await };
+            record.replications.insert(remote.to_owned(), stored);
+        }
+        if depth == Depth::Everything {
+            for name in cursors.into_iter().filter(|name| lookup::remote_of(name).is_none()) {
+                record.cursors.push(cursor(&ledger, name).await.0);
+            }
+            let stats = ledger.internal_stats();
+            (record.state, record.entries, record.bytes) =
+                (stats.state, stats.number_of_entries, stats.total_size);
+            let refusal =
+                ledger.refusal().filter(|_| !ledger.is_read_only() || ledger.is_terminated());
+            record.refusal = refusal.map(|refusal| refusal.to_string());
+            record.warning = ledger.metadata_warning().await.map(|it| it.to_string());
+            let senders = match self.0.open_handle(topic).await {
+                Some(open) => Ok(open.arrivals()),
+                None => EmbeddedTopic::stored_arrivals(&ledger).await,
+            };
+            match senders {
+                Ok(senders) => record.arrivals = arrivals(senders),
+                Err(error) => record.warning = Some(error.to_string()),
+            }
+        }
+        Ok(TopicRecord { ledger: Some(ledger), ..record })
+    }
+
+    async fn outline(&self, topic: &str) -> Option<(Vec<String>, bool)> {
+        let stored = StoredTopic::read(topic, self.0.client().clone(), self.0.store()).await;
+        let Some(stored) = stored.ok()? else { return Some((Vec::new(), false)) };
+        let (cursors, properties) = stored.names();
+        let remotes = remotes(cursors, properties).into_iter().map(str::to_owned).collect();
+        Some((remotes, stored.names().0.any(|name| name == KEEPER)))
+    }
+
+    async fn position_at(&self, topic: &str, time: SystemTime) -> Result<StartAt, Error> {
+        let ledger = lookup::topic_for(&self.0, topic, Mode::DryRun).await?;
+        Ok(search::position_at(&ledger, search::search(&ledger, time).await?))
+    }
+
+    async fn move_cursor(
+        &self,
+        (topic, remote): Link<'_>,
+        how: Move,
+        mode: Mode,
+        replicator: Option<&Replicator>,
+    ) -> Result<CursorMove, Error> {
+        moves::run(&lookup::topic_for(&self.0, topic, mode).await?, remote, (how, mode), replicator)
+            .await
+    }
+
+    async fn set_paused(
+        &self,
+        (topic, remote): Link<'_>,
+        paused: bool,
+        is_running: bool,
+    ) -> Result<bool, Error> {
+        let ledger = lookup::topic_for(&self.0, topic, Mode::Force).await?;
+        let (cursors, properties) = (ledger.cursors(), ledger.properties().await);
+        if !is_running && !remotes(cursors.iter(), properties.keys()).contains(remote) {
+            return Err(never_replicated(topic, remote));
+        }
+        pause::record(&ledger, remote, paused).await
+    }
+
+    async fn remove(&self, (topic, remote): Link<'_>) -> Result<(), Error> {
+        let ledger = lookup::topic_for(&self.0, topic, Mode::Force).await?;
+        // The cursor goes last, so that a repeated call still finds the topic.
+        pause::record(&ledger, remote, false).await?;
+        stops::record(&ledger, remote, None).await;
+        ManagedCursor::remove(&ledger, &lookup::cursor_name(remote)).await.map_err(Error::other)
+    }
+
+    async fn replicated(&self, (topic, remote): Link<'_>) -> Result<Replicated, Error> {
+        let ledger = lookup::topic_for(&self.0, topic, Mode::DryRun).await?;
+        let log_id = EmbeddedTopic::stored_log_id(&ledger).await.map_err(Error::other)?;
+        if !lookup::has_cursor(&ledger, remote) {
+            return Ok(Replicated { log_id, ..Replicated::default() });
+        }
+        let cursor = lookup::cursor_for(&ledger, remote, Mode::DryRun).await?;
+        Ok(Replicated {
+            log_id,
+            progress: cursor.progress(),
+            mark_delete: cursor.mark_delete_position(),
+        })
+    }
+
+    async fn originals(&self, topic: &str) -> Result<(Scan<Stored>, Option<Position>), Error> {
+        let ledger = lookup::topic_for(&self.0, topic, Mode::DryRun).await?;
+        let last = ledger.last_confirmed();
+        Ok((scan_topic(ledger), last))
+    }
+}
+
+/// A remote that was never reached has a stop record but no cursor.
+fn remotes<'a>(
+    cursors: impl Iterator<Item = &'a String>,
+    properties: impl Iterator<Item = &'a String>,
+) -> BTreeSet<&'a str> {
+    let stopped = properties.filter_map(|name| stops::remote_of(name));
+    cursors.filter_map(|name| lookup::remote_of(name)).chain(stopped).collect()
+}
+
+/// What the remote's cursor has stored.
+pub(crate) async fn replication(ledger: &ManagedLedger, remote: &str) -> ReplicationRecord {
+    let (name, none) = (lookup::cursor_name(remote), ReplicationRecord::default());
+    if !lookup::has_cursor(ledger, remote) {
+        let backlog = Some(ledger.end().since(ledger.start()));
+        let cursor = CursorRecord { name, backlog, ..CursorRecord::default() };
+        return ReplicationRecord { cursor, lacks_position: true, ..none };
+    }
+    match cursor(ledger, name).await {
+        (cursor, Some(open)) => ReplicationRecord {
+            cursor,
+            loss: loss::unresolved(&open),
+            lost_entries: moves::lost_before(&open, open.mark_delete_offset()),
+            notes: loss::notes(&open),
+            quarantine: open.progress().kept,
+            ..none
+        },
+        (cursor, None) => ReplicationRecord { cursor, ..none },
+    }
+}
+
+async fn cursor(
+    ledger: &ManagedLedger,
+    name: String,
+) -> (CursorRecord, Option<Arc<ManagedCursor>>) {
+    match lookup::inspect_cursor(ledger, &name).await {
+        Ok(open) => {
+            let (mark_delete, backlog) = (open.mark_delete_position(), Some(open.backlog()));
+            (CursorRecord { name, mark_delete, backlog, error: None }, Some(open))
+        }
+        Err(error) => (CursorRecord { name, error: Some(error), ..CursorRecord::default() }, None),
+    }
+}
+
+pub(crate) fn arrivals(senders: Vec<(Arc<str>, Option<u64>)>) -> Vec<Arrival> {
+    let arrival =
+        |(peer, last_arrival): (Arc<str>, _)| Arrival { peer: peer.to_string(), last_arrival };
+    senders.into_iter().map(arrival).collect()
+}
