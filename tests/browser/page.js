@@ -53,6 +53,26 @@ try {
 
   await page.setViewportSize({ width: 390, height: 800 });
   assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), 390);
+  for (const shown of await page.locator("#topics tr:first-child td").all()) {
+    const box = await shown.boundingBox();
+    assert.ok(box && box.x + box.width <= 390, `${await shown.textContent()} is off the screen`);
+  }
+
+  const receiver = await browser.newPage();
+  await receiver.route("**/v1/overview*", async (route) => {
+    const sender = await (await route.fetch()).json();
+    const arrival = { peer: markup, last_arrival: sender.time - 180_000 };
+    const json = { ...sender, remotes: [], replications: [], matching: 0, received_matching: 1 };
+    const dropped = [{ remote: "east", cause: "skip", entries: 7, topic: markup, time: sender.time }];
+    await route.fulfill({ json: { ...json, dropped, peers: [{ ...arrival, topics: 1 }], received: [{ ...arrival, topic: "orders" }] } });
+  });
+  await receiver.goto(origin);
+  await receiver.locator("#received").getByText("3 min ago").waitFor();
+  assert.deepEqual(await receiver.locator("#peers td").allTextContents(), [markup, "1", "3 min ago"]);
+  assert.ok(await receiver.locator("#dropped").getByText("skip").isVisible());
+  assert.ok(await receiver.getByText("Nothing is being replicated").isHidden());
+  await receiver.unrouteAll({ behavior: "ignoreErrors" });
+  await receiver.close();
   assert.deepEqual(problems, []);
 
   await page.route("**/v1/overview*", (route) => route.abort());

@@ -19,6 +19,8 @@ pub mod issuer;
 pub mod link;
 pub mod memory_log;
 
+pub mod outputs;
+
 #[cfg(feature = "interop")]
 pub mod proxy;
 

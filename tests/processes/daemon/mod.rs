@@ -3,6 +3,8 @@
 mod deploy;
 mod lifecycle;
 mod mesh;
+mod reasons;
+mod reports;
 
 use georepl_tests::daemon::{Daemon, HTTP};
 

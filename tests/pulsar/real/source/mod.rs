@@ -7,6 +7,7 @@ mod faults;
 mod gaps;
 mod guide;
 mod operating;
+mod reasons;
 
 use georepl_tests::daemon::until;
 use georepl_tests::http::Client;

@@ -1,0 +1,94 @@
+//! Each reason of a Pulsar source's replication, on every output. Its topic and its remote have its name.
+
+use georepl_tests::daemon::{Daemon, HTTP, until};
+use georepl_tests::outputs::{assert_agree, assert_alerts};
+
+use super::Route;
+use crate::real::SHARED;
+
+const STUCK: [&str; 6] =
+    ["gap", "source-refused", "not-running", "remote-not-writable", "remote-behind", "stopped"];
+const OTHERS: [(&str, &str); 3] =
+    [("connecting", "retrying"), ("paused", "paused"), ("waiting-for-entries", "ok")];
+
+#[test]
+fn all_outputs_and_the_shipped_alerts_agree_on_each_reason() {
+    let route = Route::new(&SHARED);
+    let Route { shell, west, namespace, .. } = &route;
+    let table = Vec::from_iter(STUCK.map(|it| (it, "stuck")).into_iter().chain(OTHERS));
+    let topic = |reason: &str| format!("persistent://{namespace}/{reason}");
+    let replicate = |reason| format!("replicate --from {west} --to ./{reason} {}", topic(reason));
+    let operate = |command: &str, reason: &str| {
+        shell.run(
+            &format!("{command} --region {west} --remote {reason}")
+                .replace("TOPIC", &topic(reason)),
+            0,
+        );
+    };
+    let mut config = format!("source = '{west}'\n{HTTP}");
+    for (reason, _) in &table {
+        route.produce(&route.topic(reason), 0..2);
+        if *reason != "source-refused" {
+            shell.run(&replicate(reason), 0);
+        }
+        let (url, option) = match *reason {
+            "not-running" => continue,
+            "connecting" => ("georepl://127.0.0.1:1".to_owned(), ""),
+            // That region has another name.
+            "remote-not-writable" => ("./not-running".to_owned(), ""),
+            "source-refused" => (format!("./{reason}"), "start = 'replicator'"),
+            "remote-behind" => (format!("./{reason}"), "idle_timeout = '1s'"),
+            _ => (format!("./{reason}"), "idle_timeout = '1h'"),
+        };
+        config += &format!(
+            "[remote.{reason}]\nurl = '{url}'\n[[rule]]\nmatch = '{namespace}/*{reason}'\nto = '{reason}'\n{option}\n"
+        );
+    }
+    // A daemon lists only the topics that a pattern matches.
+    config += &format!("[[rule]]\nmatch = '{namespace}/*'\nexcept = '*'\nto = 'gap'\n");
+    for reason in ["gap", "not-running", "stopped", "paused"] {
+        route.produce(&topic(reason), 2..5);
+    }
+    shell.run(&format!("topic terminate --region ./stopped {} --yes", topic("stopped")), 0);
+    operate("pause TOPIC", "paused");
+    // This records the backlog with the anchor.
+    operate("pause TOPIC", "gap");
+    operate("resume TOPIC", "gap");
+    route.admin(format!("clear {} georepl.gap", topic("gap")));
+    route.trim(&topic("gap"));
+
+    let mut daemon = Daemon::start(env!("CARGO_BIN_EXE_georepl"), shell.0.path(), &config);
+    // Only a later handshake of the idle replication can notice this.
+    let is_idle =
+        |it: &serde_json::Value| it["remote"] == "remote-behind" && it["reason"] == "idle";
+    until("the idle timeout", || daemon.replications().into_iter().find(is_idle));
+    shell
+        .run(&format!("topic delete --region ./remote-behind {} --yes", topic("remote-behind")), 0);
+    // A replication that gets no anchor has stored nothing for another process to see.
+    for (reason, state) in table.iter().filter(|it| it.0 != "source-refused") {
+        let command = |name: &str| match name {
+            // Another process does not know of the rules, and to it a backlog may await the next `replicate`.
+            "status" if *reason == "not-running" => daemon.http().send("GET /v1/status").json(),
+            "remote list" => shell.report(&format!("{name} --region {west}")),
+            _ => shell.report(&format!("{name} --region {west} {}", topic(reason))),
+        };
+        assert_agree(&daemon, command, reason, state);
+    }
+    operate("skip TOPIC 2 --yes", "paused");
+    let dropped =
+        || daemon.http().send("GET /v1/overview").json()["dropped"][0]["entries"].as_u64();
+    assert_eq!(until("the skip of another process", dropped), 2);
+    assert_alerts(
+        &daemon,
+        &[
+            ("ReplicationBlocked", 3, "remote", &STUCK),
+            ("MessagesDropped", 1, "remote", &["paused"]),
+            ("SourceGap", 1, "kind", &["certain"]),
+        ],
+    );
+    assert!(daemon.stop("TERM").success());
+    for reason in ["gap", "remote-behind", "stopped", "paused"] {
+        shell.run(&replicate(reason), 1);
+    }
+    shell.run(&format!("{} --start replicator", replicate("source-refused")), 1);
+}
