@@ -195,16 +195,11 @@ fn rank(state: Condition, load: Load) -> impl Ord {
 }
 
 impl RemoteRow {
-    /// What the remote lacks beyond the backlog that it shows.
-    pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
-        let Self { remote, opening, quarantine, .. } = self;
-        let opening = (*opening > 0).then(|| {
+    pub(super) fn warning(&self) -> Option<String> {
+        let Self { remote, opening, .. } = self;
+        (*opening > 0).then(|| {
             format!("Topics that are still opening, so that the backlog for {remote} lacks theirs: {opening}")
-        });
-        let quarantine = (*quarantine > 0).then(|| {
-            format!("Entries in quarantine, which {remote} lacks: {quarantine}; see georepl quarantine list")
-        });
-        opening.into_iter().chain(quarantine)
+        })
     }
 
     fn add(&mut self, ReplicationRow { remote, state, quarantine, load, .. }: &ReplicationRow) {

@@ -60,7 +60,7 @@ pub(super) async fn get(app: App, Query(selection): Query<Selection>) -> Result<
     let (peers, mut received) = receiving_side(&arrivals);
     received.retain(|row| is_selected(&[row.topic, &row.arrival.peer]));
     let mut warnings = monitor.host.warnings();
-    warnings.extend(history.remotes.iter().flat_map(RemoteRow::warnings));
+    warnings.extend(history.remotes.iter().filter_map(RemoteRow::warning));
     warnings.extend(dropped.iter().filter_map(warn_if_recent));
     warnings.extend(not_ready(&app).map(|why| format!("Not ready: {why}")));
     warnings.extend(app.probe.error.lock().as_ref().map(|it| format!("Metadata store: {it}")));
@@ -101,7 +101,7 @@ fn receiving_side(
 
 fn warn_if_recent(Dropped { remote, cause, entries, topic, time, .. }: &Dropped) -> Option<String> {
     let is_recent = millis(SystemTime::now()).saturating_sub(*time) < DROPPED_WARNING_MS;
-    // An operator has asked for the other causes, and the remote's row warns of a quarantine.
+    // An operator has asked for the other causes, and the remote's row has its quarantine.
     (is_recent && *cause == "ttl").then(|| {
         format!(
             "Entries that expired under the TTL, which {remote} will never get: {entries}, the last of them in {topic}"

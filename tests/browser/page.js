@@ -71,6 +71,12 @@ try {
   assert.deepEqual(await receiver.locator("#peers td").allTextContents(), [markup, "1", "3 min ago"]);
   assert.ok(await receiver.locator("#dropped").getByText("skip").isVisible());
   assert.ok(await receiver.getByText("Nothing is being replicated").isHidden());
+  await receiver.route("**/v1/overview*", async (route) => {
+    const json = await (await route.fetch()).json();
+    json.remotes[0].quarantine = 2;
+    await route.fulfill({ json });
+  });
+  await receiver.getByText("Entries in quarantine, which north lacks: 2").waitFor();
   await receiver.unrouteAll({ behavior: "ignoreErrors" });
   await receiver.close();
   assert.deepEqual(problems, []);

@@ -11,7 +11,7 @@
  * @typedef {Load & {topic: string, remote: string, state: string, reason: string, why: string,
  *   opening: boolean}} Replication
  * @typedef {Load & {remote: string, state: string, topics: number, stuck: number, retrying: number,
- *   paused: number, opening: number, history: Point[]}} Remote
+ *   paused: number, opening: number, quarantine: number, history: Point[]}} Remote
  * @typedef {{enabled: boolean, auditor: string | null, marked: number, locked: number,
  *   last_check: number | null}} Repairs
  *
@@ -173,14 +173,22 @@ function chart(selector, { remotes, time }, field, format, colours) {
 }
 
 /** @param {Overview} overview */
-function health({ remotes, bookies, warnings, repairs }) {
+function allWarnings({ remotes, warnings }) {
+  const quarantined = remotes.filter((remote) => remote.quarantine > 0).map(({ remote, quarantine }) =>
+    `Entries in quarantine, which ${remote} lacks: ${exact.format(quarantine)}; see georepl quarantine list`);
+  return [...warnings, ...quarantined];
+}
+
+/** @param {Overview} overview */
+function health(overview) {
+  const { remotes, bookies, repairs } = overview;
   const stuck = remotes.reduce((sum, remote) => sum + remote.stuck, 0);
   const retrying = remotes.reduce((sum, remote) => sum + remote.retrying, 0);
   if (stuck) return ["stuck", `${exact.format(stuck)} stuck`];
   if (retrying) return ["retrying", `${exact.format(retrying)} retrying`];
   const opening = remotes.reduce((sum, remote) => sum + remote.opening, 0);
   if (opening) return ["opening", `${exact.format(opening)} opening`];
-  const degraded = warnings.length || repairs?.marked || bookies.some((bookie) => bookie.state !== "writable");
+  const degraded = allWarnings(overview).length || repairs?.marked || bookies.some((bookie) => bookie.state !== "writable");
   return degraded ? ["retrying", "Degraded"] : ["ok", "Healthy"];
 }
 
@@ -208,7 +216,7 @@ function render(overview) {
   document.title = `${region}: ${summary} - georepl`;
   find("#region").textContent = region;
   find("#process").textContent = `version ${overview.version}, up ${duration(overview.uptime_seconds)}`;
-  update(find("#warnings"), overview.warnings.map((warning) => element("p", "alert", warning)));
+  update(find("#warnings"), allWarnings(overview).map((warning) => element("p", "alert", warning)));
 
   // A remote keeps its colour when the order changes.
   const names = remotes.map((remote) => remote.remote).toSorted();
@@ -234,7 +242,7 @@ function render(overview) {
   /** @param {number | null} time */
   const ago = (time) => number(time === null ? "unknown" : `${duration(Math.max(0, overview.time - time) / 1000)} ago`);
   table("#peers", peers.map((row) => [cell(row.peer), number(exact.format(row.topics)), ago(row.last_arrival)]), "");
-  table("#received", received.map((row) => [topicName(row.topic), cell(row.peer), ago(row.last_arrival)]), "No matching topics.");
+  table("#received", received.map((row) => [topicName(row.topic), cell(row.peer), ago(row.last_arrival)]), "No received topic matches.");
   table("#dropped", dropped.map((row) => [
     topicName(row.topic), cell(row.remote), cell(row.cause), number(exact.format(row.entries)), ago(row.time),
   ]), "");
