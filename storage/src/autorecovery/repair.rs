@@ -35,9 +35,6 @@ const PASSES_MAX: usize = 6;
 /// One a second. A store that is unreachable for longer has ended the session, and with it the lock.
 const RELEASE_ATTEMPTS: usize = 60;
 
-/// Another worker gets this many attempts' time before replicas are restored without the lock.
-const LOCKED_ATTEMPTS: u32 = 4;
-
 /// No key has this version.
 const NO_VERSION: Version = Version(0);
 
@@ -49,8 +46,6 @@ pub(super) struct History {
     /// An entry without a readable replica. It is tried first, so that retries stay cheap.
     pub(super) unreadable: Option<EntryId>,
     pub(super) bytes_copied: u64,
-    /// The attempts that have found the ledger locked.
-    locked: u32,
     /// The fragments that were copied to a member without the lock.
     refilled: BTreeSet<(EntryId, BookieId, Instance)>,
 }
@@ -166,10 +161,8 @@ impl AutoRecovery {
         history: &mut History,
         stop: impl Future<Output = ()>,
     ) -> Result<Repaired, Blocker> {
-        let lock = self.lock(ledger).await;
-        history.locked += u32::from(matches!(lock, Err(Blocker::Locked)));
-        let lock = match lock {
-            Err(Blocker::Locked) if history.locked >= LOCKED_ATTEMPTS => tokio::select! {
+        let lock = match self.lock(ledger).await {
+            Err(Blocker::Locked) => tokio::select! {
                 () = stop => return Err(Blocker::Interrupted),
                 refilled = Box::pin(self.refill_without_lock(ledger, history)) => {
                     return refilled.and(Err(Blocker::Locked));
@@ -212,12 +205,12 @@ impl AutoRecovery {
         history: &mut History,
     ) -> Result<(), Blocker> {
         let holder = self.get(&lock_key(id)).await?.map(|found| decode_owner(&found.value));
+        if holder.is_none_or(|it| is_identity(&it)) {
+            return Ok(());
+        }
         let found = self.latest_metadata(id).await?;
         let closed = found.filter(|(it, _)| matches!(it.state(), LedgerState::Closed(_)));
-        let Some((metadata, _)) = closed.filter(|_| holder.is_some_and(|it| !is_identity(&it)))
-        else {
-            return Ok(());
-        };
+        let Some((metadata, _)) = closed else { return Ok(()) };
         let ledger = Ledger { id, metadata: &metadata, bookies: &self.bookies_now() };
         let task = self.markers(id).await?.extend(Task::default(), ledger);
         for job in ledger.plan(&task, None).jobs.into_iter().filter(Job::is_in_place) {
