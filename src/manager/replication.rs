@@ -22,6 +22,8 @@ use crate::source::{Gap, Link};
 
 /// How long a stop waits for receipts. The next start resolves what is still in flight then.
 pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+/// A replicator that has run for longer starts a new count of failures.
+const CRASH_LOOP_RUN_MAX: Duration = Duration::from_secs(10);
 
 /// A handle to one topic's replication to one remote. Dropping it does not stop the replication.
 #[derive(Clone)]
@@ -350,7 +352,12 @@ impl State {
             _ => (std::mem::discriminant(phase), None),
         };
         if kind(&self.phase) != kind(&phase) {
-            (self.since, self.failures) = (Instant::now(), 0);
+            // A replicator that keeps crashing after its start is as stuck as one that does not start.
+            let is_loop = matches!(phase, Phase::Running(..) | Phase::Failed(_))
+                && matches!(self.phase, Phase::Running(..) | Phase::Failed(_))
+                && (matches!(self.phase, Phase::Failed(_))
+                    || self.since.elapsed() < CRASH_LOOP_RUN_MAX);
+            (self.since, self.failures) = (Instant::now(), if is_loop { self.failures } else { 0 });
         }
         self.failures = self.failures.saturating_add(matches!(phase, Phase::Failed(_)).into());
         self.phase = phase;

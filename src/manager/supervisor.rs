@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use georepl_cursor::{ManagedCursor, ManagedLedger, Offset, StartAt};
+use georepl_replicator::failback;
 use georepl_replicator::source::LogSource;
 use georepl_replicator::{
     Diagnosis, EmbeddedTopic, Reason, RemoteProducer, Replicator, WithSchemas,
@@ -451,6 +452,10 @@ impl Supervisor {
                 let notes = loss::notes(cursor).into_iter().filter(|note| !cause.contains(note));
                 let cause = notes.fold(cause.clone(), |text, note| format!("{text}; {note}"));
                 (reason, Phase::Failed(Error::advised(Advice::GiveUp, cause)), stopped)
+            }
+            // It is retried, because a change at the remote can resolve it too.
+            (Outcome::Crashed(cause), _) if failback::explain(&cursor.progress()).is_some() => {
+                (reason, Phase::Failed(Error::advised(Advice::GiveUp, cause)), Next::Retry)
             }
             (Outcome::Crashed(cause), _) => {
                 (reason, Phase::Failed(Error::other(cause)), Next::Retry)

@@ -290,6 +290,11 @@ async fn topic_that_was_used_before_its_restore_blocks_in_both_directions() {
     copy(&north, &west, Options::new().restore()).await;
     for (from, to) in [(&west, &east), (&east, &west)] {
         blocked(from, to, "before the topic was restored").await;
+        let manager = Manager::new(from.clone());
+        let following = manager.start(ORDERS, &Remote::region(to.clone()), Options::new()).unwrap();
+        tokio::time::sleep(Duration::from_millis(400)).await;
+        assert_eq!(following.snapshot().state, State::Blocked, "{:?}", following.snapshot());
+        manager.shutdown().await;
         seek_to_earliest(from, to.name()).await;
     }
     publish(&west, "w4").await;
