@@ -141,3 +141,15 @@ proptest! {
         prop_assert!(errors.iter().flatten().all(|name| properties.contains_key(name)));
     }
 }
+
+#[test]
+fn instances_of_first_logs_keep_their_stored_names() {
+    let stored =
+        [("history/log", 5), ("history/first-log/west", 7), ("history/restored-first-log", 8)];
+    let stored = Properties::from(stored.map(|(name, value)| (name.to_owned(), value)));
+    let history = History::from_properties(&stored).unwrap().unwrap();
+    assert_eq!((history.first_logs["west"], history.restored_first_log), (7, 8));
+    assert_eq!(history.response("west"), stored);
+    let request = Request::from_properties(&[("first-log".to_owned(), 7)].into()).unwrap();
+    assert_eq!(request.first_log, 7);
+}

@@ -5,7 +5,8 @@
 //!
 //! `unverified/L…` says why a check could not read a replica. It stays until a check can.
 //!
-//! `refilled/L…` proves the members of an open ledger that were refilled and have no witness entry.
+//! `refilled/L…` proves the members of an open ledger that were refilled and have no witness entry,
+//! and keeps a member doubted across a repair's own change of the metadata.
 
 use std::collections::BTreeSet;
 
