@@ -8,6 +8,7 @@ mod cluster;
 mod copies;
 mod directory;
 mod discovery;
+mod dropped;
 mod error;
 mod events;
 mod handle;
@@ -31,6 +32,7 @@ mod trimming;
 pub use builder::RegionBuilder;
 pub use cluster::ClusterError;
 pub use directory::{Absent, Misplaced};
+pub(crate) use dropped::Unreported;
 pub use error::{
     CloseRegionError, FailedBookie, MissingBookie, OpenRegionError, RenewRegionBookieError,
 };

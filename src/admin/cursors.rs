@@ -100,10 +100,8 @@ impl Admin {
                 gone,
                 "an operator moved the cursor"
             );
-            // The owner of a Pulsar source's anchor counts them, in whichever process it runs.
-            if self.source().region().is_some() {
-                self.manager.losses().record((topic, remote), Cause::Skip, skipped + given_up);
-            }
+            // It is 0 for a Pulsar source, where the anchor's owner counts the skipped entries.
+            self.manager.report_dropped((topic, remote), Cause::Skip, report.dropped).await;
         }
         Ok(CursorMove { topic: topic.to_owned(), remote: remote.to_owned(), done, ..report })
     }

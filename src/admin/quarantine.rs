@@ -142,7 +142,7 @@ impl Admin {
                 None => store(&access, &cursor, Change::Discard(position)).await?,
             }
             tracing::warn!(topic, remote, %position, "an operator discarded a quarantined entry");
-            self.manager.losses().record((topic, remote), Cause::Discard, 1);
+            self.manager.report_dropped((topic, remote), Cause::Discard, 1).await;
         }
         Ok(())
     }

@@ -195,7 +195,7 @@ impl Admin {
         self.source().remove((&topic, remote)).await?;
         tracing::warn!(topic, remote, "an operator removed the cursor");
         let entries = stored.map_or(0, |it| it.undelivered());
-        self.manager.losses().record((&topic, remote), Cause::Removal, entries);
+        self.manager.report_dropped((&topic, remote), Cause::Removal, entries).await;
         Ok(true)
     }
 

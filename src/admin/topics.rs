@@ -125,11 +125,8 @@ impl Admin {
             }
             tracing::warn!(topic, entries, "an operator deleted the topic");
             for (remote, record) in stored.replications {
-                self.manager.losses().record(
-                    (topic, &remote),
-                    Cause::Removal,
-                    record.undelivered(),
-                );
+                let entries = record.undelivered();
+                self.manager.report_dropped((topic, &remote), Cause::Removal, entries).await;
             }
             region.return_space().await;
         }

@@ -128,17 +128,21 @@ impl Admin {
         let mut record = self.source().inspect(topic, depth).await?;
         let running = self.manager.slots().replications_of(topic);
         let mut remotes: Vec<_> = running.iter().map(|it| it.remote().to_owned()).collect();
-        // The stored rules keep such a topic from being trimmed, and no manager here creates its cursors.
-        if let Some((region, ledger)) = self.source().region().zip(record.ledger.as_ref())
-            && ledger.retention() != Retention::FOREVER
-            && !self.manager.has_rules()
-        {
+        // The topic may have been created since the daemon stopped.
+        if let Some(region) = self.source().region().filter(|_| !self.manager.has_rules()) {
             remotes.extend(region.remotes_by_rules(topic).await.map_err(Error::other)?);
         }
         remotes.retain(|remote| !record.replications.contains_key(remote));
         for remote in remotes {
             let stored = match &record.ledger {
-                Some(ledger) => region::replication(ledger, &remote).await,
+                Some(ledger) => {
+                    // Only with a retention does the missing cursor do harm: it stops trimming.
+                    let lacks_position = ledger.retention() != Retention::FOREVER;
+                    ReplicationRecord {
+                        lacks_position,
+                        ..region::replication(ledger, &remote).await
+                    }
+                }
                 None => ReplicationRecord { lacks_position: true, ..ReplicationRecord::default() },
             };
             record.replications.insert(remote, stored);

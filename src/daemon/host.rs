@@ -40,7 +40,7 @@ impl Host for DaemonHost {
         let warn = |error| format!("The last reload failed, and changed nothing: {error}");
         let mut warnings = Vec::from_iter(self.reload_error.lock().iter().map(warn));
         let unmatched = self.admin.manager().unmatched();
-        warnings.extend(unmatched.iter().map(|it| format!("Rules: {}", it.describe_unmatched())));
+        warnings.extend(unmatched.iter().map(|it| format!("Rules: {it}")));
         warnings.extend(self.resources.warnings());
         warnings
     }

@@ -87,7 +87,7 @@ impl Resources {
             };
             // A recorder keeps every series, and no alert compares true with NaN.
             for (name, label, subject) in std::mem::take(&mut exported) {
-                if !findings.iter().any(|it| it.subject == subject) {
+                if !findings.iter().any(|it| it.subject == subject && !it.gauges.is_empty()) {
                     gauge!(name, label => subject).set(f64::NAN);
                 }
             }
@@ -120,8 +120,11 @@ impl Watched {
     fn check(&self) -> Vec<Finding> {
         let mut devices = BTreeSet::new();
         let paths = self.directories.iter().rev().flat_map(|it| places_in(it));
-        let disks =
-            paths.filter(|path| fs::metadata(path).is_ok_and(|it| devices.insert(it.dev())));
+        // A file may have been deleted since it was listed, but the directory itself must be there.
+        let is_needed = |path: &PathBuf| self.directories.contains(path) || path.is_symlink();
+        let disks = paths.filter(|path| {
+            fs::metadata(path).map_or_else(|_| is_needed(path), |it| devices.insert(it.dev()))
+        });
         let disks = disks.filter_map(|path| check_disk(&path));
         disks.chain(self.certificates.iter().map(|(key, it)| check_certificate(key, it))).collect()
     }
@@ -139,9 +142,15 @@ fn places_in(directory: &Path) -> Vec<PathBuf> {
 
 /// `None` for a file system without a size, such as ramfs.
 fn check_disk(path: &Path) -> Option<Finding> {
-    let space = rustix::fs::statvfs(path).ok().filter(|space| space.f_blocks > 0)?;
-    let [free, size] = [space.f_bavail, space.f_blocks].map(|it| it.saturating_mul(space.f_frsize));
     let subject = path.display().to_string();
+    let space = match rustix::fs::statvfs(path) {
+        Ok(space) => Some(space).filter(|space| space.f_blocks > 0)?,
+        Err(error) => {
+            let warning = Some(format!("The free space of {subject} is unknown: {error}"));
+            return Some(Finding { label: "path", subject, gauges: Vec::new(), warning });
+        }
+    };
+    let [free, size] = [space.f_bavail, space.f_blocks].map(|it| it.saturating_mul(space.f_frsize));
     let warning = (free < size / 100 * FREE_PERCENT_MIN).then(|| {
         let (free, size) = (ByteSize(free), ByteSize(size));
         format!("The disk of {subject} has {free} free of {size}; add space, or set a retention")

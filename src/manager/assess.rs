@@ -164,7 +164,8 @@ pub(crate) fn assess(
         }
         _ => is_unattended && (record.stop.is_some() || record.lacks_position),
     };
-    let is_left_behind = is_unattended && backlog != Some(0);
+    let has_released = record.quarantine.values().any(|it| it.is_released());
+    let is_left_behind = is_unattended && (backlog != Some(0) || has_released);
     let is_blocked = has_failed || (is_left_behind && subject.has_rules);
     let state = if is_blocked { State::Blocked } else { reason.state() };
     let gap = record.gap.as_ref().map(|gap| format!("{}{}", gap.text, subject.region_option()));

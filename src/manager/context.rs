@@ -27,7 +27,7 @@ pub(super) struct Context {
     /// What the rules can match. A Pulsar source lists nothing else.
     pub(super) patterns: Mutex<Vec<Pattern>>,
     /// The patterns of the rules that have matched no topic.
-    pub(super) unmatched: Mutex<Vec<Pattern>>,
+    pub(super) unmatched: Mutex<Vec<(super::Rule, String)>>,
     pub(super) slots: Slots,
     pub(super) budget: MemoryBudget,
     pub(super) metrics: Metrics,

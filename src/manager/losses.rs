@@ -7,10 +7,13 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use serde::Serialize;
 
+use crate::region::{Region, Unreported};
 use crate::source::{Link, now_ms};
 
 /// A TTL drops entries continuously, so each remote and cause gets one log line in this time.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// A command on another host can change a region on BookKeeper while its daemons run.
+const TAKE_OVER_INTERVAL: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Cause {
@@ -94,6 +97,25 @@ impl Losses {
         tallies.insert(key, tally);
     }
 
+    /// Records what commands have handed over. It does not return.
+    pub(super) async fn take_over(self: &Arc<Self>, region: Option<&Arc<Region>>) {
+        let Some(region) = region else { return std::future::pending().await };
+        loop {
+            match region.update_dropped(Vec::clear).await {
+                Ok(all) => {
+                    all.into_iter().for_each(|Unreported { remote, cause, entries, topic }| {
+                        let cause = Cause::ALL.into_iter().find(|it| it.words().0 == cause);
+                        self.record((&topic, &remote), cause.unwrap_or(Cause::Skip), entries);
+                    })
+                }
+                Err(error) => {
+                    tracing::warn!("cannot read the dropped entries; will retry: {error}")
+                }
+            }
+            tokio::time::sleep(TAKE_OVER_INTERVAL).await;
+        }
+    }
+
     pub(super) fn all(&self) -> Vec<Dropped> {
         self.tallies.lock().values().map(|tally| tally.dropped.clone()).collect()
     }
@@ -121,6 +143,24 @@ impl Losses {
         let (local, remote, cause) = (self.local.clone(), remote.to_owned(), cause.words().0);
         metrics::counter!("georepl_replication_dropped_total", "local" => local, "remote" => remote, "cause" => cause)
             .increment(entries);
+    }
+}
+
+/// Stores a count for the manager that applies the region's rules, if one ever has.
+pub(super) async fn hand_over(region: &Region, link: Link<'_>, cause: Cause, entries: u64) {
+    let (topic, remote, cause) = (link.0, link.1, cause.words().0);
+    let add = |all: &mut Vec<Unreported>| {
+        let earlier = all.extract_if(.., |it| it.remote == remote && it.cause == cause);
+        let entries = entries + earlier.map(|it| it.entries).sum::<u64>();
+        let (remote, cause, topic) = (remote.into(), cause.into(), topic.into());
+        all.push(Unreported { remote, cause, entries, topic });
+    };
+    let stored = match region.has_stored_rules().await {
+        Ok(true) => region.update_dropped(add).await.map(drop),
+        other => other.map(drop),
+    };
+    if let Err(error) = stored {
+        tracing::warn!(topic, remote, "the daemon will not report the dropped entries: {error}");
     }
 }
 

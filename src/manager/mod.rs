@@ -65,7 +65,7 @@ use crate::error::Error;
 pub use crate::pattern::Pattern;
 use crate::region::Region;
 use crate::source::region::{RegionSource, lookup, stops};
-use crate::source::{Arrival, TopicSource};
+use crate::source::{Arrival, Link, TopicSource};
 
 const SCAN_INTERVAL: Duration = Duration::from_secs(5);
 const SCAN_INTERVAL_MIN: Duration = Duration::from_millis(10);
@@ -284,9 +284,9 @@ impl Manager {
         self.0.context.survey.arrivals()
     }
 
-    /// The patterns of the rules that have matched no topic.
-    pub fn unmatched(&self) -> Vec<Pattern> {
-        self.0.context.unmatched.lock().clone()
+    /// A warning for each rule or exception that has selected no topic.
+    pub fn unmatched(&self) -> Vec<String> {
+        self.0.context.unmatched.lock().iter().map(|(_, warning)| warning.clone()).collect()
     }
 
     /// Drops the rules, stops all replications and waits for them. Entries in flight get 10 s.
@@ -347,8 +347,17 @@ impl Manager {
         &*self.0.context.source
     }
 
-    pub(crate) fn losses(&self) -> &Arc<Losses> {
+    fn losses(&self) -> &Arc<Losses> {
         &self.0.context.losses
+    }
+
+    /// Without rules, this process is a command, and leaves the count for the region's daemon too.
+    pub(crate) async fn report_dropped(&self, link: Link<'_>, cause: Cause, entries: u64) {
+        self.losses().record(link, cause, entries);
+        let region = self.0.context.source.region().filter(|_| entries > 0 && !self.has_rules());
+        if let Some(region) = region {
+            losses::hand_over(region, link, cause, entries).await;
+        }
     }
 
     pub(crate) fn slots(&self) -> &Slots {

@@ -117,6 +117,7 @@ impl Reconciler {
             tokio::select! {
                 () = task.run(received, freed) => {}
                 () = Box::pin(surveyed.survey.run(|topic| surveyed.accepts(topic))) => {}
+                () = Box::pin(surveyed.losses.take_over(surveyed.source.region())) => {}
             }
         };
         Self { context, requests, task: tokio::spawn(run) }
@@ -200,7 +201,7 @@ impl Task {
 
     fn note_unmatched(&self) {
         let unmatched = self.plan.rules.unmatched(self.topics.keys());
-        unmatched.iter().for_each(|pattern| tracing::warn!("{}", pattern.describe_unmatched()));
+        unmatched.iter().for_each(|(_, warning)| tracing::warn!("{warning}"));
         *self.plan.context.unmatched.lock() = unmatched;
     }
 
@@ -241,7 +242,11 @@ impl Task {
             Ok(names) => names,
             Err(error) => return tracing::warn!("{error}; will retry"),
         };
-        self.plan.context.unmatched.lock().retain(|it| !names.iter().any(|name| it.matches(name)));
+        self.plan
+            .context
+            .unmatched
+            .lock()
+            .retain(|(it, _)| !names.iter().any(|name| it.matches(name)));
         for name in names {
             let topic = || Entry::Resting(Topic::new(name.clone(), self.listed));
             self.topics.entry(name.clone()).or_insert_with(topic);

@@ -8,9 +8,11 @@ use async_trait::async_trait;
 
 use super::options::Options;
 use super::remote::Remote;
+use super::start::Start;
 use crate::error::Error;
 use crate::pattern::Pattern;
 use crate::region::{StoredRule, StoredRules};
+use crate::source::now_ms;
 
 /// The remotes and rules that [`Manager::apply`](super::Manager::apply) puts in force.
 ///
@@ -84,7 +86,7 @@ impl Rule {
         Self { options, ..self }
     }
 
-    fn matches(&self, topic: &str) -> bool {
+    pub(super) fn matches(&self, topic: &str) -> bool {
         self.pattern.matches(topic) && !self.except.iter().any(|except| except.matches(topic))
     }
 }
@@ -169,20 +171,28 @@ impl Rules {
         }
     }
 
-    /// The patterns that match none of the topics. A topic may not exist yet, so `*` and an exception count
+    /// The rules and exceptions that select none of the topics, each with its warning. A topic may not exist yet, so `*` and an exception count
     /// only if they look mistaken.
     pub(super) fn unmatched<'a>(
         &self,
         topics: impl Iterator<Item = &'a Arc<str>> + Clone,
-    ) -> Vec<Pattern> {
-        let patterns = self.rules.iter().flat_map(|rule| {
-            let except = rule.except.iter().filter(|it| it.likely_mistake().is_some());
-            except.chain(Some(&rule.pattern).filter(|it| it.to_string() != "*"))
+    ) -> Vec<(Rule, String)> {
+        let exceptions = self.rules.iter().flat_map(|rule| &rule.except);
+        let doubtful = exceptions.filter(|it| it.likely_mistake().is_some());
+        let rules = self.rules.iter().cloned().chain(doubtful.map(|it| Rule::new(&it.to_string())));
+        let unused = rules.filter(|rule| !topics.clone().any(|topic| rule.matches(topic)));
+        let warnings = unused.filter_map(|rule| {
+            let pattern = &rule.pattern;
+            let warning = match topics.clone().any(|topic| pattern.matches(topic)) {
+                true => {
+                    format!("`except` excludes every topic that the pattern {pattern:?} matches")
+                }
+                false if pattern.to_string() == "*" => return None,
+                false => pattern.describe_unmatched(),
+            };
+            Some((warning, rule))
         });
-        let unmatched = patterns.filter(|it| !topics.clone().any(|topic| it.matches(topic)));
-        BTreeMap::from_iter(unmatched.map(|it| (it.to_string(), it.clone())))
-            .into_values()
-            .collect()
+        BTreeMap::from_iter(warnings).into_iter().map(|(warning, rule)| (rule, warning)).collect()
     }
 
     /// What other processes need to know of the rules.
@@ -192,6 +202,7 @@ impl Rules {
                 pattern: rule.pattern.to_string(),
                 except: rule.except.iter().map(Pattern::to_string).collect(),
                 to: remote.clone(),
+                since: (rule.options.start == Start::Latest).then(now_ms),
             })
         });
         StoredRules { policy: self.policy.is_some(), rules: rules.collect() }

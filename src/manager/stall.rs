@@ -19,6 +19,16 @@ pub(super) fn is_blocked(why: &Why) -> bool {
         && !can_start(why)
 }
 
+/// Whether the remote has more than the cursor knows of, as after a restore of the source.
+pub(super) fn is_conflict(why: &Why) -> bool {
+    matches!(
+        why.reason,
+        Reason::RemoteAhead { .. }
+            | Reason::CursorBehind { .. }
+            | Reason::Stopped(StopReason::LaterIncarnation { .. })
+    )
+}
+
 /// Waits until the remote has needed an operator for some time, although the replicator retries.
 /// A failed read counts too if a directory `lacks_bookies`, because only a restart finds them again.
 pub(super) async fn refused_for_long(replicator: &Replicator, lacks_bookies: bool) -> String {

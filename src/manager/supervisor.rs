@@ -16,7 +16,7 @@ use georepl_cursor::{ManagedCursor, ManagedLedger, Offset, StartAt};
 use georepl_replicator::failback;
 use georepl_replicator::source::LogSource;
 use georepl_replicator::{
-    Diagnosis, EmbeddedTopic, Reason, RemoteProducer, Replicator, WithSchemas,
+    Diagnosis, EmbeddedTopic, Reason, RemoteProducer, Replicator, StopReason, WithSchemas,
 };
 use georepl_storage::{Advice, Backoff};
 use parking_lot::Mutex;
@@ -29,11 +29,11 @@ use super::remote::{Quota, Remote};
 use super::replication::{Finish, Phase, Replication, STOP_TIMEOUT};
 use super::restore::Probe;
 use super::slots::Slot;
-use super::{monitor, restore, stall};
+use super::{Start, monitor, restore, stall};
 use crate::error::{Error, ErrorKind};
 use crate::region::{Hold, Region};
 use crate::source::TopicSource;
-use crate::source::region::{lookup, loss, pause, stops};
+use crate::source::region::{lookup, loss, pause, search, stops};
 
 const RESTART: Backoff =
     Backoff { first: Duration::from_secs(1), longest: Duration::from_secs(15) };
@@ -91,7 +91,7 @@ enum Outcome {
     Parked {
         _turn: OwnedMutexGuard<()>,
     },
-    /// The remote had lost data, and may have been restored since.
+    /// Another handshake may succeed. For example, the remote may have been restored.
     Outdated,
     /// The probe has found no watermark.
     RemoteIsEmpty,
@@ -221,11 +221,8 @@ impl Supervisor {
     fn recheck_delay(&self, rechecks: usize) -> Duration {
         let timeouts = RECHECK_AFTER_TIMEOUTS[rechecks.min(RECHECK_AFTER_TIMEOUTS.len() - 1)];
         let delay = self.options.idle_timeout.saturating_mul(timeouts);
-        if delay.is_zero() || !self.remote.producer.keeps_watermark() {
-            Duration::MAX
-        } else {
-            delay
-        }
+        let can_tell = self.remote.producer.keeps_watermark() || self.remote.diagnostics.is_some();
+        if can_tell && !delay.is_zero() { delay } else { Duration::MAX }
     }
 
     async fn wait(&self, next: &Next, failures: u32) {
@@ -344,13 +341,13 @@ impl Supervisor {
         }
         let start = match lookup::has_cursor(&topic, remote.name()) {
             true => StartAt::Earliest,
-            false => options.start.resolve(&topic).await?,
+            false => self.first_start(region).await?.resolve(&topic).await?,
         };
         let cursor = lookup::open_cursor(&topic, remote.name(), start).await?;
         if paused {
             cursor.close().await.map_err(Error::other)?;
             replication.set_quarantine(cursor.progress().kept.len());
-            replication.set_loss(loss::unresolved(&cursor));
+            replication.set_loss(loss::unresolved(&cursor, remote.name()).await);
             replication.started(Phase::Paused(topic.clone(), cursor.mark_delete_offset()));
             return match options.until_drained {
                 true => Err(Error::other(describe_pause(remote.name()))),
@@ -384,6 +381,15 @@ impl Supervisor {
         Ok(Started::Running(cursor, replicator, probe))
     }
 
+    /// A rule that starts at `latest` sends whatever was published while it was in force.
+    async fn first_start(&self, region: &Region) -> Result<Start, Error> {
+        if self.options.start != Start::Latest || !self.options.until_deleted {
+            return Ok(self.options.start);
+        }
+        let since = region.covered_since(self.replication.topic(), self.remote.name()).await;
+        Ok(since.map_err(Error::other)?.map_or(Start::Latest, Start::Time))
+    }
+
     /// Pulsar has no watermark that would show that it has lost an earlier restore.
     async fn is_remote_emptied(&self) -> bool {
         let Some(diagnostics) = &self.remote.diagnostics else { return false };
@@ -414,6 +420,10 @@ impl Supervisor {
         if producer.keeps_watermark() {
             producer = Arc::new(WithSchemas::new(producer, remote.names.schemas(source.schemas())));
         }
+        #[cfg(feature = "pulsar")]
+        if let Some(super::subscriptions::Destination::Pulsar(client)) = &remote.destination {
+            producer = client.guard(producer, cursor.clone());
+        }
         let replicator = builder.build(cursor, producer).await.map_err(Error::other)?;
         replicator.start();
         replication.started(Phase::Running(replicator.clone(), remote.diagnostics.clone()));
@@ -428,7 +438,14 @@ impl Supervisor {
         probe: Option<&Probe>,
     ) -> Next {
         let (topic, remote) = (cursor.ledger(), self.remote.name());
-        let outcome = self.outcome(cursor, &replicator, probe).await;
+        let mut outcome = self.outcome(cursor, &replicator, probe).await;
+        if !self.options.restore && is_recreated(cursor, &replicator).await {
+            let _turn = self.replication.turn().await;
+            let next = search::position_at(topic, cursor.mark_delete_offset());
+            if let Ok(Ok(_)) = timeout(STOP_TIMEOUT, replicator.seek(next)).await {
+                outcome = Outcome::Outdated;
+            }
+        }
         // After the shutdown, the reason is only "stopped".
         let mut why = replicator.diagnose();
         replicator.shutdown(self.replication.stop_timeout()).await;
@@ -449,7 +466,8 @@ impl Supervisor {
             }
             (Outcome::Outdated, _) => (reason, Phase::Starting, Next::Reload),
             (Outcome::Blocked(cause), _) => {
-                let notes = loss::notes(cursor).into_iter().filter(|note| !cause.contains(note));
+                let notes =
+                    loss::notes(cursor).await.into_iter().filter(|note| !cause.contains(note));
                 let cause = notes.fold(cause.clone(), |text, note| format!("{text}; {note}"));
                 (reason, Phase::Failed(Error::advised(Advice::GiveUp, cause)), stopped)
             }
@@ -473,6 +491,10 @@ impl Supervisor {
                 (reason.filter(|_| unfinished), Phase::Stopped, Next::Finish(Finish::Drained))
             }
             (Outcome::Stopped, Ok(())) => (reason.filter(|_| unfinished), Phase::Stopped, stopped),
+            // A pause does not resolve it.
+            (Outcome::Parked { .. }, Ok(())) if stall::is_conflict(&why.why) => {
+                (reason, Phase::Starting, Next::Reload)
+            }
             (Outcome::Parked { .. }, Ok(())) if unfinished => (None, Phase::Starting, Next::Reload),
             // After a pause, the reload that it has requested ends the wait at once.
             (Outcome::Parked { .. }, Ok(())) => {
@@ -507,6 +529,7 @@ impl Supervisor {
             () = replication.stop_requested() => Outcome::at_stop(replicator),
             why = monitor::run(record, (replicator, replication), options.stop_when_blocked) => Outcome::of(&why),
             () = self.loss_outdated(replicator) => Outcome::Outdated,
+            () = recreation(cursor, replicator), if !options.restore => Outcome::Outdated,
             turn = self.park(replicator) => Outcome::Parked { _turn: turn },
         }
     }
@@ -560,6 +583,30 @@ impl Supervisor {
                 return turn;
             }
         }
+    }
+}
+
+/// Whether the remote objects only because of a seek or a quarantine in a deleted topic of the same
+/// name. A new incarnation then repeats and skips nothing.
+async fn is_recreated(cursor: &ManagedCursor, replicator: &Replicator) -> bool {
+    let watermark = match replicator.why().reason {
+        Reason::CursorBehind { watermark, .. } => watermark,
+        Reason::Stopped(StopReason::LaterIncarnation { watermark, .. }) => {
+            watermark.map(|it| it.position)
+        }
+        _ => None,
+    };
+    let (topic, progress) = (cursor.ledger(), cursor.progress());
+    watermark.is_some_and(|it| topic.is_trimmed(it))
+        && progress.last_published.is_none()
+        && progress.noted() == 0
+        && topic.trimmed_entries().await == 0
+}
+
+/// Returns only if the first handshake shows that the topic [`is_recreated`].
+async fn recreation(cursor: &ManagedCursor, replicator: &Replicator) {
+    if stall::handshake(replicator).await.is_ok() || !is_recreated(cursor, replicator).await {
+        std::future::pending().await
     }
 }
 

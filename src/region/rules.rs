@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::handle::Region;
 use super::holds::{Holds, normalized};
@@ -15,7 +16,7 @@ impl Region {
     /// Stores the rules of this process's manager.
     pub(crate) async fn store_rules(&self) -> Result<(), Arc<str>> {
         let applied = self.holds.applied();
-        self.update_rules(|stored| stored.clone_from(&applied)).await
+        self.update_rules(|stored| stored.replace(applied.clone())).await
     }
 
     /// Lets these topics, or all if none is given, be trimmed without a cursor for the remote.
@@ -29,10 +30,29 @@ impl Region {
         self.update_rules(remove).await
     }
 
+    /// Whether a manager has left rules with the region.
+    pub(crate) async fn has_stored_rules(&self) -> Result<bool, Arc<str>> {
+        Ok(self.in_time(StoredRules::read(&*self.store)).await?.0.is_some())
+    }
+
     /// The remotes that the stored rules name for a topic.
     pub(crate) async fn remotes_by_rules(&self, topic: &str) -> Result<BTreeSet<String>, Arc<str>> {
         let (_, rules) = self.in_time(StoredRules::read(&*self.store)).await?;
         Ok(rules.remotes_of(&normalized(&topic.into())).map(str::to_owned).collect())
+    }
+
+    /// When a rule that starts at `latest` began to cover the topic, if that was before the rules
+    /// were last applied. The topic may have been created while no manager was running.
+    pub(crate) async fn covered_since(
+        &self,
+        topic: &str,
+        remote: &str,
+    ) -> Result<Option<SystemTime>, Arc<str>> {
+        let topic = normalized(&topic.into());
+        let Some(applied) = self.holds.applied().since(&topic, remote) else { return Ok(None) };
+        let (_, stored) = self.in_time(StoredRules::read(&*self.store)).await?;
+        let since = stored.since(&topic, remote).filter(|since| *since < applied);
+        Ok(since.map(|since| UNIX_EPOCH + Duration::from_millis(since + 1)))
     }
 
     async fn update_rules(&self, change: impl Fn(&mut StoredRules)) -> Result<(), Arc<str>> {

@@ -25,6 +25,9 @@ pub(crate) struct StoredRule {
     pub(crate) pattern: String,
     pub(crate) except: Vec<String>,
     pub(crate) to: String,
+    /// When a rule that starts at `latest` came into force, in Unix milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) since: Option<u64>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -44,6 +47,23 @@ impl StoredRule {
 impl StoredRules {
     pub(super) fn remotes_of(&self, topic: &str) -> impl Iterator<Item = &str> {
         self.rules.iter().filter(move |rule| rule.matches(topic)).map(|rule| &*rule.to)
+    }
+
+    /// The [`StoredRule::since`] of the first rule that sends the topic to the remote.
+    pub(super) fn since(&self, topic: &str, remote: &str) -> Option<u64> {
+        self.rules.iter().find(|rule| rule.to == remote && rule.matches(topic))?.since
+    }
+
+    /// Replaces the rules. One that selects no more topics than before stays in force.
+    pub(super) fn replace(&mut self, mut new: Self) {
+        for rule in new.rules.iter_mut().filter(|rule| rule.since.is_some()) {
+            let old = self.rules.iter().find(|old| {
+                (&old.pattern, &old.to) == (&rule.pattern, &rule.to)
+                    && old.except.iter().all(|it| rule.except.contains(it))
+            });
+            rule.since = old.and_then(|old| old.since).or(rule.since);
+        }
+        *self = new;
     }
 
     /// Removes a remote from these topics, or from all if none is given.

@@ -31,6 +31,9 @@ pub struct CursorMove {
     pub unrecoverable: Option<String>,
     /// The backlog after the move.
     pub backlog: u64,
+    /// The entries that the remote lacks for good because of the move.
+    #[serde(skip)]
+    pub(crate) dropped: u64,
 }
 
 #[derive(Clone, Copy, Debug)]

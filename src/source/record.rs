@@ -48,9 +48,9 @@ pub(crate) struct ReplicationRecord {
     /// The address of the process that is connected to a Pulsar source's anchor.
     pub(crate) owner: Option<String>,
     pub(crate) gap: Option<Gap>,
-    /// The entries that the remote has lost, until an operator resolves that.
+    /// The entries that the remote or the source has lost, until an operator resolves that.
     pub(crate) loss: Option<String>,
-    /// How many of them the source still has.
+    /// How many the remote has lost.
     pub(crate) lost_entries: u64,
     /// Which of them cannot be resent, and why a failback blocks.
     pub(crate) notes: Vec<String>,

@@ -338,7 +338,7 @@ impl Inner {
         };
         let error = match listed {
             Err(error) => OpenError::OutOfOrder { topic: self.topic.clone(), error },
-            Ok(listed) => match record.put_deleting(&self.store, listed, empty).await {
+            Ok(listed) => match record.put_deleting(&self.store, listed, empty, 0).await {
                 Ok(()) => {
                     self.state.lock().outage.empty_ledgers.clear();
                     return Ok(());

@@ -106,6 +106,8 @@ pub(super) struct Noted {
     /// The topic's own, as it is stored: a later version may mean something by it that is not understood here. None if
     /// that of its owner's settings applies.
     retention: Option<String>,
+    /// The entries that trimming has deleted.
+    trimmed: u64,
 }
 
 /// Whether it is known what became of the last deletion.
@@ -122,6 +124,7 @@ const OWNER: &str = "georepl.owner";
 const DELETING: &str = "georepl.deleting";
 /// The property with the topic's own retention.
 const RETENTION: &str = "georepl.retention";
+const TRIMMED: &str = "georepl.trimmed";
 
 /// Ledgers that are noted as to be deleted. A number that is none can only be somebody else's: it is left alone.
 fn deleting_in(noted: Option<&str>) -> impl Iterator<Item = LedgerId> {
@@ -143,7 +146,9 @@ impl Recorded {
         properties.remove(OWNER);
         let deleting = deleting_in(properties.remove(DELETING).as_deref()).collect();
         let retention = properties.remove(RETENTION);
-        let noted = Noted { properties, terminated: record.terminated, deleting, retention };
+        let trimmed = properties.remove(TRIMMED).and_then(|it| it.parse().ok()).unwrap_or(0);
+        let noted =
+            Noted { properties, terminated: record.terminated, deleting, retention, trimmed };
         let token = format!("{:016x}", fastrand::u64(..));
         Self { own, noted, deletion: Deletion::Decided, token }
     }
@@ -184,6 +189,9 @@ impl Recorded {
         if let Some(retention) = &noted.retention {
             properties.insert(RETENTION.into(), retention.clone());
         }
+        if noted.trimmed > 0 {
+            properties.insert(TRIMMED.into(), noted.trimmed.to_string());
+        }
         TopicRecord { ledgers, terminated: noted.terminated, properties }.encode()
     }
 
@@ -193,8 +201,10 @@ impl Recorded {
         store: &Store,
         kept: Vec<ListedLedger>,
         deleted: impl IntoIterator<Item = LedgerId>,
+        trimmed: u64,
     ) -> Result<(), MetadataError> {
         let mut noted = self.noted.clone();
+        noted.trimmed = noted.trimmed.saturating_add(trimmed);
         let all: BTreeSet<_> = noted.deleting.into_iter().chain(deleted).collect();
         noted.deleting = all.into_iter().collect();
         // Before the put, which may be dropped, or not be answered.
@@ -224,6 +234,12 @@ impl ManagedLedger {
         self.0.record.lock().await.noted.properties.clone()
     }
 
+    /// The number of entries that trimming has deleted. Versions up to 0.1.1 did not count them.
+    #[doc(hidden)]
+    pub async fn trimmed_entries(&self) -> u64 {
+        self.0.record.lock().await.noted.trimmed
+    }
+
     /// Changes what is noted with the topic, all or nothing: `None` removes a name. Durable when it returns.
     ///
     /// If the future is dropped, it may be changed or not.
@@ -236,8 +252,9 @@ impl ManagedLedger {
     ) -> Result<(), ChangeError> {
         let inner = &self.0;
         let changes: Vec<_> = changes.into_iter().collect();
-        if let Some((name, _)) =
-            changes.iter().find(|(name, _)| [OWNER, DELETING, RETENTION].contains(&&**name))
+        if let Some((name, _)) = changes
+            .iter()
+            .find(|(name, _)| [OWNER, DELETING, RETENTION, TRIMMED].contains(&&**name))
         {
             return Err(ChangeError::ReservedProperty { name: name.clone() });
         }
@@ -437,7 +454,7 @@ impl Inner {
             state.listed()
         };
         let deleted = listed.into_iter().map(|listed| listed.ledger);
-        let put = record.put_deleting(&self.store, Vec::new(), deleted).await;
+        let put = record.put_deleting(&self.store, Vec::new(), deleted, 0).await;
         self.changed(put)?;
         // Nor is its end to be recorded any more, if that was not possible.
         self.state.lock().current = None;
@@ -468,7 +485,9 @@ impl Inner {
             let kept = listed.split_off(gone);
             let first = kept[0].ledger;
             let deleted = listed.iter().map(|listed| listed.ledger);
-            let put = record.put_deleting(&self.store, kept, deleted).await;
+            let entries =
+                listed.iter().filter_map(|listed| listed.end.as_ref()).map(|end| end.entries).sum();
+            let put = record.put_deleting(&self.store, kept, deleted, entries).await;
             self.changed(put)?;
             let start = {
                 let mut state = self.state.lock();

@@ -10,6 +10,7 @@ use super::address::{ADMIN, Address, topic_parts};
 use super::error::{PulsarError, one_line};
 use super::http;
 use super::settings::Settings;
+use crate::partition::root;
 
 /// The admin API of a cluster.
 pub(super) struct Admin<'a> {
@@ -56,6 +57,23 @@ impl<'a> Admin<'a> {
     pub(super) async fn grow(&self, topic: &str, partitions: u32) -> Result<(), PulsarError> {
         let path = format!("persistent/{}/partitions", topic_path(topic)?);
         self.call(Method::POST, &path, partitions.to_string()).await.map(drop)
+    }
+
+    pub(super) async fn stats(&self, topic: &str) -> Result<Reply, PulsarError> {
+        let path = format!("persistent/{}/stats?subscriptionBacklogSize=false", topic_path(topic)?);
+        self.request(Method::GET, &path, String::new()).await
+    }
+
+    /// The policy that applies to a topic. For a missing topic it is the namespace's, or null.
+    pub(super) async fn policy(&self, topic: &str, name: &str) -> Result<Value, PulsarError> {
+        let [tenant, namespace, _] = topic_parts(topic)?;
+        match self
+            .get(&format!("persistent/{}/{name}?applied=true", topic_path(root(topic))?))
+            .await
+        {
+            Err(_) => self.get(&format!("namespaces/{tenant}/{namespace}/{name}")).await,
+            policy => policy,
+        }
     }
 
     /// What is at `path`, below `/admin/v2/`; null where nothing is set.

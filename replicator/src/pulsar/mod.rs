@@ -56,6 +56,7 @@ mod check;
 mod read_back;
 
 mod lane;
+mod replaced;
 mod session;
 
 pub mod source;

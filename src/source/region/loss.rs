@@ -3,16 +3,22 @@
 use georepl_cursor::{ManagedCursor, Position, Progress};
 use georepl_replicator::{Reason, failback};
 
-/// The loss that the remote's last handshake revealed, unless an operator has resolved it.
-pub(crate) fn unresolved(cursor: &ManagedCursor) -> Option<String> {
-    let Progress { loss, last_published, .. } = cursor.progress();
-    let (watermark, last_published) = (loss?.left, last_published?);
-    Some(Reason::RemoteBehind { watermark, last_published }.to_string())
+use super::stops;
+
+/// The loss on either side that the last handshake revealed, unless an operator has resolved it.
+pub(crate) async fn unresolved(cursor: &ManagedCursor, remote: &str) -> Option<String> {
+    let Progress { loss, last_published, incarnation, newest_incarnation, .. } = cursor.progress();
+    if let Some((loss, last_published)) = loss.zip(last_published) {
+        return Some(Reason::RemoteBehind { watermark: loss.left, last_published }.to_string());
+    }
+    let stop = stops::last(&cursor.ledger().properties().await, remote)?;
+    let is_conflict = matches!(&*stop.reason?, "remote-ahead" | "cursor-behind" | "stopped");
+    (is_conflict && newest_incarnation > incarnation).then_some(stop.why)
 }
 
-/// The lost entries that no seek can resend. The count is a lower bound, because a topic does not
-/// keep the sizes of its deleted ledgers.
-pub(super) fn unrecoverable(cursor: &ManagedCursor) -> Option<String> {
+/// The lost entries that no seek can resend, and their number. That is an estimate, because a topic
+/// does not keep the sizes of its deleted ledgers.
+pub(super) async fn unrecoverable(cursor: &ManagedCursor) -> Option<(String, u64)> {
     let Progress { loss, last_published, .. } = cursor.progress();
     let (loss, last) = (loss?, last_published?);
     // Positions of different incarnations are not comparable. A restore has incarnation 0.
@@ -24,32 +30,38 @@ pub(super) fn unrecoverable(cursor: &ManagedCursor) -> Option<String> {
     if ledger.is_trimmed(last) {
         return Some(all_deleted(left, last));
     }
-    let left = left.filter(|left| ledger.is_trimmed(*left))?;
     let first = ledger.position_of(ledger.start())?;
-    Some(format!(
-        "the remote has lost any entries after {left} and before {first}; the source has deleted \
-         them, so they cannot be resent"
-    ))
+    let (which, entries) = match (left, ledger.trimmed_entries().await) {
+        (Some(left), _) if ledger.is_trimmed(left) => (format!("any entries after {left} and"), 1),
+        (None, trimmed @ 1..) => (format!("up to {trimmed} entries"), trimmed),
+        _ => return None,
+    };
+    let text = format!(
+        "the remote has lost {which} before {first}; the source has deleted them, so they cannot \
+         be resent"
+    );
+    Some((text, entries))
 }
 
 /// The [`unrecoverable`] entries, and the cause of a blocked failback.
-pub(crate) fn notes(cursor: &ManagedCursor) -> Vec<String> {
+pub(crate) async fn notes(cursor: &ManagedCursor) -> Vec<String> {
     let failback = failback::explain(&cursor.progress()).map(str::to_owned);
-    unrecoverable(cursor).into_iter().chain(failback).collect()
+    unrecoverable(cursor).await.into_iter().map(|(text, _)| text).chain(failback).collect()
 }
 
 /// `left` is the last entry that the remote still has, and `last` the last that it confirmed.
-fn all_deleted(left: Option<Position>, last: Position) -> String {
+fn all_deleted(left: Option<Position>, last: Position) -> (String, u64) {
     let after = left.map_or_else(String::new, |left| format!("after {left} "));
     let (least, entries) = match left {
         Some(left) if left.ledger == last.ledger => ("", last.entry.get() - left.entry.get()),
         _ => ("at least ", last.entry.get() + 1),
     };
     let counted = if entries == 1 { "1 entry".to_owned() } else { format!("{entries} entries") };
-    format!(
+    let text = format!(
         "the remote has lost {least}{counted} {after}up to {last} that the source has deleted and \
          cannot resend"
-    )
+    );
+    (text, entries)
 }
 
 #[cfg(test)]
@@ -64,7 +76,8 @@ mod tests {
             (Some("3:17"), "5:0", "lost at least 1 entry after 3:17 up to 5:0 that"),
             (None, "5:6", "lost at least 7 entries up to 5:6 that"),
         ] {
-            let text = all_deleted(left.map(|left| left.parse().unwrap()), last.parse().unwrap());
+            let (text, _) =
+                all_deleted(left.map(|left| left.parse().unwrap()), last.parse().unwrap());
             assert!(text.contains(expected), "{text}");
         }
     }

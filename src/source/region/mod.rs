@@ -174,9 +174,10 @@ pub(crate) async fn replication(ledger: &ManagedLedger, remote: &str) -> Replica
     match cursor(ledger, name).await {
         (cursor, Some(open)) => ReplicationRecord {
             cursor,
-            loss: loss::unresolved(&open),
-            lost_entries: moves::lost_before(&open, open.mark_delete_offset()),
-            notes: loss::notes(&open),
+            loss: loss::unresolved(&open, remote).await,
+            lost_entries: moves::lost_before(&open, open.mark_delete_offset())
+                + loss::unrecoverable(&open).await.map_or(0, |(_, entries)| entries),
+            notes: loss::notes(&open).await,
             quarantine: open.progress().kept,
             ..none
         },

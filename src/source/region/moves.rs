@@ -31,7 +31,7 @@ pub(super) async fn run(
     }
     let cursor = lookup::cursor_for(ledger, remote, mode).await?;
     let (in_flight, end) = (replicator.map_or(0, |it| it.accounting().open), ledger.end());
-    let report = plan(&cursor, how, in_flight)?;
+    let report = plan(&cursor, how, in_flight).await?;
     guard(&report, mode)?;
     if !mode.applies() {
         return Ok(report);
@@ -42,15 +42,27 @@ pub(super) async fn run(
         (Mode::Guarded, Move::Seek(StartAt::Latest)) => Move::Seek(position_at(ledger, end)),
         _ => how,
     };
+    let resent = resent(&cursor);
     let skipped = match replicator {
         Some(replicator) => move_online(replicator, how).await?,
         None => move_offline(&cursor, remote, how).await?,
     };
-    Ok(CursorMove { skipped: report.skipped.max(skipped), backlog: cursor.backlog(), ..report })
+    let skipped = report.skipped.max(skipped);
+    let dropped = report.dropped + skipped.saturating_sub(resent);
+    Ok(CursorMove { skipped, dropped, backlog: cursor.backlog(), ..report })
+}
+
+/// The entries at the start of the backlog that the remote has already, after a seek back.
+fn resent(cursor: &ManagedCursor) -> u64 {
+    let Progress { loss: None, last_published: Some(last), .. } = cursor.progress() else {
+        return 0;
+    };
+    let confirmed = cursor.ledger().offset_of(last.position);
+    confirmed.map_or(0, |offset| offset.plus(1).since(cursor.mark_delete_offset()))
 }
 
 /// Predicts a move while `in_flight` entries after the mark-delete position await their receipts.
-fn plan(cursor: &ManagedCursor, how: Move, in_flight: u64) -> Result<CursorMove, Error> {
+async fn plan(cursor: &ManagedCursor, how: Move, in_flight: u64) -> Result<CursorMove, Error> {
     let (ledger, mark_delete) = (cursor.ledger(), cursor.mark_delete_offset());
     let (end, backlog, none) = (ledger.end(), cursor.backlog(), CursorMove::default());
     let to = match how {
@@ -63,14 +75,17 @@ fn plan(cursor: &ManagedCursor, how: Move, in_flight: u64) -> Result<CursorMove,
         Move::Seek(StartAt::Latest) => end,
         Move::Seek(StartAt::Position(at)) => resolve_position(ledger, at)?,
     };
+    let (unrecoverable, gone) = loss::unrecoverable(cursor).await.unzip();
+    let given_up = lost_before(cursor, to.min(mark_delete));
     Ok(CursorMove {
         // An upper bound: it includes individually acknowledged entries.
         skipped: to.since(mark_delete).min(backlog),
         sent_again: mark_delete.since(to),
         // A seek starts a new incarnation, in which the remote does not deduplicate them.
         may_repeat: mark_delete.plus(in_flight).min(end).since(to.max(mark_delete)),
-        given_up: lost_before(cursor, to.min(mark_delete)),
-        unrecoverable: loss::unrecoverable(cursor),
+        given_up,
+        unrecoverable,
+        dropped: given_up + gone.unwrap_or(0),
         backlog: end.since(to),
         ..none
     })
@@ -146,7 +161,7 @@ mod tests {
             (third, 2, 1),
             (StartAt::Latest, 2, 0),
         ] {
-            let report = plan(&cursor, Move::Seek(to), in_flight).unwrap();
+            let report = plan(&cursor, Move::Seek(to), in_flight).await.unwrap();
             assert_eq!(report.may_repeat, may_repeat, "{to:?} with {in_flight}");
             let guarded = report.skipped + report.sent_again + may_repeat > 0;
             assert_eq!(guard(&report, Mode::Guarded).is_err(), guarded, "{to:?}");

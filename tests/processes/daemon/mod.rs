@@ -3,6 +3,7 @@
 mod deploy;
 mod lifecycle;
 mod mesh;
+mod offline;
 mod reasons;
 mod reports;
 

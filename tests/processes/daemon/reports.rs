@@ -99,6 +99,8 @@ fn pattern_that_matches_nothing_gets_a_warning_until_it_matches() {
         assert_ok(&checked);
         assert!(stderr(&checked).contains(mistake), "{checked:?}");
     }
+    west.reload(&config("west", &format!("{}except = 'public/*'\n", rules("orders"))));
+    warned(&west, "excludes every topic");
 }
 
 #[test]

@@ -8,9 +8,8 @@ use serde_json::Value;
 use super::PulsarSource;
 use super::error::CursorError;
 use super::rest::not_shown;
-use crate::partition::root;
 use crate::pulsar::PulsarRemote;
-use crate::pulsar::admin::{Admin, topic_path};
+use crate::pulsar::admin::Admin;
 use crate::pulsar::check::{Finding, Grade};
 use crate::pulsar::subscription::READER;
 use crate::pulsar::wire::MessageId;
@@ -95,18 +94,8 @@ impl PulsarSource {
 impl PulsarRemote {
     /// Checks whether the remote deletes a topic, with its copies, while georepl has no producer there.
     pub async fn check_inactivity(&self, topic: &str) -> Checked {
-        let policy = async {
-            let path = topic_path(root(topic))?;
-            let admin = Admin::of(&self.cluster.config)?;
-            let of_topic = format!("persistent/{path}/inactiveTopicPolicies?applied=true");
-            match admin.get(&of_topic).await {
-                // The topic does not exist yet.
-                Err(_) => {
-                    admin.get(&format!("{}/inactiveTopicPolicies", namespace_path(topic))).await
-                }
-                policy => policy,
-            }
-        };
+        let policy =
+            async { Admin::of(&self.cluster.config)?.policy(topic, "inactiveTopicPolicies").await };
         let outcome = policy.await.map_or_else(unknown, |policy| match policy["deleteWhileInactive"] {
             Value::Bool(true) => warning(format!(
                 "the remote deletes the topic after {} s without producers, unless a subscription or \

@@ -137,3 +137,21 @@ fn role_with_consume_can_replicate_and_operate_within_its_namespace() {
     let [_, said] = shell.run(&format!("status --region {west}"), 1);
     assert!(said.contains("name the tenant and the namespace"), "{said}");
 }
+
+#[test]
+fn idle_replication_notices_a_deleted_remote_topic_and_a_seek_refills_it() {
+    let route = Route::new(&SHARED);
+    let topic = route.topic("t");
+    route.produce(&topic, 0..3);
+    // The source keeps what was replicated.
+    route.admin(format!("subscribe {topic} app"));
+    let follow = route.line("replicate", &format!("{topic} --follow --idle-timeout 500ms"));
+    let following = route.shell.spawn(&follow);
+    route.arrive(&topic, 0..3);
+    SHARED.java(format!("admin east delete {topic}"));
+    let why = route.until_reason(&topic, "remote-not-writable");
+    assert!(why["stuck"] == true && why["why"].to_string().contains("was deleted"), "{why}");
+    route.operate(&format!("seek {topic} --to earliest --yes"), 0);
+    route.arrive(&topic, 0..3);
+    drop(following);
+}
