@@ -25,6 +25,20 @@ fetch_servers() {
     tests/rig/pulsar/rig fetch
 }
 
+# Exports JAVA25_HOME, the JDK of Pulsar 5. If none is installed it comes from conda-forge: Debian 12 has none, and a
+# Debian package would also become the default java of the other servers.
+fetch_jdk25() {
+    local prefix
+    prefix=$(realpath -m "${CARGO_TARGET_DIR:-target}/jdk25")
+    if [ -z "${JAVA25_HOME:-}" ] && ! tests/rig/pulsar/rig jdk 25 >/dev/null 2>&1; then
+        [ -x "$prefix/lib/jvm/bin/javac" ] ||
+            micromamba create -q -y -p "$prefix" --override-channels -c conda-forge 'openjdk=25' >/dev/null ||
+            { echo "JDK 25 is missing; install it or micromamba, or set JAVA25_HOME" >&2; return 1; }
+        export JAVA25_HOME=$prefix/lib/jvm
+    fi
+    JAVA25_HOME=$(tests/rig/pulsar/rig jdk 25) && export JAVA25_HOME
+}
+
 # Installs the pinned packages of tests/browser/package-lock.json.
 fetch_node_tools() {
     require npm nodejs npm

@@ -1,5 +1,6 @@
 # What the rigs share: jars and their Java tool, processes that are known again, ports. The script that reads this sets
-# here, cache, dir, version (may be empty) and version_property, the release's name in its pom.xml.
+# here, cache, dir, version (may be empty) and version_property, the release's name in its pom.xml. It may set borrowed_jars,
+# the file of another class path, which then follows that of the pom.
 # shellcheck shell=bash disable=SC2154
 
 tmp=${TMPDIR:-/tmp}
@@ -10,17 +11,50 @@ now_ms() { local t=${EPOCHREALTIME/[.,]/}; echo $((t / 1000)); }
 
 # --- jars, tool, class archive -----------------------------------------------------------------------------------------
 
+pom_property() { sed -n "s|.*<$2>\(.*\)</$2>.*|\1|p" "$1"; }
+
+# Prints the home of a JDK of this major version: the one that JAVA<major>_HOME names, or else an installed one.
+find_jdk() { # major version
+  local named=JAVA$1_HOME home homes
+  if [ -n "${!named:-}" ]; then
+    homes=("${!named}")
+  else
+    home=$(readlink -f "$(command -v javac)" || true)
+    homes=("${JAVA_HOME:-}" "${home%/bin/javac}" /usr/lib/jvm/*)
+  fi
+  for home in "${homes[@]}"; do
+    if [ -x "$home/bin/javac" ] && grep -qs "^JAVA_VERSION=\"$1[.\"]" "$home/release"; then readlink -f "$home"; return; fi
+  done
+  [ -z "${!named:-}" ] || die "$named is ${!named}, which is not the home of a JDK $1"
+  die "${version:+release $version needs JDK $1, and }no JDK $1 was found: install one under /usr/lib/jvm, or set $named to its home"
+}
+
+# A major release may have a pom of its own, and that may ask for a JDK. Else `jdk_bin` is empty, and PATH decides.
 pick_version() {
   [ -n "$version" ] || { [ -f "$dir/version" ] && version=$(cat "$dir/version"); } ||
-    version=$(sed -n "s|.*<$version_property>\(.*\)</$version_property>.*|\1|p" "$here/pom.xml")
+    version=$(pom_property "$here/pom.xml" "$version_property")
+  pom=$here/pom-${version%%.*}.xml
+  [ -f "$pom" ] || pom=$here/pom.xml
+  local major; major=$(pom_property "$pom" rig.jdk)
+  jdk_bin=
+  [ -z "$major" ] || jdk_bin=$(find_jdk "$major")/bin/ || exit 1
   jars_file=$cache/$version/classpath
-  # Named after the sources, so that trees with other ones do not take each other's.
-  local sources; sources=$(cat "$here"/java/*.java | sha256sum | cut -c1-16)
+  # Named after the sources, so that trees with other ones do not take each other's, and after the JDK, which alone reads its archive.
+  local sources; sources=$(cat "$here"/java/*.java ${jdk_bin:+"$jdk_bin../release"} | sha256sum | cut -c1-16)
   tool_jar=$cache/$version/tool-$sources.jar
   archive=$cache/$version/classes-$sources.jsa
 }
 
 class_path() { echo "$tool_jar:$(cat "$jars_file")"; }
+
+# Appends the jars of the first class path to the second, except for artifacts that it has in any version.
+borrow() {
+  local jar own; own=$(cat "$2")
+  # A jar's path ends in ARTIFACT/VERSION/FILE.
+  tr ':' '\n' <"$1" | while read -r jar || [ -n "$jar" ]; do
+    [[ $own == *"${jar%/*/*}/"* ]] || printf ':%s' "$jar"
+  done >>"$2"
+}
 
 # Resolves the jars and compiles the tool, each once. Then `warm ARGS…` runs Java for the class archive, which makes starts quick.
 fetch() {
@@ -30,20 +64,21 @@ fetch() {
   # Tests start clusters side by side, also on a machine that has fetched nothing yet.
   exec {lock}>"$cache/lock"; flock "$lock"
   if [ ! -s "$jars_file" ]; then
-    mvn -q -B -Dstyle.color=never -f "$here/pom.xml" "-D$version_property=$version" dependency:build-classpath -Dmdep.outputFile="$jars_file.new" >&2
+    mvn -q -B -Dstyle.color=never -f "$pom" "-D$version_property=$version" dependency:build-classpath -Dmdep.outputFile="$jars_file.new" >&2
+    [ -z "${borrowed_jars:-}" ] || borrow "$borrowed_jars" "$jars_file.new"
     mv "$jars_file.new" "$jars_file"
   fi
   if [ ! -s "$tool_jar" ]; then
     local classes; classes=$(mktemp -d "$cache/$version/classes.XXXXXX")
-    javac -nowarn -proc:none -Xlint:none -cp "$(cat "$jars_file")" -d "$classes" "$here"/java/*.java 2>"$cache/$version/javac.log" ||
+    "${jdk_bin}javac" -nowarn -proc:none -Xlint:none -cp "$(cat "$jars_file")" -d "$classes" "$here"/java/*.java 2>"$cache/$version/javac.log" ||
       { cat "$cache/$version/javac.log" >&2; rm -rf "$classes"; die "the tool does not compile against $version"; }
-    jar -cf "$classes.jar" -C "$classes" .
+    "${jdk_bin}jar" -cf "$classes.jar" -C "$classes" .
     mv "$classes.jar" "$tool_jar"
     rm -rf "$classes"
   fi
   if [ ! -s "$archive" ] && [ -z "${RIG_NO_ARCHIVE:-}" ]; then
     local scratch; scratch=$(mktemp -d "$tmp/rig-warm.XXXXXX")
-    warm "$scratch" -XX:ArchiveClassesAtExit="$archive.new" >"$cache/$version/warm.log" 2>&1 && mv "$archive.new" "$archive" || rm -f "$archive.new"
+    { warm "$scratch" -XX:ArchiveClassesAtExit="$archive.new" >"$cache/$version/warm.log" 2>&1 && mv "$archive.new" "$archive"; } || rm -f "$archive.new"
     rm -rf "$scratch"
   fi
   exec {lock}>&-

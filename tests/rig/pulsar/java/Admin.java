@@ -64,7 +64,7 @@ final class Admin {
                 admin.namespaces().setSchemaCompatibilityStrategy(at, taken
                         ? SchemaCompatibilityStrategy.ALWAYS_COMPATIBLE
                         : SchemaCompatibilityStrategy.ALWAYS_INCOMPATIBLE);
-                admin.namespaces().setIsAllowAutoUpdateSchema(at, taken);
+                call(admin, "setIsAllowAutoUpdateSchema", at, taken, null);
             }
             case "schemas-of" -> {
                 return admin.schemas().getAllSchemas(at).stream().map(schema -> Map.of(
@@ -120,16 +120,20 @@ final class Admin {
         return null;
     }
 
-    /** Sets a namespace's replication clusters. The method has a third parameter in later releases. */
+    /** Sets a namespace's replication clusters. */
     static void replicate(PulsarAdmin admin, String namespace, Set<String> clusters) throws Exception {
+        call(admin, "setNamespaceReplicationClusters", namespace, clusters, false);
+    }
+
+    /** Calls a method of {@link Namespaces} with as many of the arguments as it takes in this release. */
+    private static void call(PulsarAdmin admin, String name, Object... arguments) throws Exception {
         for (var method : Namespaces.class.getMethods()) {
-            if (method.getName().equals("setNamespaceReplicationClusters")) {
-                Object[] arguments = {namespace, clusters, false};
+            if (method.getName().equals(name)) {
                 method.invoke(admin.namespaces(), Arrays.copyOf(arguments, method.getParameterCount()));
                 return;
             }
         }
-        throw new NoSuchMethodException("setNamespaceReplicationClusters");
+        throw new NoSuchMethodException(name);
     }
 
     /** Moves a topic's namespace to the cluster's other broker, and returns that broker's URL. */

@@ -40,6 +40,7 @@ import org.apache.zookeeper.server.ZooKeeperServer;
  */
 public final class Cluster {
     static final String ADMIN = "admin";
+    private static final String PROXY = "proxy";
     private static final String LOOPBACK = "127.0.0.1";
 
     private final Path dir;
@@ -196,6 +197,12 @@ public final class Cluster {
                     "org.apache.pulsar.broker.authentication.AuthenticationProviderToken,"
                     + "org.apache.pulsar.broker.authentication.AuthenticationProviderTls");
             set.put("superUserRoles", ADMIN);
+            if (Files.exists(dir.resolveSibling(name + "-proxy"))) {
+                // Through a proxy, both its role and the client's need the permission.
+                set.put("superUserRoles", ADMIN + "," + PROXY);
+                set.put("proxyRoles", PROXY);
+                set.put("authenticateOriginalAuthData", "true");
+            }
             set.put("tokenSecretKey", "file://" + secret);
             set.put("brokerClientAuthenticationPlugin", "org.apache.pulsar.client.impl.auth.AuthenticationToken");
             set.put("brokerClientAuthenticationParameters",
