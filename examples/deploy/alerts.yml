@@ -94,6 +94,11 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The Pulsar source of {{ $labels.instance }} deleted messages before they were replicated. Run georepl why."
+      - alert: GeoreplSourceFiltered
+        expr: increase(georepl_source_filtered_total[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "An entry filter of the Pulsar source of {{ $labels.instance }} withheld messages, which were not replicated."
       - alert: GeoreplOrderOrDuplicates
         expr: |
           sum by (local, remote) (

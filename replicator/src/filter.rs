@@ -72,10 +72,15 @@ pub struct Scope {
     pub forward: bool,
     /// The entries of all clusters before this position refill the remote.
     pub restore_before: Option<Position>,
+    /// The remote's topic was new when the source ended here. It cannot have sent an earlier entry,
+    /// even if that names a cluster with the remote's name.
+    pub(crate) foreign_before: Option<Position>,
 }
 
 /// The cursor properties that store [`Scope::restore_before`].
 const RESTORE_BEFORE: [&str; 2] = ["restore.ledger", "restore.entry"];
+
+const FOREIGN_BEFORE: [&str; 2] = ["foreign.ledger", "foreign.entry"];
 
 impl Scope {
     /// How a region rejects the first entry of a restore that could repeat its messages.
@@ -83,10 +88,20 @@ impl Scope {
 
     /// The scope of a cursor. A restore is stored with the cursor, so any replicator completes it.
     pub fn of(progress: &Progress, forward: bool) -> Self {
-        let [ledger, entry] =
-            RESTORE_BEFORE.map(|name| progress.others.get(name).map(|id| id.cast_unsigned()));
-        let position = |(ledger, entry)| Position::new(LedgerId(ledger), EntryId(entry));
-        Self { forward, restore_before: ledger.zip(entry).map(position) }
+        let read = |names: [&str; 2]| {
+            let [ledger, entry] =
+                names.map(|name| progress.others.get(name).map(|id| id.cast_unsigned()));
+            Some(Position::new(LedgerId(ledger?), EntryId(entry?)))
+        };
+        let foreign_before = read(FOREIGN_BEFORE).filter(|_| forward);
+        Self { forward, restore_before: read(RESTORE_BEFORE), foreign_before }
+    }
+
+    /// Records that the remote has none of the entries up to `last`, whichever clusters they name.
+    #[doc(hidden)]
+    pub fn note_new_remote(progress: &mut Progress, last: Position) {
+        let before = [last.ledger.get(), last.entry.get() + 1].map(u64::cast_signed);
+        progress.others.extend(FOREIGN_BEFORE.map(str::to_owned).into_iter().zip(before));
     }
 
     /// Records a restore of the entries up to `last`. Store it together with a seek.
@@ -125,9 +140,10 @@ impl Scope {
             return belongs.then_some(Relay::Restore);
         }
         // Only a restore brings a cluster's own messages back to it, and those may be passed on.
+        let is_unvisited =
+            facts.via().all(|name| name != local) && path().all(|name| name != remote);
         let is_onward = facts.replicated_from().is_some()
-            && facts.via().all(|name| name != local)
-            && path().all(|name| name != remote);
+            && (is_unvisited || self.foreign_before.is_some_and(|end| position < end));
         (self.forward && is_onward && facts.is_meant_for(remote)).then_some(Relay::Forward)
     }
 }
@@ -203,6 +219,19 @@ mod tests {
             }
             assert!(topology.count_ones() < 12 || copies == 15);
         }
+    }
+
+    #[test]
+    fn new_remote_gets_the_earlier_messages_of_its_namesake_and_does_not_return_them() {
+        let forward = |last| {
+            let mut progress = Progress::default();
+            Scope::note_new_remote(&mut progress, at(last));
+            Scope::of(&Progress::from_properties(progress.to_properties()).unwrap(), true)
+        };
+        let of_old_west = message(Some("west"), &[]);
+        assert!(send(forward(4), &of_old_west, "east", "west").is_none());
+        let copy = send(forward(5), &of_old_west, "east", "west").unwrap();
+        assert!(send(forward(4), &copy, "west", "east").is_none());
     }
 
     #[test]

@@ -40,6 +40,17 @@ pub trait SchemaSource: fmt::Debug + Send + Sync {
     /// # Errors
     /// [`SchemaError`], if that cannot be told now. It is asked again in the next session.
     async fn schema(&self, topic: &str, version: &[u8]) -> Result<Option<Schema>, SchemaError>;
+
+    /// The topic's newest version, if versions are consecutive 64-bit big-endian numbers. A Pulsar
+    /// remote then gets the earlier ones first, because it compares each schema with the one before.
+    async fn latest_version(&self, _topic: &str) -> Result<Option<u64>, SchemaError> {
+        Ok(None)
+    }
+
+    /// Whether an unknown version was deleted, so that its messages are sent without a version.
+    fn deletes_versions(&self) -> bool {
+        false
+    }
 }
 
 /// A schema could not be read or stored.
@@ -115,6 +126,39 @@ impl SchemaSource for EmbeddedSchemas {
         let Ok(version) = version.try_into() else { return Ok(None) };
         self.get(topic, u64::from_be_bytes(version)).await
     }
+
+    async fn latest_version(&self, topic: &str) -> Result<Option<u64>, SchemaError> {
+        let mut count = 0;
+        while self.get(topic, count).await?.is_some() {
+            count += 1;
+        }
+        Ok(count.checked_sub(1))
+    }
+}
+
+#[doc(hidden)]
+impl Schema {
+    pub fn to_bytes(&self) -> Vec<u8> {
+        self.encode_to_vec()
+    }
+
+    pub fn from_bytes(encoded: &[u8]) -> Option<Self> {
+        Self::decode(encoded).ok()
+    }
+}
+
+impl dyn SchemaSource {
+    /// The topic's versions up to `last`, oldest first. It starts after the latest deleted one.
+    #[doc(hidden)]
+    pub async fn history(&self, topic: &str, last: u64) -> Result<Vec<Schema>, SchemaError> {
+        let mut history = Vec::new();
+        for version in (0..=last).rev() {
+            let Some(schema) = self.schema(topic, &version.to_be_bytes()).await? else { break };
+            history.push(schema);
+        }
+        history.reverse();
+        Ok(history)
+    }
 }
 
 impl fmt::Debug for EmbeddedSchemas {
@@ -126,6 +170,15 @@ impl fmt::Debug for EmbeddedSchemas {
 fn key(topic: &str, version: u64) -> Result<String, SchemaError> {
     let name = key_name(root(topic)).map_err(|error| failed(topic, error))?;
     Ok(format!("schemas/{name}/{version}"))
+}
+
+pub(crate) fn warn_of_deleted(topic: &str, version: &[u8]) {
+    let version = version.try_into().map(u64::from_be_bytes).ok();
+    tracing::warn!(
+        topic,
+        version,
+        "the source has deleted a schema, so its messages are sent without a version"
+    );
 }
 
 fn failed(topic: &str, reason: impl ToString) -> SchemaError {

@@ -190,8 +190,12 @@ impl Admin {
     }
 
     async fn remove_cursor(&self, topic: String, remote: &str) -> Result<bool, Error> {
-        let stored =
-            self.source().inspect(&topic, Depth::Replications).await?.replications.remove(remote);
+        let mut record = self.source().inspect(&topic, Depth::Replications).await?;
+        let stored = match (record.replications.remove(remote), &record.ledger) {
+            // Only a rule has named the remote.
+            (None, Some(ledger)) => Some(crate::source::region::replication(ledger, remote).await),
+            (stored, _) => stored,
+        };
         self.source().remove((&topic, remote)).await?;
         tracing::warn!(topic, remote, "an operator removed the cursor");
         let entries = stored.map_or(0, |it| it.undelivered());

@@ -116,8 +116,7 @@ impl Admin {
             for replication in replications {
                 replication.finished().await;
             }
-            let stored =
-                self.source().inspect(topic, Depth::Replications).await.unwrap_or_default();
+            let stored = self.inspect(topic, Depth::Replications).await.unwrap_or_default();
             if entries.is_some() {
                 region.delete_topic(&self.open_topic(topic).await?).await.map_err(Error::other)?;
             } else {

@@ -1,13 +1,15 @@
 //! Compares a topic with its copy at a remote.
 
-use futures::FutureExt;
+use std::sync::Arc;
+
 use futures::future::BoxFuture;
+use futures::{FutureExt, StreamExt, TryStreamExt};
 use georepl_replicator::Source;
-use georepl_replicator::verify::{CopyReader, Passes, Report, VerifyError};
+use georepl_replicator::verify::{CopyReader, Item, Passes, Report, VerifyError};
+use parking_lot::Mutex;
 
 use super::Admin;
 use crate::error::{Error, ErrorKind};
-use crate::source::Replicated;
 
 impl Admin {
     /// Compares a topic, by content, with what the cluster `remote` has received of it. That
@@ -29,26 +31,44 @@ impl Admin {
             let source = Source { cluster: self.manager.name().clone(), topic: topic.into() };
             // In this order, the remote's scan includes every acknowledged entry, and the source's
             // scan includes the original of every copy.
-            let Replicated { log_id, progress, mark_delete } =
-                self.source().replicated((topic, remote)).await?;
-            let mut passes = Passes::new(
-                (source.cluster.clone(), remote.into()),
-                log_id,
-                &progress,
-                mark_delete,
-            );
+            let state = self.source().replicated((topic, remote)).await?;
+            let names = (source.cluster.clone(), remote.into());
+            let mut passes = Passes::new(names, state.log_id, &state.progress, state.mark_delete);
+            #[cfg(feature = "pulsar")]
+            state.subscriptions.into_iter().for_each(|positions| passes.require(positions));
+            let reached = Arc::new(Mutex::new(state.mark_delete));
             while let Some(series) = passes.pending() {
                 let copies = reader.copies(&source).await?;
-                passes
-                    .compare(series, self.source().originals(topic).await?, copies, |_, _| {
-                        on_entry()
-                    })
-                    .await?;
+                let (originals, end) = self.source().originals(topic).await?;
+                let last = reached.clone();
+                let originals = originals.inspect_ok(move |batch| {
+                    if let Some(Item::Entry((position, _))) = batch.last() {
+                        let mut last = last.lock();
+                        *last = last.max(Some(*position));
+                    }
+                });
+                passes.compare(series, (originals.boxed(), end), copies, |_, _| on_entry()).await?;
             }
-            Ok(passes.finish())
+            let mut report = passes.finish();
+            report.problems.extend(state.gap.map(|gap| gap.text));
+            #[cfg(feature = "pulsar")]
+            if let Some(pulsar) = self.source().pulsar() {
+                let reached = reached
+                    .lock()
+                    .map_or_else(|| state.ledgers.start(), georepl_cursor::Place::after);
+                report.backlog += pulsar.hidden(topic, &state.ledgers, reached).await?;
+                let partitions = pulsar.partitions(root(topic)).await?.unwrap_or(0);
+                report.problems.extend(reader.differences(topic, partitions).await?);
+            }
+            Ok(report)
         }
         .boxed()
     }
+}
+
+#[cfg(feature = "pulsar")]
+fn root(topic: &str) -> &str {
+    georepl_replicator::pulsar::partition_of(topic).map_or(topic, |(root, _)| root)
 }
 
 impl From<VerifyError> for Error {

@@ -124,7 +124,7 @@ impl Admin {
     }
 
     /// The topic's record, with the replications that have stored nothing yet.
-    async fn inspect(&self, topic: &str, depth: Depth) -> Result<TopicRecord, Error> {
+    pub(super) async fn inspect(&self, topic: &str, depth: Depth) -> Result<TopicRecord, Error> {
         let mut record = self.source().inspect(topic, depth).await?;
         let running = self.manager.slots().replications_of(topic);
         let mut remotes: Vec<_> = running.iter().map(|it| it.remote().to_owned()).collect();

@@ -119,6 +119,11 @@ impl Pulsar {
                 self.options.trust_name =
                     value.parse().map_err(|_| "trust-name in the address must be true or false")?;
             }
+            ("accept-filtered", value) => {
+                self.options.accept_filtered = value
+                    .parse()
+                    .map_err(|_| "accept-filtered in the address must be true or false")?;
+            }
             ("connections", count) => {
                 self.options.connections =
                     count.parse().map_err(|_| "connections in the address must be 1 to 65535")?;
@@ -189,6 +194,7 @@ impl fmt::Display for Pulsar {
                 .subscription_prefix
                 .as_ref()
                 .map(|prefix| format!("subscription-prefix={prefix}")),
+            options.accept_filtered.then(|| "accept-filtered=true".to_owned()),
             options.trust_name.then(|| "trust-name=true".to_owned()),
             (options.connections != default.connections)
                 .then(|| format!("connections={}", options.connections)),
@@ -222,7 +228,7 @@ const OAUTH2_CREDENTIALS: &str = "oauth2-credentials";
 const OAUTH2_CA: &str = "oauth2-ca";
 const OAUTH2: [&str; 3] = ["oauth2-issuer", "oauth2-audience", "oauth2-scope"];
 const SECRETS: [&str; 6] = [CA, CERT, KEY, TOKEN, OAUTH2_CREDENTIALS, OAUTH2_CA];
-const OTHER_OPTIONS: &str = "oauth2-issuer, oauth2-audience, oauth2-scope, admin, order, timeout, listener, replicator-prefix, subscription-prefix, trust-name or connections";
+const OTHER_OPTIONS: &str = "oauth2-issuer, oauth2-audience, oauth2-scope, admin, order, timeout, listener, replicator-prefix, subscription-prefix, accept-filtered, trust-name or connections";
 
 #[cfg(test)]
 mod tests {

@@ -70,7 +70,8 @@ async fn execute(
         Command::Consume(request) => report(consume::run(owner, request, inbox, outbox).await?),
         Command::Replicate(request) => report(replicate::run(owner, request, inbox, outbox).await?),
         Command::Receive(request) => report(session::serve(owner, request, inbox, outbox).await?),
-        Command::Verify { to, map, topics } => {
+        Command::Verify { to, map, topics, patterns } => {
+            let topics = replicate::named_or_matching(admin, topics, &patterns).await?;
             Box::pin(verify::run(owner, (to, map.parse()?, topics), inbox, outbox)).await?
         }
         Command::Copies { cluster, topic } => {
@@ -80,6 +81,10 @@ async fn execute(
         Command::StoreSubscriptions { topic, positions } => {
             report(owner.region()?.store_subscriptions(&topic, positions).await.map(|()| topic)?)
         }
+        Command::StoreSchemas { topic, history } => {
+            report(owner.region()?.store_schemas(&topic, history).await.map(|()| topic)?)
+        }
+        Command::IsUnused { topic } => report(owner.region()?.is_unused(&topic).await?),
         Command::Ledger(command) => {
             LedgerServer::of(admin)?.execute(command, inbox, outbox).await?
         }
@@ -92,7 +97,8 @@ async fn execute(
             let check = Box::pin(pulsar::check(admin, &to, &topics));
             cancellable(inbox, outbox, &progress, check).await?
         }
-        Command::CheckSource { to, map, topics } => {
+        Command::CheckSource { to, map, topics, patterns } => {
+            let topics = replicate::named_or_matching(admin, topics, &patterns).await?;
             let names = map.parse()?;
             let check = Box::pin(source::check(admin, to.as_ref(), &names, &topics));
             cancellable(inbox, outbox, &progress, check).await?

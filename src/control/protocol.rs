@@ -36,6 +36,8 @@ impl Request {
             | Command::Verify { .. }
             | Command::Copies { .. }
             | Command::StoreSubscriptions { .. }
+            | Command::StoreSchemas { .. }
+            | Command::IsUnused { .. }
             | Command::Remotes
             | Command::RemoveRemote { .. }
             | Command::Pause { .. } => true,
@@ -72,6 +74,8 @@ pub(crate) enum Command {
         to: Option<Pulsar>,
         map: Renames,
         topics: Vec<String>,
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        patterns: Vec<String>,
     },
     Receive(SessionRequest),
     Verify {
@@ -79,6 +83,8 @@ pub(crate) enum Command {
         #[serde(default)]
         map: Renames,
         topics: Vec<String>,
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        patterns: Vec<String>,
     },
     /// The digests of a cluster's entries come back as data frames.
     Copies {
@@ -88,6 +94,13 @@ pub(crate) enum Command {
     StoreSubscriptions {
         topic: String,
         positions: manager::SubscriptionPositions,
+    },
+    StoreSchemas {
+        topic: String,
+        history: manager::SchemaHistory,
+    },
+    IsUnused {
+        topic: String,
     },
     Status {
         topics: Vec<String>,

@@ -50,24 +50,34 @@ pub(super) fn named(
     names: &NameMap,
     create_topics: bool,
 ) -> Result<Remote, Error> {
-    let target = PulsarTarget::new(client(admin, &to.with_name(name), names)?).map(names.clone());
-    Ok(creating(admin, to, target, create_topics.then(Vec::new)).named(name))
+    Ok(target(admin, &to.with_name(name), names, create_topics.then(Vec::new))?.named(name))
+}
+
+pub(super) fn target(
+    admin: &Admin,
+    to: &Pulsar,
+    names: &NameMap,
+    expected: Option<Vec<String>>,
+) -> Result<PulsarTarget, Error> {
+    let target = PulsarTarget::new(client(admin, to, names)?).map(names.clone());
+    Ok(creating(admin, to, target, expected))
 }
 
 /// The cluster's name, and a client that has created no topic.
 pub(super) async fn for_reading(
+    admin: &Admin,
     to: &Pulsar,
-    topics: &[String],
+    (names, topics): (&NameMap, &[String]),
 ) -> Result<(String, PulsarRemote), Error> {
-    let client = to.remote(None)?;
+    let client = client(admin, to, names)?;
     client.log_in().await?;
     if let Some(name) = to.name() {
         return Ok((name.to_owned(), client));
     }
     // Asking through a topic that does not exist would create it.
-    for topic in topics {
-        if client.look_up(topic).await == Ok(true) {
-            return Ok((client.name(topic).await?.to_string(), client));
+    for topic in topics.iter().map(|topic| names.apply(topic)) {
+        if client.look_up(&topic).await == Ok(true) {
+            return Ok((client.name(&topic).await?.to_string(), client));
         }
     }
     Err(Error::other(format!("{} has none of the topics; add #CLUSTER to its address", to.url())))

@@ -8,13 +8,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use georepl::manager::{NameMap, Remote, SubscriptionPositions, SubscriptionStore};
+use georepl::manager::{NameMap, Remote, SchemaHistory, SubscriptionPositions, SubscriptionStore};
 use georepl::replicator::verify::{Copied, CopyReader, Scan, VerifyError};
 use georepl::replicator::{
     EmbeddedRemote, Limits, OpenError, OpenedSession, Opening, RemoteProducer, SessionEvents,
     Source,
 };
 use georepl::{Absent, Error, Region};
+use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
 use tokio::sync::Mutex;
 
@@ -131,7 +132,7 @@ impl Target<Arc<dyn CopyReader>> {
     pub(super) async fn for_reading(
         source: &Owner,
         to: &config::Remote,
-        topics: &[String],
+        topics: (&NameMap, &[String]),
     ) -> Result<(String, Self), Failure> {
         Ok(match to {
             config::Remote::Peer(to) => {
@@ -140,7 +141,7 @@ impl Target<Arc<dyn CopyReader>> {
                 (name.to_string(), Self { remote: Arc::new(client), region: None })
             }
             config::Remote::Pulsar(to) => {
-                let (name, client) = pulsar::for_reading(to, topics).await?;
+                let (name, client) = pulsar::for_reading(&source.admin, to, topics).await?;
                 (name, Self { remote: Arc::new(client), region: None })
             }
             config::Remote::Region(location) => {
@@ -216,6 +217,15 @@ impl RemoteRegion {
         self.route().await
     }
 
+    async fn ask<T: DeserializeOwned>(
+        &self,
+        stream: UnixStream,
+        command: Command,
+    ) -> Result<T, Error> {
+        let response = ask(&self.location, stream, command).await.map_err(other)?;
+        response.ok_or_else(|| Error::other(format!("the owner of {} is exiting", self.location)))
+    }
+
     async fn route(&self) -> Result<Route, Failure> {
         let (ownership, location) = (self.ownership.clone(), self.location.clone());
         let handler = self.handler;
@@ -280,17 +290,37 @@ impl SubscriptionStore for RemoteRegion {
         topic: &str,
         positions: SubscriptionPositions,
     ) -> Result<(), Error> {
-        let failed = |failure: Failure| Error::other(failure.message);
-        let stream = match self.verified_route().await.map_err(failed)? {
-            Route::InProcess(region) => return region.store_subscriptions(topic, positions).await,
-            Route::Socket(stream) => stream,
-        };
-        let command = Command::StoreSubscriptions { topic: topic.into(), positions };
-        let stored: Option<String> = ask(&self.location, stream, command).await.map_err(failed)?;
-        stored
-            .map(drop)
-            .ok_or_else(|| Error::other(format!("the owner of {} is exiting", self.location)))
+        match self.verified_route().await.map_err(other)? {
+            Route::InProcess(region) => region.store_subscriptions(topic, positions).await,
+            Route::Socket(stream) => {
+                let command = Command::StoreSubscriptions { topic: topic.into(), positions };
+                self.ask::<String>(stream, command).await.map(drop)
+            }
+        }
     }
+
+    async fn store_schemas(&self, topic: &str, history: SchemaHistory) -> Result<(), Error> {
+        match self.verified_route().await.map_err(other)? {
+            Route::InProcess(region) => region.store_schemas(topic, history).await,
+            Route::Socket(stream) => {
+                let command = Command::StoreSchemas { topic: topic.into(), history };
+                self.ask::<String>(stream, command).await.map(drop)
+            }
+        }
+    }
+
+    async fn is_unused(&self, topic: &str) -> Result<bool, Error> {
+        match self.verified_route().await.map_err(other)? {
+            Route::InProcess(region) => region.is_unused(topic).await,
+            Route::Socket(stream) => {
+                self.ask(stream, Command::IsUnused { topic: topic.into() }).await
+            }
+        }
+    }
+}
+
+fn other(failure: Failure) -> Error {
+    Error::other(failure.message)
 }
 
 async fn attach(

@@ -79,6 +79,21 @@ pub(super) async fn run(
     }
 }
 
+/// The named topics, or those that match. It fails for a pattern that matches none.
+pub(super) async fn named_or_matching(
+    admin: &Admin,
+    named: Vec<String>,
+    patterns: &[String],
+) -> Result<Vec<String>, Failure> {
+    if patterns.is_empty() {
+        return Ok(named);
+    }
+    let mut selection = Selection::new(admin.manager(), patterns)?;
+    let topics = selection.next().await?;
+    let unmatched = selection.unmatched(&topics).next().map(Pattern::describe_unmatched);
+    unmatched.map_or(Ok(topics), |why| Err(Failure::failed(why)))
+}
+
 /// Sets the request's topics from its patterns. With `--follow` it waits for the first match.
 async fn select(
     admin: &Admin,

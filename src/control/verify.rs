@@ -29,8 +29,7 @@ pub(super) async fn run(
 ) -> Result<Value, Failure> {
     let topics = if topics.is_empty() { owner.admin.topics().await? } else { topics };
     let topics = owner.admin.partitions_of(&topics).await?;
-    let renamed: Vec<_> = topics.iter().map(|topic| names.apply(topic)).collect();
-    let (name, target) = Box::pin(Target::for_reading(owner, &to, &renamed)).await?;
+    let (name, target) = Box::pin(Target::for_reading(owner, &to, (&names, &topics))).await?;
     let (reader, progress) = (names.copies(target.remote.clone()), ProgressSender::default());
     let verification = Box::pin(verify(owner, &name, &*reader, topics, &progress));
     let outcome = tokio::select! {

@@ -49,6 +49,8 @@ struct Tally {
     dropped: Dropped,
     /// The entries that are in the log.
     logged: u64,
+    /// The entries that were handed over, or that a manager with rules has reported.
+    passed_on: u64,
     /// Whether a task will log the rest.
     is_throttled: bool,
 }
@@ -85,11 +87,12 @@ impl Losses {
         self.count(remote, cause, entries);
         let (key, mut tallies) = ((remote.to_owned(), cause), self.tallies.lock());
         let before = tallies.remove(&key);
-        let (earlier, logged, is_throttled) =
-            before.map_or((0, 0, false), |it| (it.dropped.entries, it.logged, it.is_throttled));
+        let (earlier, logged, passed_on, is_throttled) = before.map_or((0, 0, 0, false), |it| {
+            (it.dropped.entries, it.logged, it.passed_on, it.is_throttled)
+        });
         let (remote, topic, entries) = (remote.to_owned(), topic.to_owned(), earlier + entries);
         let dropped = Dropped { remote, cause: cause.words().0, entries, topic, time: now_ms() };
-        let mut tally = Tally { dropped, logged, is_throttled: true };
+        let mut tally = Tally { dropped, logged, passed_on, is_throttled: true };
         if !is_throttled {
             tally.log(cause);
             tokio::spawn(self.clone().keep_logging(key.clone()));
@@ -118,6 +121,22 @@ impl Losses {
 
     pub(super) fn all(&self) -> Vec<Dropped> {
         self.tallies.lock().values().map(|tally| tally.dropped.clone()).collect()
+    }
+
+    /// Hands over what the replicators of a command have dropped, once. A daemon passes no region.
+    pub(super) async fn hand_over_replicators(&self, region: Option<&Arc<Region>>) {
+        let mut due = Vec::new();
+        for ((_, cause), tally) in self.tallies.lock().iter_mut() {
+            let entries = tally.dropped.entries
+                - std::mem::replace(&mut tally.passed_on, tally.dropped.entries);
+            if entries > 0 && matches!(cause, Cause::Ttl | Cause::Quarantine) {
+                due.push((*cause, Dropped { entries, ..tally.dropped.clone() }));
+            }
+        }
+        for (cause, Dropped { remote, entries, topic, .. }) in due {
+            let Some(region) = region else { return };
+            hand_over(region, (&topic, &remote), cause, entries).await;
+        }
     }
 
     /// Logs what the throttle has held back.

@@ -60,7 +60,7 @@ pub use self::rules::{Policy, Route, Rule, Rules};
 use self::slots::Slots;
 pub use self::start::Start;
 #[cfg(feature = "pulsar")]
-pub use self::subscriptions::{SubscriptionPositions, SubscriptionStore};
+pub use self::subscriptions::{SchemaHistory, SubscriptionPositions, SubscriptionStore};
 use crate::error::Error;
 pub use crate::pattern::Pattern;
 use crate::region::Region;
@@ -305,6 +305,7 @@ impl Manager {
         // First, because the reconciler's end stops its replications with the default timeout.
         stop_all();
         let reconciler = self.0.reconciler.lock().take();
+        let command_region = self.0.context.source.region().filter(|_| reconciler.is_none());
         if let Some(Reconciler { task, .. }) = reconciler {
             task.abort();
             let _ = task.await;
@@ -314,6 +315,7 @@ impl Manager {
         }
         self.0.context.survey.clear();
         self.losses().flush();
+        self.losses().hand_over_replicators(command_region).await;
     }
 
     /// Checks that a remote does not have the region's own name.

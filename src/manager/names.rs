@@ -128,6 +128,14 @@ impl SchemaSource for Renamed<Arc<dyn SchemaSource>> {
     async fn schema(&self, topic: &str, version: &[u8]) -> Result<Option<Schema>, SchemaError> {
         self.1.schema(&self.0.revert(topic), version).await
     }
+
+    async fn latest_version(&self, topic: &str) -> Result<Option<u64>, SchemaError> {
+        self.1.latest_version(&self.0.revert(topic)).await
+    }
+
+    fn deletes_versions(&self) -> bool {
+        self.1.deletes_versions()
+    }
 }
 
 #[async_trait]
@@ -135,6 +143,10 @@ impl CopyReader for Renamed<Arc<dyn CopyReader>> {
     async fn copies(&self, source: &Source) -> Result<Scan<Copied>, VerifyError> {
         let topic = self.0.apply(&source.topic).into();
         self.1.copies(&Source { cluster: source.cluster.clone(), topic }).await
+    }
+
+    async fn differences(&self, topic: &str, partitions: u32) -> Result<Vec<String>, VerifyError> {
+        self.1.differences(&self.0.apply(topic), partitions).await
     }
 }
 

@@ -7,7 +7,10 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::TryStreamExt;
-use georepl_replicator::pulsar::{PulsarError, PulsarRemote, PulsarSource, Remedy, partition_of};
+use georepl_replicator::pulsar::source::Checked;
+use georepl_replicator::pulsar::{
+    Needs, PulsarError, PulsarRemote, PulsarSource, Remedy, partition_of,
+};
 use georepl_replicator::verify::{self, Item};
 use georepl_replicator::{
     OpenError, OpenedSession, Opening, RemoteProducer, SessionEvents, Source,
@@ -87,30 +90,71 @@ impl PulsarTarget {
 
     /// `topic` is the name in this cluster.
     async fn create(&self, topic: &str) -> Result<(), PulsarError> {
-        let Some(template) = &self.create_from else { return Ok(()) };
-        let Some((root, index)) = partition_of(topic) else {
-            return self.client.create_topic(topic, 0).await;
-        };
-        if self.client.look_up(topic).await == Ok(true) {
-            return Ok(());
+        let Some((root, count)) = self.plan(topic).await? else { return Ok(()) };
+        self.client.create_topic(root, count).await?;
+        match &self.create_from {
+            Some(Template::Pulsar(_)) if count > 0 => self.client.grow_topic(root, count).await,
+            _ => Ok(()),
         }
+    }
+
+    /// The topic that has to be created or grown for `topic`, and its partition count.
+    async fn plan<'a>(&self, topic: &'a str) -> Result<Option<(&'a str, u32)>, PulsarError> {
+        let Some(template) = &self.create_from else { return Ok(None) };
+        let (root, index) =
+            partition_of(topic).map_or((topic, None), |(root, it)| (root, Some(it)));
+        let there = self.client.partitions(root).await?;
+        let Some(index) = index.filter(|index| there.is_none_or(|it| (1..=*index).contains(&it)))
+        else {
+            return Ok(there.is_none().then_some((root, 0)));
+        };
         let at_source = self.names.revert(root);
-        match template {
+        let count = match template {
             Template::Region(source, expected) => {
                 let mut topics = source.topics().await.map_err(|error| {
                     PulsarError::Unfit(format!("cannot count the source's partitions: {error}"))
                 })?;
                 topics.extend_from_slice(expected);
                 topics.push(self.names.revert(topic));
-                let count = partition_counts(&topics).get(&*at_source).copied();
-                self.client.create_topic(root, count.unwrap_or(index + 1)).await
+                partition_counts(&topics).get(&*at_source).copied()
             }
-            Template::Pulsar(source) => {
-                let count = source.partitions(&at_source).await?.unwrap_or(0).max(index + 1);
-                self.client.create_topic(root, count).await?;
-                self.client.grow_topic(root, count).await
-            }
+            Template::Pulsar(source) => source.partitions(&at_source).await?,
+        };
+        Ok(Some((root, count.unwrap_or(0).max(index + 1))))
+    }
+
+    /// What would fail if a Pulsar source's topics were replicated. It changes nothing.
+    #[doc(hidden)]
+    pub async fn check(&self, source: &PulsarSource, topics: &[String]) -> Vec<Checked> {
+        let mut needs = Vec::new();
+        for topic in topics {
+            let count = async { source.partitions(partition_of(topic)?.0).await.ok()? };
+            let (topic, partitions) = (self.names.apply(topic), count.await);
+            // The remote can judge only the next version.
+            let next =
+                self.client.missing_schemas(&topic).await.unwrap_or_default().into_iter().take(1);
+            let schema_versions =
+                next.map(|version| version.to_be_bytes().to_vec().into()).collect();
+            needs.push(Needs { topic, partitions, schema_versions, ..Needs::default() });
         }
+        let mut findings =
+            Vec::from_iter(self.client.check(&needs).await.into_iter().map(Checked::from));
+        for (at_source, Needs { topic, schema_versions, .. }) in topics.iter().zip(&needs) {
+            let Ok(plan) = self.plan(topic).await else { continue };
+            if let Some((_, count)) = plan {
+                findings.retain(|it| it.topic.as_ref() != Some(topic) || it.aspect != "partitions");
+                findings.push(self.client.check_creation(topic, count).await);
+            }
+            if !schema_versions.is_empty() {
+                findings.push(self.client.check_compatibility(topic, (source, at_source)).await);
+            }
+            findings.push(self.client.check_retention(topic).await);
+            findings.push(self.client.check_inactivity(topic).await);
+        }
+        findings
+            .iter_mut()
+            .for_each(|it| it.topic = it.topic.as_deref().map(|it| self.names.revert(it)));
+        findings
     }
 }
 

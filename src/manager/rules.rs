@@ -203,6 +203,7 @@ impl Rules {
                 except: rule.except.iter().map(Pattern::to_string).collect(),
                 to: remote.clone(),
                 since: (rule.options.start == Start::Latest).then(now_ms),
+                replaced: Vec::new(),
             })
         });
         StoredRules { policy: self.policy.is_some(), rules: rules.collect() }

@@ -4,9 +4,9 @@
 //! the next publish, for an operator, or for another process to release the topic.
 
 #[cfg(feature = "pulsar")]
-mod pulsar;
+mod migration;
 #[cfg(feature = "pulsar")]
-mod subscriptions;
+mod pulsar;
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -525,7 +525,7 @@ impl Supervisor {
             verdict = restore::verdict(cursor, replicator, probe, remote), if options.restore => {
                 verdict.map_or_else(Outcome::Blocked, |()| Outcome::RemoteIsEmpty)
             }
-            outcome = self.drain_region(topic, replicator), if options.until_drained => outcome,
+            outcome = self.drain_region(cursor, replicator), if options.until_drained => outcome,
             () = replication.stop_requested() => Outcome::at_stop(replicator),
             why = monitor::run(record, (replicator, replication), options.stop_when_blocked) => Outcome::of(&why),
             () = self.loss_outdated(replicator) => Outcome::Outdated,
@@ -548,12 +548,12 @@ impl Supervisor {
 
     /// A restore ends with the subscriptions in the backup.
     #[cfg_attr(not(feature = "pulsar"), expect(unused_variables))]
-    async fn drain_region(&self, topic: &ManagedLedger, replicator: &Replicator) -> Outcome {
+    async fn drain_region(&self, cursor: &ManagedCursor, replicator: &Replicator) -> Outcome {
         let lacks_bookies = self.source.region().is_some_and(|it| !it.missing().is_empty());
         let outcome = drain(replicator, lacks_bookies).await;
         #[cfg(feature = "pulsar")]
         if matches!(outcome, Outcome::Drained)
-            && let Err(error) = Box::pin(self.restore_subscriptions(topic)).await
+            && let Err(error) = Box::pin(self.finish_restore(cursor)).await
         {
             return Outcome::Blocked(error.to_string());
         }

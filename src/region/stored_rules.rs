@@ -28,6 +28,9 @@ pub(crate) struct StoredRule {
     /// When a rule that starts at `latest` came into force, in Unix milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) since: Option<u64>,
+    /// The rules that it has replaced. They may have covered a topic for longer.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) replaced: Vec<Self>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -51,17 +54,24 @@ impl StoredRules {
 
     /// The [`StoredRule::since`] of the first rule that sends the topic to the remote.
     pub(super) fn since(&self, topic: &str, remote: &str) -> Option<u64> {
-        self.rules.iter().find(|rule| rule.to == remote && rule.matches(topic))?.since
+        let rule = self.rules.iter().find(|rule| rule.to == remote && rule.matches(topic))?;
+        rule.replaced.iter().find(|old| old.matches(topic)).unwrap_or(rule).since
     }
 
-    /// Replaces the rules. One that selects no more topics than before stays in force.
+    /// Replaces the rules. An unchanged one stays in force.
     pub(super) fn replace(&mut self, mut new: Self) {
         for rule in new.rules.iter_mut().filter(|rule| rule.since.is_some()) {
-            let old = self.rules.iter().find(|old| {
-                (&old.pattern, &old.to) == (&rule.pattern, &rule.to)
-                    && old.except.iter().all(|it| rule.except.contains(it))
-            });
-            rule.since = old.and_then(|old| old.since).or(rule.since);
+            let old = self.rules.iter().filter(|old| old.to == rule.to && old.since.is_some());
+            match old
+                .clone()
+                .find(|old| (&old.pattern, &old.except) == (&rule.pattern, &rule.except))
+            {
+                Some(same) => *rule = same.clone(),
+                None => {
+                    rule.replaced =
+                        old.map(|old| StoredRule { replaced: Vec::new(), ..old.clone() }).collect();
+                }
+            }
         }
         *self = new;
     }
@@ -145,6 +155,25 @@ mod tests {
         assert_eq!(remotes(&rules, "shop/payments"), "east north");
         rules.remove_remote("north", &[]);
         assert_eq!(remotes(&rules, "shop/payments"), "east");
+    }
+
+    #[test]
+    fn edited_rule_covers_the_topics_of_the_old_one_since_that_came_into_force() {
+        let rules = |pattern: &str, since: u64| {
+            let rule =
+                format!(r#"{{"match":"{pattern}","except":[],"to":"east","since":{since}}}"#);
+            StoredRules::decode(
+                format!(r#"{{"format":1,"policy":false,"rules":[{rule}]}}"#).as_bytes(),
+            )
+        };
+        let mut stored = rules("shop/*", 1);
+        stored.remove_remote("east", &["shop/old".to_owned()]);
+        for since in [2, 3] {
+            stored.replace(rules("*", since));
+            stored = StoredRules::decode(&stored.encode());
+            let since = ["shop/new", "shop/old", "bank/new"].map(|it| stored.since(it, "east"));
+            assert_eq!(since, [1, 2, 2].map(Some));
+        }
     }
 
     proptest! {

@@ -47,6 +47,13 @@ pub(crate) struct Replicated {
     pub(crate) log_id: u64,
     pub(crate) progress: Progress,
     pub(crate) mark_delete: Option<Position>,
+    /// A Pulsar source's ledgers. A scan may end before them.
+    #[cfg(feature = "pulsar")]
+    pub(crate) ledgers: georepl_replicator::pulsar::source::Ledgers,
+    pub(crate) gap: Option<Gap>,
+    /// The subscriptions of a Pulsar source that are carried to the remote.
+    #[cfg(feature = "pulsar")]
+    pub(crate) subscriptions: Option<georepl_replicator::pulsar::failover::Positions>,
 }
 
 #[async_trait]

@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt, stream};
-use georepl_cursor::{Place, Position, StartAt};
+use georepl_cursor::{Loss, Place, Position, Progress, StartAt};
 use georepl_replicator::pulsar::failover::{Subscriptions, Synced};
 use georepl_replicator::pulsar::source::{
     self as anchor, AnchorState, CursorError, CursorOptions, Ledgers, TopicState,
@@ -83,7 +83,10 @@ impl TopicSource for ClusterSource {
     async fn inspect(&self, topic: &str, depth: Depth) -> Result<TopicRecord, Error> {
         let TopicState { ledgers, anchors, entries, bytes, .. } = self.0.inspect(topic).await?;
         let mut replications = BTreeMap::new();
-        for (remote, AnchorState { is_recorded, place, backlog, owner, gap, notes, .. }) in anchors
+        for (
+            remote,
+            AnchorState { is_recorded, place, backlog, owner, gap, notes, progress, .. },
+        ) in anchors
         {
             let (name, synced) = (self.0.anchor_name(&remote), synced(&notes));
             let mark_delete = mark_delete(&ledgers, place);
@@ -93,6 +96,9 @@ impl TopicSource for ClusterSource {
                 paused_for: paused_for(&notes),
                 stop: stall(&notes),
                 owner,
+                loss: loss(&progress),
+                lost_entries: lost_before(&ledgers, &progress, place),
+                resent: resent(&ledgers, &progress, place),
                 gap: gap.map(|gap| describe_gap(gap, (topic, &remote))),
                 ..ReplicationRecord::default()
             };
@@ -125,6 +131,7 @@ impl TopicSource for ClusterSource {
             Move::Skip(2..) if in_history => {
                 return Err(Error::invalid("in the compacted history, skip one entry at a time"));
             }
+            Move::Skip(0) if let Some(gap) = anchor.gap.filter(|gap| gap.starts_at(from)) => gap.to,
             Move::Skip(entries) => ledgers.advance(from, entries),
             Move::Clear | Move::Seek(StartAt::Latest) => end,
             Move::Seek(StartAt::Earliest) => ledgers.start(),
@@ -143,6 +150,11 @@ impl TopicSource for ClusterSource {
             // Only the owner knows what it has in flight.
             may_repeat: if is_seek && anchor.owner.is_some() {
                 backlog.min(anchor.backlog)
+            } else {
+                0
+            },
+            given_up: if is_seek {
+                lost_before(&ledgers, &anchor.progress, to.min(from))
             } else {
                 0
             },
@@ -169,7 +181,8 @@ impl TopicSource for ClusterSource {
         };
         moved.map_err(Error::other)?;
         record_stall(&cursor, None).await;
-        let skipped = report.skipped + skipped(&cursor.notes().await);
+        let dropped = report.skipped.saturating_sub(resent(&ledgers, &anchor.progress, from));
+        let skipped = dropped + report.given_up + skipped(&cursor.notes().await);
         cursor.set_note(SKIPPED, (skipped > 0).then(|| skipped.to_string())).await?;
         cursor.close().await?;
         Ok(CursorMove {
@@ -200,11 +213,22 @@ impl TopicSource for ClusterSource {
 
     async fn replicated(&self, (topic, remote): Link<'_>) -> Result<Replicated, Error> {
         let TopicState { ledgers, mut anchors, .. } = self.0.inspect(topic).await?;
-        Ok(anchors.remove(remote).map_or_else(Replicated::default, |anchor| Replicated {
-            log_id: 0,
-            mark_delete: mark_delete(&ledgers, anchor.place),
-            progress: anchor.progress,
-        }))
+        let anchor = anchors.remove(remote);
+        let place = anchor.as_ref().map_or_else(|| ledgers.start(), |anchor| anchor.place);
+        let selected = anchor.as_ref().map(|anchor| synced(&anchor.notes)).unwrap_or_default();
+        let mut subscriptions = match selected.is_empty() {
+            true => BTreeMap::new().into(),
+            false => Subscriptions::of(&self.0, topic).positions().await?,
+        };
+        subscriptions.restrict(|name| selected.contains_key(name), place);
+        let found = Replicated {
+            ledgers: ledgers.clone(),
+            subscriptions: Some(subscriptions),
+            ..<_>::default()
+        };
+        let Some(AnchorState { progress, gap, .. }) = anchor else { return Ok(found) };
+        let gap = gap.map(|gap| describe_gap(gap, (topic, remote)));
+        Ok(Replicated { mark_delete: mark_delete(&ledgers, place), progress, gap, ..found })
     }
 
     async fn originals(&self, topic: &str) -> Result<(Scan<Stored>, Option<Position>), Error> {
@@ -293,6 +317,25 @@ pub(crate) fn describe_gap(gap: anchor::Gap, (topic, remote): Link<'_>) -> Gap {
     let text =
         format!("{gap}; to {effect}, run georepl skip {topic} --remote {remote} --gap --yes");
     Gap { text, blocks: gap.blocks() }
+}
+
+/// The entries that the remote has lost, until an operator seeks.
+pub(crate) fn loss(progress: &Progress) -> Option<String> {
+    let (loss, last_published) = progress.loss.zip(progress.last_published)?;
+    Some(Reason::RemoteBehind { watermark: loss.left, last_published }.to_string())
+}
+
+/// The retained entries before `to` that the remote has lost.
+fn lost_before(ledgers: &Ledgers, progress: &Progress, to: Place) -> u64 {
+    let left =
+        |loss: Loss| loss.left.map_or_else(|| ledgers.start(), |left| Place::after(left.position));
+    progress.loss.map_or(0, |loss| ledgers.count(left(loss), to))
+}
+
+/// The entries after `place` that the remote has already, after a seek back.
+fn resent(ledgers: &Ledgers, progress: &Progress, place: Place) -> u64 {
+    let last = progress.last_published.filter(|_| progress.loss.is_none());
+    last.map_or(0, |last| ledgers.count(place, Place::after(last.position)))
 }
 
 /// For how long the replication has been paused.

@@ -52,7 +52,9 @@ pub(crate) struct ReplicationRecord {
     pub(crate) loss: Option<String>,
     /// How many the remote has lost.
     pub(crate) lost_entries: u64,
-    /// Which of them cannot be resent, and why a failback blocks.
+    /// The entries of the backlog that the remote has already, after a seek back.
+    pub(crate) resent: u64,
+    /// Which lost entries cannot be resent, and why a failback blocks.
     pub(crate) notes: Vec<String>,
     pub(crate) quarantine: BTreeMap<Position, Kept>,
     #[cfg(feature = "pulsar")]
@@ -62,8 +64,9 @@ pub(crate) struct ReplicationRecord {
 impl ReplicationRecord {
     /// The entries that the remote would never get if the cursor were deleted now.
     pub(crate) fn undelivered(&self) -> u64 {
-        let backlog = self.cursor.backlog.filter(|_| !self.lacks_position);
-        backlog.unwrap_or(0) + self.lost_entries + self.quarantine.len() as u64
+        self.cursor.backlog.unwrap_or(0).saturating_sub(self.resent)
+            + self.lost_entries
+            + self.quarantine.len() as u64
     }
 }
 

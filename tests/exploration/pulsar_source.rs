@@ -1,20 +1,25 @@
 //! The gap rules of a Pulsar source, against a broker that withholds markers, rolls ledgers over,
-//! trims, expires and skips at any moment.
+//! trims, expires and skips at any moment. It also filters messages, and skips those that it has lost.
 //!
 //! The rules: no message is passed without being replicated or reported; nothing is reported unless
-//! Pulsar has moved the anchor; a certain gap has an entry in it; and everything is replicated in the end.
+//! Pulsar has moved the anchor or lost the entry; a certain gap has an entry in it; a message that is only
+//! slow is never called undelivered; and everything is replicated in the end.
 
 use std::collections::{BTreeSet, VecDeque};
 
 use georepl::cursor::{Place, Position};
-use georepl::replicator::pulsar::source::{Gap, Ledgers, Machine, Question, Step, Survey};
+use georepl::replicator::pulsar::source::{
+    Gap, GapKind, Inspection, Ledgers, Machine, Question, Step, Survey,
+};
 use georepl::storage::{EntryId, LedgerId};
 use georepl_tests::explore::{World, explore};
 
 #[derive(Clone, Hash)]
 struct Model {
-    /// Whether each entry of each ledger is a marker. A ledger's index is its ID.
-    ledgers: Vec<Vec<bool>>,
+    /// A ledger's index is its ID.
+    ledgers: Vec<Vec<Kind>>,
+    /// What can be appended beside ordinary messages.
+    special: Kind,
     trimmed: usize,
     anchor: Place,
     /// The place in the anchor's ack properties.
@@ -36,6 +41,18 @@ struct Model {
     seen: u32,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Kind {
+    Message,
+    Marker,
+    /// An entry filter rejects it until the operator changes the filter.
+    Filtered,
+    /// The operator has accepted that an entry filter rejects it.
+    Excused,
+    /// `autoSkipNonRecoverableData` moves every reader past it.
+    Lost,
+}
+
 #[derive(Clone, Hash)]
 struct Reader {
     mark_delete: Place,
@@ -53,16 +70,16 @@ struct Budget {
 
 #[derive(Clone, Hash)]
 enum Answer {
-    Survey(Ledgers, Vec<Position>, bool),
+    /// With the reader's read position, if the survey is a periodic one.
+    Survey(Ledgers, Vec<Position>, bool, Option<Place>),
+    Entry(Inspection),
     MarkDelete(Place),
     Flag(bool),
 }
 
 #[derive(Clone, Copy, Debug)]
 enum Action {
-    Append {
-        is_marker: bool,
-    },
+    Append(Kind),
     Rollover,
     /// Some broker versions leave a reader's mark-delete in the trimmed ledger.
     Trim {
@@ -87,6 +104,8 @@ const CERTAIN: u32 = 2;
 const REOPENED: u32 = 4;
 const INSPECTED: u32 = 8;
 const HARMLESS_TRIM: u32 = 16;
+const UNDELIVERED: u32 = 32;
+const UNREADABLE: u32 = 64;
 
 fn place(ledger: usize, entries: usize) -> Place {
     Place { ledger: LedgerId(ledger as u64), entries: entries as u64 }
@@ -101,10 +120,11 @@ impl Reader {
 }
 
 impl Model {
-    fn new(left: Budget) -> Self {
+    fn new(special: Kind, left: Budget) -> Self {
         let start = place(0, 0);
         Self {
             ledgers: vec![Vec::new()],
+            special,
             trimmed: 0,
             anchor: start,
             stamp: Some(start),
@@ -134,7 +154,7 @@ impl Model {
         })
     }
 
-    fn is_marker(&self, at: Position) -> bool {
+    fn kind(&self, at: Position) -> Kind {
         self.ledgers[at.ledger.get() as usize][at.entry.get() as usize]
     }
 
@@ -147,12 +167,19 @@ impl Model {
         match question {
             Question::Survey => {
                 let named = self.entries().last().into_iter().chain(self.anchor.entry_before());
-                Answer::Survey(self.listed(), named.collect(), self.stamp.is_some())
+                // Entries that were in flight at an earlier periodic survey have arrived.
+                let is_periodic = self.special != Kind::Marker && self.reader.in_flight.is_empty();
+                let read = is_periodic.then_some(self.reader.read);
+                Answer::Survey(self.listed(), named.collect(), self.stamp.is_some(), read)
             }
             Question::MarkDelete => Answer::MarkDelete(self.reader.mark_delete),
-            Question::IsWithheld(at) => {
-                Answer::Flag(self.listed().retains(Place::before(at)) && self.is_marker(at))
-            }
+            Question::IsWithheld(at) => Answer::Entry(match self.kind(at) {
+                _ if !self.listed().retains(Place::before(at)) => Inspection::Unreadable(at),
+                Kind::Lost => Inspection::Unreadable(at),
+                Kind::Marker => Inspection::Withheld,
+                _ if self.special == Kind::Excused => Inspection::Excusable,
+                _ => Inspection::Deliverable,
+            }),
             Question::Expiry => Answer::Flag(self.has_expired),
             other => panic!("the model does not know {other:?}"),
         }
@@ -166,7 +193,10 @@ impl Model {
     fn report(&mut self, gap: Gap) -> Result<(), String> {
         let inside = |at: &Position| (gap.from..gap.to).contains(&Place::before(*at));
         let entries: Vec<_> = self.entries().filter(inside).collect();
-        if !self.was_moved || (gap.blocks() && entries.is_empty()) {
+        let is_lost = gap.kind == GapKind::Unreadable
+            && entries.iter().all(|at| self.kind(*at) == Kind::Lost);
+        self.seen |= if is_lost { UNREADABLE } else { 0 };
+        if !(self.was_moved || is_lost) || (gap.blocks() && entries.is_empty()) {
             return Err(format!("a false alarm: {gap}"));
         }
         self.accounted.extend(entries);
@@ -183,6 +213,14 @@ impl Model {
                 Step::Deliver(position, ()) => self.unacknowledged.push_back(position),
                 Step::Ask(question) => self.request = Some((question, None)),
                 Step::Report(gap) => self.report(gap)?,
+                Step::Undelivered(at) if self.kind(at) == Kind::Filtered => {
+                    self.ledgers[at.ledger.get() as usize][at.entry.get() as usize] = Kind::Message;
+                    let from = self.place();
+                    self.restart(from, Machine::new(from, None, None));
+                    (self.request, self.seen) =
+                        (Some((Question::Survey, None)), self.seen | UNDELIVERED);
+                }
+                Step::Undelivered(at) => return Err(format!("a false alarm: {at} is undelivered")),
                 _ => {
                     self.reader = Reader::at(self.machine.place());
                     self.seen |= REOPENED;
@@ -216,8 +254,8 @@ impl World for Model {
             && listed.count(self.anchor, place(self.trimmed + 1, 0)) == 0;
         let moves = (1..=backlog).flat_map(|entries| [Expire(entries), Skip(entries)]);
         [
-            (Append { is_marker: false }, left.appends > 0),
-            (Append { is_marker: true }, left.appends > 0),
+            (Append(Kind::Message), left.appends > 0),
+            (Append(self.special), left.appends > 0),
             (Rollover, left.rollovers > 0),
             (Trim { moves_mark_delete: false }, can_trim),
             (Trim { moves_mark_delete: true }, can_trim),
@@ -252,8 +290,8 @@ impl World for Model {
     fn step(&mut self, action: Action) -> Result<(), String> {
         self.seen = 0;
         match action {
-            Action::Append { is_marker } => {
-                self.ledgers.last_mut().expect("the action is enabled").push(is_marker);
+            Action::Append(kind) => {
+                self.ledgers.last_mut().expect("the action is enabled").push(kind);
                 self.left.appends -= 1;
             }
             Action::Rollover => {
@@ -280,7 +318,7 @@ impl World for Model {
             Action::Dispatch => {
                 let next = self.listed().next(self.reader.read).expect("the action is enabled");
                 self.reader.read = Place::after(next);
-                if !self.is_marker(next) {
+                if self.kind(next) == Kind::Message {
                     self.reader.in_flight.push_back(next);
                 } else if self.listed().next(self.reader.mark_delete) == Some(next) {
                     self.reader.mark_delete = self.reader.read;
@@ -295,13 +333,14 @@ impl World for Model {
                 self.request = Some((question, Some(self.answer(question))));
             }
             Action::Respond => match self.request.take().expect("the action is enabled") {
-                (_, Some(Answer::Survey(ledgers, named, is_stamped))) => {
+                (_, Some(Answer::Survey(ledgers, named, is_stamped, read))) => {
                     self.machine.surveyed(Survey::new(ledgers, named, is_stamped));
+                    read.into_iter().for_each(|read| self.machine.reader_has_read(read));
                     self.machine.probe();
                 }
                 (_, Some(Answer::MarkDelete(at))) => self.machine.reader_is_at(at),
-                (Question::IsWithheld(at), Some(Answer::Flag(is_withheld))) => {
-                    self.machine.inspected(at, is_withheld);
+                (Question::IsWithheld(at), Some(Answer::Entry(found))) => {
+                    self.machine.examined(at, found);
                     self.seen |= INSPECTED;
                 }
                 (_, answer) => {
@@ -339,7 +378,7 @@ impl World for Model {
         self.run_machine()?;
         let is_lost = |at: &Position| {
             Place::before(*at) < self.place()
-                && !self.is_marker(*at)
+                && !matches!(self.kind(*at), Kind::Marker | Kind::Excused)
                 && !self.accounted.contains(at)
         };
         self.entries().find(is_lost).map_or(Ok(()), |at| Err(format!("{at} was skipped silently")))
@@ -354,19 +393,29 @@ impl World for Model {
     }
 }
 
-fn check(budget: Budget) {
-    let report = explore(&Model::new(budget), 50_000_000).unwrap_or_else(|it| panic!("{it}"));
+fn check(special: Kind, budget: Budget, also_seen: u32) {
+    let report =
+        explore(&Model::new(special, budget), 50_000_000).unwrap_or_else(|it| panic!("{it}"));
     println!("{report}");
-    assert_eq!(report.seen, POSSIBLE | CERTAIN | REOPENED | INSPECTED | HARMLESS_TRIM);
+    assert_eq!(report.seen, POSSIBLE | CERTAIN | REOPENED | INSPECTED | HARMLESS_TRIM | also_seen);
 }
 
 #[test]
 fn pulsar_source_skips_no_message_silently() {
-    check(Budget { appends: 2, rollovers: 1, moves: 1, restarts: 1 });
+    check(Kind::Marker, Budget { appends: 2, rollovers: 1, moves: 1, restarts: 1 }, 0);
+}
+
+#[test]
+fn pulsar_source_takes_no_filtered_or_lost_message_for_a_marker() {
+    for (kind, seen) in
+        [(Kind::Filtered, UNDELIVERED), (Kind::Excused, 0), (Kind::Lost, UNREADABLE)]
+    {
+        check(kind, Budget { appends: 2, rollovers: 1, moves: 1, restarts: 0 }, seen);
+    }
 }
 
 #[test]
 #[ignore = "large: .ci/full models"]
 fn pulsar_source_skips_no_message_silently_in_three_ledgers() {
-    check(Budget { appends: 2, rollovers: 2, moves: 1, restarts: 1 });
+    check(Kind::Marker, Budget { appends: 2, rollovers: 2, moves: 1, restarts: 1 }, 0);
 }

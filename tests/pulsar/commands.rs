@@ -53,7 +53,7 @@ impl Shell {
         Self(directory)
     }
 
-    fn command(&self, line: &str) -> Command {
+    pub(crate) fn command(&self, line: &str) -> Command {
         let mut command = Command::new("timeout");
         command.args(["300", env!("CARGO_BIN_EXE_georepl")]).args(line.split(' '));
         command.current_dir(self.0.path());

@@ -194,7 +194,8 @@ async fn producer_goes_where_it_is_assigned_or_its_topic_has_migrated() {
     let migrated: Farewell = |resource_id, broker_service_url| {
         say(wire::TopicMigrated { resource_id, broker_service_url, ..Default::default() })
     };
-    for (farewell, lookups) in [(assigned, 0), (migrated, 1)] {
+    // The first lookup on a connection shows whether it leads to a proxy.
+    for (farewell, lookups) in [(assigned, 0), (migrated, 2)] {
         let ((west, old), new) = (West::with_broker().await, Broker::start().await);
         let url = new.url().to_owned();
         old.misbehave(move |command, message, honest| match command {

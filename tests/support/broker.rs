@@ -194,6 +194,7 @@ impl Client {
                 }
                 return vec![Deed::Write(out.freeze())];
             }
+            Command::GetSchema(asked) => return vec![state.schema(asked)],
             Command::GetOrCreateSchema(asked) => return vec![state.register(asked)],
             _ => {}
         }
@@ -223,6 +224,19 @@ impl State {
         let entries = self.topics.entry(producer.0.clone()).or_default();
         entries.push(message.clone());
         say(receipt(send, position, id(entries.len() - 1)))
+    }
+
+    fn schema(&self, asked: &wire::GetSchema) -> Deed {
+        let wanted = asked.schema_version.as_ref().map(|version| usize::from(version[7]));
+        let version = wanted.or_else(|| self.schemas.len().checked_sub(1));
+        let schema = version.and_then(|version| self.schemas.get(version)).cloned();
+        say(wire::GetSchemaResponse {
+            request_id: asked.request_id,
+            error: schema.is_none().then_some(wire::ServerError::TopicNotFound as i32),
+            message: None,
+            schema,
+            schema_version: version.map(|it| (it as u64).to_be_bytes().to_vec().into()),
+        })
     }
 
     fn register(&mut self, asked: &wire::GetOrCreateSchema) -> Deed {

@@ -36,5 +36,5 @@ pub(crate) use plain::unix_time_ms;
 pub use plain::{DecodeError, Message};
 pub use splice::{Relay, Spliced, Splicer, with_schema_version};
 #[cfg(feature = "io")]
-pub(crate) use splice::{with_attached_schema, with_local_schema};
+pub(crate) use splice::{with_attached_schema, with_local_schema, without_schema_version};
 pub use stamp::Unstamped;

@@ -174,6 +174,15 @@ pub fn with_schema_version(head: &Frame, payload: &[u8], version: &Bytes) -> Byt
     with_field(head, payload, [head.metadata_bytes()], (SCHEMA_VERSION, version))
 }
 
+/// The head of a spliced message without its schema version.
+#[cfg(feature = "io")]
+pub(crate) fn without_schema_version(facts: &Facts<'_>, payload: &[u8]) -> Bytes {
+    let head = facts.frame();
+    carve(head.metadata_bytes().len(), (payload_checksum(head, payload), payload.len()), |head| {
+        facts.without_schema().for_each(|part| head.extend_from_slice(part));
+    })
+}
+
 /// The head of a spliced message with its encoded schema attached, for a remote region.
 #[cfg(feature = "io")]
 pub(crate) fn with_attached_schema(head: &Frame, payload: &[u8], schema: &Bytes) -> Bytes {

@@ -15,8 +15,10 @@ use prost::Message;
 use super::remote::{
     OpenedSession, Opening, Prepared, RemoteProducer, RemoteSession, SessionEvents,
 };
-use crate::message::{Frame, Outline, with_attached_schema, with_local_schema};
-use crate::schema::{EmbeddedSchemas, Schema, SchemaError, SchemaSource};
+use crate::message::{
+    Frame, Outline, with_attached_schema, with_local_schema, without_schema_version,
+};
+use crate::schema::{EmbeddedSchemas, Schema, SchemaError, SchemaSource, warn_of_deleted};
 use crate::session::{OpenError, Outgoing};
 
 /// A remote region that also receives the schemas of its messages. A message whose schema the
@@ -49,8 +51,8 @@ impl RemoteProducer for WithSchemas {
         let (topic, schemas) = (opening.source.topic.clone(), self.schemas.clone());
         let OpenedSession { watermark, session } =
             self.remote.open(opening, events.clone()).await?;
-        let (known, waiting) = Default::default();
-        let sender = Sender { session, events, topic, schemas, known, waiting };
+        let (known, deleted, waiting) = Default::default();
+        let sender = Sender { session, events, topic, schemas, known, deleted, waiting };
         Ok(OpenedSession { watermark, session: Box::new(Arc::new(Mutex::new(sender))) })
     }
 
@@ -66,6 +68,8 @@ struct Sender {
     schemas: Arc<dyn SchemaSource>,
     /// The versions that this session has looked up.
     known: BTreeSet<Bytes>,
+    /// The same numbers may name other schemas at the remote.
+    deleted: BTreeSet<Bytes>,
     /// The entry whose schema is being looked up, and those after it.
     waiting: Vec<Outgoing<Prepared>>,
 }
@@ -97,6 +101,9 @@ impl Sender {
                 Self::resume(&this, version, schema);
             });
         }
+        if !self.deleted.is_empty() {
+            batch.iter_mut().for_each(|sent| self.remove_deleted_version(&mut sent.entry));
+        }
         if !batch.is_empty() {
             self.session.submit(batch);
         }
@@ -113,6 +120,10 @@ impl Sender {
             Ok(schema) => schema,
             Err(error) => return sender.events.lost(error.to_string()),
         };
+        if schema.is_none() && sender.schemas.deletes_versions() {
+            warn_of_deleted(&sender.topic, &version);
+            sender.deleted.insert(version.clone());
+        }
         let mut batch = std::mem::take(&mut sender.waiting);
         let Prepared { head, payload, .. } = &mut batch[0].entry;
         if let (Some(schema), Ok(frame)) = (schema, Frame::parse(head.clone())) {
@@ -120,6 +131,15 @@ impl Sender {
         }
         sender.known.insert(version);
         sender.send(batch, &this);
+    }
+
+    fn remove_deleted_version(&self, Prepared { head, payload, .. }: &mut Prepared) {
+        let Ok(frame) = Frame::parse(head.clone()) else { return };
+        if let Some(facts) =
+            frame.facts().ok().filter(|it| self.deleted.contains(it.schema_version()))
+        {
+            *head = without_schema_version(&facts, payload);
+        }
     }
 }
 

@@ -7,6 +7,14 @@ use crate::endpoint::{InvalidAddress, Schemes};
 pub(super) const BROKER: Schemes = Schemes([("pulsar", 6650), ("pulsar+ssl", 6651)]);
 pub(super) const ADMIN: Schemes = Schemes([("http", 80), ("https", 443)]);
 
+/// The hosts of an admin URL, and the path below which an ingress serves the API.
+pub(super) fn admin_hosts(url: &str) -> Result<(Vec<Address>, &str), InvalidAddress> {
+    let hosts = url.find("://").map_or(0, |at| at + "://".len());
+    let (origin, path) = url.split_at(url[hosts..].find('/').map_or(url.len(), |at| hosts + at));
+    let is_path = path.chars().all(|c| c.is_ascii_alphanumeric() || "/-._~%".contains(c));
+    Ok((ADMIN.read(if is_path { origin } else { url })?, path.trim_end_matches('/')))
+}
+
 impl From<InvalidAddress> for PulsarError {
     fn from(error: InvalidAddress) -> Self {
         Self::Config(error.to_string())
@@ -33,6 +41,16 @@ pub(super) fn topic_parts(topic: &str) -> Result<[&str; 3], PulsarError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn admin_url_has_several_hosts_and_a_path() {
+        let (hosts, path) = admin_hosts("https://a,b:7/pulsar/west/").unwrap();
+        assert_eq!((hosts.len(), hosts[1].port, path), (2, 7, "/pulsar/west"));
+        assert_eq!(admin_hosts("http://a/").unwrap().1, "");
+        for bad in ["a/b", "http:///b", "http://a/b c", "http://u:p/w@a"] {
+            assert!(admin_hosts(bad).is_err(), "{bad}");
+        }
+    }
 
     #[test]
     fn addresses_have_usual_ports_and_no_password_is_repeated() {

@@ -1,12 +1,15 @@
 //! Pulsar's admin API, for what its binary protocol does not do: creating topics and telling policies.
 
+use std::sync::atomic::Ordering;
+
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, LOCATION};
 use hyper::{HeaderMap, Method, Request, Response, StatusCode};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
-use super::address::{ADMIN, Address, topic_parts};
+use super::address::{Address, admin_hosts, topic_parts};
 use super::error::{PulsarError, one_line};
 use super::http;
 use super::settings::Settings;
@@ -15,7 +18,8 @@ use crate::partition::root;
 /// The admin API of a cluster.
 pub(super) struct Admin<'a> {
     config: &'a Settings,
-    address: Address,
+    hosts: Vec<Address>,
+    prefix: &'a str,
 }
 
 /// A response of the admin API.
@@ -24,9 +28,14 @@ pub(super) struct Reply {
     pub(super) headers: HeaderMap,
     /// Null unless it is JSON.
     pub(super) body: Value,
+    pub(super) bytes: usize,
 }
 
 impl Reply {
+    pub(super) fn is_denied(&self) -> bool {
+        matches!(self.status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)
+    }
+
     /// The body of a successful response.
     pub(super) fn ok(self) -> Result<Value, PulsarError> {
         if self.status.is_success() {
@@ -41,22 +50,36 @@ impl<'a> Admin<'a> {
     pub(super) fn of(config: &'a Settings) -> Result<Self, PulsarError> {
         let missing = || PulsarError::Config("no admin API URL is configured".into());
         let url = config.admin_url.as_ref().ok_or_else(missing)?;
-        Ok(Self { config, address: ADMIN.read(url)?.swap_remove(0) })
+        let (hosts, prefix) = admin_hosts(url)?;
+        Ok(Self { config, hosts, prefix })
     }
 
     /// Creates a topic with so many partitions, or without any for 0.
-    pub(super) async fn create(&self, topic: &str, partitions: u32) -> Result<(), PulsarError> {
+    pub(super) async fn create(&self, topic: &str, partitions: u32) -> Result<Reply, PulsarError> {
         let path = format!("persistent/{}", topic_path(topic)?);
         let (path, body) = match partitions {
             0 => (path, String::new()),
             count => (format!("{path}/partitions"), count.to_string()),
         };
-        self.call(Method::PUT, &path, body).await.map(drop)
+        self.request(Method::PUT, &path, body).await
     }
 
     pub(super) async fn grow(&self, topic: &str, partitions: u32) -> Result<(), PulsarError> {
         let path = format!("persistent/{}/partitions", topic_path(topic)?);
         self.call(Method::POST, &path, partitions.to_string()).await.map(drop)
+    }
+
+    /// 0 if the topic is not partitioned, and `None` if it does not exist.
+    pub(super) async fn partitions(&self, topic: &str) -> Result<Option<u32>, PulsarError> {
+        let path = format!("persistent/{}/partitions", topic_path(topic)?);
+        let reply = self.request(Method::GET, &path, String::new()).await?;
+        if reply.status == StatusCode::NOT_FOUND {
+            return Ok(None);
+        }
+        let count = reply.ok()?["partitions"].as_u64().and_then(|count| count.try_into().ok());
+        count.map(Some).ok_or_else(|| {
+            PulsarError::Unfit(format!("the admin API returned no count for {path}"))
+        })
     }
 
     pub(super) async fn stats(&self, topic: &str) -> Result<Reply, PulsarError> {
@@ -90,36 +113,66 @@ impl<'a> Admin<'a> {
         self.request(method, path, body).await?.ok()
     }
 
-    /// Follows redirects, and returns the response whatever its status.
-    pub(super) async fn request(
+    /// Returns the response of the first host that can be reached, whatever its status.
+    ///
+    /// Its type is erased, because the callers' futures would exceed the compiler's recursion limit.
+    pub(super) fn request<'b>(
+        &'b self,
+        method: Method,
+        path: &'b str,
+        body: String,
+    ) -> BoxFuture<'b, Result<Reply, PulsarError>> {
+        Box::pin(self.try_hosts(method, path, body))
+    }
+
+    async fn try_hosts(
         &self,
         method: Method,
         path: &str,
         body: String,
     ) -> Result<Reply, PulsarError> {
-        let (mut address, mut target) = (self.address.clone(), format!("/admin/v2/{path}"));
+        let first = self.config.admin_turn.load(Ordering::Relaxed);
+        let mut turn = first;
+        loop {
+            let host = &self.hosts[turn % self.hosts.len()];
+            let reply = self.follow(host, &method, path, &body).await;
+            turn += 1;
+            if !matches!(reply, Err(PulsarError::Link { .. })) || turn == first + self.hosts.len() {
+                return reply;
+            }
+            self.config.admin_turn.store(turn, Ordering::Relaxed);
+        }
+    }
+
+    /// Follows redirects.
+    async fn follow(
+        &self,
+        host: &Address,
+        method: &Method,
+        path: &str,
+        body: &str,
+    ) -> Result<Reply, PulsarError> {
+        let (mut address, mut target) = (host.clone(), format!("{}/admin/v2/{path}", self.prefix));
         for _ in 0..REDIRECTS_MAX {
-            let exchange = self.exchange(&address, method.clone(), &target, body.clone());
-            let response = Box::pin(exchange).await?;
+            let exchange = self.exchange(&address, method.clone(), &target, body.to_owned());
+            let response = exchange.await?;
             match (response.status(), self.redirect(&response)) {
                 (StatusCode::TEMPORARY_REDIRECT, Some(next)) => (address, target) = next,
                 (status, _) => {
                     let (head, body) = response.into_parts();
-                    let body = serde_json::from_slice(&body).unwrap_or(Value::Null);
-                    return Ok(Reply { status, headers: head.headers, body });
+                    let (bytes, body) =
+                        (body.len(), serde_json::from_slice(&body).unwrap_or(Value::Null));
+                    return Ok(Reply { status, headers: head.headers, body, bytes });
                 }
             }
         }
-        Err(PulsarError::link(
-            &self.address,
-            format!("too many redirects (more than {REDIRECTS_MAX})"),
-        ))
+        Err(PulsarError::link(host, format!("too many redirects (more than {REDIRECTS_MAX})")))
     }
 
     /// Where a broker sends the request on to; never out of TLS, since the token goes with it.
     fn redirect(&self, response: &Response<Bytes>) -> Option<(Address, String)> {
         let (address, target) = http::split_url(response.headers().get(LOCATION)?.as_bytes())?;
-        (address.tls || !self.address.tls).then_some((address, target))
+        (address.tls || !self.hosts[0].tls).then_some((address, target))
     }
 
     async fn exchange(

@@ -14,8 +14,9 @@ use super::cluster::{Cluster, shape};
 use super::connection::Connection;
 use super::error::PulsarError;
 use super::name::Name;
-use super::producer::{Schemas, require_positions, schema_at, source_schema, try_replicator};
+use super::producer::{Schemas, require_positions, try_replicator};
 use super::read_back;
+use super::schemas::{is_same, schema_at, source_schema};
 use super::subscription::Subscriber;
 use super::wire::{Schema, ServerError};
 use crate::partition::root;
@@ -222,11 +223,11 @@ impl Check<'_> {
         for theirs in 0..VERSIONS_MAX {
             let asked = Bytes::copy_from_slice(&theirs.to_be_bytes());
             let Ok(Some(known)) = schema_at(broker, topic, Some(asked)).await else { break };
-            if (known.kind, &known.data) == (schema.kind, &schema.data) {
+            if is_same(&known, &schema) {
                 return ok(format!("the topic has this schema as version {theirs}"));
             }
         }
-        match self.takes(topic, &schema).await {
+        match self.takes(broker, topic, &schema).await {
             Ok(None) => ok("a new schema would be accepted"),
             Ok(Some(why)) => {
                 Err(PulsarError::Unfit(format!("a new schema would be rejected: {why}")))
@@ -238,15 +239,26 @@ impl Check<'_> {
     }
 
     /// Why the policies of the topic refuse a schema, if they do.
-    async fn takes(&self, topic: &str, schema: &Schema) -> Result<Option<String>, PulsarError> {
+    async fn takes(
+        &self,
+        broker: &Connection,
+        topic: &str,
+        schema: &Schema,
+    ) -> Result<Option<String>, PulsarError> {
         let admin = Admin::of(&self.cluster.config)?;
         let [tenant, namespace, _] = topic_parts(topic)?;
         let updates =
             admin.get(&format!("namespaces/{tenant}/{namespace}/isAllowAutoUpdateSchema")).await?;
-        if updates == false {
+        // Pulsar 5 exempts replicators, unless the namespace has a further policy.
+        let exempts =
+            broker.server_version.trim_start_matches(|c: char| !c.is_ascii_digit()) >= "5";
+        if updates == false && !exempts {
             return Ok(Some(
                 "the namespace disables schema auto-update (isAllowAutoUpdateSchema)".into(),
             ));
+        }
+        if schema_at(broker, topic, None).await?.is_none() {
+            return Ok(None);
         }
         let kind = KINDS.iter().find(|(kind, _)| *kind == schema.kind).map(|(_, name)| name);
         let kind = kind.ok_or_else(|| {

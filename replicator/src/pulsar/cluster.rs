@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use tokio::sync::{OnceCell, Semaphore};
 
 use super::address::{Address, BROKER, topic_parts};
+use super::admin::Admin;
 use super::config::PulsarConfig;
 use super::connection::{Connection, Route};
 use super::error::PulsarError;
@@ -22,6 +23,7 @@ pub(super) struct Cluster {
     pub(super) options: PulsarOptions,
     /// Why the latest incomplete read-back of each topic was incomplete.
     pub(super) read_back_problems: Mutex<HashMap<Arc<str>, String>>,
+    pub(super) last_sessions: Mutex<HashMap<Arc<str>, super::replaced::LastSession>>,
     pub(super) service: Vec<Address>,
     /// What the cluster has said that it is called.
     pub(super) own_name: OnceLock<Arc<str>>,
@@ -30,6 +32,8 @@ pub(super) struct Cluster {
     pub(super) read_backs: Semaphore,
     /// The scans of subscription syncs. They can be long, so they must not hold up a read-back.
     pub(super) scans: Semaphore,
+    /// Striped by topic. Its partitions create it, and register its schemas, one at a time.
+    preparations: [tokio::sync::Mutex<()>; 32],
     /// Which host of a service is tried first.
     turn: AtomicUsize,
     connections: Mutex<HashMap<(Route, Purpose), Attempt>>,
@@ -57,12 +61,14 @@ impl Cluster {
             config: Arc::new(Settings::new(config, options.oauth2.clone())?),
             options,
             read_back_problems: Mutex::default(),
+            last_sessions: Mutex::default(),
             pools: Mutex::default(),
             service,
             own_name,
             openings,
             read_backs,
             scans: Semaphore::new(READ_BACKS_MAX),
+            preparations: Default::default(),
             turn,
             connections,
         })
@@ -77,6 +83,11 @@ impl Cluster {
         let new = || Pool::new(self.options.connections);
         let slot = self.pools.lock().entry(route.clone()).or_insert_with(new).slot(topic);
         self.connection(route, Purpose::Entries(slot)).await
+    }
+
+    pub(super) async fn preparing(&self, topic: &str) -> tokio::sync::MutexGuard<'_, ()> {
+        let stripe = crc32c::crc32c(root(topic).as_bytes()) as usize % self.preparations.len();
+        self.preparations[stripe].lock().await
     }
 
     /// See [`Pool::isolate`].
@@ -145,6 +156,7 @@ impl Cluster {
                 Packets::lookup(&lookup, self.options.listener.as_ref())
             };
             let found: wire::LookupResponse = asked.request(lookup).await?.0;
+            let _ = asked.is_proxy.set(found.proxy_through_service_url());
             let urls = [&found.broker_service_url, &found.broker_service_url_tls];
             let broker = self.named(urls)?.swap_remove(0);
             let route = if found.proxy_through_service_url() {
@@ -176,7 +188,26 @@ impl Cluster {
 }
 
 /// The partitions of a topic, 0 if it is not partitioned; none if it is not there. Asking does not create it.
+///
+/// A proxy forgets that flag if it first has to connect to a broker. Behind one, the admin API is asked, or a lookup makes
+/// that connection.
 pub(super) async fn partitions(at: &Connection, topic: &str) -> Result<Option<u32>, PulsarError> {
+    let admin = Admin::of(at.config()).ok();
+    if at.is_proxy.get().is_none_or(|is_proxy| *is_proxy && admin.is_none()) {
+        let lookup = |request_id| wire::Lookup {
+            topic: topic.into(),
+            request_id,
+            authoritative: Some(false),
+        };
+        match at.ask::<_, wire::LookupResponse>(lookup).await {
+            Ok(found) => drop(at.is_proxy.set(found.proxy_through_service_url())),
+            Err(error @ PulsarError::Link { .. }) => return Err(error),
+            Err(_) => {}
+        }
+    }
+    if let Some(admin) = admin.filter(|_| at.is_proxy.get() == Some(&true)) {
+        return Box::pin(admin.partitions(topic)).await;
+    }
     let request = |request_id| wire::PartitionedMetadata {
         topic: topic.into(),
         request_id,

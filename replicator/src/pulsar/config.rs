@@ -6,7 +6,7 @@ use std::time::Duration;
 use georepl_storage::net::{Stream, TlsClient, TlsIdentity};
 use tokio::net::TcpStream;
 
-use super::address::{ADMIN, Address, BROKER};
+use super::address::{Address, BROKER, admin_hosts};
 use super::error::PulsarError;
 use super::machine::Order;
 use crate::endpoint::Secret;
@@ -73,7 +73,7 @@ impl PulsarConfig {
     pub fn validate(&self) -> Result<(), PulsarError> {
         let mut servers = BROKER.read(&self.service_url)?;
         if let Some(url) = &self.admin_url {
-            servers.extend(ADMIN.read(url)?);
+            servers.extend(admin_hosts(url)?.0);
         }
         match (servers.iter().find(|server| server.tls), &self.tls) {
             (Some(server), None) => return Err(no_authorities(server)),

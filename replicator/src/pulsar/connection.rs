@@ -48,6 +48,8 @@ pub(super) struct Connection {
     pub(super) server_version: String,
     /// Whether its receipts name source positions.
     pub(super) knows_positions: bool,
+    /// Whether the other end is a proxy, once a lookup has shown that.
+    pub(super) is_proxy: std::sync::OnceLock<bool>,
     /// For requests, producers and readers alike.
     next_id: AtomicU64,
     /// Bytes of messages that may wait to be written.
@@ -129,6 +131,7 @@ impl Connection {
             message_bytes_max,
             server_version: one_line(&connected.server_version),
             knows_positions: connected.feature_flags.is_some_and(|f| f.repl_dedup_by_lid_and_eid()),
+            is_proxy: std::sync::OnceLock::new(),
             next_id: AtomicU64::new(UNASKED + 1),
             room: Arc::new(Semaphore::new(ROOM_BYTES)),
         })
@@ -138,7 +141,7 @@ impl Connection {
         &self.shared.route
     }
 
-    pub(super) fn config(&self) -> &PulsarConfig {
+    pub(super) fn config(&self) -> &Settings {
         &self.shared.config
     }
 

@@ -13,7 +13,7 @@ pub(super) const SHARED: i32 = 1;
 pub(super) const FAILOVER: i32 = 2;
 pub(super) const KEY_SHARED: i32 = 3;
 
-/// A request for a consumer. It never creates the topic.
+/// A request for a consumer.
 pub(super) struct Subscribe<'a> {
     pub(super) topic: &'a str,
     pub(super) name: &'a str,
@@ -21,12 +21,20 @@ pub(super) struct Subscribe<'a> {
     /// The first entry of a non-durable subscription. `None` makes the subscription durable.
     pub(super) start: Option<MessageId>,
     pub(super) read_compacted: bool,
+    pub(super) creates_topic: bool,
 }
 
 impl<'a> Subscribe<'a> {
     /// An exclusive, durable subscription. A new one starts at the earliest entry.
     pub(super) fn durable(topic: &'a str, name: &'a str) -> Self {
-        Self { topic, name, sub_type: EXCLUSIVE, start: None, read_compacted: false }
+        Self {
+            topic,
+            name,
+            sub_type: EXCLUSIVE,
+            start: None,
+            read_compacted: false,
+            creates_topic: false,
+        }
     }
 
     pub(super) async fn send(
@@ -43,7 +51,7 @@ impl<'a> Subscribe<'a> {
             request_id: seat.id,
             durable: Some(self.start.is_none()),
             start_message_id: self.start,
-            force_topic_creation: Some(false),
+            force_topic_creation: Some(self.creates_topic),
         };
         let request = Packets::subscribe(&subscribe, self.read_compacted);
         let wire::Success { .. } = seat.take_with(request).await?;

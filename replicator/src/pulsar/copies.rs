@@ -5,7 +5,9 @@ use futures::{StreamExt, stream};
 use georepl_cursor::Position;
 use georepl_storage::{EntryId, LedgerId};
 
+use super::wire::ServerError;
 use super::{PulsarError, PulsarRemote, Reader};
+use crate::partition::{partition_of, root};
 use crate::session::Source;
 use crate::verify::{self, Copied, CopyReader, Item, Scan, Stored, VerifyError};
 
@@ -36,13 +38,40 @@ impl Reader {
 #[async_trait]
 impl CopyReader for PulsarRemote {
     async fn copies(&self, source: &Source) -> Result<Scan<Copied>, VerifyError> {
-        if !self.look_up(&source.topic).await? {
+        let index = partition_of(&source.topic).map(|(_, index)| index);
+        let count = self.partitions(root(&source.topic)).await?;
+        if !count.is_some_and(|count| index.map_or(count == 0, |index| index < count)) {
+            // It fails if the namespace is missing.
+            self.cluster.owner(&self.entrance().await?, &source.topic).await?;
             return Ok(stream::empty().boxed());
         }
+        let scan = match self.scan(&source.topic).await {
+            // A partition is created on first use.
+            Err(error) if error.is(ServerError::TopicNotFound) => {
+                return Ok(stream::empty().boxed());
+            }
+            scan => scan?,
+        };
         // A broker does not tell its readers whether it has trimmed the topic.
-        let entries =
-            stream::iter([Ok(vec![Item::Trimmed])]).chain(self.scan(&source.topic).await?);
+        let entries = stream::iter([Ok(vec![Item::Trimmed])]).chain(scan);
         Ok(verify::copies(entries.boxed(), source.cluster.clone()))
+    }
+
+    async fn differences(&self, topic: &str, partitions: u32) -> Result<Vec<String>, VerifyError> {
+        let mut found = Vec::new();
+        match self.partitions(root(topic)).await? {
+            None if partitions > 0 => found.push("the remote does not have the topic".to_owned()),
+            Some(there) if there != partitions => found.push(format!(
+                "the topic has {partitions} partitions at the source and {there} at the remote, so a \
+                 key maps to another partition"
+            )),
+            _ => {}
+        }
+        let missing = self.missing_schemas(topic).await?;
+        if !missing.is_empty() {
+            found.push(format!("the remote lacks the source's schema versions {missing:?}"));
+        }
+        Ok(found)
     }
 }
 

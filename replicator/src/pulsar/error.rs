@@ -66,6 +66,11 @@ impl PulsarError {
         matches!(self, Self::Server { code, .. } if *code == wanted)
     }
 
+    /// A broker has the same code for a subscription that is in use.
+    pub(super) fn is_consumer_limit(&self) -> bool {
+        self.is(ServerError::ConsumerBusy) && self.to_string().contains("consumers limit")
+    }
+
     /// What a replicator does about it.
     pub fn remedy(&self) -> Remedy {
         use ServerError as E;

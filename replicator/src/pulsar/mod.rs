@@ -47,6 +47,8 @@ mod copies;
 
 mod cluster;
 mod name;
+mod schemas;
+
 mod producer;
 mod progress;
 mod reader;
@@ -66,8 +68,10 @@ pub mod failover;
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
+use georepl_storage::Backoff;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -92,6 +96,10 @@ pub use crate::partition::partition_of;
 use crate::producer::{OpenedSession, Opening, RemoteProducer, SessionEvents};
 pub use crate::schema::{EmbeddedSchemas, SchemaError, SchemaSource};
 use crate::session::{OpenError, SessionId, Source};
+
+const CREATION: Backoff =
+    Backoff { first: Duration::from_millis(20), longest: Duration::from_secs(1) };
+const CREATION_POLLS: usize = 8;
 
 /// A cluster of Apache Pulsar. One serves any number of topics, on a bounded number of connections to each broker.
 ///
@@ -188,17 +196,32 @@ impl PulsarRemote {
     /// [`PulsarError`].
     pub async fn create_topic(&self, topic: &str, count: u32) -> Result<(), PulsarError> {
         let (admin, entrance) = (Admin::of(&self.cluster.config)?, self.entrance().await?);
+        let _turn = self.cluster.preparing(topic).await;
         if partitions(&entrance, topic).await?.is_some() {
             return Ok(());
         }
-        let Err(refused) = admin.create(topic, count).await else { return Ok(()) };
+        let reply = admin.create(topic, count).await?;
+        // A broker that creates topics automatically gives a replicator a non-partitioned one.
+        if reply.is_denied() && count == 0 {
+            let (broker, prefix) =
+                (self.broker(topic).await?, &self.cluster.options.replicator_prefix);
+            let _ = producer::try_replicator(&broker, prefix, topic).await;
+        }
+        let is_conflict = reply.status == hyper::StatusCode::CONFLICT;
+        let Err(refused) = reply.ok() else { return Ok(()) };
         let refused = match refused {
             PulsarError::Unfit(why) => PulsarError::Unfit(format!(
                 "cannot create {topic} at the remote: {why}; its namespace must exist there, and the role must be allowed to create topics"
             )),
             other => other,
         };
-        // Somebody else may have been faster.
+        // Another process may be creating it.
+        for delay in CREATION.delays().take(if is_conflict { CREATION_POLLS } else { 0 }) {
+            if partitions(&entrance, topic).await?.is_some() {
+                break;
+            }
+            tokio::time::sleep(delay).await;
+        }
         partitions(&entrance, topic).await?.map(drop).ok_or(refused)
     }
 
@@ -220,6 +243,7 @@ impl PulsarRemote {
             let now = self.partitions(topic).await?;
             Ok::<_, PulsarError>(now.is_some_and(|now| (1..count).contains(&now)))
         };
+        let _turn = self.cluster.preparing(topic).await;
         if !is_short().await? {
             return Ok(());
         }

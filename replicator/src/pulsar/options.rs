@@ -16,8 +16,11 @@ pub struct PulsarOptions {
     pub subscription_prefix: Option<String>,
     /// Which of the brokers' `advertisedListeners` lookups return. Default: the broker chooses.
     pub listener: Option<String>,
+    /// For a source: skips the messages that the broker's entry filters keep from georepl's reader, instead of stopping at
+    /// them. Default false.
+    pub accept_filtered: bool,
     /// Accepts the configured cluster name when a topic refuses the producer that would verify it. With a wrong name, messages
-    /// restricted to this cluster by `replicate_to` are skipped. Default false.
+    /// restricted to this cluster by `replicate_to` are skipped. A source accepts a name that is not its own. Default false.
     pub trust_name: bool,
     /// The most producer connections to one broker. Topics are spread over a quarter of them; the rest isolate slow topics.
     /// Lookups use one more. Default 64.
@@ -32,6 +35,7 @@ impl Default for PulsarOptions {
             replicator_prefix: "pulsar.repl".into(),
             subscription_prefix: None,
             listener: None,
+            accept_filtered: false,
             trust_name: false,
             connections: const { NonZeroU16::new(64).unwrap() },
             oauth2: None,

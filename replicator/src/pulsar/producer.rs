@@ -6,11 +6,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use georepl_storage::Mailbox;
 
-use super::config::PulsarConfig;
+use super::cluster::Cluster;
 use super::connection::{Connection, Heard, PRODUCER, Seat};
-use super::error::{PulsarError, Remedy};
+use super::error::PulsarError;
 use super::machine::{FIRST, Identity};
-use super::wire::{self, Schema, ServerError};
+use super::schemas::{self, schema_at};
+use super::wire::{self, ServerError};
 use crate::producer::Opening;
 
 /// The producers of one session.
@@ -58,49 +59,14 @@ impl Producers {
         Ok((seat, schemas))
     }
 
-    /// The remote's version of the schema that the source calls `version`.
-    ///
-    /// # Errors
-    /// [`PulsarError::Unfit`] if messages with it are not for the remote as things are.
-    pub(super) async fn register(&self, version: &[u8]) -> Result<Bytes, PulsarError> {
-        let schema = source_schema(self.connection.config(), &self.topic, version).await?;
-        let topic = self.topic.to_string();
-        match self
-            .connection
-            .ask(|request_id| wire::GetOrCreateSchema { request_id, topic, schema })
-            .await
-        {
-            Ok(wire::GetOrCreateSchemaResponse { schema_version, .. }) => {
-                Ok(schema_version.unwrap_or_default())
-            }
-            Err(error) if error.remedy() == Remedy::RetryEntry => {
-                Err(PulsarError::Unfit(format!("the remote rejected its schema: {error}")))
-            }
-            Err(error) => Err(error),
-        }
+    /// See [`schemas::prepare`].
+    pub(super) async fn register(
+        &self,
+        cluster: &Cluster,
+        version: &[u8],
+    ) -> Result<Option<Bytes>, PulsarError> {
+        schemas::prepare(cluster, &self.connection, (&self.topic, &self.name), version).await
     }
-}
-
-/// The schema that the remote has to know for messages of this version.
-pub(super) async fn source_schema(
-    config: &PulsarConfig,
-    topic: &str,
-    version: &[u8],
-) -> Result<Schema, PulsarError> {
-    if version.is_empty() {
-        let words = "a message has no schema, and the topic enforces schema validation";
-        return Err(PulsarError::Unfit(words.into()));
-    }
-    let schema = match &config.schemas {
-        Some(source) => source.schema(topic, version).await,
-        None => Ok(None),
-    };
-    schema.map_err(|error| PulsarError::Config(error.to_string()))?.ok_or_else(|| {
-        let version: String = version.iter().take(16).map(|byte| format!("{byte:02x}")).collect();
-        PulsarError::Unfit(format!(
-            "the source has no schema version {version}; register it at the source"
-        ))
-    })
 }
 
 pub(super) fn require_positions(broker: &Connection) -> Result<(), PulsarError> {
@@ -137,20 +103,6 @@ pub(super) async fn probe(broker: &Arc<Connection>, topic: &str) -> Result<Arc<s
         )
     };
     Ok(name.rsplitn(3, '-').nth(2).ok_or_else(unnamed)?.into())
-}
-
-/// A schema of the topic; without a version the newest.
-pub(super) async fn schema_at(
-    broker: &Connection,
-    topic: &str,
-    schema_version: Option<Bytes>,
-) -> Result<Option<Schema>, PulsarError> {
-    let topic = topic.into();
-    match broker.ask(|request_id| wire::GetSchema { request_id, topic, schema_version }).await {
-        Ok(wire::GetSchemaResponse { schema, .. }) => Ok(schema),
-        Err(error) if error.is(ServerError::TopicNotFound) => Ok(None),
-        Err(error) => Err(error),
-    }
 }
 
 fn request(topic: &str, name: Option<String>, epoch: u64) -> wire::Producer {

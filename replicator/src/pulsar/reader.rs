@@ -2,9 +2,11 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use georepl_storage::Mailbox;
+use tokio::time::timeout;
 
 use super::config::silent;
 use super::connection::{Heard, Seat};
@@ -87,7 +89,7 @@ impl Reader {
         while entries.is_empty() && self.end.is_entry() && self.at < self.end {
             self.ask_for_more();
             let (before, span) = (connection.bytes_read(), connection.config().request_timeout);
-            let heard = tokio::time::timeout(span, self.mailbox.recv_into(&mut news)).await;
+            let heard = timeout(span, self.wait(&mut news)).await;
             // On a slow link a large entry takes longer than a request.
             if heard.is_err() && connection.bytes_read() - before < PROGRESS_BYTES {
                 return Err(silent(address, span));
@@ -103,6 +105,20 @@ impl Reader {
             }
         }
         Ok(entries)
+    }
+
+    /// Waits for the broker, or until it has withheld the rest, as an entry filter can.
+    async fn wait(&mut self, news: &mut Vec<Heard>) {
+        while timeout(QUIET, self.mailbox.recv_into(news)).await.is_err() {
+            // The broker acknowledges what it withholds, and the mark-delete position follows.
+            if self.first.is_some() {
+                self.seat.ack_cumulative(self.at, &[]);
+            }
+            if self.seat.positions().await.is_ok_and(|(_, acked)| acked >= Some(self.end)) {
+                self.at = self.end;
+                return;
+            }
+        }
     }
 
     fn take(&mut self, id: MessageId, entry: Bytes) -> Option<(MessageId, Bytes)> {
@@ -133,6 +149,7 @@ impl fmt::Debug for Reader {
     }
 }
 
+const QUIET: Duration = Duration::from_secs(1);
 /// More than pings account for.
 const PROGRESS_BYTES: u64 = 1 << 10;
 const AHEAD_FIRST: i64 = 16;

@@ -1,27 +1,35 @@
 //! Notices that the remote's topic was deleted with its copies. Pulsar keeps no watermark, so the
 //! cursor stores the topic's creation time.
+//!
+//! A broker also deletes an inactive topic whose copies nothing retains. That loses nothing. The
+//! policies vanish with the topic, so the cursor stores them too.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use georepl_cursor::Progress;
+use georepl_cursor::{Loss, Progress};
 use hyper::StatusCode;
 use serde_json::Value;
-use tokio::task::JoinSet;
+use tokio::task::AbortHandle;
 
 use super::admin::Admin;
 use super::cluster::Cluster;
-use super::{PulsarError, PulsarRemote};
+use super::wire::ServerError;
+use super::{PulsarError, PulsarRemote, Remedy};
 use crate::message::unix_time_ms;
-use crate::producer::{OpenedSession, Opening, RemoteProducer, SessionEvents};
-use crate::session::OpenError;
+use crate::partition::root;
+use crate::producer::{
+    OpenedSession, Opening, Prepared, RemoteProducer, RemoteSession, SessionEvents,
+};
+use crate::session::{OpenError, Outgoing};
 use crate::source::LogSource;
 
-const KEYS: [&str; 4] =
-    ["remote.incarnation", "remote.created", "remote.active", "remote.subscribed"];
+const KEYS: [&str; 5] =
+    ["remote.incarnation", "remote.created", "remote.active", "remote.lifetime", "remote.pinned"];
 /// Each refresh of [`Known::active_ms`] is a metadata write at the source.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(3_600);
+const FOREVER: u64 = i64::MAX.cast_unsigned();
 
 /// The remote topic that has received the copies of one incarnation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,14 +39,38 @@ struct Known {
     created_ms: u64,
     /// It still had our producer at this time.
     active_ms: u64,
-    has_subscriptions: bool,
+    /// For how long the broker keeps it without a producer.
+    lifetime_ms: u64,
+    /// Whether a subscription keeps it beyond that.
+    is_pinned: bool,
+}
+
+/// How a topic's last session in this process has ended. It is more exact than [`Known`].
+#[derive(Clone, Copy)]
+pub(super) struct LastSession {
+    ended_ms: u64,
+    /// Whether any subscription had a backlog then, if that is known.
+    has_backlog: Option<bool>,
+}
+
+struct Stats {
+    created_ms: u64,
+    /// The backlog of each durable subscription.
+    backlogs: Vec<u64>,
 }
 
 struct Guard {
     cluster: Arc<Cluster>,
     producer: Arc<dyn RemoteProducer>,
     cursor: Arc<dyn LogSource>,
-    refresher: parking_lot::Mutex<JoinSet<()>>,
+}
+
+struct Session {
+    inner: Box<dyn RemoteSession>,
+    cluster: Arc<Cluster>,
+    topic: Arc<str>,
+    refresher: AbortHandle,
+    runtime: tokio::runtime::Handle,
 }
 
 impl PulsarRemote {
@@ -53,8 +85,23 @@ impl PulsarRemote {
         if self.cluster.config.admin_url.is_none() {
             return producer;
         }
-        let (cluster, refresher) = (self.cluster.clone(), Default::default());
-        Arc::new(Guard { cluster, producer, cursor, refresher })
+        Arc::new(Guard { cluster: self.cluster.clone(), producer, cursor })
+    }
+
+    /// Whether the topic has no messages, and cannot have had any at `unix_ms` as far as the broker tells.
+    #[doc(hidden)]
+    pub async fn is_unused_since(&self, topic: &str, unix_ms: u64) -> Result<bool, PulsarError> {
+        if self.partitions(root(topic)).await?.is_none() {
+            return Ok(true);
+        }
+        match self.reader(topic).await {
+            Ok(reader) if reader.end().is_entry() => return Ok(false),
+            Ok(reader) => reader.close().await?,
+            Err(error) if error.remedy() == Remedy::Reconnect => return Err(error),
+            Err(error) => return Ok(error.is(ServerError::TopicNotFound)),
+        }
+        let found = stats(&self.cluster, topic).await.ok().flatten();
+        Ok(found.is_none_or(|it| !(1..=unix_ms).contains(&it.created_ms)))
     }
 }
 
@@ -65,27 +112,43 @@ impl RemoteProducer for Guard {
         opening: Opening,
         events: SessionEvents,
     ) -> Result<OpenedSession, OpenError> {
-        self.refresher.lock().abort_all();
         let (topic, incarnation) = (opening.source.topic.clone(), opening.incarnation.0);
+        let unstored =
+            |error: crate::source::SourceError| OpenError::Unreachable(error.to_string().into());
         let progress = self.cursor.progress();
         let known = Known::read(&progress).filter(|it| it.incarnation == incarnation);
-        if let Some(known) = known.filter(|_| progress.last_published.is_some()) {
-            Box::pin(self.check(&topic, known)).await?;
-        }
-        let opened = self.producer.open(opening, events).await?;
-        let (cluster, cursor) = (self.cluster.clone(), Arc::downgrade(&self.cursor));
-        Box::pin(note(&cluster, &*self.cursor, &topic, incarnation)).await?;
-        let mut refresher = JoinSet::new();
-        refresher.spawn(async move {
-            loop {
-                tokio::time::sleep(REFRESH_INTERVAL).await;
-                let Some(cursor) = cursor.upgrade() else { return };
-                // A failure also ends the replicator, which reports it.
-                let _ = cursor.store(&|progress| Known::refresh(progress, unix_time_ms())).await;
+        if let Some(known) = known.filter(|_| progress.last_published.is_some())
+            && (progress.loss.is_some() || Box::pin(self.is_lost(&topic, known)).await?)
+        {
+            if progress.loss.is_none() {
+                let lose = |progress: &mut Progress| progress.loss = Some(Loss { left: None });
+                self.cursor.store(&lose).await.map_err(unstored)?;
             }
-        });
-        *self.refresher.lock() = refresher;
-        Ok(opened)
+            return Err(OpenError::NotWritable(format!(
+                "{topic} was deleted at the remote, with the entries that it had confirmed; resend \
+                 those that the source still has with georepl seek --to earliest"
+            ).into()));
+        }
+        let OpenedSession { watermark, session: inner } =
+            self.producer.open(opening, events).await?;
+        match Box::pin(identify(&self.cluster, &topic, incarnation)).await {
+            Ok(Some(found)) if !known.is_some_and(|known| known.is_as_good_as(found)) => {
+                self.cursor.store(&|progress| found.write(progress)).await.map_err(unstored)?;
+            }
+            Ok(_) => {}
+            Err(error) => {
+                tracing::warn!(
+                    topic = &*topic,
+                    "cannot check for a deleted remote topic through the admin API: {error}"
+                );
+            }
+        }
+        let refresher =
+            tokio::spawn(refresh(self.cluster.clone(), self.cursor.clone(), topic.clone()))
+                .abort_handle();
+        let (cluster, runtime) = (self.cluster.clone(), tokio::runtime::Handle::current());
+        let session = Box::new(Session { inner, cluster, topic, refresher, runtime });
+        Ok(OpenedSession { watermark, session })
     }
 
     fn keeps_watermark(&self) -> bool {
@@ -94,109 +157,140 @@ impl RemoteProducer for Guard {
 }
 
 impl Guard {
-    async fn check(&self, topic: &str, known: Known) -> Result<(), PulsarError> {
-        let found = identify(&self.cluster, topic, known.incarnation).await?;
-        if found.is_some_and(|it| it.created_ms == known.created_ms || known.created_ms == 0) {
-            return Ok(());
-        }
-        let admin = Admin::of(&self.cluster.config)?;
-        let policy = async |name| match admin.policy(topic, name).await {
-            Err(error @ PulsarError::Link { .. }) => Err(error),
-            policy => Ok(policy.ok()),
+    async fn is_lost(&self, topic: &str, known: Known) -> Result<bool, PulsarError> {
+        let created_ms = match stats(&self.cluster, topic).await {
+            Ok(stats) => stats.map(|it| it.created_ms),
+            // The topic may have been replaced, which a later session finds out.
+            Err(_) => {
+                let entrance = self.cluster.entrance(&self.cluster.service).await?;
+                super::cluster::partitions(&entrance, root(topic)).await?.map(|_| known.created_ms)
+            }
         };
-        let policies = policy("inactiveTopicPolicies").await?.zip(policy("retention").await?);
-        if policies.is_some_and(|(it, retention)| known.expires(&it, &retention, unix_time_ms())) {
-            return Ok(());
-        }
-        Err(PulsarError::Unfit(format!(
-            "{topic} was deleted at the remote, with the entries that it had confirmed; resend \
-             those that the source still has with georepl seek --to earliest"
-        )))
+        let last = self.cluster.last_sessions.lock().get(topic).copied();
+        Ok(!created_ms.is_some_and(|it| it == known.created_ms || known.created_ms == 0)
+            && !known.may_have_expired(last, unix_time_ms()))
     }
 }
 
-/// Stores which topic the session publishes to.
-async fn note(
-    cluster: &Cluster,
-    cursor: &dyn LogSource,
-    topic: &str,
-    incarnation: u64,
-) -> Result<(), OpenError> {
-    let found = match identify(cluster, topic, incarnation).await {
-        Ok(Some(found)) => found,
-        Ok(None) => return Ok(()),
-        Err(error) => {
-            tracing::warn!(topic, "a deletion of the remote topic may go unnoticed: {error}");
-            return Ok(());
-        }
-    };
-    let is_current = Known::read(&cursor.progress()).is_some_and(|known| {
-        let age = Duration::from_millis(found.active_ms.saturating_sub(known.active_ms));
-        age < REFRESH_INTERVAL && known == Known { active_ms: known.active_ms, ..found }
-    });
-    if !is_current {
-        let stored = cursor.store(&|progress| found.write(progress)).await;
-        stored.map_err(|error| OpenError::Unreachable(error.to_string().into()))?;
+impl RemoteSession for Session {
+    fn submit(&mut self, batch: Vec<Outgoing<Prepared>>) {
+        self.inner.submit(batch);
     }
-    Ok(())
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        self.refresher.abort();
+        let (cluster, topic, ended_ms) = (self.cluster.clone(), self.topic.clone(), unix_time_ms());
+        cluster
+            .last_sessions
+            .lock()
+            .insert(topic.clone(), LastSession { ended_ms, has_backlog: None });
+        self.runtime.spawn(async move {
+            let stats = stats(&cluster, &topic).await.ok().flatten();
+            let has_backlog = stats.map(|it| it.backlogs.iter().any(|backlog| *backlog > 0));
+            let mut sessions = cluster.last_sessions.lock();
+            if let Some(last) = sessions.get_mut(&topic).filter(|it| it.ended_ms == ended_ms) {
+                last.has_backlog = has_backlog;
+            }
+        });
+    }
+}
+
+/// Keeps the stored state current during a long session.
+async fn refresh(cluster: Arc<Cluster>, cursor: Arc<dyn LogSource>, topic: Arc<str>) {
+    loop {
+        tokio::time::sleep(REFRESH_INTERVAL).await;
+        let Some(known) = Known::read(&cursor.progress()) else { continue };
+        let found = Box::pin(identify(&cluster, &topic, known.incarnation)).await.ok().flatten();
+        if let Some(found) = found.filter(|it| it.created_ms == known.created_ms) {
+            // A failure also ends the replicator, which reports it.
+            let _ = cursor.store(&|progress| found.write(progress)).await;
+        }
+    }
 }
 
 /// `None` if the topic does not exist.
-async fn identify(
-    cluster: &Cluster,
-    topic: &str,
-    incarnation: u64,
-) -> Result<Option<Known>, PulsarError> {
+async fn stats(cluster: &Cluster, topic: &str) -> Result<Option<Stats>, PulsarError> {
     let _turn = cluster.openings.acquire().await;
     let reply = Admin::of(&cluster.config)?.stats(topic).await?;
     if reply.status == StatusCode::NOT_FOUND {
         return Ok(None);
     }
     let stats = reply.ok()?;
-    let mut subscriptions = stats["subscriptions"].as_object().into_iter().flatten();
-    Ok(Some(Known {
-        incarnation,
+    let subscriptions = stats["subscriptions"].as_object().into_iter().flatten().map(|it| it.1);
+    let durable = subscriptions.filter(|it| it["isDurable"] == true || it["durable"] == true);
+    Ok(Some(Stats {
         created_ms: stats["topicCreationTimeStamp"].as_u64().unwrap_or(0),
-        active_ms: unix_time_ms(),
-        has_subscriptions: subscriptions
-            .any(|(_, it)| it["isDurable"] == true || it["durable"] == true),
+        backlogs: durable.map(|it| it["msgBacklog"].as_u64().unwrap_or(u64::MAX)).collect(),
     }))
+}
+
+async fn identify(
+    cluster: &Cluster,
+    topic: &str,
+    incarnation: u64,
+) -> Result<Option<Known>, PulsarError> {
+    let Some(Stats { created_ms, backlogs }) = stats(cluster, topic).await? else {
+        return Ok(None);
+    };
+    let (admin, _turn) = (Admin::of(&cluster.config)?, cluster.openings.acquire().await);
+    let policy = async |name| match admin.policy(topic, name).await {
+        Err(error @ PulsarError::Link { .. }) => Err(error),
+        policy => Ok(policy.unwrap_or_default()),
+    };
+    let (inactivity, retention) =
+        (policy("inactiveTopicPolicies").await?, policy("retention").await?);
+    let lifetime_ms = lifetime_ms(&inactivity, &retention);
+    let is_pinned = !backlogs.is_empty()
+        && inactivity["inactiveTopicDeleteMode"] != "delete_when_subscriptions_caught_up";
+    Ok(Some(Known { incarnation, created_ms, active_ms: unix_time_ms(), lifetime_ms, is_pinned }))
+}
+
+/// A policy that the role may not read is null. The broker may then delete the topic at almost any time.
+fn lifetime_ms(inactivity: &Value, retention: &Value) -> u64 {
+    let inactive_ms =
+        inactivity["maxInactiveDurationSeconds"].as_u64().unwrap_or(1).saturating_mul(1_000);
+    match u64::try_from(retention["retentionTimeInMinutes"].as_i64().unwrap_or(0)) {
+        Ok(minutes) if inactivity["deleteWhileInactive"] != false => {
+            minutes.saturating_mul(60_000).max(inactive_ms).min(FOREVER)
+        }
+        _ => FOREVER,
+    }
 }
 
 impl Known {
     fn read(progress: &Progress) -> Option<Self> {
-        let [incarnation, created_ms, active_ms, subscribed] =
+        let [incarnation, created_ms, active_ms, lifetime_ms, pinned] =
             KEYS.map(|key| progress.others.get(key).map(|it| it.cast_unsigned()));
         Some(Self {
             incarnation: incarnation?,
             created_ms: created_ms?,
             active_ms: active_ms?,
-            has_subscriptions: subscribed? != 0,
+            lifetime_ms: lifetime_ms?,
+            is_pinned: pinned? != 0,
         })
     }
 
     fn write(self, progress: &mut Progress) {
-        let values =
-            [self.incarnation, self.created_ms, self.active_ms, self.has_subscriptions.into()];
+        let Self { incarnation, created_ms, active_ms, lifetime_ms, is_pinned } = self;
+        let values = [incarnation, created_ms, active_ms, lifetime_ms, is_pinned.into()];
         progress
             .others
             .extend(KEYS.map(String::from).into_iter().zip(values.map(u64::cast_signed)));
     }
 
-    fn refresh(progress: &mut Progress, active_ms: u64) {
-        Self::read(progress).into_iter().for_each(|it| Self { active_ms, ..it }.write(progress));
+    fn is_as_good_as(self, newer: Self) -> bool {
+        let age = Duration::from_millis(newer.active_ms.saturating_sub(self.active_ms));
+        age < REFRESH_INTERVAL && self == Self { active_ms: self.active_ms, ..newer }
     }
 
-    /// Whether the broker may have deleted the topic by itself, because nothing retained its copies.
-    /// A policy that is null has Pulsar's default.
-    fn expires(self, inactivity: &Value, retention: &Value, now_ms: u64) -> bool {
-        let needs_no_subscriptions =
-            inactivity["inactiveTopicDeleteMode"] != "delete_when_subscriptions_caught_up";
-        let minutes = retention["retentionTimeInMinutes"].as_i64().unwrap_or(0);
-        let idle_minutes = now_ms.saturating_sub(self.active_ms) / 60_000;
-        inactivity["deleteWhileInactive"] != false
-            && !(self.has_subscriptions && needs_no_subscriptions)
-            && u64::try_from(minutes).is_ok_and(|minutes| minutes <= idle_minutes)
+    /// Whether the broker may have deleted the topic by itself.
+    fn may_have_expired(self, last: Option<LastSession>, now_ms: u64) -> bool {
+        let active_ms = last.map_or(0, |it| it.ended_ms).max(self.active_ms);
+        // A subscription without a backlog has lost nothing, and may have been removed since.
+        let is_pinned = last.and_then(|it| it.has_backlog).unwrap_or(self.is_pinned);
+        !is_pinned && self.lifetime_ms <= now_ms.saturating_sub(active_ms)
     }
 }
 
@@ -207,30 +301,37 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_topic_that_nothing_retains_can_be_deleted_by_its_broker() {
-        let caught_up = json!({"inactiveTopicDeleteMode": "delete_when_subscriptions_caught_up"});
-        for (has_subscriptions, inactivity, minutes, expected) in [
-            (false, Value::Null, 0, true),
-            (false, Value::Null, 10, true),
-            (false, Value::Null, 11, false),
-            (false, Value::Null, -1, false),
-            (false, json!({"deleteWhileInactive": false}), 0, false),
-            (true, Value::Null, 0, false),
-            (true, caught_up, 0, true),
+    fn topic_lives_for_its_retention_and_its_inactive_time() {
+        let inactive = json!({"deleteWhileInactive": true, "maxInactiveDurationSeconds": 90});
+        for (inactivity, minutes, expected) in [
+            (Value::Null, None, 1_000),
+            (inactive.clone(), Some(1), 90_000),
+            (inactive.clone(), Some(2), 120_000),
+            (inactive, Some(-1), FOREVER),
+            (json!({"deleteWhileInactive": false}), Some(0), FOREVER),
         ] {
-            let known = Known { incarnation: 1, created_ms: 7, active_ms: 0, has_subscriptions };
             let retention = json!({"retentionTimeInMinutes": minutes});
-            assert_eq!(known.expires(&inactivity, &retention, 600_000), expected, "{known:?}");
+            assert_eq!(lifetime_ms(&inactivity, &retention), expected);
         }
     }
 
     #[test]
-    fn stored_properties_are_read() {
-        let stored = r#"{"remote.active":9,"remote.created":7,"remote.incarnation":2,"remote.subscribed":1}"#;
-        let mut progress =
-            Progress::from_properties(serde_json::from_str(stored).unwrap()).unwrap();
-        Known::refresh(&mut progress, 11);
-        let known = Known { incarnation: 2, created_ms: 7, active_ms: 11, has_subscriptions: true };
-        assert_eq!(Known::read(&progress), Some(known));
+    fn only_a_topic_that_nothing_retains_can_be_deleted_by_its_broker() {
+        let stored = r#"{"remote.active":10,"remote.created":7,"remote.incarnation":2,"remote.lifetime":60,"remote.pinned":1}"#;
+        let progress = Progress::from_properties(serde_json::from_str(stored).unwrap()).unwrap();
+        let pinned = Known::read(&progress).unwrap();
+        let unpinned = Known { is_pinned: false, ..pinned };
+        let ended = |ended_ms, has_backlog| Some(LastSession { ended_ms, has_backlog });
+        for (known, last, now_ms, expected) in [
+            (unpinned, None, 69, false),
+            (unpinned, None, 70, true),
+            (unpinned, ended(50, None), 100, false),
+            (unpinned, ended(50, Some(true)), 900, false),
+            (pinned, None, 900, false),
+            (pinned, ended(50, None), 900, false),
+            (pinned, ended(50, Some(false)), 900, true),
+        ] {
+            assert_eq!(known.may_have_expired(last, now_ms), expected, "{known:?} at {now_ms}");
+        }
     }
 }

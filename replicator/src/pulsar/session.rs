@@ -21,8 +21,9 @@ use super::producer::{Producers, Schemas};
 use super::progress::{INTERVAL, QueueMark, behind_entries};
 use super::read_back;
 use super::wire::{self, PADDING_BYTES, Packets};
-use crate::message::{Frame, FrameError, Outline, with_schema_version};
+use crate::message::{Frame, FrameError, Outline, with_schema_version, without_schema_version};
 use crate::producer::{OpenedSession, Prepared, RemoteSession, SessionEvents};
+use crate::schema::warn_of_deleted;
 use crate::session::Outgoing;
 
 pub(super) struct Session {
@@ -34,8 +35,8 @@ pub(super) struct Session {
     regular: Seat,
     repair: Option<Seat>,
     schemas: Schemas,
-    /// The remote's version of a schema, by the source's.
-    versions: BTreeMap<Bytes, Bytes>,
+    /// The remote's version of a schema, by the source's. `None` if the source has deleted it.
+    versions: BTreeMap<Bytes, Option<Bytes>>,
     /// What is left of the batch at hand, and the batches behind it.
     waiting: VecDeque<Outgoing<Prepared>>,
     later: VecDeque<Vec<Outgoing<Prepared>>>,
@@ -255,9 +256,12 @@ impl Session {
         if kind != Kind::Marker && (!ours.is_empty() || self.schemas == Schemas::Enforced) {
             let unknown = || Errand::RegisterSchema(position, Bytes::copy_from_slice(ours));
             let theirs = self.versions.get(ours).ok_or_else(unknown)?;
-            if theirs != ours {
+            if theirs.as_deref() != Some(ours) {
                 let head = Frame::parse(head.clone()).map_err(unreadable)?;
-                let head = other_head.insert(with_schema_version(&head, payload, theirs));
+                let head = other_head.insert(match theirs {
+                    Some(theirs) => with_schema_version(&head, payload, theirs),
+                    None => without_schema_version(&head.facts().map_err(unreadable)?, payload),
+                });
                 sealed = Outline::of(head).map_err(unreadable)?.checksum;
             }
         }
@@ -315,13 +319,20 @@ impl Session {
                     self.repair = Some(self.producers.make(identity).await?.0);
                 }
             }
-            Errand::RegisterSchema(position, ours) => match self.producers.register(&ours).await {
-                Ok(theirs) => drop(self.versions.insert(ours, theirs)),
-                Err(error @ PulsarError::Unfit(_)) => {
-                    machine.hold_back(position, error.to_string().into());
+            Errand::RegisterSchema(position, ours) => {
+                match self.producers.register(&self.cluster, &ours).await {
+                    Ok(theirs) => {
+                        if theirs.is_none() {
+                            warn_of_deleted(&opening.source.topic, &ours);
+                        }
+                        self.versions.insert(ours, theirs);
+                    }
+                    Err(error @ PulsarError::Unfit(_)) => {
+                        machine.hold_back(position, error.to_string().into());
+                    }
+                    Err(error) => return Err(error),
                 }
-                Err(error) => return Err(error),
-            },
+            }
             Errand::HoldBack(position, why) => machine.hold_back(position, why.into()),
             Errand::VerifyName(position) => {
                 *needs_name = true;

@@ -2,6 +2,7 @@
 
 use std::ops::Deref;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 
 use super::config::{PulsarConfig, read};
 use super::error::PulsarError;
@@ -10,12 +11,14 @@ use super::oauth2::{OAuth2, Tokens};
 pub(super) struct Settings {
     config: PulsarConfig,
     oauth2: Option<Arc<Tokens>>,
+    /// Which host of the admin API is tried first.
+    pub(super) admin_turn: AtomicUsize,
 }
 
 impl Settings {
     pub(super) fn new(config: PulsarConfig, oauth2: Option<OAuth2>) -> Result<Self, PulsarError> {
         let oauth2 = oauth2.map(|oauth2| Tokens::new(oauth2, &config).map(Arc::new)).transpose()?;
-        Ok(Self { config, oauth2 })
+        Ok(Self { config, oauth2, admin_turn: AtomicUsize::new(0) })
     }
 
     pub(super) fn has_token(&self) -> bool {

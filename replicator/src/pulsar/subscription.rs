@@ -24,6 +24,8 @@ pub(super) struct Subscriber<'a> {
     is_prefix_final: bool,
     types: &'static [i32],
     pub(super) read_compacted: bool,
+    /// The name of the latest subscription.
+    pub(super) name: String,
 }
 
 impl<'a> Subscriber<'a> {
@@ -39,7 +41,15 @@ impl<'a> Subscriber<'a> {
         };
         let types = &[EXCLUSIVE, FAILOVER, SHARED, KEY_SHARED];
         let is_prefix_final = configured.is_some();
-        Ok(Self { connection, topic, prefix, is_prefix_final, types, read_compacted: false })
+        Ok(Self {
+            connection,
+            topic,
+            prefix,
+            is_prefix_final,
+            types,
+            read_compacted: false,
+            name: String::new(),
+        })
     }
 
     pub(super) async fn subscribe(
@@ -68,6 +78,10 @@ impl<'a> Subscriber<'a> {
         matches!(self.types[0], SHARED | KEY_SHARED)
     }
 
+    pub(super) fn is_exclusive(&self) -> bool {
+        self.types[0] == EXCLUSIVE
+    }
+
     /// Whether the broker reserves subscription names with this prefix, as it does for its `replicatorPrefix`.
     pub(super) async fn probe_reserved(mut self, prefix: &str) -> Result<bool, PulsarError> {
         (self.prefix, self.is_prefix_final) = (Some(prefix.into()), true);
@@ -79,17 +93,17 @@ impl<'a> Subscriber<'a> {
     }
 
     async fn attempt(
-        &self,
+        &mut self,
         mailbox: &Arc<Mailbox<Heard>>,
         start: MessageId,
     ) -> Result<Seat, PulsarError> {
         let prefix = self.prefix.as_ref().map_or_else(String::new, |prefix| format!("{prefix}-"));
-        let name = format!("{prefix}{READER}-{:016x}", fastrand::u64(..));
+        self.name = format!("{prefix}{READER}-{:016x}", fastrand::u64(..));
         let subscribe = Subscribe {
             sub_type: self.types[0],
             start: Some(start),
             read_compacted: self.read_compacted,
-            ..Subscribe::durable(self.topic, &name)
+            ..Subscribe::durable(self.topic, &self.name)
         };
         subscribe.send(self.connection, mailbox.clone()).await
     }

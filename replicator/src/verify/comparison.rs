@@ -171,7 +171,7 @@ impl Comparison {
             Expectation::Optional => return,
             Expectation::Backlog => FindingKind::Backlog,
             Expectation::Acknowledged if oldest.in_remote_gap => FindingKind::TrimmedAtRemote,
-            Expectation::Acknowledged => FindingKind::Missing,
+            Expectation::Acknowledged | Expectation::Needed => FindingKind::Missing,
         };
         self.record(Finding::new(kind, position), Some(oldest.sequence));
     }

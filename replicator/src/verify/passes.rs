@@ -4,7 +4,8 @@
 //! them is read once.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::fmt;
+use std::sync::{Arc, OnceLock};
 
 use futures::{StreamExt, TryStreamExt};
 use georepl_cursor::{Position, Progress};
@@ -32,8 +33,19 @@ struct Source {
     log: u64,
     selection: Selection,
     mark_delete: Option<Position>,
+    /// Set for a source that delivers only committed messages.
+    needed: OnceLock<Needed>,
     /// The series of which either side has an entry that must be compared.
     found: Mutex<BTreeSet<Series>>,
+}
+
+/// Whether a subscription still needs an entry.
+struct Needed(Box<dyn Fn(Position) -> bool + Send + Sync>);
+
+impl fmt::Debug for Needed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Needed(..)")
+    }
 }
 
 impl Passes {
@@ -44,9 +56,16 @@ impl Passes {
         progress: &Progress,
         mark_delete: Option<Position>,
     ) -> Self {
-        let (selection, found) = (Selection::new(progress, log, None), Mutex::default());
-        let source = Arc::new(Source { local, remote, log, selection, mark_delete, found });
+        let (selection, (needed, found)) =
+            (Selection::new(progress, log, None), Default::default());
+        let source = Arc::new(Source { local, remote, log, selection, mark_delete, needed, found });
         Self { source, done: BTreeSet::new(), report: Report::default() }
+    }
+
+    /// For a Pulsar source, with the subscriptions whose backlog the remote must have.
+    #[cfg(feature = "pulsar")]
+    pub fn require(&mut self, positions: crate::pulsar::failover::Positions) {
+        let _ = self.source.needed.set(Needed(Box::new(move |entry| positions.need(entry))));
     }
 
     /// The series of the next pass.
@@ -117,9 +136,12 @@ impl Source {
     fn original(&self, at: Position, facts: &Facts<'_>) -> Option<(Series, Position, Expectation)> {
         let Self { local, remote, log, selection, mark_delete, .. } = self;
         let is_required = selection.requires(facts, at, local, remote);
-        let expected = |is_expected| match is_expected {
-            true => expectation(facts, at, *mark_delete),
-            false => Expectation::Optional,
+        let expected = |is_expected: bool| match self.needed.get() {
+            _ if !is_expected => Expectation::Optional,
+            None => expectation(facts, at, *mark_delete),
+            Some(_) if Some(at) > *mark_delete => Expectation::Backlog,
+            Some(Needed(is_needed)) if is_needed(at) => Expectation::Needed,
+            Some(_) => Expectation::Acknowledged,
         };
         let Some(origin) = facts.replicated_from() else {
             let is_sent = decide(facts, remote) == Verdict::Send;

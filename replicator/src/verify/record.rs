@@ -10,7 +10,7 @@ use crate::message::Facts;
 pub struct Digest(pub [u8; 32]);
 
 impl Digest {
-    pub(super) fn of(facts: &Facts<'_>) -> Self {
+    pub(crate) fn of(facts: &Facts<'_>) -> Self {
         let (mut digest, payload) = (Sha256::new(), facts.frame().payload());
         digest.update((payload.len() as u64).to_be_bytes());
         digest.update(payload);
@@ -42,6 +42,8 @@ pub enum Expectation {
     Backlog,
     /// It belongs to a transaction, which may have been aborted.
     Transactional,
+    /// A subscription at the source has not consumed it, so the remote must not have trimmed it.
+    Needed,
     /// It came from another cluster, and this source did not have to send it.
     Optional,
 }

@@ -11,7 +11,8 @@ use crate::position_text as text;
 pub struct Report {
     /// At the remote, in order, with the same content.
     pub matched: u64,
-    /// Acknowledged at the source, but not at the remote.
+    /// Acknowledged at the source, but not at the remote. That includes trimmed copies that a
+    /// subscription of a Pulsar source still needs.
     pub missing: u64,
     /// Neither acknowledged at the source nor at the remote.
     pub backlog: u64,
@@ -35,6 +36,9 @@ pub struct Report {
     pub findings: Vec<Finding>,
     /// Whether some findings were only counted.
     pub findings_truncated: bool,
+    /// The differences beside the entries, such as another partition count or a missing schema.
+    #[serde(default)]
+    pub problems: Vec<String>,
 }
 
 /// Consecutive entries with the same result.

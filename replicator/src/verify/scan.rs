@@ -35,6 +35,18 @@ pub trait CopyReader: Send + Sync {
     /// # Errors
     /// [`VerifyError`].
     async fn copies(&self, source: &Source) -> Result<Scan<Copied>, VerifyError>;
+
+    /// How the remote's topic differs beside its entries. The source's has so many `partitions`, or 0.
+    ///
+    /// # Errors
+    /// [`VerifyError`].
+    async fn differences(
+        &self,
+        _topic: &str,
+        _partitions: u32,
+    ) -> Result<Vec<String>, VerifyError> {
+        Ok(Vec::new())
+    }
 }
 
 /// Scans a topic up to its current end. It uses no cursor, so it does not delay trimming.

@@ -335,6 +335,9 @@ pub(crate) struct CheckArgs {
     /// Topics to check [default: all topics of --from]
     #[arg(value_name = "TOPIC", value_parser = topic)]
     pub(crate) topics: Vec<String>,
+    /// Check a Pulsar source's topics that match a glob, such as 'shop/eu/*'. May be repeated
+    #[arg(long = "match", value_name = "GLOB", value_parser = super::settings::glob, conflicts_with = "topics")]
+    pub(crate) patterns: Vec<String>,
     #[command(flatten)]
     pub(crate) map: MapArg,
     #[command(flatten)]

@@ -100,7 +100,7 @@ pub(super) fn seek_target(text: &str) -> Result<Move, String> {
 }
 
 /// Completes a glob as a short topic name is completed.
-fn glob(text: &str) -> Result<String, georepl::Error> {
+pub(super) fn glob(text: &str) -> Result<String, georepl::Error> {
     Pattern::new(text)?;
     Ok(crate::config::full_pattern(text))
 }

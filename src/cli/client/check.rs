@@ -14,14 +14,15 @@ use crate::control::protocol::{Command, Renames};
 use crate::control::{Exit, Failure};
 
 pub(super) async fn run(args: CheckArgs, mut interrupt: Interrupt) -> Result<Health, Failure> {
-    let CheckArgs { from, to, topics, map, output } = args;
+    let CheckArgs { from, to, topics, patterns, map, output } = args;
     let map = Renames::from(map);
     if let Some(from @ Location::Pulsar(_)) = &from {
-        let command = Command::CheckSource { to, map, topics };
+        let command = Command::CheckSource { to, map, topics, patterns };
         return print_response(from, command, &output, interrupt, show::findings).await;
     }
-    let Some(to) = to.filter(|_| map.0.is_empty()) else {
-        let message = "unless --from is a Pulsar cluster, check needs --to and takes no --map";
+    let Some(to) = to.filter(|_| map.0.is_empty() && patterns.is_empty()) else {
+        let message =
+            "unless --from is a Pulsar cluster, check needs --to and takes no --map or --match";
         return Err(Failure::new(Exit::Usage, message));
     };
     let report = match from {

@@ -11,13 +11,13 @@ use crate::control::Failure;
 use crate::control::protocol::{Command, Verified, VerifiedTopic};
 
 pub(super) async fn run(args: VerifyArgs, interrupt: Interrupt) -> Result<Health, Failure> {
-    let VerifyArgs { from, to, topics, ignore_backlog, map, output } = args;
+    let VerifyArgs { from, to, topics, patterns, ignore_backlog, map, output } = args;
     let format: Format<Verified> = if ignore_backlog {
         |out, report| show(out, report, true)
     } else {
         |out, report| show(out, report, false)
     };
-    let command = Command::Verify { to: to.absolute(), map: map.into(), topics };
+    let command = Command::Verify { to: to.absolute(), map: map.into(), topics, patterns };
     print_response(&from, command, &output, interrupt, format).await
 }
 
@@ -35,7 +35,7 @@ fn show(out: &mut dyn Write, report: &Verified, ignore_backlog: bool) -> io::Res
         "unreadable",
         "not comparable",
     ]);
-    let (mut lines, mut failed) = (Vec::new(), 0);
+    let (mut lines, mut failed, mut matched) = (Vec::new(), 0, 0);
     for VerifiedTopic { topic, report, error } in topics {
         let mut note = |line: &str| lines.push(format!("{topic}: {line}"));
         let Some(it) = report else {
@@ -63,7 +63,13 @@ fn show(out: &mut dyn Write, report: &Verified, ignore_backlog: bool) -> io::Res
             let count = it.transactional;
             note(&format!("{count} transactional entries are not in {to}; they may be aborted"));
         }
-        failed += usize::from(it.faults() > 0 || it.backlog > 0 && !ignore_backlog);
+        it.problems.iter().for_each(|problem| note(problem));
+        let differs = it.faults() > 0 || !it.problems.is_empty();
+        if !differs && it.matched == 0 && it.trimmed_at_source + it.trimmed_at_remote > 0 {
+            note("nothing was compared, because no entry is still on both sides");
+        }
+        failed += usize::from(differs || it.backlog > 0 && !ignore_backlog);
+        matched += it.matched;
     }
     writeln!(out, "from {from} to {to}:\n{table}")?;
     lines.iter().try_for_each(|line| writeln!(out, "{line}"))?;
@@ -71,6 +77,9 @@ fn show(out: &mut dyn Write, report: &Verified, ignore_backlog: bool) -> io::Res
         writeln!(out, "{failed} of {} topics failed the comparison", topics.len())?;
         return Ok(Health::Unhealthy);
     }
-    writeln!(out, "no differences in the comparable entries")?;
+    match matched {
+        0 => writeln!(out, "no entries were compared: the two sides have none in common")?,
+        _ => writeln!(out, "no differences in the {matched} comparable entries")?,
+    }
     Ok(Health::Healthy)
 }

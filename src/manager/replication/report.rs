@@ -47,7 +47,9 @@ impl State {
             _ => None,
         };
         let cursor = CursorRecord { backlog: self.backlog(), ..CursorRecord::default() };
-        let loss = self.last.loss.clone().filter(|_| matches!(self.phase, Phase::Paused(..)));
+        let loss = self.last.loss.clone().filter(|_| {
+            matches!(self.phase, Phase::Paused(..) | Phase::Waiting(Reason::Paused, _))
+        });
         let record =
             ReplicationRecord { cursor, stop, loss, gap: self.last.gap.clone(), ..<_>::default() };
         let subject = Subject { topic, remote, address: None, has_rules: false };

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use async_trait::async_trait;
 use georepl_cursor::key_name;
+use georepl_replicator::pulsar::Schema;
 use georepl_replicator::pulsar::failover::{Synced, TopicStart};
 use georepl_storage::Expected;
 use serde::{Deserialize, Serialize};
@@ -31,7 +32,25 @@ pub trait SubscriptionStore: Send + Sync {
         topic: &str,
         positions: SubscriptionPositions,
     ) -> Result<(), Error>;
+
+    /// Stores the schemas that the topic lacks, in order. Without it, a backup has only those that
+    /// its messages use.
+    #[doc(hidden)]
+    async fn store_schemas(&self, _topic: &str, _history: SchemaHistory) -> Result<(), Error> {
+        Ok(())
+    }
+
+    /// Whether the topic is known never to have had an entry.
+    #[doc(hidden)]
+    async fn is_unused(&self, _topic: &str) -> Result<bool, Error> {
+        Ok(false)
+    }
 }
+
+/// A topic's schemas in Pulsar's encoding, oldest first.
+#[doc(hidden)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SchemaHistory(pub(crate) Vec<Vec<u8>>);
 
 #[async_trait]
 impl SubscriptionStore for Region {
@@ -49,6 +68,20 @@ impl SubscriptionStore for Region {
         }
         let expected = stored.map_or(Expected::Absent, |stored| Expected::Version(stored.version));
         store.put(&key, value.into(), expected).await.map(drop).map_err(Error::other)
+    }
+
+    async fn store_schemas(&self, topic: &str, history: SchemaHistory) -> Result<(), Error> {
+        for encoded in history.0 {
+            let schema =
+                Schema::from_bytes(&encoded).ok_or_else(|| Error::invalid("invalid schema"))?;
+            self.schema_store().register(topic, &schema).await.map_err(Error::other)?;
+        }
+        Ok(())
+    }
+
+    async fn is_unused(&self, topic: &str) -> Result<bool, Error> {
+        let Some(ledger) = self.inspect(topic).await? else { return Ok(true) };
+        Ok(ledger.end() == ledger.start() && ledger.trimmed_entries().await == 0)
     }
 }
 

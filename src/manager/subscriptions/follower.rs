@@ -5,8 +5,10 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use georepl_replicator::pulsar::failover::{Positions, SubscriptionSync, Subscriptions, Synced};
-use georepl_replicator::pulsar::{PulsarCursor, PulsarSource};
+use georepl_replicator::pulsar::failover::{
+    Failover, Positions, SubscriptionSync, Subscriptions, Synced,
+};
+use georepl_replicator::pulsar::{PulsarCursor, PulsarError, PulsarSource};
 use tokio::time::sleep;
 use wildmatch::WildMatch;
 
@@ -62,29 +64,92 @@ impl Follower {
         }
     }
 
+    /// Call it before the first copy, because Pulsar deletes messages that no subscription needs.
+    pub(crate) async fn create_subscriptions(
+        &mut self,
+        cursor: &PulsarCursor,
+    ) -> Result<(), Error> {
+        if matches!(self.sink, Sink::Store(..)) {
+            return Ok(());
+        }
+        let positions = self.subscriptions.positions().await;
+        let positions = self.select(positions, cursor)?;
+        let names = Vec::from_iter(positions.mark_deletes.keys().map(String::as_str));
+        match &self.sink {
+            Sink::Pulsar(sync) if !names.is_empty() => {
+                sync.create_all(&names).await.map_err(|error| {
+                    let error = Error::from(error);
+                    Error::new(
+                        error.kind(),
+                        format!("cannot create the subscriptions at the remote: {error}"),
+                    )
+                })
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Cancel-safe.
     pub(crate) async fn run(&mut self, cursor: &PulsarCursor) -> Infallible {
         let (mut logged, mut polls) = (None, 0);
         sleep(FIRST_DELAY).await;
+        let mut positions = self.subscriptions.positions().await;
         loop {
-            let failure = Box::pin(self.sync(cursor)).await.err().map(|error| error.to_string());
+            let failure =
+                Box::pin(self.sync(positions, cursor)).await.err().map(|error| error.to_string());
             if let Some(failure) = failure.as_ref().filter(|_| failure != logged) {
                 tracing::warn!(topic = self.topic, "{failure}");
             }
             (logged, polls) = (failure, (polls + 1) % POLLS_PER_CHECK);
             self.passed_on.take_if(|_| polls == 0);
-            sleep(self.source.survey_interval().mul_f64(1.0 - fastrand::f64() / 4.0)).await;
+            positions = self.subscriptions.surveyed(cursor).await;
         }
     }
 
-    /// Passes the current positions on, and stores the result with the anchor.
-    pub(crate) async fn sync(&mut self, cursor: &PulsarCursor) -> Result<(), Error> {
-        let replicated = cursor.place();
-        let mut positions = self.subscriptions.positions().await.map_err(|error| {
-            Error::other(format!("cannot read the source's subscriptions: {error}"))
+    /// The last sync. It fails unless each subscription's whole backlog is at the remote.
+    pub(crate) async fn finish(&mut self, cursor: &PulsarCursor) -> Result<(), Error> {
+        if let Sink::Pulsar(sync) = &mut self.sink {
+            sync.examine_everything();
+        }
+        self.passed_on = None;
+        let positions = self.subscriptions.positions().await;
+        self.sync(positions, cursor).await?;
+        let synced = synced(&cursor.notes().await);
+        if synced.values().all(|it| it.ahead.is_none()) {
+            return Ok(());
+        }
+        let costs = self.subscriptions.failover(&synced, cursor.place()).await?;
+        let Some(Failover { subscription, would_skip, .. }) =
+            costs.iter().find(|it| it.would_skip > 0)
+        else {
+            return Ok(());
+        };
+        Err(Error::other(format!(
+            "the remote's subscription {subscription} has acknowledged {would_skip} entries that the \
+             source's has not; if its consumer is to get them, reset it at the remote to the earliest \
+             message and run this again; if the consumer has moved, do not select the subscription"
+        )))
+    }
+
+    fn select(
+        &self,
+        positions: Result<Positions, PulsarError>,
+        cursor: &PulsarCursor,
+    ) -> Result<Positions, Error> {
+        let mut positions = positions.map_err(Error::from).map_err(|error| {
+            Error::new(error.kind(), format!("cannot read the source's subscriptions: {error}"))
         })?;
-        positions.mark_deletes.retain(|name, _| self.patterns.iter().any(|it| it.matches(name)));
-        positions.mark_deletes.values_mut().for_each(|place| *place = replicated.min(*place));
+        positions.restrict(|name| self.patterns.iter().any(|it| it.matches(name)), cursor.place());
+        Ok(positions)
+    }
+
+    /// Passes the positions on, and stores the result with the anchor.
+    async fn sync(
+        &mut self,
+        positions: Result<Positions, PulsarError>,
+        cursor: &PulsarCursor,
+    ) -> Result<(), Error> {
+        let positions = self.select(positions, cursor)?;
         if self.passed_on.as_ref() == Some(&positions) {
             return Ok(());
         }
@@ -113,7 +178,7 @@ impl Follower {
         if let Some((name, why)) =
             synced.iter().find_map(|(name, it)| Some((name, it.problem.as_ref()?)))
         {
-            return Err(Error::other(format!("cannot sync the subscription {name}: {why}")));
+            return Err(Error::other(format!("subscription {name}: {why}")));
         }
         self.passed_on = Some(positions);
         Ok(())

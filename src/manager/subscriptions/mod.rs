@@ -6,7 +6,7 @@ mod destination;
 mod follower;
 mod restore;
 
-pub use self::backup::{SubscriptionPositions, SubscriptionStore};
+pub use self::backup::{SchemaHistory, SubscriptionPositions, SubscriptionStore};
 pub(super) use self::destination::Destination;
 pub(super) use self::follower::Follower;
 pub(super) use self::restore::Restore;

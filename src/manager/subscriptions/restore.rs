@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use georepl_cursor::{ManagedLedger, Place, Position};
+use georepl_cursor::{ManagedCursor, ManagedLedger, Place, Position};
+use georepl_replicator::filter::Scope;
 use georepl_replicator::message::Frame;
 use georepl_replicator::pulsar::failover::SubscriptionSync;
 use georepl_storage::LedgerId;
@@ -33,12 +34,52 @@ impl Restore {
         Ok(stored.iter().any(|it| !it.subscriptions.is_empty()).then_some(Self { sync, stored }))
     }
 
+    /// Fails if the restore has passed over messages of the backup.
+    pub(crate) async fn check_whole(
+        (region, topic): (&Region, &str),
+        cursor: &ManagedCursor,
+        remote: &str,
+    ) -> Result<(), Error> {
+        let (backup, scope) = (cursor.ledger(), Scope::of(&cursor.progress(), false));
+        // In any other region, `replicate_to` may rightly keep a message from this remote.
+        let is_of_pulsar = !SubscriptionPositions::load(region, topic).await?.is_empty();
+        let (mut at, mut restricted, mut newer) = (backup.start(), 0, 0);
+        while at < cursor.mark_delete_offset() {
+            for entry in backup
+                .read(at, cursor.mark_delete_offset(), READ_BYTES)
+                .await
+                .map_err(Error::other)?
+            {
+                at = entry.offset.plus(1);
+                let Ok(frame) = Frame::parse(entry.payload) else { continue };
+                let Some(facts) = frame.facts().ok().filter(|it| it.marker().is_none()) else {
+                    continue;
+                };
+                if scope.restore_before.is_some_and(|end| entry.position < end) {
+                    let is_sent =
+                        scope.relay(&facts, entry.position, region.name(), remote).is_some();
+                    restricted += u64::from(is_of_pulsar && !is_sent);
+                } else {
+                    newer += u64::from(facts.replicated_from().is_some());
+                }
+            }
+        }
+        Err(Error::other(match (newer, restricted) {
+            (0, 0) => return Ok(()),
+            (0, _) => format!(
+                "{restricted} entries were not restored, because their replicate_to does not name {remote}"
+            ),
+            _ => format!(
+                "{newer} entries are newer than the restore that {remote} has, and were not sent; delete \
+                 the topic there, and restore again"
+            ),
+        }))
+    }
+
     /// Call it before the first message is sent, because Pulsar deletes messages that no subscription needs.
     pub(crate) async fn create(&self) -> Result<(), Error> {
-        for name in self.names() {
-            self.sync.create(name).await.map_err(|error| failed(name, error))?;
-        }
-        Ok(())
+        let names = Vec::from_iter(self.names().map(String::as_str));
+        self.sync.create_all(&names).await.map_err(|error| failed(&names.join(" or "), error))
     }
 
     /// Moves the subscriptions once the remote has the backup's messages.

@@ -13,7 +13,8 @@ use georepl_replicator::pulsar::{PulsarCursor, PulsarSource};
 use georepl_replicator::source::LogSource;
 use georepl_replicator::{Replicator, Source};
 
-use super::{Next, Outcome, Supervisor, drain, subscriptions};
+use super::migration::Migration;
+use super::{Next, Outcome, Supervisor, drain};
 use crate::error::{Error, ErrorKind};
 use crate::manager::assess::{Reason, describe_pause};
 use crate::manager::replication::{Finish, Phase};
@@ -50,7 +51,7 @@ impl Supervisor {
             started = Box::pin(self.start_pulsar(source, &cursor)) => started,
         };
         match started {
-            Ok(replicator) => Box::pin(self.replicate_pulsar(source, &cursor, replicator)).await,
+            Ok(started) => Box::pin(self.replicate_pulsar(source, &cursor, started)).await,
             Err(next) => {
                 // It has replicated nothing, so a failed close loses no position.
                 let _ = cursor.close().await;
@@ -64,13 +65,17 @@ impl Supervisor {
         &self,
         source: &Arc<PulsarSource>,
         cursor: &Arc<PulsarCursor>,
-    ) -> Result<Replicator, Next> {
+    ) -> Result<(Replicator, Migration), Next> {
         let Self { remote, options, replication, .. } = self;
         let topic = replication.topic();
         let failed = |error| self.source_failed(source, error);
         self.note_anchor(cursor);
-        replication.report_skipped(source::take_skipped(cursor).await.map_err(failed)?);
+        // A command that ends soon leaves the count to a process that is monitored.
+        if !options.until_drained {
+            replication.report_skipped(source::take_skipped(cursor).await.map_err(failed)?);
+        }
         if source::paused_for(&cursor.notes().await).is_some() {
+            replication.set_loss(source::loss(&cursor.progress()));
             return Err(self.hold(cursor, Reason::Paused, describe_pause(remote.name())).await);
         }
         if options.until_drained
@@ -82,38 +87,46 @@ impl Supervisor {
         }
         if cursor.gap().is_none() && cursor.is_new().await {
             let of = Source { cluster: source.name().clone(), topic: topic.into() };
-            match Box::pin(self.in_turn(remote.has_copies(of))).await {
-                Ok(has_copies) => cursor.confirm(has_copies).await.map_err(failed)?,
-                Err(error) if error.kind() == ErrorKind::Unreachable => {
-                    let detail = format!("connecting to the remote: {error}");
-                    self.wait_for(Reason::recorded("connecting"), detail);
-                    return Err(Next::Reconnect);
-                }
-                Err(error) => {
-                    let detail = format!("the remote is not accepting writes: {error}");
-                    self.wait_for(Reason::recorded("remote-not-writable"), detail);
-                    return Err(Next::Retry);
-                }
-            }
+            let ask = async {
+                let has_copies = remote.has_copies(of).await?;
+                self.note_new_remote(cursor).await.map(|()| has_copies)
+            };
+            let has_copies =
+                Box::pin(self.in_turn(ask)).await.map_err(|it| self.remote_failed(&it))?;
+            cursor.confirm(has_copies).await.map_err(failed)?;
         }
         if let Some(gap) = cursor.gap().filter(Gap::blocks) {
             let gap = source::describe_gap(gap, (topic, remote.name()));
             return Err(self.hold(cursor, Reason::Gap, gap.text).await);
         }
+        let migration = Box::pin(self.in_turn(self.begin_migration(source, cursor))).await;
+        let migration = migration.map_err(|error| self.remote_failed(&error))?;
         source::record_stall(cursor, None).await;
         let built = self.run_replicator(cursor.clone(), None, remote.producer.clone()).await;
-        built.map_err(|error| failed(CursorError::Unavailable(error.to_string())))
+        Ok((built.map_err(|error| failed(CursorError::Unavailable(error.to_string())))?, migration))
+    }
+
+    fn remote_failed(&self, error: &Error) -> Next {
+        if error.kind() == ErrorKind::Unreachable {
+            self.wait_for(
+                Reason::recorded("connecting"),
+                format!("connecting to the remote: {error}"),
+            );
+            return Next::Reconnect;
+        }
+        let detail = format!("the remote is not accepting writes: {error}");
+        self.wait_for(Reason::recorded("remote-not-writable"), detail);
+        Next::Retry
     }
 
     async fn replicate_pulsar(
         &self,
         source: &Arc<PulsarSource>,
         cursor: &Arc<PulsarCursor>,
-        replicator: Replicator,
+        (replicator, mut migration): (Replicator, Migration),
     ) -> Next {
         let Self { options, replication, .. } = self;
         let record = |reason| source::record_stall(cursor, reason);
-        let mut follower = self.follower(source);
         let mut outcome = tokio::select! {
             biased;
             _ = cursor.closed() => None,
@@ -125,13 +138,17 @@ impl Supervisor {
             }
             never = self.beside(cursor) => match never {},
             never = self.recheck_while_idle(&replicator) => match never {},
-            never = subscriptions::follow(follower.as_deref_mut(), cursor) => match never {},
+            cause = self.watch_transactions(cursor) => Some(Outcome::Blocked(cause)),
+            never = self.follow(&mut migration, (source, cursor), &replicator) => match never {},
         };
-        if let (Some(Outcome::Drained), Some(follower)) = (&outcome, &mut follower) {
-            outcome = Some(self.last_sync(follower, cursor).await);
+        if matches!(outcome, Some(Outcome::Drained))
+            && let Err(error) = self.finish_migration(&mut migration, cursor).await
+        {
+            outcome = Some(Outcome::Blocked(error.to_string()));
         }
         let mut why = replicator.diagnose();
         replicator.shutdown(replication.stop_timeout()).await;
+        migration.end(cursor, &replicator).await;
         match outcome {
             Some(Outcome::Drained) => record(None).await,
             Some(_) if stall::is_blocked(&why.why) => record(Some(why.why.reason.clone())).await,
@@ -172,6 +189,28 @@ impl Supervisor {
         loop {
             known = cursor.gap_other_than(known).await;
             self.note_anchor(cursor);
+        }
+    }
+
+    /// Logs an open transaction that holds entries back. It returns only if the backlog has to be drained.
+    async fn watch_transactions(&self, cursor: &PulsarCursor) -> String {
+        let mut hidden = None;
+        loop {
+            hidden = cursor.hidden_other_than(hidden).await;
+            let Some(entry) = hidden else { continue };
+            let cause = format!(
+                "an open transaction at the source holds back the {} entries from {entry} on; they \
+                 can be replicated once it is committed, is aborted or has timed out",
+                cursor.backlog()
+            );
+            if self.options.until_drained {
+                return cause;
+            }
+            tracing::warn!(
+                topic = self.replication.topic(),
+                remote = self.remote.name(),
+                "{cause}"
+            );
         }
     }
 

@@ -27,11 +27,12 @@ pub(super) async fn unrecoverable(cursor: &ManagedCursor) -> Option<(String, u64
     if left >= Some(last) {
         return None;
     }
+    let trimmed = ledger.trimmed_entries().await;
     if ledger.is_trimmed(last) {
-        return Some(all_deleted(left, last));
+        return Some(all_deleted(left, last, trimmed));
     }
     let first = ledger.position_of(ledger.start())?;
-    let (which, entries) = match (left, ledger.trimmed_entries().await) {
+    let (which, entries) = match (left, trimmed) {
         (Some(left), _) if ledger.is_trimmed(left) => (format!("any entries after {left} and"), 1),
         (None, trimmed @ 1..) => (format!("up to {trimmed} entries"), trimmed),
         _ => return None,
@@ -50,10 +51,11 @@ pub(crate) async fn notes(cursor: &ManagedCursor) -> Vec<String> {
 }
 
 /// `left` is the last entry that the remote still has, and `last` the last that it confirmed.
-fn all_deleted(left: Option<Position>, last: Position) -> (String, u64) {
+fn all_deleted(left: Option<Position>, last: Position, trimmed: u64) -> (String, u64) {
     let after = left.map_or_else(String::new, |left| format!("after {left} "));
     let (least, entries) = match left {
         Some(left) if left.ledger == last.ledger => ("", last.entry.get() - left.entry.get()),
+        None if trimmed > last.entry.get() + 1 => ("up to ", trimmed),
         _ => ("at least ", last.entry.get() + 1),
     };
     let counted = if entries == 1 { "1 entry".to_owned() } else { format!("{entries} entries") };
@@ -77,8 +79,9 @@ mod tests {
             (None, "5:6", "lost at least 7 entries up to 5:6 that"),
         ] {
             let (text, _) =
-                all_deleted(left.map(|left| left.parse().unwrap()), last.parse().unwrap());
+                all_deleted(left.map(|left| left.parse().unwrap()), last.parse().unwrap(), 0);
             assert!(text.contains(expected), "{text}");
         }
+        assert_eq!(all_deleted(None, "5:6".parse().unwrap(), 305).1, 305);
     }
 }

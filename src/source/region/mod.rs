@@ -144,6 +144,7 @@ impl TopicSource for RegionSource {
             log_id,
             progress: cursor.progress(),
             mark_delete: cursor.mark_delete_position(),
+            ..Replicated::default()
         })
     }
 
@@ -177,6 +178,7 @@ pub(crate) async fn replication(ledger: &ManagedLedger, remote: &str) -> Replica
             loss: loss::unresolved(&open, remote).await,
             lost_entries: moves::lost_before(&open, open.mark_delete_offset())
                 + loss::unrecoverable(&open).await.map_or(0, |(_, entries)| entries),
+            resent: moves::resent(&open),
             notes: loss::notes(&open).await,
             quarantine: open.progress().kept,
             ..none

@@ -53,7 +53,7 @@ pub(super) async fn run(
 }
 
 /// The entries at the start of the backlog that the remote has already, after a seek back.
-fn resent(cursor: &ManagedCursor) -> u64 {
+pub(super) fn resent(cursor: &ManagedCursor) -> u64 {
     let Progress { loss: None, last_published: Some(last), .. } = cursor.progress() else {
         return 0;
     };

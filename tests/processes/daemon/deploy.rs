@@ -43,8 +43,9 @@ fn dashboard_and_alerts_use_exported_metrics_and_labels_are_escaped() {
     for file in ["dashboard.json", "alerts.yml"].map(example) {
         assert!(metric_names(&file).len() > 10);
         // The tests of certificates and of a Pulsar source see these.
-        let elsewhere =
-            metric_names("georepl_certificate_expiry_timestamp_seconds georepl_source_gaps_total");
+        let elsewhere = metric_names(
+            "georepl_certificate_expiry_timestamp_seconds georepl_source_gaps_total georepl_source_filtered_total",
+        );
         assert_eq!(&(&metric_names(&file) - &exported) - &elsewhere, BTreeSet::new());
     }
     for name in [&west, &east].into_iter().flat_map(|it| it.split("# TYPE ").skip(1)) {

@@ -323,7 +323,8 @@ impl World {
         let (source, link) = (&self.regions[from], self.links.entry((from, WEST)).or_default());
         let end = source.entries.len().checked_sub(1).map(position);
         let mut plan = Announcement::new(&source.history, end, source.trimmed > 0);
-        let scope = Scope { forward: false, restore_before: Some(position(source.entries.len())) };
+        let scope =
+            Scope { restore_before: Some(position(source.entries.len())), ..Scope::default() };
         let is_sent = |index: &usize| {
             let frame = frame(&source.entries[*index]);
             scope.relay(&frame.facts().unwrap(), position(*index), NAMES[from], "west").is_some()

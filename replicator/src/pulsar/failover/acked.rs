@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use georepl_cursor::Place;
+use georepl_cursor::{Place, Position};
 
 /// A mark-delete position, and the ranges that were acknowledged individually after it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -27,6 +27,10 @@ impl Acked {
             place = range.end;
         }
         place
+    }
+
+    pub(super) fn contains(&self, entry: Position) -> bool {
+        self.skip(Place::before(entry)) > Place::before(entry)
     }
 
     pub(super) fn includes(&self, other: &Self) -> bool {

@@ -5,11 +5,14 @@
 //!
 //! # Invariants
 //!
-//! 1. An entry is acknowledged only if its message is before the source subscription's mark-delete.
+//! 1. An entry is acknowledged only if its message is before the source subscription's mark-delete,
+//!    or if the remote has confirmed that it is a marker or aborted.
 //! 2. A cumulative acknowledgement covers only a gapless sequence of such entries and of entries
 //!    that are acknowledged already. It never relies on a scan having found nothing.
 //! 3. An acknowledgement counts only when the remote's cursor shows it. If the cursor loses one,
 //!    the scans start again.
+
+use std::ops::Range;
 
 use georepl_cursor::{Place, Position};
 use georepl_storage::EntryId;
@@ -106,7 +109,7 @@ impl Machine {
         if self.scan_from(side).is_none_or(|from| Place::before(at) < from) {
             return;
         }
-        let is_acked = |at| self.acked.skip(Place::before(at)) > Place::before(at);
+        let is_acked = |at| self.acked.contains(at);
         match (side, origin) {
             (Side::Remote, _) if is_acked(at) => {
                 self.acked_through = self.acked_through.max(origin.map(Place::after));
@@ -153,6 +156,54 @@ impl Machine {
             }
         }
         acks
+    }
+
+    /// The first entry after `from` that would hold the mark-delete position back and that no scan has
+    /// explained. It is a local message, or one that the remote never delivers.
+    pub fn blocker(&self, mut from: Place, consumed: Place, remote: &Ledgers) -> Option<Position> {
+        loop {
+            let next = remote.next(self.acked.skip(from))?;
+            let mut known = [&self.copies, &self.echoes].into_iter();
+            from = match known.find(|runs| runs.source_of(next).is_some()) {
+                _ if self.acked.contains(next) => Place::after(next),
+                Some(runs) => runs.end_if_consumed(next, consumed)?,
+                None => return Some(next),
+            };
+        }
+    }
+
+    /// The [`blocker`](Self::blocker) is a marker or aborted. A broker acknowledges those only for a
+    /// subscription that has a consumer.
+    pub fn on_withheld(&mut self, at: Position) {
+        self.echoes.insert(at, Position::new(ORIGIN.ledger, EntryId(0)));
+    }
+
+    /// Lets the scans continue to the end of their topics, whatever memory that takes.
+    pub(super) fn unlimit(&mut self) {
+        self.runs_max = usize::MAX;
+    }
+
+    pub(super) fn acked(&self) -> &Acked {
+        &self.acked
+    }
+
+    /// The source's entries whose copies the remote subscription would deliver, in no order.
+    pub(super) fn deliverable(&self) -> impl Iterator<Item = Range<Place>> {
+        self.copies.sources()
+    }
+
+    pub(super) fn has_local_messages(&self) -> bool {
+        self.oldest_local_ms.is_some()
+    }
+
+    /// Whether the remote subscription would deliver the original of an echo.
+    pub(super) fn delivers_original(&self, echo: Scanned, remote: &Ledgers) -> bool {
+        self.oldest_local_ms.is_some_and(|oldest| oldest <= echo.publish_time_ms)
+            && echo.origin.is_some_and(|at| {
+                remote.next(Place::before(at)) == Some(at)
+                    && !self.acked.contains(at)
+                    && self.copies.source_of(at).is_none()
+            })
     }
 
     /// The source place after the latest copy that the remote subscription is known to have acknowledged.

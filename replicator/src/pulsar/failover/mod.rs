@@ -14,6 +14,8 @@ mod topic;
 
 mod subscriptions;
 
+mod audit;
+
 mod sync;
 
 pub use self::origin::TopicStart;

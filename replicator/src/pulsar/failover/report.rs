@@ -16,9 +16,17 @@ pub struct Synced {
     /// It has also acknowledged the copy before this later place.
     #[serde(default, with = "place_text", skip_serializing_if = "Option::is_none")]
     pub ahead: Option<Place>,
+    /// The entries of the source's backlog that were replicated or passed over, and that the remote
+    /// subscription would not deliver. Those before `ahead` are not among them.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub missing: u64,
     /// Why the latest sync failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
+}
+
+fn is_zero(count: &u64) -> bool {
+    *count == 0
 }
 
 /// What a consumer would miss and receive again if it moved to the remote now. The counts are
@@ -28,7 +36,8 @@ pub struct Synced {
 pub struct Failover {
     /// The subscription's name.
     pub subscription: String,
-    /// Entries of its backlog that are not replicated yet.
+    /// Entries of its backlog that the remote would not deliver, for any reason. It includes those
+    /// that are not replicated yet, and `would_skip`.
     pub would_lose: u64,
     /// Entries that it has acknowledged, and that the remote would deliver.
     pub would_repeat: u64,
@@ -59,11 +68,16 @@ impl Synced {
         };
         let unacked_between =
             |from, to| ledgers.count(from, to).saturating_sub(acked_between(from, to));
+        let passed = self.ahead.max(self.through).unwrap_or(ORIGIN);
+        let would_skip = unacked_between(ORIGIN, passed);
+        let missing = self.missing.min(unacked_between(passed, replicated));
         Failover {
             subscription: name.into(),
-            would_lose: unacked_between(replicated, ledgers.end()),
+            would_lose: would_skip
+                + missing
+                + unacked_between(replicated.max(passed), ledgers.end()),
             would_repeat: acked_between(self.through.unwrap_or(ORIGIN), replicated),
-            would_skip: unacked_between(ORIGIN, self.ahead.max(self.through).unwrap_or(ORIGIN)),
+            would_skip,
             problem: self.problem.clone(),
         }
     }
@@ -112,6 +126,7 @@ mod tests {
         };
         assert_eq!(counts("{}"), [4, 11, 0]);
         assert_eq!(counts(r#"{"through":"3:4"}"#), [4, 6, 0]);
-        assert_eq!(counts(r#"{"through":"3:7","ahead":"7:1","problem":"p"}"#), [4, 3, 3]);
+        assert_eq!(counts(r#"{"through":"3:7","ahead":"7:1","problem":"p"}"#), [7, 3, 3]);
+        assert_eq!(counts(r#"{"through":"3:7","missing":2}"#), [6, 3, 0]);
     }
 }

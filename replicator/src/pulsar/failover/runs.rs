@@ -72,6 +72,23 @@ impl Runs {
         highest
     }
 
+    /// The source place before the message at `remote`, if a run has it.
+    pub(super) fn source_of(&self, remote: Position) -> Option<Place> {
+        let at = Place::before(remote);
+        let (start, run) = self.runs.range(..=at).next_back()?;
+        (at < plus(*start, run.entries)).then(|| plus(run.source, at.entries - start.entries))
+    }
+
+    /// The end of the run with the entry at `remote`, if all its messages are before `consumed`.
+    pub(super) fn end_if_consumed(&self, remote: Position, consumed: Place) -> Option<Place> {
+        let (start, run) = self.runs.range(..=Place::before(remote)).next_back()?;
+        (plus(run.source, run.entries) <= consumed).then(|| plus(*start, run.entries))
+    }
+
+    pub(super) fn sources(&self) -> impl Iterator<Item = Range<Place>> {
+        self.runs.values().map(|run| run.source..plus(run.source, run.entries))
+    }
+
     /// The remote's entries whose messages are before `consumed` at the source.
     pub(super) fn before(&self, consumed: Place) -> impl Iterator<Item = Range<Place>> {
         let ranges = self.runs.iter().map(move |(start, run)| {

@@ -3,19 +3,22 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use georepl_cursor::Place;
+use georepl_cursor::{Place, Position};
 
+use super::acked::Acked;
 use super::origin::TopicStart;
 use super::report::{Failover, Synced};
 use super::topic::{Cursors, Topic};
-use crate::pulsar::source::ORIGIN;
-use crate::pulsar::{PulsarError, PulsarSource};
+use crate::pulsar::source::{Ledgers, ORIGIN};
+use crate::pulsar::{PulsarCursor, PulsarError, PulsarSource};
 
 /// The applications' subscriptions of one partition at the source.
 pub struct Subscriptions {
     topic: Topic,
-    /// By subscription name. Only a cursor with a new name causes a request for the topic's stats.
-    is_durable: BTreeMap<String, bool>,
+    /// Whether each is an application's. Only a cursor with a new name causes a request for the topic's stats.
+    is_wanted: BTreeMap<String, bool>,
+    /// The names of anchors and of Pulsar's replicators start with these.
+    reserved: [String; 2],
     created_ms: u64,
 }
 
@@ -27,13 +30,34 @@ pub struct Positions {
     pub mark_deletes: BTreeMap<String, Place>,
     /// The topic that they belong to.
     pub start: TopicStart,
-    /// The topic's end when they were read.
-    pub(super) end: Place,
+    /// The topic's ledgers when they were read.
+    pub(super) ledgers: Ledgers,
+    /// The subscriptions' cursors.
+    pub(super) acked: BTreeMap<String, Acked>,
+    /// The remote has been sent the entries before this place.
+    pub(super) replicated: Place,
+}
+
+impl Positions {
+    /// Keeps the subscriptions that `is_selected` accepts, and moves none past `replicated`.
+    #[doc(hidden)]
+    pub fn restrict(&mut self, is_selected: impl Fn(&str) -> bool, replicated: Place) {
+        self.mark_deletes.retain(|name, _| is_selected(name));
+        self.acked.retain(|name, _| is_selected(name));
+        self.mark_deletes.values_mut().for_each(|place| *place = replicated.min(*place));
+        self.replicated = replicated;
+    }
+
+    /// Whether any subscription has not acknowledged the entry.
+    pub(crate) fn need(&self, entry: Position) -> bool {
+        self.acked.values().any(|acked| !acked.contains(entry))
+    }
 }
 
 impl From<BTreeMap<String, Place>> for Positions {
     fn from(mark_deletes: BTreeMap<String, Place>) -> Self {
-        Self { mark_deletes, start: TopicStart::default(), end: ORIGIN }
+        let (start, ledgers, acked) = Default::default();
+        Self { mark_deletes, start, ledgers, acked, replicated: ORIGIN }
     }
 }
 
@@ -41,7 +65,8 @@ impl Subscriptions {
     /// Sends no request.
     pub fn of(source: &PulsarSource, topic: &str) -> Self {
         let topic = Topic { cluster: source.cluster.clone(), name: topic.into() };
-        Self { topic, is_durable: BTreeMap::new(), created_ms: 0 }
+        let reserved = [source.anchor_name(""), source.replicator_cursor("")];
+        Self { topic, is_wanted: BTreeMap::new(), reserved, created_ms: 0 }
     }
 
     /// Reads the positions. It leaves out readers, replicators, compaction and georepl itself.
@@ -49,16 +74,32 @@ impl Subscriptions {
     /// # Errors
     /// The admin API is unreachable or rejects the request.
     pub async fn positions(&mut self) -> Result<Positions, PulsarError> {
-        let Cursors { ledgers, mut acked } = self.topic.cursors().await?;
-        acked.retain(|name, _| !is_internal(name));
-        if acked.keys().any(|name| !self.is_durable.contains_key(name)) {
-            (self.is_durable, self.created_ms) = self.topic.subscriptions().await?;
+        self.select(self.topic.cursors().await?).await
+    }
+
+    /// Waits for the cursor's next periodic survey, and takes the positions from its response.
+    #[doc(hidden)]
+    pub async fn surveyed(&mut self, cursor: &PulsarCursor) -> Result<Positions, PulsarError> {
+        let cursors = match cursor.surveys().recv().await {
+            Ok(stats) => self.topic.cursors_in(&stats)?,
+            Err(_) => self.topic.cursors().await?,
+        };
+        self.select(cursors).await
+    }
+
+    async fn select(&mut self, cursors: Cursors) -> Result<Positions, PulsarError> {
+        let Cursors { ledgers, mut acked } = cursors;
+        acked.retain(|name, _| {
+            !INTERNAL.contains(&&**name) && !self.reserved.iter().any(|it| name.starts_with(it))
+        });
+        if acked.keys().any(|name| !self.is_wanted.contains_key(name)) {
+            (self.is_wanted, self.created_ms) = self.topic.subscriptions().await?;
         }
-        let wanted = acked.into_iter().filter(|(name, _)| self.is_durable.get(name) == Some(&true));
-        let mark_deletes = wanted.map(|(name, acked)| (name, acked.mark_delete)).collect();
+        acked.retain(|name, _| self.is_wanted.get(name) == Some(&true));
+        let mark_deletes = acked.iter().map(|(name, it)| (name.clone(), it.mark_delete)).collect();
         let start =
             TopicStart { created_ms: self.created_ms, retained_from: Some(ledgers.start()) };
-        Ok(Positions { mark_deletes, start, end: ledgers.end() })
+        Ok(Positions { mark_deletes, start, ledgers, acked, replicated: ORIGIN })
     }
 
     /// What a failover would cost each of the `synced` subscriptions that still exists. The remote
@@ -85,10 +126,5 @@ impl fmt::Debug for Subscriptions {
     }
 }
 
-/// georepl's own names may have a role as their prefix.
-fn is_internal(name: &str) -> bool {
-    ["pulsar.repl.", "pulsar.dedup", "__compaction", "georepl."]
-        .iter()
-        .any(|it| name.starts_with(it))
-        || ["-georepl.", "georepl-reader-"].iter().any(|it| name.contains(it))
-}
+/// The cursors that a broker creates for itself.
+const INTERNAL: [&str; 2] = ["pulsar.dedup", "__compaction"];

@@ -6,15 +6,18 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use georepl_cursor::Place;
+use georepl_cursor::{Place, Position};
 use georepl_storage::Backoff;
+use tokio::time::Instant;
 
+use super::audit::{self, Audit, Sides};
 use super::machine::{Acks, Machine, Side};
 use super::origin::TopicStart;
 use super::report::Synced;
 use super::subscriptions::Positions;
 use super::topic::{Cursors, Topic};
-use crate::pulsar::source::Ledgers;
+use crate::message::Facts;
+use crate::pulsar::source::{Ledgers, ORIGIN};
 use crate::pulsar::wire::ServerError;
 use crate::pulsar::{PulsarError, PulsarRemote, PulsarSource};
 
@@ -28,6 +31,10 @@ pub struct SubscriptionSync {
     /// The source topic, and the remote's cluster name.
     echoes: Option<(Topic, Arc<str>)>,
     machines: BTreeMap<String, Machine>,
+    runs_max: usize,
+    audits: BTreeMap<String, Audit>,
+    /// The audits get at most a tenth of the time.
+    next_audit: Option<Instant>,
 }
 
 /// Per topic, subscription and side. A run takes about 64 bytes.
@@ -42,13 +49,24 @@ struct Pending {
     consumed: Place,
     acks: Acks,
     attempts: u32,
+    /// The remote's local message that holds the mark-delete position back.
+    blocker: Option<Position>,
 }
 
 impl SubscriptionSync {
     /// For the remote's `topic`, whose copies came from the cluster `sender`.
     pub fn new(remote: &PulsarRemote, topic: &str, sender: &str) -> Self {
         let remote = Topic { cluster: remote.cluster.clone(), name: topic.into() };
-        Self { remote, sender: sender.into(), echoes: None, machines: BTreeMap::new() }
+        let (echoes, machines, audits, next_audit) = Default::default();
+        Self {
+            remote,
+            sender: sender.into(),
+            echoes,
+            machines,
+            runs_max: RUNS_MAX,
+            audits,
+            next_audit,
+        }
     }
 
     /// Also acknowledges the remote's own messages that were consumed in the source's `topic`.
@@ -64,7 +82,24 @@ impl SubscriptionSync {
     /// # Errors
     /// The admin API is unreachable or rejects the request.
     pub async fn create(&self, subscription: &str) -> Result<(), PulsarError> {
-        self.remote.subscribe(subscription).await
+        self.create_all(&[subscription]).await
+    }
+
+    /// As [`create`](Self::create), for several.
+    #[doc(hidden)]
+    pub async fn create_all(&self, subscriptions: &[&str]) -> Result<(), PulsarError> {
+        let existing = self.remote.existing().await?;
+        for name in subscriptions.iter().filter(|name| !existing.contains_key(**name)) {
+            self.remote.subscribe(name).await?;
+        }
+        Ok(())
+    }
+
+    /// Makes the following calls examine the whole backlog, whatever time and memory that takes.
+    #[doc(hidden)]
+    pub fn examine_everything(&mut self) {
+        (self.runs_max, self.next_audit) = (usize::MAX, None);
+        self.machines.values_mut().for_each(Machine::unlimit);
     }
 
     /// Creates missing subscriptions, and acknowledges the messages before their `positions`.
@@ -78,8 +113,12 @@ impl SubscriptionSync {
         let mut pending = BTreeMap::new();
         for (name, &consumed) in names {
             synced.entry(name.clone()).or_default();
-            pending.insert(name.as_str(), Pending { consumed, acks: Acks::default(), attempts: 0 });
+            pending.insert(
+                name.as_str(),
+                Pending { consumed, acks: Acks::default(), attempts: 0, blocker: None },
+            );
         }
+        let mut latest = None;
         while let Some(attempts) = pending.values().map(|it| it.attempts).max() {
             if attempts > 0 {
                 tokio::time::sleep(CONFIRMATION.delay(attempts)).await;
@@ -104,6 +143,37 @@ impl SubscriptionSync {
                     Err(error) => result.problem = Some(error.to_string()),
                 }
             }
+            latest = scanned.ok();
+        }
+        if let Some(ledgers) = latest {
+            Box::pin(self.audit(positions, &ledgers, synced)).await;
+        }
+    }
+
+    /// Reports the backlog that the remote lacks. It needs the source's topic.
+    async fn audit(
+        &mut self,
+        positions: &Positions,
+        ledgers: &Ledgers,
+        synced: &mut BTreeMap<String, Synced>,
+    ) {
+        let Some((source, remote_name)) = &self.echoes else { return };
+        let (start, mut audited) = (Instant::now(), Ok(()));
+        if self.next_audit.is_none_or(|due| due <= start) {
+            let sides = Sides { source, remote: &self.remote, remote_name, ledgers };
+            audited = audit::run(sides, positions, &self.machines, &mut self.audits).await;
+            self.next_audit = audited.is_ok().then(|| start + start.elapsed() * 10);
+        }
+        for (name, result) in synced {
+            let found = self.audits.get(name).and_then(|it| Some((it.missing, it.first?)));
+            result.missing = found.map_or(0, |(missing, _)| missing);
+            let problem = match (&audited, found) {
+                (Err(error), _) => {
+                    Some(format!("cannot compare its backlog with the remote: {error}"))
+                }
+                (_, found) => found.map(|(missing, first)| describe_missing(missing, first)),
+            };
+            result.problem = result.problem.take().or(problem);
         }
     }
 
@@ -119,6 +189,7 @@ impl SubscriptionSync {
             match (acked.remove(name), self.machines.get_mut(name)) {
                 (Some(acked), Some(machine)) => {
                     if machine.on_cursor(acked) {
+                        self.audits.remove(name);
                         tracing::warn!(
                             topic = self.remote.name,
                             subscription = name,
@@ -127,14 +198,15 @@ impl SubscriptionSync {
                     }
                 }
                 (Some(acked), None) => {
-                    let machine = Machine::new(acked, synced[name].through, RUNS_MAX);
+                    let machine = Machine::new(acked, synced[name].through, self.runs_max);
+                    (_, self.next_audit) = (self.audits.remove(name), None);
                     self.machines.insert(name.into(), machine);
                 }
                 (None, _) => drop(self.machines.remove(name)),
             }
         }
         let echoes = self.echoes.as_ref().map(|(topic, name)| {
-            (Side::Source, topic, (&**name, TopicStart::default()), positions.end)
+            (Side::Source, topic, (&**name, TopicStart::default()), positions.ledgers.end())
         });
         let copies = (Side::Remote, &self.remote, (&*self.sender, positions.start), ledgers.end());
         for (side, topic, other, end) in [copies].into_iter().chain(echoes) {
@@ -143,7 +215,7 @@ impl SubscriptionSync {
                 *from < end && (side == Side::Source || ledgers.next(*from).is_some())
             };
             let Some(from) = from.filter(is_new) else { continue };
-            let visit = |entry| {
+            let visit = |entry, _: &Facts<'_>| {
                 self.machines.values_mut().for_each(|it| it.on_entry(side, entry, &ledgers));
                 match self.machines.values().any(|machine| machine.scan_from(side).is_some()) {
                     true => ControlFlow::Continue(()),
@@ -162,6 +234,17 @@ impl SubscriptionSync {
         state: &mut Pending,
         ledgers: &Ledgers,
     ) -> Result<bool, PulsarError> {
+        if let Some(machine) = self.machines.get_mut(name).filter(|_| state.consumed > ORIGIN) {
+            let mut from = ORIGIN;
+            while let Some(entry) = machine.blocker(from, state.consumed, ledgers) {
+                if state.blocker == Some(entry) || !self.remote.is_withheld(entry).await? {
+                    state.blocker = Some(entry);
+                    break;
+                }
+                machine.on_withheld(entry);
+                from = Place::after(entry);
+            }
+        }
         let acks = self.machines.get_mut(name).map(|it| it.decide(state.consumed, ledgers));
         if acks == Some(Acks::default()) {
             return Ok(true);
@@ -174,7 +257,7 @@ impl SubscriptionSync {
             return Err(PulsarError::Unfit(message.into()));
         }
         if is_missing {
-            self.create(name).await?;
+            self.remote.subscribe(name).await?;
         }
         if let Some(last) = acks.through {
             self.remote.ack_through(name, last).await?;
@@ -185,6 +268,14 @@ impl SubscriptionSync {
         state.acks = acks;
         Ok(false)
     }
+}
+
+fn describe_missing(entries: u64, first: Position) -> String {
+    format!(
+        "the remote would not deliver {entries} entries of its backlog, from {first} on; consume \
+         them at the source, or send them with georepl seek --to {first}, which repeats the later \
+         ones; messages of other clusters need --forward, and replicate_to must allow the remote"
+    )
 }
 
 impl fmt::Debug for SubscriptionSync {

@@ -13,15 +13,16 @@ use serde_json::{Value, json};
 use super::acked::Acked;
 use super::machine::Scanned;
 use super::origin::TopicStart;
-use crate::message::Frame;
+use crate::message::{Facts, Frame};
 use crate::partition::partition_of;
-use crate::pulsar::admin::{Admin, topic_path};
+use crate::pulsar::admin::{Admin, Reply, topic_path};
 use crate::pulsar::cluster::Cluster;
+use crate::pulsar::connection::Seat;
 use crate::pulsar::consumer::{EXCLUSIVE, FAILOVER, KEY_SHARED, SHARED, Subscribe};
-use crate::pulsar::error::PulsarError;
+use crate::pulsar::error::{PulsarError, Remedy};
 use crate::pulsar::reader::Reader;
 use crate::pulsar::source::{
-    Internals, Ledgers, id_before, parse_place, place_after, subscription,
+    Content, Internals, Ledgers, RECORD_PROPERTY, id_before, parse_place, place_after, subscription,
 };
 use crate::pulsar::subscription::Subscriber;
 use crate::pulsar::wire::{MessageId, ServerError};
@@ -39,10 +40,21 @@ pub(super) struct Cursors {
 
 impl Topic {
     pub(super) async fn cursors(&self) -> Result<Cursors, PulsarError> {
-        let stats = self.request(Method::GET, "internalStats", Value::Null).await?;
+        self.cursors_in(&self.request(Method::GET, "internalStats", Value::Null).await?)
+    }
+
+    /// The cursors by name. A partition that no client has used has none.
+    pub(super) async fn existing(&self) -> Result<BTreeMap<String, Acked>, PulsarError> {
+        match self.exchange(Method::GET, "internalStats", Value::Null).await? {
+            Reply { status: StatusCode::NOT_FOUND, .. } => Ok(BTreeMap::new()),
+            reply => Ok(self.cursors_in(&reply.ok()?)?.acked),
+        }
+    }
+
+    pub(super) fn cursors_in(&self, stats: &Value) -> Result<Cursors, PulsarError> {
         let incomplete =
             || PulsarError::Unfit(format!("{} has incomplete internal stats", self.name));
-        let ledgers = Internals::parse(&stats).ok_or_else(incomplete)?.ledgers;
+        let ledgers = Internals::parse(stats).ok_or_else(incomplete)?.ledgers;
         let cursors = stats["cursors"].as_object().into_iter().flatten();
         let acked = cursors.filter_map(|(name, cursor)| {
             let name = percent_decode_str(&name.replace('+', " ")).decode_utf8_lossy().into_owned();
@@ -51,20 +63,40 @@ impl Topic {
         Ok(Cursors { ledgers, acked: acked.collect() })
     }
 
-    /// The subscriptions, whether each is durable, and the topic's creation time in Unix milliseconds.
+    /// The subscriptions, whether each is durable and no anchor, and the topic's creation time in Unix milliseconds.
     pub(super) async fn subscriptions(&self) -> Result<(BTreeMap<String, bool>, u64), PulsarError> {
         let stats =
             self.request(Method::GET, "stats?subscriptionBacklogSize=false", Value::Null).await?;
         let all = stats["subscriptions"].as_object().into_iter().flatten();
-        let all =
-            all.map(|(name, it)| (name.clone(), it["isDurable"] == true || it["durable"] == true));
+        let all = all.map(|(name, it)| {
+            let is_anchor = it["subscriptionProperties"][RECORD_PROPERTY].is_string();
+            (name.clone(), !is_anchor && (it["isDurable"] == true || it["durable"] == true))
+        });
         Ok((all.collect(), stats["topicCreationTimeStamp"].as_u64().unwrap_or(0)))
     }
 
-    /// Creates a subscription at the earliest entry, unless it exists.
+    /// Creates a missing subscription at the earliest entry.
     pub(super) async fn subscribe(&self, name: &str) -> Result<(), PulsarError> {
+        match self.attach(name).await {
+            Ok(seat) => return seat.leave().await,
+            Err(error) if error.remedy() == Remedy::Reconnect && !is_refusal(&error) => {
+                return Err(error);
+            }
+            Err(_) => {}
+        }
+        // The admin API creates it at the end and then moves it, and leaves it there if that fails.
         let earliest = json!({ "ledgerId": -1, "entryId": -1 });
-        self.request(Method::PUT, &resource_of(name), earliest).await.map(drop)
+        let created = self.request(Method::PUT, &resource_of(name), earliest).await;
+        if created.is_err() {
+            // It does not delete a subscription that has a consumer.
+            let _ = self.request(Method::DELETE, &resource_of(name), Value::Null).await;
+        }
+        created.map(drop)
+    }
+
+    pub(super) async fn is_withheld(&self, at: Position) -> Result<bool, PulsarError> {
+        let reply = self.exchange(Method::GET, &Content::resource(at), Value::Null).await?;
+        Ok(Content::of(reply)? == Content::Withheld)
     }
 
     /// Starts a cumulative acknowledgement. Unlike a reset, an expiry never moves a subscription
@@ -82,20 +114,27 @@ impl Topic {
         name: &str,
         entries: &[Position],
     ) -> Result<(), PulsarError> {
-        let broker = self.cluster.broker(&self.cluster.service, &self.name).await?;
-        let mut types = [SHARED, FAILOVER, KEY_SHARED].into_iter();
-        let seat = loop {
-            let sub_type = types.next().unwrap_or(EXCLUSIVE);
-            let subscribe = Subscribe { sub_type, ..Subscribe::durable(&self.name, name) };
-            match subscribe.send(&broker, Arc::default()).await {
-                Err(error) if error.is(ServerError::NotAllowedError) && sub_type != EXCLUSIVE => {}
-                seat => break seat?,
-            }
-        };
+        let seat = self.attach(name).await?;
         for entries in entries.chunks(ACKS_PER_COMMAND) {
             seat.ack_each(&Vec::from_iter(entries.iter().map(|at| id_before(Place::after(*at)))));
         }
         seat.leave().await
+    }
+
+    /// Connects a consumer that receives nothing.
+    async fn attach(&self, name: &str) -> Result<Seat, PulsarError> {
+        let broker = self.cluster.broker(&self.cluster.service, &self.name).await?;
+        let mut types = [SHARED, FAILOVER, KEY_SHARED].into_iter();
+        loop {
+            let sub_type = types.next().unwrap_or(EXCLUSIVE);
+            let creates_topic = partition_of(&self.name).is_some();
+            let subscribe =
+                Subscribe { sub_type, creates_topic, ..Subscribe::durable(&self.name, name) };
+            match subscribe.send(&broker, Arc::default()).await {
+                Err(error) if error.is(ServerError::NotAllowedError) && sub_type != EXCLUSIVE => {}
+                seat => return seat,
+            }
+        }
     }
 
     /// Visits the entries between two places. `other` is the cluster whose positions are wanted.
@@ -103,7 +142,7 @@ impl Topic {
         &self,
         (from, to): (Place, Place),
         other: (&str, TopicStart),
-        mut visit: impl FnMut(Scanned) -> ControlFlow<()>,
+        mut visit: impl FnMut(Scanned, &Facts<'_>) -> ControlFlow<()>,
     ) -> Result<(), PulsarError> {
         let _turn = self.cluster.scans.acquire().await;
         let broker = self.cluster.broker(&self.cluster.service, &self.name).await?;
@@ -112,9 +151,11 @@ impl Topic {
         loop {
             let entries = reader.read().await?;
             let is_last = entries.last().is_none_or(|(id, _)| place_after(*id) >= to);
-            let wanted = entries.into_iter().take_while(|(id, _)| place_after(*id) <= to);
-            let mut scanned = wanted.filter_map(|(id, entry)| parse_entry(id, entry, other));
-            if scanned.try_for_each(&mut visit).is_break() || is_last {
+            let mut wanted = entries.into_iter().take_while(|(id, _)| place_after(*id) <= to);
+            let visit = |(id, entry)| {
+                visit_entry(id, entry, other, &mut visit).unwrap_or(ControlFlow::Continue(()))
+            };
+            if wanted.try_for_each(visit).is_break() || is_last {
                 return reader.close().await;
             }
         }
@@ -127,13 +168,27 @@ impl Topic {
         resource: &str,
         body: Value,
     ) -> Result<Value, PulsarError> {
-        let _turn = self.cluster.openings.acquire().await;
-        let path = format!("persistent/{}/{resource}", topic_path(&self.name)?);
-        let (is_change, body) =
-            (method != Method::GET, if body.is_null() { String::new() } else { body.to_string() });
-        let reply = Box::pin(Admin::of(&self.cluster.config)?.request(method, &path, body)).await?;
+        let is_change = method != Method::GET;
+        let reply = self.exchange(method, resource, body).await?;
         if is_change && reply.status == StatusCode::CONFLICT { Ok(Value::Null) } else { reply.ok() }
     }
+
+    async fn exchange(
+        &self,
+        method: Method,
+        resource: &str,
+        body: Value,
+    ) -> Result<Reply, PulsarError> {
+        let _turn = self.cluster.openings.acquire().await;
+        let path = format!("persistent/{}/{resource}", topic_path(&self.name)?);
+        let body = if body.is_null() { String::new() } else { body.to_string() };
+        Admin::of(&self.cluster.config)?.request(method, &path, body).await
+    }
+}
+
+/// Whether a policy keeps a consumer from creating the subscription.
+fn is_refusal(error: &PulsarError) -> bool {
+    error.is(ServerError::SubscriptionNotFound) || error.is_consumer_limit()
 }
 
 /// The admin API decodes a subscription's name twice.
@@ -141,14 +196,16 @@ fn resource_of(name: &str) -> String {
     subscription(&utf8_percent_encode(name, NON_ALPHANUMERIC).to_string())
 }
 
-fn parse_entry(id: MessageId, entry: Bytes, (other, start): (&str, TopicStart)) -> Option<Scanned> {
+fn visit_entry(
+    id: MessageId,
+    entry: Bytes,
+    (other, start): (&str, TopicStart),
+    visit: impl FnOnce(Scanned, &Facts<'_>) -> ControlFlow<()>,
+) -> Option<ControlFlow<()>> {
     let frame = Frame::parse(entry).ok()?;
     let facts = frame.facts().ok()?;
-    Some(Scanned {
-        at: place_after(id).entry_before()?,
-        origin: start.origin(&facts, other),
-        publish_time_ms: facts.publish_time(),
-    })
+    let (at, origin) = (place_after(id).entry_before()?, start.origin(&facts, other));
+    Some(visit(Scanned { at, origin, publish_time_ms: facts.publish_time() }, &facts))
 }
 
 /// Pulsar prints the individual acknowledgements as `[(3:1..3:5],(4:-1..4:2]]`.

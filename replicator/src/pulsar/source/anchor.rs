@@ -15,6 +15,8 @@ use super::record::{Record, Stamp};
 use super::rest::{Internals, id_before};
 use crate::pulsar::connection::{Heard, Seat};
 use crate::pulsar::consumer::Subscribe;
+use crate::pulsar::error::one_line;
+use crate::pulsar::wire::{Command, ServerError};
 
 /// A standby may win the anchor after each eviction.
 const EVICTIONS_MAX: usize = 8;
@@ -67,10 +69,27 @@ impl Anchor {
     ) -> Result<(Self, Option<Stamp>), CursorError> {
         let (name, mailbox) = (source.anchor_name(remote), Arc::new(Mailbox::new()));
         let (connection, mut erased) = (source.connection(topic).await?, None);
+        let mut subscribe = Subscribe::durable(topic, &name);
         for _ in 0..EVICTIONS_MAX {
-            let subscribed =
-                Subscribe::durable(topic, &name).send(&connection, mailbox.clone()).await;
-            match subscribed.map_err(CursorError::from) {
+            let subscribed = match subscribe.send(&connection, mailbox.clone()).await {
+                Err(error) if error.is(ServerError::SubscriptionNotFound) => {
+                    source.create_subscription(topic, &name).await?;
+                    continue;
+                }
+                // The broker checks its limit first.
+                Err(error)
+                    if error.is_consumer_limit() && source.is_owned(topic, &name).await? =>
+                {
+                    Err(CursorError::Standby(String::new()))
+                }
+                subscribed => subscribed.map_err(CursorError::from),
+            };
+            let mut news = Vec::new();
+            mailbox.take_into(&mut news);
+            if let Some(heard) = news.first() {
+                return Err(closed(heard));
+            }
+            match subscribed {
                 Ok(seat) => {
                     return Ok((Self { source, topic: topic.into(), name, seat, mailbox }, erased));
                 }
@@ -80,7 +99,12 @@ impl Anchor {
                     source.reset(topic, &name, cursor.mark_delete).await?;
                 }
                 Err(CursorError::Standby(_)) => break,
-                Err(CursorError::NotFound(_)) => return Err(source.no_such_topic(topic)),
+                Err(CursorError::NotFound(_)) => {
+                    if subscribe.creates_topic || !source.is_partition(topic).await? {
+                        return Err(source.no_such_topic(topic));
+                    }
+                    subscribe.creates_topic = true;
+                }
                 Err(error) => return Err(error),
             }
         }
@@ -109,6 +133,7 @@ impl Anchor {
                 None => (Record { expired, ..self.new_record(begin, &internals).await? }, true),
             };
             if let Some(Stamp { place: from, .. }) = remembered {
+                self.source.refuse_migrated().await?;
                 record.gap = Some(Gap { kind: GapKind::AnchorLost, from, to: record.floor() });
             }
             return Ok(Loaded { record, stored, internals, is_stamped, expired });
@@ -138,7 +163,7 @@ impl Anchor {
                         "{topic} has no subscription {name} to start at; choose another start"
                     )));
                 };
-                cursor.mark_delete
+                cursor.mark_delete.max(ledgers.start())
             }
         };
         let (place, history_end) = start_at(place, internals);
@@ -196,16 +221,54 @@ impl Anchor {
     }
 }
 
+/// Why the broker has ended a consumer.
+pub(super) fn closed(heard: &Heard) -> CursorError {
+    match heard {
+        Heard::Ended(error) => (**error).clone().into(),
+        Heard::Other(command) if let Command::TopicMigrated(to) = &**command => {
+            migrated(to.broker_service_url.as_deref().or(to.broker_service_url_tls.as_deref()))
+        }
+        _ => CursorError::Unavailable(
+            "the source broker closed the consumer: the topic was unloaded or deleted, or an \
+             operator changed the subscription"
+                .into(),
+        ),
+    }
+}
+
+fn migrated(url: Option<&str>) -> CursorError {
+    CursorError::Refused(format!(
+        "the topic has moved to {} in a blue-green migration; replicate from that cluster",
+        one_line(url.unwrap_or("another cluster"))
+    ))
+}
+
 /// The place and the end of the compacted history, for a start at `wanted`.
 pub(super) fn start_at(wanted: Place, internals: &Internals) -> (Place, Option<Place>) {
     let (start, end) = (internals.ledgers.start(), internals.ledgers.end());
-    if wanted == ORIGIN && internals.is_compacted {
-        return (ORIGIN, Some(start));
+    if (wanted == ORIGIN || wanted < start) && internals.is_compacted {
+        return (wanted, Some(start));
     }
     (wanted.clamp(start, end), None)
 }
 
 impl PulsarSource {
+    /// A cluster that has migrated deletes each drained subscription, which looks like a lost anchor.
+    pub(super) async fn refuse_migrated(&self) -> Result<(), CursorError> {
+        let state = self.get(&format!("clusters/{}/migrate", self.name)).await.unwrap_or_default();
+        let url = &state["migratedClusterUrl"];
+        match state["migrated"] == true {
+            true => Err(migrated(
+                url["brokerServiceUrl"].as_str().or_else(|| url["brokerServiceUrlTls"].as_str()),
+            )),
+            false => Ok(()),
+        }
+    }
+
+    async fn is_owned(&self, topic: &str, anchor: &str) -> Result<bool, CursorError> {
+        Ok(self.subscriptions(topic).await?.get(anchor).is_some_and(|it| it.consumer.is_some()))
+    }
+
     /// The place before the first entry that was published at or after `time`.
     ///
     /// # Errors

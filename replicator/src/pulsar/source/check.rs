@@ -2,17 +2,20 @@
 
 use std::time::Duration;
 
+use hyper::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::PulsarSource;
-use super::error::CursorError;
+use super::error::{CursorError, NEEDS_EXCLUSIVE};
 use super::rest::not_shown;
-use crate::pulsar::PulsarRemote;
-use crate::pulsar::admin::Admin;
+use crate::pulsar::admin::{Admin, Reply};
 use crate::pulsar::check::{Finding, Grade};
-use crate::pulsar::subscription::READER;
-use crate::pulsar::wire::MessageId;
+use crate::pulsar::cluster::Cluster;
+use crate::pulsar::error::one_line;
+use crate::pulsar::subscription::{READER, Subscriber};
+use crate::pulsar::wire::{MessageId, ServerError};
+use crate::pulsar::{PulsarError, PulsarRemote, Reader};
 
 /// The result of one check. It serializes like a [`Finding`], and has more aspects.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,28 +51,15 @@ impl PulsarSource {
     /// Checks the permissions and the policies of a topic or a partition. It creates nothing.
     pub async fn check(&self, topic: &str) -> Vec<Checked> {
         let checked = |aspect, outcome| Checked::new(Some(topic), aspect, outcome);
-        let readable = async {
-            self.inspect(topic).await?;
-            let reader = self.reader(topic, MessageId::LATEST).await?;
-            let is_shown = self.subscriptions(topic).await?.keys().any(|it| it.contains(READER));
-            reader.close().await?;
-            Ok::<_, CursorError>(is_shown)
-        };
-        let readable = Box::pin(readable).await;
-        if readable == Ok(false) {
-            return vec![checked("source-access", (Grade::Failed, not_shown(READER).to_string()))];
-        }
-        if let Err(error) = readable {
-            let remedy = if matches!(error, CursorError::Refused(_)) {
-                "; grant the role consume"
-            } else {
-                ""
-            };
+        if let Err(error) = Box::pin(self.rehearse(topic)).await {
+            let is_denied = matches!(&error, CursorError::Refused(why) if !why.contains("; "));
+            let remedy = if is_denied { "; grant the role consume" } else { "" };
             return vec![checked("source-access", (Grade::Failed, format!("{error}{remedy}")))];
         }
         let mut findings =
             vec![checked("source-access", ok("the role can read the topic and its stats"))];
-        let policies: [(_, _, Judge); 4] = [
+        let policies: [(_, _, Judge); 5] = [
+            ("source-entry-filters", "entryFilters", filters),
             ("source-ttl", "messageTTL", ttl),
             ("source-backlog-quota", "backlogQuotaMap", quota),
             ("source-subscription-expiry", "subscriptionExpirationTime", expiry),
@@ -88,6 +78,44 @@ impl PulsarSource {
             findings.push(checked(aspect, value.map_or_else(unknown, |value| judge(&value))));
         }
         findings
+    }
+
+    /// Checks the source's name, where the role may read it.
+    #[doc(hidden)]
+    pub async fn check_name(&self, remote: Option<&str>) -> Vec<Checked> {
+        let failed =
+            self.verify_name(remote).await.err().map(|error| (Grade::Failed, error.to_string()));
+        failed.map(|outcome| Checked::new(None, "source-name", outcome)).into_iter().collect()
+    }
+
+    /// Connects as many consumers as a replication does, and of the same type.
+    async fn rehearse(&self, topic: &str) -> Result<(), CursorError> {
+        let is_running = self.inspect(topic).await?.anchors.values().any(|it| it.owner.is_some());
+        let connection = self.connection(topic).await?;
+        let mut subscriber = Subscriber::new(&self.cluster, &connection, topic).await?;
+        let mut readers = Vec::new();
+        for _ in 0..if is_running { 1 } else { 2 } {
+            match Reader::open(&mut subscriber, MessageId::LATEST).await {
+                Ok(reader) => readers.push(reader),
+                // An unused partition, or a replication has the consumers that it needs.
+                Err(error)
+                    if error.is(ServerError::TopicNotFound)
+                        || (is_running && error.is_consumer_limit()) =>
+                {
+                    return Ok(());
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+        let is_shown = self.subscriptions(topic).await?.contains_key(&subscriber.name);
+        for reader in readers {
+            reader.close().await?;
+        }
+        match (is_shown, subscriber.is_exclusive()) {
+            (false, _) => Err(not_shown(READER)),
+            (_, false) => Err(CursorError::Refused(NEEDS_EXCLUSIVE.into())),
+            _ => Ok(()),
+        }
     }
 }
 
@@ -110,10 +138,87 @@ impl PulsarRemote {
         });
         Checked::new(Some(topic), "inactive-topics", outcome)
     }
+
+    /// Checks whether the remote keeps the copies that no subscription needs.
+    #[doc(hidden)]
+    pub async fn check_retention(&self, topic: &str) -> Checked {
+        let policy = async { Admin::of(&self.cluster.config)?.policy(topic, "retention").await };
+        let outcome = policy.await.map_or_else(unknown, |policy| {
+            match policy["retentionTimeInMinutes"].as_i64().unwrap_or(0) {
+                0 => warning(
+                    "the remote has no retention, so it deletes the copies that no subscription needs; \
+                     set one for the namespace".into(),
+                ),
+                ..0 => ok("the remote retains messages without a time limit"),
+                minutes => ok(&format!("the remote retains messages for {minutes} min")),
+            }
+        });
+        Checked::new(Some(topic), "retention", outcome)
+    }
+
+    /// Checks whether the role may create the topic with so many partitions, or raise its count.
+    #[doc(hidden)]
+    pub async fn check_creation(&self, topic: &str, partitions: u32) -> Checked {
+        // Pulsar asks for a tenant administrator for both.
+        let path = format!("{}/autoTopicCreation", namespace_path(topic));
+        let reply = async {
+            Admin::of(&self.cluster.config)?.request(Method::GET, &path, String::new()).await
+        };
+        let outcome = match reply.await {
+            Ok(reply) if reply.is_denied() && partitions == 0 => warning(
+                "the role may not create the topic, so the broker must create it automatically"
+                    .into(),
+            ),
+            Ok(reply) if reply.is_denied() => (
+                Grade::Failed,
+                format!(
+                    "the role may not create topics; create it with {partitions} partitions, or make the role an administrator of the tenant"
+                ),
+            ),
+            reply => match reply.and_then(Reply::ok) {
+                Ok(_) => ok("georepl creates the missing topic or partitions"),
+                Err(error) => (Grade::Failed, format!("cannot create the topic: {error}")),
+            },
+        };
+        Checked::new(Some(topic), "partitions", outcome)
+    }
+
+    /// Compares the rules by which the two clusters accept a new schema.
+    #[doc(hidden)]
+    pub async fn check_compatibility(&self, topic: &str, source: (&PulsarSource, &str)) -> Checked {
+        let strategy = async |cluster: &Cluster, topic| {
+            let policy =
+                Admin::of(&cluster.config)?.policy(topic, "schemaCompatibilityStrategy").await?;
+            // The brokers' default.
+            Ok::<_, PulsarError>(
+                policy.as_str().filter(|it| *it != "UNDEFINED").unwrap_or("FULL").to_owned(),
+            )
+        };
+        let both =
+            tokio::try_join!(strategy(&source.0.cluster, source.1), strategy(&self.cluster, topic));
+        let outcome = both.map_or_else(unknown, |(here, there)| match here == there || there == "ALWAYS_COMPATIBLE" {
+            true => ok(&format!("the remote's compatibility strategy is {there}")),
+            false => warning(format!(
+                "the compatibility strategy is {here} at the source and {there} at the remote, which may \
+                 reject a version; give both the same"
+            )),
+        });
+        Checked::new(Some(topic), "schema", outcome)
+    }
 }
 
 fn namespace_path(topic: &str) -> String {
     format!("namespaces/{}", topic.split('/').skip(2).take(2).collect::<Vec<_>>().join("/"))
+}
+
+fn filters(policy: &Value) -> Outcome {
+    match policy["entryFilterNames"].as_str().filter(|names| !names.is_empty()) {
+        Some(names) => warning(format!(
+            "replication stops at a message that the filters {} keep from georepl's reader",
+            one_line(names)
+        )),
+        None => ok("no entry filter"),
+    }
 }
 
 fn ttl(seconds: &Value) -> Outcome {

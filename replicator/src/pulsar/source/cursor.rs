@@ -11,15 +11,14 @@ use georepl_cursor::{
     MarkDeleteRefused, Offset, Place, Position, Progress, ReadLimits, ReadOutcome, ReadRefused,
     ReadSink, ReadStart, Rewound, StartAt,
 };
-use georepl_storage::{EntryId, LedgerId, Mailbox};
-use tokio::sync::Mutex;
+use georepl_storage::{LedgerId, Mailbox};
+use tokio::sync::{Mutex, broadcast};
 use tokio::time::sleep_until;
 
 use super::PulsarSource;
 use super::error::CursorError;
 use super::ledgers::ORIGIN;
-use super::machine::Gap;
-use super::rest::place_after;
+use super::machine::{Gap, GapKind};
 use super::session::{Move, Session, Shared};
 use crate::message::{Frame, unix_time_ms};
 use crate::pulsar::connection::Heard;
@@ -68,6 +67,23 @@ impl PulsarCursor {
         blocked.ok().and_then(|status| status.gap).expect("only a gap blocks")
     }
 
+    /// Waits until the first entry that an open transaction has been hiding for about 10 s differs
+    /// from `known`. Cancel-safe.
+    #[doc(hidden)]
+    pub async fn hidden_other_than(&self, known: Option<Position>) -> Option<Position> {
+        let mut status = self.shared.status.subscribe();
+        status
+            .wait_for(|status| status.hidden != known)
+            .await
+            .expect("`self` owns the sender")
+            .hidden
+    }
+
+    /// The topic's `internalStats` at each periodic survey.
+    pub(crate) fn surveys(&self) -> broadcast::Receiver<Arc<serde_json::Value>> {
+        self.shared.surveys.subscribe()
+    }
+
     /// Waits until the cursor is closed, and returns the cause. Cancel-safe.
     pub async fn closed(&self) -> CursorError {
         let mut status = self.shared.status.subscribe();
@@ -87,6 +103,15 @@ impl PulsarCursor {
     /// [`CursorError`]; the cursor is then closed.
     pub async fn confirm(&self, has_copies: bool) -> Result<(), CursorError> {
         self.change(|_| {}, move |session| session.confirm(has_copies).boxed()).await
+    }
+
+    /// Records a [`GapKind::Omitted`] between `from` and the current place.
+    #[doc(hidden)]
+    pub async fn report_omitted(&self, from: Place) -> Result<(), CursorError> {
+        let gap = Gap { kind: GapKind::Omitted, from, to: self.place() };
+        tracing::warn!(topic = &*self.topic, "{gap}");
+        super::gaps_found(true).increment(1);
+        self.change(|session| session.record.add_gap(gap), |session| session.store().boxed()).await
     }
 
     /// The notes that are stored with the anchor.
@@ -287,16 +312,7 @@ impl LogSource for PulsarCursor {
     }
 
     async fn last_position(&self) -> Result<Option<Position>, SourceError> {
-        async fn last(session: &mut Session) -> Result<Option<Position>, CursorError> {
-            let (last, _) = session.anchor.seat.positions().await?;
-            // The compacted history counts as one position, just before the first ledger.
-            let history = session.record.history_end.filter(|_| session.reads_history());
-            let history = history.and_then(|end| end.ledger.get().checked_sub(1));
-            let history = history.map(|id| Position::new(LedgerId(id), EntryId(u32::MAX.into())));
-            session.awaited = place_after(last).entry_before().max(history);
-            Ok(session.awaited)
-        }
-        Ok(self.change(|_| {}, |session| last(session).boxed()).await?)
+        Ok(self.change(|_| {}, |session| session.await_end().boxed()).await?)
     }
 
     fn backlog(&self) -> u64 {

@@ -1,7 +1,12 @@
 //! Why an operation on a Pulsar source failed.
 
+use hyper::StatusCode;
+
 use crate::pulsar::error::{PulsarError, Remedy};
 use crate::pulsar::wire::ServerError;
+
+pub(super) const NEEDS_EXCLUSIVE: &str = "the topic allows no Exclusive subscription, which georepl \
+    needs to elect one owner; add Exclusive to its subscriptionTypesEnabled";
 
 /// Why an operation on a [`PulsarSource`](super::PulsarSource) failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -21,6 +26,21 @@ pub enum CursorError {
     Refused(String),
 }
 
+impl CursorError {
+    /// For a request that the admin API has refused.
+    pub(super) fn of_response(status: StatusCode, path: &str, error: &PulsarError) -> Self {
+        let message = format!("source cluster: {error} (/admin/v2/{path})");
+        match status {
+            StatusCode::NOT_FOUND => Self::NotFound(message),
+            StatusCode::CONFLICT
+            | StatusCode::PRECONDITION_FAILED
+            | StatusCode::TOO_MANY_REQUESTS => Self::Unavailable(message),
+            _ if status.is_server_error() => Self::Unavailable(message),
+            _ => Self::Refused(message),
+        }
+    }
+}
+
 impl From<PulsarError> for CursorError {
     fn from(error: PulsarError) -> Self {
         let message = format!("source cluster: {error}");
@@ -28,6 +48,13 @@ impl From<PulsarError> for CursorError {
             _ if error.is(ServerError::TopicNotFound) => Self::NotFound(message),
             _ if error.is(ServerError::SubscriptionNotFound) => Self::Refused(format!(
                 "{message}; allow the automatic creation of subscriptions in the namespace"
+            )),
+            _ if error.is(ServerError::NotAllowedError) && message.contains("sub type") => {
+                Self::Refused(NEEDS_EXCLUSIVE.into())
+            }
+            _ if error.is_consumer_limit() => Self::Refused(format!(
+                "{message}; georepl needs two consumers per topic and remote, so raise \
+                 maxConsumersPerTopic or maxSameAddressConsumersPerTopic"
             )),
             _ if error.is(ServerError::ConsumerBusy) => Self::Standby(message),
             _ if error.is(ServerError::MetadataError) => Self::Unavailable(message),

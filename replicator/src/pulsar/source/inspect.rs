@@ -51,10 +51,15 @@ impl PulsarSource {
     /// # Errors
     /// [`CursorError`].
     pub async fn inspect(&self, topic: &str) -> Result<TopicState, CursorError> {
-        let subscriptions = self.subscriptions(topic).await.map_err(|error| match error {
-            CursorError::NotFound(_) => self.no_such_topic(topic),
-            error => error,
-        })?;
+        self.refuse_scalable(topic)?;
+        let subscriptions = match self.subscriptions(topic).await {
+            Err(CursorError::NotFound(_)) if self.is_partition(topic).await? => {
+                let (ledgers, anchors) = Default::default();
+                return Ok(TopicState { ledgers, entries: 0, bytes: 0, anchors });
+            }
+            Err(CursorError::NotFound(_)) => return Err(self.no_such_topic(topic)),
+            subscriptions => subscriptions?,
+        };
         let (internals, prefix) = (self.internals(topic).await?, self.anchor_name(""));
         let mut anchors = BTreeMap::new();
         for (name, subscription) in subscriptions {

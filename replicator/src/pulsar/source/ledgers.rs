@@ -27,6 +27,11 @@ impl Ledgers {
         self.0.last().copied().unwrap_or(ORIGIN)
     }
 
+    /// The last listed entry.
+    pub(super) fn last(&self) -> Option<Position> {
+        self.0.iter().rev().find_map(|end| end.entry_before())
+    }
+
     /// Whether no entry after `place` was trimmed.
     pub fn retains(&self, place: Place) -> bool {
         !self.0.is_empty() && place >= self.start()

@@ -1,15 +1,17 @@
 //! Decides whether a Pulsar reader has missed entries. It does no I/O.
 //!
-//! A broker withholds markers and aborted messages, so entry IDs have legitimate holes. TTL, an
-//! administrator and trimming also move a reader, and the broker does not say so. The machine holds
-//! back each entry after a hole until the hole is explained:
+//! A broker withholds markers and aborted messages, so entry IDs have legitimate holes. Entry
+//! filters, lost ledgers, TTL, an administrator and trimming make holes too, and the broker does not
+//! say so. The machine holds back each entry after a hole until every entry in the hole is explained.
+//! If the hole crosses ledgers, a [`Survey`] must first show that our ledger is still listed.
 //!
-//! | Hole | Evidence | Result |
-//! |---|---|---|
-//! | Crosses ledgers | A [`Survey`] still lists our ledger | Nothing was trimmed; see the next rows |
-//! | Any | The reader's mark-delete is not past our place | The broker withheld the entries |
-//! | Any | The next entry is a marker or is aborted | Advance by one entry |
-//! | Any | The next entry is neither | Open a new reader at our place |
+//! | The next entry | Result |
+//! |---|---|
+//! | Is a marker or is aborted | Advance by one entry |
+//! | Is [excusable](Inspection::Excusable), and nothing has moved the reader | Advance by one entry |
+//! | Is anything else | Open a new reader at our place |
+//! | Is unreadable, and several readers have passed it | [`GapKind::Unreadable`] |
+//! | Is deliverable, and several readers have passed it | [`Step::Undelivered`] |
 //!
 //! No entry reveals a hole at the end of the topic, so the driver also [probes](Machine::probe) it.
 //!
@@ -27,6 +29,7 @@
 //! Invariant: every deliverable entry before [`Machine::place`] was delivered, or lies in a
 //! reported [`Gap`].
 
+use std::cmp::max_by_key;
 use std::collections::VecDeque;
 use std::fmt;
 
@@ -34,6 +37,9 @@ use georepl_cursor::{Place, Position};
 use serde::{Deserialize, Serialize};
 
 use super::ledgers::Ledgers;
+
+/// So many readers in a row are not all moved past the same entry by chance.
+const MISSES_MAX: u8 = 4;
 
 /// Entries that Pulsar deleted, or may have deleted, before they were replicated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -58,18 +64,32 @@ pub enum GapKind {
     Deleted,
     /// The topic was replicated before, but its anchor is gone.
     AnchorLost,
+    /// The source lists the entries, but cannot read them and has skipped them.
+    Unreadable,
+    /// A backup has passed over entries that were not meant for it. Replication continues.
+    Omitted,
 }
 
 impl Gap {
     /// Whether replication waits until an operator accepts the gap.
     pub fn blocks(&self) -> bool {
-        self.kind != GapKind::Possible
+        !matches!(self.kind, GapKind::Possible | GapKind::Omitted)
     }
 
-    /// One gap that covers both.
+    /// Whether accepting the gap at `place` has to skip entries that the source still lists.
+    #[doc(hidden)]
+    pub fn starts_at(&self, place: Place) -> bool {
+        self.kind == GapKind::Unreadable && (self.from..self.to).contains(&place)
+    }
+
+    /// One gap that covers both. A gap of listed entries stays exact, because accepting it skips them.
     pub(super) fn join(self, other: Self) -> Self {
+        if let Some(exact) = [other, self].into_iter().find(|it| it.kind == GapKind::Unreadable) {
+            return exact;
+        }
         Self {
-            kind: self.kind.max(other.kind),
+            kind: max_by_key(self, other, |it| (it.blocks(), it.kind != GapKind::Omitted, it.kind))
+                .kind,
             from: self.from.min(other.from),
             to: self.to.max(other.to),
         }
@@ -95,6 +115,17 @@ impl fmt::Display for Gap {
                 f,
                 "gap: the topic was replicated before, but it was recreated or georepl's \
                  subscription was deleted; entries before {ledger}:{entry} may be missing at the remote"
+            ),
+            GapKind::Omitted => write!(
+                f,
+                "gap: the backup lacks entries after {from} and before {ledger}:{entry} that came from \
+                 other clusters, or whose replicate_to does not name it; a new backup with --forward \
+                 includes the former"
+            ),
+            GapKind::Unreadable => write!(
+                f,
+                "gap: the source has lost the entries after {from} and before {ledger}:{entry}, and \
+                 its broker skips them (autoSkipNonRecoverableData)"
             ),
         }
     }
@@ -131,6 +162,23 @@ pub enum Step<E> {
     Reopen,
     /// Store this gap before a later place is stored.
     Report(Gap),
+    /// Stop, because the broker keeps this ordinary entry from our readers.
+    Undelivered(Position),
+}
+
+/// What the admin API says about an entry that the reader has not received.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Inspection {
+    /// It is a marker, or is aborted.
+    Withheld,
+    /// The broker may withhold it, but cannot confirm that. The operator has accepted entry filters,
+    /// or an old broker does not report the outcome of the entry's transaction.
+    Excusable,
+    /// It is an ordinary message.
+    Deliverable,
+    /// The broker cannot read it, or any later entry up to this one.
+    Unreadable(Position),
 }
 
 /// What the machine needs to know.
@@ -158,6 +206,8 @@ pub struct Machine<E> {
     known: Option<Position>,
     mode: Mode,
     unreported: Option<Gap>,
+    /// The last entry that a reader has passed, and how many readers have.
+    missed: Option<(Position, u8)>,
     reader: Reader<E>,
 }
 
@@ -174,8 +224,9 @@ enum Mode {
     Reading,
     /// It looks for withheld entries at the end of the topic.
     Probing,
-    /// The next entry is deliverable, but has not arrived. The reader may have been moved past it.
-    Overdue,
+    /// The next entry has not arrived. The reader may have been moved past it.
+    Overdue(Position, Inspection),
+    Undelivered(Position),
     /// Our ledger is trimmed, and only expiry can have caused a gap.
     InDoubt,
     Blocked,
@@ -189,8 +240,10 @@ struct Reader<E> {
     retained: Option<Position>,
     /// The reader was not moved before it received this held entry.
     unmoved: Option<Position>,
-    /// Its mark-delete position is past our place, so the next hole needs inspection.
-    is_moved: bool,
+    /// Its read position in the latest periodic survey.
+    read: Option<Place>,
+    /// It had read up to this entry at an earlier survey, so that cannot be in flight any more.
+    suspect: Option<Position>,
     is_obsolete: bool,
     last_delivered: Option<Position>,
 }
@@ -201,7 +254,8 @@ impl<E> Default for Reader<E> {
             held: VecDeque::new(),
             retained: None,
             unmoved: None,
-            is_moved: false,
+            read: None,
+            suspect: None,
             is_obsolete: false,
             last_delivered: None,
         }
@@ -219,6 +273,7 @@ impl<E> Machine<E> {
             known: next,
             mode: Mode::Reading,
             unreported: None,
+            missed: None,
             reader: Reader::default(),
         }
     }
@@ -277,6 +332,32 @@ impl<E> Machine<E> {
         }
     }
 
+    /// Takes the reader's read position from a periodic survey, before [`Machine::probe`]. What the
+    /// broker had sent by the previous one must have been received.
+    #[doc(hidden)]
+    pub fn reader_has_read(&mut self, read: Place) {
+        self.reader.read = Some(read);
+    }
+
+    /// The entries in the holes before the held entries, which the machine will ask about.
+    pub(super) fn holes(&self) -> impl Iterator<Item = Position> {
+        let held = self.reader.held.iter().map(|(position, _)| *position);
+        let starts = [self.place].into_iter().chain(held.clone().map(Place::after));
+        starts.zip(held).flat_map(move |(from, next)| {
+            let first = self.entry_at(from, Some(next));
+            std::iter::successors(first, move |it| self.entry_at(Place::after(*it), Some(next)))
+                .take_while(move |entry| *entry < next)
+        })
+    }
+
+    /// The first entry after `place`. It need not be listed yet if its ledger has a `later` one.
+    fn entry_at(&self, place: Place, later: Option<Position>) -> Option<Position> {
+        match later.filter(|later| later.ledger == place.ledger) {
+            Some(_) => Place { entries: place.entries + 1, ..place }.entry_before(),
+            None => self.ledgers.next(place).filter(|_| self.ledgers.retains(place)),
+        }
+    }
+
     /// The next step, until `None`.
     pub fn poll(&mut self) -> Option<Step<E>> {
         if let Some(gap) = self.unreported.take() {
@@ -284,7 +365,8 @@ impl<E> Machine<E> {
         }
         match self.mode {
             Mode::Blocked => return None,
-            Mode::Overdue => return Some(Step::Ask(Question::MarkDelete)),
+            Mode::Undelivered(entry) => return Some(Step::Undelivered(entry)),
+            Mode::Overdue(..) => return Some(Step::Ask(Question::MarkDelete)),
             Mode::InDoubt => return Some(Step::Ask(Question::Expiry)),
             Mode::Reading | Mode::Probing if self.reader.is_obsolete => return Some(self.reopen()),
             Mode::Reading | Mode::Probing => {}
@@ -296,27 +378,22 @@ impl<E> Machine<E> {
         if let Some(history) = self.history {
             return self.poll_history(history, next);
         }
-        let is_listed = self.ledgers.retains(self.place);
-        if is_listed {
+        if self.ledgers.retains(self.place) {
             self.place = self.ledgers.advance(self.place, 0);
         }
-        let inspect = self.ledgers.next(self.place).filter(|_| is_listed).map(Question::IsWithheld);
-        let Some(next) = self.first_held() else {
+        let next = self.first_held();
+        let inspect = self.entry_at(self.place, next).map(Question::IsWithheld);
+        let Some(next) = next else {
             let inspect = inspect.filter(|_| self.mode == Mode::Probing);
             self.mode = if inspect.is_some() { Mode::Probing } else { Mode::Reading };
             return inspect.map(Step::Ask);
         };
-        let Reader { retained, unmoved, is_moved, .. } = self.reader;
         let question = if Place::before(next) == self.place {
             return self.deliver();
-        } else if next.ledger != self.place.ledger && retained < Some(next) {
+        } else if next.ledger != self.place.ledger && self.reader.retained < Some(next) {
             Question::Survey
-        } else if unmoved >= Some(next) {
-            return self.deliver();
-        } else if is_moved {
-            inspect.unwrap_or(Question::Survey)
         } else {
-            Question::MarkDelete
+            inspect.unwrap_or(Question::Survey)
         };
         Some(Step::Ask(question))
     }
@@ -356,24 +433,67 @@ impl<E> Machine<E> {
 
     /// Answers [`Question::MarkDelete`].
     pub fn reader_is_at(&mut self, mark_delete: Place) {
-        if self.mode == Mode::Overdue {
-            (self.mode, self.reader.is_obsolete) = (Mode::Reading, mark_delete > self.place);
-        } else if mark_delete <= self.place {
-            self.reader.unmoved = self.reader.held.back().map(|(position, _)| *position);
-        } else {
-            self.reader.is_moved = true;
+        let Mode::Overdue(entry, found) = self.mode else { return };
+        self.mode = Mode::Reading;
+        if mark_delete > self.place {
+            self.miss(entry, found, 1);
+        } else if let Some((last, _)) = self.reader.held.back() {
+            self.reader.unmoved = Some(*last);
+            self.examined(entry, found);
+        } else if self.reader.read > Some(self.place) {
+            match self.reader.suspect >= Some(entry) {
+                true => self.miss(entry, found, MISSES_MAX),
+                false => {
+                    self.reader.suspect = self.reader.read.take().and_then(Place::entry_before)
+                }
+            }
         }
     }
 
     /// Answers [`Question::IsWithheld`]. An entry that cannot be read is not withheld.
     pub fn inspected(&mut self, entry: Position, is_withheld: bool) {
-        if is_withheld {
-            self.place = Place::after(entry);
-        } else if self.reader.held.is_empty() {
-            self.mode = Mode::Overdue;
-        } else {
-            (self.mode, self.reader.is_obsolete) = (Mode::Reading, true);
+        self.examined(
+            entry,
+            if is_withheld { Inspection::Withheld } else { Inspection::Deliverable },
+        );
+    }
+
+    /// Answers [`Question::IsWithheld`] in more detail.
+    #[doc(hidden)]
+    pub fn examined(&mut self, entry: Position, found: Inspection) {
+        match found {
+            Inspection::Withheld => self.place = Place::after(entry),
+            Inspection::Excusable if self.reader.unmoved > Some(entry) => {
+                self.place = Place::after(entry);
+            }
+            _ if found == Inspection::Excusable || self.reader.held.is_empty() => {
+                self.mode = Mode::Overdue(entry, found);
+            }
+            _ => self.miss(entry, found, 1),
         }
+    }
+
+    /// The reader has passed the entry without receiving it.
+    fn miss(&mut self, entry: Position, found: Inspection, weight: u8) {
+        let earlier = self.missed.filter(|(missed, _)| *missed == entry).map_or(0, |it| it.1);
+        let misses = MISSES_MAX.min(earlier + weight);
+        self.missed = Some((entry, misses));
+        self.mode = match found {
+            _ if misses < MISSES_MAX => {
+                self.reader.is_obsolete = true;
+                Mode::Reading
+            }
+            Inspection::Withheld | Inspection::Excusable => {
+                self.place = Place::after(entry);
+                Mode::Probing
+            }
+            Inspection::Deliverable => Mode::Undelivered(entry),
+            Inspection::Unreadable(last) => {
+                let (from, to) = (self.place, Place::after(last));
+                self.unreported = Some(Gap { kind: GapKind::Unreadable, from, to });
+                Mode::Blocked
+            }
+        };
     }
 
     fn poll_history(&mut self, history: History, next: Option<Position>) -> Option<Step<E>> {
@@ -404,7 +524,7 @@ impl<E> Machine<E> {
     fn deliver(&mut self) -> Option<Step<E>> {
         let (position, entry) = self.reader.held.pop_front()?;
         (self.place, self.mode) = (Place::after(position), Mode::Reading);
-        (self.reader.last_delivered, self.reader.is_moved) = (Some(position), false);
+        self.reader.last_delivered = Some(position);
         Some(Step::Deliver(position, entry))
     }
 

@@ -9,6 +9,7 @@
 //!
 //! TTL, backlog eviction and administrators move both without notice. The [`Machine`] finds that out.
 
+mod compacted;
 mod error;
 mod ledgers;
 mod machine;
@@ -17,6 +18,9 @@ mod queue;
 mod record;
 
 mod anchor;
+mod holes;
+mod listing;
+mod pace;
 mod rest;
 
 mod check;
@@ -24,9 +28,10 @@ mod cursor;
 mod inspect;
 mod session;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -34,32 +39,37 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use georepl_cursor::{Place, Position};
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
+use tokio::sync::{OnceCell, Semaphore};
 
 use self::anchor::Anchor;
 pub use self::anchor::Begin;
 pub use self::check::Checked;
 pub use self::cursor::PulsarCursor;
 pub use self::error::CursorError;
+pub(super) use self::holes::Content;
 pub use self::inspect::{AnchorState, TopicState};
 pub use self::ledgers::Ledgers;
 pub(super) use self::ledgers::ORIGIN;
+#[doc(hidden)]
+pub use self::machine::Inspection;
 pub use self::machine::{Gap, GapKind, Machine, Question, Step, Survey};
+pub(super) use self::record::PROPERTY as RECORD_PROPERTY;
 use self::record::Stamp;
 pub(super) use self::rest::{Internals, id_before, parse_place, place_after, subscription};
 use self::session::{Session, without_broker_metadata};
 use super::cluster::{Cluster, partitions};
 use super::config::PulsarConfig;
 use super::connection::Connection;
-use super::error::PulsarError;
+use super::error::{PulsarError, one_line};
 use super::options::PulsarOptions;
-use super::producer::schema_at;
 use super::reader::Reader;
+use super::schemas::{latest_version, schema_at};
 use super::subscription::Subscriber;
-use super::wire::MessageId;
+use super::wire::{MessageId, ServerError};
 use crate::schema::{Schema, SchemaError, SchemaSource};
 use crate::verify::{Item, Scan, Stored};
 
+const FILTERED: &str = "georepl_source_filtered_total";
 const CONCURRENT_REQUESTS: usize = 16;
 const SURVEY_INTERVAL_MIN: Duration = Duration::from_secs(5);
 /// Limits the surveys of all topics together to about 50 per second.
@@ -76,6 +86,14 @@ pub struct PulsarSource {
     open_cursors: Arc<()>,
     /// The last position that this process had in each anchor.
     anchors: Mutex<HashMap<AnchorKey, Stamp>>,
+    /// By namespace and topic, as of the last listing.
+    partition_counts: Mutex<HashMap<String, BTreeMap<String, u32>>>,
+    /// As of the last listings.
+    scalable: Mutex<BTreeSet<String>>,
+    /// The messages that entry filters have withheld.
+    filtered: AtomicU64,
+    /// The name that the cluster reports. `None` if the role may not ask.
+    own_name: OnceCell<Option<String>>,
 }
 
 /// The topic and the subscription.
@@ -103,6 +121,7 @@ impl PulsarSource {
     /// [`PulsarError::Config`], also without [`PulsarConfig::cluster`] or [`PulsarConfig::admin_url`].
     pub fn new(config: PulsarConfig, options: PulsarOptions) -> Result<Arc<Self>, PulsarError> {
         [true, false].into_iter().for_each(|is_certain| gaps_found(is_certain).increment(0));
+        metrics::counter!(FILTERED).increment(0);
         let (Some(name), Some(_)) = (config.cluster.clone(), &config.admin_url) else {
             return Err(PulsarError::Config(
                 "a Pulsar source needs its admin API and its cluster name, as in \
@@ -117,6 +136,10 @@ impl PulsarSource {
             prefetch: Arc::new(Semaphore::new(prefetch::POOL_BYTES)),
             open_cursors: Arc::default(),
             anchors: Mutex::default(),
+            partition_counts: Mutex::default(),
+            scalable: Mutex::default(),
+            filtered: AtomicU64::new(0),
+            own_name: OnceCell::new(),
         }))
     }
 
@@ -147,7 +170,7 @@ impl PulsarSource {
     }
 
     /// Takes ownership of a remote's anchor in a topic or a partition, and creates the anchor if
-    /// needed. It never creates the topic.
+    /// needed. It never creates a topic, only an unused partition of one.
     ///
     /// # Errors
     /// [`CursorError::Standby`] while another process owns the anchor, or another [`CursorError`].
@@ -160,6 +183,8 @@ impl PulsarSource {
         let key = (topic.to_owned(), self.anchor_name(remote));
         let remembered = self.anchors.lock().get(&key).copied();
         let open = async {
+            self.refuse_scalable(topic)?;
+            self.verify_name(Some(remote)).await?;
             let (anchor, erased) =
                 Anchor::connect(self.clone(), topic, remote, options.evict).await?;
             let loaded = anchor.load(&options.start, remembered, erased).await?;
@@ -179,35 +204,6 @@ impl PulsarSource {
         Ok(())
     }
 
-    /// The tenants. It needs a superuser.
-    ///
-    /// # Errors
-    /// [`CursorError`].
-    pub async fn tenants(&self) -> Result<Vec<String>, CursorError> {
-        self.names("tenants").await
-    }
-
-    /// A tenant's namespaces, as `tenant/namespace`. It needs an administrator of the tenant.
-    ///
-    /// # Errors
-    /// [`CursorError`].
-    pub async fn namespaces(&self, tenant: &str) -> Result<Vec<String>, CursorError> {
-        let mut namespaces = self.names(&format!("namespaces/{tenant}")).await?;
-        namespaces.retain(|namespace| namespace != "pulsar/system");
-        Ok(namespaces)
-    }
-
-    /// The persistent topics and partitions of `tenant/namespace`, without system topics.
-    ///
-    /// # Errors
-    /// [`CursorError`].
-    pub async fn topics(&self, namespace: &str) -> Result<Vec<String>, CursorError> {
-        let mut topics =
-            self.names(&format!("namespaces/{namespace}/topics?mode=PERSISTENT")).await?;
-        topics.retain(|topic| !is_system_topic(topic));
-        Ok(topics)
-    }
-
     /// A topic's partition count, or 0 if it is not partitioned. `None` if it does not exist.
     ///
     /// # Errors
@@ -221,7 +217,14 @@ impl PulsarSource {
     /// # Errors
     /// [`PulsarError`].
     pub async fn scan(&self, topic: &str) -> Result<(Scan<Stored>, Option<Position>), PulsarError> {
-        let reader = self.reader(topic, MessageId::NONE).await?;
+        let reader = match self.reader(topic, MessageId::NONE).await {
+            Err(error)
+                if error.is(ServerError::TopicNotFound) && self.is_partition(topic).await? =>
+            {
+                return Ok((futures::stream::empty().boxed(), None));
+            }
+            reader => reader?,
+        };
         let end = place_after(reader.end()).entry_before();
         let strip = |item| match item {
             Item::Entry((position, entry)) => {
@@ -265,6 +268,36 @@ impl PulsarSource {
         SURVEY_INTERVAL_MIN.max(SURVEY_INTERVAL_PER_CURSOR * cursors)
     }
 
+    /// Fails if the cluster has another name, unless that is the remote's, which needs an alias.
+    pub(super) async fn verify_name(&self, remote: Option<&str>) -> Result<(), CursorError> {
+        if self.cluster.options.trust_name {
+            return Ok(());
+        }
+        let ask = async || match self.get("brokers/configuration/runtime").await {
+            Ok(settings) => Ok(settings["clusterName"].as_str().map(one_line)),
+            Err(error @ CursorError::Unavailable(_)) => Err(error),
+            Err(_) => Ok(None),
+        };
+        match self.own_name.get_or_try_init(ask).await?.as_deref() {
+            Some(name) if name != &*self.name && Some(name) != remote => {
+                Err(CursorError::Refused(format!(
+                    "the source's cluster name is {name}, not {}; check its admin=URL and end its \
+                     address with #{name}, or add trust-name=true to keep the other name in the copies",
+                    self.name
+                )))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn count_filtered(&self, topic: &str, entry: Position) {
+        metrics::counter!(FILTERED).increment(1);
+        let total = self.filtered.fetch_add(1, Ordering::Relaxed) + 1;
+        if total.is_power_of_two() {
+            tracing::warn!(topic, %entry, total, "entries were not replicated: an entry filter withheld them");
+        }
+    }
+
     fn remember(&self, topic: &str, anchor: &str, stamp: Stamp) {
         self.anchors.lock().insert((topic.to_owned(), anchor.to_owned()), stamp);
     }
@@ -283,17 +316,21 @@ impl SchemaSource for PulsarSource {
             |error: PulsarError| SchemaError { topic: topic.into(), reason: error.to_string() };
         Box::pin(schema).await.map_err(failed)
     }
+
+    async fn latest_version(&self, topic: &str) -> Result<Option<u64>, SchemaError> {
+        let latest = async { latest_version(&*self.connection(topic).await?, topic).await };
+        let failed =
+            |error: PulsarError| SchemaError { topic: topic.into(), reason: error.to_string() };
+        Box::pin(latest).await.map_err(failed)
+    }
+
+    fn deletes_versions(&self) -> bool {
+        true
+    }
 }
 
 impl fmt::Debug for PulsarSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("PulsarSource").field("name", &self.name).finish_non_exhaustive()
     }
-}
-
-fn is_system_topic(topic: &str) -> bool {
-    let own = crate::partition::root(topic).rsplit('/').next().unwrap_or_default();
-    own == "__change_events"
-        || own.starts_with("__transaction_")
-        || own.ends_with("__transaction_pending_ack")
 }

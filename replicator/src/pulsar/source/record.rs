@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::machine::{Gap, GapKind, Machine};
 
 /// The subscription property that holds the record.
-pub(super) const PROPERTY: &str = "georepl";
+pub(crate) const PROPERTY: &str = "georepl";
 const VERSION: u32 = 1;
 
 #[derive(Clone, Debug, PartialEq, Eq)]

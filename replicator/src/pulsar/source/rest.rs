@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use georepl_cursor::{Place, Position};
 use georepl_storage::LedgerId;
-use hyper::{Method, StatusCode};
+use hyper::Method;
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde_json::{Value, json};
 
@@ -14,7 +14,7 @@ use super::error::CursorError;
 use super::ledgers::{Ledgers, ORIGIN};
 use super::machine::Survey;
 use super::record::{PROPERTY, Record, Stamp};
-use crate::message::unix_time_ms;
+use crate::message::{Frame, unix_time_ms};
 use crate::partition::root;
 use crate::pulsar::admin::{Admin, Reply, topic_path};
 use crate::pulsar::wire::MessageId;
@@ -29,11 +29,15 @@ pub(crate) struct Internals {
     pub(super) cursors: BTreeMap<String, Cursor>,
     pub(super) bytes: u64,
     pub(super) is_compacted: bool,
+    /// The size of the response, which other subscriptions' acknowledgements can inflate.
+    pub(super) response_bytes: usize,
 }
 
 #[derive(Clone, Copy)]
 pub(super) struct Cursor {
     pub(super) mark_delete: Place,
+    /// The place after the last entry that it has read.
+    pub(super) read: Option<Place>,
     pub(super) stamp: Option<Stamp>,
 }
 
@@ -80,7 +84,8 @@ impl Internals {
             let mark_delete = parse_place(&cursor["markDeletePosition"])?;
             let stamp = Stamp::read(|key| cursor["properties"][key].as_u64());
             let name = percent_decode_str(name).decode_utf8_lossy().into_owned();
-            Some((name, Cursor { mark_delete, stamp }))
+            let next = parse_place(&cursor["readPosition"]).and_then(Place::entry_before);
+            Some((name, Cursor { mark_delete, read: next.map(Place::before), stamp }))
         });
         Some(Self {
             ledgers: Ledgers::new(ends),
@@ -88,6 +93,7 @@ impl Internals {
             cursors: cursors.collect(),
             bytes: stats["totalSize"].as_u64().unwrap_or(0),
             is_compacted: stats["compactedLedger"]["entries"].as_i64() > Some(0),
+            response_bytes: 0,
         })
     }
 
@@ -137,9 +143,20 @@ impl Subscription {
 
 impl PulsarSource {
     pub(super) async fn internals(&self, topic: &str) -> Result<Internals, CursorError> {
-        let stats = self.get(&topic_resource(topic, "internalStats")?).await?;
+        Ok(self.internal_stats(topic).await?.0)
+    }
+
+    /// Also returns the response.
+    pub(super) async fn internal_stats(
+        &self,
+        topic: &str,
+    ) -> Result<(Internals, Value), CursorError> {
+        let path = topic_resource(topic, "internalStats")?;
+        let reply = self.request(Method::GET, &path, Value::Null).await?;
+        let (status, response_bytes) = (reply.status, reply.bytes);
+        let stats = reply.ok().map_err(|error| CursorError::of_response(status, &path, &error))?;
         let invalid = || CursorError::Unavailable(format!("{topic} has incomplete internal stats"));
-        Internals::parse(&stats).ok_or_else(invalid)
+        Ok((Internals { response_bytes, ..Internals::parse(&stats).ok_or_else(invalid)? }, stats))
     }
 
     pub(super) async fn subscriptions(
@@ -193,6 +210,19 @@ impl PulsarSource {
         self.call(Method::POST, &path, next).await.map(drop)
     }
 
+    /// For a namespace that allows no automatic subscriptions. The broker creates it at the topic's
+    /// end and then moves it, so the caller must check where it is.
+    pub(super) async fn create_subscription(
+        &self,
+        topic: &str,
+        name: &str,
+    ) -> Result<(), CursorError> {
+        let earliest = json!({ "ledgerId": -1, "entryId": -1 });
+        self.call(Method::PUT, &topic_resource(topic, &subscription(name))?, earliest)
+            .await
+            .map(drop)
+    }
+
     pub(super) async fn unsubscribe(&self, topic: &str, name: &str) -> Result<(), CursorError> {
         let path = topic_resource(topic, &subscription(name))?;
         self.call(Method::DELETE, &path, Value::Null).await.map(drop)
@@ -202,25 +232,41 @@ impl PulsarSource {
     pub(super) async fn place_at(&self, topic: &str, unix_ms: u64) -> Result<Place, CursorError> {
         let id = self.get(&topic_resource(topic, &format!("messageid/{unix_ms}"))?).await?;
         let [ledger_id, entry] = ["ledgerId", "entryId"].map(|key| id[key].as_i64().unwrap_or(-1));
-        Ok(place_after(MessageId { ledger_id, entry_id: entry - 1 }))
+        let answer = place_after(MessageId { ledger_id, entry_id: entry - 1 });
+        let Internals { ledgers, is_compacted, .. } = self.internals(topic).await?;
+        // On a compacted topic the broker finds only the entries that have survived compaction.
+        let candidates = if is_compacted { ledgers.count(ORIGIN, answer) } else { 0 };
+        let (mut low, mut high) = (0, candidates);
+        while low < high {
+            let middle = low + (high - low) / 2;
+            let entry = self.first_entry(topic, ledgers.advance(ledgers.start(), middle)).await?;
+            let time = entry.and_then(|(_, entry)| Frame::parse(entry).ok()?.timestamp_ms());
+            match time.is_some_and(|time| time < unix_ms) {
+                true => low = middle + 1,
+                false => high = middle,
+            }
+        }
+        Ok(if low < candidates { ledgers.advance(ledgers.start(), low) } else { answer })
     }
 
-    /// Whether the entry is a marker or belongs to an aborted transaction.
-    pub(super) async fn is_withheld(&self, topic: &str, at: Position) -> Result<bool, CursorError> {
-        let entry = format!("ledger/{}/entry/{}", at.ledger.get(), at.entry.get());
-        let Reply { headers, .. } =
-            self.request(Method::GET, &topic_resource(topic, &entry)?, Value::Null).await?;
-        Ok(headers.contains_key("x-pulsar-marker-type")
-            || headers.get("x-pulsar-txn-aborted").is_some_and(|value| value == "true"))
-    }
-
-    /// The message TTL that applies to the topic. `None` if it is off.
+    /// The age from which the broker drops a backlog and keeps the ack properties: by the TTL, or by
+    /// a `message_age` quota. `None` if it has neither.
     pub(super) async fn ttl(&self, topic: &str) -> Result<Option<Duration>, CursorError> {
-        let seconds = match self.policy(topic, "messageTTL").await {
+        let policies = tokio::try_join!(
+            self.policy(topic, "messageTTL"),
+            self.policy(topic, "backlogQuotaMap")
+        );
+        let (ttl, quotas) = match policies {
             Err(CursorError::Refused(_)) => return Ok(Some(ASSUMED_TTL)),
-            policy => policy?.as_u64(),
+            policies => policies?,
         };
-        Ok(seconds.filter(|seconds| *seconds > 0).map(Duration::from_secs))
+        let quota =
+            Some(&quotas["message_age"]).filter(|it| it["policy"] == "consumer_backlog_eviction");
+        let positive = |seconds: &Value| seconds.as_u64().filter(|seconds| *seconds > 0);
+        // The broker evicts down to 90 % of the limit.
+        let evicted =
+            quota.and_then(|it| positive(&it["limitTime"])).map(|it| it - it.div_ceil(10));
+        Ok(positive(&ttl).into_iter().chain(evicted).min().map(Duration::from_secs))
     }
 
     /// A topic policy, or the namespace's or the broker's if the topic has none.
@@ -259,23 +305,18 @@ impl PulsarSource {
     async fn call(&self, method: Method, path: &str, body: Value) -> Result<Value, CursorError> {
         let reply = self.request(method, path, body).await?;
         let status = reply.status;
-        reply.ok().map_err(|error| {
-            let message = format!("source cluster: {error} (/admin/v2/{path})");
-            match status {
-                StatusCode::NOT_FOUND => CursorError::NotFound(message),
-                StatusCode::CONFLICT
-                | StatusCode::PRECONDITION_FAILED
-                | StatusCode::TOO_MANY_REQUESTS => CursorError::Unavailable(message),
-                _ if status.is_server_error() => CursorError::Unavailable(message),
-                _ => CursorError::Refused(message),
-            }
-        })
+        reply.ok().map_err(|error| CursorError::of_response(status, path, &error))
     }
 
-    async fn request(&self, method: Method, path: &str, body: Value) -> Result<Reply, CursorError> {
+    pub(super) async fn request(
+        &self,
+        method: Method,
+        path: &str,
+        body: Value,
+    ) -> Result<Reply, CursorError> {
         let _turn = self.requests.acquire().await;
         let body = if body.is_null() { String::new() } else { body.to_string() };
-        Ok(Box::pin(Admin::of(&self.cluster.config)?.request(method, path, body)).await?)
+        Ok(Admin::of(&self.cluster.config)?.request(method, path, body).await?)
     }
 }
 

@@ -5,30 +5,36 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use georepl_cursor::{Place, Position, ReadOutcome};
+use georepl_storage::{EntryId, LedgerId};
 use parking_lot::Mutex;
-use tokio::sync::{Notify, watch};
+use serde_json::Value;
+use tokio::sync::{Notify, broadcast, watch};
 use tokio::time::Instant;
 
-use super::PulsarSource;
-use super::anchor::{Anchor, Loaded, start_at};
+use super::anchor::{Anchor, Loaded, closed, start_at};
+use super::compacted::without_compacted_out;
 use super::error::CursorError;
+use super::holes::{Content, Holes};
 use super::ledgers::ORIGIN;
 use super::machine::{Gap, GapKind, Machine, Question, Step};
+use super::pace::Pace;
 use super::prefetch::Prefetch;
 use super::queue::Queue;
 use super::record::{Record, Stamp, new_epoch};
 use super::rest::{Internals, id_before, place_after};
 use crate::message::{Frame, unix_time_ms};
 use crate::pulsar::connection::{Heard, Seat};
-use crate::pulsar::subscription::Subscriber;
+use crate::pulsar::subscription::{READER, Subscriber};
 use crate::pulsar::wire::MessageId;
 
 /// A broker stores about one ack per second at once, and the others up to a minute later.
 const ACK_INTERVAL: Duration = Duration::from_secs(1);
 /// The record is rewritten at most once in so many surveys.
 const SURVEYS_PER_CHECKPOINT: u32 = 6;
-/// New readers in a row that may miss the same entry.
-const REOPENINGS_MAX: u32 = 5;
+/// After so many periodic surveys, an open transaction is reported.
+const TRANSACTION_SURVEYS: u32 = 3;
+/// After so many, an unreadable entry is. A bookie can restart in that time.
+const UNREADABLE_SURVEYS: u32 = 12;
 
 /// What a session shares with its cursor.
 pub(super) struct Shared {
@@ -36,6 +42,8 @@ pub(super) struct Shared {
     /// The queue has changed.
     pub(super) wake: Notify,
     pub(super) status: watch::Sender<Status>,
+    /// The responses of the periodic surveys.
+    pub(super) surveys: broadcast::Sender<Arc<Value>>,
 }
 
 #[derive(Clone, Default)]
@@ -43,6 +51,8 @@ pub(super) struct Status {
     pub(super) gap: Option<Gap>,
     /// A gap blocks, and every entry before it is acknowledged.
     pub(super) is_blocked: bool,
+    /// An open transaction has been hiding this entry and all later ones for some time.
+    pub(super) hidden: Option<Position>,
     pub(super) closed: Option<CursorError>,
 }
 
@@ -58,8 +68,13 @@ pub(super) struct Session {
     /// The end of the topic at a time. When that end is acknowledged, we were caught up then.
     milestone: Option<(Place, u64)>,
     /// A caller waits until this entry is acknowledged, although it may be withheld.
-    pub(super) awaited: Option<Position>,
-    reopenings: u32,
+    awaited: Option<Position>,
+    /// The broker delivers nothing between this place and the awaited entry, so that needs a probe.
+    probe_at: Option<Place>,
+    holes: Holes,
+    /// The entry that has not arrived, and at how many periodic surveys it was missing.
+    overdue: Option<(Position, u32)>,
+    pace: Pace,
     surveys: u32,
     next_survey: Instant,
     next_ack: Instant,
@@ -68,6 +83,7 @@ pub(super) struct Session {
 
 struct Reader {
     seat: Seat,
+    name: String,
     prefetch: Prefetch,
 }
 
@@ -85,9 +101,14 @@ impl Session {
         let status = watch::Sender::new(Status { gap: record.gap, ..Status::default() });
         let mut session = Self {
             _counted: anchor.source.open_cursors.clone(),
-            next_survey: next_survey(&anchor.source),
+            next_survey: Instant::now() + Pace::default().interval(anchor.source.survey_interval()),
             anchor,
-            shared: Arc::new(Shared { queue, wake: Notify::new(), status }),
+            shared: Arc::new(Shared {
+                queue,
+                wake: Notify::new(),
+                status,
+                surveys: broadcast::Sender::new(1),
+            }),
             machine: record.machine(),
             record,
             stored,
@@ -95,7 +116,10 @@ impl Session {
             reader: None,
             milestone: None,
             awaited: None,
-            reopenings: 0,
+            probe_at: None,
+            holes: Holes::default(),
+            overdue: None,
+            pace: Pace::default(),
             surveys: 0,
             next_ack: Instant::now(),
         };
@@ -122,6 +146,9 @@ impl Session {
         }
         self.advance().await?;
         self.regulate().await?;
+        if self.probe_at.take_if(|at| *at <= self.shared.queue.lock().place()).is_some() {
+            Box::pin(self.probe()).await?;
+        }
         if self.next_survey <= Instant::now() {
             news.shrink_to_fit();
             Box::pin(self.review()).await?;
@@ -167,6 +194,9 @@ impl Session {
                 };
                 (next.ok_or_else(unknown)?, record.history_end)
             }
+            Move::Skip(0) if let Some(gap) = record.gap.filter(|gap| gap.starts_at(from)) => {
+                (gap.to, None)
+            }
             Move::Skip(count) => (ledgers.advance(from.max(ledgers.start()), count), None),
         };
         if record.place < from {
@@ -185,14 +215,15 @@ impl Session {
 
     /// Records what the remote has said about a new anchor.
     pub(super) async fn confirm(&mut self, has_copies: bool) -> Result<(), CursorError> {
-        self.record.is_new = false;
         if has_copies {
+            self.anchor.source.refuse_migrated().await?;
             self.record.add_gap(Gap {
                 kind: GapKind::AnchorLost,
                 from: ORIGIN,
                 to: self.record.floor(),
             });
         }
+        self.record.is_new = false;
         self.store().await
     }
 
@@ -205,8 +236,18 @@ impl Session {
         self.anchor.seat.close().await.map_err(Into::into)
     }
 
-    pub(super) fn reads_history(&self) -> bool {
-        self.machine.reads_history()
+    /// The last confirmed entry. A reader may never get it, or only after a transaction has ended.
+    pub(super) async fn await_end(&mut self) -> Result<Option<Position>, CursorError> {
+        let (visible, _) = self.anchor.seat.positions().await?;
+        self.survey().await?;
+        // The compacted history counts as one position, just before the first ledger.
+        let history = self.record.history_end.filter(|_| self.machine.reads_history());
+        let history = history.and_then(|end| end.ledger.get().checked_sub(1));
+        let history = history.map(|id| Position::new(LedgerId(id), EntryId(u32::MAX.into())));
+        let visible = place_after(visible).entry_before().max(history);
+        self.awaited = visible.max(self.machine.ledgers().last());
+        self.probe_at = (visible < self.awaited).then(|| visible.map_or(ORIGIN, Place::after));
+        Ok(self.awaited)
     }
 
     /// Updates the record from the queue, and returns its stamp.
@@ -237,22 +278,20 @@ impl Session {
     fn hear(&mut self, heard: Heard) -> Result<(), CursorError> {
         match (heard, &mut self.reader) {
             (Heard::Message(id, entry), Some(reader)) => {
-                let entry = without_broker_metadata(entry);
+                let mut entry = without_broker_metadata(entry);
                 let messages =
                     Frame::parse(entry.clone()).and_then(|it| Ok(it.facts()?.messages()));
                 reader.prefetch.received(messages.unwrap_or(1), entry.len());
+                if self.machine.reads_history() {
+                    entry = without_compacted_out(entry);
+                }
                 if let Some(position) = place_after(id).entry_before() {
                     self.machine.received(position, entry);
                 }
                 Ok(())
             }
             (Heard::Message(..) | Heard::Receipt(_), _) => Ok(()),
-            (Heard::Ended(error), _) => Err((*error).into()),
-            (Heard::Other(_), _) => Err(CursorError::Unavailable(
-                "the source broker closed the consumer: the topic was unloaded or deleted, or an \
-                 operator changed the subscription"
-                    .into(),
-            )),
+            (heard, _) => Err(closed(&heard)),
         }
     }
 
@@ -264,7 +303,6 @@ impl Session {
             match step {
                 Some(Step::Deliver(position, entry)) => {
                     entries.push((position, entry));
-                    self.reopenings = 0;
                     continue;
                 }
                 Some(Step::Report(gap)) => {
@@ -285,7 +323,14 @@ impl Session {
             }
             match step {
                 Some(Step::Ask(question)) => Box::pin(self.answer(question)).await?,
-                Some(_) => self.reopen()?,
+                Some(Step::Undelivered(entry)) => {
+                    return Err(CursorError::Refused(format!(
+                        "the source broker keeps the message {entry} from georepl's reader; let its \
+                         entry filters accept subscriptions that contain {READER}, or add \
+                         accept-filtered=true to the source's address to do without such messages"
+                    )));
+                }
+                Some(_) => self.close_reader(),
                 None => return Ok(()),
             }
         }
@@ -313,31 +358,20 @@ impl Session {
         false
     }
 
-    fn reopen(&mut self) -> Result<(), CursorError> {
-        self.reopenings += u32::from(self.reader.is_some());
-        self.close_reader();
-        match self.machine.ledgers().next(self.machine.place()) {
-            Some(entry) if self.reopenings > REOPENINGS_MAX => Err(CursorError::Refused(format!(
-                "the source broker does not deliver entry {entry}, which is neither a marker nor \
-                 aborted; check its entry filters, or skip the entry with georepl skip"
-            ))),
-            _ => Ok(()),
-        }
-    }
-
     async fn answer(&mut self, question: Question) -> Result<(), CursorError> {
         let Anchor { source, topic, name, .. } = &self.anchor;
         match question {
-            Question::Survey => self.survey().await?,
+            Question::Survey => drop(self.survey().await?),
             Question::MarkDelete => {
                 let mark_delete = match &self.reader {
-                    Some(reader) => reader.seat.positions().await?.1.unwrap_or(MessageId::LATEST),
-                    None => MessageId::NONE,
+                    Some(reader) => reader.seat.positions().await?.1,
+                    None => None,
                 };
-                self.machine.reader_is_at(place_after(mark_delete));
+                self.machine.reader_is_at(mark_delete.map_or(ORIGIN, place_after));
             }
             Question::IsWithheld(entry) => {
-                self.machine.inspected(entry, source.is_withheld(topic, entry).await?);
+                let found = self.holes.inspect((source, topic), &self.machine, entry).await?;
+                self.machine.examined(entry, found);
             }
             Question::Expiry => {
                 let expired = source.subscription(topic, name).await?.expired;
@@ -345,14 +379,19 @@ impl Session {
                 self.record.expired = expired;
             }
         }
+        let was_passed =
+            |(entry, _): &mut (Position, _)| Place::after(*entry) == self.machine.place();
+        if let Some((entry, Content::Message)) = self.holes.last.take_if(was_passed) {
+            self.anchor.source.count_filtered(&self.anchor.topic, entry);
+        }
         Ok(())
     }
 
-    async fn survey(&mut self) -> Result<(), CursorError> {
+    async fn survey(&mut self) -> Result<(Internals, Value), CursorError> {
         let time = unix_time_ms();
-        let internals = self.anchor.source.internals(&self.anchor.topic).await?;
+        let (internals, stats) = self.anchor.source.internal_stats(&self.anchor.topic).await?;
         let stamp = internals.cursor(&self.anchor.name)?.stamp;
-        self.take_survey(&internals, stamp.is_some(), time)
+        self.take_survey(&internals, stamp.is_some(), time).map(|()| (internals, stats))
     }
 
     fn take_survey(
@@ -386,14 +425,21 @@ impl Session {
     /// The periodic work.
     async fn review(&mut self) -> Result<(), CursorError> {
         let surveyed = self.survey().await;
-        self.next_survey = next_survey(&self.anchor.source);
+        surveyed.iter().for_each(|(internals, _)| self.pace.note(internals));
+        self.next_survey =
+            Instant::now() + self.pace.interval(self.anchor.source.survey_interval());
         if let Err(CursorError::Unavailable(why)) = &surveyed {
             // Entries without holes need no admin API.
             tracing::debug!(topic = &*self.anchor.topic, "cannot poll the topic: {why}");
             return Ok(());
         }
-        surveyed?;
+        let (internals, stats) = surveyed?;
+        let _ = self.shared.surveys.send(Arc::new(stats));
+        let read = self.reader.as_ref().and_then(|it| internals.cursor(&it.name).ok()?.read);
+        read.into_iter().for_each(|read| self.machine.reader_has_read(read));
+        self.holes.last = None;
         self.probe().await?;
+        self.explain_overdue().await?;
         if self.reader.as_mut().is_none_or(|reader| reader.prefetch.review()) {
             self.shared.queue.lock().shrink();
         }
@@ -409,6 +455,31 @@ impl Session {
         if self.stored.as_ref().is_none_or(|stored| (stored.place, stored.ttl) != current) {
             self.write().await?;
         }
+        Ok(())
+    }
+
+    /// Reports why an entry that the probe has found does not arrive, unless it may only be slow.
+    async fn explain_overdue(&mut self) -> Result<(), CursorError> {
+        let place = self.machine.place();
+        let missing = self.holes.last.clone().filter(|(entry, _)| Place::before(*entry) == place);
+        let before = self.overdue.take();
+        let mut hidden = None;
+        if let Some((entry, content)) = missing.filter(|_| self.reader.is_some()) {
+            let surveys = 1 + before.filter(|(earlier, _)| *earlier == entry).map_or(0, |it| it.1);
+            self.overdue = Some((entry, surveys));
+            if let (Content::Unreadable(why), UNREADABLE_SURVEYS..) = (content, surveys) {
+                return Err(CursorError::Refused(format!(
+                    "the source cannot read its entry {entry}: {why}; restore its bookies"
+                )));
+            }
+            if surveys >= TRANSACTION_SURVEYS {
+                let (visible, _) = self.anchor.seat.positions().await?;
+                hidden = Some(entry).filter(|_| place_after(visible) <= place);
+            }
+        }
+        self.shared
+            .status
+            .send_if_modified(|it| std::mem::replace(&mut it.hidden, hidden) != hidden);
         Ok(())
     }
 
@@ -451,7 +522,11 @@ impl Session {
             let (last, _) = seat.positions().await?;
             self.machine.history_ends_at(if last.is_entry() { place_after(last) } else { ORIGIN });
         }
-        self.reader = Some(Reader { seat, prefetch: Prefetch::new(source.prefetch.clone()) });
+        self.reader = Some(Reader {
+            seat,
+            name: subscriber.name,
+            prefetch: Prefetch::new(source.prefetch.clone()),
+        });
         Ok(())
     }
 
@@ -481,11 +556,6 @@ impl Session {
             is_modified
         });
     }
-}
-
-/// The jitter spreads the topics that were opened together.
-fn next_survey(source: &PulsarSource) -> Instant {
-    Instant::now() + source.survey_interval().mul_f64(1.0 - fastrand::f64() / 4.0)
 }
 
 /// A broker setting decides whether consumers get this prefix, and checksums must not depend on it.

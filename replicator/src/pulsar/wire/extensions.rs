@@ -4,7 +4,7 @@ use bytes::BufMut;
 use prost::Message;
 use prost::encoding::{bool as bool_field, bytes as bytes_field, int32, string};
 
-use super::{Lookup, MessageId, Packets, SIZE_BYTES, Schema, Subscribe, size};
+use super::{GetOrCreateSchema, Lookup, MessageId, Packets, SIZE_BYTES, Schema, Subscribe, size};
 
 impl Packets {
     /// A lookup with its `advertised_listener_name`.
@@ -29,6 +29,16 @@ impl Packets {
             int32::encode(INITIAL_POSITION_FIELD, &EARLIEST, &mut command);
         }
         Self::of_encoded(SUBSCRIBE, command)
+    }
+
+    /// A registration with its `producerName`.
+    pub(in super::super) fn get_or_create_schema(
+        request: &GetOrCreateSchema,
+        producer: &str,
+    ) -> Self {
+        let mut command = request.encode_to_vec();
+        string::encode(PRODUCER_NAME_FIELD, &producer.to_owned(), &mut command);
+        Self::of_encoded(GET_OR_CREATE_SCHEMA, command)
     }
 
     pub(in super::super) fn ack(
@@ -99,6 +109,8 @@ const SUBSCRIBE: u8 = 4;
 const MESSAGE: u8 = 9;
 const ACK: u8 = 10;
 const LOOKUP: u8 = 23;
+const GET_OR_CREATE_SCHEMA: u8 = 39;
+const PRODUCER_NAME_FIELD: u32 = 4;
 const LISTENER_FIELD: u32 = 7;
 const READ_COMPACTED_FIELD: u32 = 11;
 const INITIAL_POSITION_FIELD: u32 = 13;

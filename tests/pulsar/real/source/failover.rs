@@ -88,7 +88,7 @@ fn daemon_syncs_two_way_topics_and_follows_a_reset_of_both_subscriptions() {
     route.consume(&topic, "app --count 2");
     route.until_failover(&topic, [0, 0, 0]);
     route.admin(format!("rewind {topic} app"));
-    assert_eq!(route.failover(&topic), [0, 0, 6].map(Some));
+    assert_eq!(route.failover(&topic), [6, 0, 6].map(Some));
     SHARED.java(format!("admin east rewind {topic} app"));
     route.consume(&topic, "app --count 1");
     route.until_failover(&topic, [0, 0, 0]);

@@ -8,13 +8,26 @@ mod gaps;
 mod guide;
 mod operating;
 mod reasons;
+mod seeded;
+mod settings;
 
 use georepl_tests::daemon::until;
-use georepl_tests::http::Client;
 use serde_json::Value;
 
 use super::Clusters;
 use crate::commands::Shell;
+
+/// A request to a broker's REST API. Returns the body of the response, also for an error.
+fn rest(method: &str, url: &str, body: &Value) -> Result<String, String> {
+    let mut curl = std::process::Command::new("curl");
+    curl.args(["-sSL", "--fail-with-body", "--noproxy", "*", "-m", "120", "-X", method, url]);
+    if !body.is_null() {
+        curl.args(["-H", "content-type: application/json", "-d", &body.to_string()]);
+    }
+    let output = curl.output().unwrap();
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    if output.status.success() { Ok(text) } else { Err(text) }
+}
 
 /// A namespace that both clusters have, and that Pulsar does not replicate.
 struct Route<'a> {
@@ -49,12 +62,9 @@ impl<'a> Route<'a> {
         self.clusters.java(format!("admin west {}", command.as_ref()))
     }
 
-    /// Posts to the admin API. The caller waits for the effect.
     fn post(&self, cluster: &str, path: &str, body: &str) {
         let url = self.clusters.servers.variable(&format!("{}_ADMIN", cluster.to_uppercase()));
-        let client = Client::new(url.trim_start_matches("http://").parse().unwrap());
-        let client = client.with("content-type", "application/json");
-        drop(client.try_send(&format!("POST /admin/v2/{path}"), body));
+        rest("POST", &format!("{url}/admin/v2/{path}"), &body.parse().unwrap_or_default()).unwrap();
     }
 
     fn produce(&self, topic: &str, numbers: std::ops::Range<u64>) {

@@ -95,7 +95,7 @@ fn check_warns_of_policies_and_what_needs_a_region_is_refused() {
     let [west_admin, east_admin] =
         ["WEST_ADMIN", "EAST_ADMIN"].map(|it| SHARED.servers.variable(it));
     let mixed = format!("--from {} {topic}", west.replace(&west_admin, &east_admin));
-    assert_eq!(shell.check(&mixed, 1, "failed"), ["source-access"]);
+    assert_eq!(shell.check(&mixed, 1, "failed"), ["source-name", "source-access"]);
     let unreplicated = route.topic("u");
     shell.run(&route.line("replicate", &format!("{unreplicated} --start replicator")), 1);
     assert!(route.why(&unreplicated).is_null(), "it leaves no anchor");

@@ -1,5 +1,8 @@
+import java.nio.charset.StandardCharsets;
 import java.util.ArrayList;
+import java.util.Arrays;
 import java.util.List;
+import java.util.UUID;
 import java.util.concurrent.TimeUnit;
 import org.apache.pulsar.client.api.SubscriptionInitialPosition;
 import org.apache.pulsar.client.api.SubscriptionType;
@@ -20,7 +23,7 @@ final class Consume {
         // A subscription that does not exist starts at the end, as an application's does by default.
         try (var consumer = tool.client(cluster).newConsumer().topic(topic).subscriptionName(name)
                 .subscriptionType(SubscriptionType.Shared).subscriptionInitialPosition(SubscriptionInitialPosition.Latest)
-                .isAckReceiptEnabled(true).acknowledgmentGroupTime(0, TimeUnit.SECONDS).subscribe()) {
+                .cryptoKeyReader(Produce.keys(tool)).isAckReceiptEnabled(true).acknowledgmentGroupTime(0, TimeUnit.SECONDS).subscribe()) {
             long count = options.has("count") ? options.number("count", 0)
                     : tool.admin(cluster).topics().getStats(topic, true).getSubscriptions().get(name).getMsgBacklog();
             while (numbers.size() < count) {
@@ -36,5 +39,29 @@ final class Consume {
             }
         }
         return numbers;
+    }
+
+    /**
+     * The numbers that a subscription delivers. It acknowledges none. To find their end, it publishes one more message,
+     * which has no number.
+     */
+    static List<Long> backlog(Tool tool, String cluster, String topic, String name) throws Exception {
+        List<Long> numbers = new ArrayList<>();
+        byte[] end = UUID.randomUUID().toString().getBytes(StandardCharsets.US_ASCII);
+        try (var consumer = tool.client(cluster).newConsumer().topic(topic).subscriptionName(name)
+                .subscriptionInitialPosition(SubscriptionInitialPosition.Latest).cryptoKeyReader(Produce.keys(tool)).subscribe();
+                var producer = tool.client(cluster).newProducer().topic(topic).enableBatching(false).create()) {
+            producer.send(end);
+            while (true) {
+                var message = consumer.receive(60, TimeUnit.SECONDS);
+                if (message == null) {
+                    throw new IllegalStateException("the backlog does not end after " + numbers);
+                }
+                if (Arrays.equals(message.getData(), end)) {
+                    return numbers.stream().filter(number -> number >= 0).toList();
+                }
+                numbers.add(Read.number(message.getData()));
+            }
+        }
     }
 }

@@ -5,6 +5,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.TreeMap;
 import java.util.concurrent.TimeUnit;
+import java.util.regex.Pattern;
 import org.apache.bookkeeper.client.BookKeeper;
 import org.apache.bookkeeper.conf.ClientConfiguration;
 import org.apache.pulsar.client.api.Message;
@@ -16,6 +17,8 @@ import org.apache.pulsar.client.impl.MessageImpl;
 
 /** What a topic holds. */
 final class Read {
+    private static final Pattern NUMBER = Pattern.compile("m-(\\d+)-");
+
     private Read() {}
 
     /** Each message with all that its consumers can ask it for, except where and when it was stored here. */
@@ -76,9 +79,11 @@ final class Read {
         return found;
     }
 
+    /** -1 for a message without a number. */
     static long number(byte[] payload) {
-        String text = new String(payload, 0, Math.min(24, payload.length), StandardCharsets.ISO_8859_1);
-        return Long.parseLong(text.substring(2, text.indexOf('-', 2)));
+        byte[] bytes = payload == null ? new byte[0] : payload;
+        var found = NUMBER.matcher(new String(bytes, 0, Math.min(40, bytes.length), StandardCharsets.ISO_8859_1));
+        return found.find() ? Long.parseLong(found.group(1)) : -1;
     }
 
     /** Through ZooKeeper and the bookie alone, past the broker. */

@@ -24,6 +24,7 @@ public final class Tool {
             read    CLUSTER TOPIC                  all that is there, as its readers see it
             numbers CLUSTER TOPIC                  only what payloads begin with, m-NUMBER-
             consume CLUSTER TOPIC SUBSCRIPTION [--count N] [--leave 3,5] [--no-ack]     see Consume
+            backlog CLUSTER TOPIC SUBSCRIPTION     the numbers that it delivers; see Consume
             load    CLUSTER TOPIC [--from 0] [--rate 500] [--size 100]     publishes in the background
             finish  CLUSTER TOPIC                  ends that, and answers the next number
             stored  CLUSTER TOPIC                  the entries in hexadecimal, from the bookies
@@ -97,6 +98,7 @@ public final class Tool {
             case "lag" -> Bench.lag(client(cluster), words.get(1), words.size() > 2 ? client(words.get(2)) : null);
             case "connect" -> client(cluster).newProducer().topic(words.get(1)).create().getProducerName();
             case "consume" -> Consume.run(this, options);
+            case "backlog" -> Consume.backlog(this, cluster, words.get(1), words.get(2));
             case "load" -> loads.put(cluster + words.get(1), new Load(client(cluster), options));
             case "finish" -> loads.remove(cluster + words.get(1)).finish();
             case "begin" -> begin(cluster, words.get(1), options);

@@ -1,0 +1,172 @@
+//! Counts the entries of a source subscription's backlog that a consumer at the remote would not get.
+//!
+//! It does not ask why. The remote may have trimmed or lost the copy, the replication may have
+//! started later, or the entry may not have been meant for the remote.
+//!
+//! A backlog that the unacknowledged copies cover costs no request. Any other entry is read at the
+//! source, which withholds markers. It is then looked for among the remote's other messages.
+
+use std::collections::{BTreeMap, HashMap};
+use std::ops::{ControlFlow, Range};
+
+use georepl_cursor::{Place, Position};
+
+use super::machine::{Machine, Scanned, Side};
+use super::origin::TopicStart;
+use super::subscriptions::Positions;
+use super::topic::Topic;
+use crate::message::Facts;
+use crate::pulsar::PulsarError;
+use crate::pulsar::source::Ledgers;
+use crate::verify::Digest;
+
+/// The entries that are looked for by content, at about 70 bytes each. Further ones count as missing.
+const SOUGHT_MAX: usize = 1 << 20;
+
+/// The result for one subscription.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Audit {
+    /// Nothing is missing between these places of the source.
+    complete: Range<Place>,
+    pub(super) missing: u64,
+    pub(super) first: Option<Position>,
+}
+
+/// The two topics, and the remote's cluster name.
+pub(super) struct Sides<'a> {
+    pub(super) source: &'a Topic,
+    pub(super) remote: &'a Topic,
+    pub(super) remote_name: &'a str,
+    pub(super) ledgers: &'a Ledgers,
+}
+
+struct Subject<'a> {
+    machine: &'a Machine,
+    uncovered: Vec<Range<Place>>,
+    audit: Audit,
+}
+
+impl Subject<'_> {
+    fn needs(&self, entry: Position) -> bool {
+        let at = Place::before(entry);
+        let range = self.uncovered.get(self.uncovered.partition_point(|range| range.end <= at));
+        range.is_some_and(|range| range.contains(&at))
+    }
+}
+
+/// Updates `audits`. It reads again only what follows the part that was complete.
+pub(super) async fn run(
+    sides: Sides<'_>,
+    positions: &Positions,
+    machines: &BTreeMap<String, Machine>,
+    audits: &mut BTreeMap<String, Audit>,
+) -> Result<(), PulsarError> {
+    let mut subjects = BTreeMap::new();
+    for (name, machine) in machines {
+        let Some(acked) = positions.acked.get(name) else { continue };
+        // `Synced::ahead` reports what the remote has acknowledged.
+        let start = acked.mark_delete.max(machine.acked_through().unwrap_or(acked.mark_delete));
+        let earlier = audits.get(name).map(|it| &it.complete).filter(|it| it.start <= start);
+        let from = earlier.map_or(start, |earlier| earlier.end.max(start));
+        let is_paused = machine.scan_from(Side::Remote).is_none();
+        let scanned = machine.deliverable().map(|range| range.end).max().filter(|_| is_paused);
+        let to = scanned.map_or(positions.replicated, |it| it.min(positions.replicated)).max(from);
+        let covered = machine.deliverable().chain(acked.ranges.iter().cloned());
+        let uncovered = uncovered(from..to, covered, &positions.ledgers);
+        let audit = Audit { complete: start..to, missing: 0, first: None };
+        subjects.insert(name, Subject { machine, uncovered, audit });
+    }
+    let ranges = || subjects.values().flat_map(|it| &it.uncovered);
+    if let Some(span) = ranges().map(|it| it.start).min().zip(ranges().map(|it| it.end).max()) {
+        search(&sides, span, &mut Vec::from_iter(subjects.values_mut())).await?;
+    }
+    let finish = |(name, Subject { mut audit, .. }): (&String, _)| {
+        audit.first.take_if(|_| audit.missing == 0);
+        audit.complete.end = audit.first.map_or(audit.complete.end, Place::before);
+        (name.clone(), audit)
+    };
+    *audits = subjects.into_iter().map(finish).collect();
+    Ok(())
+}
+
+async fn search(
+    Sides { source, remote, remote_name, ledgers }: &Sides<'_>,
+    span: (Place, Place),
+    subjects: &mut [&mut Subject<'_>],
+) -> Result<(), PulsarError> {
+    let has_others = subjects.iter().any(|it| it.machine.has_local_messages());
+    let mut sought = HashMap::new();
+    let at_source = |entry: Scanned, facts: &Facts<'_>| {
+        let mut is_missing = false;
+        for it in subjects.iter_mut() {
+            if it.needs(entry.at) && !it.machine.delivers_original(entry, ledgers) {
+                (it.audit.missing, is_missing) = (it.audit.missing + 1, true);
+                it.audit.first.get_or_insert(entry.at);
+            }
+        }
+        if is_missing && has_others && sought.len() < SOUGHT_MAX {
+            sought.insert(Digest::of(facts).0, entry);
+        }
+        ControlFlow::Continue(())
+    };
+    Box::pin(source.scan(span, (remote_name, TopicStart::default()), at_source)).await?;
+    let from = subjects.iter().map(|it| it.machine.acked().mark_delete).min();
+    let Some(from) = from.filter(|_| !sought.is_empty()) else { return Ok(()) };
+    // A third cluster or an old broker's replicator may have sent the same message.
+    let at_remote = |copy: Scanned, facts: &Facts<'_>| {
+        let Some(entry) = sought.remove(&Digest::of(facts).0) else {
+            return ControlFlow::Continue(());
+        };
+        for it in subjects.iter_mut().filter(|it| it.needs(entry.at)) {
+            let was_counted = !it.machine.delivers_original(entry, ledgers);
+            it.audit.missing -= u64::from(was_counted && !it.machine.acked().contains(copy.at));
+        }
+        if sought.is_empty() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    };
+    Box::pin(remote.scan((from, ledgers.end()), ("", TopicStart::default()), at_remote)).await
+}
+
+/// The parts of `wanted` that have entries and that no range covers, in order.
+fn uncovered(
+    wanted: Range<Place>,
+    covered: impl Iterator<Item = Range<Place>>,
+    ledgers: &Ledgers,
+) -> Vec<Range<Place>> {
+    let mut covered: Vec<_> = covered.chain([wanted.end..wanted.end]).collect();
+    covered.sort_by_key(|range| range.start);
+    let (mut from, mut parts) = (wanted.start, Vec::new());
+    for range in covered {
+        let to = range.start.min(wanted.end);
+        if ledgers.next(from).is_some_and(|entry| Place::before(entry) < to) {
+            parts.push(from..to);
+        }
+        from = from.max(range.end);
+    }
+    parts
+}
+
+#[cfg(test)]
+mod tests {
+    use georepl_storage::LedgerId;
+
+    use super::*;
+
+    #[test]
+    fn ranges_without_a_copy_are_found_in_any_order_and_across_ledgers() {
+        let at = |ledger, entries| Place { ledger: LedgerId(ledger), entries };
+        let ledgers = Ledgers::new(vec![at(3, 10), at(7, 10)]);
+        let parts = |covered: &[Range<Place>]| {
+            uncovered(at(3, 2)..at(7, 8), covered.iter().cloned(), &ledgers)
+        };
+        assert_eq!(parts(&[at(7, 0)..at(7, 9), at(3, 0)..at(3, 10)]), []);
+        assert_eq!(
+            parts(&[
+                at(7, 9)..at(7, 10),
+                at(3, 4)..at(3, 9),
+                at(3, 5)..at(3, 6),
+                at(7, 0)..at(7, 6)
+            ]),
+            [at(3, 2)..at(3, 4), at(3, 9)..at(7, 0), at(7, 6)..at(7, 8)]
+        );
+    }
+}

@@ -1,0 +1,191 @@
+//! Copies a topic's schemas. A broker compares each new schema with the latest one, so a history is
+//! valid only in its order and without gaps.
+
+use bytes::Bytes;
+use serde_json::Value;
+
+use super::PulsarRemote;
+use super::cluster::Cluster;
+use super::config::PulsarConfig;
+use super::connection::Connection;
+use super::error::{PulsarError, Remedy};
+use super::wire::{self, Packets, Schema, ServerError};
+use crate::schema::SchemaError;
+
+impl PulsarRemote {
+    /// Registers the source's schemas that the topic lacks, whether or not a message uses them.
+    #[doc(hidden)]
+    pub async fn copy_schemas(&self, topic: &str) -> Result<(), PulsarError> {
+        let Some(last) = source_version(&self.cluster.config, topic).await? else { return Ok(()) };
+        let producer = format!("{}.georepl", self.cluster.options.replicator_prefix);
+        let broker = self.broker(topic).await?;
+        let _turn = self.cluster.preparing(topic).await;
+        for (_, schema) in missing(&broker, topic, last).await? {
+            register(&broker, (topic, &producer), schema).await?;
+        }
+        Ok(())
+    }
+
+    /// The source's versions that [`copy_schemas`](Self::copy_schemas) would register.
+    #[doc(hidden)]
+    pub async fn missing_schemas(&self, topic: &str) -> Result<Vec<u64>, PulsarError> {
+        let Some(last) = source_version(&self.cluster.config, topic).await? else {
+            return Ok(Vec::new());
+        };
+        let broker = self.cluster.owner(&self.entrance().await?, topic).await?;
+        Ok(missing(&broker, topic, last).await?.into_iter().map(|(version, _)| version).collect())
+    }
+}
+
+/// Registers the schema of a message after the versions before it, and returns the remote's version.
+/// `None` if the source has deleted it.
+///
+/// # Errors
+/// [`PulsarError::Unfit`] if messages with it are not for the remote as things are.
+pub(super) async fn prepare(
+    cluster: &Cluster,
+    broker: &Connection,
+    (topic, producer): (&str, &str),
+    version: &[u8],
+) -> Result<Option<Bytes>, PulsarError> {
+    let schema = match source_schema(&cluster.config, topic, version).await {
+        Err(PulsarError::Unfit(_))
+            if !version.is_empty()
+                && cluster.config.schemas.as_ref().is_some_and(|it| it.deletes_versions()) =>
+        {
+            return Ok(None);
+        }
+        schema => schema?,
+    };
+    let _turn = cluster.preparing(topic).await;
+    if let Ok(number) = version.try_into().map(u64::from_be_bytes)
+        && number > 0
+        && source_version(&cluster.config, topic).await?.is_some()
+    {
+        let earlier = missing(broker, topic, number).await?.into_iter().filter(|it| it.0 < number);
+        for (_, schema) in earlier {
+            // The message needs only its own schema.
+            match register(broker, (topic, producer), schema).await {
+                Ok(_) | Err(PulsarError::Unfit(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+    register(broker, (topic, producer), schema).await.map(Some)
+}
+
+/// The source's versions up to `last` that follow the newest one that the remote has. An older one
+/// would become the remote's latest schema.
+async fn missing(
+    broker: &Connection,
+    topic: &str,
+    last: u64,
+) -> Result<Vec<(u64, Schema)>, PulsarError> {
+    let Some(source) = &broker.config().schemas else { return Ok(Vec::new()) };
+    let (mut theirs, mut missing) = (Vec::new(), Vec::new());
+    let mut unread = latest_version(broker, topic).await?;
+    for version in (0..=last).rev() {
+        let ours = source.schema(topic, &version.to_be_bytes()).await.map_err(unreadable)?;
+        let Some(ours) = ours else { break };
+        while !theirs.iter().any(|known| is_same(known, &ours))
+            && let Some(next) = unread
+        {
+            let known = schema_at(broker, topic, Some(next.to_be_bytes().to_vec().into())).await?;
+            unread = next.checked_sub(1).filter(|_| known.is_some());
+            theirs.extend(known);
+        }
+        if theirs.iter().any(|known| is_same(known, &ours)) {
+            break;
+        }
+        missing.push((version, ours));
+    }
+    missing.reverse();
+    Ok(missing)
+}
+
+/// A broker ignores the formatting of a definition in JSON.
+pub(super) fn is_same(a: &Schema, b: &Schema) -> bool {
+    let json = |schema: &Schema| serde_json::from_slice::<Value>(&schema.data).ok();
+    a.kind == b.kind && (a.data == b.data || json(a).is_some_and(|a| Some(a) == json(b)))
+}
+
+/// By the producer's name, Pulsar 5 lets a replicator register schemas where applications may not.
+async fn register(
+    broker: &Connection,
+    (topic, producer): (&str, &str),
+    schema: Schema,
+) -> Result<Bytes, PulsarError> {
+    let request = |request_id| {
+        let request = wire::GetOrCreateSchema { request_id, topic: topic.into(), schema };
+        Packets::get_or_create_schema(&request, producer)
+    };
+    match broker.request(request).await {
+        Ok((wire::GetOrCreateSchemaResponse { schema_version, .. }, _)) => {
+            Ok(schema_version.unwrap_or_default())
+        }
+        Err(error) if error.remedy() == Remedy::RetryEntry => {
+            Err(PulsarError::Unfit(format!("the remote rejected its schema: {error}")))
+        }
+        Err(error) => Err(error),
+    }
+}
+
+async fn source_version(config: &PulsarConfig, topic: &str) -> Result<Option<u64>, PulsarError> {
+    let Some(source) = &config.schemas else { return Ok(None) };
+    source.latest_version(topic).await.map_err(unreadable)
+}
+
+/// The schema that the remote has to know for messages of this version.
+pub(super) async fn source_schema(
+    config: &PulsarConfig,
+    topic: &str,
+    version: &[u8],
+) -> Result<Schema, PulsarError> {
+    if version.is_empty() {
+        let words = "a message has no schema, and the topic enforces schema validation";
+        return Err(PulsarError::Unfit(words.into()));
+    }
+    let schema = match &config.schemas {
+        Some(source) => source.schema(topic, version).await,
+        None => Ok(None),
+    };
+    schema.map_err(unreadable)?.ok_or_else(|| {
+        let version: String = version.iter().take(16).map(|byte| format!("{byte:02x}")).collect();
+        PulsarError::Unfit(format!(
+            "the source has no schema version {version}; register it at the source"
+        ))
+    })
+}
+
+fn unreadable(error: SchemaError) -> PulsarError {
+    PulsarError::Config(error.to_string())
+}
+
+/// A schema of the topic; without a version the newest.
+pub(super) async fn schema_at(
+    broker: &Connection,
+    topic: &str,
+    version: Option<Bytes>,
+) -> Result<Option<Schema>, PulsarError> {
+    Ok(get(broker, topic, version).await?.and_then(|found| found.schema))
+}
+
+pub(super) async fn latest_version(
+    broker: &Connection,
+    topic: &str,
+) -> Result<Option<u64>, PulsarError> {
+    let version = get(broker, topic, None).await?.and_then(|found| found.schema_version);
+    Ok(version.and_then(|bytes| bytes[..].try_into().ok()).map(u64::from_be_bytes))
+}
+
+async fn get(
+    broker: &Connection,
+    topic: &str,
+    schema_version: Option<Bytes>,
+) -> Result<Option<wire::GetSchemaResponse>, PulsarError> {
+    let topic = topic.into();
+    match broker.ask(|request_id| wire::GetSchema { request_id, topic, schema_version }).await {
+        Err(error) if error.is(ServerError::TopicNotFound) => Ok(None),
+        found => found.map(Some),
+    }
+}

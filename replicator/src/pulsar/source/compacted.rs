@@ -1,0 +1,80 @@
+//! Removes the superseded messages from a compacted batch.
+//!
+//! Compaction leaves an empty placeholder for each of them. In an ordinary ledger, a reader waits for
+//! those for ever, and a consumer cannot acknowledge them.
+
+use std::io::Read;
+
+use bytes::{Buf, Bytes};
+use prost::Message;
+
+use crate::message::{Compression, Frame, MessageMetadata, compose};
+
+#[derive(Message)]
+struct Header {
+    #[prost(uint32, required, tag = 3)]
+    payload_size: u32,
+    #[prost(bool, tag = 4)]
+    compacted_out: bool,
+}
+
+/// Any other entry is returned as it is, also an encrypted or a damaged one.
+pub(super) fn without_compacted_out(entry: Bytes) -> Bytes {
+    rewrite(entry.clone()).unwrap_or(entry)
+}
+
+fn rewrite(entry: Bytes) -> Option<Bytes> {
+    let frame = Frame::parse(entry).ok().filter(|frame| frame.verify().is_ok())?;
+    let metadata = frame.metadata().ok().filter(|it| it.encryption_keys.is_empty())?;
+    let (count, size) = (metadata.num_messages_in_batch?, metadata.uncompressed_size?);
+    let codec = Compression::try_from(metadata.compression.unwrap_or(0)).ok()?;
+    let batch = decompress(codec, &frame.payload(), size as usize)?;
+    let (mut rest, mut kept, mut messages) = (&batch[..], Vec::new(), 0);
+    for _ in 0..count {
+        let header_bytes = 4 + rest.get(..4)?.get_u32() as usize;
+        let header = Header::decode(rest.get(4..header_bytes)?).ok()?;
+        let (message, next) = rest.split_at_checked(header_bytes + header.payload_size as usize)?;
+        if !header.compacted_out {
+            kept.extend_from_slice(message);
+            messages += 1;
+        }
+        rest = next;
+    }
+    if !(1..count).contains(&messages) {
+        return None;
+    }
+    // Every client has LZ4, and the batch stays about as small as it was.
+    let compression = (codec != Compression::None).then_some(Compression::Lz4 as i32);
+    let metadata = MessageMetadata {
+        num_messages_in_batch: Some(messages),
+        uncompressed_size: Some(kept.len().try_into().ok()?),
+        compacted_batch_indexes: Vec::new(),
+        compression,
+        ..metadata
+    };
+    let payload = if compression.is_some() { lz4_flex::block::compress(&kept) } else { kept };
+    Some(compose(&metadata, &payload))
+}
+
+fn decompress(codec: Compression, payload: &[u8], size: usize) -> Option<Vec<u8>> {
+    let size = Some(size).filter(|size| *size <= BATCH_BYTES_MAX)?;
+    let mut batch = vec![0; size];
+    match codec {
+        Compression::None => return Some(payload.to_vec()),
+        Compression::Lz4 => {
+            lz4_flex::block::decompress_into(payload, &mut batch).ok()?;
+        }
+        // Pulsar does not finish the stream.
+        Compression::Zlib => flate2::read::ZlibDecoder::new(payload).read_exact(&mut batch).ok()?,
+        Compression::Zstd => {
+            ruzstd::decoding::StreamingDecoder::new(payload).ok()?.read_exact(&mut batch).ok()?;
+        }
+        Compression::Snappy => {
+            snap::raw::Decoder::new().decompress(payload, &mut batch).ok()?;
+        }
+    }
+    Some(batch)
+}
+
+/// Far above any producer's batch size. It bounds what a wrong size in the metadata can allocate.
+const BATCH_BYTES_MAX: usize = 256 << 20;

@@ -1,0 +1,124 @@
+//! Asks the admin API about the entries that a reader has not received.
+
+use std::collections::BTreeMap;
+
+use futures::future::try_join_all;
+use georepl_cursor::{Place, Position};
+use georepl_storage::LedgerId;
+use hyper::{Method, StatusCode};
+
+use super::PulsarSource;
+use super::error::CursorError;
+use super::ledgers::Ledgers;
+use super::machine::{Inspection, Machine};
+use crate::pulsar::admin::{Reply, topic_path};
+use crate::pulsar::error::PulsarError;
+
+/// The entries of one topic that are inspected concurrently.
+const BATCH: usize = 16;
+
+/// What is stored at a position.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Content {
+    /// A marker, or an aborted message.
+    Withheld,
+    /// A message of a transaction whose outcome the broker does not report.
+    Transactional,
+    Message,
+    /// With the broker's error.
+    Unreadable(String),
+}
+
+impl Content {
+    pub(crate) fn resource(at: Position) -> String {
+        format!("ledger/{}/entry/{}", at.ledger.get(), at.entry.get())
+    }
+
+    /// From the response for [`Content::resource`].
+    pub(crate) fn of(reply: Reply) -> Result<Self, PulsarError> {
+        let has = |name| reply.headers.contains_key(name);
+        let aborted = reply.headers.get("x-pulsar-txn-aborted");
+        if has("x-pulsar-marker-type") || aborted.is_some_and(|value| value == "true") {
+            return Ok(Self::Withheld);
+        }
+        let is_transactional = aborted.is_none() && has("x-pulsar-txnid-most-bits");
+        let status = reply.status;
+        match reply.ok() {
+            Ok(_) => Ok(if is_transactional { Self::Transactional } else { Self::Message }),
+            Err(error)
+                if matches!(status, StatusCode::NOT_FOUND | StatusCode::INTERNAL_SERVER_ERROR) =>
+            {
+                Ok(Self::Unreadable(error.to_string()))
+            }
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// The inspections of one cursor.
+#[derive(Default)]
+pub(super) struct Holes {
+    /// The entries that were inspected before the machine asked.
+    ahead: BTreeMap<Position, Content>,
+    /// The entry that the machine has asked about last.
+    pub(super) last: Option<(Position, Content)>,
+}
+
+impl Holes {
+    pub(super) async fn inspect<E>(
+        &mut self,
+        (source, topic): (&PulsarSource, &str),
+        machine: &Machine<E>,
+        entry: Position,
+    ) -> Result<Inspection, CursorError> {
+        let content = match self.ahead.remove(&entry) {
+            Some(content) => content,
+            None => {
+                let later = machine.holes().filter(|it| *it > entry).take(BATCH - 1);
+                let entries = Vec::from_iter([entry].into_iter().chain(later));
+                let contents = entries.iter().map(|at| source.content(topic, *at));
+                self.ahead = entries.iter().copied().zip(try_join_all(contents).await?).collect();
+                self.ahead.remove(&entry).expect("it was the first")
+            }
+        };
+        Ok(match self.last.insert((entry, content)).1 {
+            Content::Withheld => Inspection::Withheld,
+            Content::Message if !source.cluster.options.accept_filtered => Inspection::Deliverable,
+            Content::Message | Content::Transactional => Inspection::Excusable,
+            Content::Unreadable(_) => {
+                // Usually the whole ledger is lost.
+                let next_ledger = Place { entries: 0, ledger: LedgerId(entry.ledger.get() + 1) };
+                let end = machine.ledgers().end_before(next_ledger).and_then(Place::entry_before);
+                let last = end.map_or(entry, |last| last.max(entry));
+                let is_lost = matches!(source.content(topic, last).await?, Content::Unreadable(_));
+                Inspection::Unreadable(if is_lost { last } else { entry })
+            }
+        })
+    }
+}
+
+impl PulsarSource {
+    /// The entries after `visible` that a reader does not get yet, because of an open transaction or
+    /// an entry filter. The count includes the markers after the first of them.
+    #[doc(hidden)]
+    pub async fn hidden(
+        &self,
+        topic: &str,
+        ledgers: &Ledgers,
+        mut visible: Place,
+    ) -> Result<u64, CursorError> {
+        while let Some(entry) = ledgers.next(visible)
+            && self.content(topic, entry).await? == Content::Withheld
+        {
+            visible = Place::after(entry);
+        }
+        Ok(ledgers.count(visible, ledgers.end()))
+    }
+
+    async fn content(&self, topic: &str, at: Position) -> Result<Content, CursorError> {
+        let path = format!("persistent/{}/{}", topic_path(topic)?, Content::resource(at));
+        let reply = self.request(Method::GET, &path, serde_json::Value::Null).await?;
+        let status = reply.status;
+        Content::of(reply).map_err(|error| CursorError::of_response(status, &path, &error))
+    }
+}

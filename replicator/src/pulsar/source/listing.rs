@@ -1,0 +1,99 @@
+//! Lists a source's tenants, namespaces and topics.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::{StreamExt, TryStreamExt, stream};
+
+use super::error::CursorError;
+use super::{CONCURRENT_REQUESTS, PulsarSource};
+use crate::partition::{partition_of, root};
+use crate::pulsar::error::PulsarError;
+
+impl PulsarSource {
+    /// The tenants. It needs a superuser.
+    ///
+    /// # Errors
+    /// [`CursorError`].
+    pub async fn tenants(&self) -> Result<Vec<String>, CursorError> {
+        self.names("tenants").await
+    }
+
+    /// A tenant's namespaces, as `tenant/namespace`. It needs an administrator of the tenant.
+    ///
+    /// # Errors
+    /// [`CursorError`].
+    pub async fn namespaces(&self, tenant: &str) -> Result<Vec<String>, CursorError> {
+        let mut namespaces = self.names(&format!("namespaces/{tenant}")).await?;
+        namespaces.retain(|namespace| namespace != "pulsar/system");
+        Ok(namespaces)
+    }
+
+    /// The persistent topics and partitions of `tenant/namespace`, without system topics. It includes
+    /// the partitions that no client has used yet, and the scalable topics of Pulsar 5, which do not open.
+    ///
+    /// # Errors
+    /// [`CursorError`].
+    pub async fn topics(&self, namespace: &str) -> Result<Vec<String>, CursorError> {
+        let listed = self.names(&format!("namespaces/{namespace}/topics?mode=PERSISTENT")).await?;
+        let partitioned = self.names(&format!("persistent/{namespace}/partitioned")).await?;
+        let mut used = BTreeMap::from_iter(partitioned.into_iter().map(|root| (root, 0)));
+        for (root, _) in listed.iter().filter_map(|topic| partition_of(topic)) {
+            used.get_mut(root).into_iter().for_each(|count| *count += 1);
+        }
+        let known = self.partition_counts.lock().remove(namespace).unwrap_or_default();
+        let count = async |(root, used): (String, u32)| match known.get(&root) == Some(&used) {
+            true => Ok((root, used)),
+            false => self.partitions(&root).await.map(|count| (root, count.unwrap_or(0))),
+        };
+        let counts: BTreeMap<_, _> = stream::iter(used)
+            .map(count)
+            .buffer_unordered(CONCURRENT_REQUESTS)
+            .try_collect()
+            .await?;
+        let mut topics = BTreeSet::from_iter(listed);
+        topics.extend(self.list_scalable(namespace).await?);
+        for (root, count) in &counts {
+            topics.extend((0..*count).map(|index| format!("{root}-partition-{index}")));
+        }
+        self.partition_counts.lock().insert(namespace.to_owned(), counts);
+        Ok(topics.into_iter().filter(|topic| !is_system_topic(topic)).collect())
+    }
+
+    /// Returns them under the names that patterns match.
+    async fn list_scalable(&self, namespace: &str) -> Result<BTreeSet<String>, CursorError> {
+        let names = match self.names(&format!("scalable/{namespace}")).await {
+            // Earlier versions have no such resource.
+            Err(CursorError::NotFound(_)) => Vec::new(),
+            names => names?,
+        };
+        let names =
+            BTreeSet::from_iter(names.iter().map(|it| it.replacen("topic://", "persistent://", 1)));
+        let (mut known, prefix) = (self.scalable.lock(), format!("persistent://{namespace}/"));
+        known.retain(|topic| !topic.starts_with(&prefix));
+        known.extend(names.iter().cloned());
+        Ok(names)
+    }
+
+    pub(super) fn refuse_scalable(&self, topic: &str) -> Result<(), CursorError> {
+        if !self.scalable.lock().contains(topic) {
+            return Ok(());
+        }
+        Err(CursorError::Refused(format!(
+            "{} is a scalable topic, which georepl cannot replicate; select only the other topics",
+            topic.replacen("persistent://", "topic://", 1)
+        )))
+    }
+
+    /// Whether the topic is a partition of a partitioned topic. A broker creates it on first use.
+    pub(super) async fn is_partition(&self, topic: &str) -> Result<bool, PulsarError> {
+        let Some((root, index)) = partition_of(topic) else { return Ok(false) };
+        Ok(self.partitions(root).await?.is_some_and(|count| index < count))
+    }
+}
+
+fn is_system_topic(topic: &str) -> bool {
+    let own = root(topic).rsplit('/').next().unwrap_or_default();
+    own == "__change_events"
+        || own.starts_with("__transaction_")
+        || own.ends_with("__transaction_pending_ack")
+}

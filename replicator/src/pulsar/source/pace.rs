@@ -1,0 +1,66 @@
+//! How often a topic is surveyed. The broker prints every cursor for each survey, under its lock.
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::time::Duration;
+
+use super::rest::Internals;
+
+/// Each of these bytes in a response adds one interval.
+const BYTES_PER_INTERVAL: usize = 256 << 10;
+const INTERVALS_MAX: usize = 24;
+/// A topic is idle after so many surveys without a change.
+const IDLE_AFTER: u32 = 24;
+const IDLE_INTERVALS: usize = 3;
+
+#[derive(Default)]
+pub(super) struct Pace {
+    /// Of the topic's end and its mark-delete positions.
+    digest: u64,
+    unchanged: u32,
+    response_bytes: usize,
+}
+
+impl Pace {
+    pub(super) fn note(&mut self, internals: &Internals) {
+        let mut hasher = DefaultHasher::new();
+        internals.ledgers.end().hash(&mut hasher);
+        internals.cursors.values().for_each(|cursor| cursor.mark_delete.hash(&mut hasher));
+        let is_same = std::mem::replace(&mut self.digest, hasher.finish()) == self.digest;
+        self.unchanged = if is_same { self.unchanged.saturating_add(1) } else { 0 };
+        self.response_bytes = internals.response_bytes;
+    }
+
+    /// The jitter spreads the topics that were opened together.
+    pub(super) fn interval(&self, usual: Duration) -> Duration {
+        let least = if self.unchanged >= IDLE_AFTER { IDLE_INTERVALS } else { 1 };
+        let intervals = (1 + self.response_bytes / BYTES_PER_INTERVAL).clamp(least, INTERVALS_MAX);
+        usual.mul_f64(intervals as f64 * (1.0 - fastrand::f64() / 4.0))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn idle_topics_and_large_responses_are_surveyed_less_often() {
+        let mut pace = Pace::default();
+        let mut survey = |mark_delete: &str, response_bytes| {
+            let stats = json!({
+                "lastConfirmedEntry": "3:9",
+                "ledgers": [{ "ledgerId": 3, "entries": 0 }],
+                "cursors": { "app": { "markDeletePosition": mark_delete } },
+            });
+            let mut internals = Internals::parse(&stats).unwrap();
+            internals.response_bytes = response_bytes;
+            pace.note(&internals);
+            pace.interval(Duration::from_secs(4)).as_secs_f64()
+        };
+        assert!((0..IDLE_AFTER).all(|_| survey("3:1", 2_000) <= 4.0));
+        assert!(survey("3:1", 2_000) >= 9.0);
+        assert!(survey("3:2", 2_000) <= 4.0);
+        assert!((27.0..=36.0).contains(&survey("3:3", 2_100_000)));
+    }
+}

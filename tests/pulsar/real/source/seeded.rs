@@ -1,0 +1,558 @@
+//! Migrates a namespace as the guide does, with settings, messages and events that a seed picks.
+//!
+//! The official client is the only judge. If the commands exit with 0, each subscription receives in
+//! east whatever it would receive in west. If nothing harmful was picked, they exit with 0.
+//!
+//! `GEOREPL_SEED` is the first seed, and `GEOREPL_SEEDS` their number.
+
+use std::collections::BTreeSet;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use fastrand::Rng;
+use georepl_tests::daemon::until;
+use serde_json::{Value, json};
+
+use super::rest;
+use crate::commands::Shell;
+use crate::real::Clusters;
+
+const COMMON: &str = "--transactions --heap 512 --conf forceDeleteNamespaceAllowed=true";
+/// The brokers' settings. A seed uses the one with its remainder, and shares those clusters.
+const BROKERS: [&str; 2] = [
+    "",
+    " --proxy west,east --conf managedLedgerMaxEntriesPerLedger=5 --conf managedLedgerMinLedgerRolloverTimeMinutes=0 \
+     --conf retentionCheckIntervalInSeconds=1 --conf backlogQuotaCheckIntervalInSeconds=1 \
+     --conf preciseTimeBasedBacklogQuotaCheck=true --east-conf allowAutoTopicCreationType=partitioned \
+     --east-conf defaultNumPartitions=5",
+];
+const KINDS: [&str; 8] = [
+    "--size 20",
+    "--batch 3",
+    "--batch 4 --compression zstd --key k%",
+    "--batch 2 --by-key --key k% --properties a=b",
+    "--compression lz4 --event-time 5",
+    "--size 3000 --chunk 1000",
+    "--encrypt",
+    "--delay 1",
+];
+const SUBSCRIPTIONS: [&str; 3] = ["app", "x-georepl.y", "pulsar.dedup-audit"];
+const WEST: usize = 0;
+const EAST: usize = 1;
+const NAMES: [&str; 2] = ["west", "east"];
+
+struct Site {
+    clusters: Clusters,
+    admins: [String; 2],
+    addresses: [String; 2],
+}
+
+struct Topic {
+    name: String,
+    partitions: u32,
+    subscriptions: Vec<&'static str>,
+    /// The producers' schemas, in the order of their first use.
+    schemas: &'static [&'static str],
+}
+
+struct Run<'a> {
+    site: &'a Site,
+    rng: Rng,
+    shell: Shell,
+    namespace: String,
+    topics: Vec<Topic>,
+    /// The numbers that a reader of the compacted topic `table` must find.
+    table: Vec<u64>,
+    next_number: u64,
+    east_retains: bool,
+    options: &'static str,
+    open_transaction: Option<String>,
+    /// What may rightly make a command fail.
+    harm: Vec<&'static str>,
+    story: Vec<String>,
+}
+
+impl Site {
+    fn up(brokers: &str) -> Self {
+        let clusters = Clusters::up(&format!("{COMMON}{brokers}"));
+        let variable = |side: usize, name| {
+            clusters.servers.variable(&format!("{}_{name}", NAMES[side].to_uppercase()))
+        };
+        let entrance = if brokers.contains("--proxy") { "PROXY" } else { "BROKER" };
+        let addresses = [WEST, EAST].map(|side| {
+            let (broker, admin) = (variable(side, entrance), variable(side, "ADMIN"));
+            format!("{broker}?admin={admin}&timeout=60#{}", NAMES[side])
+        });
+        let admins = [WEST, EAST].map(|side| variable(side, "ADMIN"));
+        Self { clusters, admins, addresses }
+    }
+}
+
+impl Topic {
+    fn partitions(&self) -> Vec<String> {
+        match self.partitions {
+            0 => vec![self.name.clone()],
+            count => (0..count).map(|index| format!("{}-partition-{index}", self.name)).collect(),
+        }
+    }
+}
+
+fn path(topic: &str) -> String {
+    topic.replacen("://", "/", 1)
+}
+
+impl Run<'_> {
+    fn one_in(&mut self, count: u32) -> bool {
+        self.rng.u32(..count) == 0
+    }
+
+    fn java(&mut self, line: String) -> Value {
+        self.story.push(line.clone());
+        self.site.clusters.java(line)
+    }
+
+    /// Returns whether the admin API has accepted the request.
+    fn try_admin(&mut self, side: usize, request: &str, body: &Value) -> bool {
+        let (method, path) = request.split_once(' ').unwrap();
+        let below = if path.starts_with("topics/") { "" } else { "admin/v2/" };
+        let answer = rest(method, &format!("{}/{below}{path}", self.site.admins[side]), body);
+        self.story.push(format!(
+            "{} {request} {body}: {:.200}",
+            NAMES[side],
+            answer.as_ref().err().map_or("ok", |it| it)
+        ));
+        answer.is_ok()
+    }
+
+    fn admin(&mut self, side: usize, request: &str, body: &Value) {
+        assert!(self.try_admin(side, request, body));
+    }
+
+    fn policy(&mut self, side: usize, name: &str, value: &Value) {
+        self.admin(side, &format!("POST namespaces/{}/{name}", self.namespace), value);
+    }
+
+    fn line(&self, command: &str) -> String {
+        let (Site { addresses: [west, east], .. }, namespace) = (self.site, &self.namespace);
+        format!("{command} --from {west} --to {east} --match {namespace}/*")
+    }
+
+    fn georepl(&mut self, command: &str) -> bool {
+        let output = self.shell.command(&self.line(command)).output().unwrap();
+        let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        self.story.push(format!("georepl {command}: {}\n{said}", output.status));
+        assert!(matches!(output.status.code(), Some(0 | 1)), "it hung or crashed");
+        output.status.success()
+    }
+
+    fn configure(&mut self) {
+        for side in [WEST, EAST] {
+            let clusters = json!({ "replication_clusters": [NAMES[side]] });
+            self.admin(side, &format!("PUT namespaces/{}", self.namespace), &clusters);
+            if self.rng.bool() {
+                let forever = json!({ "retentionTimeInMinutes": -1, "retentionSizeInMB": -1 });
+                self.policy(side, "retention", &forever);
+                self.east_retains = side == EAST;
+            }
+            for (name, value) in [
+                ("deduplication", json!(true)),
+                ("autoTopicCreation", json!({ "allowAutoTopicCreation": false })),
+                ("autoSubscriptionCreation", json!({ "allowAutoSubscriptionCreation": false })),
+                ("subscriptionTypesEnabled", json!(["Exclusive", "Shared"])),
+                ("messageTTL", json!(86_400)),
+            ] {
+                if self.one_in(5) {
+                    self.policy(side, name, &value);
+                }
+            }
+        }
+    }
+
+    fn create_topic(&mut self, index: u32) {
+        let name = format!("persistent://{}/t{index}", self.namespace);
+        let partitions = self.rng.choice([0, 0, 1, 3]).unwrap();
+        match partitions {
+            0 => self.admin(WEST, &format!("PUT {}", path(&name)), &Value::Null),
+            _ => self.admin(WEST, &format!("PUT {}/partitions", path(&name)), &partitions.into()),
+        }
+        let subscriptions = SUBSCRIPTIONS[..self.rng.choice([0, 1, 1, 2, 3]).unwrap()].to_vec();
+        for subscription in &subscriptions {
+            self.java(format!("admin west subscribe {name} {subscription}"));
+        }
+        let histories: [&[&str]; 5] = [&[], &[], &["string"], &["avro"], &["json", "json2"]];
+        let schemas = self.rng.choice(histories).unwrap();
+        if schemas.is_empty() && partitions == 0 && self.one_in(2) {
+            self.remove_a_field(&name);
+        }
+        self.topics.push(Topic { name, partitions, subscriptions, schemas });
+    }
+
+    /// Three versions, of which the first and the last are incompatible. The second has no message.
+    fn remove_a_field(&mut self, topic: &str) {
+        let old = [
+            json!({ "name": "old", "type": "int" }),
+            json!({ "name": "old", "type": "int", "default": 0 }),
+        ];
+        for version in 0..3 {
+            let fields = Vec::from_iter(
+                [&json!({ "name": "id", "type": "string" })]
+                    .into_iter()
+                    .chain(old.get(version))
+                    .cloned(),
+            );
+            let record = json!({ "type": "record", "name": "R", "fields": fields }).to_string();
+            let schema = json!({ "type": "JSON", "properties": {}, "schema": record });
+            self.admin(
+                WEST,
+                &format!("POST {}/schema", topic.replace("persistent:/", "schemas")),
+                &schema,
+            );
+            if version != 1 && !self.one_in(4) {
+                let payload =
+                    json!({ "id": format!("m-{}-", self.numbers(1)), "old": 2 }).to_string();
+                let body = json!({ "schemaVersion": version, "producerName": format!("p{version}"), "messages": [{ "payload": payload }] });
+                self.admin(WEST, &format!("POST topics/{}", path(topic)), &body);
+            }
+        }
+    }
+
+    /// A compacted batch whose last message is superseded. West may have trimmed the original.
+    fn create_table(&mut self) {
+        let (topic, from) = (format!("persistent://{}/table", self.namespace), 3 * self.numbers(0));
+        let codec = self.rng.choice(["none", "lz4", "zlib", "zstd", "snappy"]).unwrap();
+        self.java(format!("admin west topic {topic}"));
+        self.java(format!(
+            "produce west {topic} --from {from} --count 5 --batch 5 --key k% --compression {codec}"
+        ));
+        self.java(format!("produce west {topic} --null --key k1"));
+        for command in [
+            "compact TOPIC",
+            "unsubscribe TOPIC keep",
+            "unload TOPIC",
+            "internals TOPIC",
+            "trim TOPIC",
+        ] {
+            self.java(format!("admin west {}", command.replace("TOPIC", &topic)));
+        }
+        self.table = vec![from + 2, from + 3];
+    }
+
+    fn numbers(&mut self, count: u64) -> u64 {
+        self.next_number += count;
+        self.next_number - count
+    }
+
+    /// Any topic's index, and one of its partitions.
+    fn pick(&mut self) -> (usize, String) {
+        let index = self.rng.usize(..self.topics.len());
+        (index, self.rng.choice(self.topics[index].partitions()).unwrap())
+    }
+
+    fn produce(&mut self, partition: &str, count: u64, kind: &str) {
+        let from = self.numbers(count);
+        self.java(format!("produce west {partition} --from {from} --count {count} {kind}"));
+    }
+
+    /// `phase` selects the schema.
+    fn use_topics(&mut self, phase: usize) {
+        for _ in 0..self.rng.u32(..5) {
+            let ((index, partition), count) = (self.pick(), self.rng.u64(1..14));
+            let Topic { subscriptions, schemas, .. } = &self.topics[index];
+            let (subscriptions, schema) =
+                (subscriptions.clone(), schemas.get(phase).or(schemas.last()));
+            match (self.rng.u32(..6), schema) {
+                (0, _) => {
+                    let from = self.numbers(count);
+                    self.java(format!("begin west {partition} --from {from} --count {count}"));
+                    let end = if self.rng.bool() { "commit" } else { "abort" };
+                    self.java(format!("{end} west {partition}"));
+                    continue;
+                }
+                (_, Some(schema)) => self.produce(&partition, count, &format!("--schema {schema}")),
+                (_, None) => {
+                    let kind = self.rng.choice(KINDS).unwrap();
+                    self.produce(&partition, count, kind);
+                }
+            }
+            for subscription in subscriptions {
+                let (count, left) = (self.rng.u64(..=count), self.rng.u64(..self.next_number));
+                self.java(format!(
+                    "consume west {partition} {subscription} --count {count} --leave {left}"
+                ));
+            }
+        }
+    }
+
+    fn rehearse(&mut self) {
+        if self.rng.bool() {
+            let is_copied = self.georepl(&format!("replicate --subscriptions{}", self.options));
+            return assert!(is_copied || !self.harm.is_empty(), "the rehearsal failed");
+        }
+        let line = self.line(&format!("replicate --subscriptions --follow{}", self.options));
+        let following = self.shell.spawn(&line);
+        self.story.push("georepl follows".into());
+        self.await_anchors(1);
+        self.use_topics(0);
+        drop(following);
+        self.story.push("georepl is killed".into());
+        self.await_anchors(0);
+        if !self.east_retains {
+            self.harm.push("read-back may not find the last copies");
+        }
+    }
+
+    fn await_anchors(&self, consumers: usize) {
+        let table =
+            (!self.table.is_empty()).then(|| format!("persistent://{}/table", self.namespace));
+        for partition in self.topics.iter().flat_map(Topic::partitions).chain(table) {
+            until("the anchor", || {
+                let stats = self.site.clusters.java(format!("admin west stats {partition}"));
+                let connected = stats["subscriptions"]["georepl.east"]["consumers"].as_array();
+                (connected.map_or(0, Vec::len) == consumers).then_some(())
+            });
+        }
+    }
+
+    /// Something that operators do, and that loses nothing.
+    fn routine(&mut self) {
+        let ((index, partition), side) = (self.pick(), self.rng.usize(..2));
+        let name = self.topics[index].name.clone();
+        match self.rng.u32(..24) {
+            0 => {
+                // A broker stores its cursors when it shuts down, but the rig does not wait for that.
+                self.admin(
+                    side,
+                    &format!("PUT namespaces/{}/unload", self.namespace),
+                    &Value::Null,
+                );
+                self.story.push(format!("restart {}", NAMES[side]));
+                for command in ["stop", "start"] {
+                    self.site.clusters.servers.run(&[command, NAMES[side]]);
+                }
+            }
+            1..=3 if self.topics[index].partitions > 0 => {
+                self.topics[index].partitions += 1;
+                self.java(format!("admin west grow {name} {}", self.topics[index].partitions));
+            }
+            4..=6
+                if self.try_admin(
+                    EAST,
+                    &format!("GET {}/stats", path(&partition)),
+                    &Value::Null,
+                ) =>
+            {
+                let from = self.numbers(1);
+                self.java(format!("begin east {partition} --from {from}"));
+                self.java(format!("abort east {partition}"));
+            }
+            7..=9 if self.east_retains && !self.topics[index].subscriptions.contains(&"late") => {
+                self.topics[index].subscriptions.push("late");
+                self.java(format!("admin west subscribe {name} late"));
+            }
+            _ => {
+                for request in ["PUT TOPIC/unload", "GET TOPIC/stats", "POST TOPIC/trim"] {
+                    self.try_admin(
+                        side,
+                        &request.replace("TOPIC", &path(&partition)),
+                        &Value::Null,
+                    );
+                }
+            }
+        }
+    }
+
+    /// Something after which east may lack messages. It may also have no effect.
+    fn accident(&mut self) {
+        let (index, partition) = self.pick();
+        let (at, topic) = (path(&partition), path(&self.topics[index].name));
+        let whole = if self.topics[index].partitions > 0 { "/partitions" } else { "" };
+        let (harm, side, request) = match self.rng.u32(..12) {
+            0 | 1 => ("east's topic is deleted", EAST, format!("DELETE {topic}{whole}?force=true")),
+            2 => (
+                "west's consumer starts again",
+                WEST,
+                format!("POST {at}/subscription/app/resetcursor/1"),
+            ),
+            3 => {
+                ("east's backlog is cleared", EAST, format!("POST {at}/subscription/app/skip_all"))
+            }
+            4 => (
+                "the anchor is evicted",
+                WEST,
+                format!("POST {at}/subscription/georepl.east/skip_all"),
+            ),
+            5 => ("the anchor is deleted", WEST, format!("DELETE {at}/subscription/georepl.east")),
+            6 => ("east's topic is truncated", EAST, format!("DELETE {at}/truncate")),
+            7 => ("east's subscription is deleted", EAST, format!("DELETE {at}/subscription/app")),
+            8 => {
+                self.topics[index].schemas = &["string"];
+                let schema = topic.replacen("persistent", "schemas", 1);
+                ("west's schema is replaced", WEST, format!("DELETE {schema}/schema"))
+            }
+            9 => {
+                self.harm.push("a message stays local");
+                return self.produce(&partition, 1, "--replicate-to none");
+            }
+            10 => {
+                self.harm.push("a subscription comes late");
+                self.topics[index].subscriptions.push("later");
+                self.try_admin(
+                    WEST,
+                    &format!("PUT {topic}/subscription/later"),
+                    &json!({ "ledgerId": -1, "entryId": -1 }),
+                );
+                return;
+            }
+            _ => {
+                self.options = " --start latest";
+                return self.harm.push("the copy starts at the end");
+            }
+        };
+        self.harm.push(harm);
+        self.try_admin(side, &request, &Value::Null);
+    }
+
+    fn events(&mut self) {
+        (0..self.rng.u32(..3)).for_each(|_| self.routine());
+        if self.one_in(4) {
+            self.accident();
+            self.routine();
+        }
+    }
+
+    /// Returns whether the guide's commands have exited with 0.
+    fn migrate(&mut self) -> bool {
+        self.configure();
+        (0..self.rng.u32(1..4)).for_each(|index| self.create_topic(index));
+        if self.one_in(5) {
+            self.create_table();
+        }
+        self.use_topics(0);
+        if self.one_in(3) {
+            self.events();
+        }
+        let is_fit = self.georepl("check");
+        assert!(is_fit || !self.harm.is_empty(), "check failed");
+        if !self.one_in(4) {
+            self.rehearse();
+            self.events();
+        }
+        self.use_topics(1);
+        self.events();
+        if self.one_in(20) {
+            let ((_, partition), from) = (self.pick(), self.numbers(1));
+            self.java(format!("begin west {partition} --from {from}"));
+            self.produce(&partition, 2, KINDS[0]);
+            self.harm.push("a transaction is open");
+            self.open_transaction = Some(partition);
+        }
+        // Each command has to find the fault by itself.
+        let is_copied = self.georepl(&format!("replicate --subscriptions{}", self.options));
+        let is_equal = self.georepl("verify");
+        if let Some(partition) = self.open_transaction.take() {
+            self.java(format!("commit west {partition}"));
+        }
+        assert!((is_copied && is_equal) || !self.harm.is_empty(), "a harmless migration failed");
+        is_copied
+    }
+
+    fn judge(&mut self) {
+        let allowed = json!({ "allowAutoSubscriptionCreation": true });
+        self.policy(EAST, "autoSubscriptionCreation", &allowed);
+        for topic in std::mem::take(&mut self.topics) {
+            let [west, east] =
+                NAMES.map(|side| self.java(format!("admin {side} partitions-of {}", topic.name)));
+            assert_eq!(west, east, "the partition count");
+            let [west, east] =
+                NAMES.map(|side| self.java(format!("admin {side} schemas-of {}", topic.name)));
+            assert!(east.as_array().unwrap().ends_with(west.as_array().unwrap()), "{west} {east}");
+            for partition in topic.partitions() {
+                for subscription in &topic.subscriptions {
+                    let [west, east]: [BTreeSet<u64>; 2] = NAMES.map(|side| {
+                        let numbers =
+                            self.java(format!("backlog {side} {partition} {subscription}"));
+                        serde_json::from_value(numbers).unwrap()
+                    });
+                    assert!(west.is_subset(&east), "west delivers {west:?}, and east {east:?}");
+                }
+            }
+        }
+        if !self.table.is_empty() && self.east_retains && self.options.is_empty() {
+            let read = self.java(format!("numbers east persistent://{}/table", self.namespace));
+            assert!(
+                self.table.iter().all(|it| read.as_array().unwrap().contains(&json!(it))),
+                "{read}"
+            );
+        }
+    }
+}
+
+/// Returns whether the migration has succeeded, or `None` if the test has failed.
+fn play(site: &Site, seed: u64) -> Option<bool> {
+    let mut run = Run {
+        site,
+        rng: Rng::with_seed(seed),
+        shell: Shell::new(),
+        namespace: format!("public/seed{seed}"),
+        topics: Vec::new(),
+        table: Vec::new(),
+        next_number: 1,
+        east_retains: false,
+        options: "",
+        open_transaction: None,
+        harm: Vec::new(),
+        story: Vec::new(),
+    };
+    let played = catch_unwind(AssertUnwindSafe(|| {
+        let has_succeeded = run.migrate();
+        has_succeeded.then(|| run.judge()).is_some()
+    }));
+    if played.is_err() {
+        eprintln!(
+            "seed {seed} has failed, with the harm {:?}:\n{}",
+            run.harm,
+            run.story.join("\n")
+        );
+    }
+    for side in [WEST, EAST] {
+        run.try_admin(
+            side,
+            &format!("DELETE namespaces/{}?force=true", run.namespace),
+            &Value::Null,
+        );
+    }
+    played.ok()
+}
+
+fn play_seeds(default: u64) {
+    let count = std::env::var("GEOREPL_SEEDS").map_or(default, |count| count.parse().unwrap());
+    let first = georepl_tests::seed();
+    let of_brokers = |remainder: usize| {
+        let seeds = (0..count).map(|it| first.wrapping_add(it));
+        let seeds = Vec::from_iter(seeds.filter(|seed| (seed % 2) as usize == remainder));
+        let site = (!seeds.is_empty()).then(|| Site::up(BROKERS[remainder]));
+        Vec::from_iter(
+            site.iter().flat_map(|site| seeds.iter().map(move |it| (*it, play(site, *it)))),
+        )
+    };
+    let results = std::thread::scope(|scope| {
+        [0, 1].map(|it| scope.spawn(move || of_brokers(it))).map(|it| it.join().unwrap()).concat()
+    });
+    let with = |result| Vec::from_iter(results.iter().filter(|it| it.1 == result).map(|it| it.0));
+    eprintln!(
+        "{} migrations were complete, and {} refused",
+        with(Some(true)).len(),
+        with(Some(false)).len()
+    );
+    assert_eq!(with(None), [0; 0], "these seeds have failed");
+}
+
+#[test]
+fn exit_status_0_means_that_no_consumer_misses_a_message() {
+    play_seeds(8);
+}
+
+#[test]
+#[ignore = "slow: .ci/full servers"]
+fn exit_status_0_means_that_no_consumer_misses_a_message_in_200_migrations() {
+    play_seeds(200);
+}

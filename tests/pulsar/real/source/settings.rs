@@ -1,0 +1,248 @@
+//! Broker settings and cluster versions that need a refusal, or a path of their own.
+
+use std::fs;
+use std::process::Command;
+
+use georepl_tests::daemon::until;
+use serde_json::{Value, json};
+
+use super::{Route, rest};
+use crate::real::{Clusters, SHARED};
+
+const SHORT_LEDGERS: &str =
+    "--conf managedLedgerMaxEntriesPerLedger=5 --conf managedLedgerMinLedgerRolloverTimeMinutes=0";
+
+impl Route<'_> {
+    /// Everything that a failed `replicate` has said.
+    fn refusal(&self, arguments: &str) -> String {
+        self.shell.run(&self.line("replicate", arguments), 1).concat()
+    }
+
+    fn back_up(&self, from: &str, directory: &str, status: i32) -> String {
+        let selection = format!("--match {}/* --subscriptions --forward", self.namespace);
+        self.shell
+            .run(&format!("replicate --from {from} --to {directory} {selection}"), status)
+            .concat()
+    }
+}
+
+#[test]
+fn consumer_limit_is_refused_by_name_and_a_dead_admin_host_is_skipped() {
+    let mut route = Route::new(&SHARED);
+    route.west = route.west.replace("admin=http://", "admin=http://127.0.0.1:1,");
+    let topic = route.topic("t");
+    route.produce(&topic, 0..2);
+    route.admin(format!("max-consumers {} 1", route.namespace));
+    until("the policy", || {
+        let findings = route.shell.report(&format!("check --from {} {topic}", route.west));
+        findings[0]["detail"].as_str()?.contains("maxConsumersPerTopic").then_some(())
+    });
+    assert!(route.refusal(&topic).contains("two consumers"));
+}
+
+#[test]
+fn start_time_finds_the_messages_that_compaction_has_superseded() {
+    let route = Route::new(&SHARED);
+    let topic = route.topic("t");
+    route.admin(format!("subscribe {topic} app"));
+    let produce =
+        |from| SHARED.java(format!("produce west {topic} --from {from} --count 3 --key a"));
+    produce(0);
+    produce(3);
+    route.admin(format!("compact {topic}"));
+    let published = SHARED.java(format!("read west {topic}"))[3]["publishTime"].as_u64().unwrap();
+    let start = std::time::UNIX_EPOCH + std::time::Duration::from_millis(published);
+    route.replicate(&format!("{topic} --start {}", humantime::format_rfc3339_millis(start)), 0);
+    route.arrive(&topic, 3..6);
+}
+
+#[test]
+fn messages_of_a_deleted_schema_arrive_without_one_also_through_a_backup() {
+    let route = Route::new(&SHARED);
+    let topic = route.topic("t");
+    route.admin(format!("subscribe {topic} app"));
+    SHARED.java(format!("produce west {topic} --count 2 --schema avro"));
+    let admin = SHARED.servers.variable("WEST_ADMIN");
+    rest("DELETE", &format!("{admin}/admin/v2/schemas/{}/t/schema", route.namespace), &Value::Null)
+        .unwrap();
+    SHARED.java(format!("produce west {topic} --from 2 --schema string"));
+    route.back_up(&route.west, "backup", 0);
+    let restore = format!("replicate --from backup --to {} --all --restore", route.east);
+    route.shell.run(&format!("{restore} --map {0}/t={0}/restored", route.namespace), 0);
+    route.replicate(&topic, 0);
+    for topic in [topic.clone(), topic.replace("/t", "/restored")] {
+        let read = SHARED.java(format!("read east {topic}"));
+        assert_eq!(read[0]["value"], read[0]["payload"], "it is not decoded as a string");
+        assert!(read[2]["value"].as_str().unwrap().starts_with("m-2-"), "{read}");
+    }
+}
+
+#[test]
+fn backup_of_a_restored_cluster_is_whole_and_one_that_omits_a_message_fails() {
+    let route = Route::new(&SHARED);
+    let topic = route.topic("t");
+    route.admin(format!("subscribe {topic} app"));
+    route.produce(&topic, 0..3);
+    route.back_up(&route.west, "old/backup", 0);
+    let restore = format!("replicate --from old/backup --to {} --all --restore", route.east);
+    route.shell.run(&restore, 0);
+    route.back_up(&route.east, "new/backup", 0);
+    let [held, _] = route.shell.run(&format!("consume --region new/backup {topic}"), 0);
+    assert_eq!(held.lines().count(), 3);
+
+    route.produce(&topic, 3..4);
+    SHARED.java(format!("produce west {topic} --from 4 --replicate-to none"));
+    for _ in 0..2 {
+        assert!(route.back_up(&route.west, "old/backup", 1).contains("the backup lacks entries"));
+    }
+    assert!(route.shell.run(&restore, 1).concat().contains("1 entries are newer than the restore"));
+}
+
+#[test]
+fn messages_return_to_a_new_topic_of_the_cluster_that_they_came_from() {
+    let route = Route::new(&SHARED);
+    let topic = route.topic("t");
+    route.admin(format!("subscribe {topic} app"));
+    route.produce(&topic, 0..3);
+    route.replicate(&format!("{topic} --subscriptions"), 0);
+    route.admin(format!("delete {topic}"));
+    let back =
+        format!("replicate --from {} --to {} {topic} --subscriptions", route.east, route.west);
+    route.shell.run(&format!("{back} --forward"), 0);
+    assert_eq!(SHARED.java(format!("backlog west {topic} app")), json!([0, 1, 2]));
+}
+
+#[test]
+fn verify_compares_partition_counts_and_schemas() {
+    let route = Route::new(&SHARED);
+    let root = format!("persistent://{}/t", route.namespace);
+    route.admin(format!("partitioned {root} 1"));
+    route.replicate(&root, 0);
+    let verify = |status| route.shell.run(&route.line("verify", &root), status).concat();
+    assert!(verify(0).contains("no entries were compared"));
+    SHARED.java(format!("admin east grow {root} 2"));
+    SHARED.java(format!("produce west {root} --count 0 --schema string"));
+    let said = verify(1);
+    assert!(
+        said.contains("1 partitions at the source and 2") && said.contains("versions [0]"),
+        "{said}"
+    );
+}
+
+#[test]
+#[ignore = "slow: .ci/full servers"]
+fn lost_ledger_and_evicted_backlog_are_gaps() {
+    let clusters = Clusters::up(&format!(
+        "{SHORT_LEDGERS} --conf autoSkipNonRecoverableData=true --conf preciseTimeBasedBacklogQuotaCheck=true \
+         --conf backlogQuotaCheckIntervalInSeconds=1"
+    ));
+    let route = Route::new(&clusters);
+    let topic = route.topic("lost");
+    route.admin(format!("subscribe {topic} app"));
+    (0..3).for_each(|ledger| route.produce(&topic, 5 * ledger..5 * ledger + 5));
+    let second = &route.admin(format!("internals {topic}"))["ledgers"][1]["ledgerId"];
+    let metadata = format!("zk://{}/ledgers", clusters.servers.variable("WEST_ZOOKEEPER"));
+    route.shell.run(&format!("ledger delete --metadata {metadata} {second} --yes"), 0);
+    route.admin(format!("unload {topic}"));
+    assert!(route.refusal(&topic).contains("the source has lost the entries"));
+    assert_eq!(route.operate(&format!("skip {topic} --gap --yes"), 0)["passed_over"], 5);
+    route.replicate(&topic, 0);
+    route.arrive(&topic, (0..5).chain(10..15));
+
+    let route = Route::new(&clusters);
+    let topic = route.topic("evicted");
+    route.produce(&topic, 0..2);
+    route.replicate(&topic, 0);
+    let quota = r#"{"limitSize":-1,"limitTime":2,"policy":"consumer_backlog_eviction"}"#;
+    route.post(
+        "west",
+        &format!("namespaces/{}/backlogQuota?backlogQuotaType=message_age", route.namespace),
+        quota,
+    );
+    route.produce(&topic, 2..12);
+    clusters.java_until(format!("admin west stats {topic}"), |it| {
+        it["subscriptions"]["georepl.east"]["msgBacklog"] == 0
+    });
+    route.trim(&topic);
+    route.produce(&topic, 12..13);
+    assert!(route.refusal(&topic).contains("gap"));
+}
+
+#[test]
+#[ignore = "slow: .ci/full servers"]
+fn message_that_an_entry_filter_withholds_blocks_until_filters_are_accepted() {
+    let directory = tempfile::tempdir().unwrap();
+    let at = |name: &str| directory.path().join(name);
+    // The class is in the rig's jar, which the broker has.
+    fs::create_dir_all(at("nar/META-INF/services")).unwrap();
+    fs::create_dir(at("filters")).unwrap();
+    let definition = "name: addressed\ndescription: test\nentryFilterClass: Addressed\n";
+    fs::write(at("nar/META-INF/services/entry_filter.yml"), definition).unwrap();
+    let mut jar = Command::new("jar");
+    assert!(
+        jar.arg("-cf")
+            .arg(at("filters/addressed.nar"))
+            .arg("-C")
+            .arg(at("nar"))
+            .arg(".")
+            .status()
+            .unwrap()
+            .success()
+    );
+    let clusters = Clusters::up(&format!(
+        "--west-conf entryFilterNames=addressed --west-conf entryFiltersDirectory={} --west-conf narExtractionDirectory={}",
+        at("filters").display(),
+        at("unpacked").display()
+    ));
+    let mut route = Route::new(&clusters);
+    let topics = ["middle", "end"].map(|name| route.topic(name));
+    for topic in &topics {
+        route.produce(topic, 0..2);
+        clusters.java(format!("produce west {topic} --from 2 --count 2 --properties for=app"));
+    }
+    route.produce(&topics[0], 4..5);
+    assert_eq!(route.refusal(&topics.join(" ")).matches("is not replicated").count(), 2);
+    route.shell.run(&route.line("verify", &topics[1]), 1);
+    route.west = route.west.replace('#', "&accept-filtered=true#");
+    route.replicate(&topics.join(" "), 0);
+    route.arrive(&topics[0], [0, 1, 4]);
+    route.arrive(&topics[1], 0..2);
+    route.shell.run(&route.line("verify", &topics.join(" ")), 0);
+}
+
+#[test]
+#[ignore = "slow: .ci/full servers"]
+fn blue_green_migration_of_the_source_is_named() {
+    let clusters = Clusters::up("--west-conf clusterMigrationCheckDurationSeconds=1");
+    let route = Route::new(&clusters);
+    let topic = route.topic("t");
+    route.produce(&topic, 0..2);
+    let mut following = route.shell.spawn(&route.line("replicate", &format!("{topic} --follow")));
+    route.arrive(&topic, 0..2);
+    let [broker, admin] = ["EAST_BROKER", "EAST_ADMIN"].map(|it| clusters.servers.variable(it));
+    let green = json!({ "brokerServiceUrl": broker, "serviceUrl": admin }).to_string();
+    route.post("west", "clusters/west/migrate?migrated=true", &green);
+    assert!(following.says("blue-green").contains(&broker));
+    drop(following);
+    let said = route.refusal(&topic);
+    assert!(said.contains("blue-green"), "{said}");
+}
+
+#[test]
+#[ignore = "needs JDK 25: .ci/full servers"]
+fn pulsar_5_names_its_scalable_topics_and_takes_a_replicators_schemas() {
+    let clusters = Clusters::up("--west-version 5.0.1");
+    let route = Route::new(&clusters);
+    let (Route { namespace, west, east, .. }, topic) = (&route, route.topic("t"));
+    route.post("west", &format!("namespaces/{namespace}/isAllowAutoUpdateSchema"), "false");
+    clusters.java(format!("produce east {topic} --count 2 --schema avro"));
+    for command in ["check", "replicate"] {
+        route.shell.run(&format!("{command} --from {east} --to {west} {topic}"), 0);
+    }
+    assert_eq!(route.admin(format!("schemas-of {topic}")).as_array().unwrap().len(), 1);
+
+    let admin = clusters.servers.variable("WEST_ADMIN");
+    rest("PUT", &format!("{admin}/admin/v2/scalable/{namespace}/s"), &Value::Null).unwrap();
+    let said = route.refusal(&format!("--match {namespace}/*"));
+    assert!(said.contains(&format!("topic://{namespace}/s is a scalable topic")), "{said}");
+}
