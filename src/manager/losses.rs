@@ -104,13 +104,14 @@ impl Losses {
     pub(super) async fn take_over(self: &Arc<Self>, region: Option<&Arc<Region>>) {
         let Some(region) = region else { return std::future::pending().await };
         loop {
-            match region.update_dropped(Vec::clear).await {
-                Ok(all) => {
-                    all.into_iter().for_each(|Unreported { remote, cause, entries, topic }| {
-                        let cause = Cause::ALL.into_iter().find(|it| it.words().0 == cause);
-                        self.record((&topic, &remote), cause.unwrap_or(Cause::Skip), entries);
-                    })
-                }
+            let taken = region.update_dropped(Vec::clear).await;
+            for Unreported { remote, cause, entries, topic } in taken.iter().flatten() {
+                let cause = Cause::ALL.into_iter().find(|it| it.words().0 == cause);
+                self.record((topic, remote), cause.unwrap_or(Cause::Skip), *entries);
+            }
+            match taken {
+                Ok(_) if !region.is_shared() => return std::future::pending().await,
+                Ok(_) => {}
                 Err(error) => {
                     tracing::warn!("cannot read the dropped entries; will retry: {error}")
                 }

@@ -473,7 +473,7 @@ fn remote_from_an_older_copy_is_noticed_without_a_backlog_and_filled_from_where_
 #[test]
 fn remote_that_lost_what_the_source_has_deleted_is_told_so_by_why_and_by_seek() {
     for (copied, lost) in
-        [(true, "at least 2 entries after "), (false, "at least 2 entries up to ")]
+        [(true, "at least 2 entries after "), (false, "lost at most 3 entries up to ")]
     {
         let site = Site::new();
         site.publish(&["one"]);

@@ -39,7 +39,7 @@ pub(crate) struct Mutant {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Catcher {
     pub(crate) package: String,
-    /// As `--lib` or `--test NAME`.
+    /// As `--lib`, `--test NAME` or `--test NAME --features FEATURE`.
     pub(crate) target: Vec<String>,
     pub(crate) test: String,
 }
@@ -101,7 +101,8 @@ impl Catcher {
     fn parse(text: &str) -> Option<Self> {
         let words: Vec<&str> = text.split_whitespace().collect();
         let [package, target @ .., test] = words.as_slice() else { return None };
-        let selects = matches!(target, ["--lib"] | ["--test" | "--bin", _]);
+        let selects =
+            matches!(target, ["--lib"] | ["--test" | "--bin", _] | ["--test", _, "--features", _]);
         selects.then(|| Self {
             package: (*package).to_owned(),
             target: target.iter().map(|word| (*word).to_owned()).collect(),

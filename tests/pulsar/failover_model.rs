@@ -1,5 +1,5 @@
 //! Explores the machine that moves a remote subscription, with a consumer at the source, two-way
-//! replication, reordered copies, lost acknowledgements and restarts.
+//! replication, markers at the remote, reordered copies, lost acknowledgements and restarts.
 
 use std::collections::BTreeSet;
 
@@ -13,12 +13,15 @@ use georepl_tests::explore::{World, explore};
 enum Message {
     West(u8),
     East(u8),
+    /// At the remote, which never delivers it.
+    Marker,
 }
 
 #[derive(Clone, Copy, Debug)]
 enum Action {
     PublishWest,
     PublishEast,
+    WriteMarker,
     /// Copies the source's entry with this index.
     Copy(usize),
     /// Copies the remote's next local message to the source.
@@ -41,6 +44,7 @@ enum Action {
 struct Model {
     runs_max: usize,
     limits: [u8; 2],
+    markers_left: u8,
     source: Vec<Message>,
     remote: Vec<Message>,
     /// The number of source entries that the consumer has acknowledged.
@@ -82,6 +86,7 @@ impl Model {
         Self {
             runs_max,
             limits,
+            markers_left: 0,
             source,
             remote,
             consumed,
@@ -102,7 +107,7 @@ impl Model {
     }
 
     fn next_echo(&self) -> Option<Message> {
-        self.remote.iter().copied().find(|it| !self.source.contains(it))
+        self.remote.iter().copied().find(|it| *it != Message::Marker && !self.source.contains(it))
     }
 
     fn is_consumed(&self, remote_index: usize) -> bool {
@@ -129,7 +134,7 @@ impl Model {
             for (index, message) in log.iter().enumerate() {
                 let is_copy = matches!(message, Message::West(_)) == (side == Side::Remote);
                 let origin = other.iter().position(|it| it == message).filter(|_| is_copy);
-                let (Message::West(number) | Message::East(number)) = *message;
+                let (Message::West(number) | Message::East(number)) = *message else { continue };
                 let entry = Scanned {
                     at: position(index),
                     origin: origin.map(position),
@@ -137,6 +142,13 @@ impl Model {
                 };
                 machine.on_entry(side, entry, &ledgers);
             }
+        }
+        let mut from = place(0);
+        while let Some(at) = machine.blocker(from, place(self.polled.0), &ledgers)
+            && self.remote[index(at)] == Message::Marker
+        {
+            machine.on_withheld(at);
+            from = Place::after(at);
         }
         let acks = machine.decide(place(self.polled.0), &ledgers);
         // A new request replaces one that is still in flight, which is then lost.
@@ -155,6 +167,7 @@ impl World for Model {
         let others = [
             (Action::PublishWest, west < self.limits[0]),
             (Action::PublishEast, east < self.limits[1]),
+            (Action::WriteMarker, self.markers_left > 0),
             (Action::Echo, self.next_echo().is_some()),
             (Action::Consume, self.consumed < self.source.len()),
             (Action::Poll, true),
@@ -187,6 +200,10 @@ impl World for Model {
         match action {
             Action::PublishWest => self.source.push(Message::West(west)),
             Action::PublishEast => self.remote.push(Message::East(east)),
+            Action::WriteMarker => {
+                self.remote.push(Message::Marker);
+                self.markers_left -= 1;
+            }
             Action::Copy(at) => self.remote.push(self.source[at]),
             Action::Echo => self.source.extend(self.next_echo()),
             Action::Consume => self.consumed += 1,
@@ -206,15 +223,20 @@ impl World for Model {
             }
             Action::Restart => (self.machine, self.faults) = (None, self.faults - 1),
         }
-        match self.acked.iter().find(|index| !self.is_consumed(**index)) {
+        match self
+            .acked
+            .iter()
+            .find(|at| !self.is_consumed(**at) && self.remote[**at] != Message::Marker)
+        {
             Some(index) => Err(format!("a failover would miss {:?}", self.remote[*index])),
             None => Ok(()),
         }
     }
 
-    /// The sync alone removes every repeat.
+    /// The sync alone removes every repeat, and no marker holds the mark-delete position back.
     fn is_goal(&self) -> bool {
         (0..self.remote.len()).all(|index| self.acked.contains(&index) || !self.is_consumed(index))
+            && self.remote.get(self.mark_delete()) != Some(&Message::Marker)
     }
 
     fn marks(&self) -> u32 {
@@ -238,6 +260,11 @@ fn check(models: [Model; 2]) {
 #[test]
 fn failover_misses_nothing_and_a_sync_removes_every_repeat() {
     check([Model::new(9, [2, 1], 1), Model::new(1, [2, 1], 1)]);
+}
+
+#[test]
+fn markers_at_the_remote_pin_no_subscription() {
+    check([9, 1].map(|runs_max| Model { markers_left: 1, ..Model::new(runs_max, [2, 1], 0) }));
 }
 
 #[test]

@@ -55,7 +55,7 @@ fn all_deleted(left: Option<Position>, last: Position, trimmed: u64) -> (String,
     let after = left.map_or_else(String::new, |left| format!("after {left} "));
     let (least, entries) = match left {
         Some(left) if left.ledger == last.ledger => ("", last.entry.get() - left.entry.get()),
-        None if trimmed > last.entry.get() + 1 => ("up to ", trimmed),
+        None if trimmed > last.entry.get() + 1 => ("at most ", trimmed),
         _ => ("at least ", last.entry.get() + 1),
     };
     let counted = if entries == 1 { "1 entry".to_owned() } else { format!("{entries} entries") };

@@ -258,7 +258,7 @@ impl Run<'_> {
             let ((index, partition), count) = (self.pick(), self.rng.u64(1..14));
             let Topic { subscriptions, schemas, .. } = &self.topics[index];
             let (subscriptions, schema) =
-                (subscriptions.clone(), schemas.get(phase).or(schemas.last()));
+                (subscriptions.clone(), schemas.get(phase).or_else(|| schemas.last()));
             match (self.rng.u32(..6), schema) {
                 (0, _) => {
                     let from = self.numbers(count);
