@@ -149,6 +149,7 @@ impl PulsarTarget {
                 findings.push(self.client.check_compatibility(topic, (source, at_source)).await);
             }
             findings.push(self.client.check_retention(topic).await);
+            findings.push(self.client.check_ttl(topic).await);
             findings.push(self.client.check_inactivity(topic).await);
         }
         findings

@@ -13,6 +13,7 @@ use super::show;
 use crate::cli::args::{ReplicateArgs, until};
 use crate::cli::exit::Health;
 use crate::cli::interrupt::Interrupt;
+use crate::config::Location;
 use crate::control::protocol::{Command, ReplicateRequest, ReplicateSettings, Replicated};
 use crate::control::{ATTACH_TIMEOUT, Exit, Failure, HANDOVER_TIMEOUT, say};
 
@@ -96,7 +97,13 @@ pub(super) async fn run(args: ReplicateArgs, interrupt: Interrupt) -> Result<Hea
     if !interrupted || follow {
         return Ok(health);
     }
-    Ok(health.max(show::interrupted(total.topics.iter().map(|topic| topic.backlog).sum())))
+    let backlog = total.topics.iter().map(|topic| topic.backlog).sum();
+    // Subscriptions and schemas follow the last entry.
+    if backlog == 0 && (request.settings.restore || matches!(from, Location::Pulsar(_))) {
+        say("interrupted before the copy was known to be complete; run the command again");
+        return Ok(Health::Unhealthy);
+    }
+    Ok(health.max(show::interrupted(backlog)))
 }
 
 /// What was last logged for a topic.

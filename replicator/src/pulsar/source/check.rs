@@ -156,6 +156,20 @@ impl PulsarRemote {
         Checked::new(Some(topic), "retention", outcome)
     }
 
+    /// Checks whether the remote expires copies, which keep their publish time.
+    #[doc(hidden)]
+    pub async fn check_ttl(&self, topic: &str) -> Checked {
+        let policy = async { Admin::of(&self.cluster.config)?.policy(topic, "messageTTL").await };
+        let outcome = policy.await.map_or_else(unknown, |seconds| match seconds.as_u64() {
+            Some(seconds @ 1..) => warning(format!(
+                "the remote expires the copies of messages that are older than {seconds} s; set its \
+                 TTL after the migration"
+            )),
+            _ => ok("copies do not expire"),
+        });
+        Checked::new(Some(topic), "ttl", outcome)
+    }
+
     /// Checks whether the role may create the topic with so many partitions, or raise its count.
     #[doc(hidden)]
     pub async fn check_creation(&self, topic: &str, partitions: u32) -> Checked {

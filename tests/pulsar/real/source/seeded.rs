@@ -220,17 +220,14 @@ impl Run<'_> {
         let (topic, from) = (format!("persistent://{}/table", self.namespace), 3 * self.numbers(0));
         let codec = self.rng.choice(["none", "lz4", "zlib", "zstd", "snappy"]).unwrap();
         self.java(format!("admin west topic {topic}"));
+        // The compactor cannot create it where automatic subscriptions are forbidden.
+        self.java(format!("admin west subscribe {topic} __compaction"));
         self.java(format!(
             "produce west {topic} --from {from} --count 5 --batch 5 --key k% --compression {codec}"
         ));
         self.java(format!("produce west {topic} --null --key k1"));
-        for command in [
-            "compact TOPIC",
-            "unsubscribe TOPIC keep",
-            "unload TOPIC",
-            "internals TOPIC",
-            "trim TOPIC",
-        ] {
+        assert_eq!(self.java(format!("admin west compact {topic}")), "SUCCESS");
+        for command in ["unsubscribe TOPIC keep", "unload TOPIC", "internals TOPIC", "trim TOPIC"] {
             self.java(format!("admin west {}", command.replace("TOPIC", &topic)));
         }
         self.table = vec![from + 2, from + 3];

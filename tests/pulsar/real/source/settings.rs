@@ -246,3 +246,14 @@ fn pulsar_5_names_its_scalable_topics_and_takes_a_replicators_schemas() {
     let said = route.refusal(&format!("--match {namespace}/*"));
     assert!(said.contains(&format!("topic://{namespace}/s is a scalable topic")), "{said}");
 }
+
+#[test]
+fn interrupted_run_fails_although_it_has_no_backlog() {
+    let mut route = Route::new(&SHARED);
+    let topic = route.topic("t");
+    route.east = "georepl://127.0.0.1:1#east".into();
+    let mut running = route.shell.spawn(&route.line("replicate", &topic));
+    running.says("connecting");
+    running.signal("INT");
+    running.says("interrupted before");
+}
