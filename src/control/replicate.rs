@@ -11,7 +11,9 @@ use futures::{StreamExt, stream};
 use georepl::Admin;
 use georepl::manager::{Manager, Options, Pattern, Progress, Rate, Remote};
 use georepl::replicator::Poison;
+use georepl::replicator::pulsar::failover::Subscriptions;
 use serde_json::json;
+use wildmatch::WildMatch;
 
 use self::group::{Group, not_started};
 use self::selection::Selection;
@@ -42,6 +44,7 @@ pub(super) async fn run(
             source.log_in().await.map_err(georepl::Error::from)?;
         }
         let selection = select(&owner.admin, &mut request, outbox).await?;
+        warn_of_unmatched_subscriptions(manager, &request, outbox).await?;
         Ok::<_, Failure>((selection, connect(owner, &request, outbox).await?))
     };
     let (selection, target) = tokio::select! {
@@ -77,6 +80,38 @@ pub(super) async fn run(
         }
         _ => Ok(report),
     }
+}
+
+async fn warn_of_unmatched_subscriptions(
+    manager: &Manager,
+    request: &ReplicateRequest,
+    outbox: &mut Outbox,
+) -> Result<(), Failure> {
+    let Some(source) = manager.pulsar_source() else { return Ok(()) };
+    let mut globs =
+        Vec::from_iter(request.settings.subscriptions.iter().filter(|glob| *glob != "*"));
+    for topic in &request.topics {
+        if globs.is_empty() {
+            break;
+        }
+        // The replication reports a topic that cannot be read.
+        let Ok(found) = Box::pin(Subscriptions::of(source, topic).positions()).await else {
+            continue;
+        };
+        globs.retain(|glob| {
+            !found.mark_deletes.keys().any(|name| WildMatch::new(glob).matches(name))
+        });
+    }
+    let describe = |glob| {
+        format!(
+            "--subscription {glob:?} matches no subscription; check its spelling, and repeat the option for each name"
+        )
+    };
+    let warnings = Vec::from_iter(globs.into_iter().map(describe));
+    if !warnings.is_empty() {
+        outbox.send(&Reply::Progress(json!({ "warnings": warnings }))).await?;
+    }
+    Ok(())
 }
 
 /// The named topics, or those that match. It fails for a pattern that matches none.

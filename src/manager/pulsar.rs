@@ -150,6 +150,7 @@ impl PulsarTarget {
             }
             findings.push(self.client.check_retention(topic).await);
             findings.push(self.client.check_ttl(topic).await);
+            findings.push(self.client.check_quota(topic).await);
             findings.push(self.client.check_inactivity(topic).await);
         }
         findings

@@ -9,6 +9,8 @@ use crate::pattern::Pattern;
 
 const KEY: &str = "rules";
 const FORMAT: u32 = 1;
+/// A rule that is changed again within this time may have been a mistake, so its predecessors still count.
+const CORRECTION_MS: u64 = 86_400_000;
 
 /// Which topics are replicated to which remotes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,6 +43,12 @@ struct Record {
 }
 
 impl StoredRule {
+    fn exclude(&mut self, topics: &[String]) {
+        let matching: Vec<_> = topics.iter().filter(|it| self.matches(it)).cloned().collect();
+        self.except.extend(matching);
+        self.replaced.iter_mut().for_each(|old| old.exclude(topics));
+    }
+
     fn matches(&self, topic: &str) -> bool {
         let matches = |glob: &String| Pattern::unchecked(glob).matches(topic);
         matches(&self.pattern) && !self.except.iter().any(matches)
@@ -61,17 +69,24 @@ impl StoredRules {
     /// Replaces the rules. An unchanged one stays in force.
     pub(super) fn replace(&mut self, mut new: Self) {
         for rule in new.rules.iter_mut().filter(|rule| rule.since.is_some()) {
-            let old = self.rules.iter().filter(|old| old.to == rule.to && old.since.is_some());
-            match old
-                .clone()
-                .find(|old| (&old.pattern, &old.except) == (&rule.pattern, &rule.except))
-            {
-                Some(same) => *rule = same.clone(),
-                None => {
-                    rule.replaced =
-                        old.map(|old| StoredRule { replaced: Vec::new(), ..old.clone() }).collect();
-                }
+            let old = self.rules.iter().filter(|old| old.to == rule.to);
+            let is_same = |old: &&StoredRule| {
+                (&old.pattern, &old.except) == (&rule.pattern, &rule.except) && old.since.is_some()
+            };
+            if let Some(same) = old.clone().find(is_same) {
+                *rule = same.clone();
+                continue;
             }
+            let is_recent = |old: &&StoredRule| old.since.map(|it| it + CORRECTION_MS) > rule.since;
+            let older = old.clone().filter(is_recent).flat_map(|old| &old.replaced);
+            let mut replaced = Vec::new();
+            for old in older.chain(old) {
+                // A rule with another start has covered the topic's history.
+                let since = old.since.or(Some(0));
+                let old = StoredRule { since, replaced: Vec::new(), ..old.clone() };
+                replaced.extend((!replaced.contains(&old)).then_some(old));
+            }
+            rule.replaced = replaced;
         }
         *self = new;
     }
@@ -80,8 +95,7 @@ impl StoredRules {
     pub(super) fn remove_remote(&mut self, remote: &str, topics: &[String]) {
         self.rules.retain(|rule| rule.to != remote || !topics.is_empty());
         for rule in self.rules.iter_mut().filter(|rule| rule.to == remote) {
-            let matching: Vec<_> = topics.iter().filter(|it| rule.matches(it)).cloned().collect();
-            rule.except.extend(matching);
+            rule.exclude(topics);
         }
     }
 
@@ -174,6 +188,15 @@ mod tests {
             let since = ["shop/new", "shop/old", "bank/new"].map(|it| stored.since(it, "east"));
             assert_eq!(since, [1, 2, 2].map(Some));
         }
+        for (corrected, expected) in [(5, 1), (4 + CORRECTION_MS, 4 + CORRECTION_MS)] {
+            let mut stored = stored.clone();
+            stored.replace(rules("typo/*", 4));
+            stored.replace(rules("shop/*", corrected));
+            assert_eq!(stored.since("shop/new", "east"), Some(expected));
+        }
+        let mut from_earliest = StoredRules::decode(FORMAT_1.as_bytes());
+        from_earliest.replace(rules("*", 9));
+        assert_eq!(from_earliest.since("shop/new", "east"), Some(0));
     }
 
     proptest! {

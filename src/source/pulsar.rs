@@ -5,9 +5,12 @@
 //! | `paused` | when it was paused, in milliseconds since 1970 |
 //! | `stalled` | milliseconds since 1970, the reason's name, and the reason, with spaces between |
 //! | `skipped` | the entries that operators have skipped, until a replication has reported them |
+//! | `filtered` | empty; a replication to a region has filtered entries, which a later backup lacks |
+//! | `unsent` | two places around the entries that a late start or an operator has passed over, as JSON |
 //! | `subscriptions` | each subscription's [`Synced`], as JSON |
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -22,7 +25,7 @@ use georepl_replicator::pulsar::{PulsarCursor, PulsarSource};
 use georepl_replicator::source::LogSource;
 use georepl_replicator::verify::{Scan, Stored};
 use georepl_replicator::{Change, Reason, Replicator, SchemaSource};
-use georepl_storage::{Advice, EntryId};
+use georepl_storage::{Advice, EntryId, LedgerId};
 
 use super::moves::guard;
 use super::{
@@ -35,6 +38,8 @@ use crate::pattern::Pattern;
 const PAUSED: &str = "paused";
 const STALLED: &str = "stalled";
 const SKIPPED: &str = "skipped";
+const UNSENT: &str = "unsent";
+pub(crate) const FILTERED: &str = "filtered";
 pub(crate) const SUBSCRIPTIONS: &str = "subscriptions";
 const CONCURRENT_LISTINGS: usize = 8;
 
@@ -184,6 +189,10 @@ impl TopicSource for ClusterSource {
         let dropped = report.skipped.saturating_sub(resent(&ledgers, &anchor.progress, from));
         let skipped = dropped + report.given_up + skipped(&cursor.notes().await);
         cursor.set_note(SKIPPED, (skipped > 0).then(|| skipped.to_string())).await?;
+        note_move(&cursor, from..to, dropped).await?;
+        if matches!(how, Move::Seek(StartAt::Earliest)) {
+            cursor.set_note(FILTERED, None).await?;
+        }
         cursor.close().await?;
         Ok(CursorMove {
             unrecoverable: anchor.gap.map(|gap| format!("accepted the {gap}")),
@@ -345,6 +354,40 @@ pub(crate) fn paused_for(notes: &BTreeMap<String, String>) -> Option<Duration> {
 
 pub(crate) fn synced(notes: &BTreeMap<String, String>) -> BTreeMap<String, Synced> {
     notes.get(SUBSCRIPTIONS).and_then(|note| serde_json::from_str(note).ok()).unwrap_or_default()
+}
+
+pub(crate) fn unsent(notes: &BTreeMap<String, String>) -> Option<Range<Place>> {
+    let places: [(u64, u64); 2] = serde_json::from_str(notes.get(UNSENT)?).ok()?;
+    let [start, end] = places.map(|(ledger, entries)| Place { ledger: LedgerId(ledger), entries });
+    Some(start..end)
+}
+
+/// Records a move, forward past `dropped` entries or back, for the subscriptions that need them.
+pub(crate) async fn note_move(
+    cursor: &PulsarCursor,
+    moved: Range<Place>,
+    dropped: u64,
+) -> Result<(), CursorError> {
+    let notes = cursor.notes().await;
+    let unsent = match unsent(&notes) {
+        Some(old) if dropped > 0 => Some(old.start.min(moved.start)..moved.end),
+        Some(old) => Some(old.start..old.end.min(moved.end)),
+        None => Some(moved).filter(|_| dropped > 0),
+    };
+    let pairs =
+        |it: Range<Place>| [it.start, it.end].map(|place| (place.ledger.get(), place.entries));
+    let note =
+        unsent.filter(|it| !it.is_empty()).map(|it| serde_json::json!(pairs(it)).to_string());
+    cursor.set_note(UNSENT, note).await?;
+    // The next sync replaces this upper bound.
+    let mut synced = synced(&notes);
+    synced.values_mut().for_each(|it| it.missing += dropped);
+    cursor
+        .set_note(
+            SUBSCRIPTIONS,
+            (!synced.is_empty()).then(|| serde_json::json!(synced).to_string()),
+        )
+        .await
 }
 
 fn skipped(notes: &BTreeMap<String, String>) -> u64 {

@@ -70,6 +70,11 @@ impl CopyReader for PulsarRemote {
         let missing = self.missing_schemas(topic).await?;
         if !missing.is_empty() {
             found.push(format!("the remote lacks the source's schema versions {missing:?}"));
+        } else if let Some(version) = self.outdated_schema(topic).await? {
+            found.push(format!(
+                "the remote's latest schema is the source's older version {version}, because it had the \
+                 newer one first; delete the topic and its schema there, and copy it again"
+            ));
         }
         Ok(found)
     }

@@ -35,6 +35,21 @@ impl PulsarRemote {
         let broker = self.cluster.owner(&self.entrance().await?, topic).await?;
         Ok(missing(&broker, topic, last).await?.into_iter().map(|(version, _)| version).collect())
     }
+
+    /// The source's older version that is the remote's latest schema, if there is one.
+    pub(super) async fn outdated_schema(&self, topic: &str) -> Result<Option<u64>, PulsarError> {
+        let config = &self.cluster.config;
+        let Some((source, last)) =
+            config.schemas.as_ref().zip(source_version(config, topic).await?)
+        else {
+            return Ok(None);
+        };
+        let broker = self.cluster.owner(&self.entrance().await?, topic).await?;
+        let Some(theirs) = schema_at(&broker, topic, None).await? else { return Ok(None) };
+        let history = source.history(topic, last).await.map_err(unreadable)?;
+        let age = history.iter().rev().position(|ours| is_same(ours, &theirs));
+        Ok(age.filter(|age| *age > 0).map(|age| last - age as u64))
+    }
 }
 
 /// Registers the schema of a message after the versions before it, and returns the remote's version.

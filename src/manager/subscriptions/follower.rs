@@ -15,7 +15,7 @@ use wildmatch::WildMatch;
 use super::backup::{SubscriptionPositions, SubscriptionStore};
 use super::destination::Destination;
 use crate::error::Error;
-use crate::source::pulsar::{SUBSCRIPTIONS, synced};
+use crate::source::pulsar::{SUBSCRIPTIONS, synced, unsent};
 
 /// Gives the first session time to create the remote topic.
 const FIRST_DELAY: Duration = Duration::from_secs(1);
@@ -164,7 +164,19 @@ impl Follower {
                 let stored =
                     SubscriptionPositions::new(self.source.name(), positions.start, new.clone());
                 match store.store_subscriptions(topic, stored).await {
-                    Ok(()) => synced = new,
+                    Ok(()) => {
+                        synced = new;
+                        let unsent = unsent(&cursor.notes().await);
+                        for (name, it) in &mut synced {
+                            it.missing = unsent
+                                .as_ref()
+                                .map_or(0, |range| positions.backlog_in(name, range));
+                            it.problem = (it.missing > 0).then(|| format!(
+                                "the backup lacks up to {} entries of its backlog, because of a late start or \
+                                 a skip; consume them at the source, or make a new backup", it.missing
+                            ));
+                        }
+                    }
                     Err(error) => {
                         for name in new.into_keys() {
                             synced.entry(name).or_default().problem = Some(error.to_string());

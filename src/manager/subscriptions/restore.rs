@@ -84,10 +84,26 @@ impl Restore {
 
     /// Moves the subscriptions once the remote has the backup's messages.
     pub(crate) async fn advance(mut self, backup: &ManagedLedger) -> Result<(), Error> {
-        let (positions, mut synced) = (self.translate(backup).await?.into(), BTreeMap::new());
-        self.sync.advance(&positions, &mut synced).await;
-        let problem = synced.iter().find_map(|(name, it)| Some(failed(name, it.problem.as_ref()?)));
-        problem.map_or(Ok(()), Err)
+        let (places, mut synced) = (self.translate(backup).await?, BTreeMap::new());
+        self.sync.examine_everything();
+        self.sync.advance(&places.clone().into(), &mut synced).await;
+        for (name, place) in places {
+            if let Some(problem) = synced.get(&name).and_then(|it| it.problem.as_ref()) {
+                return Err(failed(&name, problem));
+            }
+            let consumed = place.entry_before().and_then(|last| backup.offset_of(last));
+            let backlog =
+                backup.end().since(consumed.map_or_else(|| backup.start(), |it| it.plus(1)));
+            let deliverable = self.sync.deliverable(&name, place);
+            if deliverable < backlog {
+                return Err(Error::other(format!(
+                    "the subscription {name} would deliver {deliverable} of the {backlog} entries of its \
+                     backlog in the backup; unless its consumer is meant to have the others, delete the \
+                     topic at the remote and restore again"
+                )));
+            }
+        }
+        Ok(())
     }
 
     fn names(&self) -> impl Iterator<Item = &String> {

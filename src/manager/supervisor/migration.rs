@@ -9,11 +9,13 @@ use georepl_replicator::Replicator;
 use georepl_replicator::filter::Scope;
 use georepl_replicator::pulsar::{PulsarCursor, PulsarSource};
 use georepl_replicator::source::LogSource;
+use georepl_storage::LedgerId;
 use tokio::time::sleep;
 
 use super::Supervisor;
 use crate::error::{Error, ErrorKind};
 use crate::manager::subscriptions::{Destination, Follower, Restore};
+use crate::source::pulsar::FILTERED;
 
 /// The schemas that no message uses are copied after so many survey intervals.
 const SURVEYS_PER_SCHEMA_COPY: u32 = 6;
@@ -25,8 +27,16 @@ pub(super) struct Migration {
     follower: Option<Box<Follower>>,
     /// The source's latest schema version when they were last copied.
     schema: Option<u64>,
-    /// A backup's place and its filtered entries when they were last reported.
-    omitted: Option<(Place, u64)>,
+    /// Set for a region, which may be a backup.
+    omitted: Option<Omitted>,
+}
+
+/// The place and the filtered entries when they were last examined.
+struct Omitted {
+    place: Place,
+    filtered: u64,
+    /// A backup has subscriptions. Any other replication only notes that it has filtered entries.
+    is_backup: bool,
 }
 
 impl Supervisor {
@@ -63,7 +73,12 @@ impl Supervisor {
                 Box::new(Follower::new(source, topic, &remote.subscriptions, to, names))
             });
         let is_region = matches!(remote.destination, Some(Destination::Store(_)));
-        let omitted = (is_region && follower.is_some()).then(|| (cursor.place(), 0));
+        let (place, is_backup) = (cursor.place(), follower.is_some());
+        let omitted = is_region.then_some(Omitted { place, filtered: 0, is_backup });
+        if is_region && is_backup && cursor.notes().await.contains_key(FILTERED) {
+            cursor.report_omitted(Place { ledger: LedgerId(0), entries: 0 }).await?;
+            cursor.set_note(FILTERED, None).await?;
+        }
         let mut migration = Migration { follower, schema: None, omitted };
         let prepared = match (&mut migration.follower, &remote.diagnostics) {
             // A region numbers schemas as they arrive. Pulsar gets each before its first message.
@@ -162,10 +177,14 @@ impl Supervisor {
             return Ok(());
         };
         self.copy_schemas(&mut None).await?;
-        if let Some(restore) = self.subscription_restore().await? {
-            restore.advance(cursor.ledger()).await?;
-        }
-        Restore::check_whole((region, self.replication.topic()), cursor, self.remote.name()).await
+        // The subscriptions move even if the restore has left entries out.
+        let moved = match self.subscription_restore().await? {
+            Some(restore) => restore.advance(cursor.ledger()).await,
+            None => Ok(()),
+        };
+        Restore::check_whole((region, self.replication.topic()), cursor, self.remote.name())
+            .await
+            .and(moved)
     }
 }
 
@@ -178,15 +197,17 @@ impl Migration {
 
 /// A failure closes the cursor, which reports it.
 async fn report_omitted(
-    omitted: &mut Option<(Place, u64)>,
+    omitted: &mut Option<Omitted>,
     cursor: &PulsarCursor,
     replicator: &Replicator,
 ) {
-    let Some((from, reported)) = omitted else { return };
+    let Some(last) = omitted else { return };
     let (place, counts) = (cursor.place(), replicator.accounting());
     let filtered = counts.filtered_already_replicated + counts.filtered_not_for_this_remote;
-    if filtered > *reported {
-        let _ = cursor.report_omitted(*from).await;
-    }
-    (*from, *reported) = (place, filtered);
+    let _ = match last.is_backup {
+        _ if filtered == last.filtered => Ok(()),
+        true => cursor.report_omitted(last.place).await,
+        false => cursor.set_note(FILTERED, Some(String::new())).await,
+    };
+    (last.place, last.filtered) = (place, filtered);
 }

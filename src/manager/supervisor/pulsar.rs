@@ -7,11 +7,13 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use georepl_cursor::Place;
 use georepl_replicator::metrics::ReplicationState;
 use georepl_replicator::pulsar::source::{Begin, CursorError, CursorOptions, Gap};
 use georepl_replicator::pulsar::{PulsarCursor, PulsarSource};
 use georepl_replicator::source::LogSource;
 use georepl_replicator::{Replicator, Source};
+use georepl_storage::LedgerId;
 
 use super::migration::Migration;
 use super::{Next, Outcome, Supervisor, drain};
@@ -93,6 +95,10 @@ impl Supervisor {
             };
             let has_copies =
                 Box::pin(self.in_turn(ask)).await.map_err(|it| self.remote_failed(&it))?;
+            if options.start != Start::Earliest {
+                let origin = Place { ledger: LedgerId(0), entries: 0 };
+                source::note_move(cursor, origin..cursor.place(), 1).await.map_err(failed)?;
+            }
             cursor.confirm(has_copies).await.map_err(failed)?;
         }
         if let Some(gap) = cursor.gap().filter(Gap::blocks) {

@@ -4,6 +4,8 @@ use std::ops::Range;
 
 use georepl_cursor::{Place, Position};
 
+use crate::pulsar::source::{Ledgers, ORIGIN};
+
 /// A mark-delete position, and the ranges that were acknowledged individually after it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Acked {
@@ -31,6 +33,13 @@ impl Acked {
 
     pub(super) fn contains(&self, entry: Position) -> bool {
         self.skip(Place::before(entry)) > Place::before(entry)
+    }
+
+    /// The acknowledged entries between two places.
+    pub(super) fn count(&self, ledgers: &Ledgers, from: Place, to: Place) -> u64 {
+        let after = self.ranges.iter().map(|it| it.start.max(self.mark_delete)..it.end);
+        let ranges = after.chain([ORIGIN..self.mark_delete]);
+        ranges.map(|it| ledgers.count(it.start.max(from), it.end.min(to))).sum()
     }
 
     pub(super) fn includes(&self, other: &Self) -> bool {

@@ -62,10 +62,7 @@ impl Synced {
         ledgers: &Ledgers,
         replicated: Place,
     ) -> Failover {
-        let acked_between = |from: Place, to: Place| {
-            let ranges = acked.ranges.iter().cloned().chain([ORIGIN..acked.mark_delete]);
-            ranges.map(|it| ledgers.count(it.start.max(from), it.end.min(to))).sum::<u64>()
-        };
+        let acked_between = |from, to| acked.count(ledgers, from, to);
         let unacked_between =
             |from, to| ledgers.count(from, to).saturating_sub(acked_between(from, to));
         let passed = self.ahead.max(self.through).unwrap_or(ORIGIN);

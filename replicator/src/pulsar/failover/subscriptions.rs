@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::Range;
 
 use georepl_cursor::{Place, Position};
 
@@ -17,8 +18,8 @@ pub struct Subscriptions {
     topic: Topic,
     /// Whether each is an application's. Only a cursor with a new name causes a request for the topic's stats.
     is_wanted: BTreeMap<String, bool>,
-    /// The names of anchors and of Pulsar's replicators start with these.
-    reserved: [String; 2],
+    /// How the names of Pulsar's replicators start.
+    replicators: String,
     created_ms: u64,
 }
 
@@ -48,6 +49,15 @@ impl Positions {
         self.replicated = replicated;
     }
 
+    /// The entries in `range` that a subscription has not acknowledged. Markers count as entries.
+    #[doc(hidden)]
+    pub fn backlog_in(&self, subscription: &str, range: &Range<Place>) -> u64 {
+        self.acked.get(subscription).map_or(0, |acked| {
+            self.ledgers.count(range.start, range.end)
+                - acked.count(&self.ledgers, range.start, range.end)
+        })
+    }
+
     /// Whether any subscription has not acknowledged the entry.
     pub(crate) fn need(&self, entry: Position) -> bool {
         self.acked.values().any(|acked| !acked.contains(entry))
@@ -65,8 +75,8 @@ impl Subscriptions {
     /// Sends no request.
     pub fn of(source: &PulsarSource, topic: &str) -> Self {
         let topic = Topic { cluster: source.cluster.clone(), name: topic.into() };
-        let reserved = [source.anchor_name(""), source.replicator_cursor("")];
-        Self { topic, is_wanted: BTreeMap::new(), reserved, created_ms: 0 }
+        let replicators = source.replicator_cursor("");
+        Self { topic, is_wanted: BTreeMap::new(), replicators, created_ms: 0 }
     }
 
     /// Reads the positions. It leaves out readers, replicators, compaction and georepl itself.
@@ -89,9 +99,8 @@ impl Subscriptions {
 
     async fn select(&mut self, cursors: Cursors) -> Result<Positions, PulsarError> {
         let Cursors { ledgers, mut acked } = cursors;
-        acked.retain(|name, _| {
-            !INTERNAL.contains(&&**name) && !self.reserved.iter().any(|it| name.starts_with(it))
-        });
+        acked
+            .retain(|name, _| !INTERNAL.contains(&&**name) && !name.starts_with(&self.replicators));
         if acked.keys().any(|name| !self.is_wanted.contains_key(name)) {
             (self.is_wanted, self.created_ms) = self.topic.subscriptions().await?;
         }

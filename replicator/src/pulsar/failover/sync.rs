@@ -150,6 +150,14 @@ impl SubscriptionSync {
         }
     }
 
+    /// The copies from `consumed` on that a subscription would deliver, as of the last sync.
+    #[doc(hidden)]
+    pub fn deliverable(&self, subscription: &str, consumed: Place) -> u64 {
+        let runs = self.machines.get(subscription).into_iter().flat_map(Machine::deliverable);
+        let runs = runs.filter(|run| run.end > consumed);
+        runs.map(|run| run.end.entries - run.start.max(consumed).entries).sum()
+    }
+
     /// Reports the backlog that the remote lacks. It needs the source's topic.
     async fn audit(
         &mut self,
@@ -274,7 +282,8 @@ fn describe_missing(entries: u64, first: Position) -> String {
     format!(
         "the remote would not deliver {entries} entries of its backlog, from {first} on; consume \
          them at the source, or send them with georepl seek --to {first}, which repeats the later \
-         ones; messages of other clusters need --forward, and replicate_to must allow the remote"
+         ones; messages of other clusters need --forward, and replicate_to must allow the remote; \
+         georepl sees a delayed copy only if the remote allows Exclusive or Failover subscriptions"
     )
 }
 

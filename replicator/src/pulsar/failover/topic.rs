@@ -69,7 +69,10 @@ impl Topic {
             self.request(Method::GET, "stats?subscriptionBacklogSize=false", Value::Null).await?;
         let all = stats["subscriptions"].as_object().into_iter().flatten();
         let all = all.map(|(name, it)| {
-            let is_anchor = it["subscriptionProperties"][RECORD_PROPERTY].is_string();
+            // A new anchor has its consumer before its record.
+            let client = it["consumers"][0]["clientVersion"].as_str().unwrap_or_default();
+            let is_anchor = it["subscriptionProperties"][RECORD_PROPERTY].is_string()
+                || (name.contains("georepl.") && client.contains("georepl"));
             (name.clone(), !is_anchor && (it["isDurable"] == true || it["durable"] == true))
         });
         Ok((all.collect(), stats["topicCreationTimeStamp"].as_u64().unwrap_or(0)))

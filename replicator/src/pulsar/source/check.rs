@@ -170,6 +170,18 @@ impl PulsarRemote {
         Checked::new(Some(topic), "ttl", outcome)
     }
 
+    /// Checks whether the remote limits the backlog that the copies make.
+    #[doc(hidden)]
+    pub async fn check_quota(&self, topic: &str) -> Checked {
+        let policy =
+            async { Admin::of(&self.cluster.config)?.policy(topic, "backlogQuotaMap").await };
+        Checked::new(
+            Some(topic),
+            "backlog-quota",
+            policy.await.map_or_else(unknown, |it| quota(&it)),
+        )
+    }
+
     /// Checks whether the role may create the topic with so many partitions, or raise its count.
     #[doc(hidden)]
     pub async fn check_creation(&self, topic: &str, partitions: u32) -> Checked {

@@ -13,6 +13,7 @@ use super::ledgers::Ledgers;
 use super::machine::{Inspection, Machine};
 use crate::pulsar::admin::{Reply, topic_path};
 use crate::pulsar::error::PulsarError;
+use crate::pulsar::subscription::READER;
 
 /// The entries of one topic that are inspected concurrently.
 const BATCH: usize = 16;
@@ -22,8 +23,9 @@ const BATCH: usize = 16;
 pub(crate) enum Content {
     /// A marker, or an aborted message.
     Withheld,
-    /// A message of a transaction whose outcome the broker does not report.
-    Transactional,
+    /// The broker does not say whether it is aborted. An old one never does, and a newer one fails to
+    /// show a compressed chunk or a message with large properties.
+    Undecided,
     Message,
     /// With the broker's error.
     Unreadable(String),
@@ -43,8 +45,12 @@ impl Content {
         }
         let is_transactional = aborted.is_none() && has("x-pulsar-txnid-most-bits");
         let status = reply.status;
+        // A failed read has a reason. The web server's own error has none.
+        if status == StatusCode::INTERNAL_SERVER_ERROR && reply.body["reason"].is_null() {
+            return Ok(Self::Undecided);
+        }
         match reply.ok() {
-            Ok(_) => Ok(if is_transactional { Self::Transactional } else { Self::Message }),
+            Ok(_) => Ok(if is_transactional { Self::Undecided } else { Self::Message }),
             Err(error)
                 if matches!(status, StatusCode::NOT_FOUND | StatusCode::INTERNAL_SERVER_ERROR) =>
             {
@@ -84,7 +90,7 @@ impl Holes {
         Ok(match self.last.insert((entry, content)).1 {
             Content::Withheld => Inspection::Withheld,
             Content::Message if !source.cluster.options.accept_filtered => Inspection::Deliverable,
-            Content::Message | Content::Transactional => Inspection::Excusable,
+            Content::Message | Content::Undecided => Inspection::Excusable,
             Content::Unreadable(_) => {
                 // Usually the whole ledger is lost.
                 let next_ledger = Place { entries: 0, ledger: LedgerId(entry.ledger.get() + 1) };
@@ -117,8 +123,34 @@ impl PulsarSource {
 
     async fn content(&self, topic: &str, at: Position) -> Result<Content, CursorError> {
         let path = format!("persistent/{}/{}", topic_path(topic)?, Content::resource(at));
-        let reply = self.request(Method::GET, &path, serde_json::Value::Null).await?;
-        let status = reply.status;
-        Content::of(reply).map_err(|error| CursorError::of_response(status, &path, &error))
+        let request = async || self.request(Method::GET, &path, serde_json::Value::Null).await;
+        let mut reply = request().await;
+        if matches!(reply, Err(CursorError::Unavailable(_))) {
+            reply = request().await;
+        }
+        let content = match reply {
+            Err(CursorError::Unavailable(_)) => Content::Undecided,
+            reply => {
+                let reply = reply?;
+                let status = reply.status;
+                Content::of(reply)
+                    .map_err(|error| CursorError::of_response(status, &path, &error))?
+            }
+        };
+        // The request also fails if the admin API is down.
+        match content == Content::Undecided && self.has_filtered(topic).await? {
+            true => Ok(Content::Message),
+            false => Ok(content),
+        }
+    }
+
+    /// Whether an entry filter has kept a message from one of georepl's readers.
+    async fn has_filtered(&self, topic: &str) -> Result<bool, CursorError> {
+        let path = format!("persistent/{}/stats?subscriptionBacklogSize=false", topic_path(topic)?);
+        let stats = self.get(&path).await?;
+        let all = stats["subscriptions"].as_object().into_iter().flatten();
+        let mut readers = all.filter(|(name, _)| name.contains(READER));
+        let counters = ["filterRejectedMsgCount", "filterRescheduledMsgCount"];
+        Ok(readers.any(|(_, it)| counters.iter().any(|name| it[name].as_u64() > Some(0))))
     }
 }

@@ -257,3 +257,18 @@ fn interrupted_run_fails_although_it_has_no_backlog() {
     running.signal("INT");
     running.says("interrupted before");
 }
+
+#[test]
+fn backup_and_restore_fail_if_a_subscription_would_lack_its_backlog() {
+    let route = Route::new(&SHARED);
+    let topic = route.topic("t");
+    // An application may use this name, too.
+    route.admin(format!("subscribe {topic} georepl.audit"));
+    route.produce(&topic, 0..4);
+    assert!(route.back_up(&route.west, "late --start latest", 1).contains("lacks up to 4 entries"));
+    route.back_up(&route.west, "backup", 0);
+    let restore = format!("replicate --from backup --to {} --all --restore", route.east);
+    route.shell.run(&restore, 0);
+    SHARED.java(format!("consume east {topic} georepl.audit --count 3"));
+    assert!(route.shell.run(&restore, 1).concat().contains("deliver 1 of the 4 entries"));
+}
