@@ -1,22 +1,26 @@
 //! Asks the admin API about the entries that a reader has not received.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use futures::future::try_join_all;
 use georepl_cursor::{Place, Position};
 use georepl_storage::LedgerId;
 use hyper::{Method, StatusCode};
+use tokio::time::timeout;
 
 use super::PulsarSource;
 use super::error::CursorError;
 use super::ledgers::Ledgers;
 use super::machine::{Inspection, Machine};
-use crate::pulsar::admin::{Reply, topic_path};
+use crate::pulsar::admin::{Admin, Reply, topic_path};
 use crate::pulsar::error::PulsarError;
 use crate::pulsar::subscription::READER;
 
 /// The entries of one topic that are inspected concurrently.
 const BATCH: usize = 16;
+/// For some entries the broker never responds.
+const INSPECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What is stored at a position.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,8 +49,11 @@ impl Content {
         }
         let is_transactional = aborted.is_none() && has("x-pulsar-txnid-most-bits");
         let status = reply.status;
-        // A failed read has a reason. The web server's own error has none.
-        if status == StatusCode::INTERNAL_SERVER_ERROR && reply.body["reason"].is_null() {
+        // The reason of a failed read names the storage's exception.
+        let reason = reply.body["reason"].as_str().unwrap_or_default();
+        let is_of_storage =
+            ["ManagedLedgerException", "BKException"].iter().any(|it| reason.contains(it));
+        if status == StatusCode::INTERNAL_SERVER_ERROR && !is_of_storage {
             return Ok(Self::Undecided);
         }
         match reply.ok() {
@@ -81,7 +88,15 @@ impl Holes {
             Some(content) => content,
             None => {
                 let later = machine.holes().filter(|it| *it > entry).take(BATCH - 1);
-                let entries = Vec::from_iter([entry].into_iter().chain(later));
+                let mut entries = Vec::from_iter([entry].into_iter().chain(later));
+                // No entry follows an aborted transaction at the topic's end.
+                let continues = |(last, content): &(Position, Content)| {
+                    Place::after(*last) == Place::before(entry) && *content != Content::Message
+                };
+                if entries.len() == 1 && self.last.as_ref().is_some_and(continues) {
+                    let next = |at: &Position| machine.ledgers().next(Place::after(*at));
+                    entries = std::iter::successors(Some(entry), next).take(BATCH).collect();
+                }
                 let contents = entries.iter().map(|at| source.content(topic, *at));
                 self.ahead = entries.iter().copied().zip(try_join_all(contents).await?).collect();
                 self.ahead.remove(&entry).expect("it was the first")
@@ -123,7 +138,12 @@ impl PulsarSource {
 
     async fn content(&self, topic: &str, at: Position) -> Result<Content, CursorError> {
         let path = format!("persistent/{}/{}", topic_path(topic)?, Content::resource(at));
-        let request = async || self.request(Method::GET, &path, serde_json::Value::Null).await;
+        let request = async || {
+            let (admin, _turn) = (Admin::of(&self.cluster.config)?, self.requests.acquire().await);
+            let reply =
+                timeout(INSPECTION_TIMEOUT, admin.request(Method::GET, &path, String::new())).await;
+            Ok(reply.map_err(|_| CursorError::Unavailable(format!("{path} has timed out")))??)
+        };
         let mut reply = request().await;
         if matches!(reply, Err(CursorError::Unavailable(_))) {
             reply = request().await;
