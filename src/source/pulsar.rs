@@ -423,3 +423,16 @@ impl From<CursorError> for Error {
         Self::new(kind, error)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stored_notes_are_read() {
+        let stored = r#"{"skipped":"4","unsent":"[[0,0],[3,5]]","subscriptions":"{\"app\":{\"through\":\"3:1\",\"missing\":2}}"}"#;
+        let notes = serde_json::from_str(stored).unwrap();
+        assert_eq!((skipped(&notes), synced(&notes)["app"].missing), (4, 2));
+        assert_eq!(unsent(&notes).unwrap().end, Place { ledger: LedgerId(3), entries: 5 });
+    }
+}

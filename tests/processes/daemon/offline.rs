@@ -17,7 +17,7 @@ impl West {
     /// A region whose daemon has stored its rules and stopped.
     fn new(rule: &str) -> Self {
         let site = Site::new();
-        let east = site.beside("east").to_str().unwrap().to_owned();
+        let east = site.beside("east").to_str().expect("UTF-8").to_owned();
         let west = Self { region: site.region_of("west"), east, site };
         let mut daemon = west.start(rule);
         daemon.publish("orders", &lines(0..3));

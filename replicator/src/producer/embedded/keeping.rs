@@ -73,7 +73,10 @@ pub(super) struct Checkpoint {
 
 impl Checkpoint {
     pub(super) fn of(cursor: &ManagedCursor) -> Result<Self, InvalidSource> {
-        let properties = cursor.progress().others;
+        Self::decode(cursor.progress().others)
+    }
+
+    fn decode(properties: BTreeMap<String, i64>) -> Result<Self, InvalidSource> {
         let sources = from_properties(&properties)?;
         let watermarks = sources.iter().map(|(name, it)| (name, it.incarnation, it.watermark));
         let history =
@@ -319,6 +322,12 @@ impl From<OpenCursorError> for OpenTopicError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn stored_arrival_time_is_read() {
+        let stored = Checkpoint::decode([("arrived/west".to_owned(), 17)].into()).unwrap();
+        assert_eq!(stored.arrived, [("west".into(), 17)].into());
+    }
 
     #[test]
     fn quota_does_not_count_what_is_kept_for_the_sources() {

@@ -251,9 +251,9 @@ fn pulsar_5_names_its_scalable_topics_and_takes_a_replicators_schemas() {
 fn interrupted_run_fails_although_it_has_no_backlog() {
     let mut route = Route::new(&SHARED);
     let topic = route.topic("t");
-    route.east = "georepl://127.0.0.1:1#east".into();
+    route.east = route.east.replace(&SHARED.servers.variable("EAST_ADMIN"), "http://127.0.0.1:1");
     let mut running = route.shell.spawn(&route.line("replicate", &topic));
-    running.says("connecting");
+    running.says("127.0.0.1:1");
     running.signal("INT");
     running.says("interrupted before");
 }
