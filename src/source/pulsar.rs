@@ -189,7 +189,9 @@ impl TopicSource for ClusterSource {
         let dropped = report.skipped.saturating_sub(resent(&ledgers, &anchor.progress, from));
         let skipped = dropped + report.given_up + skipped(&cursor.notes().await);
         cursor.set_note(SKIPPED, (skipped > 0).then(|| skipped.to_string())).await?;
-        note_move(&cursor, from..to, dropped).await?;
+        // Entries that look resent may never have been sent, so they count here.
+        let start = if report.given_up > 0 { ledgers.start() } else { from };
+        note_move(&cursor, start..to, report.skipped + report.given_up).await?;
         if matches!(how, Move::Seek(StartAt::Earliest)) {
             cursor.set_note(FILTERED, None).await?;
         }

@@ -266,9 +266,16 @@ fn backup_and_restore_fail_if_a_subscription_would_lack_its_backlog() {
     route.admin(format!("subscribe {topic} georepl.audit"));
     route.produce(&topic, 0..4);
     assert!(route.back_up(&route.west, "late --start latest", 1).contains("lacks up to 4 entries"));
+    route.produce(&topic, 4..5);
+    route.back_up(&route.west, "late", 1);
+    for to in ["earliest", "latest"] {
+        let seek = format!("seek --region {} --remote late {topic} --to {to} --yes", route.west);
+        route.shell.run(&seek, 0);
+    }
+    assert!(route.back_up(&route.west, "late", 1).contains("the backup lacks"));
     route.back_up(&route.west, "backup", 0);
     let restore = format!("replicate --from backup --to {} --all --restore", route.east);
     route.shell.run(&restore, 0);
     SHARED.java(format!("consume east {topic} georepl.audit --count 3"));
-    assert!(route.shell.run(&restore, 1).concat().contains("deliver 1 of the 4 entries"));
+    assert!(route.shell.run(&restore, 1).concat().contains("deliver 2 of the 5 entries"));
 }
