@@ -48,8 +48,12 @@ fn http_responses_and_metrics_are_unchanged() {
         // A read is repeated until the replication has reached the recorded state.
         until(request, || {
             let response = daemon.http().send_body(request, row["body"].as_str().unwrap());
-            let body =
+            let mut body: Value =
                 serde_json::from_str(&response.body).unwrap_or_else(|_| json!(response.body));
+            // The machine's disk may be almost full.
+            if let Some(Value::Array(warnings)) = body.get_mut("warnings") {
+                warnings.retain(|it| !it.to_string().contains("The disk of"));
+            }
             let found = json!({ "status": response.status, "response": body });
             let changes = differences(&released, &found, varying(request));
             assert!(changes.is_empty() || request.starts_with("GET"), "{request}: {changes:#?}");
