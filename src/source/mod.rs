@@ -25,6 +25,7 @@ pub(crate) use self::moves::Move;
 pub use self::record::Arrival;
 pub(crate) use self::record::{
     CursorRecord, Gap, ReplicationRecord, Stop, TopicRecord, age, cut, never_replicated, now_ms,
+    remote_loss,
 };
 use crate::error::Error;
 use crate::pattern::Pattern;

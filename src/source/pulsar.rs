@@ -6,7 +6,7 @@
 //! | `stalled` | milliseconds since 1970, the reason's name, and the reason, with spaces between |
 //! | `skipped` | the entries that operators have skipped, until a replication has reported them |
 //! | `filtered` | empty; a replication to a region has filtered entries, which a later backup lacks |
-//! | `unsent` | two places around the entries that a late start or an operator has passed over, as JSON |
+//! | `unsent` | two places around the entries that a late start or an operator has skipped, as JSON |
 //! | `subscriptions` | each subscription's [`Synced`], as JSON |
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -101,7 +101,7 @@ impl TopicSource for ClusterSource {
                 paused_for: paused_for(&notes),
                 stop: stall(&notes),
                 owner,
-                loss: loss(&progress),
+                loss: super::remote_loss(&progress),
                 lost_entries: lost_before(&ledgers, &progress, place),
                 resent: resent(&ledgers, &progress, place),
                 gap: gap.map(|gap| describe_gap(gap, (topic, &remote))),
@@ -328,12 +328,6 @@ pub(crate) fn describe_gap(gap: anchor::Gap, (topic, remote): Link<'_>) -> Gap {
     let text =
         format!("{gap}; to {effect}, run georepl skip {topic} --remote {remote} --gap --yes");
     Gap { text, blocks: gap.blocks() }
-}
-
-/// The entries that the remote has lost, until an operator seeks.
-pub(crate) fn loss(progress: &Progress) -> Option<String> {
-    let (loss, last_published) = progress.loss.zip(progress.last_published)?;
-    Some(Reason::RemoteBehind { watermark: loss.left, last_published }.to_string())
 }
 
 /// The retained entries before `to` that the remote has lost.

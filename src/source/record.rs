@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use georepl_cursor::{Kept, ManagedLedger, Position};
+use georepl_cursor::{Kept, ManagedLedger, Position, Progress};
+use georepl_replicator::Reason;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, ErrorKind};
@@ -97,6 +98,12 @@ pub struct Arrival {
     /// When its last entry was stored, in Unix milliseconds. `None` if it has sent none, or none
     /// recently to a topic of version 0.1.1.
     pub last_arrival: Option<u64>,
+}
+
+/// The entries that the remote has lost, until an operator seeks.
+pub(crate) fn remote_loss(progress: &Progress) -> Option<String> {
+    let (loss, last_published) = progress.loss.zip(progress.last_published)?;
+    Some(Reason::RemoteBehind { watermark: loss.left, last_published }.to_string())
 }
 
 pub(crate) fn never_replicated(topic: &str, remote: &str) -> Error {

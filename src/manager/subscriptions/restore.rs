@@ -34,7 +34,7 @@ impl Restore {
         Ok(stored.iter().any(|it| !it.subscriptions.is_empty()).then_some(Self { sync, stored }))
     }
 
-    /// Fails if the restore has passed over messages of the backup.
+    /// Fails if the restore has skipped messages of the backup.
     pub(crate) async fn check_whole(
         (region, topic): (&Region, &str),
         cursor: &ManagedCursor,

@@ -77,7 +77,7 @@ impl Supervisor {
             replication.report_skipped(source::take_skipped(cursor).await.map_err(failed)?);
         }
         if source::paused_for(&cursor.notes().await).is_some() {
-            replication.set_loss(source::loss(&cursor.progress()));
+            replication.set_loss(crate::source::remote_loss(&cursor.progress()));
             return Err(self.hold(cursor, Reason::Paused, describe_pause(remote.name())).await);
         }
         if options.until_drained

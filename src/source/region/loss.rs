@@ -1,19 +1,20 @@
 //! Describes entries that a remote has lost, and those of them that the source has since deleted.
 
 use georepl_cursor::{ManagedCursor, Position, Progress};
-use georepl_replicator::{Reason, failback};
+use georepl_replicator::failback;
 
 use super::stops;
+use crate::source::remote_loss;
 
 /// The loss on either side that the last handshake revealed, unless an operator has resolved it.
 pub(crate) async fn unresolved(cursor: &ManagedCursor, remote: &str) -> Option<String> {
-    let Progress { loss, last_published, incarnation, newest_incarnation, .. } = cursor.progress();
-    if let Some((loss, last_published)) = loss.zip(last_published) {
-        return Some(Reason::RemoteBehind { watermark: loss.left, last_published }.to_string());
+    let progress = cursor.progress();
+    if let Some(loss) = remote_loss(&progress) {
+        return Some(loss);
     }
     let stop = stops::last(&cursor.ledger().properties().await, remote)?;
     let is_conflict = matches!(&*stop.reason?, "remote-ahead" | "cursor-behind" | "stopped");
-    (is_conflict && newest_incarnation > incarnation).then_some(stop.why)
+    (is_conflict && progress.newest_incarnation > progress.incarnation).then_some(stop.why)
 }
 
 /// The lost entries that no seek can resend, and their number. That is an estimate, because a topic

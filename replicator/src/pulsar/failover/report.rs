@@ -16,7 +16,7 @@ pub struct Synced {
     /// It has also acknowledged the copy before this later place.
     #[serde(default, with = "place_text", skip_serializing_if = "Option::is_none")]
     pub ahead: Option<Place>,
-    /// The entries of the source's backlog that were replicated or passed over, and that the remote
+    /// The entries of the source's backlog that were replicated or skipped, and that the remote
     /// subscription would not deliver. Those before `ahead` are not among them.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub missing: u64,

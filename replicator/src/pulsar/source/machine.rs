@@ -66,7 +66,7 @@ pub enum GapKind {
     AnchorLost,
     /// The source lists the entries, but cannot read them and has skipped them.
     Unreadable,
-    /// A backup has passed over entries that were not meant for it. Replication continues.
+    /// A backup has skipped entries that were not meant for it. Replication continues.
     Omitted,
 }
 
