@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
+use std::time::UNIX_EPOCH;
 
 use async_trait::async_trait;
 
@@ -203,10 +204,16 @@ impl Rules {
                 except: rule.except.iter().map(Pattern::to_string).collect(),
                 to: remote.clone(),
                 since: (rule.options.start == Start::Latest).then(now_ms),
-                replaced: Vec::new(),
+                after: match rule.options.start {
+                    Start::Time(time) => {
+                        let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
+                        u64::try_from(since.as_millis()).unwrap_or(u64::MAX).checked_sub(1)
+                    }
+                    _ => None,
+                },
             })
         });
-        StoredRules { policy: self.policy.is_some(), rules: rules.collect() }
+        StoredRules::new(self.policy.is_some(), rules.collect())
     }
 
     pub(super) fn options(&self) -> impl Iterator<Item = &Options> {

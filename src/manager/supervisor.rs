@@ -10,7 +10,7 @@ mod pulsar;
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use georepl_cursor::{ManagedCursor, ManagedLedger, Offset, StartAt};
 use georepl_replicator::failback;
@@ -381,13 +381,17 @@ impl Supervisor {
         Ok(Started::Running(cursor, replicator, probe))
     }
 
-    /// A rule that starts at `latest` sends whatever was published while it was in force.
+    /// What the rules have held for the remote counts as a cursor, which no later start moves.
     async fn first_start(&self, region: &Region) -> Result<Start, Error> {
-        if self.options.start != Start::Latest || !self.options.until_deleted {
-            return Ok(self.options.start);
-        }
-        let since = region.covered_since(self.replication.topic(), self.remote.name()).await;
-        Ok(since.map_err(Error::other)?.map_or(Start::Latest, Start::Time))
+        let Options { start, until_deleted, .. } = self.options;
+        let own = match start {
+            Start::Latest => SystemTime::now(),
+            Start::Time(time) if time <= SystemTime::now() => time,
+            _ => return Ok(start),
+        };
+        let link = (self.replication.topic(), self.remote.name());
+        let since = region.covered_since(link, until_deleted).await.map_err(Error::other)?;
+        Ok(since.filter(|since| *since < own).map_or(start, Start::Time))
     }
 
     /// Pulsar has no watermark that would show that it has lost an earlier restore.

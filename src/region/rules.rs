@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use super::handle::Region;
 use super::holds::{Holds, normalized};
 use super::stored_rules::StoredRules;
+use crate::source::now_ms;
 
 impl Region {
     pub(crate) const fn holds(&self) -> &Holds {
@@ -16,7 +17,7 @@ impl Region {
     /// Stores the rules of this process's manager.
     pub(crate) async fn store_rules(&self) -> Result<(), Arc<str>> {
         let applied = self.holds.applied();
-        self.update_rules(|stored| stored.replace(applied.clone())).await
+        self.update_rules(|stored| stored.replace(applied.clone(), now_ms())).await
     }
 
     /// Lets these topics, or all if none is given, be trimmed without a cursor for the remote.
@@ -41,17 +42,22 @@ impl Region {
         Ok(rules.remotes_of(&normalized(&topic.into())).map(str::to_owned).collect())
     }
 
-    /// When a rule that starts at `latest` began to cover the topic, if that was before the rules
-    /// were last applied. The topic may have been created while no manager was running.
+    /// From when on the rules have held a topic's entries for the remote. The topic may have been
+    /// created while no manager was running. For a rule's own replication, that is `None` unless it
+    /// is before the rule's start.
     pub(crate) async fn covered_since(
         &self,
-        topic: &str,
-        remote: &str,
+        (topic, remote): (&str, &str),
+        is_of_rule: bool,
     ) -> Result<Option<SystemTime>, Arc<str>> {
-        let topic = normalized(&topic.into());
-        let Some(applied) = self.holds.applied().since(&topic, remote) else { return Ok(None) };
-        let (_, stored) = self.in_time(StoredRules::read(&*self.store)).await?;
-        let since = stored.since(&topic, remote).filter(|since| *since < applied);
+        let (topic, mut own) = (normalized(&topic.into()), u64::MAX);
+        let (_, mut stored) = self.in_time(StoredRules::read(&*self.store)).await?;
+        if is_of_rule {
+            let applied = self.holds.applied();
+            own = applied.since(&topic, remote).unwrap_or(0);
+            stored.replace(applied, now_ms());
+        }
+        let since = stored.since(&topic, remote).filter(|since| *since < own);
         Ok(since.map(|since| UNIX_EPOCH + Duration::from_millis(since + 1)))
     }
 

@@ -9,8 +9,10 @@ use crate::pattern::Pattern;
 
 const KEY: &str = "rules";
 const FORMAT: u32 = 1;
-/// A rule that is changed again within this time may have been a mistake, so its predecessors still count.
+/// A change of the rules may be a mistake, so the replaced ones still count for this time.
 const CORRECTION_MS: u64 = 86_400_000;
+/// Beyond so many replaced rules no further ones are kept, which bounds the record's size.
+const REPLACED_MAX: usize = 2_000;
 
 /// Which topics are replicated to which remotes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,6 +20,16 @@ pub(crate) struct StoredRules {
     /// Whether a policy may add remotes to any topic.
     pub(crate) policy: bool,
     pub(crate) rules: Vec<StoredRule>,
+    /// They may have held a backlog for a topic that still has no cursor.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    replaced: Vec<Replaced>,
+}
+
+/// Rules that were in force until a time in Unix milliseconds.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Replaced {
+    until: u64,
+    rules: Vec<StoredRule>,
 }
 
 /// One remote of one rule.
@@ -30,9 +42,9 @@ pub(crate) struct StoredRule {
     /// When a rule that starts at `latest` came into force, in Unix milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) since: Option<u64>,
-    /// The rules that it has replaced. They may have covered a topic for longer.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) replaced: Vec<Self>,
+    /// The last millisecond before the start of a rule that starts at a time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) after: Option<u64>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -43,59 +55,61 @@ struct Record {
 }
 
 impl StoredRule {
-    fn exclude(&mut self, topics: &[String]) {
-        let matching: Vec<_> = topics.iter().filter(|it| self.matches(it)).cloned().collect();
-        self.except.extend(matching);
-        self.replaced.iter_mut().for_each(|old| old.exclude(topics));
-    }
-
     fn matches(&self, topic: &str) -> bool {
         let matches = |glob: &String| Pattern::unchecked(glob).matches(topic);
         matches(&self.pattern) && !self.except.iter().any(matches)
     }
 }
 
+/// The time after which the first matching rule sends a topic's entries.
+fn sends_after(rules: &[StoredRule], topic: &str, remote: &str) -> Option<u64> {
+    let rule = rules.iter().find(|rule| rule.to == remote && rule.matches(topic))?;
+    Some(rule.since.or(rule.after).unwrap_or(0))
+}
+
 impl StoredRules {
+    pub(crate) const fn new(policy: bool, rules: Vec<StoredRule>) -> Self {
+        Self { policy, rules, replaced: Vec::new() }
+    }
+
     pub(super) fn remotes_of(&self, topic: &str) -> impl Iterator<Item = &str> {
         self.rules.iter().filter(move |rule| rule.matches(topic)).map(|rule| &*rule.to)
     }
 
-    /// The [`StoredRule::since`] of the first rule that sends the topic to the remote.
+    /// The time after which the topic's entries are due at the remote, by these rules or by those
+    /// that they have replaced. `None` if no rule in force sends the topic there.
     pub(super) fn since(&self, topic: &str, remote: &str) -> Option<u64> {
-        let rule = self.rules.iter().find(|rule| rule.to == remote && rule.matches(topic))?;
-        rule.replaced.iter().find(|old| old.matches(topic)).unwrap_or(rule).since
+        let earlier = self.replaced.iter().filter_map(|it| sends_after(&it.rules, topic, remote));
+        earlier.chain([sends_after(&self.rules, topic, remote)?]).min()
     }
 
     /// Replaces the rules. An unchanged one stays in force.
-    pub(super) fn replace(&mut self, mut new: Self) {
+    pub(super) fn replace(&mut self, mut new: Self, now_ms: u64) {
         for rule in new.rules.iter_mut().filter(|rule| rule.since.is_some()) {
-            let old = self.rules.iter().filter(|old| old.to == rule.to);
-            let is_same = |old: &&StoredRule| {
-                (&old.pattern, &old.except) == (&rule.pattern, &rule.except) && old.since.is_some()
-            };
-            if let Some(same) = old.clone().find(is_same) {
-                *rule = same.clone();
-                continue;
-            }
-            let is_recent = |old: &&StoredRule| old.since.map(|it| it + CORRECTION_MS) > rule.since;
-            let older = old.clone().filter(is_recent).flat_map(|old| &old.replaced);
-            let mut replaced = Vec::new();
-            for old in older.chain(old) {
-                // A rule with another start has covered the topic's history.
-                let since = old.since.or(Some(0));
-                let old = StoredRule { since, replaced: Vec::new(), ..old.clone() };
-                replaced.extend((!replaced.contains(&old)).then_some(old));
-            }
-            rule.replaced = replaced;
+            let mut old = self.rules.iter().filter(|old| old.since.is_some());
+            let same = old.find(|old| **old == StoredRule { since: old.since, ..rule.clone() });
+            rule.since = same.unwrap_or(rule).since;
         }
-        *self = new;
+        self.policy = new.policy;
+        if new.rules == self.rules {
+            return;
+        }
+        let rules = std::mem::replace(&mut self.rules, new.rules);
+        self.replaced.retain(|it| it.until + CORRECTION_MS > now_ms && it.rules != rules);
+        let kept: usize = self.replaced.iter().map(|it| it.rules.len()).sum();
+        if !self.rules.starts_with(&rules) && kept < REPLACED_MAX {
+            self.replaced.push(Replaced { until: now_ms, rules });
+        }
     }
 
     /// Removes a remote from these topics, or from all if none is given.
     pub(super) fn remove_remote(&mut self, remote: &str, topics: &[String]) {
-        self.rules.retain(|rule| rule.to != remote || !topics.is_empty());
-        for rule in self.rules.iter_mut().filter(|rule| rule.to == remote) {
-            rule.exclude(topics);
+        for rules in self.replaced.iter_mut().map(|it| &mut it.rules).chain([&mut self.rules]) {
+            rules.retain(|rule| rule.to != remote || !topics.is_empty());
+            for rule in rules.iter_mut().filter(|rule| rule.to == remote) {
+                let matching = Vec::from_iter(topics.iter().filter(|it| rule.matches(it)).cloned());
+                rule.except.extend(matching);
+            }
         }
     }
 
@@ -103,7 +117,7 @@ impl StoredRules {
     fn decode(bytes: &[u8]) -> Self {
         match serde_json::from_slice(bytes) {
             Ok(Record { format: FORMAT, rules }) => rules,
-            _ => Self { policy: true, rules: Vec::new() },
+            _ => Self::new(true, Vec::new()),
         }
     }
 
@@ -172,31 +186,38 @@ mod tests {
     }
 
     #[test]
-    fn edited_rule_covers_the_topics_of_the_old_one_since_that_came_into_force() {
-        let rules = |pattern: &str, since: u64| {
-            let rule =
-                format!(r#"{{"match":"{pattern}","except":[],"to":"east","since":{since}}}"#);
-            StoredRules::decode(
-                format!(r#"{{"format":1,"policy":false,"rules":[{rule}]}}"#).as_bytes(),
-            )
+    fn topic_stays_covered_for_a_day_whatever_replaces_its_rule() {
+        let latest = |pattern: &str, since: u64| {
+            let (pattern, to, since) = (pattern.into(), "east".into(), Some(since));
+            let rule = StoredRule { pattern, except: Vec::new(), to, since, after: None };
+            StoredRules::new(false, vec![rule])
         };
-        let mut stored = rules("shop/*", 1);
+        let mut stored = latest("shop/*", 1);
         stored.remove_remote("east", &["shop/old".to_owned()]);
-        for since in [2, 3] {
-            stored.replace(rules("*", since));
-            stored = StoredRules::decode(&stored.encode());
+        for now in [2, 3] {
+            stored.replace(latest("*", now), now);
             let since = ["shop/new", "shop/old", "bank/new"].map(|it| stored.since(it, "east"));
             assert_eq!(since, [1, 2, 2].map(Some));
         }
-        for (corrected, expected) in [(5, 1), (4 + CORRECTION_MS, 4 + CORRECTION_MS)] {
-            let mut stored = stored.clone();
-            stored.replace(rules("typo/*", 4));
-            stored.replace(rules("shop/*", corrected));
-            assert_eq!(stored.since("shop/new", "east"), Some(expected));
+        let encoded = r#"{"format":1,"policy":false,"rules":[{"match":"*","except":[],"to":"east","since":2}],"replaced":[{"until":2,"rules":[{"match":"shop/*","except":["shop/old"],"to":"east","since":1}]}]}"#;
+        assert_eq!(stored.encode(), encoded.as_bytes());
+        let mut other = latest("bank/*", 4);
+        other.rules[0].since = None;
+        for mistake in [latest("typo/*", 4), StoredRules::default(), other] {
+            for (corrected, expected) in [(5, 1), (4 + CORRECTION_MS, 4 + CORRECTION_MS)] {
+                let mut stored = StoredRules::decode(encoded.as_bytes());
+                stored.replace(mistake.clone(), 4);
+                assert_eq!(stored.since("shop/new", "east"), None);
+                stored.replace(latest("shop/*", corrected), corrected);
+                assert_eq!(stored.since("shop/new", "east"), Some(expected));
+            }
         }
         let mut from_earliest = StoredRules::decode(FORMAT_1.as_bytes());
-        from_earliest.replace(rules("*", 9));
+        from_earliest.replace(latest("*", 9), 9);
         assert_eq!(from_earliest.since("shop/new", "east"), Some(0));
+        from_earliest.remove_remote("east", &[]);
+        from_earliest.replace(latest("*", 10), 10);
+        assert_eq!(from_earliest.since("shop/new", "east"), Some(10));
     }
 
     proptest! {

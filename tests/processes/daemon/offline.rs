@@ -88,6 +88,12 @@ fn new_topic_is_listed_and_sent_whole_by_a_rule_that_starts_at_latest() {
     let why = on(&west.region, &["why"]);
     assert!(stdout(&why).contains("new to east: 7 entries behind"), "{why:?}");
     assert_eq!(west.replicated(LATEST, 2, "new"), lines(0..7));
+
+    west.publish("other", &lines(0..4));
+    let (from, to) = (&west.region, &west.east);
+    let start = ["replicate", "--from", from, "--to", to, "--start", "latest", "other"];
+    assert_ok(&georepl(&start).output().unwrap());
+    assert_eq!(stdout(&on(to, &["consume", "other"])).lines().count(), 4);
 }
 
 #[test]
