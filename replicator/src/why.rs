@@ -11,6 +11,9 @@ use georepl_cursor::{Position, Published};
 use crate::session::{Incarnation, SessionId};
 pub use diagnosis::{Diagnosis, Wait};
 
+/// How a [`Reason::RemoteNotWritable`] starts that ends by itself, within the remote's timeout.
+pub(crate) const READ_BACK: &str = "read-back";
+
 /// Why a replicator is stopped.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum StopReason {

@@ -18,7 +18,7 @@ pub(super) type Names = [Arc<str>; 3];
 type Count = fn(&Accounting) -> u64;
 
 const COUNTERS: [(&str, Count); 14] = [
-    ("georepl_replication_published_total", |it| it.published),
+    ("georepl_replication_published_total", |it| it.published + it.released),
     ("georepl_replication_published_bytes_total", |it| it.published_bytes),
     ("georepl_replication_duplicate_total", |it| it.duplicate),
     ("georepl_replication_filtered_total", Accounting::filtered),

@@ -49,6 +49,11 @@ impl ReplicationState {
             Reason::Stopped(RemoteTerminated(_)) if why.backlog == 0 => Self::Stopped,
             _ if why.wake == Wake::Operator => Self::Blocked,
             Reason::Unexplained => Self::Blocked,
+            Reason::RemoteNotWritable { ref message }
+                if message.starts_with(crate::why::READ_BACK) =>
+            {
+                Self::Retrying
+            }
             Reason::RemoteNotWritable { .. }
             | Reason::Refused { times: REFUSALS_UNTIL_BLOCKED.., .. } => Self::Blocked,
             Reason::Connecting { failures: 0, .. } => Self::Starting,

@@ -297,7 +297,10 @@ impl Session {
                 let found = match tokio::time::timeout(UNSAID_MAX, &mut look).await {
                     Ok(found) => found,
                     Err(_) => {
-                        self.events.not_writable("reading the remote topic back to resolve sends with an unknown outcome");
+                        self.events.not_writable(format!(
+                            "{} is resolving sends with an unknown outcome",
+                            crate::why::READ_BACK
+                        ));
                         look.await
                     }
                 };
