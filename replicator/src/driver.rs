@@ -619,6 +619,12 @@ impl CursorPort for Reader<'_> {
         self.shared.source.rewind()
     }
 
+    fn account(&mut self, it: &Accounting) {
+        self.shared
+            .source
+            .filtered(it.filtered_already_replicated + it.filtered_not_for_this_remote);
+    }
+
     fn acknowledge(
         &mut self,
         through: Offset,

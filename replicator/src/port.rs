@@ -9,7 +9,7 @@ use georepl_cursor::{
 use georepl_storage::Time;
 
 use crate::change::{Change, CommandRefused};
-use crate::machine::{Input, Machine, Output};
+use crate::machine::{Accounting, Input, Machine, Output};
 use crate::session::{Incarnation, Outgoing, Revision, SessionId};
 
 /// What the replicator needs of a cursor. Calls that return nothing are answered by an input.
@@ -20,6 +20,9 @@ pub trait CursorPort {
     fn cancel_pending_read(&mut self) -> bool;
     /// Puts the read position back to the first entry that is not acknowledged.
     fn rewind(&mut self) -> Rewound;
+    /// Precedes each [`acknowledge`](Self::acknowledge), with the counts that include its entries.
+    #[doc(hidden)]
+    fn account(&mut self, _accounting: &Accounting) {}
     /// Acknowledges every entry before `through`.
     fn acknowledge(
         &mut self,
@@ -79,6 +82,7 @@ pub fn run<E>(
             Output::Fetch(position) => cursor.fetch(position),
             Output::Answered(answer) => cursor.answered(answer),
             Output::Acknowledge { through, last_published } => {
+                cursor.account(&machine.accounting());
                 match cursor.acknowledge(through, last_published) {
                     // Somebody acknowledged further already.
                     Ok(()) | Err(MarkDeleteRefused::Backwards { .. }) => {}

@@ -63,7 +63,12 @@ impl Admin {
                     .map_or_else(|| state.ledgers.start(), georepl_cursor::Place::after);
                 report.backlog += pulsar.hidden(topic, &state.ledgers, reached).await?;
                 let partitions = pulsar.partitions(root(topic)).await?.unwrap_or(0);
-                report.problems.extend(reader.differences(topic, partitions).await?);
+                let mut differences = reader.differences(topic, partitions).await?;
+                if state.may_be_deleted && partitions == 0 {
+                    differences
+                        .retain(|it| it != georepl_replicator::pulsar::PulsarRemote::NO_TOPIC);
+                }
+                report.problems.extend(differences);
             }
             Ok(report)
         }

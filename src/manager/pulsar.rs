@@ -148,6 +148,7 @@ impl PulsarTarget {
             if !schema_versions.is_empty() {
                 findings.push(self.client.check_compatibility(topic, (source, at_source)).await);
             }
+            findings.push(self.client.check_subscriptions(topic, (source, at_source)).await);
             findings.push(self.client.check_retention(topic).await);
             findings.push(self.client.check_ttl(topic).await);
             findings.push(self.client.check_quota(topic).await);

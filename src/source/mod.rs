@@ -52,6 +52,9 @@ pub(crate) struct Replicated {
     #[cfg(feature = "pulsar")]
     pub(crate) ledgers: georepl_replicator::pulsar::source::Ledgers,
     pub(crate) gap: Option<Gap>,
+    /// The topic was replicated without subscriptions, so a remote may have deleted it as inactive.
+    #[cfg(feature = "pulsar")]
+    pub(crate) may_be_deleted: bool,
     /// The subscriptions of a Pulsar source that are carried to the remote.
     #[cfg(feature = "pulsar")]
     pub(crate) subscriptions: Option<georepl_replicator::pulsar::failover::Positions>,

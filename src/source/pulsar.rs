@@ -39,7 +39,6 @@ const PAUSED: &str = "paused";
 const STALLED: &str = "stalled";
 const SKIPPED: &str = "skipped";
 const UNSENT: &str = "unsent";
-pub(crate) const FILTERED: &str = "filtered";
 pub(crate) const SUBSCRIPTIONS: &str = "subscriptions";
 const CONCURRENT_LISTINGS: usize = 8;
 
@@ -193,7 +192,7 @@ impl TopicSource for ClusterSource {
         let start = if report.given_up > 0 { ledgers.start() } else { from };
         note_move(&cursor, start..to, report.skipped + report.given_up).await?;
         if matches!(how, Move::Seek(StartAt::Earliest)) {
-            cursor.set_note(FILTERED, None).await?;
+            cursor.set_note(anchor::Omissions::NOTE, None).await?;
         }
         cursor.close().await?;
         Ok(CursorMove {
@@ -234,6 +233,7 @@ impl TopicSource for ClusterSource {
         subscriptions.restrict(|name| selected.contains_key(name), place);
         let found = Replicated {
             ledgers: ledgers.clone(),
+            may_be_deleted: anchor.is_some() && selected.is_empty(),
             subscriptions: Some(subscriptions),
             ..<_>::default()
         };

@@ -1,17 +1,26 @@
 //! Reads a Pulsar topic for a comparison with its source.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
 use async_trait::async_trait;
-use futures::{StreamExt, stream};
+use futures::{StreamExt, TryStreamExt, stream};
 use georepl_cursor::Position;
 use georepl_storage::{EntryId, LedgerId};
+use parking_lot::Mutex;
 
 use super::wire::ServerError;
 use super::{PulsarError, PulsarRemote, Reader};
+use crate::message::Frame;
 use crate::partition::{partition_of, root};
 use crate::session::Source;
 use crate::verify::{self, Copied, CopyReader, Item, Scan, Stored, VerifyError};
 
 impl PulsarRemote {
+    /// One of the [differences](CopyReader::differences).
+    #[doc(hidden)]
+    pub const NO_TOPIC: &str = "the remote does not have the topic";
+
     /// Scans a topic up to its current end. The broker may create the topic.
     ///
     /// # Errors
@@ -29,6 +38,9 @@ impl Reader {
                 Item::Entry((Position::new(LedgerId(ledger), EntryId(number)), entry))
             });
             let entries: Vec<_> = entries.collect();
+            if entries.is_empty() {
+                reader.require_whole().await?;
+            }
             Ok((!entries.is_empty()).then_some((entries, reader)))
         });
         batches.boxed()
@@ -52,6 +64,11 @@ impl CopyReader for PulsarRemote {
             }
             scan => scan?,
         };
+        let (versions, sender) = (SchemaVersions::default(), source.cluster.clone());
+        self.scanned_schemas.lock().insert(source.topic.clone(), versions.clone());
+        let scan = scan.inspect_ok(move |batch| {
+            versions.lock().extend(batch.iter().filter_map(|item| schema_version(item, &sender)));
+        });
         // A broker does not tell its readers whether it has trimmed the topic.
         let entries = stream::iter([Ok(vec![Item::Trimmed])]).chain(scan);
         Ok(verify::copies(entries.boxed(), source.cluster.clone()))
@@ -60,24 +77,27 @@ impl CopyReader for PulsarRemote {
     async fn differences(&self, topic: &str, partitions: u32) -> Result<Vec<String>, VerifyError> {
         let mut found = Vec::new();
         match self.partitions(root(topic)).await? {
-            None if partitions > 0 => found.push("the remote does not have the topic".to_owned()),
+            None => found.push(Self::NO_TOPIC.to_owned()),
             Some(there) if there != partitions => found.push(format!(
                 "the topic has {partitions} partitions at the source and {there} at the remote, so a \
                  key maps to another partition"
             )),
             _ => {}
         }
-        let missing = self.missing_schemas(topic).await?;
-        if !missing.is_empty() {
-            found.push(format!("the remote lacks the source's schema versions {missing:?}"));
-        } else if let Some(version) = self.outdated_schema(topic).await? {
-            found.push(format!(
-                "the remote's latest schema is the source's older version {version}, because it had the \
-                 newer one first; delete the topic and its schema there, and copy it again"
-            ));
-        }
+        let used = self.scanned_schemas.lock().remove(topic).map(|it| it.lock().clone());
+        found.extend(self.schema_difference(topic, &used.unwrap_or_default()).await?);
         Ok(found)
     }
+}
+
+/// The remote's schema versions that the copies in a scan name.
+pub(super) type SchemaVersions = Arc<Mutex<BTreeSet<u64>>>;
+
+fn schema_version(item: &Item<Stored>, sender: &str) -> Option<u64> {
+    let Item::Entry((_, entry)) = item else { return None };
+    let frame = Frame::parse(entry.clone()).ok()?;
+    let facts = frame.facts().ok().filter(|facts| facts.sender() == Some(sender))?;
+    facts.schema_version().try_into().ok().map(u64::from_be_bytes)
 }
 
 impl From<PulsarError> for VerifyError {

@@ -108,6 +108,8 @@ pub struct PulsarRemote {
     cluster: Arc<Cluster>,
     /// One for each topic that was ever replicated.
     sources: Mutex<HashMap<Source, Sessions>>,
+    /// By topic, from a scan of its copies until its differences are asked for.
+    scanned_schemas: Mutex<HashMap<Arc<str>, copies::SchemaVersions>>,
 }
 
 struct Sessions {
@@ -141,7 +143,8 @@ impl PulsarRemote {
     /// # Errors
     /// [`PulsarError::Config`].
     pub fn with_options(config: PulsarConfig, options: PulsarOptions) -> Result<Self, PulsarError> {
-        Ok(Self { cluster: Arc::new(Cluster::new(config, options)?), sources: Mutex::default() })
+        let (sources, scanned_schemas) = Default::default();
+        Ok(Self { cluster: Arc::new(Cluster::new(config, options)?), sources, scanned_schemas })
     }
 
     /// Connects and logs in now, instead of on first use.

@@ -16,12 +16,13 @@ use super::connection::Connection;
 use super::error::{PulsarError, Remedy};
 use super::machine::{Found, Search};
 use super::progress::behind_topics;
-use super::reader::Reader;
+use super::reader::{DELAYED, Reader};
 use super::subscription::Subscriber;
 use super::wire::MessageId;
 use crate::message::{Facts, Frame};
 use crate::producer::SessionEvents;
 use crate::session::Source;
+use crate::why::READ_BACK;
 
 /// What there is of `source` where `search` says.
 ///
@@ -35,7 +36,7 @@ pub(super) async fn run(
     events: &SessionEvents,
 ) -> Result<Found, PulsarError> {
     let _turn = behind_topics(events, cluster.read_backs.acquire()).await;
-    let waiting = |why: &str| events.not_writable(format!("read-back is waiting because {why}"));
+    let waiting = |why: &str| events.not_writable(format!("{READ_BACK} is waiting because {why}"));
     let mut look = Look::new(cluster, connection, source).await?;
     let patience = cluster.config.read_back_timeout;
     let why = match timeout(patience, look.search(search, patience / 2, waiting)).await {
@@ -256,4 +257,3 @@ const POLL: Backoff =
 const HIDDEN: &str = "the broker does not deliver the topic's newest entries: an open transaction hides them, or they were deleted";
 const DELETED: &str =
     "the remote has deleted entries that read-back needs; set a retention longer than an outage";
-const DELAYED: &str = "the topic allows only shared subscriptions, which hide delayed messages; enable Exclusive or Failover";

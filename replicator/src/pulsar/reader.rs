@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use georepl_storage::Mailbox;
-use tokio::time::timeout;
+use georepl_storage::{Backoff, Mailbox};
+use tokio::time::{sleep, timeout};
 
 use super::config::silent;
 use super::connection::{Heard, Seat};
@@ -29,6 +29,9 @@ pub struct Reader {
     permits: i64,
     /// How many are asked for next. Few at first, for who wants few.
     ahead: i64,
+    /// The broker holds delayed messages back from its subscription type.
+    is_shared: bool,
+    is_disordered: bool,
 }
 
 impl Reader {
@@ -49,6 +52,8 @@ impl Reader {
             first: None,
             permits: 0,
             ahead: AHEAD_FIRST,
+            is_disordered: false,
+            is_shared: subscriber.misses_delayed(),
         })
     }
 
@@ -57,6 +62,23 @@ impl Reader {
         self.ask_for_more();
         (self.end, self.mark_delete) = self.seat.positions().await?;
         Ok(())
+    }
+
+    /// Fails if the broker has held back a delayed message before the last entry that was read.
+    pub(super) async fn require_whole(&mut self) -> Result<(), PulsarError> {
+        let read = self.at.min(self.end);
+        if !self.is_shared || self.first.is_none() {
+            return Ok(());
+        }
+        for delay in CONFIRMATION.delays().take(CONFIRMATION_POLLS) {
+            if self.is_disordered {
+                break;
+            } else if self.seat.positions().await?.1 >= Some(read) {
+                return Ok(());
+            }
+            sleep(delay).await;
+        }
+        Err(PulsarError::Unfit(DELAYED.into()))
     }
 
     /// Waits until the broker has closed the consumer. The topic may have room for only one.
@@ -90,6 +112,9 @@ impl Reader {
             self.ask_for_more();
             let (before, span) = (connection.bytes_read(), connection.config().request_timeout);
             let heard = timeout(span, self.wait(&mut news)).await;
+            if heard == Ok(false) {
+                return Err(PulsarError::Unfit(DELAYED.into()));
+            }
             // On a slow link a large entry takes longer than a request.
             if heard.is_err() && connection.bytes_read() - before < PROGRESS_BYTES {
                 return Err(silent(address, span));
@@ -107,18 +132,27 @@ impl Reader {
         Ok(entries)
     }
 
-    /// Waits for the broker, or until it has withheld the rest, as an entry filter can.
-    async fn wait(&mut self, news: &mut Vec<Heard>) {
+    /// Waits for the broker, or until it has withheld the rest, as an entry filter can. Returns
+    /// false if the rest must be delayed messages.
+    async fn wait(&mut self, news: &mut Vec<Heard>) -> bool {
+        let mut polls = 0;
         while timeout(QUIET, self.mailbox.recv_into(news)).await.is_err() {
             // The broker acknowledges what it withholds, and the mark-delete position follows.
-            if self.first.is_some() {
+            if self.first.is_some() && !self.is_shared {
                 self.seat.ack_cumulative(self.at, &[]);
             }
-            if self.seat.positions().await.is_ok_and(|(_, acked)| acked >= Some(self.end)) {
+            let before = self.seat.connection.bytes_read();
+            let Ok((_, acked)) = self.seat.positions().await else { continue };
+            if acked >= Some(self.end) {
                 self.at = self.end;
-                return;
+                break;
+            }
+            polls += u32::from(self.seat.connection.bytes_read() - before < PROGRESS_BYTES);
+            if self.is_shared && polls == QUIET_POLLS_MAX {
+                return false;
             }
         }
+        true
     }
 
     fn take(&mut self, id: MessageId, entry: Bytes) -> Option<(MessageId, Bytes)> {
@@ -126,6 +160,11 @@ impl Reader {
         let messages = i64::from(messages.unwrap_or(1));
         self.permits -= messages;
         self.first.get_or_insert(id);
+        if self.is_shared {
+            self.seat.ack_each(&[id]);
+        }
+        // A delayed message comes after later ones, when the caller no longer looks for it.
+        self.is_disordered |= self.is_shared && self.first != Some(id) && id < self.at;
         let is_wanted = self.at < id && id <= self.end;
         self.at = self.at.max(id);
         // So that what waits in the mailbox is bounded in bytes too.
@@ -149,7 +188,11 @@ impl fmt::Debug for Reader {
     }
 }
 
+pub(super) const DELAYED: &str = "the topic allows only shared subscriptions, which hide delayed messages; enable Exclusive or Failover";
 const QUIET: Duration = Duration::from_secs(1);
+const QUIET_POLLS_MAX: u32 = 8;
+const CONFIRMATION: Backoff = Backoff { first: Duration::from_millis(5), longest: QUIET };
+const CONFIRMATION_POLLS: usize = 12;
 /// More than pings account for.
 const PROGRESS_BYTES: u64 = 1 << 10;
 const AHEAD_FIRST: i64 = 16;

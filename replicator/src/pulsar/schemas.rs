@@ -1,6 +1,8 @@
 //! Copies a topic's schemas. A broker compares each new schema with the latest one, so a history is
 //! valid only in its order and without gaps.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use serde_json::Value;
 
@@ -36,19 +38,49 @@ impl PulsarRemote {
         Ok(missing(&broker, topic, last).await?.into_iter().map(|(version, _)| version).collect())
     }
 
-    /// The source's older version that is the remote's latest schema, if there is one.
-    pub(super) async fn outdated_schema(&self, topic: &str) -> Result<Option<u64>, PulsarError> {
+    /// How the topic's schemas differ from the source's. Its copies name the versions in `used`.
+    pub(super) async fn schema_difference(
+        &self,
+        topic: &str,
+        used: &BTreeSet<u64>,
+    ) -> Result<Option<String>, PulsarError> {
+        const REMEDY: &str = "delete the topic and its schema there, and copy it again";
         let config = &self.cluster.config;
         let Some((source, last)) =
             config.schemas.as_ref().zip(source_version(config, topic).await?)
         else {
             return Ok(None);
         };
+        let missing = self.missing_schemas(topic).await?;
+        if !missing.is_empty() {
+            return Ok(Some(format!("the remote lacks the source's schema versions {missing:?}")));
+        }
         let broker = self.cluster.owner(&self.entrance().await?, topic).await?;
+        for version in used {
+            if schema_at(&broker, topic, Some(version.to_be_bytes().to_vec().into()))
+                .await?
+                .is_none()
+            {
+                return Ok(Some(format!(
+                    "copies name the schema version {version}, which was deleted at the remote; {REMEDY}"
+                )));
+            }
+        }
         let Some(theirs) = schema_at(&broker, topic, None).await? else { return Ok(None) };
         let history = source.history(topic, last).await.map_err(unreadable)?;
-        let age = history.iter().rev().position(|ours| is_same(ours, &theirs));
-        Ok(age.filter(|age| *age > 0).map(|age| last - age as u64))
+        let which = match history.iter().rev().position(|ours| is_same(ours, &theirs)) {
+            Some(0) => return Ok(None),
+            Some(age) => format!(
+                "the source's older version {}, because it had the newer one first",
+                last - age as u64
+            ),
+            None if used.last().copied() == latest_version(&broker, topic).await? => {
+                "one that the source has deleted".to_owned()
+            }
+            // An application at the remote has registered it.
+            None => return Ok(None),
+        };
+        Ok(Some(format!("the remote's latest schema is {which}; {REMEDY}")))
     }
 }
 

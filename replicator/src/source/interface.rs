@@ -69,6 +69,11 @@ pub trait LogSource: Send + Sync + 'static {
         published: Option<Position>,
     ) -> Result<(), MarkDeleteRefused>;
 
+    /// Precedes each [`acknowledge`](Self::acknowledge) of a replicator. `total` counts the entries that it has not sent
+    /// because of their origin or their `replicate_to`, those of that call included.
+    #[doc(hidden)]
+    fn filtered(&self, _total: u64) {}
+
     /// The offset of the first unacknowledged entry.
     fn acknowledged(&self) -> Offset;
 

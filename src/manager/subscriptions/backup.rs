@@ -13,6 +13,8 @@ use crate::error::Error;
 use crate::region::Region;
 
 const FORMAT: u64 = 1;
+/// A restore repeats the messages of the topics before so many deletions.
+const EARLIER_MAX: usize = 64;
 
 /// The mark-delete positions of one topic's subscriptions in one source cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,6 +23,12 @@ pub struct SubscriptionPositions {
     pub(super) cluster: String,
     pub(super) topic: TopicStart,
     pub(super) subscriptions: BTreeMap<String, Synced>,
+    /// The last positions in the deleted topics of this name, newest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) earlier: Vec<Self>,
+    /// The source's subscriptions that this run does not select. Their stored positions stay.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) unselected: Vec<String>,
 }
 
 /// A backup that stores subscription positions beside its messages. A [`Region`] is one.
@@ -57,12 +65,14 @@ impl SubscriptionStore for Region {
     async fn store_subscriptions(
         &self,
         topic: &str,
-        positions: SubscriptionPositions,
+        mut positions: SubscriptionPositions,
     ) -> Result<(), Error> {
         let cluster = key_name(&positions.cluster).map_err(Error::invalid)?;
         let (key, store) = (format!("{}/{cluster}", folder(topic)?), self.store());
-        let value = serde_json::to_vec(&positions).map_err(Error::other)?;
         let stored = store.get(&key).await.map_err(Error::other)?;
+        let before = stored.as_ref().map(|it| SubscriptionPositions::decode(&it.value)).transpose();
+        positions.succeed(before.map_err(|why| unreadable(topic, &why))?);
+        let value = serde_json::to_vec(&positions).map_err(Error::other)?;
         if stored.as_ref().is_some_and(|stored| stored.value == value) {
             return Ok(());
         }
@@ -91,7 +101,21 @@ impl SubscriptionPositions {
         topic: TopicStart,
         subscriptions: BTreeMap<String, Synced>,
     ) -> Self {
-        Self { format: FORMAT, cluster: cluster.into(), topic, subscriptions }
+        let (earlier, unselected) = Default::default();
+        Self { format: FORMAT, cluster: cluster.into(), topic, subscriptions, earlier, unselected }
+    }
+
+    /// Takes over what still holds of the stored positions.
+    fn succeed(&mut self, stored: Option<Self>) {
+        let unselected = std::mem::take(&mut self.unselected);
+        let Some(mut stored) = stored else { return };
+        let kept = unselected.iter().filter_map(|name| stored.subscriptions.get_key_value(name));
+        self.subscriptions.extend(kept.map(|(name, it)| (name.clone(), it.clone())));
+        self.earlier = std::mem::take(&mut stored.earlier);
+        if self.topic.is_later_than(&stored.topic) {
+            self.earlier.truncate(EARLIER_MAX - 1);
+            self.earlier.insert(0, stored);
+        }
     }
 
     /// The positions of each cluster that was backed up into the topic.
@@ -100,9 +124,7 @@ impl SubscriptionPositions {
         for cluster in store.children(&folder).await.map_err(Error::other)? {
             let stored = store.get(&format!("{folder}/{cluster}")).await.map_err(Error::other)?;
             let positions = stored.map(|stored| Self::decode(&stored.value)).transpose();
-            all.extend(positions.map_err(|why| {
-                Error::other(format!("cannot read the subscription positions of {topic}: {why}"))
-            })?);
+            all.extend(positions.map_err(|why| unreadable(topic, &why))?);
         }
         Ok(all)
     }
@@ -115,6 +137,10 @@ impl SubscriptionPositions {
         }
         Self::deserialize(value).map_err(|error| error.to_string())
     }
+}
+
+fn unreadable(topic: &str, why: &str) -> Error {
+    Error::other(format!("cannot read the subscription positions of {topic}: {why}"))
 }
 
 fn folder(topic: &str) -> Result<String, Error> {
@@ -142,6 +168,14 @@ mod tests {
             new.store_subscriptions(TOPIC, positions).await.unwrap();
         }
         assert_eq!(new.store().get(KEY).await.unwrap().unwrap().value, STORED);
+        let recreated = r#"{"format":1,"cluster":"west","topic":{"created_ms":1798247443605},"subscriptions":{},"unselected":["billing"]}"#;
+        new.store_subscriptions(TOPIC, serde_json::from_str(recreated).unwrap()).await.unwrap();
+        assert_eq!(
+            new.store().get(KEY).await.unwrap().unwrap().value,
+            format!(
+                r#"{{"format":1,"cluster":"west","topic":{{"created_ms":1798247443605}},"subscriptions":{{"billing":{{"through":"7:41"}}}},"earlier":[{STORED}]}}"#
+            )
+        );
         newer.store().put(KEY, r#"{"format":2}"#.into(), Expected::Absent).await.unwrap();
         let refused = SubscriptionPositions::load(&newer, TOPIC).await.unwrap_err();
         assert!(refused.to_string().contains("use a newer georepl"), "{refused}");

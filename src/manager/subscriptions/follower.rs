@@ -161,8 +161,9 @@ impl Follower {
                 let places = positions.mark_deletes.iter();
                 let new: BTreeMap<_, _> =
                     places.map(|(name, place)| (name.clone(), Synced::through(*place))).collect();
-                let stored =
+                let mut stored =
                     SubscriptionPositions::new(self.source.name(), positions.start, new.clone());
+                stored.unselected.clone_from(&positions.unselected);
                 match store.store_subscriptions(topic, stored).await {
                     Ok(()) => {
                         synced = new;

@@ -136,7 +136,8 @@ impl Restore {
     fn origin(&self, entry: bytes::Bytes) -> Option<(&SubscriptionPositions, Position)> {
         let frame = Frame::parse(entry).ok()?;
         let facts = frame.facts().ok()?;
-        self.stored.iter().find_map(|it| Some((it, it.topic.origin(&facts, &it.cluster)?)))
+        let mut topics = self.stored.iter().flat_map(|it| [it].into_iter().chain(&it.earlier));
+        topics.find_map(|it| Some((it, it.topic.origin(&facts, &it.cluster)?)))
     }
 }
 

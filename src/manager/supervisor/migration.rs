@@ -2,24 +2,20 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::Duration;
 
-use georepl_cursor::{ManagedCursor, Place};
-use georepl_replicator::Replicator;
+use georepl_cursor::ManagedCursor;
 use georepl_replicator::filter::Scope;
+use georepl_replicator::pulsar::source::Omissions;
 use georepl_replicator::pulsar::{PulsarCursor, PulsarSource};
 use georepl_replicator::source::LogSource;
-use georepl_storage::LedgerId;
 use tokio::time::sleep;
 
 use super::Supervisor;
 use crate::error::{Error, ErrorKind};
 use crate::manager::subscriptions::{Destination, Follower, Restore};
-use crate::source::pulsar::FILTERED;
 
 /// The schemas that no message uses are copied after so many survey intervals.
 const SURVEYS_PER_SCHEMA_COPY: u32 = 6;
-const OMISSION_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The state of one replicator from a Pulsar source.
 pub(super) struct Migration {
@@ -27,16 +23,6 @@ pub(super) struct Migration {
     follower: Option<Box<Follower>>,
     /// The source's latest schema version when they were last copied.
     schema: Option<u64>,
-    /// Set for a region, which may be a backup.
-    omitted: Option<Omitted>,
-}
-
-/// The place and the filtered entries when they were last examined.
-struct Omitted {
-    place: Place,
-    filtered: u64,
-    /// A backup has subscriptions. Any other replication only notes that it has filtered entries.
-    is_backup: bool,
 }
 
 impl Supervisor {
@@ -73,13 +59,12 @@ impl Supervisor {
                 Box::new(Follower::new(source, topic, &remote.subscriptions, to, names))
             });
         let is_region = matches!(remote.destination, Some(Destination::Store(_)));
-        let (place, is_backup) = (cursor.place(), follower.is_some());
-        let omitted = is_region.then_some(Omitted { place, filtered: 0, is_backup });
-        if is_region && is_backup && cursor.notes().await.contains_key(FILTERED) {
-            cursor.report_omitted(Place { ledger: LedgerId(0), entries: 0 }).await?;
-            cursor.set_note(FILTERED, None).await?;
+        // A backup has subscriptions. Any other copy in a region may become one.
+        if is_region {
+            let omissions = if follower.is_some() { Omissions::Reported } else { Omissions::Noted };
+            cursor.record_omissions(omissions).await?;
         }
-        let mut migration = Migration { follower, schema: None, omitted };
+        let mut migration = Migration { follower, schema: None };
         let prepared = match (&mut migration.follower, &remote.diagnostics) {
             // A region numbers schemas as they arrive. Pulsar gets each before its first message.
             _ if is_region => self.copy_schemas(&mut migration.schema).await,
@@ -99,9 +84,8 @@ impl Supervisor {
 
     pub(super) async fn follow(
         &self,
-        Migration { follower, schema, omitted }: &mut Migration,
+        Migration { follower, schema }: &mut Migration,
         (source, cursor): (&PulsarSource, &PulsarCursor),
-        replicator: &Replicator,
     ) -> Infallible {
         let subscriptions = async {
             let Some(follower) = follower else { return std::future::pending().await };
@@ -120,17 +104,9 @@ impl Supervisor {
                 }
             }
         };
-        let omissions = async {
-            while omitted.is_some() {
-                sleep(OMISSION_INTERVAL).await;
-                report_omitted(omitted, cursor, replicator).await;
-            }
-            std::future::pending().await
-        };
         tokio::select! {
             never = subscriptions => never,
             never = schemas => never,
-            never = omissions => never,
         }
     }
 
@@ -186,28 +162,4 @@ impl Supervisor {
             .await
             .and(moved)
     }
-}
-
-impl Migration {
-    /// Call it after the replicator's shutdown.
-    pub(super) async fn end(&mut self, cursor: &PulsarCursor, replicator: &Replicator) {
-        report_omitted(&mut self.omitted, cursor, replicator).await;
-    }
-}
-
-/// A failure closes the cursor, which reports it.
-async fn report_omitted(
-    omitted: &mut Option<Omitted>,
-    cursor: &PulsarCursor,
-    replicator: &Replicator,
-) {
-    let Some(last) = omitted else { return };
-    let (place, counts) = (cursor.place(), replicator.accounting());
-    let filtered = counts.filtered_already_replicated + counts.filtered_not_for_this_remote;
-    let _ = match last.is_backup {
-        _ if filtered == last.filtered => Ok(()),
-        true => cursor.report_omitted(last.place).await,
-        false => cursor.set_note(FILTERED, Some(String::new())).await,
-    };
-    (last.place, last.filtered) = (place, filtered);
 }

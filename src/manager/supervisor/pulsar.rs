@@ -145,7 +145,7 @@ impl Supervisor {
             never = self.beside(cursor) => match never {},
             never = self.recheck_while_idle(&replicator) => match never {},
             cause = self.watch_transactions(cursor) => Some(Outcome::Blocked(cause)),
-            never = self.follow(&mut migration, (source, cursor), &replicator) => match never {},
+            never = self.follow(&mut migration, (source, cursor)) => match never {},
         };
         if matches!(outcome, Some(Outcome::Drained))
             && let Err(error) = self.finish_migration(&mut migration, cursor).await
@@ -154,7 +154,6 @@ impl Supervisor {
         }
         let mut why = replicator.diagnose();
         replicator.shutdown(replication.stop_timeout()).await;
-        migration.end(cursor, &replicator).await;
         match outcome {
             Some(Outcome::Drained) => record(None).await,
             Some(_) if stall::is_blocked(&why.why) => record(Some(why.why.reason.clone())).await,

@@ -16,6 +16,12 @@ pub struct TopicStart {
 }
 
 impl TopicStart {
+    /// Whether this topic has replaced the other one.
+    #[doc(hidden)]
+    pub fn is_later_than(&self, other: &Self) -> bool {
+        (1..self.created_ms).contains(&other.created_ms)
+    }
+
     /// The position in this topic of a message that the cluster `sender` has replicated.
     ///
     /// A recreated topic has higher ledger IDs, so its subscriptions would seem to have consumed

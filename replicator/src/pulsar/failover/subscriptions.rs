@@ -37,13 +37,17 @@ pub struct Positions {
     pub(super) acked: BTreeMap<String, Acked>,
     /// The remote has been sent the entries before this place.
     pub(super) replicated: Place,
+    /// The subscriptions that `restrict` has removed.
+    #[doc(hidden)]
+    pub unselected: Vec<String>,
 }
 
 impl Positions {
     /// Keeps the subscriptions that `is_selected` accepts, and moves none past `replicated`.
     #[doc(hidden)]
     pub fn restrict(&mut self, is_selected: impl Fn(&str) -> bool, replicated: Place) {
-        self.mark_deletes.retain(|name, _| is_selected(name));
+        let removed = self.mark_deletes.extract_if(.., |name, _| !is_selected(name));
+        self.unselected.extend(removed.map(|(name, _)| name));
         self.acked.retain(|name, _| is_selected(name));
         self.mark_deletes.values_mut().for_each(|place| *place = replicated.min(*place));
         self.replicated = replicated;
@@ -66,8 +70,8 @@ impl Positions {
 
 impl From<BTreeMap<String, Place>> for Positions {
     fn from(mark_deletes: BTreeMap<String, Place>) -> Self {
-        let (start, ledgers, acked) = Default::default();
-        Self { mark_deletes, start, ledgers, acked, replicated: ORIGIN }
+        let (start, ledgers, acked, unselected) = Default::default();
+        Self { mark_deletes, start, ledgers, acked, replicated: ORIGIN, unselected }
     }
 }
 
@@ -108,7 +112,7 @@ impl Subscriptions {
         let mark_deletes = acked.iter().map(|(name, it)| (name.clone(), it.mark_delete)).collect();
         let start =
             TopicStart { created_ms: self.created_ms, retained_from: Some(ledgers.start()) };
-        Ok(Positions { mark_deletes, start, ledgers, acked, replicated: ORIGIN })
+        Ok(Positions { start, ledgers, acked, ..BTreeMap::into(mark_deletes) })
     }
 
     /// What a failover would cost each of the `synced` subscriptions that still exists. The remote

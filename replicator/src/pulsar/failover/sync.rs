@@ -282,8 +282,7 @@ fn describe_missing(entries: u64, first: Position) -> String {
     format!(
         "the remote would not deliver {entries} entries of its backlog, from {first} on; consume \
          them at the source, or send them with georepl seek --to {first}, which repeats the later \
-         ones; messages of other clusters need --forward, and replicate_to must allow the remote; \
-         georepl sees a delayed copy only if the remote allows Exclusive or Failover subscriptions"
+         ones; messages of other clusters need --forward, and replicate_to must allow the remote"
     )
 }
 

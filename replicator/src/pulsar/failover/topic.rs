@@ -159,6 +159,7 @@ impl Topic {
                 visit_entry(id, entry, other, &mut visit).unwrap_or(ControlFlow::Continue(()))
             };
             if wanted.try_for_each(visit).is_break() || is_last {
+                reader.require_whole().await?;
                 return reader.close().await;
             }
         }

@@ -13,6 +13,7 @@ use crate::pulsar::admin::{Admin, Reply};
 use crate::pulsar::check::{Finding, Grade};
 use crate::pulsar::cluster::Cluster;
 use crate::pulsar::error::one_line;
+use crate::pulsar::failover::Subscriptions;
 use crate::pulsar::subscription::{READER, Subscriber};
 use crate::pulsar::wire::{MessageId, ServerError};
 use crate::pulsar::{PulsarError, PulsarRemote, Reader};
@@ -180,6 +181,33 @@ impl PulsarRemote {
             "backlog-quota",
             policy.await.map_or_else(unknown, |it| quota(&it)),
         )
+    }
+
+    /// Checks whether the remote takes the source's subscriptions, beside georepl's reader.
+    #[doc(hidden)]
+    pub async fn check_subscriptions(&self, topic: &str, source: (&PulsarSource, &str)) -> Checked {
+        let found = async {
+            let mut subscriptions = Subscriptions::of(source.0, source.1);
+            let count = subscriptions.positions().await.map_or(0, |it| it.mark_deletes.len());
+            let (admin, namespace) = (Admin::of(&self.cluster.config)?, namespace_path(topic));
+            let own = admin.policy(topic, "maxSubscriptionsPerTopic").await?;
+            let policies = admin.get(&namespace).await?;
+            let limit = own.as_u64().or_else(|| policies["max_subscriptions_per_topic"].as_u64());
+            Ok::<_, PulsarError>(match limit {
+                Some(limit @ 1..) if limit <= count as u64 => warning(format!(
+                    "--subscriptions would fail, because maxSubscriptionsPerTopic is {limit} at the \
+                     remote; raise it to {}, which includes georepl's reader",
+                    count + 1
+                )),
+                _ if count > 0 && policies["subscription_auth_mode"] == "Prefix" => warning(
+                    "the remote has subscription_auth_mode=Prefix, so --subscriptions fails for a \
+                     name that does not start with the role, unless that is an administrator"
+                        .into(),
+                ),
+                _ => ok("no policy refuses the source's subscriptions"),
+            })
+        };
+        Checked::new(Some(topic), "subscriptions", found.await.unwrap_or_else(unknown))
     }
 
     /// Checks whether the role may create the topic with so many partitions, or raise its count.

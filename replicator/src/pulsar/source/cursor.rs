@@ -18,8 +18,8 @@ use tokio::time::sleep_until;
 use super::PulsarSource;
 use super::error::CursorError;
 use super::ledgers::ORIGIN;
-use super::machine::{Gap, GapKind};
-use super::session::{Move, Session, Shared};
+use super::machine::Gap;
+use super::session::{Move, Omissions, Session, Shared};
 use crate::message::{Frame, unix_time_ms};
 use crate::pulsar::connection::Heard;
 use crate::source::{Fetched, LogSource, ProgressUpdate, SourceError};
@@ -105,13 +105,18 @@ impl PulsarCursor {
         self.change(|_| {}, move |session| session.confirm(has_copies).boxed()).await
     }
 
-    /// Records a [`GapKind::Omitted`] between `from` and the current place.
+    /// Records the entries that the replicator filters from now on, before any later position.
     #[doc(hidden)]
-    pub async fn report_omitted(&self, from: Place) -> Result<(), CursorError> {
-        let gap = Gap { kind: GapKind::Omitted, from, to: self.place() };
-        tracing::warn!(topic = &*self.topic, "{gap}");
-        super::gaps_found(true).increment(1);
-        self.change(|session| session.record.add_gap(gap), |session| session.store().boxed()).await
+    pub async fn record_omissions(&self, omissions: Omissions) -> Result<(), CursorError> {
+        let set = |session: &mut Session| {
+            session.omissions = omissions;
+            if omissions == Omissions::Reported
+                && session.record.notes.remove(Omissions::NOTE).is_some()
+            {
+                session.shared.queue.lock().omitted = Some(ORIGIN..session.record.place);
+            }
+        };
+        self.change(set, |session| session.store().boxed()).await
     }
 
     /// The notes that are stored with the anchor.
@@ -177,7 +182,9 @@ impl PulsarCursor {
 fn end(slot: &mut Option<Session>, cause: CursorError) {
     let Some(mut session) = slot.take() else { return };
     let stamp = session.follow_queue();
-    session.anchor.source.remember(&session.anchor.topic, &session.anchor.name, stamp);
+    if session.are_reports_stored() {
+        session.anchor.source.remember(&session.anchor.topic, &session.anchor.name, stamp);
+    }
     session.shared.status.send_modify(|status| status.closed = Some(cause));
     session.shared.queue.lock().close();
     session.shared.wake.notify_one();
@@ -264,6 +271,10 @@ impl LogSource for PulsarCursor {
     ) -> Result<(), MarkDeleteRefused> {
         let acknowledged = self.shared.queue.lock().acknowledge(through, published);
         acknowledged.inspect(|()| self.shared.wake.notify_one())
+    }
+
+    fn filtered(&self, total: u64) {
+        self.shared.queue.lock().note_filtered(total);
     }
 
     fn acknowledged(&self) -> Offset {

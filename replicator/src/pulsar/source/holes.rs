@@ -158,19 +158,30 @@ impl PulsarSource {
             }
         };
         // The request also fails if the admin API is down.
-        match content == Content::Undecided && self.has_filtered(topic).await? {
+        match content == Content::Undecided && self.filtering(topic, READER).await?.has_withheld {
             true => Ok(Content::Message),
             false => Ok(content),
         }
     }
 
-    /// Whether an entry filter has kept a message from one of georepl's readers.
-    async fn has_filtered(&self, topic: &str) -> Result<bool, CursorError> {
+    /// What the entry filters have done for the subscriptions whose names contain `reader`.
+    pub(super) async fn filtering(
+        &self,
+        topic: &str,
+        reader: &str,
+    ) -> Result<Filtering, CursorError> {
         let path = format!("persistent/{}/stats?subscriptionBacklogSize=false", topic_path(topic)?);
         let stats = self.get(&path).await?;
-        let all = stats["subscriptions"].as_object().into_iter().flatten();
-        let mut readers = all.filter(|(name, _)| name.contains(READER));
-        let counters = ["filterRejectedMsgCount", "filterRescheduledMsgCount"];
-        Ok(readers.any(|(_, it)| counters.iter().any(|name| it[name].as_u64() > Some(0))))
+        let any = |counter: &str| {
+            let mut all = stats["subscriptions"].as_object().into_iter().flatten();
+            all.any(|(name, it)| name.contains(reader) && it[counter].as_u64() > Some(0))
+        };
+        let has_withheld = any("filterRejectedMsgCount") || any("filterRescheduledMsgCount");
+        Ok(Filtering { applies: any("filterProcessedMsgCount"), has_withheld })
     }
+}
+
+pub(super) struct Filtering {
+    pub(super) applies: bool,
+    pub(super) has_withheld: bool,
 }

@@ -56,6 +56,8 @@ pub use self::machine::{Gap, GapKind, Machine, Question, Step, Survey};
 pub(super) use self::record::PROPERTY as RECORD_PROPERTY;
 use self::record::Stamp;
 pub(super) use self::rest::{Internals, id_before, parse_place, place_after, subscription};
+#[doc(hidden)]
+pub use self::session::Omissions;
 use self::session::{Session, without_broker_metadata};
 use super::cluster::{Cluster, partitions};
 use super::config::PulsarConfig;

@@ -1,6 +1,7 @@
 //! The entries between the gap machine and the replicator. They get their offsets here.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -32,6 +33,12 @@ pub(super) struct Queue {
     dropped: Option<Position>,
     is_closed: bool,
     pub(super) progress: Progress,
+    /// The entries that the replicator has filtered.
+    filtered: u64,
+    /// Whether its next acknowledgement includes some.
+    is_filtering: bool,
+    /// The acknowledged entries among which it has filtered some, until the record has them.
+    pub(super) omitted: Option<Range<Place>>,
     /// An estimate of the entries after `end`.
     pub(super) unread: u64,
     /// The average size of the topic's entries.
@@ -54,6 +61,9 @@ impl Queue {
             dropped: None,
             is_closed: false,
             progress,
+            filtered: 0,
+            is_filtering: false,
+            omitted: None,
             unread: 0,
             entry_bytes: 0,
         }
@@ -125,6 +135,10 @@ impl Queue {
         self.generation += 1;
     }
 
+    pub(super) fn note_filtered(&mut self, total: u64) {
+        self.is_filtering |= std::mem::replace(&mut self.filtered, total) != total;
+    }
+
     pub(super) fn acknowledge(
         &mut self,
         asked: Offset,
@@ -138,7 +152,11 @@ impl Queue {
         } else if asked > end {
             return Err(MarkDeleteRefused::BeyondEnd { end, asked });
         }
+        let from = self.omitted.as_ref().map_or_else(|| self.place(), |it| it.start);
         self.unacknowledged.drain(..asked.since(acknowledged) as usize);
+        if std::mem::take(&mut self.is_filtering) {
+            self.omitted = Some(from..self.place());
+        }
         self.acknowledged = asked;
         self.trim_recent();
         published.into_iter().for_each(|position| self.progress.note_published(position));

@@ -171,6 +171,11 @@ impl Record {
         self.gap = Some(self.gap.map_or(gap, |earlier| earlier.join(gap)));
     }
 
+    /// Whether the two differ only in what a stamp can carry, or what may be lost.
+    pub(super) fn has_reports_of(&self, other: &Self) -> bool {
+        self.gap == other.gap && self.notes == other.notes
+    }
+
     pub(super) fn is_blocked(&self) -> bool {
         self.gap.is_some_and(|gap| gap.blocks())
     }

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::anchor::{Anchor, Loaded, closed, start_at};
 use super::compacted::without_compacted_out;
 use super::error::CursorError;
-use super::holes::{Content, Holes};
+use super::holes::{Content, Filtering, Holes};
 use super::ledgers::ORIGIN;
 use super::machine::{Gap, GapKind, Machine, Question, Step};
 use super::pace::Pace;
@@ -72,6 +72,7 @@ pub(super) struct Session {
     /// The broker delivers nothing between this place and the awaited entry, so that needs a probe.
     probe_at: Option<Place>,
     holes: Holes,
+    pub(super) omissions: Omissions,
     /// The entry that has not arrived, and at how many periodic surveys it was missing.
     overdue: Option<(Position, u32)>,
     pace: Pace,
@@ -85,6 +86,25 @@ struct Reader {
     seat: Seat,
     name: String,
     prefetch: Prefetch,
+    /// It reads the compacted history, and entry filters may apply to it.
+    may_be_filtered: bool,
+}
+
+/// What the anchor records of the entries that the replicator filters.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Omissions {
+    /// Nothing.
+    #[default]
+    Ignored,
+    /// That there were some, in the note [`Omissions::NOTE`].
+    Noted,
+    /// A [`GapKind::Omitted`], also for those that were only noted.
+    Reported,
+}
+
+impl Omissions {
+    /// The note's key.
+    pub const NOTE: &str = "filtered";
 }
 
 /// Where an operator moves the cursor.
@@ -118,6 +138,7 @@ impl Session {
             awaited: None,
             probe_at: None,
             holes: Holes::default(),
+            omissions: Omissions::default(),
             overdue: None,
             pace: Pace::default(),
             surveys: 0,
@@ -155,6 +176,9 @@ impl Session {
         }
         let is_dirty = Some(self.follow_queue()) != self.stamped && !self.record.is_blocked();
         if is_dirty && self.next_ack <= Instant::now() {
+            if !self.are_reports_stored() {
+                self.write().await?;
+            }
             self.acknowledge();
         }
         self.publish_status();
@@ -252,7 +276,21 @@ impl Session {
 
     /// Updates the record from the queue, and returns its stamp.
     pub(super) fn follow_queue(&mut self) -> Stamp {
-        let (queue, record) = (self.shared.queue.lock(), &mut self.record);
+        let (mut queue, record) = (self.shared.queue.lock(), &mut self.record);
+        match (queue.omitted.take(), self.omissions) {
+            (Some(_), Omissions::Noted) => {
+                record.notes.insert(Omissions::NOTE.into(), String::new());
+            }
+            (Some(range), Omissions::Reported) => {
+                let gap = Gap { kind: GapKind::Omitted, from: range.start, to: range.end };
+                if record.gap.is_none() {
+                    tracing::warn!(topic = &*self.anchor.topic, "{gap}");
+                    super::gaps_found(true).increment(1);
+                }
+                record.add_gap(gap);
+            }
+            _ => {}
+        }
         record.place = queue.place();
         record.progress.clone_from(&queue.progress);
         let known = record.next.filter(|next| Place::before(*next) >= record.place);
@@ -262,6 +300,11 @@ impl Session {
             record.caught_up_ms = time;
         }
         record.stamp()
+    }
+
+    /// No stamp may carry the place past a gap that is not stored.
+    pub(super) fn are_reports_stored(&self) -> bool {
+        self.stored.as_ref().is_some_and(|stored| stored.has_reports_of(&self.record))
     }
 
     pub(super) fn close_reader(&mut self) {
@@ -318,22 +361,33 @@ impl Session {
                 }
                 _ => {}
             }
+            if !entries.is_empty() || step == Some(Step::Reopen) {
+                self.require_unfiltered_history().await?;
+            }
             if !self.publish(&mut entries) {
                 continue;
             }
             match step {
                 Some(Step::Ask(question)) => Box::pin(self.answer(question)).await?,
                 Some(Step::Undelivered(entry)) => {
-                    return Err(CursorError::Refused(format!(
-                        "the source broker keeps the message {entry} from georepl's reader; let its \
-                         entry filters accept subscriptions that contain {READER}, or add \
-                         accept-filtered=true to the source's address to do without such messages"
-                    )));
+                    return Err(filtered(&format!("the message {entry}")));
                 }
                 Some(_) => self.close_reader(),
                 None => return Ok(()),
             }
         }
+    }
+
+    /// The compacted history has holes by design, so only the broker's counters reveal an entry filter.
+    async fn require_unfiltered_history(&mut self) -> Result<(), CursorError> {
+        let Some(reader) = self.reader.as_mut().filter(|it| it.may_be_filtered) else {
+            return Ok(());
+        };
+        let Anchor { source, topic, .. } = &self.anchor;
+        let Filtering { applies, has_withheld } =
+            Box::pin(source.filtering(topic, &reader.name)).await?;
+        reader.may_be_filtered = applies;
+        if has_withheld { Err(filtered("compacted messages")) } else { Ok(()) }
     }
 
     /// Hands entries to the replicator. Returns false if a rewind has restarted the machine instead.
@@ -379,9 +433,10 @@ impl Session {
                 self.record.expired = expired;
             }
         }
-        let was_passed =
-            |(entry, _): &mut (Position, _)| Place::after(*entry) == self.machine.place();
-        if let Some((entry, Content::Message)) = self.holes.last.take_if(was_passed) {
+        let was_skipped = |(entry, content): &mut (Position, Content)| {
+            *content == Content::Message && Place::after(*entry) == self.machine.place()
+        };
+        if let Some((entry, _)) = self.holes.last.take_if(was_skipped) {
             self.anchor.source.count_filtered(&self.anchor.topic, entry);
         }
         Ok(())
@@ -526,6 +581,8 @@ impl Session {
             seat,
             name: subscriber.name,
             prefetch: Prefetch::new(source.prefetch.clone()),
+            may_be_filtered: self.machine.reads_history()
+                && !source.cluster.options.accept_filtered,
         });
         Ok(())
     }
@@ -556,6 +613,14 @@ impl Session {
             is_modified
         });
     }
+}
+
+fn filtered(what: &str) -> CursorError {
+    CursorError::Refused(format!(
+        "the source broker keeps {what} from georepl's reader; let its entry filters accept \
+         subscriptions that contain {READER}, or add accept-filtered=true to the source's address \
+         to do without such messages"
+    ))
 }
 
 /// A broker setting decides whether consumers get this prefix, and checksums must not depend on it.

@@ -117,8 +117,10 @@ fn verify_compares_partition_counts_and_schemas() {
     let route = Route::new(&SHARED);
     let root = format!("persistent://{}/t", route.namespace);
     route.admin(format!("partitioned {root} 1"));
-    route.replicate(&root, 0);
     let verify = |status| route.shell.run(&route.line("verify", &root), status).concat();
+    let plain = route.shell.run(&route.line("verify", &route.topic("plain")), 1).concat();
+    assert!([plain, verify(1)].iter().all(|it| it.contains("does not have the topic")));
+    route.replicate(&root, 0);
     assert!(verify(0).contains("no entries were compared"));
     SHARED.java(format!("admin east grow {root} 2"));
     SHARED.java(format!("produce west {root} --count 0 --schema string"));
@@ -127,6 +129,90 @@ fn verify_compares_partition_counts_and_schemas() {
         said.contains("1 partitions at the source and 2") && said.contains("versions [0]"),
         "{said}"
     );
+}
+
+#[test]
+fn verify_fails_after_either_side_has_deleted_a_schema_that_copies_use() {
+    for (side, expected) in [("WEST", "the source has deleted"), ("EAST", "deleted at the remote")]
+    {
+        let route = Route::new(&SHARED);
+        let topic = route.topic("t");
+        let produce = |schema| SHARED.java(format!("produce west {topic} --schema {schema}"));
+        produce("json");
+        produce("json2");
+        route.replicate(&topic, 0);
+        let admin = SHARED.servers.variable(&format!("{side}_ADMIN"));
+        let schema = format!("{admin}/admin/v2/schemas/{}/t/schema", route.namespace);
+        rest("DELETE", &schema, &Value::Null).unwrap();
+        route.admin(format!("unload {topic}"));
+        produce("json");
+        route.replicate(&topic, 0);
+        let said = route.shell.run(&route.line("verify", &topic), 1).concat();
+        assert!(said.contains(expected), "{said}");
+    }
+}
+
+#[test]
+fn remote_policies_that_refuse_or_blind_the_subscription_sync_are_named() {
+    let route = Route::new(&SHARED);
+    let (topic, namespace) = (route.topic("t"), &route.namespace);
+    route.admin(format!("subscribe {topic} app"));
+    route.post("east", &format!("namespaces/{namespace}/maxSubscriptionsPerTopic"), "1");
+    assert!(route.shell.run(&route.line("check", &topic), 0).concat().contains("raise it to 2"));
+    route.post("east", &format!("namespaces/{namespace}/maxSubscriptionsPerTopic"), "0");
+    route.post(
+        "east",
+        &format!("namespaces/{namespace}/subscriptionTypesEnabled"),
+        r#"["Shared"]"#,
+    );
+    route.produce(&topic, 0..3);
+    route.replicate(&format!("{topic} --subscriptions"), 0);
+    route.shell.run(&route.line("verify", &topic), 0);
+    SHARED.java(format!("produce west {topic} --from 3 --delay 3600000"));
+    route.produce(&topic, 4..5);
+    let said = route.refusal(&format!("{topic} --subscriptions"));
+    assert!(said.contains("subscription app: the topic allows only shared"), "{said}");
+    let said = route.shell.run(&route.line("verify", &topic), 1).concat();
+    assert!(said.contains("enable Exclusive") && !said.contains("missing"), "{said}");
+}
+
+#[test]
+fn backup_keeps_the_positions_of_unselected_subscriptions_and_of_a_deleted_topic() {
+    let route = Route::new(&SHARED);
+    let Route { west, east, shell, .. } = &route;
+    let fill = |numbers, consumed: u64| {
+        let topic = route.topic("t");
+        route.admin(format!("subscribe {topic} app"));
+        route.produce(&topic, numbers);
+        SHARED.java(format!("consume west {topic} app --count {consumed}"));
+        topic
+    };
+    let topic = fill(0..3, 3);
+    route.back_up(west, "backup", 0);
+    route.admin(format!("delete {topic}"));
+    fill(3..6, 1);
+    route.back_up(west, "backup", 1);
+    shell.run(&format!("skip --region {west} {topic} --remote backup --gap --yes"), 0);
+    route.back_up(west, "backup", 0);
+    shell.run(&format!("replicate --from {west} --to backup {topic} --subscription typo"), 0);
+    shell.run(&format!("replicate --from backup --to {east} --all --restore"), 0);
+    assert_eq!(SHARED.java(format!("backlog east {topic} app")), json!([4, 5]));
+}
+
+#[test]
+fn backup_stores_an_omission_before_the_position_after_it() {
+    let route = Route::new(&SHARED);
+    let topic = route.topic("t");
+    SHARED.java(format!("produce west {topic} --replicate-to none"));
+    let line = format!("replicate --from {} --to backup {topic} --subscriptions", route.west);
+    let following = route.shell.spawn(&format!("{line} --follow"));
+    SHARED.java_until(format!("admin west internals {topic}"), |it| {
+        it["cursors"]["georepl.backup"]["markDeletePosition"] == it["lastConfirmedEntry"]
+    });
+    drop(following);
+    until("the gap", || {
+        route.shell.run(&line, 1).concat().contains("the backup lacks").then_some(())
+    });
 }
 
 #[test]
@@ -203,6 +289,12 @@ fn message_that_an_entry_filter_withholds_blocks_until_filters_are_accepted() {
     route.produce(&topics[0], 4..5);
     assert_eq!(route.refusal(&topics.join(" ")).matches("is not replicated").count(), 2);
     route.shell.run(&route.line("verify", &topics[1]), 1);
+    let table = route.topic("table");
+    clusters.java(format!("produce west {table} --key a --properties for=__compaction"));
+    clusters.java(format!("produce west {table} --from 1 --key b"));
+    route.admin(format!("compact {table}"));
+    route.trim(&table);
+    assert!(route.refusal(&table).contains("keeps compacted messages"));
     route.west = route.west.replace('#', "&accept-filtered=true#");
     route.replicate(&topics.join(" "), 0);
     route.arrive(&topics[0], [0, 1, 4]);
