@@ -620,9 +620,9 @@ impl CursorPort for Reader<'_> {
     }
 
     fn account(&mut self, it: &Accounting) {
-        self.shared
-            .source
-            .filtered(it.filtered_already_replicated + it.filtered_not_for_this_remote);
+        self.shared.source.filtered(
+            it.filtered_already_replicated + it.filtered_not_for_this_remote + it.expired,
+        );
     }
 
     fn acknowledge(

@@ -47,6 +47,16 @@ pub trait SchemaSource: fmt::Debug + Send + Sync {
         Ok(None)
     }
 
+    /// The schema of an entry. `None` if it has none, or if the entry or its schema is gone.
+    #[doc(hidden)]
+    async fn schema_of_entry(
+        &self,
+        _topic: &str,
+        _at: georepl_cursor::Position,
+    ) -> Result<Option<Schema>, SchemaError> {
+        Ok(None)
+    }
+
     /// Whether an unknown version was deleted, so that its messages are sent without a version.
     fn deletes_versions(&self) -> bool {
         false

@@ -133,6 +133,14 @@ impl SchemaSource for Renamed<Arc<dyn SchemaSource>> {
         self.1.latest_version(&self.0.revert(topic)).await
     }
 
+    async fn schema_of_entry(
+        &self,
+        topic: &str,
+        at: georepl_cursor::Position,
+    ) -> Result<Option<Schema>, SchemaError> {
+        self.1.schema_of_entry(&self.0.revert(topic), at).await
+    }
+
     fn deletes_versions(&self) -> bool {
         self.1.deletes_versions()
     }

@@ -144,6 +144,7 @@ impl PulsarTarget {
             if let Some((_, count)) = plan {
                 findings.retain(|it| it.topic.as_ref() != Some(topic) || it.aspect != "partitions");
                 findings.push(self.client.check_creation(topic, count).await);
+                findings.extend(self.client.check_encryption(topic).await);
             }
             if !schema_versions.is_empty() {
                 findings.push(self.client.check_compatibility(topic, (source, at_source)).await);

@@ -7,6 +7,7 @@
 //! | `skipped` | the entries that operators have skipped, until a replication has reported them |
 //! | `filtered` | empty; a replication to a region has filtered entries, which a later backup lacks |
 //! | `unsent` | two places around the entries that a late start or an operator has skipped, as JSON |
+//! | `first` | the topic's creation time and its first ledger when subscriptions were first read, as JSON |
 //! | `subscriptions` | each subscription's [`Synced`], as JSON |
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,6 +40,7 @@ const PAUSED: &str = "paused";
 const STALLED: &str = "stalled";
 const SKIPPED: &str = "skipped";
 const UNSENT: &str = "unsent";
+pub(crate) const FIRST: &str = "first";
 pub(crate) const SUBSCRIPTIONS: &str = "subscriptions";
 const CONCURRENT_LISTINGS: usize = 8;
 

@@ -27,6 +27,8 @@ enum Action {
     /// Copies the remote's next local message to the source.
     Echo,
     Consume,
+    /// Acknowledges the source's last entry, out of order.
+    ConsumeLast,
     /// Reads the source's cursor.
     Poll,
     /// Reads the remote's cursor, scans, and sends acknowledgements.
@@ -51,6 +53,9 @@ struct Model {
     consumed: usize,
     /// That number, and the source's length, at the last poll.
     polled: (usize, usize),
+    /// The entry that it has acknowledged out of order, now and at the last poll.
+    single: [Option<usize>; 2],
+    has_singles: bool,
     acked: BTreeSet<usize>,
     machine: Option<Machine>,
     cumulative: Option<usize>,
@@ -91,6 +96,8 @@ impl Model {
             remote,
             consumed,
             polled,
+            single: [None; 2],
+            has_singles: false,
             acked,
             machine,
             cumulative,
@@ -111,7 +118,9 @@ impl Model {
     }
 
     fn is_consumed(&self, remote_index: usize) -> bool {
-        self.source[..self.consumed].contains(&self.remote[remote_index])
+        let message = &self.remote[remote_index];
+        self.source[..self.consumed].contains(message)
+            || self.single[0].is_some_and(|index| self.source[index] == *message)
     }
 
     fn mark_delete(&self) -> usize {
@@ -126,6 +135,7 @@ impl Model {
         let ledgers = Ledgers::new(ends.map(place).collect());
         let machine =
             self.machine.get_or_insert_with(|| Machine::new(acked.clone(), None, self.runs_max));
+        machine.on_individual(self.single[1].iter().map(range).collect(), true);
         machine.on_cursor(acked);
         let source = &self.source[..self.polled.1];
         for (side, log, other) in
@@ -170,6 +180,12 @@ impl World for Model {
             (Action::WriteMarker, self.markers_left > 0),
             (Action::Echo, self.next_echo().is_some()),
             (Action::Consume, self.consumed < self.source.len()),
+            (
+                Action::ConsumeLast,
+                self.has_singles
+                    && self.single[0].is_none()
+                    && self.consumed + 1 < self.source.len(),
+            ),
             (Action::Poll, true),
             (Action::Sync, true),
             (Action::ApplyCumulative, self.cumulative.is_some()),
@@ -207,7 +223,11 @@ impl World for Model {
             Action::Copy(at) => self.remote.push(self.source[at]),
             Action::Echo => self.source.extend(self.next_echo()),
             Action::Consume => self.consumed += 1,
-            Action::Poll => self.polled = (self.consumed, self.source.len()),
+            Action::ConsumeLast => self.single[0] = Some(self.source.len() - 1),
+            Action::Poll => {
+                (self.polled, self.single[1]) =
+                    ((self.consumed, self.source.len()), self.single[0]);
+            }
             Action::Sync => self.sync(),
             Action::ApplyCumulative => {
                 self.acked.extend(0..=self.cumulative.take().unwrap());
@@ -222,6 +242,10 @@ impl World for Model {
                 self.faults -= 1;
             }
             Action::Restart => (self.machine, self.faults) = (None, self.faults - 1),
+        }
+        let through = self.machine.as_ref().and_then(Machine::acked_through);
+        if through > Some(place(self.consumed)) {
+            return Err("the remote counts as ahead".into());
         }
         match self
             .acked
@@ -260,6 +284,14 @@ fn check(models: [Model; 2]) {
 #[test]
 fn failover_misses_nothing_and_a_sync_removes_every_repeat() {
     check([Model::new(9, [2, 1], 1), Model::new(1, [2, 1], 1)]);
+}
+
+#[test]
+fn individual_acknowledgements_are_carried_and_do_not_make_the_remote_ahead() {
+    check(
+        [([2, 1], 1), ([3, 1], 0)]
+            .map(|(limits, faults)| Model { has_singles: true, ..Model::new(9, limits, faults) }),
+    );
 }
 
 #[test]

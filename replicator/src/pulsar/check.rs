@@ -142,6 +142,7 @@ impl Check<'_> {
             schemas = try_replicator(&broker, prefix, topic)
                 .await
                 .map_err(|error| (Aspect::Produce, error))?;
+            self.cluster.verify_admin(topic).await.map_err(|error| (Aspect::Name, error))?;
             self.note(Aspect::Name, self.name(&broker, topic).await);
             self.note(Aspect::Produce, self.prefix(&broker, topic).await);
             let read_back = match read_back::rehearse(self.cluster, &broker, topic).await {

@@ -27,6 +27,8 @@ pub(super) struct Cluster {
     pub(super) service: Vec<Address>,
     /// What the cluster has said that it is called.
     pub(super) own_name: OnceLock<Arc<str>>,
+    /// Set once the admin API has shown one of our readers, or cannot be asked about one.
+    pub(super) admin_verified: OnceCell<()>,
     /// Thousands of topics come back at once after an outage; a broker that is asked for all would answer none in time.
     pub(super) openings: Semaphore,
     pub(super) read_backs: Semaphore,
@@ -65,6 +67,7 @@ impl Cluster {
             pools: Mutex::default(),
             service,
             own_name,
+            admin_verified: OnceCell::new(),
             openings,
             read_backs,
             scans: Semaphore::new(READ_BACKS_MAX),

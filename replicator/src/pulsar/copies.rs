@@ -1,6 +1,6 @@
 //! Reads a Pulsar topic for a comparison with its source.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -90,14 +90,14 @@ impl CopyReader for PulsarRemote {
     }
 }
 
-/// The remote's schema versions that the copies in a scan name.
-pub(super) type SchemaVersions = Arc<Mutex<BTreeSet<u64>>>;
+/// The remote's schema versions that the copies in a scan name, each with its last source entry.
+pub(super) type SchemaVersions = Arc<Mutex<BTreeMap<u64, Position>>>;
 
-fn schema_version(item: &Item<Stored>, sender: &str) -> Option<u64> {
+fn schema_version(item: &Item<Stored>, sender: &str) -> Option<(u64, Position)> {
     let Item::Entry((_, entry)) = item else { return None };
     let frame = Frame::parse(entry.clone()).ok()?;
     let facts = frame.facts().ok().filter(|facts| facts.sender() == Some(sender))?;
-    facts.schema_version().try_into().ok().map(u64::from_be_bytes)
+    facts.schema_version().try_into().ok().map(u64::from_be_bytes).zip(facts.source_position())
 }
 
 impl From<PulsarError> for VerifyError {

@@ -65,7 +65,7 @@ impl Reader {
     }
 
     /// Fails if the broker has held back a delayed message before the last entry that was read.
-    pub(super) async fn require_whole(&mut self) -> Result<(), PulsarError> {
+    pub(super) async fn require_whole(&self) -> Result<(), PulsarError> {
         let read = self.at.min(self.end);
         if !self.is_shared || self.first.is_none() {
             return Ok(());

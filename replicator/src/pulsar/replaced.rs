@@ -15,7 +15,8 @@ use tokio::task::AbortHandle;
 
 use super::admin::Admin;
 use super::cluster::Cluster;
-use super::wire::ServerError;
+use super::subscription::Subscriber;
+use super::wire::{MessageId, ServerError};
 use super::{PulsarError, PulsarRemote, Remedy};
 use crate::message::unix_time_ms;
 use crate::partition::root;
@@ -29,6 +30,7 @@ const KEYS: [&str; 5] =
     ["remote.incarnation", "remote.created", "remote.active", "remote.lifetime", "remote.pinned"];
 /// Each refresh of [`Known::active_ms`] is a metadata write at the source.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(3_600);
+const OTHER_CLUSTER: &str = "the remote's admin API does not show georepl's reader; check that admin=URL belongs to the same cluster as the brokers";
 const FOREVER: u64 = i64::MAX.cast_unsigned();
 
 /// The remote topic that has received the copies of one incarnation.
@@ -105,6 +107,39 @@ impl PulsarRemote {
     }
 }
 
+impl Cluster {
+    /// Fails if the admin API belongs to another cluster, whose subscriptions a sync would move.
+    /// A topic that does not exist yet leaves that open.
+    pub(super) async fn verify_admin(&self, topic: &str) -> Result<(), PulsarError> {
+        let verify = async || {
+            let Ok(admin) = Admin::of(&self.config) else { return Ok(()) };
+            let broker = self.owner(&self.entrance(&self.service).await?, topic).await?;
+            let mut subscriber = Subscriber::new(self, &broker, topic).await?;
+            let seat = match subscriber.subscribe(&Arc::default(), MessageId::LATEST).await {
+                Err(error) if error.is(ServerError::AuthorizationError) => return Ok(()),
+                seat => seat?,
+            };
+            let reply = admin.stats(topic).await?;
+            // The reader has existed all the time if the broker still knows it.
+            seat.positions().await?;
+            seat.leave().await?;
+            if reply.is_denied() {
+                return Ok(());
+            }
+            let stats =
+                if reply.status == StatusCode::NOT_FOUND { Value::Null } else { reply.ok()? };
+            match stats["subscriptions"].get(&subscriber.name) {
+                Some(_) => Ok(()),
+                None => Err(PulsarError::Config(OTHER_CLUSTER.into())),
+            }
+        };
+        match self.admin_verified.get_or_try_init(verify).await {
+            Err(PulsarError::Config(why)) if why == OTHER_CLUSTER => Err(PulsarError::Unfit(why)),
+            _ => Ok(()),
+        }
+    }
+}
+
 #[async_trait]
 impl RemoteProducer for Guard {
     async fn open(
@@ -113,8 +148,10 @@ impl RemoteProducer for Guard {
         events: SessionEvents,
     ) -> Result<OpenedSession, OpenError> {
         let (topic, incarnation) = (opening.source.topic.clone(), opening.incarnation.0);
+        let not_writable = |error: PulsarError| OpenError::NotWritable(error.to_string().into());
         let unstored =
             |error: crate::source::SourceError| OpenError::Unreachable(error.to_string().into());
+        Box::pin(self.cluster.verify_admin(&topic)).await.map_err(not_writable)?;
         let progress = self.cursor.progress();
         let known = Known::read(&progress).filter(|it| it.incarnation == incarnation);
         if let Some(known) = known.filter(|_| progress.last_published.is_some())
@@ -131,6 +168,8 @@ impl RemoteProducer for Guard {
         }
         let OpenedSession { watermark, session: inner } =
             self.producer.open(opening, events).await?;
+        // The producer may have created the topic.
+        Box::pin(self.cluster.verify_admin(&topic)).await.map_err(not_writable)?;
         match Box::pin(identify(&self.cluster, &topic, incarnation)).await {
             Ok(Some(found)) if !known.is_some_and(|known| known.is_as_good_as(found)) => {
                 self.cursor.store(&|progress| found.write(progress)).await.map_err(unstored)?;

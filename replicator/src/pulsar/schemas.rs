@@ -1,9 +1,10 @@
 //! Copies a topic's schemas. A broker compares each new schema with the latest one, so a history is
 //! valid only in its order and without gaps.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use georepl_cursor::Position;
 use serde_json::Value;
 
 use super::PulsarRemote;
@@ -42,7 +43,7 @@ impl PulsarRemote {
     pub(super) async fn schema_difference(
         &self,
         topic: &str,
-        used: &BTreeSet<u64>,
+        used: &BTreeMap<u64, Position>,
     ) -> Result<Option<String>, PulsarError> {
         const REMEDY: &str = "delete the topic and its schema there, and copy it again";
         let config = &self.cluster.config;
@@ -56,15 +57,19 @@ impl PulsarRemote {
             return Ok(Some(format!("the remote lacks the source's schema versions {missing:?}")));
         }
         let broker = self.cluster.owner(&self.entrance().await?, topic).await?;
-        for version in used {
-            if schema_at(&broker, topic, Some(version.to_be_bytes().to_vec().into()))
+        for (version, entry) in used {
+            let ours = source.schema_of_entry(topic, *entry).await.map_err(unreadable)?;
+            let Some(ours) = ours else { continue };
+            let fault = match schema_at(&broker, topic, Some(version.to_be_bytes().to_vec().into()))
                 .await?
-                .is_none()
             {
-                return Ok(Some(format!(
-                    "copies name the schema version {version}, which was deleted at the remote; {REMEDY}"
-                )));
-            }
+                Some(theirs) if is_same(&ours, &theirs) => continue,
+                Some(_) => "is not the schema of the original",
+                None => "was deleted at the remote",
+            };
+            return Ok(Some(format!(
+                "the copy of {entry} names the schema version {version}, which {fault}; {REMEDY}"
+            )));
         }
         let Some(theirs) = schema_at(&broker, topic, None).await? else { return Ok(None) };
         let history = source.history(topic, last).await.map_err(unreadable)?;
@@ -74,7 +79,7 @@ impl PulsarRemote {
                 "the source's older version {}, because it had the newer one first",
                 last - age as u64
             ),
-            None if used.last().copied() == latest_version(&broker, topic).await? => {
+            None if used.keys().next_back().copied() == latest_version(&broker, topic).await? => {
                 "one that the source has deleted".to_owned()
             }
             // An application at the remote has registered it.
@@ -134,6 +139,10 @@ async fn missing(
     for version in (0..=last).rev() {
         let ours = source.schema(topic, &version.to_be_bytes()).await.map_err(unreadable)?;
         let Some(ours) = ours else { break };
+        // A broker accepts the types `NONE` and `BYTES`, and stores nothing.
+        if ours.kind <= 0 {
+            continue;
+        }
         while !theirs.iter().any(|known| is_same(known, &ours))
             && let Some(next) = unread
         {
@@ -170,9 +179,10 @@ async fn register(
         Ok((wire::GetOrCreateSchemaResponse { schema_version, .. }, _)) => {
             Ok(schema_version.unwrap_or_default())
         }
-        Err(error) if error.remedy() == Remedy::RetryEntry => {
-            Err(PulsarError::Unfit(format!("the remote rejected its schema: {error}")))
-        }
+        Err(error) if error.remedy() == Remedy::RetryEntry => Err(PulsarError::Unfit(format!(
+            "the remote rejected its schema: {error}; after a breaking change, set the remote's \
+                 schemaCompatibilityStrategy to ALWAYS_COMPATIBLE for the copy"
+        ))),
         Err(error) => Err(error),
     }
 }

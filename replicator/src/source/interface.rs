@@ -70,7 +70,7 @@ pub trait LogSource: Send + Sync + 'static {
     ) -> Result<(), MarkDeleteRefused>;
 
     /// Precedes each [`acknowledge`](Self::acknowledge) of a replicator. `total` counts the entries that it has not sent
-    /// because of their origin or their `replicate_to`, those of that call included.
+    /// because of their origin, their `replicate_to` or its TTL, those of that call included.
     #[doc(hidden)]
     fn filtered(&self, _total: u64) {}
 

@@ -145,7 +145,8 @@ impl Source {
         };
         let Some(origin) = facts.replicated_from() else {
             let is_sent = decide(facts, remote) == Verdict::Send;
-            return is_sent.then(|| (Series::Own(*log), at, expected(true)));
+            let is_due = is_sent || expected(true) == Expectation::Needed;
+            return is_due.then(|| (Series::Own(*log), at, expected(true)));
         };
         match (origin == &**local).then(|| selection.id_of(facts, local)).flatten() {
             Some(id) => {

@@ -23,6 +23,9 @@ pub struct SubscriptionPositions {
     pub(super) cluster: String,
     pub(super) topic: TopicStart,
     pub(super) subscriptions: BTreeMap<String, Synced>,
+    /// The ledger, and the entries in it, up to which the topic is backed up.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) replicated: Option<(u64, u64)>,
     /// The last positions in the deleted topics of this name, newest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) earlier: Vec<Self>,
@@ -101,8 +104,16 @@ impl SubscriptionPositions {
         topic: TopicStart,
         subscriptions: BTreeMap<String, Synced>,
     ) -> Self {
-        let (earlier, unselected) = Default::default();
-        Self { format: FORMAT, cluster: cluster.into(), topic, subscriptions, earlier, unselected }
+        let (replicated, earlier, unselected) = Default::default();
+        Self {
+            format: FORMAT,
+            cluster: cluster.into(),
+            topic,
+            subscriptions,
+            replicated,
+            earlier,
+            unselected,
+        }
     }
 
     /// Takes over what still holds of the stored positions.

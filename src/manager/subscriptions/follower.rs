@@ -15,7 +15,7 @@ use wildmatch::WildMatch;
 use super::backup::{SubscriptionPositions, SubscriptionStore};
 use super::destination::Destination;
 use crate::error::Error;
-use crate::source::pulsar::{SUBSCRIPTIONS, synced, unsent};
+use crate::source::pulsar::{FIRST, SUBSCRIPTIONS, synced, unsent};
 
 /// Gives the first session time to create the remote topic.
 const FIRST_DELAY: Duration = Duration::from_secs(1);
@@ -69,11 +69,8 @@ impl Follower {
         &mut self,
         cursor: &PulsarCursor,
     ) -> Result<(), Error> {
-        if matches!(self.sink, Sink::Store(..)) {
-            return Ok(());
-        }
         let positions = self.subscriptions.positions().await;
-        let positions = self.select(positions, cursor)?;
+        let positions = self.select(positions, cursor).await?;
         let names = Vec::from_iter(positions.mark_deletes.keys().map(String::as_str));
         match &self.sink {
             Sink::Pulsar(sync) if !names.is_empty() => {
@@ -131,7 +128,7 @@ impl Follower {
         )))
     }
 
-    fn select(
+    async fn select(
         &self,
         positions: Result<Positions, PulsarError>,
         cursor: &PulsarCursor,
@@ -140,6 +137,11 @@ impl Follower {
             Error::new(error.kind(), format!("cannot read the source's subscriptions: {error}"))
         })?;
         positions.restrict(|name| self.patterns.iter().any(|it| it.matches(name)), cursor.place());
+        let notes = cursor.notes().await;
+        positions.keep_history(&synced(&notes));
+        let first = notes.get(FIRST).and_then(|note| serde_json::from_str(note).ok());
+        positions.start = positions.start.since(first.unwrap_or(positions.start));
+        cursor.set_note(FIRST, Some(serde_json::json!(positions.start).to_string())).await?;
         Ok(positions)
     }
 
@@ -149,7 +151,7 @@ impl Follower {
         positions: Result<Positions, PulsarError>,
         cursor: &PulsarCursor,
     ) -> Result<(), Error> {
-        let positions = self.select(positions, cursor)?;
+        let positions = self.select(positions, cursor).await?;
         if self.passed_on.as_ref() == Some(&positions) {
             return Ok(());
         }
@@ -163,6 +165,7 @@ impl Follower {
                     places.map(|(name, place)| (name.clone(), Synced::through(*place))).collect();
                 let mut stored =
                     SubscriptionPositions::new(self.source.name(), positions.start, new.clone());
+                stored.replicated = Some(cursor.place()).map(|it| (it.ledger.get(), it.entries));
                 stored.unselected.clone_from(&positions.unselected);
                 match store.store_subscriptions(topic, stored).await {
                     Ok(()) => {

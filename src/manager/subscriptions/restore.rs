@@ -1,12 +1,15 @@
 //! Gives a restored Pulsar topic the subscriptions in its backup.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use georepl_cursor::{ManagedCursor, ManagedLedger, Place, Position};
 use georepl_replicator::filter::Scope;
 use georepl_replicator::message::Frame;
-use georepl_replicator::pulsar::failover::SubscriptionSync;
-use georepl_storage::LedgerId;
+use georepl_replicator::pulsar::failover::machine::Acked;
+use georepl_replicator::pulsar::failover::{Positions, SubscriptionSync};
+use georepl_replicator::pulsar::partition_of;
+use georepl_storage::{Advice, LedgerId};
 
 use super::backup::SubscriptionPositions;
 use super::destination::Destination;
@@ -20,6 +23,26 @@ pub(crate) struct Restore {
     stored: Vec<SubscriptionPositions>,
 }
 
+/// One subscription's acknowledgements, by the backup's positions.
+#[derive(Clone)]
+struct Consumed {
+    mark_delete: Place,
+    ranges: Vec<Range<Place>>,
+    backlog: u64,
+}
+
+impl Consumed {
+    fn add(&mut self, entry: Position, is_consumed: bool) {
+        let (before, after) = (Place::before(entry), Place::after(entry));
+        match self.ranges.last_mut() {
+            _ if !is_consumed => self.backlog += 1,
+            _ if self.backlog == 0 => self.mark_delete = after,
+            Some(last) if last.end == before => last.end = after,
+            _ => self.ranges.push(before..after),
+        }
+    }
+}
+
 impl Restore {
     /// `None` unless the remote is Pulsar and the backup has subscriptions.
     pub(crate) async fn of(
@@ -30,6 +53,21 @@ impl Restore {
     ) -> Result<Option<Self>, Error> {
         let Some(Destination::Pulsar(remote)) = destination else { return Ok(None) };
         let stored = SubscriptionPositions::load(region, topic).await?;
+        if let (Some((root, index)), Some((there, _))) =
+            (partition_of(topic), partition_of(remote_topic))
+            && !stored.is_empty()
+            && region.inspect(&format!("{root}-partition-{}", index + 1)).await?.is_none()
+            && let Some(count) = remote.partitions(there).await?.filter(|count| *count > index + 1)
+        {
+            return Err(Error::advised(
+                Advice::GiveUp,
+                format!(
+                    "the backup has {} partitions and the remote's topic {count}, so a key would map to \
+                 another partition; delete the topic there, and restore again",
+                    index + 1
+                ),
+            ));
+        }
         let sync = SubscriptionSync::new(remote, remote_topic, region.name());
         Ok(stored.iter().any(|it| !it.subscriptions.is_empty()).then_some(Self { sync, stored }))
     }
@@ -84,22 +122,54 @@ impl Restore {
 
     /// Moves the subscriptions once the remote has the backup's messages.
     pub(crate) async fn advance(mut self, backup: &ManagedLedger) -> Result<(), Error> {
-        let (places, mut synced) = (self.translate(backup).await?, BTreeMap::new());
+        let (consumed, mut synced) = (self.translate(backup).await?, BTreeMap::new());
+        let acked = |it: &Consumed| Acked::new(it.mark_delete, it.ranges.clone());
+        let acked = consumed.iter().map(|(name, it)| (name.clone(), acked(it))).collect();
         self.sync.examine_everything();
-        self.sync.advance(&places.clone().into(), &mut synced).await;
-        for (name, place) in places {
+        self.sync.carry_individual_acks();
+        self.sync.advance(&Positions::of(acked), &mut synced).await;
+        for (name, Consumed { mark_delete, backlog, .. }) in consumed {
             if let Some(problem) = synced.get(&name).and_then(|it| it.problem.as_ref()) {
                 return Err(failed(&name, problem));
             }
-            let consumed = place.entry_before().and_then(|last| backup.offset_of(last));
-            let backlog =
-                backup.end().since(consumed.map_or_else(|| backup.start(), |it| it.plus(1)));
-            let deliverable = self.sync.deliverable(&name, place);
+            let deliverable = self.sync.deliverable(&name, mark_delete);
             if deliverable < backlog {
                 return Err(Error::other(format!(
                     "the subscription {name} would deliver {deliverable} of the {backlog} entries of its \
                      backlog in the backup; unless its consumer is meant to have the others, delete the \
                      topic at the remote and restore again"
+                )));
+            }
+        }
+        self.check_retained(backup).await
+    }
+
+    /// Fails if the backup's own retention has deleted entries that a subscription needs.
+    async fn check_retained(&self, backup: &ManagedLedger) -> Result<(), Error> {
+        if backup.trimmed_entries().await == 0 {
+            return Ok(());
+        }
+        let first = match backup.start() < backup.end() {
+            true => backup.read(backup.start(), backup.end(), 1).await.map_err(Error::other)?,
+            false => Vec::new(),
+        };
+        let starts = match first.into_iter().next() {
+            Some(entry) => {
+                Vec::from_iter(self.origin(entry.payload).map(|(it, at)| (it, Place::before(at))))
+            }
+            None => Vec::from_iter(self.stored.iter().filter_map(|it| {
+                it.replicated
+                    .map(|(ledger, entries)| (it, Place { ledger: LedgerId(ledger), entries }))
+            })),
+        };
+        for (stored, start) in starts {
+            if let Some((name, _)) =
+                stored.subscriptions.iter().find(|it| it.1.through < Some(start))
+            {
+                return Err(Error::other(format!(
+                    "the backup's retention has deleted the entries up to {start} of {}, and the \
+                     subscription {name} had not consumed them all; it has the later ones",
+                    stored.cluster
                 )));
             }
         }
@@ -110,26 +180,28 @@ impl Restore {
         self.stored.iter().flat_map(|it| it.subscriptions.keys())
     }
 
-    /// For each subscription, the place in the backup before its first unconsumed message.
-    async fn translate(&self, backup: &ManagedLedger) -> Result<BTreeMap<String, Place>, Error> {
-        let start = Place { ledger: LedgerId(0), entries: 0 };
-        let mut places: BTreeMap<_, _> = self.names().map(|name| (name.clone(), start)).collect();
-        let mut moving: Vec<_> = places.iter_mut().collect();
+    /// What each subscription has consumed of the backup's entries. That is not only a prefix if
+    /// they are from several clusters, or from a topic that was deleted with a backlog.
+    async fn translate(&self, backup: &ManagedLedger) -> Result<BTreeMap<String, Consumed>, Error> {
+        let mark_delete = Place { ledger: LedgerId(0), entries: 0 };
+        let none = Consumed { mark_delete, ranges: Vec::new(), backlog: 0 };
+        let mut all: BTreeMap<_, _> =
+            self.names().map(|name| (name.clone(), none.clone())).collect();
         let (mut at, end) = (backup.start(), backup.end());
-        while at < end && !moving.is_empty() {
+        while at < end {
             for entry in backup.read(at, end, READ_BYTES).await.map_err(Error::other)? {
                 let origin = self.origin(entry.payload);
-                moving.retain(|(name, _)| {
-                    origin.is_some_and(|(stored, position)| {
-                        let consumed = stored.subscriptions.get(*name).and_then(|it| it.through);
-                        consumed > Some(Place::before(position))
-                    })
-                });
-                moving.iter_mut().for_each(|(_, place)| **place = Place::after(entry.position));
+                for (name, consumed) in &mut all {
+                    let is_consumed = origin.is_some_and(|(stored, position)| {
+                        let through = stored.subscriptions.get(name).and_then(|it| it.through);
+                        through > Some(Place::before(position))
+                    });
+                    consumed.add(entry.position, is_consumed);
+                }
                 at = entry.offset.plus(1);
             }
         }
-        Ok(places)
+        Ok(all)
     }
 
     /// The positions of the cluster that sent an entry, and the entry's position there.

@@ -67,6 +67,10 @@ impl Supervisor {
         let mut migration = Migration { follower, schema: None };
         let prepared = match (&mut migration.follower, &remote.diagnostics) {
             // A region numbers schemas as they arrive. Pulsar gets each before its first message.
+            (Some(follower), _) if is_region => {
+                let noted = follower.create_subscriptions(cursor).await;
+                self.copy_schemas(&mut migration.schema).await.and(noted)
+            }
             _ if is_region => self.copy_schemas(&mut migration.schema).await,
             (Some(follower), Some(remote)) => match remote.preflight(topic).await {
                 Ok(()) => follower.create_subscriptions(cursor).await,

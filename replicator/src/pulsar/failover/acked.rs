@@ -31,6 +31,28 @@ impl Acked {
         place
     }
 
+    /// Divides the `entries` after `start`, in one ledger, into ranges of their indexes. Each comes
+    /// with whether it is acknowledged.
+    pub(super) fn divide(&self, start: Place, entries: u64) -> Vec<(Range<u64>, bool)> {
+        let index = |place: Place| match place.ledger == start.ledger {
+            true => place.entries.saturating_sub(start.entries).min(entries),
+            false if place < start => 0,
+            false => entries,
+        };
+        let later = &self.ranges[self.ranges.partition_point(|range| range.end <= start)..];
+        let later = later.iter().map(|it| index(it.start)..index(it.end));
+        let acked = std::iter::once(0..index(self.mark_delete)).chain(later);
+        let (mut parts, mut at) = (Vec::new(), 0);
+        for range in acked.take_while(|range| range.start < entries) {
+            let (from, to) = (range.start.max(at), range.end.max(at));
+            parts.extend([(at..from, false), (from..to, true)]);
+            at = to;
+        }
+        parts.push((at..entries, false));
+        parts.retain(|(range, _)| !range.is_empty());
+        parts
+    }
+
     pub(super) fn contains(&self, entry: Position) -> bool {
         self.skip(Place::before(entry)) > Place::before(entry)
     }

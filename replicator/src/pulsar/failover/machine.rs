@@ -5,7 +5,7 @@
 //!
 //! # Invariants
 //!
-//! 1. An entry is acknowledged only if its message is before the source subscription's mark-delete,
+//! 1. An entry is acknowledged only if the source subscription has acknowledged its message,
 //!    or if the remote has confirmed that it is a marker or aborted.
 //! 2. A cumulative acknowledgement covers only a gapless sequence of such entries and of entries
 //!    that are acknowledged already. It never relies on a scan having found nothing.
@@ -32,6 +32,9 @@ pub struct Machine {
     /// The earliest publish time of the remote's own unacknowledged messages.
     oldest_local_ms: Option<u64>,
     acked_through: Option<Place>,
+    /// What the source subscription has acknowledged after its mark-delete position.
+    individual: Acked,
+    carries_individual: bool,
 }
 
 /// The topic that a scan reads.
@@ -79,17 +82,28 @@ impl Machine {
             echoes: Runs::new(synced.unwrap_or(ORIGIN)),
             oldest_local_ms: None,
             acked_through: None,
+            individual: Acked::new(ORIGIN, Vec::new()),
+            carries_individual: false,
         }
+    }
+
+    /// Takes the source subscription's individual acknowledgements, before each cursor. A remote
+    /// that has them is not ahead. Only if they are `carried` does the machine acknowledge them.
+    pub fn on_individual(&mut self, ranges: Vec<Range<Place>>, carried: bool) {
+        (self.individual, self.carries_individual) = (Acked::new(ORIGIN, ranges), carried);
     }
 
     /// Takes the remote subscription's current cursor. Returns whether it has moved back.
     pub fn on_cursor(&mut self, acked: Acked) -> bool {
         if !acked.includes(&self.acked) {
-            *self = Self::new(acked, None, self.runs_max);
+            let (individual, carries_individual) =
+                (self.individual.clone(), self.carries_individual);
+            *self =
+                Self { individual, carries_individual, ..Self::new(acked, None, self.runs_max) };
             return true;
         }
-        self.acked_through = self.acked_through.max(self.copies.remove(&acked));
-        self.echoes.remove(&acked);
+        self.acked_through = self.acked_through.max(self.copies.remove(&acked, &self.individual));
+        self.echoes.remove(&acked, &self.individual);
         self.acked = acked;
         false
     }
@@ -112,6 +126,7 @@ impl Machine {
         let is_acked = |at| self.acked.contains(at);
         match (side, origin) {
             (Side::Remote, _) if is_acked(at) => {
+                let origin = origin.filter(|origin| !self.individual.contains(*origin));
                 self.acked_through = self.acked_through.max(origin.map(Place::after));
             }
             (Side::Remote, Some(origin)) => self.copies.insert(at, origin),
@@ -141,8 +156,10 @@ impl Machine {
         if self.oldest_local_ms.is_none() && self.scan_from(Side::Remote).is_some() {
             self.echoes.scanned = self.echoes.scanned.max(consumed);
         }
+        let individual = self.individual.ranges.iter().filter(|_| self.carries_individual);
+        let consumed = Acked::new(consumed, individual.cloned().collect());
         let mut ranges: Vec<_> =
-            self.copies.before(consumed).chain(self.echoes.before(consumed)).collect();
+            self.copies.consumed(&consumed).chain(self.echoes.consumed(&consumed)).collect();
         ranges.sort_by_key(|range| range.start);
         let (mut acks, mut prefix) = (Acks::default(), self.acked.mark_delete);
         for range in ranges {

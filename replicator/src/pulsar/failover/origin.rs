@@ -22,6 +22,13 @@ impl TopicStart {
         (1..self.created_ms).contains(&other.created_ms)
     }
 
+    /// With the entries that the topic had at an earlier time. Their publish times then do not matter.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn since(self, earlier: Self) -> Self {
+        if earlier.created_ms == self.created_ms { earlier } else { self }
+    }
+
     /// The position in this topic of a message that the cluster `sender` has replicated.
     ///
     /// A recreated topic has higher ledger IDs, so its subscriptions would seem to have consumed

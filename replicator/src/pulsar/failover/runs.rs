@@ -26,15 +26,6 @@ fn plus(place: Place, entries: u64) -> Place {
     Place { entries: place.entries + entries, ..place }
 }
 
-/// How many of the `entries` entries after `start` are before `end`.
-fn count_before(start: Place, entries: u64, end: Place) -> u64 {
-    match end >= plus(start, entries) {
-        true => entries,
-        false if end > start => end.entries - start.entries,
-        false => 0,
-    }
-}
-
 impl Runs {
     pub(super) fn new(scanned: Place) -> Self {
         Self { scanned, runs: BTreeMap::new() }
@@ -58,15 +49,19 @@ impl Runs {
         }
     }
 
-    /// Removes the acknowledged start of each run. Returns the highest source place among them.
-    pub(super) fn remove(&mut self, acked: &Acked) -> Option<Place> {
+    /// Removes what the remote has acknowledged. Returns the highest source place among those
+    /// entries, apart from the ones that are `consumed` there.
+    pub(super) fn remove(&mut self, acked: &Acked, consumed: &Acked) -> Option<Place> {
         let mut highest = None;
-        for (start, Run { source, entries }) in std::mem::take(&mut self.runs) {
-            let done = count_before(start, entries, acked.skip(start));
-            highest = highest.max((done > 0).then(|| plus(source, done)));
-            if done < entries {
-                let rest = Run { source: plus(source, done), entries: entries - done };
-                self.runs.insert(plus(start, done), rest);
+        for (start, run) in std::mem::take(&mut self.runs) {
+            for (part, is_acked) in acked.divide(start, run.entries) {
+                let (source, entries) = (plus(run.source, part.start), part.end - part.start);
+                if is_acked {
+                    let last = consumed.divide(source, entries).into_iter().rfind(|it| !it.1);
+                    highest = highest.max(last.map(|(range, _)| plus(source, range.end)));
+                } else {
+                    self.runs.insert(plus(start, part.start), Run { source, entries });
+                }
             }
         }
         highest
@@ -89,11 +84,11 @@ impl Runs {
         self.runs.values().map(|run| run.source..plus(run.source, run.entries))
     }
 
-    /// The remote's entries whose messages are before `consumed` at the source.
-    pub(super) fn before(&self, consumed: Place) -> impl Iterator<Item = Range<Place>> {
-        let ranges = self.runs.iter().map(move |(start, run)| {
-            *start..plus(*start, count_before(run.source, run.entries, consumed))
-        });
-        ranges.filter(|range| !range.is_empty())
+    /// The remote's entries whose messages are `consumed` at the source.
+    pub(super) fn consumed(&self, consumed: &Acked) -> impl Iterator<Item = Range<Place>> {
+        self.runs.iter().flat_map(|(start, run)| {
+            let parts = consumed.divide(run.source, run.entries).into_iter().filter(|it| it.1);
+            parts.map(|(part, _)| plus(*start, part.start)..plus(*start, part.end))
+        })
     }
 }

@@ -40,6 +40,7 @@ pub struct Positions {
     /// The subscriptions that `restrict` has removed.
     #[doc(hidden)]
     pub unselected: Vec<String>,
+    is_compacted: bool,
 }
 
 impl Positions {
@@ -51,6 +52,26 @@ impl Positions {
         self.acked.retain(|name, _| is_selected(name));
         self.mark_deletes.values_mut().for_each(|place| *place = replicated.min(*place));
         self.replicated = replicated;
+    }
+
+    /// A broker gives the compacted history to a subscription that stands before its first ledger.
+    /// It may instead have consumed everything, which only an earlier sync can show.
+    #[doc(hidden)]
+    pub fn keep_history(&mut self, synced: &BTreeMap<String, Synced>) {
+        for (name, place) in self.mark_deletes.iter_mut().filter(|_| self.is_compacted) {
+            let has_consumed = synced.get(name).and_then(|it| it.through) > Some(ORIGIN);
+            if place.entries == 0 && *place <= self.ledgers.start() && !has_consumed {
+                *place = ORIGIN;
+            }
+        }
+    }
+
+    /// Positions with individual acknowledgements.
+    #[doc(hidden)]
+    pub fn of(acked: BTreeMap<String, Acked>) -> Self {
+        let mark_deletes = acked.iter().map(|(name, it)| (name.clone(), it.mark_delete));
+        let positions = Self::from(BTreeMap::from_iter(mark_deletes));
+        Self { acked, ..positions }
     }
 
     /// The entries in `range` that a subscription has not acknowledged. Markers count as entries.
@@ -71,7 +92,15 @@ impl Positions {
 impl From<BTreeMap<String, Place>> for Positions {
     fn from(mark_deletes: BTreeMap<String, Place>) -> Self {
         let (start, ledgers, acked, unselected) = Default::default();
-        Self { mark_deletes, start, ledgers, acked, replicated: ORIGIN, unselected }
+        Self {
+            mark_deletes,
+            start,
+            ledgers,
+            acked,
+            replicated: ORIGIN,
+            unselected,
+            is_compacted: false,
+        }
     }
 }
 
@@ -102,17 +131,16 @@ impl Subscriptions {
     }
 
     async fn select(&mut self, cursors: Cursors) -> Result<Positions, PulsarError> {
-        let Cursors { ledgers, mut acked } = cursors;
+        let Cursors { ledgers, mut acked, is_compacted } = cursors;
         acked
             .retain(|name, _| !INTERNAL.contains(&&**name) && !name.starts_with(&self.replicators));
         if acked.keys().any(|name| !self.is_wanted.contains_key(name)) {
             (self.is_wanted, self.created_ms) = self.topic.subscriptions().await?;
         }
         acked.retain(|name, _| self.is_wanted.get(name) == Some(&true));
-        let mark_deletes = acked.iter().map(|(name, it)| (name.clone(), it.mark_delete)).collect();
         let start =
             TopicStart { created_ms: self.created_ms, retained_from: Some(ledgers.start()) };
-        Ok(Positions { start, ledgers, acked, ..BTreeMap::into(mark_deletes) })
+        Ok(Positions { start, ledgers, is_compacted, ..Positions::of(acked) })
     }
 
     /// What a failover would cost each of the `synced` subscriptions that still exists. The remote
@@ -125,7 +153,7 @@ impl Subscriptions {
         synced: &BTreeMap<String, Synced>,
         replicated: Place,
     ) -> Result<Vec<Failover>, PulsarError> {
-        let Cursors { ledgers, acked } = self.topic.cursors().await?;
+        let Cursors { ledgers, acked, .. } = self.topic.cursors().await?;
         let failover = |(name, synced): (&String, &Synced)| {
             Some(synced.failover(name, acked.get(name)?, &ledgers, replicated))
         };

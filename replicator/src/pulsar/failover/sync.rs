@@ -35,6 +35,7 @@ pub struct SubscriptionSync {
     audits: BTreeMap<String, Audit>,
     /// The audits get at most a tenth of the time.
     next_audit: Option<Instant>,
+    carries_individual: bool,
 }
 
 /// Per topic, subscription and side. A run takes about 64 bytes.
@@ -66,6 +67,7 @@ impl SubscriptionSync {
             runs_max: RUNS_MAX,
             audits,
             next_audit,
+            carries_individual: false,
         }
     }
 
@@ -88,6 +90,7 @@ impl SubscriptionSync {
     /// As [`create`](Self::create), for several.
     #[doc(hidden)]
     pub async fn create_all(&self, subscriptions: &[&str]) -> Result<(), PulsarError> {
+        Box::pin(self.remote.cluster.verify_admin(&self.remote.name)).await?;
         let existing = self.remote.existing().await?;
         for name in subscriptions.iter().filter(|name| !existing.contains_key(**name)) {
             self.remote.subscribe(name).await?;
@@ -100,6 +103,13 @@ impl SubscriptionSync {
     pub fn examine_everything(&mut self) {
         (self.runs_max, self.next_audit) = (usize::MAX, None);
         self.machines.values_mut().for_each(Machine::unlimit);
+    }
+
+    /// Makes the following calls carry individual acknowledgements too. A live consumer's change too
+    /// often for that.
+    #[doc(hidden)]
+    pub fn carry_individual_acks(&mut self) {
+        self.carries_individual = true;
     }
 
     /// Creates missing subscriptions, and acknowledges the messages before their `positions`.
@@ -192,10 +202,14 @@ impl SubscriptionSync {
         positions: &Positions,
         synced: &BTreeMap<String, Synced>,
     ) -> Result<Ledgers, PulsarError> {
-        let Cursors { ledgers, mut acked } = self.remote.cursors().await?;
+        Box::pin(self.remote.cluster.verify_admin(&self.remote.name)).await?;
+        let Cursors { ledgers, mut acked, .. } = self.remote.cursors().await?;
         for &name in pending.keys() {
+            let individual =
+                positions.acked.get(name).map(|it| it.ranges.clone()).unwrap_or_default();
             match (acked.remove(name), self.machines.get_mut(name)) {
                 (Some(acked), Some(machine)) => {
+                    machine.on_individual(individual, self.carries_individual);
                     if machine.on_cursor(acked) {
                         self.audits.remove(name);
                         tracing::warn!(
@@ -206,7 +220,8 @@ impl SubscriptionSync {
                     }
                 }
                 (Some(acked), None) => {
-                    let machine = Machine::new(acked, synced[name].through, self.runs_max);
+                    let mut machine = Machine::new(acked, synced[name].through, self.runs_max);
+                    machine.on_individual(individual, self.carries_individual);
                     (_, self.next_audit) = (self.audits.remove(name), None);
                     self.machines.insert(name.into(), machine);
                 }

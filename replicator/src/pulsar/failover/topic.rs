@@ -36,6 +36,7 @@ pub(super) struct Topic {
 pub(super) struct Cursors {
     pub(super) ledgers: Ledgers,
     pub(super) acked: BTreeMap<String, Acked>,
+    pub(super) is_compacted: bool,
 }
 
 impl Topic {
@@ -54,13 +55,14 @@ impl Topic {
     pub(super) fn cursors_in(&self, stats: &Value) -> Result<Cursors, PulsarError> {
         let incomplete =
             || PulsarError::Unfit(format!("{} has incomplete internal stats", self.name));
-        let ledgers = Internals::parse(stats).ok_or_else(incomplete)?.ledgers;
+        let Internals { ledgers, is_compacted, .. } =
+            Internals::parse(stats).ok_or_else(incomplete)?;
         let cursors = stats["cursors"].as_object().into_iter().flatten();
         let acked = cursors.filter_map(|(name, cursor)| {
             let name = percent_decode_str(&name.replace('+', " ")).decode_utf8_lossy().into_owned();
             Some((name, parse_acked(cursor)?))
         });
-        Ok(Cursors { ledgers, acked: acked.collect() })
+        Ok(Cursors { ledgers, acked: acked.collect(), is_compacted })
     }
 
     /// The subscriptions, whether each is durable and no anchor, and the topic's creation time in Unix milliseconds.

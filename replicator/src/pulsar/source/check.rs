@@ -193,11 +193,16 @@ impl PulsarRemote {
             let own = admin.policy(topic, "maxSubscriptionsPerTopic").await?;
             let policies = admin.get(&namespace).await?;
             let limit = own.as_u64().or_else(|| policies["max_subscriptions_per_topic"].as_u64());
+            let expiry = policies["subscription_expiration_time_minutes"].as_u64();
             Ok::<_, PulsarError>(match limit {
                 Some(limit @ 1..) if limit <= count as u64 => warning(format!(
                     "--subscriptions would fail, because maxSubscriptionsPerTopic is {limit} at the \
                      remote; raise it to {}, which includes georepl's reader",
                     count + 1
+                )),
+                _ if let Some(minutes @ 1..) = expiry => warning(format!(
+                    "the remote deletes a subscription after {minutes} min without a consumer; set \
+                     subscriptionExpirationTime there only after the migration"
                 )),
                 _ if count > 0 && policies["subscription_auth_mode"] == "Prefix" => warning(
                     "the remote has subscription_auth_mode=Prefix, so --subscriptions fails for a \
@@ -208,6 +213,15 @@ impl PulsarRemote {
             })
         };
         Checked::new(Some(topic), "subscriptions", found.await.unwrap_or_else(unknown))
+    }
+
+    /// Fails if the namespace requires encryption, because a broker then refuses every replicator.
+    #[doc(hidden)]
+    pub async fn check_encryption(&self, topic: &str) -> Option<Checked> {
+        let path = format!("{}/encryptionRequired", namespace_path(topic));
+        let is_required = Admin::of(&self.cluster.config).ok()?.get(&path).await.ok()? == true;
+        let detail = "the remote's namespace has encryptionRequired, which refuses replicators; set it only after the migration";
+        is_required.then(|| Checked::new(Some(topic), "produce", (Grade::Failed, detail.into())))
     }
 
     /// Checks whether the role may create the topic with so many partitions, or raise its count.

@@ -119,8 +119,8 @@ impl fmt::Display for Gap {
             GapKind::Omitted => write!(
                 f,
                 "gap: the backup lacks entries after {from} and before {ledger}:{entry} that came from \
-                 other clusters, or whose replicate_to does not name it; a new backup with --forward \
-                 includes the former"
+                 other clusters, that were older than its TTL, or whose replicate_to does not name it; a \
+                 new backup with --forward includes the first kind"
             ),
             GapKind::Unreadable => write!(
                 f,

@@ -68,6 +68,7 @@ use super::reader::Reader;
 use super::schemas::{latest_version, schema_at};
 use super::subscription::Subscriber;
 use super::wire::{MessageId, ServerError};
+use crate::message::Frame;
 use crate::schema::{Schema, SchemaError, SchemaSource};
 use crate::verify::{Item, Scan, Stored};
 
@@ -324,6 +325,22 @@ impl SchemaSource for PulsarSource {
         let failed =
             |error: PulsarError| SchemaError { topic: topic.into(), reason: error.to_string() };
         Box::pin(latest).await.map_err(failed)
+    }
+
+    async fn schema_of_entry(
+        &self,
+        topic: &str,
+        at: Position,
+    ) -> Result<Option<Schema>, SchemaError> {
+        let failed =
+            |error: PulsarError| SchemaError { topic: topic.into(), reason: error.to_string() };
+        let found = Box::pin(self.first_entry(topic, Place::before(at))).await.map_err(failed)?;
+        let frame = found.filter(|it| it.0 == at).and_then(|it| Frame::parse(it.1).ok());
+        let version = frame.and_then(|it| Some(it.facts().ok()?.schema_version().to_vec()));
+        match version.filter(|version| !version.is_empty()) {
+            Some(version) => self.schema(topic, &version).await,
+            None => Ok(None),
+        }
     }
 
     fn deletes_versions(&self) -> bool {

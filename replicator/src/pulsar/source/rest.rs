@@ -28,7 +28,7 @@ pub(crate) struct Internals {
     last_confirmed: Option<Position>,
     pub(super) cursors: BTreeMap<String, Cursor>,
     pub(super) bytes: u64,
-    pub(super) is_compacted: bool,
+    pub(crate) is_compacted: bool,
     /// The size of the response, which other subscriptions' acknowledgements can inflate.
     pub(super) response_bytes: usize,
 }

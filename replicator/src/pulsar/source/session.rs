@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use georepl_cursor::{Place, Position, ReadOutcome};
-use georepl_storage::{EntryId, LedgerId};
+use georepl_storage::{Backoff, EntryId, LedgerId};
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::{Notify, broadcast, watch};
@@ -29,6 +29,9 @@ use crate::pulsar::wire::MessageId;
 
 /// A broker stores about one ack per second at once, and the others up to a minute later.
 const ACK_INTERVAL: Duration = Duration::from_secs(1);
+/// The wait for a new anchor's first ack.
+const STAMP: Backoff = Backoff { first: Duration::from_millis(20), longest: ACK_INTERVAL };
+const STAMP_POLLS: usize = 6;
 /// The record is rewritten at most once in so many surveys.
 const SURVEYS_PER_CHECKPOINT: u32 = 6;
 /// After so many periodic surveys, an open transaction is reported.
@@ -149,6 +152,9 @@ impl Session {
         session.record.expired = expired;
         session.note_ttl().await;
         if !session.record.is_blocked() {
+            if session.stored.is_none() {
+                session.stamp_first(&internals).await?;
+            }
             session.write().await?;
             session.anchor.retain(&session.record, &internals).await?;
             session.acknowledge();
@@ -157,6 +163,23 @@ impl Session {
         }
         session.publish_status();
         Ok(session)
+    }
+
+    /// A record without a stamp looks evicted. A broker drops an ack that races with the record's write.
+    async fn stamp_first(&mut self, internals: &Internals) -> Result<(), CursorError> {
+        self.follow_queue();
+        if internals.cursor(&self.anchor.name)?.mark_delete > self.record.floor() {
+            return Ok(());
+        }
+        self.acknowledge();
+        let Anchor { source, topic, name, .. } = &self.anchor;
+        for delay in STAMP.delays().take(STAMP_POLLS) {
+            tokio::time::sleep(delay).await;
+            if source.internals(topic).await?.cursor(name)?.stamp.is_some() {
+                break;
+            }
+        }
+        Ok(())
     }
 
     /// Handles what the broker has sent and what is due. Returns when the next turn is due.
@@ -174,6 +197,8 @@ impl Session {
             news.shrink_to_fit();
             Box::pin(self.review()).await?;
         }
+        // A probe may have closed the reader, and nothing else would cause a turn before the next one.
+        self.regulate().await?;
         let is_dirty = Some(self.follow_queue()) != self.stamped && !self.record.is_blocked();
         if is_dirty && self.next_ack <= Instant::now() {
             if !self.are_reports_stored() {
@@ -493,7 +518,12 @@ impl Session {
         let read = self.reader.as_ref().and_then(|it| internals.cursor(&it.name).ok()?.read);
         read.into_iter().for_each(|read| self.machine.reader_has_read(read));
         self.holes.last = None;
-        self.probe().await?;
+        // There a probe replaces the reader, which may only be slow.
+        if !self.machine.reads_history()
+            || (self.surveys + 1).is_multiple_of(SURVEYS_PER_CHECKPOINT)
+        {
+            self.probe().await?;
+        }
         self.explain_overdue().await?;
         if self.reader.as_mut().is_none_or(|reader| reader.prefetch.review()) {
             self.shared.queue.lock().shrink();

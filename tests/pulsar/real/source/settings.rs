@@ -137,6 +137,7 @@ fn verify_fails_after_either_side_has_deleted_a_schema_that_copies_use() {
     {
         let route = Route::new(&SHARED);
         let topic = route.topic("t");
+        route.admin(format!("subscribe {topic} app"));
         let produce = |schema| SHARED.java(format!("produce west {topic} --schema {schema}"));
         produce("json");
         produce("json2");
@@ -187,7 +188,7 @@ fn backup_keeps_the_positions_of_unselected_subscriptions_and_of_a_deleted_topic
         SHARED.java(format!("consume west {topic} app --count {consumed}"));
         topic
     };
-    let topic = fill(0..3, 3);
+    let topic = fill(0..3, 2);
     route.back_up(west, "backup", 0);
     route.admin(format!("delete {topic}"));
     fill(3..6, 1);
@@ -196,7 +197,56 @@ fn backup_keeps_the_positions_of_unselected_subscriptions_and_of_a_deleted_topic
     route.back_up(west, "backup", 0);
     shell.run(&format!("replicate --from {west} --to backup {topic} --subscription typo"), 0);
     shell.run(&format!("replicate --from backup --to {east} --all --restore"), 0);
-    assert_eq!(SHARED.java(format!("backlog east {topic} app")), json!([4, 5]));
+    assert_eq!(SHARED.java(format!("backlog east {topic} app")), json!([2, 4, 5]));
+}
+
+#[test]
+fn backup_that_loses_a_backlog_to_its_ttl_or_its_retention_fails() {
+    let route = Route::new(&SHARED);
+    let (Route { west, east, shell, .. }, topic) = (&route, route.topic("t"));
+    route.admin(format!("subscribe {topic} app"));
+    for numbers in [0..3, 3..6, 6..9] {
+        route.produce(&topic, numbers);
+        route.back_up(west, "backup", 0);
+        shell.run(&format!("topic retention --region backup {topic} --time 0s --yes"), 0);
+    }
+    assert!(route.back_up(west, "recent --ttl 1ms", 1).contains("older than its TTL"));
+    shell.run(&format!("topic trim --region backup {topic}"), 0);
+    let said =
+        shell.run(&format!("replicate --from backup --to {east} --all --restore"), 1).concat();
+    assert!(said.contains("the backup's retention has deleted"), "{said}");
+}
+
+#[test]
+fn subscription_before_the_first_ledger_keeps_the_compacted_history() {
+    let route = Route::new(&SHARED);
+    let topic = route.topic("t");
+    SHARED.java(format!("produce west {topic} --count 2 --key k%"));
+    route.admin(format!("compact {topic}"));
+    route.trim(&topic);
+    route.admin(format!("subscribe {topic} app"));
+    route.produce(&topic, 2..3);
+    route.replicate(&format!("{topic} --subscriptions"), 0);
+    assert_eq!(SHARED.java(format!("backlog east {topic} app")), json!([0, 1, 2]));
+}
+
+#[test]
+fn admin_api_of_another_cluster_is_refused_and_verify_needs_a_local_backlog() {
+    let mut route = Route::new(&SHARED);
+    let topic = route.topic("t");
+    route.admin(format!("subscribe {topic} app"));
+    route.produce(&topic, 0..2);
+    SHARED.java(format!("admin east topic {topic}"));
+    let [west, east] = ["WEST_ADMIN", "EAST_ADMIN"].map(|it| SHARED.servers.variable(it));
+    route.east = route.east.replace(&east, &west);
+    assert!(route.shell.run(&route.line("check", &topic), 1).concat().contains("same cluster"));
+    assert!(route.refusal(&format!("{topic} --subscriptions")).contains("same cluster"));
+    route.east = route.east.replace(&west, &east);
+    route.replicate(&format!("{topic} --subscriptions"), 0);
+
+    SHARED.java(format!("produce west {topic} --from 2 --replicate-to none"));
+    route.refusal(&format!("{topic} --subscriptions"));
+    assert_eq!(route.shell.json(&route.line("verify", &topic), 1)["topics"][0]["missing"], 1);
 }
 
 #[test]
