@@ -66,9 +66,9 @@ groups:
       - alert: GeoreplMessagesExpired
         expr: |
           sum by (local, remote) (
-            increase(georepl_replication_expired_total[10m]) > 0
-              or georepl_replication_expired_total unless georepl_replication_expired_total offset 10m
-              or georepl_replication_expired_total and on (instance) time() - georepl_start_timestamp_seconds < 600
+            increase(georepl_replication_dropped_total{cause="ttl"}[10m]) > 0
+              or georepl_replication_dropped_total{cause="ttl"} unless georepl_replication_dropped_total offset 10m
+              or georepl_replication_dropped_total{cause="ttl"} and on (instance) time() - georepl_start_timestamp_seconds < 600
           ) > 0
         labels: {severity: warning}
         annotations:

@@ -19,6 +19,8 @@ pub struct Remotes {
     pub remotes: Vec<RemoteSummary>,
     /// Topics that do not open in this process, with the cause. Their remotes are unknown.
     pub unopened: BTreeMap<String, String>,
+    /// The number of topics that other daemons own and report.
+    pub owned_elsewhere: usize,
 }
 
 /// One remote, summed over the topics.
@@ -67,14 +69,18 @@ impl Admin {
     /// # Errors
     /// The topics cannot be listed.
     pub async fn remotes(&self) -> Result<Remotes, Error> {
-        let (mut remotes, mut unopened) = (BTreeMap::new(), BTreeMap::new());
+        let (mut remotes, mut unopened, mut owned_elsewhere) =
+            (BTreeMap::new(), BTreeMap::new(), 0);
         let assess = async |topic: String| {
             let assessed = self.assess(&topic, Depth::Replications).await;
             (topic, assessed.map(|it| it.replications))
         };
         for (topic, assessed) in self.for_topics(&[], assess).await? {
-            let replications = assessed.unwrap_or_else(|Unopened { error, .. }| {
-                unopened.insert(topic, error.to_string());
+            let replications = assessed.unwrap_or_else(|Unopened { error, is_owned_elsewhere }| {
+                match is_owned_elsewhere {
+                    true => owned_elsewhere += 1,
+                    false => drop(unopened.insert(topic, error.to_string())),
+                }
                 Vec::new()
             });
             for (remote, stored, found) in replications {
@@ -87,7 +93,7 @@ impl Admin {
                 summary.backlog += found.backlog.unwrap_or(0);
             }
         }
-        Ok(Remotes { remotes: remotes.into_values().collect(), unopened })
+        Ok(Remotes { remotes: remotes.into_values().collect(), unopened, owned_elsewhere })
     }
 
     /// Pauses a replication until [`resume`](Self::resume), also across restarts. The topic keeps

@@ -116,15 +116,23 @@ impl Admin {
             for replication in replications {
                 replication.finished().await;
             }
-            let stored = self.inspect(topic, Depth::Replications).await.unwrap_or_default();
+            let undelivered = match self.inspect(topic, Depth::Replications).await {
+                Ok(stored) => Vec::from_iter(
+                    stored.replications.into_iter().map(|(remote, it)| (remote, it.undelivered())),
+                ),
+                // An unknown backlog counts as one entry, so that the alert fires.
+                Err(_) => {
+                    let remotes = self.source().outline(topic).await.unwrap_or_default().0;
+                    remotes.into_iter().map(|remote| (remote, 1)).collect()
+                }
+            };
             if entries.is_some() {
                 region.delete_topic(&self.open_topic(topic).await?).await.map_err(Error::other)?;
             } else {
                 region.delete_unopened_topic(topic).await.map_err(Error::other)?;
             }
             tracing::warn!(topic, entries, "an operator deleted the topic");
-            for (remote, record) in stored.replications {
-                let entries = record.undelivered();
+            for (remote, entries) in undelivered {
                 self.manager.report_dropped((topic, &remote), Cause::Removal, entries).await;
             }
             region.return_space().await;

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Admin;
 use super::quarantine::QuarantineSummary;
+use crate::TopicHeld;
 use crate::error::Error;
 use crate::manager::assess::{Assessment, Reason, Subject, assess};
 use crate::source::{Depth, ReplicationRecord, TopicRecord, region};
@@ -104,10 +105,16 @@ impl Admin {
         let mut record = match Box::pin(self.inspect(topic, depth)).await {
             Ok(record) => record,
             Err(error) => {
-                let is_owned_elsewhere = match self.source().region() {
-                    Some(region) if has_rules => region.other_owner(topic).await.is_some(),
-                    _ => false,
+                let owner = match self.source().region() {
+                    Some(region) if has_rules => region.replicating_owner(topic).await,
+                    _ => None,
                 };
+                let is_owned_elsewhere = owner.is_some();
+                let describe = |TopicHeld { process, host, .. }| {
+                    let text = format!("process {process} on {host} owns and reports the topic");
+                    Error::new(error.kind(), text)
+                };
+                let error = owner.map_or_else(|| error.clone(), describe);
                 return Err(Unopened { error, is_owned_elsewhere });
             }
         };

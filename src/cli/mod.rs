@@ -24,9 +24,11 @@ pub(crate) async fn run() -> ExitCode {
         Ok(cli) => cli,
         Err(error) => return refuse(&error),
     };
-    // The daemon configures its own log. Other commands log only if RUST_LOG is set.
+    // The daemon configures its own log. `serve` logs warnings, and other commands only if RUST_LOG is set.
     if !matches!(command, Command::Run(_)) {
-        let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("off"));
+        let serves = matches!(command, Command::OnRegion(RegionCommand::Serve { .. }));
+        let default = if serves { "georepl=warn" } else { "off" };
+        let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(default));
         tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).init();
     }
     report_panics_once();

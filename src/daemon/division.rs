@@ -33,12 +33,18 @@ struct Member {
     http: Option<String>,
 }
 
+impl Member {
+    fn is(&self, owner: &TopicHeld) -> bool {
+        self.process == owner.process && self.host == owner.host
+    }
+}
+
 pub(super) struct Division {
     manager: Manager,
     region: Arc<Region>,
     id: String,
     own: Member,
-    members: Mutex<BTreeMap<String, Member>>,
+    members: Arc<Mutex<BTreeMap<String, Member>>>,
     share: Mutex<Arc<Share>>,
 }
 
@@ -83,7 +89,11 @@ impl Division {
         let id = format!("{:016x}", fastrand::u64(..));
         let own = Member { process: std::process::id(), host: host_name(), http };
         let share = Mutex::new(Arc::new(Share { id: id.clone(), ..Share::default() }));
-        Self { manager, region, id, own, members: Mutex::default(), share }
+        let members = Arc::<Mutex<BTreeMap<_, Member>>>::default();
+        // A command such as `publish` replicates nothing while it owns a topic.
+        let daemons = members.clone();
+        region.set_replicating_owners(move |owner| daemons.lock().values().any(|it| it.is(owner)));
+        Self { manager, region, id, own, members, share }
     }
 
     pub(super) async fn run(self: Arc<Self>) {
@@ -158,9 +168,7 @@ impl Division {
 
     /// The HTTP address of the daemon that owns a topic.
     pub(super) fn address_of(&self, owner: &TopicHeld) -> Option<String> {
-        let members = self.members.lock();
-        let is_owner = |it: &&Member| it.process == owner.process && it.host == owner.host;
-        members.values().find(is_owner)?.http.clone()
+        self.members.lock().values().find(|it| it.is(owner))?.http.clone()
     }
 }
 

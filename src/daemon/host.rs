@@ -41,6 +41,10 @@ impl Host for DaemonHost {
         let mut warnings = Vec::from_iter(self.reload_error.lock().iter().map(warn));
         let unmatched = self.admin.manager().unmatched();
         warnings.extend(unmatched.iter().map(|it| format!("Rules: {it}")));
+        let unopened = self.admin.manager().unopened();
+        warnings.extend(unopened.first_key_value().map(|(topic, cause)| {
+            format!("Topics that do not open: {}. {topic}: {cause}", unopened.len())
+        }));
         warnings.extend(self.resources.warnings());
         warnings
     }

@@ -8,11 +8,12 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytesize::ByteSize;
+use georepl::peer::PeerTls;
 use metrics::gauge;
 use parking_lot::Mutex;
 use x509_parser::pem::Pem;
 
-use crate::config::file::Config;
+use crate::config::file::{Config, ListenerTable};
 use crate::config::{Location, Reference, Remote};
 
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -38,6 +39,8 @@ struct Watched {
 enum Certificate {
     /// Each connection reads it again.
     Rotating(Reference),
+    /// The listener keeps its old certificate while these three files do not work together.
+    Listener([Reference; 3]),
     /// The clients of ZooKeeper and the bookies keep the one that they started with.
     Loaded(Result<SystemTime, String>),
 }
@@ -65,11 +68,12 @@ impl Resources {
                 new.directories.push(directory);
             }
         }
-        for (option, reference) in
-            config.listener.iter().flat_map(|it| [("ca", &it.ca), ("cert", &it.cert)])
+        if let Some(ListenerTable { ca: Some(ca), cert: Some(cert), key: Some(key), .. }) =
+            &config.listener
         {
-            let rotating = reference.iter().map(|it| Certificate::Rotating(it.0.clone()));
-            new.certificates.extend(rotating.map(|it| (format!("listener.{option}"), it)));
+            let files = Certificate::Listener([ca, cert, key].map(|it| it.0.clone()));
+            new.certificates.insert("listener.ca".to_owned(), Certificate::Rotating(ca.0.clone()));
+            new.certificates.insert("listener.cert".to_owned(), files);
         }
         *self.watched.lock() = Arc::new(new);
     }
@@ -161,14 +165,16 @@ fn check_disk(path: &Path) -> Option<Finding> {
 }
 
 fn check_certificate(key: &str, certificate: &Certificate) -> Finding {
+    const RESTART: &str = "replace it and restart georepl";
+    let remedy = |it: &Reference| {
+        if matches!(it, Reference::File(_)) { "replace the file" } else { RESTART }
+    };
     let (expiry, remedy) = match certificate {
-        Certificate::Rotating(reference @ Reference::File(_)) => {
-            (expiry(key, reference), "replace the file")
+        Certificate::Rotating(reference) => (expiry(key, reference), remedy(reference)),
+        Certificate::Listener(files @ [_, cert, _]) => {
+            (check_listener(files).and_then(|()| expiry(key, cert)), remedy(cert))
         }
-        Certificate::Rotating(reference) => {
-            (expiry(key, reference), "replace it and restart georepl")
-        }
-        Certificate::Loaded(expiry) => (expiry.clone(), "replace it and restart georepl"),
+        Certificate::Loaded(expiry) => (expiry.clone(), RESTART),
     };
     let now = SystemTime::now();
     let warning = match &expiry {
@@ -184,6 +190,12 @@ fn check_certificate(key: &str, certificate: &Certificate) -> Finding {
         expiry.ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
     let gauges = vec![("georepl_certificate_expiry_timestamp_seconds", seconds.as_secs_f64())];
     Finding { label: "certificate", subject: key.to_owned(), gauges, warning }
+}
+
+fn check_listener([ca, cert, key]: &[Reference; 3]) -> Result<(), String> {
+    let secret = |it: &Reference, name| it.rotating(name).map_err(|error| error.to_string());
+    let tls = PeerTls::new(secret(ca, "ca")?, secret(cert, "cert")?, secret(key, "key")?);
+    tls.check().map_err(|error| format!("the listener keeps its old certificate: {error}"))
 }
 
 /// A chain expires with its first certificate. A CA bundle expires with its last, because it may

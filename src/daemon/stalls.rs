@@ -15,7 +15,14 @@ struct Stalls {
     retrying: usize,
 }
 
-/// Logs a remote's numbers when they have changed and then stayed for one interval.
+impl Stalls {
+    const fn kinds(self) -> (bool, bool) {
+        (self.stuck > 0, self.retrying > 0)
+    }
+}
+
+/// Logs a remote's numbers when they have changed and then stayed for one interval. A new kind of
+/// stall is logged although its number keeps changing.
 pub(super) async fn log(samples: impl Fn() -> Vec<Sample>) {
     let (mut logged, mut previous) = (BTreeMap::<Arc<str>, Stalls>::new(), BTreeMap::new());
     loop {
@@ -28,7 +35,12 @@ pub(super) async fn log(samples: impl Fn() -> Vec<Sample>) {
             }
         }
         for (remote, &stalls) in &current {
-            if previous.get(remote) == Some(&stalls)
+            let last = logged.get(remote).copied().unwrap_or_default();
+            let is_settled = |before: &Stalls| {
+                *before == stalls
+                    || (before.kinds() == stalls.kinds() && last.kinds() != stalls.kinds())
+            };
+            if previous.get(remote).is_some_and(is_settled)
                 && logged.insert(remote.clone(), stalls).unwrap_or_default() != stalls
             {
                 report(remote, stalls, &replications);

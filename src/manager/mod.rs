@@ -284,6 +284,12 @@ impl Manager {
         self.0.context.survey.arrivals()
     }
 
+    /// The topics that do not open and that no replication reports, with the cause. It does no I/O.
+    #[doc(hidden)]
+    pub fn unopened(&self) -> BTreeMap<Arc<str>, String> {
+        self.0.context.survey.unopened.lock().clone()
+    }
+
     /// A warning for each rule or exception that has selected no topic.
     pub fn unmatched(&self) -> Vec<String> {
         self.0.context.unmatched.lock().iter().map(|(_, warning)| warning.clone()).collect()
@@ -332,9 +338,12 @@ impl Manager {
     /// [`Admin::why`]: crate::admin::Admin::why
     pub async fn record_start_failure(&self, topic: &str, remote: &str, reason: &str) {
         if let Some(region) = self.source_region()
-            && let Ok(topic) = lookup::open_topic(region, topic).await
+            && let Ok(opened) = lookup::open_topic(region, topic).await
         {
-            stops::record_retry(topic.ledger(), remote, reason).await;
+            stops::record_retry(opened.ledger(), remote, reason).await;
+            if self.has_rules() {
+                self.0.context.survey.request(&topic.into());
+            }
         }
     }
 

@@ -8,11 +8,12 @@ mod migration;
 #[cfg(feature = "pulsar")]
 mod pulsar;
 
+use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use georepl_cursor::{ManagedCursor, ManagedLedger, Offset, StartAt};
+use georepl_cursor::{ManagedCursor, ManagedLedger, Offset, Progress, StartAt};
 use georepl_replicator::failback;
 use georepl_replicator::source::LogSource;
 use georepl_replicator::{
@@ -33,7 +34,7 @@ use super::{Start, monitor, restore, stall};
 use crate::error::{Error, ErrorKind};
 use crate::region::{Hold, Region};
 use crate::source::TopicSource;
-use crate::source::region::{lookup, loss, pause, search, stops};
+use crate::source::region::{LATE_START, lookup, loss, pause, search, stops};
 
 const RESTART: Backoff =
     Backoff { first: Duration::from_secs(1), longest: Duration::from_secs(15) };
@@ -214,15 +215,43 @@ impl Supervisor {
     /// Only a handshake reveals that the remote has lost the topic or was restored.
     async fn recheck_due(&self, rechecks: usize) {
         sleep(self.recheck_delay(rechecks)).await;
+        self.recheck_turn().await;
+    }
+
+    async fn recheck_turn(&self) {
         let _turn = self.quota.rechecks.acquire().await;
         sleep(RECHECK_SPACING).await;
     }
 
+    /// Restarts a replicator that sends nothing, for a new handshake. Filtered entries may keep it
+    /// from becoming idle.
+    async fn recheck_while_quiet(&self, replicator: &Replicator) -> Infallible {
+        let mut rechecks = 0;
+        loop {
+            let sends = replicator.accounting().sends;
+            let is_quiet = || !self.options.until_drained && replicator.accounting().sends == sends;
+            sleep(self.recheck_delay(rechecks)).await;
+            if !is_quiet() {
+                rechecks = 0;
+                continue;
+            }
+            self.recheck_turn().await;
+            let waits =
+                matches!(replicator.why().reason, Reason::WaitingForEntries | Reason::Reading);
+            if is_quiet() && (waits || replicator.is_idle()) {
+                // The monitor starts it.
+                replicator.stop();
+                rechecks += 1;
+            }
+        }
+    }
+
     fn recheck_delay(&self, rechecks: usize) -> Duration {
         let timeouts = RECHECK_AFTER_TIMEOUTS[rechecks.min(RECHECK_AFTER_TIMEOUTS.len() - 1)];
-        let delay = self.options.idle_timeout.saturating_mul(timeouts);
+        let unit = Some(self.options.idle_timeout).filter(|it| !it.is_zero());
+        let delay = unit.unwrap_or_else(|| Options::new().idle_timeout).saturating_mul(timeouts);
         let can_tell = self.remote.producer.keeps_watermark() || self.remote.diagnostics.is_some();
-        if can_tell && !delay.is_zero() { delay } else { Duration::MAX }
+        if can_tell { delay } else { Duration::MAX }
     }
 
     async fn wait(&self, next: &Next, failures: u32) {
@@ -275,7 +304,7 @@ impl Supervisor {
             return self.missing(error);
         }
         let owner = tokio::select! {
-            owner = region.other_owner(replication.topic()) => owner,
+            owner = region.replicating_owner(replication.topic()) => owner,
             () = replication.stop_requested() => None,
         };
         if let Some(owner) = owner {
@@ -344,6 +373,10 @@ impl Supervisor {
             false => self.first_start(region).await?.resolve(&topic).await?,
         };
         let cursor = lookup::open_cursor(&topic, remote.name(), start).await?;
+        if start != StartAt::Earliest && cursor.mark_delete_offset() > topic.start() {
+            let note = |progress: &mut Progress| _ = progress.others.insert(LATE_START.into(), 1);
+            cursor.store(&note).await.map_err(Error::other)?;
+        }
         if paused {
             cursor.close().await.map_err(Error::other)?;
             replication.set_quarantine(cursor.progress().kept.len());
@@ -533,6 +566,7 @@ impl Supervisor {
             () = replication.stop_requested() => Outcome::at_stop(replicator),
             why = monitor::run(record, (replicator, replication), options.stop_when_blocked) => Outcome::of(&why),
             () = self.loss_outdated(replicator) => Outcome::Outdated,
+            never = self.recheck_while_quiet(replicator) => match never {},
             () = recreation(cursor, replicator), if !options.restore => Outcome::Outdated,
             turn = self.park(replicator) => Outcome::Parked { _turn: turn },
         }

@@ -36,6 +36,8 @@ pub(super) struct Survey {
     /// By topic and remote.
     unattended: Mutex<BTreeMap<Arc<str>, BTreeMap<String, Unattended>>>,
     arrivals: Mutex<BTreeMap<Arc<str>, Vec<Arrival>>>,
+    /// The topics without remotes that do not open, with the cause.
+    pub(super) unopened: Mutex<BTreeMap<Arc<str>, String>>,
 }
 
 struct Unattended {
@@ -47,8 +49,8 @@ struct Unattended {
 
 impl Survey {
     pub(super) fn new(source: Arc<dyn TopicSource>, slots: Slots, metrics: Metrics) -> Self {
-        let (due, changed, unattended, arrivals) = Default::default();
-        Self { source, slots, metrics, due, changed, unattended, arrivals }
+        let (due, changed, unattended, arrivals, unopened) = Default::default();
+        Self { source, slots, metrics, due, changed, unattended, arrivals, unopened }
     }
 
     pub(super) fn request(&self, topic: &Arc<str>) {
@@ -72,7 +74,7 @@ impl Survey {
         loop {
             let wait = repeat_at.map_or(Duration::MAX, |at| at - Instant::now());
             if wait.is_zero() || timeout(wait, self.changed.notified()).await.is_err() {
-                self.due.lock().extend(self.unattended.lock().keys().cloned());
+                self.due.lock().extend(self.watched());
                 repeat_at = None;
             }
             sleep(DEBOUNCE).await;
@@ -81,8 +83,13 @@ impl Survey {
             stream::iter(topics).for_each_concurrent(CONCURRENT_TOPICS, visit).await;
             // The surveys get at most a tenth of the time.
             let next = Instant::now() + INTERVAL.max(started.elapsed() * 9);
-            repeat_at = repeat_at.or(Some(next)).filter(|_| !self.unattended.lock().is_empty());
+            repeat_at = repeat_at.or(Some(next)).filter(|_| !self.watched().is_empty());
         }
+    }
+
+    fn watched(&self) -> Vec<Arc<str>> {
+        let unopened = Vec::from_iter(self.unopened.lock().keys().cloned());
+        self.unattended.lock().keys().cloned().chain(unopened).collect()
     }
 
     async fn visit(&self, is_ours: bool, topic: Arc<str>) {
@@ -96,6 +103,7 @@ impl Survey {
             Some((_, true)) => self.source.inspect(&topic, Depth::Everything).await,
             _ => self.source.inspect(&topic, Depth::Replications).await,
         };
+        let mut unopened = None;
         let record = match inspected {
             Ok(record) => record,
             Err(error) if error.kind() == ErrorKind::NotFound => TopicRecord::default(),
@@ -103,19 +111,27 @@ impl Survey {
             Err(error) => {
                 let known =
                     self.unattended.lock().get(&topic).map(|it| it.keys().cloned().collect());
+                let remotes: Vec<_> = outline.map(|it| it.0).or(known).unwrap_or_default();
+                unopened = remotes.is_empty().then(|| error.to_string());
                 let cursor = CursorRecord { error: Some(error), ..CursorRecord::default() };
                 let failed = ReplicationRecord { cursor, ..ReplicationRecord::default() };
-                let remotes: Vec<_> = outline.map(|it| it.0).or(known).unwrap_or_default();
                 let replications = remotes.into_iter().map(|it| (it, failed.clone())).collect();
                 TopicRecord { replications, ..TopicRecord::default() }
             }
         };
+        let earlier = match &unopened {
+            Some(cause) => self.unopened.lock().insert(topic.clone(), cause.clone()),
+            None => self.unopened.lock().remove(&topic),
+        };
+        if let (Some(cause), None) = (unopened, earlier) {
+            tracing::warn!(topic = &*topic, cause, "the topic does not open");
+        }
         self.update(topic, record);
     }
 
     async fn is_owned_elsewhere(&self, topic: &str) -> bool {
         let Some(region) = self.source.region() else { return false };
-        region.other_owner(topic).await.is_some()
+        region.replicating_owner(topic).await.is_some()
     }
 
     fn update(
@@ -179,6 +195,7 @@ impl Survey {
     /// The rules are no longer in force.
     pub(super) fn clear(&self) {
         self.unattended.lock().clear();
+        self.unopened.lock().clear();
     }
 }
 

@@ -13,6 +13,8 @@ use super::tenure::Tenure;
 
 const RELEASE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
+pub(super) type OwnerFilter = Box<dyn Fn(&TopicHeld) -> bool + Send + Sync>;
+
 impl Region {
     /// Whether other processes can have the region open at the same time.
     pub(crate) const fn is_shared(&self) -> bool {
@@ -38,6 +40,21 @@ impl Region {
             Err(ClaimError::Held(owner)) => Some(owner),
             _ => None,
         }
+    }
+
+    /// Says which other processes replicate the topics that they own. By default all do. Only the first call counts.
+    #[doc(hidden)]
+    pub fn set_replicating_owners(
+        &self,
+        accepts: impl Fn(&TopicHeld) -> bool + Send + Sync + 'static,
+    ) {
+        let _ = self.replicating_owners.set(Box::new(accepts));
+    }
+
+    /// The [`other_owner`](Self::other_owner), if this process can leave the replication to it.
+    pub(crate) async fn replicating_owner(&self, topic: &str) -> Option<TopicHeld> {
+        let owner = self.other_owner(topic).await;
+        owner.filter(|owner| self.replicating_owners.get().is_none_or(|accepts| accepts(owner)))
     }
 
     /// Waits until the topic may no longer be another process's. All callers together cause one

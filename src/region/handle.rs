@@ -85,6 +85,7 @@ pub struct Region {
     pub(super) instance: tokio::sync::OnceCell<u64>,
     pub(super) tasks: parking_lot::Mutex<JoinSet<()>>,
     pub(super) tenure: Tenure,
+    pub(super) replicating_owners: std::sync::OnceLock<super::discovery::OwnerFilter>,
 }
 
 /// The storage that a region runs on.
@@ -195,6 +196,7 @@ impl Region {
             quorums: settings.ledgers.sizes.into(),
             unsaved_binding: None.into(),
             topic_opened: Notify::new(),
+            replicating_owners: std::sync::OnceLock::new(),
             events: Events::default(),
             holds,
             instance: tokio::sync::OnceCell::new(),
@@ -489,7 +491,12 @@ impl EmbeddedTopics for Region {
     async fn topic_to_receive(&self, name: &str) -> Result<EmbeddedTopic, OpenError> {
         match self.topic_or(name, Absent::Create).await {
             Ok(topic) => Ok(topic.expect("a missing topic is created")),
-            Err(error) if error.is_permanent() => Err(OpenError::NotWritable(message(error))),
+            Err(error)
+                if error.is_permanent()
+                    || georepl_storage::NotEnoughBookies::is_lack_of_space(&error.to_string()) =>
+            {
+                Err(OpenError::NotWritable(message(error)))
+            }
             Err(error) => Err(OpenError::Unreachable(message(error))),
         }
     }

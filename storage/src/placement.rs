@@ -33,6 +33,15 @@ pub struct NotEnoughBookies {
     pub read_only: usize,
 }
 
+impl NotEnoughBookies {
+    /// Whether an error's text has this error, with bookies that are read-only for lack of space.
+    #[doc(hidden)]
+    pub fn is_lack_of_space(text: &str) -> bool {
+        text.contains(" more are read-only; free disk")
+            && !text.contains("and 0 more are read-only")
+    }
+}
+
 /// Chooses `size` distinct writable bookies, each choice and order equally likely.
 ///
 /// # Errors

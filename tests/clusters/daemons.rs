@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use georepl_tests::daemon::{Daemon, HTTP, topic_path, until};
 use serde_json::{Value, json};
 
-use super::{address, lines};
+use super::{Process, User, address, lines};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_georepl");
 /// One of two daemons gets none of them once in 500,000 runs.
@@ -50,6 +50,19 @@ fn daemons_divide_the_topics_and_take_over_from_a_killed_one() {
     for (daemon, share) in [&first, &second].into_iter().zip(&shares) {
         share.iter().for_each(|topic| daemon.publish(topic, &lines(10, 20)));
     }
+
+    // A process that is no daemon replicates nothing.
+    let user = User::new();
+    let mut owner = Process::start(&mut user.georepl(&["serve", "--region", &address()]));
+    owner.says("serving the region");
+    user.publish(&address(), "divided-foreign", &lines(0, 1));
+    let is_stuck = |row: &Value| row["state"] == "stuck" && row["reason"] == "not-opened";
+    until("the stuck topic", || {
+        [&first, &second].into_iter().flat_map(Daemon::replications).find(is_stuck)
+    });
+    user.answer(&["topic", "delete", "--region", &address(), "divided-foreign", "--yes"]);
+    drop(owner);
+    wait_for_division([&first, &second]);
 
     // A client that asks the wrong daemon is told the right one.
     let request = format!("POST {}/messages", topic_path(shares[1].first().unwrap()));

@@ -143,7 +143,7 @@ impl Supervisor {
                 Some(Outcome::of(&why))
             }
             never = self.beside(cursor) => match never {},
-            never = self.recheck_while_idle(&replicator) => match never {},
+            never = self.recheck_while_quiet(&replicator) => match never {},
             cause = self.watch_transactions(cursor) => Some(Outcome::Blocked(cause)),
             never = self.follow(&mut migration, (source, cursor)) => match never {},
         };
@@ -216,21 +216,6 @@ impl Supervisor {
                 remote = self.remote.name(),
                 "{cause}"
             );
-        }
-    }
-
-    /// Restarts an idle replicator now and then, for a new handshake.
-    async fn recheck_while_idle(&self, replicator: &Replicator) -> Infallible {
-        let mut rechecks = 0;
-        loop {
-            replicator.idle().await;
-            let read = replicator.accounting().read;
-            self.recheck_due(rechecks).await;
-            rechecks = if replicator.accounting().read == read { rechecks + 1 } else { 0 };
-            if replicator.is_idle() {
-                // The monitor starts it.
-                replicator.stop();
-            }
         }
     }
 

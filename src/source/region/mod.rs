@@ -24,6 +24,9 @@ use crate::error::Error;
 use crate::pattern::Pattern;
 use crate::region::Region;
 
+/// A cursor property: the replication did not start at the first entry, so the remote lacks earlier ones.
+pub(crate) const LATE_START: &str = "late-start";
+
 pub(crate) struct RegionSource(pub(crate) Arc<Region>);
 
 #[async_trait]
@@ -119,7 +122,10 @@ impl TopicSource for RegionSource {
     ) -> Result<bool, Error> {
         let ledger = lookup::topic_for(&self.0, topic, Mode::Force).await?;
         let (cursors, properties) = (ledger.cursors(), ledger.properties().await);
-        if !is_running && !remotes(cursors.iter(), properties.keys()).contains(remote) {
+        if !is_running
+            && !remotes(cursors.iter(), properties.keys()).contains(remote)
+            && !self.0.remotes_by_rules(topic).await.map_err(Error::other)?.contains(remote)
+        {
             return Err(never_replicated(topic, remote));
         }
         pause::record(&ledger, remote, paused).await

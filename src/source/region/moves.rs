@@ -54,10 +54,13 @@ pub(super) async fn run(
 
 /// The entries at the start of the backlog that the remote has already, after a seek back.
 pub(super) fn resent(cursor: &ManagedCursor) -> u64 {
-    let Progress { loss: None, last_published: Some(last), .. } = cursor.progress() else {
+    let Progress { loss: None, last_published: Some(last), others, .. } = cursor.progress() else {
         return 0;
     };
-    let confirmed = cursor.ledger().offset_of(last.position);
+    let confirmed = cursor
+        .ledger()
+        .offset_of(last.position)
+        .filter(|_| !others.contains_key(super::LATE_START));
     confirmed.map_or(0, |offset| offset.plus(1).since(cursor.mark_delete_offset()))
 }
 

@@ -97,6 +97,28 @@ fn new_topic_is_listed_and_sent_whole_by_a_rule_that_starts_at_latest() {
 }
 
 #[test]
+fn held_topic_can_be_paused_and_history_before_a_late_start_counts_when_it_is_cleared() {
+    let west = West::new("");
+    west.publish("new", &lines(0..4));
+    west.run("pause new --remote east");
+    let mut daemon = west.start("");
+    until("the pause", || daemon.replications().into_iter().find(|it| it["reason"] == "paused"));
+    assert!(daemon.stop("TERM").success());
+
+    let north = west.site.beside("north");
+    let copy = ["replicate", "--from", &west.region, "--to", north.to_str().unwrap(), "orders"];
+    assert_ok(&georepl(&copy).args(["--start", "latest"]).output().unwrap());
+    west.publish("orders", &lines(3..4));
+    assert_ok(&georepl(&copy).output().unwrap());
+    west.run("seek orders --remote north --to earliest --yes");
+    west.run("clear orders --remote north --yes");
+    let daemon = west.start("");
+    let skipped = ["georepl_replication_dropped_total", "north", "skip"];
+    let count = until("the count", || metric(&daemon.http().send("GET /metrics").body, &skipped));
+    assert!(count >= 3., "{count}");
+}
+
+#[test]
 fn recreated_topic_follows_the_old_one_although_that_had_a_seek() {
     let west = West::new("");
     west.run("seek orders --remote east --to earliest --yes");

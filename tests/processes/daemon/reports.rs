@@ -151,6 +151,13 @@ fn certificates_and_disks_are_watched() {
         ["georepl_disk_free_bytes", "georepl_disk_size_bytes"].map(|it| gauge(&east, &[it]));
     assert!(Some(0.) < free && free < size, "{free:?} of {size:?}");
 
+    fs::write(site.beside("cert"), authority.issue(&["east"]).0).unwrap();
+    warned(&east, "the listener keeps its old certificate");
+    install(authority.issue(&["east"]));
+    until("the new pair", || {
+        (!overview(&east)["warnings"].to_string().contains("certificate")).then_some(())
+    });
+
     install(authority.issue_expired(&["east"]));
     warned(&east, "listener.cert expired at 2001-01-01");
     assert_eq!(expiry(), Some(978_307_200.));
@@ -193,6 +200,34 @@ fn idle_replication_notices_that_its_directory_was_deleted() {
     reaches("idle");
     fs::remove_dir_all(site.beside("west/east")).unwrap();
     assert_eq!(reaches("remote-not-writable")["state"], "stuck");
+}
+
+#[test]
+fn replication_that_never_becomes_idle_notices_that_its_remote_topic_was_deleted() {
+    let site = Site::new();
+    let listener = "[listener]\nlisten = '127.0.0.1:0'\n";
+    let east = site.daemon("east", listener);
+    let rules = to_east(east.listener(), "*");
+    let west = site.daemon("west", &format!("{listener}{rules}idle_timeout = '1s'\n"));
+    let north = site.daemon("north", &to_east(west.listener(), "*").replace("east", "west"));
+    west.publish("orders", &lines(0..3));
+    east.read("orders", 3);
+    east.http().send(&format!("DELETE {}?force=true", topic_path("orders"))).json();
+    until("the loss", || {
+        // West filters the messages of north.
+        north.publish("orders", &lines(0..1));
+        west.replications().into_iter().find(|it| it["reason"] == "remote-behind")
+    });
+}
+
+#[test]
+fn failed_start_of_a_command_is_on_the_page() {
+    let site = Site::new();
+    let west = site.daemon("west", "");
+    west.publish("orders", &lines(0..3));
+    let (from, to) = (site.region_of("west"), "georepl://127.0.0.1:1#north");
+    assert_eq!(run(&["replicate", "--from", &from, "--to", to, "orders"]).status.code(), Some(3));
+    until("the row", || west.replications().into_iter().find(|it| it["state"] == "stuck"));
 }
 
 #[test]
