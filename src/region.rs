@@ -38,6 +38,7 @@ pub use error::{
 };
 pub(crate) use events::TopicEvent;
 pub use handle::{Memory, Region};
+pub(crate) use holds::OTHER_RULES;
 pub(crate) use holds::{CURSOR_PREFIX, Hold, Round};
 pub use owners::TopicHeld;
 pub use quorums::SetQuorumsError;

@@ -136,7 +136,8 @@ impl Admin {
         let running = self.manager.slots().replications_of(topic);
         let mut remotes: Vec<_> = running.iter().map(|it| it.remote().to_owned()).collect();
         // The topic may have been created since the daemon stopped.
-        if let Some(region) = self.source().region().filter(|_| !self.manager.has_rules()) {
+        let is_applied = self.manager.has_rules() && !self.manager.has_other_rules();
+        if let Some(region) = self.source().region().filter(|_| !is_applied) {
             remotes.extend(region.remotes_by_rules(topic).await.map_err(Error::other)?);
         }
         remotes.retain(|remote| !record.replications.contains_key(remote));

@@ -24,10 +24,15 @@ pub(crate) async fn run() -> ExitCode {
         Ok(cli) => cli,
         Err(error) => return refuse(&error),
     };
-    // The daemon configures its own log. `serve` logs warnings, and other commands only if RUST_LOG is set.
+    // The daemon configures its own log. Other commands log little unless RUST_LOG is set.
     if !matches!(command, Command::Run(_)) {
-        let serves = matches!(command, Command::OnRegion(RegionCommand::Serve { .. }));
-        let default = if serves { "georepl=warn" } else { "off" };
+        let default = match &command {
+            Command::OnRegion(RegionCommand::Serve { .. }) => "georepl=warn",
+            Command::OnRegion(RegionCommand::Replicate(args)) if args.follow => {
+                "georepl::manager::losses=warn"
+            }
+            _ => "off",
+        };
         let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(default));
         tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).init();
     }

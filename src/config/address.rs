@@ -93,10 +93,11 @@ impl SecretOptions {
         self.0.get(name)
     }
 
-    /// The options that refer to certificates.
-    pub(super) fn certificates(&self) -> Vec<(&'static str, &Reference)> {
-        let options = self.0.iter().map(|(name, reference)| (*name, reference));
-        options.filter(|(name, _)| name.ends_with("ca") || name.ends_with("cert")).collect()
+    /// The options that refer to certificates, each with its private key.
+    pub(super) fn certificates(&self) -> Vec<(&'static str, &Reference, Option<&Reference>)> {
+        let key = |name: &str| self.0.get(&*format!("{}key", name.strip_suffix("cert")?));
+        let options = self.0.iter().map(|(name, reference)| (*name, reference, key(name)));
+        options.filter(|(name, ..)| name.ends_with("ca") || name.ends_with("cert")).collect()
     }
 
     /// Checks the options for CA certificates, client certificate and key. `required` means that TLS is in use.

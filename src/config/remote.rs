@@ -57,7 +57,7 @@ impl Remote {
     }
 
     /// The options of the address that refer to certificates.
-    pub(crate) fn certificates(&self) -> Vec<(&'static str, &Reference)> {
+    pub(crate) fn certificates(&self) -> Vec<(&'static str, &Reference, Option<&Reference>)> {
         match self {
             Self::Pulsar(to) => to.secrets.certificates(),
             Self::Peer(to) => to.secrets.certificates(),

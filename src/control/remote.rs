@@ -205,7 +205,8 @@ impl RemoteRegion {
         let found = match self.route().await? {
             Route::InProcess(region) => region.name().to_string(),
             Route::Socket(stream) => {
-                let exiting = || Failure::failed(format!("the owner of {location} is exiting"));
+                let exiting =
+                    || Failure::new(Exit::Gone, format!("the owner of {location} is exiting"));
                 identify(location, stream).await?.ok_or_else(exiting)?.region
             }
         };
@@ -237,7 +238,9 @@ impl RemoteRegion {
                     owner.writable().map_err(|failure| Failure::new(Exit::Usage, failure))?;
                     return Ok(Route::InProcess(owner.region()?.clone()));
                 }
-                Ownership::Closed => return Err(Failure::failed("the replication has ended")),
+                Ownership::Closed => {
+                    return Err(Failure::new(Exit::Ended, "the replication has ended"));
+                }
                 Ownership::OtherProcess => {}
             }
             // A region that has vanished must not be replaced by an empty one.
@@ -261,9 +264,12 @@ impl RemoteProducer for RemoteRegion {
         opening: Opening,
         events: SessionEvents,
     ) -> Result<OpenedSession, OpenError> {
-        // A usage error means that the address leads to the wrong place, or to none.
+        // The address leads to the wrong place, to none, or to a directory that does not open.
         let failed = |failure: Failure| match failure.exit {
             Exit::Usage => OpenError::NotWritable(failure.message.into()),
+            Exit::Failed if matches!(self.location, Location::Directory(_)) => {
+                OpenError::NotWritable(failure.message.into())
+            }
             _ => OpenError::Unreachable(failure.message.into()),
         };
         match self.verified_route().await.map_err(failed)? {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytesize::ByteSize;
-use georepl::peer::PeerTls;
+use georepl::storage::net::{TlsClient, TlsIdentity};
 use metrics::gauge;
 use parking_lot::Mutex;
 use x509_parser::pem::Pem;
@@ -37,10 +37,8 @@ struct Watched {
 
 #[derive(Clone)]
 enum Certificate {
-    /// Each connection reads it again.
-    Rotating(Reference),
-    /// The listener keeps its old certificate while these three files do not work together.
-    Listener([Reference; 3]),
+    /// Each connection reads it again, with its key. A listener keeps the old pair until both fit.
+    Rotating(Reference, Option<Reference>),
     /// The clients of ZooKeeper and the bookies keep the one that they started with.
     Loaded(Result<SystemTime, String>),
 }
@@ -55,12 +53,12 @@ impl Resources {
         let remotes =
             config.remotes.iter().map(|(name, it)| (format!("remote.{name}"), it.url.0.clone()));
         for (table, address) in remotes.chain([source]) {
-            for (option, reference) in address.certificates() {
+            for (option, reference, private_key) in address.certificates() {
                 let key = format!("{table}.{option}");
                 let loaded = || Certificate::Loaded(expiry(&key, reference));
                 let certificate = match address {
                     Remote::Region(_) => old.certificates.get(&key).cloned().unwrap_or_else(loaded),
-                    _ => Certificate::Rotating(reference.clone()),
+                    _ => Certificate::Rotating(reference.clone(), private_key.cloned()),
                 };
                 new.certificates.insert(key, certificate);
             }
@@ -71,9 +69,12 @@ impl Resources {
         if let Some(ListenerTable { ca: Some(ca), cert: Some(cert), key: Some(key), .. }) =
             &config.listener
         {
-            let files = Certificate::Listener([ca, cert, key].map(|it| it.0.clone()));
-            new.certificates.insert("listener.ca".to_owned(), Certificate::Rotating(ca.0.clone()));
-            new.certificates.insert("listener.cert".to_owned(), files);
+            for (option, file, key) in [("ca", ca, None), ("cert", cert, Some(key.0.clone()))] {
+                new.certificates.insert(
+                    format!("listener.{option}"),
+                    Certificate::Rotating(file.0.clone(), key),
+                );
+            }
         }
         *self.watched.lock() = Arc::new(new);
     }
@@ -170,9 +171,10 @@ fn check_certificate(key: &str, certificate: &Certificate) -> Finding {
         if matches!(it, Reference::File(_)) { "replace the file" } else { RESTART }
     };
     let (expiry, remedy) = match certificate {
-        Certificate::Rotating(reference) => (expiry(key, reference), remedy(reference)),
-        Certificate::Listener(files @ [_, cert, _]) => {
-            (check_listener(files).and_then(|()| expiry(key, cert)), remedy(cert))
+        Certificate::Rotating(cert, private_key) => {
+            let checked =
+                |time| private_key.iter().try_for_each(|it| check_pair(cert, it)).map(|()| time);
+            (expiry(key, cert).and_then(checked), remedy(cert))
         }
         Certificate::Loaded(expiry) => (expiry.clone(), RESTART),
     };
@@ -192,10 +194,15 @@ fn check_certificate(key: &str, certificate: &Certificate) -> Finding {
     Finding { label: "certificate", subject: key.to_owned(), gauges, warning }
 }
 
-fn check_listener([ca, cert, key]: &[Reference; 3]) -> Result<(), String> {
-    let secret = |it: &Reference, name| it.rotating(name).map_err(|error| error.to_string());
-    let tls = PeerTls::new(secret(ca, "ca")?, secret(cert, "cert")?, secret(key, "key")?);
-    tls.check().map_err(|error| format!("the listener keeps its old certificate: {error}"))
+fn check_pair(cert: &Reference, key: &Reference) -> Result<(), String> {
+    let [cert, key] = [(cert, "certificate"), (key, "key")].map(|(it, what)| it.fetch(what));
+    let (cert, key) = (cert.map_err(|it| it.to_string())?, key.map_err(|it| it.to_string())?);
+    let identity =
+        TlsIdentity { chain_pem: cert.expose().as_bytes(), key_pem: key.expose().as_bytes() };
+    let checked = TlsClient::new(identity.chain_pem, Some(identity));
+    checked
+        .map(drop)
+        .map_err(|_| "its key is unusable or belongs to another certificate".to_owned())
 }
 
 /// A chain expires with its first certificate. A CA bundle expires with its last, because it may

@@ -290,9 +290,11 @@ impl Manager {
         self.0.context.survey.unopened.lock().clone()
     }
 
-    /// A warning for each rule or exception that has selected no topic.
+    /// A warning for each rule or exception that has selected no topic, and one if another process
+    /// has applied other rules to the region.
     pub fn unmatched(&self) -> Vec<String> {
-        self.0.context.unmatched.lock().iter().map(|(_, warning)| warning.clone()).collect()
+        let others = self.has_other_rules().then(|| crate::region::OTHER_RULES.to_owned());
+        self.0.context.unmatched.lock().iter().map(|(_, it)| it.clone()).chain(others).collect()
     }
 
     /// Drops the rules, stops all replications and waits for them. Entries in flight get 10 s.
@@ -373,6 +375,18 @@ impl Manager {
 
     pub(crate) fn slots(&self) -> &Slots {
         &self.0.context.slots
+    }
+
+    pub(crate) fn has_other_rules(&self) -> bool {
+        self.source_region().is_some_and(|it| it.is_shared() && it.holds().has_other_rules())
+    }
+
+    /// Leaves the counts of [`dropped`](Self::dropped) for the region's daemon now, instead of at the shutdown.
+    #[doc(hidden)]
+    pub async fn hand_over_dropped(&self) {
+        self.losses()
+            .hand_over_replicators(self.source_region().filter(|_| !self.has_rules()))
+            .await;
     }
 
     /// Whether rules are in force. Topics that other processes own are expected then.

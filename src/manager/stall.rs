@@ -43,6 +43,11 @@ pub(super) async fn refused_for_long(replicator: &Replicator, lacks_bookies: boo
                 polls += 1
             }
             Reason::ReadFailed { .. } if lacks_bookies => polls += 1,
+            Reason::Connecting { last: Some(ref last), .. }
+                if lacks_bookies && last.contains(Reason::WATERMARK_UNREADABLE) =>
+            {
+                polls += 1
+            }
             Reason::Connecting { .. } | Reason::Rewinding(_) | Reason::Reading => continue,
             _ => polls = 0,
         }

@@ -572,9 +572,14 @@ impl Supervisor {
         }
     }
 
-    /// A replicator whose remote has lost data makes no further handshake by itself.
+    /// A replicator whose remote has lost data or is terminated makes no further handshake by itself.
     async fn loss_outdated(&self, replicator: &Replicator) {
-        let is_behind = || matches!(replicator.why().reason, Reason::RemoteBehind { .. });
+        let is_behind = || match replicator.why() {
+            why if matches!(why.reason, Reason::Stopped(StopReason::RemoteTerminated(_))) => {
+                why.backlog > 0
+            }
+            why => matches!(why.reason, Reason::RemoteBehind { .. }),
+        };
         loop {
             sleep(self.recheck_delay(0)).await;
             let _turn = self.replication.turn().await;

@@ -492,7 +492,9 @@ impl EmbeddedTopics for Region {
         match self.topic_or(name, Absent::Create).await {
             Ok(topic) => Ok(topic.expect("a missing topic is created")),
             Err(error)
+                // Only a restart finds a directory's missing bookie again.
                 if error.is_permanent()
+                    || !self.missing.is_empty()
                     || georepl_storage::NotEnoughBookies::is_lack_of_space(&error.to_string()) =>
             {
                 Err(OpenError::NotWritable(message(error)))

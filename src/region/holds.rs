@@ -25,6 +25,7 @@ use super::stored_rules::StoredRules;
 
 /// Replication cursors have Pulsar's names.
 pub(crate) const CURSOR_PREFIX: &str = "pulsar.repl.";
+pub(crate) const OTHER_RULES: &str = "another process has applied other rules to the region, and each replicates its topics by its own; give all daemons the same rules";
 /// How often a region on BookKeeper reads the rules that other processes have stored.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -108,6 +109,13 @@ impl Holds {
         self.0.lock().applied.clone().unwrap_or_default()
     }
 
+    /// Whether the stored rules differ from this process's. Another process has applied them, or
+    /// this one is about to store its own.
+    pub(crate) fn has_other_rules(&self) -> bool {
+        let state = self.0.lock();
+        state.applied.as_ref().is_some_and(|applied| !applied.has_routes_of(&state.stored.1))
+    }
+
     pub(super) fn change_applied(&self, change: impl FnOnce(&mut StoredRules)) {
         self.change(None, |state| state.applied.as_mut().map(change));
     }
@@ -150,8 +158,14 @@ impl Holds {
 
     /// Follows the rules that other processes store. The last known ones apply after a failure.
     pub(super) async fn follow(self, store: Arc<dyn MetadataStore>) {
+        let mut polls_with_others = 0_u32;
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
+            polls_with_others =
+                if self.has_other_rules() { polls_with_others.saturating_add(1) } else { 0 };
+            if polls_with_others == 2 {
+                tracing::warn!("{OTHER_RULES}");
+            }
             if let Err(error) = self.load(&*store).await {
                 tracing::debug!("cannot read the region's replication rules: {error}");
             }

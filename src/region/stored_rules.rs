@@ -2,6 +2,8 @@
 //!
 //! It tells every later process which cursors a topic needs before it may be trimmed.
 
+use std::collections::BTreeSet;
+
 use georepl_storage::{Expected, MetadataError, MetadataStore, Version};
 use serde::{Deserialize, Serialize};
 
@@ -81,6 +83,14 @@ impl StoredRules {
     pub(super) fn since(&self, topic: &str, remote: &str) -> Option<u64> {
         let earlier = self.replaced.iter().filter_map(|it| sends_after(&it.rules, topic, remote));
         earlier.chain([sends_after(&self.rules, topic, remote)?]).min()
+    }
+
+    /// Whether both send the same topics to the same remotes.
+    pub(super) fn has_routes_of(&self, other: &Self) -> bool {
+        fn routes(it: &StoredRules) -> BTreeSet<(&str, &[String], &str)> {
+            it.rules.iter().map(|rule| (&*rule.pattern, &*rule.except, &*rule.to)).collect()
+        }
+        routes(self) == routes(other)
     }
 
     /// Replaces the rules. An unchanged one stays in force.

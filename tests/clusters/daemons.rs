@@ -51,6 +51,13 @@ fn daemons_divide_the_topics_and_take_over_from_a_killed_one() {
         share.iter().for_each(|topic| daemon.publish(topic, &lines(10, 20)));
     }
 
+    second.reload(&format!("{config}[[rule]]\nmatch = 'other-*'\nto = 'east'\n"));
+    let has_warning =
+        || first.http().send("GET /v1/overview").body.contains("has applied other rules");
+    until("the warning", || has_warning().then_some(()));
+    second.reload(&config);
+    until("the same rules", || (!has_warning()).then_some(()));
+
     // A process that is no daemon replicates nothing.
     let user = User::new();
     let mut owner = Process::start(&mut user.georepl(&["serve", "--region", &address()]));

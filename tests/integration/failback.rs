@@ -148,7 +148,22 @@ async fn an_interrupted_restore_is_completed_once_by_any_replication_after_both_
     assert_eq!(contents(&west).await, expected);
 }
 
-#[tokio::test(start_paused = true)]
+#[tokio::test]
+async fn restored_region_notices_that_its_restorer_was_wiped() {
+    let (lost, east, west) = (region("west"), region("east"), region("west"));
+    publish(&lost, "old").await;
+    copy(&lost, &east, Options::new()).await;
+    copy(&east, &west, Options::new().restore()).await;
+    assert_eq!(copy(&west, &east, Options::new()).await, 0);
+    let wiped = region("east");
+    for _ in 0..2 {
+        let failed = run(&west, &wiped, Options::new()).await.failed;
+        assert!(failed.as_ref().is_some_and(|it| it.contains("lost")), "{failed:?}");
+    }
+    assert_eq!(copy(&west, &wiped, Options::new().restore()).await, 1);
+}
+
+#[tokio::test]
 async fn a_restore_into_a_region_that_has_its_data_is_refused() {
     let (west, east) = (region("west"), region("east"));
     publish(&west, "w1").await;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use futures::TryStreamExt;
-use georepl_cursor::{Position, Progress, StartAt};
+use georepl_cursor::{Loss, Position, Progress, StartAt};
 
 use super::flow_control::oldest_kept_ms;
 use super::{Event, Shared};
@@ -47,6 +47,8 @@ pub(super) enum Outcome {
     },
     Held(Held),
     Resync(Resync),
+    /// The stored progress has changed, and the machine does not know it.
+    Reload,
     /// No reason of the machine describes it.
     Fail(Cause),
 }
@@ -101,6 +103,14 @@ pub(super) async fn examine(
     };
     let rebuilt = handshake.rebuilt_watermark().map(Held::Before);
     if !handshake.is_due() {
+        if let Some((last, theirs)) = handshake.skipped_and_lost().zip(theirs) {
+            let lose = |progress: &mut Progress| {
+                Record::note_had(progress, theirs, local);
+                (progress.last_published, progress.loss) = (Some(last), Some(Loss { left: None }));
+            };
+            shared.source.store(&lose).await?;
+            return Ok(Outcome::Reload);
+        }
         let instance = shared.region.as_ref().map_or(0, |region| region.instance);
         let is_same_region = progress.last_published.is_some()
             || !theirs.is_some_and(|theirs| theirs.knows_other_instance(local, instance));

@@ -160,20 +160,28 @@ async fn opened(shared: &Arc<Shared>, remote: &dyn RemoteProducer, opening: Open
             };
             // Without a watermark, nothing shows which log the remote's copies are from.
             let compared = watermark.filter(|_| remote.keeps_watermark());
-            let held =
-                match failback::examine(shared, &events, (&request, theirs.as_deref(), compared))
-                    .await
-                {
-                    Ok(Outcome::Resync(resync)) => return Event::Resync { id, resync },
-                    Ok(Outcome::Fail(cause)) => {
-                        return Event::Input(Input::Failed(cause.describe().into()));
-                    }
-                    Ok(Outcome::Held(held)) => Ok(held),
-                    Ok(Outcome::Check { is_same_region }) => {
-                        check(&*shared.source, incarnation, watermark, is_same_region).await
-                    }
-                    Err(error) => Err(error),
-                };
+            let held = match failback::examine(
+                shared,
+                &events,
+                (&request, theirs.as_deref(), compared),
+            )
+            .await
+            {
+                Ok(Outcome::Resync(resync)) => return Event::Resync { id, resync },
+                Ok(Outcome::Fail(cause)) => {
+                    return Event::Input(Input::Failed(cause.describe().into()));
+                }
+                Ok(Outcome::Reload) => {
+                    let cause =
+                        "the remote has lost the messages that it had before this topic's restore";
+                    return Event::Input(Input::Failed(cause.into()));
+                }
+                Ok(Outcome::Held(held)) => Ok(held),
+                Ok(Outcome::Check { is_same_region }) => {
+                    check(&*shared.source, incarnation, watermark, is_same_region).await
+                }
+                Err(error) => Err(error),
+            };
             match held {
                 Ok(mut held) => {
                     if !remote.keeps_watermark() {
@@ -186,9 +194,7 @@ async fn opened(shared: &Arc<Shared>, remote: &dyn RemoteProducer, opening: Open
                 Err(SourceError::Closed(_)) => Event::Input(Input::CursorClosed),
                 Err(error) => {
                     let at = watermark.map_or_else(String::new, |it| format!(" {}", it.position));
-                    let message = format!(
-                        "cannot read the source entry at the remote's watermark{at}: {error}"
-                    );
+                    let message = format!("{}{at}: {error}", crate::Reason::WATERMARK_UNREADABLE);
                     failed(OpenError::Unreachable(message.into()))
                 }
             }

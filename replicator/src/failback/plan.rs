@@ -94,6 +94,16 @@ impl Handshake<'_> {
         self.theirs?.restored.last(self.local, self.own_log())
     }
 
+    /// Stands for the last published entry if the remote has lost the messages of this cluster's lost
+    /// log. The cursor has skipped those, and has published nothing since.
+    pub(crate) fn skipped_and_lost(&self) -> Option<Published> {
+        let is_empty =
+            self.watermark.is_none() && self.theirs?.marks.of(self.local).next().is_none();
+        let had_some = Record::had(self.progress).of(self.local).next().is_some();
+        let is_lost = is_empty && had_some && self.progress.last_published.is_none();
+        self.acknowledged.filter(|_| is_lost).map(rebuilt)
+    }
+
     /// The watermark that the remote's restore has rebuilt, until this source has sent it an entry.
     pub(crate) fn rebuilt_watermark(&self) -> Option<Published> {
         let mark = self.restored_mark().filter(|_| self.watermark.is_none())?;

@@ -57,12 +57,6 @@ impl PeerTls {
         client.map_err(|error| PeerError::Config(error.to_string()))
     }
 
-    /// Whether a listener can use these files now. Blocks on the file system.
-    #[doc(hidden)]
-    pub fn check(&self) -> Result<(), PeerError> {
-        self.server().map(drop)
-    }
-
     /// Blocks on the file system.
     pub(super) fn server(&self) -> Result<ServerTls, PeerError> {
         let [ca, cert, key] = self.read()?;

@@ -16,6 +16,8 @@ use crate::control::request::{PROGRESS_INTERVAL, report};
 
 /// A progress report lists every topic, so many topics make reports less frequent.
 const PROGRESS_DELAY_PER_TOPIC: Duration = Duration::from_millis(1);
+/// The process may be killed, so it stores the counts of dropped entries so often.
+const HAND_OVER_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the start waits for operations such as `seek` or `resume` on its topics.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -88,6 +90,7 @@ impl<'a> Group<'a> {
             return Err(refused.clone().into());
         }
         let mut next_report = Instant::now() + PROGRESS_INTERVAL;
+        let mut next_hand_over = next_report;
         let outcome = loop {
             let retries = self.until == Until::Stopped
                 && (self.selection.is_some() || self.started().count() < self.members.len());
@@ -104,6 +107,10 @@ impl<'a> Group<'a> {
             }
             let topics = u32::try_from(self.members.len()).unwrap_or(u32::MAX);
             next_report = Instant::now() + PROGRESS_INTERVAL.max(PROGRESS_DELAY_PER_TOPIC * topics);
+            if next_hand_over <= Instant::now() {
+                self.manager.hand_over_dropped().await;
+                next_hand_over = Instant::now() + HAND_OVER_INTERVAL;
+            }
             if retries {
                 self.restart();
             }

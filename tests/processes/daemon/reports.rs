@@ -152,7 +152,7 @@ fn certificates_and_disks_are_watched() {
     assert!(Some(0.) < free && free < size, "{free:?} of {size:?}");
 
     fs::write(site.beside("cert"), authority.issue(&["east"]).0).unwrap();
-    warned(&east, "the listener keeps its old certificate");
+    warned(&east, "belongs to another certificate");
     install(authority.issue(&["east"]));
     until("the new pair", || {
         (!overview(&east)["warnings"].to_string().contains("certificate")).then_some(())
