@@ -77,6 +77,7 @@ impl Context {
         let (replication, slot) = self.survey.attend((&topic, remote.name()), occupy)?;
         Supervisor {
             restores: Mutex::default(),
+            first_end: std::sync::OnceLock::new(),
             hold: source.region().map(|it| it.holds().hold(&topic, Some(remote.name.clone()))),
             quota: self.quota(remote.name()),
             remote: remote.clone(),

@@ -10,7 +10,7 @@ mod pulsar;
 
 use std::convert::Infallible;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use georepl_cursor::{ManagedCursor, ManagedLedger, Offset, Progress, StartAt};
@@ -62,6 +62,8 @@ pub(super) struct Supervisor {
     pub(super) hold: Option<Hold>,
     /// Subscribed before each replicator starts. See [`EmbeddedTopic::watch_restores`].
     pub(super) restores: Mutex<Option<watch::Receiver<(u64, bool, u64)>>>,
+    /// Where a region's topic ended at the first attempt.
+    pub(super) first_end: OnceLock<Offset>,
 }
 
 /// What follows an attempt to replicate.
@@ -360,6 +362,12 @@ impl Supervisor {
         }
         let _turn = replication.turn().await;
         let paused = pause::paused_for(&topic.properties().await, remote.name()).is_some();
+        self.first_end.get_or_init(|| topic.end());
+        #[cfg(feature = "pulsar")]
+        if options.restore && remote.diagnostics.is_some() {
+            Box::pin(super::subscriptions::Restore::check_shape(region, replication.topic()))
+                .await?;
+        }
         if options.until_drained
             && !paused
             && let Some(diagnostics) = &remote.diagnostics
@@ -430,7 +438,7 @@ impl Supervisor {
     /// Pulsar has no watermark that would show that it has lost an earlier restore.
     async fn is_remote_emptied(&self) -> bool {
         let Some(diagnostics) = &self.remote.diagnostics else { return false };
-        diagnostics.is_empty(self.replication.topic()).await
+        diagnostics.has_nothing_from(self.source.name(), self.replication.topic()).await
     }
 
     /// A region's `topic` comes with the region's instance ID.

@@ -5,7 +5,7 @@
 //! | `paused` | when it was paused, in milliseconds since 1970 |
 //! | `stalled` | milliseconds since 1970, the reason's name, and the reason, with spaces between |
 //! | `skipped` | the entries that operators have skipped, until a replication has reported them |
-//! | `filtered` | empty; a replication to a region has filtered entries, which a later backup lacks |
+//! | `filtered` | empty; the replication has filtered entries, which a later backup or `--forward` lacks |
 //! | `unsent` | two places around the entries that a late start or an operator has skipped, as JSON |
 //! | `first` | the topic's creation time and its first ledger when subscriptions were first read, as JSON |
 //! | `subscriptions` | each subscription's [`Synced`], as JSON |

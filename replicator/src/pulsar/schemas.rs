@@ -159,9 +159,23 @@ async fn missing(
     Ok(missing)
 }
 
-/// A broker ignores the formatting of a definition in JSON.
+/// A broker ignores the formatting of a definition in JSON, and Avro's `doc` and `aliases`.
 pub(super) fn is_same(a: &Schema, b: &Schema) -> bool {
-    let json = |schema: &Schema| serde_json::from_slice::<Value>(&schema.data).ok();
+    fn strip(value: &mut Value) {
+        match value {
+            Value::Array(items) => items.iter_mut().for_each(strip),
+            Value::Object(fields) => {
+                fields.retain(|name, _| name != "doc" && name != "aliases");
+                fields.iter_mut().filter(|it| it.0 != "default").for_each(|it| strip(it.1));
+            }
+            _ => {}
+        }
+    }
+    let json = |schema: &Schema| {
+        let mut value = serde_json::from_slice(&schema.data).ok()?;
+        strip(&mut value);
+        Some(value)
+    };
     a.kind == b.kind && (a.data == b.data || json(a).is_some_and(|a| Some(a) == json(b)))
 }
 

@@ -26,6 +26,9 @@ pub struct SubscriptionPositions {
     /// The ledger, and the entries in it, up to which the topic is backed up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) replicated: Option<(u64, u64)>,
+    /// The partition count of the source's topic, if this is a partition.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) partitions: Option<u32>,
     /// The last positions in the deleted topics of this name, newest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) earlier: Vec<Self>,
@@ -104,13 +107,14 @@ impl SubscriptionPositions {
         topic: TopicStart,
         subscriptions: BTreeMap<String, Synced>,
     ) -> Self {
-        let (replicated, earlier, unselected) = Default::default();
+        let (replicated, partitions, earlier, unselected) = Default::default();
         Self {
             format: FORMAT,
             cluster: cluster.into(),
             topic,
             subscriptions,
             replicated,
+            partitions,
             earlier,
             unselected,
         }

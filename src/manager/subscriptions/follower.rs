@@ -8,7 +8,7 @@ use std::time::Duration;
 use georepl_replicator::pulsar::failover::{
     Failover, Positions, SubscriptionSync, Subscriptions, Synced,
 };
-use georepl_replicator::pulsar::{PulsarCursor, PulsarError, PulsarSource};
+use georepl_replicator::pulsar::{PulsarCursor, PulsarError, PulsarSource, partition_of};
 use tokio::time::sleep;
 use wildmatch::WildMatch;
 
@@ -28,6 +28,8 @@ pub(crate) struct Follower {
     patterns: Vec<WildMatch>,
     sink: Sink,
     topic: String,
+    /// The partition count of the source's topic, for a backup.
+    partitions: Option<u32>,
     /// What the latest complete sync passed on.
     passed_on: Option<Positions>,
 }
@@ -60,6 +62,7 @@ impl Follower {
             patterns: patterns.iter().map(|glob| WildMatch::new(glob)).collect(),
             sink,
             topic: topic.into(),
+            partitions: None,
             passed_on: None,
         }
     }
@@ -71,6 +74,9 @@ impl Follower {
     ) -> Result<(), Error> {
         let positions = self.subscriptions.positions().await;
         let positions = self.select(positions, cursor).await?;
+        if let (Sink::Store(..), Some((root, _))) = (&self.sink, partition_of(&self.topic)) {
+            self.partitions = self.source.partitions(root).await?;
+        }
         let names = Vec::from_iter(positions.mark_deletes.keys().map(String::as_str));
         match &self.sink {
             Sink::Pulsar(sync) if !names.is_empty() => {
@@ -136,9 +142,9 @@ impl Follower {
         let mut positions = positions.map_err(Error::from).map_err(|error| {
             Error::new(error.kind(), format!("cannot read the source's subscriptions: {error}"))
         })?;
-        positions.restrict(|name| self.patterns.iter().any(|it| it.matches(name)), cursor.place());
         let notes = cursor.notes().await;
         positions.keep_history(&synced(&notes));
+        positions.restrict(|name| self.patterns.iter().any(|it| it.matches(name)), cursor.place());
         let first = notes.get(FIRST).and_then(|note| serde_json::from_str(note).ok());
         positions.start = positions.start.since(first.unwrap_or(positions.start));
         cursor.set_note(FIRST, Some(serde_json::json!(positions.start).to_string())).await?;
@@ -166,6 +172,7 @@ impl Follower {
                 let mut stored =
                     SubscriptionPositions::new(self.source.name(), positions.start, new.clone());
                 stored.replicated = Some(cursor.place()).map(|it| (it.ledger.get(), it.entries));
+                stored.partitions = self.partitions;
                 stored.unselected.clone_from(&positions.unselected);
                 match store.store_subscriptions(topic, stored).await {
                     Ok(()) => {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use georepl_cursor::{ManagedCursor, ManagedLedger, Place, Position};
+use georepl_cursor::{ManagedCursor, ManagedLedger, Offset, Place, Position};
 use georepl_replicator::filter::Scope;
 use georepl_replicator::message::Frame;
 use georepl_replicator::pulsar::failover::machine::Acked;
@@ -72,10 +72,42 @@ impl Restore {
         Ok(stored.iter().any(|it| !it.subscriptions.is_empty()).then_some(Self { sync, stored }))
     }
 
-    /// Fails if the restore has skipped messages of the backup.
+    /// Fails if the source has replaced the topic by one with fewer partitions, or with or without any.
+    pub(crate) async fn check_shape(region: &Region, topic: &str) -> Result<(), Error> {
+        let root = partition_of(topic).map_or(topic, |(root, _)| root);
+        let load = async |topic: String| {
+            Ok::<_, Error>(SubscriptionPositions::load(region, &topic).await?.pop())
+        };
+        let exists = async |topic: &str| Ok::<_, Error>(region.inspect(topic).await?.is_some());
+        let first_name = format!("{root}-partition-0");
+        let Some(first) = load(first_name.clone()).await? else { return Ok(()) };
+        let beyond = format!("{root}-partition-{}", first.partitions.unwrap_or(u32::MAX));
+        let is_deleted = |it: SubscriptionPositions| {
+            first.topic.is_later_than(&it.topic) && it.partitions > first.partitions
+        };
+        let left = if load(root.to_owned()).await?.is_some()
+            && exists(root).await?
+            && exists(&first_name).await?
+        {
+            format!("{root} both with and without partitions")
+        } else if load(beyond.clone()).await?.is_some_and(is_deleted) && exists(&beyond).await? {
+            format!("the partitions from {beyond} on")
+        } else {
+            return Ok(());
+        };
+        Err(Error::advised(
+            Advice::GiveUp,
+            format!(
+                "the source has replaced the topic, and the backup still has {left}; in a copy of the \
+             backup, remove the old ones with georepl topic delete, and restore that"
+            ),
+        ))
+    }
+
+    /// Fails if the restore has skipped messages that the backup had when the command started, up to `known`.
     pub(crate) async fn check_whole(
         (region, topic): (&Region, &str),
-        cursor: &ManagedCursor,
+        (cursor, known): (&ManagedCursor, Offset),
         remote: &str,
     ) -> Result<(), Error> {
         let (backup, scope) = (cursor.ledger(), Scope::of(&cursor.progress(), false));
@@ -98,7 +130,7 @@ impl Restore {
                         scope.relay(&facts, entry.position, region.name(), remote).is_some();
                     restricted += u64::from(is_of_pulsar && !is_sent);
                 } else {
-                    newer += u64::from(facts.replicated_from().is_some());
+                    newer += u64::from(facts.replicated_from().is_some() && entry.offset < known);
                 }
             }
         }
@@ -121,8 +153,9 @@ impl Restore {
     }
 
     /// Moves the subscriptions once the remote has the backup's messages.
-    pub(crate) async fn advance(mut self, backup: &ManagedLedger) -> Result<(), Error> {
-        let (consumed, mut synced) = (self.translate(backup).await?, BTreeMap::new());
+    pub(crate) async fn advance(mut self, cursor: &ManagedCursor) -> Result<(), Error> {
+        let (backup, end) = (cursor.ledger(), Scope::of(&cursor.progress(), false).restore_before);
+        let (consumed, mut synced) = (self.translate(backup, end).await?, BTreeMap::new());
         let acked = |it: &Consumed| Acked::new(it.mark_delete, it.ranges.clone());
         let acked = consumed.iter().map(|(name, it)| (name.clone(), acked(it))).collect();
         self.sync.examine_everything();
@@ -182,7 +215,11 @@ impl Restore {
 
     /// What each subscription has consumed of the backup's entries. That is not only a prefix if
     /// they are from several clusters, or from a topic that was deleted with a backlog.
-    async fn translate(&self, backup: &ManagedLedger) -> Result<BTreeMap<String, Consumed>, Error> {
+    async fn translate(
+        &self,
+        backup: &ManagedLedger,
+        restored: Option<Position>,
+    ) -> Result<BTreeMap<String, Consumed>, Error> {
         let mark_delete = Place { ledger: LedgerId(0), entries: 0 };
         let none = Consumed { mark_delete, ranges: Vec::new(), backlog: 0 };
         let mut all: BTreeMap<_, _> =
@@ -190,6 +227,10 @@ impl Restore {
         let (mut at, end) = (backup.start(), backup.end());
         while at < end {
             for entry in backup.read(at, end, READ_BYTES).await.map_err(Error::other)? {
+                // The backup may still be following its source.
+                if restored.is_some_and(|end| entry.position >= end) {
+                    return Ok(all);
+                }
                 let origin = self.origin(entry.payload);
                 for (name, consumed) in &mut all {
                     let is_consumed = origin.is_some_and(|(stored, position)| {

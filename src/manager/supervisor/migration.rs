@@ -60,10 +60,12 @@ impl Supervisor {
             });
         let is_region = matches!(remote.destination, Some(Destination::Store(_)));
         // A backup has subscriptions. Any other copy in a region may become one.
-        if is_region {
-            let omissions = if follower.is_some() { Omissions::Reported } else { Omissions::Noted };
-            cursor.record_omissions(omissions).await?;
-        }
+        let omissions = match (is_region, &follower) {
+            (true, Some(_)) => Omissions::Reported,
+            (false, _) if self.options.forward => Omissions::Earlier,
+            _ => Omissions::Noted,
+        };
+        cursor.record_omissions(omissions).await?;
         let mut migration = Migration { follower, schema: None };
         let prepared = match (&mut migration.follower, &remote.diagnostics) {
             // A region numbers schemas as they arrive. Pulsar gets each before its first message.
@@ -159,11 +161,16 @@ impl Supervisor {
         self.copy_schemas(&mut None).await?;
         // The subscriptions move even if the restore has left entries out.
         let moved = match self.subscription_restore().await? {
-            Some(restore) => restore.advance(cursor.ledger()).await,
+            Some(restore) => restore.advance(cursor).await,
             None => Ok(()),
         };
-        Restore::check_whole((region, self.replication.topic()), cursor, self.remote.name())
-            .await
-            .and(moved)
+        let known = self.first_end.get().copied().unwrap_or_else(|| cursor.ledger().end());
+        Restore::check_whole(
+            (region, self.replication.topic()),
+            (cursor, known),
+            self.remote.name(),
+        )
+        .await
+        .and(moved)
     }
 }

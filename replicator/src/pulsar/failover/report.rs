@@ -66,7 +66,9 @@ impl Synced {
         let unacked_between =
             |from, to| ledgers.count(from, to).saturating_sub(acked_between(from, to));
         let passed = self.ahead.max(self.through).unwrap_or(ORIGIN);
-        let would_skip = unacked_between(ORIGIN, passed);
+        // The compacted history is in no ledger, and counts as one entry.
+        let history = self.through == Some(ORIGIN) && self.ahead.is_some();
+        let would_skip = unacked_between(ORIGIN, passed).max(history.into());
         let missing = self.missing.min(unacked_between(passed, replicated));
         Failover {
             subscription: name.into(),

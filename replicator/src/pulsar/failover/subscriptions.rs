@@ -59,7 +59,8 @@ impl Positions {
     #[doc(hidden)]
     pub fn keep_history(&mut self, synced: &BTreeMap<String, Synced>) {
         for (name, place) in self.mark_deletes.iter_mut().filter(|_| self.is_compacted) {
-            let has_consumed = synced.get(name).and_then(|it| it.through) > Some(ORIGIN);
+            let through = synced.get(name).and_then(|it| it.through);
+            let has_consumed = through.is_some_and(|it| ORIGIN < it && it <= *place);
             if place.entries == 0 && *place <= self.ledgers.start() && !has_consumed {
                 *place = ORIGIN;
             }

@@ -193,7 +193,14 @@ impl PulsarRemote {
             let own = admin.policy(topic, "maxSubscriptionsPerTopic").await?;
             let policies = admin.get(&namespace).await?;
             let limit = own.as_u64().or_else(|| policies["max_subscriptions_per_topic"].as_u64());
-            let expiry = policies["subscription_expiration_time_minutes"].as_u64();
+            // Only a superuser may read the brokers' default.
+            let expiry = match policies["subscription_expiration_time_minutes"].as_u64() {
+                None => admin.get("brokers/configuration/runtime").await.ok().and_then(|it| {
+                    let minutes = &it["subscriptionExpirationTimeMinutes"];
+                    minutes.as_u64().or_else(|| minutes.as_str()?.parse().ok())
+                }),
+                own => own,
+            };
             Ok::<_, PulsarError>(match limit {
                 Some(limit @ 1..) if limit <= count as u64 => warning(format!(
                     "--subscriptions would fail, because maxSubscriptionsPerTopic is {limit} at the \

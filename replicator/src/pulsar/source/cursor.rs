@@ -18,8 +18,8 @@ use tokio::time::sleep_until;
 use super::PulsarSource;
 use super::error::CursorError;
 use super::ledgers::ORIGIN;
-use super::machine::Gap;
-use super::session::{Move, Omissions, Session, Shared};
+use super::machine::{Gap, GapKind};
+use super::session::{Move, Omissions, Session, Shared, report_omitted};
 use crate::message::{Frame, unix_time_ms};
 use crate::pulsar::connection::Heard;
 use crate::source::{Fetched, LogSource, ProgressUpdate, SourceError};
@@ -110,10 +110,11 @@ impl PulsarCursor {
     pub async fn record_omissions(&self, omissions: Omissions) -> Result<(), CursorError> {
         let set = |session: &mut Session| {
             session.omissions = omissions;
-            if omissions == Omissions::Reported
+            if matches!(omissions, Omissions::Reported | Omissions::Earlier)
                 && session.record.notes.remove(Omissions::NOTE).is_some()
             {
-                session.shared.queue.lock().omitted = Some(ORIGIN..session.record.place);
+                let gap = Gap { kind: GapKind::Omitted, from: ORIGIN, to: session.record.place };
+                report_omitted(&mut session.record, &self.topic, gap);
             }
         };
         self.change(set, |session| session.store().boxed()).await

@@ -66,7 +66,7 @@ pub enum GapKind {
     AnchorLost,
     /// The source lists the entries, but cannot read them and has skipped them.
     Unreadable,
-    /// A backup has skipped entries that were not meant for it. Replication continues.
+    /// A backup, or a replication that forwards now, has skipped entries. Replication continues.
     Omitted,
 }
 
@@ -118,9 +118,9 @@ impl fmt::Display for Gap {
             ),
             GapKind::Omitted => write!(
                 f,
-                "gap: the backup lacks entries after {from} and before {ledger}:{entry} that came from \
+                "gap: the copy lacks entries after {from} and before {ledger}:{entry} that came from \
                  other clusters, that were older than its TTL, or whose replicate_to does not name it; a \
-                 new backup with --forward includes the first kind"
+                 new copy with --forward includes the first kind"
             ),
             GapKind::Unreadable => write!(
                 f,

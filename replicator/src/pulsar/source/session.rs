@@ -103,6 +103,8 @@ pub enum Omissions {
     Noted,
     /// A [`GapKind::Omitted`], also for those that were only noted.
     Reported,
+    /// Such a gap only for those that were noted, because it would forward them now.
+    Earlier,
 }
 
 impl Omissions {
@@ -308,11 +310,7 @@ impl Session {
             }
             (Some(range), Omissions::Reported) => {
                 let gap = Gap { kind: GapKind::Omitted, from: range.start, to: range.end };
-                if record.gap.is_none() {
-                    tracing::warn!(topic = &*self.anchor.topic, "{gap}");
-                    super::gaps_found(true).increment(1);
-                }
-                record.add_gap(gap);
+                report_omitted(record, &self.anchor.topic, gap);
             }
             _ => {}
         }
@@ -643,6 +641,14 @@ impl Session {
             is_modified
         });
     }
+}
+
+pub(super) fn report_omitted(record: &mut Record, topic: &str, gap: Gap) {
+    if record.gap.is_none() {
+        tracing::warn!(topic, "{gap}");
+        super::gaps_found(true).increment(1);
+    }
+    record.add_gap(gap);
 }
 
 fn filtered(what: &str) -> CursorError {

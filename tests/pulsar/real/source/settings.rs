@@ -93,7 +93,7 @@ fn backup_of_a_restored_cluster_is_whole_and_one_that_omits_a_message_fails() {
     route.produce(&topic, 3..4);
     SHARED.java(format!("produce west {topic} --from 4 --replicate-to none"));
     for _ in 0..2 {
-        assert!(route.back_up(&route.west, "old/backup", 1).contains("the backup lacks entries"));
+        assert!(route.back_up(&route.west, "old/backup", 1).contains("the copy lacks entries"));
     }
     assert!(route.shell.run(&restore, 1).concat().contains("1 entries are newer than the restore"));
 }
@@ -221,13 +221,15 @@ fn backup_that_loses_a_backlog_to_its_ttl_or_its_retention_fails() {
 fn subscription_before_the_first_ledger_keeps_the_compacted_history() {
     let route = Route::new(&SHARED);
     let topic = route.topic("t");
-    SHARED.java(format!("produce west {topic} --count 2 --key k%"));
+    SHARED.java(format!("produce west {topic} --count 4 --key k%"));
     route.admin(format!("compact {topic}"));
     route.trim(&topic);
     route.admin(format!("subscribe {topic} app"));
-    route.produce(&topic, 2..3);
-    route.replicate(&format!("{topic} --subscriptions"), 0);
-    assert_eq!(SHARED.java(format!("backlog east {topic} app")), json!([0, 1, 2]));
+    // A sync runs while the history is being copied.
+    route.replicate(&format!("{topic} --subscriptions --rate 1"), 0);
+    assert_eq!(SHARED.java(format!("backlog east {topic} app")), json!([1, 2, 3]));
+    SHARED.java(format!("consume east {topic} app --count 2"));
+    assert!(route.refusal(&format!("{topic} --subscriptions")).contains("has acknowledged"));
 }
 
 #[test]
@@ -250,6 +252,34 @@ fn admin_api_of_another_cluster_is_refused_and_verify_needs_a_local_backlog() {
 }
 
 #[test]
+fn forwarding_that_is_added_late_reports_what_was_skipped() {
+    let route = Route::new(&SHARED);
+    let topic = route.topic("t");
+    SHARED.java(format!("produce west {topic} --replicate-to none"));
+    route.replicate(&topic, 0);
+    assert!(route.refusal(&format!("{topic} --forward")).contains("the copy lacks"));
+}
+
+#[test]
+fn restore_refuses_a_backup_with_the_partitions_of_a_deleted_topic() {
+    let route = Route::new(&SHARED);
+    let Route { west, east, shell, namespace, .. } = &route;
+    let (root, admin) =
+        (format!("persistent://{namespace}/t"), SHARED.servers.variable("WEST_ADMIN"));
+    route.admin(format!("partitioned {root} 2"));
+    route.back_up(west, "backup", 0);
+    let partitions = format!("{admin}/admin/v2/persistent/{namespace}/t/partitions?force=true");
+    rest("DELETE", &partitions, &Value::Null).unwrap();
+    route.admin(format!("partitioned {root} 1"));
+    route.back_up(west, "backup", 0);
+    let restore = format!("replicate --from backup --to {east} --all --restore");
+    assert!(shell.run(&restore, 1).concat().contains("t-partition-1 on"));
+    shell.run(&format!("topic delete --region backup {root}-partition-1 --yes"), 0);
+    shell.run(&restore, 0);
+    assert_eq!(SHARED.java(format!("admin east partitions-of {root}")), 1);
+}
+
+#[test]
 fn backup_stores_an_omission_before_the_position_after_it() {
     let route = Route::new(&SHARED);
     let topic = route.topic("t");
@@ -261,7 +291,7 @@ fn backup_stores_an_omission_before_the_position_after_it() {
     });
     drop(following);
     until("the gap", || {
-        route.shell.run(&line, 1).concat().contains("the backup lacks").then_some(())
+        route.shell.run(&line, 1).concat().contains("the copy lacks").then_some(())
     });
 }
 
