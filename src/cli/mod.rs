@@ -34,7 +34,9 @@ pub(crate) async fn run() -> ExitCode {
             _ => "off",
         };
         let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(default));
-        tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).init();
+        let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
+        // Reporting a failed write would panic if standard error is closed.
+        log.log_internal_errors(false).init();
     }
     report_panics_once();
     let (message, code) = match command {

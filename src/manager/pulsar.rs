@@ -181,6 +181,11 @@ impl Diagnostics for PulsarTarget {
         self.client.read_back_problem(&self.names.apply(topic))
     }
 
+    async fn is_empty(&self, topic: &str) -> bool {
+        let first = async { self.client.reader(&self.names.apply(topic)).await?.read().await };
+        first.await.is_ok_and(|entries| entries.is_empty())
+    }
+
     async fn has_nothing_from(&self, sender: &str, topic: &str) -> bool {
         let Ok(scan) = self.client.scan(&self.names.apply(topic)).await else { return false };
         let copies = verify::copies(scan, sender.into());

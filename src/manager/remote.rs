@@ -60,6 +60,9 @@ pub(super) trait Diagnostics: Send + Sync {
     /// Why the remote could not be searched for duplicates.
     fn read_back_problem(&self, topic: &str) -> Option<String>;
 
+    /// Whether the remote's topic is known to have no messages.
+    async fn is_empty(&self, topic: &str) -> bool;
+
     /// Whether the remote's topic is known to have no message that `sender` has sent.
     async fn has_nothing_from(&self, sender: &str, topic: &str) -> bool;
 

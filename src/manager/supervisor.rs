@@ -404,7 +404,7 @@ impl Supervisor {
             if embedded.log_id() == 0 {
                 restore::resume_after(&cursor, remote.name()).await?;
             }
-        } else if restore::must_begin(&cursor) || self.is_remote_emptied().await {
+        } else if restore::must_begin(&cursor) || self.is_remote_emptied().await? {
             match remote_is_empty || !producer.keeps_watermark() {
                 true => {
                     let plan = embedded.plan_restore(region.name(), remote.name()).await;
@@ -436,9 +436,22 @@ impl Supervisor {
     }
 
     /// Pulsar has no watermark that would show that it has lost an earlier restore.
-    async fn is_remote_emptied(&self) -> bool {
-        let Some(diagnostics) = &self.remote.diagnostics else { return false };
-        diagnostics.has_nothing_from(self.source.name(), self.replication.topic()).await
+    async fn is_remote_emptied(&self) -> Result<bool, Error> {
+        let Some(diagnostics) = &self.remote.diagnostics else { return Ok(false) };
+        let (topic, remote) = (self.replication.topic(), self.remote.name());
+        if diagnostics.is_empty(topic).await {
+            return Ok(true);
+        }
+        if !diagnostics.has_nothing_from(self.source.name(), topic).await {
+            return Ok(false);
+        }
+        Err(Error::advised(
+            Advice::GiveUp,
+            format!(
+                "{remote} has other messages, and none of the earlier restore, which its consumers may \
+             have consumed; to send it again, run georepl remote remove {remote} {topic} first"
+            ),
+        ))
     }
 
     /// A region's `topic` comes with the region's instance ID.

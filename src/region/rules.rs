@@ -7,7 +7,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use super::handle::Region;
 use super::holds::{Holds, normalized};
 use super::stored_rules::StoredRules;
-use crate::source::now_ms;
+
+fn now_ms() -> u64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(now.as_millis()).unwrap_or(u64::MAX)
+}
 
 impl Region {
     pub(crate) const fn holds(&self) -> &Holds {

@@ -211,7 +211,8 @@ fn replication_that_is_killed_while_it_tries_in_vain_has_left_a_note_of_it() {
     site.publish(&["two"]);
     let tries_long = || {
         let why = why();
-        why["reason"] == "connecting" && why["since_seconds"].as_f64().is_some_and(|s| s > 6.0)
+        why["reason"] == "remote-not-writable"
+            && why["since_seconds"].as_f64().is_some_and(|s| s > 6.0)
     };
     let begun = std::time::Instant::now();
     while !tries_long() {

@@ -280,6 +280,20 @@ fn restore_refuses_a_backup_with_the_partitions_of_a_deleted_topic() {
 }
 
 #[test]
+fn second_restore_into_a_topic_with_only_other_messages_is_refused() {
+    let route = Route::new(&SHARED);
+    let topic = route.topic("t");
+    route.produce(&topic, 0..3);
+    route.back_up(&route.west, "backup", 0);
+    let restore = format!("replicate --from backup --to {} --all --restore", route.east);
+    route.shell.run(&restore, 0);
+    SHARED.java(format!("admin east delete {topic}"));
+    SHARED.java(format!("produce east {topic} --from 9"));
+    assert!(route.shell.run(&restore, 1).concat().contains("none of the earlier restore"));
+    assert_eq!(SHARED.numbers("east", &topic), [9]);
+}
+
+#[test]
 fn backup_stores_an_omission_before_the_position_after_it() {
     let route = Route::new(&SHARED);
     let topic = route.topic("t");
