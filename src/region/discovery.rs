@@ -13,8 +13,6 @@ use super::tenure::Tenure;
 
 const RELEASE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-pub(super) type OwnerFilter = Box<dyn Fn(&TopicHeld) -> bool + Send + Sync>;
-
 impl Region {
     /// Whether other processes can have the region open at the same time.
     pub(crate) const fn is_shared(&self) -> bool {

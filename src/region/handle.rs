@@ -85,8 +85,10 @@ pub struct Region {
     pub(super) instance: tokio::sync::OnceCell<u64>,
     pub(super) tasks: parking_lot::Mutex<JoinSet<()>>,
     pub(super) tenure: Tenure,
-    pub(super) replicating_owners: std::sync::OnceLock<super::discovery::OwnerFilter>,
+    pub(super) replicating_owners: std::sync::OnceLock<OwnerFilter>,
 }
+
+type OwnerFilter = Box<dyn Fn(&super::owners::TopicHeld) -> bool + Send + Sync>;
 
 /// The storage that a region runs on.
 pub(super) struct Ground {

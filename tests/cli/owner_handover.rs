@@ -224,7 +224,7 @@ fn replication_that_is_killed_while_it_tries_in_vain_has_left_a_note_of_it() {
     assert_eq!(told.status.code(), Some(1), "{told:?}");
     let told = words(&told).0;
     assert!(
-        told.contains("the last one stopped") && told.contains("cannot connect after"),
+        told.contains("the last one stopped") && told.contains("there is no region in"),
         "{told}"
     );
     std::fs::rename(format!("{}.away", site.east), &site.east).expect("it is a directory");
