@@ -38,11 +38,11 @@ pub use error::{
 };
 pub(crate) use events::TopicEvent;
 pub use handle::{Memory, Region};
-pub(crate) use holds::OTHER_RULES;
-pub(crate) use holds::{CURSOR_PREFIX, Hold, Round};
+pub(crate) use holds::{CURSOR_PREFIX, Hold, OTHER_RULES, Round};
 pub use owners::TopicHeld;
 pub use quorums::SetQuorumsError;
 pub use relocation::{MoveBookieError, MovedBookie};
+pub(crate) use rules::now_ms;
 pub(crate) use stored_rules::{StoredRule, StoredRules};
 
 #[cfg(test)]

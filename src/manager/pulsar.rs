@@ -17,7 +17,7 @@ use georepl_replicator::{
 };
 
 use super::names::NameMap;
-use super::remote::{Diagnostics, Remote};
+use super::remote::{Diagnostics, Holding, Remote};
 use super::subscriptions::Destination;
 use crate::error::{Error, ErrorKind};
 use crate::region::Region;
@@ -181,15 +181,21 @@ impl Diagnostics for PulsarTarget {
         self.client.read_back_problem(&self.names.apply(topic))
     }
 
-    async fn is_empty(&self, topic: &str) -> bool {
-        let first = async { self.client.reader(&self.names.apply(topic)).await?.read().await };
-        first.await.is_ok_and(|entries| entries.is_empty())
-    }
-
-    async fn has_nothing_from(&self, sender: &str, topic: &str) -> bool {
-        let Ok(scan) = self.client.scan(&self.names.apply(topic)).await else { return false };
-        let copies = verify::copies(scan, sender.into());
-        copies.try_all(|batch| ready(batch.is_empty())).await.unwrap_or(false)
+    async fn holding(&self, sender: &str, topic: &str) -> Result<Option<Holding>, Error> {
+        let scan = match self.client.scan(&self.names.apply(topic)).await {
+            Ok(scan) => scan,
+            Err(error @ PulsarError::Link { .. }) => return Err(error.into()),
+            Err(_) => return Ok(None),
+        };
+        // Each batch of entries yields a batch of the copies among them.
+        let (mut batches, mut found) = (verify::copies(scan, sender.into()), Holding::Nothing);
+        while let Some(copies) = batches.try_next().await? {
+            if !copies.is_empty() {
+                return Ok(Some(Holding::Copies));
+            }
+            found = Holding::OtherMessages;
+        }
+        Ok(Some(found))
     }
 
     async fn has_copies(&self, Source { cluster, topic }: Source) -> Result<bool, Error> {

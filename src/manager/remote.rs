@@ -51,6 +51,13 @@ impl Quota {
     }
 }
 
+#[cfg_attr(not(feature = "pulsar"), expect(dead_code, reason = "only Pulsar reports it"))]
+pub(super) enum Holding {
+    Nothing,
+    OtherMessages,
+    Copies,
+}
+
 /// What a remote can report about a topic outside a session. Topics have the source's names.
 #[async_trait]
 pub(super) trait Diagnostics: Send + Sync {
@@ -60,11 +67,8 @@ pub(super) trait Diagnostics: Send + Sync {
     /// Why the remote could not be searched for duplicates.
     fn read_back_problem(&self, topic: &str) -> Option<String>;
 
-    /// Whether the remote's topic is known to have no messages.
-    async fn is_empty(&self, topic: &str) -> bool;
-
-    /// Whether the remote's topic is known to have no message that `sender` has sent.
-    async fn has_nothing_from(&self, sender: &str, topic: &str) -> bool;
+    /// What the remote's topic holds of the cluster `sender`. `None` if it refuses a reader.
+    async fn holding(&self, sender: &str, topic: &str) -> Result<Option<Holding>, Error>;
 
     /// Whether the remote has entries of this topic from this cluster.
     #[cfg(feature = "pulsar")]

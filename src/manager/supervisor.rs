@@ -26,7 +26,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::assess::{self, describe, describe_pause};
 use super::options::Options;
-use super::remote::{Quota, Remote};
+use super::remote::{Holding, Quota, Remote};
 use super::replication::{Finish, Phase, Replication, STOP_TIMEOUT};
 use super::restore::Probe;
 use super::slots::Slot;
@@ -439,19 +439,17 @@ impl Supervisor {
     async fn is_remote_emptied(&self) -> Result<bool, Error> {
         let Some(diagnostics) = &self.remote.diagnostics else { return Ok(false) };
         let (topic, remote) = (self.replication.topic(), self.remote.name());
-        if diagnostics.is_empty(topic).await {
-            return Ok(true);
+        match diagnostics.holding(self.source.name(), topic).await? {
+            Some(Holding::Nothing) => Ok(true),
+            Some(Holding::Copies) | None => Ok(false),
+            Some(Holding::OtherMessages) => {
+                let cause = format!(
+                    "{remote} has other messages, and none of the earlier restore, which its consumers may \
+                     have consumed; to send it again, run georepl remote remove {remote} {topic} first"
+                );
+                Err(Error::advised(Advice::GiveUp, cause))
+            }
         }
-        if !diagnostics.has_nothing_from(self.source.name(), topic).await {
-            return Ok(false);
-        }
-        Err(Error::advised(
-            Advice::GiveUp,
-            format!(
-                "{remote} has other messages, and none of the earlier restore, which its consumers may \
-             have consumed; to send it again, run georepl remote remove {remote} {topic} first"
-            ),
-        ))
     }
 
     /// A region's `topic` comes with the region's instance ID.

@@ -8,7 +8,7 @@ use super::handle::Region;
 use super::holds::{Holds, normalized};
 use super::stored_rules::StoredRules;
 
-fn now_ms() -> u64 {
+pub(crate) fn now_ms() -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(now.as_millis()).unwrap_or(u64::MAX)
 }

@@ -222,6 +222,8 @@ mod tests {
                 assert_eq!(stored.since("shop/new", "east"), Some(expected));
             }
         }
+        let from_time = r#"{"format":1,"policy":false,"rules":[{"match":"*","except":[],"to":"east","after":7}]}"#;
+        assert_eq!(StoredRules::decode(from_time.as_bytes()).since("any", "east"), Some(7));
         let mut from_earliest = StoredRules::decode(FORMAT_1.as_bytes());
         from_earliest.replace(latest("*", 9), 9);
         assert_eq!(from_earliest.since("shop/new", "east"), Some(0));

@@ -1,13 +1,14 @@
 //! What a source has stored about a topic and its replications.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use georepl_cursor::{Kept, ManagedLedger, Position, Progress};
 use georepl_replicator::Reason;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, ErrorKind};
+pub(crate) use crate::region::now_ms;
 
 /// A stop's text quotes the remote, and a topic's metadata must stay small.
 const WHY_BYTES_MAX: usize = 1_000;
@@ -109,10 +110,6 @@ pub(crate) fn remote_loss(progress: &Progress) -> Option<String> {
 pub(crate) fn never_replicated(topic: &str, remote: &str) -> Error {
     let message = format!("{topic} was never replicated to {remote}; see georepl status");
     Error::new(ErrorKind::NotFound, message)
-}
-
-pub(crate) fn now_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
 }
 
 /// The time since a stored timestamp. Zero if it is invalid, or the clock was set back.

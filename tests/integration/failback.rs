@@ -148,7 +148,7 @@ async fn an_interrupted_restore_is_completed_once_by_any_replication_after_both_
     assert_eq!(contents(&west).await, expected);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn restored_region_notices_that_its_restorer_was_wiped() {
     let (lost, east, west) = (region("west"), region("east"), region("west"));
     publish(&lost, "old").await;
@@ -163,7 +163,7 @@ async fn restored_region_notices_that_its_restorer_was_wiped() {
     assert_eq!(copy(&west, &wiped, Options::new().restore()).await, 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_restore_into_a_region_that_has_its_data_is_refused() {
     let (west, east) = (region("west"), region("east"));
     publish(&west, "w1").await;

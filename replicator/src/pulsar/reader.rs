@@ -31,6 +31,7 @@ pub struct Reader {
     ahead: i64,
     /// The broker holds delayed messages back from its subscription type.
     is_shared: bool,
+    /// It has received a delayed message after later ones.
     is_disordered: bool,
 }
 
@@ -70,10 +71,9 @@ impl Reader {
         if !self.is_shared || self.first.is_none() {
             return Ok(());
         }
-        for delay in CONFIRMATION.delays().take(CONFIRMATION_POLLS) {
-            if self.is_disordered {
-                break;
-            } else if self.seat.positions().await?.1 >= Some(read) {
+        for delay in CONFIRMATION.delays().take(CONFIRMATION_POLLS).filter(|_| !self.is_disordered)
+        {
+            if self.seat.positions().await?.1 >= Some(read) {
                 return Ok(());
             }
             sleep(delay).await;
@@ -135,20 +135,25 @@ impl Reader {
     /// Waits for the broker, or until it has withheld the rest, as an entry filter can. Returns
     /// false if the rest must be delayed messages.
     async fn wait(&mut self, news: &mut Vec<Heard>) -> bool {
-        let mut polls = 0;
+        // The last poll has to end before the request timeout, which reports a silent broker.
+        let seconds = self.seat.connection.config().request_timeout.as_secs();
+        let mut polls_left = seconds.saturating_sub(2).clamp(1, QUIET_POLLS_MAX);
         while timeout(QUIET, self.mailbox.recv_into(news)).await.is_err() {
             // The broker acknowledges what it withholds, and the mark-delete position follows.
             if self.first.is_some() && !self.is_shared {
                 self.seat.ack_cumulative(self.at, &[]);
             }
-            let before = self.seat.connection.bytes_read();
             let Ok((_, acked)) = self.seat.positions().await else { continue };
             if acked >= Some(self.end) {
                 self.at = self.end;
                 break;
             }
-            polls += u32::from(self.seat.connection.bytes_read() - before < PROGRESS_BYTES);
-            if self.is_shared && polls == QUIET_POLLS_MAX {
+            // The response has followed whatever the broker had sent before it.
+            polls_left = polls_left.saturating_sub(1);
+            self.mailbox.take_into(news);
+            if !news.is_empty() {
+                break;
+            } else if self.is_shared && polls_left == 0 {
                 return false;
             }
         }
@@ -190,7 +195,7 @@ impl fmt::Debug for Reader {
 
 pub(super) const DELAYED: &str = "the topic allows only shared subscriptions, which hide delayed messages; enable Exclusive or Failover";
 const QUIET: Duration = Duration::from_secs(1);
-const QUIET_POLLS_MAX: u32 = 8;
+const QUIET_POLLS_MAX: u64 = 8;
 const CONFIRMATION: Backoff = Backoff { first: Duration::from_millis(5), longest: QUIET };
 const CONFIRMATION_POLLS: usize = 12;
 /// More than pings account for.

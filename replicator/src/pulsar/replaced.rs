@@ -108,9 +108,17 @@ impl PulsarRemote {
 }
 
 impl Cluster {
-    /// Fails if the admin API belongs to another cluster, whose subscriptions a sync would move.
-    /// A topic that does not exist yet leaves that open.
+    /// Fails only if the admin API is known to belong to another cluster. Entries need no admin API.
     pub(super) async fn verify_admin(&self, topic: &str) -> Result<(), PulsarError> {
+        match self.require_admin(topic).await {
+            Err(PulsarError::Unfit(why)) if why == OTHER_CLUSTER => Err(PulsarError::Unfit(why)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Also fails if that cannot be checked, because a sync would move the other cluster's
+    /// subscriptions. A topic that does not exist yet leaves it open.
+    pub(super) async fn require_admin(&self, topic: &str) -> Result<(), PulsarError> {
         let verify = async || {
             let Ok(admin) = Admin::of(&self.config) else { return Ok(()) };
             let broker = self.owner(&self.entrance(&self.service).await?, topic).await?;
@@ -130,11 +138,11 @@ impl Cluster {
                 if reply.status == StatusCode::NOT_FOUND { Value::Null } else { reply.ok()? };
             match stats["subscriptions"].get(&subscriber.name) {
                 Some(_) => Ok(()),
-                None => Err(PulsarError::Config(OTHER_CLUSTER.into())),
+                None => Err(PulsarError::Unfit(OTHER_CLUSTER.into())),
             }
         };
         match self.admin_verified.get_or_try_init(verify).await {
-            Err(PulsarError::Config(why)) if why == OTHER_CLUSTER => Err(PulsarError::Unfit(why)),
+            Err(error) if !error.is(ServerError::TopicNotFound) => Err(error),
             _ => Ok(()),
         }
     }

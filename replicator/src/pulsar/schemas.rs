@@ -165,7 +165,8 @@ pub(super) fn is_same(a: &Schema, b: &Schema) -> bool {
         match value {
             Value::Array(items) => items.iter_mut().for_each(strip),
             Value::Object(fields) => {
-                fields.retain(|name, _| name != "doc" && name != "aliases");
+                // A JSON Schema may have a property of such a name, whose value is an object.
+                fields.retain(|name, it| it.is_object() || (name != "doc" && name != "aliases"));
                 fields.iter_mut().filter(|it| it.0 != "default").for_each(|it| strip(it.1));
             }
             _ => {}

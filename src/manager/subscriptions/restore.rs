@@ -195,6 +195,12 @@ impl Restore {
                     .map(|(ledger, entries)| (it, Place { ledger: LedgerId(ledger), entries }))
             })),
         };
+        if starts.is_empty() {
+            return Err(Error::other(
+                "the backup's retention has deleted entries, and the backup does not show whether its \
+                 subscriptions had consumed them; they have the later ones",
+            ));
+        }
         for (stored, start) in starts {
             if let Some((name, _)) =
                 stored.subscriptions.iter().find(|it| it.1.through < Some(start))

@@ -70,6 +70,7 @@ impl Supervisor {
         let prepared = match (&mut migration.follower, &remote.diagnostics) {
             // A region numbers schemas as they arrive. Pulsar gets each before its first message.
             (Some(follower), _) if is_region => {
+                // For a backup, this only notes the topic's start and its partition count.
                 let noted = follower.create_subscriptions(cursor).await;
                 self.copy_schemas(&mut migration.schema).await.and(noted)
             }

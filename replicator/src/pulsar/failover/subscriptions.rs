@@ -121,6 +121,14 @@ impl Subscriptions {
         self.select(self.topic.cursors().await?).await
     }
 
+    /// The number of [`positions`](Self::positions). A partition that no client has used has none.
+    pub(crate) async fn count(mut self) -> Result<usize, PulsarError> {
+        if self.topic.existing().await?.is_empty() {
+            return Ok(0);
+        }
+        Ok(self.positions().await?.mark_deletes.len())
+    }
+
     /// Waits for the cursor's next periodic survey, and takes the positions from its response.
     #[doc(hidden)]
     pub async fn surveyed(&mut self, cursor: &PulsarCursor) -> Result<Positions, PulsarError> {

@@ -90,7 +90,7 @@ impl SubscriptionSync {
     /// As [`create`](Self::create), for several.
     #[doc(hidden)]
     pub async fn create_all(&self, subscriptions: &[&str]) -> Result<(), PulsarError> {
-        Box::pin(self.remote.cluster.verify_admin(&self.remote.name)).await?;
+        Box::pin(self.remote.cluster.require_admin(&self.remote.name)).await?;
         let existing = self.remote.existing().await?;
         for name in subscriptions.iter().filter(|name| !existing.contains_key(**name)) {
             self.remote.subscribe(name).await?;
@@ -202,7 +202,7 @@ impl SubscriptionSync {
         positions: &Positions,
         synced: &BTreeMap<String, Synced>,
     ) -> Result<Ledgers, PulsarError> {
-        Box::pin(self.remote.cluster.verify_admin(&self.remote.name)).await?;
+        Box::pin(self.remote.cluster.require_admin(&self.remote.name)).await?;
         let Cursors { ledgers, mut acked, .. } = self.remote.cursors().await?;
         for &name in pending.keys() {
             let individual =

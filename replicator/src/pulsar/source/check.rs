@@ -187,12 +187,15 @@ impl PulsarRemote {
     #[doc(hidden)]
     pub async fn check_subscriptions(&self, topic: &str, source: (&PulsarSource, &str)) -> Checked {
         let found = async {
-            let mut subscriptions = Subscriptions::of(source.0, source.1);
-            let count = subscriptions.positions().await.map_or(0, |it| it.mark_deletes.len());
             let (admin, namespace) = (Admin::of(&self.cluster.config)?, namespace_path(topic));
             let own = admin.policy(topic, "maxSubscriptionsPerTopic").await?;
             let policies = admin.get(&namespace).await?;
             let limit = own.as_u64().or_else(|| policies["max_subscriptions_per_topic"].as_u64());
+            let needs_prefix = policies["subscription_auth_mode"] == "Prefix";
+            let count = match needs_prefix || limit > Some(0) {
+                true => Subscriptions::of(source.0, source.1).count().await?,
+                false => 0,
+            };
             // Only a superuser may read the brokers' default.
             let expiry = match policies["subscription_expiration_time_minutes"].as_u64() {
                 None => admin.get("brokers/configuration/runtime").await.ok().and_then(|it| {
@@ -211,12 +214,14 @@ impl PulsarRemote {
                     "the remote deletes a subscription after {minutes} min without a consumer; set \
                      subscriptionExpirationTime there only after the migration"
                 )),
-                _ if count > 0 && policies["subscription_auth_mode"] == "Prefix" => warning(
+                _ if count > 0 && needs_prefix => warning(
                     "the remote has subscription_auth_mode=Prefix, so --subscriptions fails for a \
                      name that does not start with the role, unless that is an administrator"
                         .into(),
                 ),
-                _ => ok("no policy refuses the source's subscriptions"),
+                _ => {
+                    ok("no policy of the namespace or the topic refuses the source's subscriptions")
+                }
             })
         };
         Checked::new(Some(topic), "subscriptions", found.await.unwrap_or_else(unknown))

@@ -194,13 +194,14 @@ impl Session {
         self.regulate().await?;
         if self.probe_at.take_if(|at| *at <= self.shared.queue.lock().place()).is_some() {
             Box::pin(self.probe()).await?;
+            // A probe may close the reader, and nothing else would cause a turn before the next one.
+            self.regulate().await?;
         }
         if self.next_survey <= Instant::now() {
             news.shrink_to_fit();
             Box::pin(self.review()).await?;
+            self.regulate().await?;
         }
-        // A probe may have closed the reader, and nothing else would cause a turn before the next one.
-        self.regulate().await?;
         let is_dirty = Some(self.follow_queue()) != self.stamped && !self.record.is_blocked();
         if is_dirty && self.next_ack <= Instant::now() {
             if !self.are_reports_stored() {
@@ -516,7 +517,7 @@ impl Session {
         let read = self.reader.as_ref().and_then(|it| internals.cursor(&it.name).ok()?.read);
         read.into_iter().for_each(|read| self.machine.reader_has_read(read));
         self.holes.last = None;
-        // There a probe replaces the reader, which may only be slow.
+        // In the compacted history a probe replaces the reader, which may only be slow.
         if !self.machine.reads_history()
             || (self.surveys + 1).is_multiple_of(SURVEYS_PER_CHECKPOINT)
         {

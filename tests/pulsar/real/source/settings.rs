@@ -175,6 +175,15 @@ fn remote_policies_that_refuse_or_blind_the_subscription_sync_are_named() {
     assert!(said.contains("subscription app: the topic allows only shared"), "{said}");
     let said = route.shell.run(&route.line("verify", &topic), 1).concat();
     assert!(said.contains("enable Exclusive") && !said.contains("missing"), "{said}");
+
+    // A delayed message at the end is named within the default timeout too.
+    SHARED.java(format!("produce west {topic} --from 5 --delay 3600000"));
+    route.replicate(&topic, 0);
+    let verify = route.line("verify", &topic).replace("&timeout=60#east", "#east");
+    until("the policy's name", || {
+        let output = route.shell.command(&verify).output().unwrap();
+        String::from_utf8_lossy(&output.stderr).contains("enable Exclusive").then_some(())
+    });
 }
 
 #[test]
