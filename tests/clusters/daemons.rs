@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 
 use georepl_tests::daemon::{Daemon, HTTP, topic_path, until};
+use georepl_tests::rig::Rig;
 use serde_json::{Value, json};
 
-use super::{Process, User, address, lines};
+use super::{Process, User, lines};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_georepl");
 /// One of two daemons gets none of them once in 500,000 runs.
@@ -27,7 +28,9 @@ fn wait_for_division(daemons: [&Daemon; 2]) -> [BTreeSet<String>; 2] {
 
 #[test]
 fn daemons_divide_the_topics_and_take_over_from_a_killed_one() {
-    let home = tempfile::tempdir().unwrap();
+    // A daemon reports every cursor of its region, so no other test may use this cluster.
+    let rig = Rig::up(&["--bookies", "3", "--no-autorecovery"]);
+    let (address, home) = (format!("{}#real", rig.uri()), tempfile::tempdir().unwrap());
     let start = |name: &str, config: &str| Daemon::start(BINARY, &home.path().join(name), config);
     let listener = "[listener]\nlisten = '127.0.0.1:0'\n";
     let east_config = format!("region = 'east'\n{HTTP}{listener}");
@@ -39,7 +42,7 @@ fn daemons_divide_the_topics_and_take_over_from_a_killed_one() {
         )
     };
     let to_east = rules("east", east.listener().to_string());
-    let config = format!("region = '{}'\n{HTTP}{listener}{to_east}", address());
+    let config = format!("region = '{address}'\n{HTTP}{listener}{to_east}");
     let topics: Vec<_> = (0..TOPICS).map(|n| format!("divided-{n}")).collect();
 
     let mut first = start("first", &config);
@@ -60,14 +63,14 @@ fn daemons_divide_the_topics_and_take_over_from_a_killed_one() {
 
     // A process that is no daemon replicates nothing.
     let user = User::new();
-    let mut owner = Process::start(&mut user.georepl(&["serve", "--region", &address()]));
+    let mut owner = Process::start(&mut user.georepl(&["serve", "--region", &address]));
     owner.says("serving the region");
-    user.publish(&address(), "divided-foreign", &lines(0, 1));
+    user.publish(&address, "divided-foreign", &lines(0, 1));
     let is_stuck = |row: &Value| row["state"] == "stuck" && row["reason"] == "not-opened";
     until("the stuck topic", || {
         [&first, &second].into_iter().flat_map(Daemon::replications).find(is_stuck)
     });
-    user.answer(&["topic", "delete", "--region", &address(), "divided-foreign", "--yes"]);
+    user.answer(&["topic", "delete", "--region", &address, "divided-foreign", "--yes"]);
     drop(owner);
     wait_for_division([&first, &second]);
 

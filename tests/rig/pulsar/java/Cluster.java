@@ -145,6 +145,9 @@ public final class Cluster {
         conf.setProperty("dbStorage_rocksDB_writeBufferSizeMB", 4);
         conf.setProperty("dbStorage_rocksDB_blockCacheSize", 8L << 20);
         conf.setProperty("journalPreAllocSizeMB", 4);
+        // A full buffer is written in the middle of a record. After a kill, the bookie would replay that
+        // record with the preallocated zeros as its end, and serve an entry with a wrong digest.
+        conf.setProperty("journalWriteBufferSizeKB", 8192);
         conf.setProperty("entryLogFilePreallocationEnabled", false);
         conf.setDiskUsageThreshold(0.98f);
         conf.setDiskUsageWarnThreshold(0.97f);
