@@ -242,7 +242,7 @@ impl<E> Machine<E> {
                 last_published,
             })
             .filter(|_| !matches!(reason, Reason::RemoteBehind { .. }));
-        Diagnosis { why: Why { reason, since, wake, backlog }, wait, quarantines, loss }
+        Diagnosis { wait, quarantines, loss, ..Why { reason, since, wake, backlog }.into() }
     }
 
     /// Why it ended for good, if it did: no start has an effect any more.

@@ -251,10 +251,6 @@ pub enum Reason {
 }
 
 impl Reason {
-    /// How the last failure of [`Reason::Connecting`] starts if it is the source's.
-    #[doc(hidden)]
-    pub const WATERMARK_UNREADABLE: &str = "cannot read the source entry at the remote's watermark";
-
     /// A stable name, for programs.
     pub fn name(&self) -> &'static str {
         match self {

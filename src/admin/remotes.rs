@@ -61,6 +61,13 @@ pub struct RemoteChange {
     pub backlog: u64,
     /// Its quarantined entries before the change.
     pub quarantined: usize,
+    /// For a removal: an estimate of the entries that the remote has confirmed and then lost.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub lost: u64,
+}
+
+const fn is_zero(count: &u64) -> bool {
+    *count == 0
 }
 
 impl Admin {
@@ -152,15 +159,23 @@ impl Admin {
         topics: &[String],
         mode: Mode,
     ) -> Result<RemoteChange, Error> {
-        let plan = self.plan_change(remote, topics).await?;
+        let mut plan = self.plan_change(remote, topics).await?;
         let slots = plan.changed.iter().map(|topic| self.manager.slots().lock(topic, remote));
         let _slots: Vec<_> = slots.collect::<Result<_, _>>()?;
+        for topic in &plan.changed {
+            // The removal reports a topic that fails.
+            let record =
+                self.source().inspect(topic, Depth::Replications).await.unwrap_or_default();
+            plan.lost += record.replications.get(remote).map_or(0, |it| it.lost_entries);
+        }
+        let lost = (plan.lost > 0).then(|| format!("; {remote} has lost {} more", plan.lost));
         mode.guard(format!(
             "{} topics would lose their position for {remote}, with {} entries in the backlog and {} \
-             in quarantine",
+             in quarantine{}",
             plan.changed.len(),
             plan.backlog,
-            plan.quarantined
+            plan.quarantined,
+            lost.unwrap_or_default()
         ))?;
         if !mode.applies() {
             return Ok(plan);

@@ -84,7 +84,7 @@ impl Admin {
                     "the remote has lost entries that it had confirmed; see georepl why".into(),
                 );
             }
-            report.problems.extend(state.gap.map(|gap| gap.text));
+            report.problems.extend(state.problems);
             #[cfg(feature = "pulsar")]
             if let Some(pulsar) = self.source().pulsar() {
                 let reached = reached

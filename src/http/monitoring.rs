@@ -64,6 +64,7 @@ pub(super) async fn metrics(app: App) -> Result<impl IntoResponse> {
         }
         monitor.host.refresh_gauges();
         admin.manager().metrics().refresh().await;
+        admin.manager().note_scrape();
     }
     let text = tokio::task::spawn_blocking(super::metrics::render).await.map_err(Error::other)?;
     Ok(([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text))

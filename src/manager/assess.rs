@@ -280,7 +280,7 @@ pub(super) fn describe(diagnosis: &Diagnosis) -> String {
             "; if the remote is a region, run georepl status there to see which cursors have a backlog"
         }
         Stall::RemoteBehind { watermark: None, .. } => {
-            "; replicate --restore refills an empty remote"
+            "; from a region, replicate --restore refills an empty remote"
         }
         Stall::Refused { .. } if diagnosis.state() == State::Blocked => {
             "; allow the entry at the remote, or skip or quarantine it"

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -43,13 +44,14 @@ pub struct Dropped {
 pub(crate) struct Losses {
     local: Arc<str>,
     tallies: Mutex<BTreeMap<(String, Cause), Tally>>,
+    is_scraped: AtomicBool,
 }
 
 struct Tally {
     dropped: Dropped,
     /// The entries that are in the log.
     logged: u64,
-    /// The entries that were handed over, or that a manager with rules has reported.
+    /// The entries that were handed over or scraped.
     passed_on: u64,
     /// Whether a task will log the rest.
     is_throttled: bool,
@@ -72,7 +74,7 @@ impl Cause {
 
 impl Losses {
     pub(super) fn new(local: Arc<str>) -> Self {
-        Self { local, tallies: Mutex::default() }
+        Self { local, tallies: Mutex::default(), is_scraped: AtomicBool::new(false) }
     }
 
     /// Creates the remote's counters, because Prometheus sees no increase in a series' first sample.
@@ -124,20 +126,31 @@ impl Losses {
         self.tallies.lock().values().map(|tally| tally.dropped.clone()).collect()
     }
 
-    /// Hands over what the replicators of a command have dropped, once. A daemon passes no region.
-    pub(super) async fn hand_over_replicators(&self, region: Option<&Arc<Region>>) {
-        let mut due = Vec::new();
-        for ((_, cause), tally) in self.tallies.lock().iter_mut() {
-            let entries = tally.dropped.entries
-                - std::mem::replace(&mut tally.passed_on, tally.dropped.entries);
-            if entries > 0 && matches!(cause, Cause::Ttl | Cause::Quarantine) {
-                due.push((*cause, Dropped { entries, ..tally.dropped.clone() }));
-            }
-        }
-        for (cause, Dropped { remote, entries, topic, .. }) in due {
+    /// Prometheus is reading the counters, so what they have needs no handover.
+    pub(super) fn note_scrape(&self) {
+        self.is_scraped.store(true, Ordering::Relaxed);
+        self.pass_on();
+    }
+
+    pub(super) fn is_scraped(&self) -> bool {
+        self.is_scraped.load(Ordering::Relaxed)
+    }
+
+    /// Leaves the new counts for the region's daemon. Without a region, it only marks them.
+    pub(super) async fn hand_over(&self, region: Option<&Arc<Region>>) {
+        for Dropped { remote, cause, entries, topic, .. } in self.pass_on() {
             let Some(region) = region else { return };
             hand_over(region, (&topic, &remote), cause, entries).await;
         }
+    }
+
+    /// The counts since the last call.
+    fn pass_on(&self) -> Vec<Dropped> {
+        let new = |Tally { dropped, passed_on, .. }: &mut Tally| {
+            let entries = dropped.entries - std::mem::replace(passed_on, dropped.entries);
+            (entries > 0).then(|| Dropped { entries, ..dropped.clone() })
+        };
+        self.tallies.lock().values_mut().filter_map(new).collect()
     }
 
     /// Logs what the throttle has held back.
@@ -167,8 +180,7 @@ impl Losses {
 }
 
 /// Stores a count for the manager that applies the region's rules, if one ever has.
-pub(super) async fn hand_over(region: &Region, link: Link<'_>, cause: Cause, entries: u64) {
-    let (topic, remote, cause) = (link.0, link.1, cause.words().0);
+async fn hand_over(region: &Region, (topic, remote): Link<'_>, cause: &str, entries: u64) {
     let add = |all: &mut Vec<Unreported>| {
         let earlier = all.extract_if(.., |it| it.remote == remote && it.cause == cause);
         let entries = entries + earlier.map(|it| it.entries).sum::<u64>();

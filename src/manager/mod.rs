@@ -17,6 +17,7 @@ mod progress;
 pub(crate) mod pulsar;
 mod reconciler;
 mod remote;
+mod repeats;
 mod replication;
 mod restore;
 mod rules;
@@ -313,7 +314,8 @@ impl Manager {
         // First, because the reconciler's end stops its replications with the default timeout.
         stop_all();
         let reconciler = self.0.reconciler.lock().take();
-        let command_region = self.0.context.source.region().filter(|_| reconciler.is_none());
+        // Prometheus would miss what a daemon has dropped since the last scrape.
+        let hands_over = reconciler.is_none() || self.losses().is_scraped();
         if let Some(Reconciler { task, .. }) = reconciler {
             task.abort();
             let _ = task.await;
@@ -323,7 +325,7 @@ impl Manager {
         }
         self.0.context.survey.clear();
         self.losses().flush();
-        self.losses().hand_over_replicators(command_region).await;
+        self.losses().hand_over(self.source_region().filter(|_| hands_over)).await;
     }
 
     /// Checks that a remote does not have the region's own name.
@@ -367,10 +369,7 @@ impl Manager {
     /// Without rules, this process is a command, and leaves the count for the region's daemon too.
     pub(crate) async fn report_dropped(&self, link: Link<'_>, cause: Cause, entries: u64) {
         self.losses().record(link, cause, entries);
-        let region = self.0.context.source.region().filter(|_| entries > 0 && !self.has_rules());
-        if let Some(region) = region {
-            losses::hand_over(region, link, cause, entries).await;
-        }
+        self.hand_over_dropped().await;
     }
 
     pub(crate) fn slots(&self) -> &Slots {
@@ -384,9 +383,15 @@ impl Manager {
     /// Leaves the counts of [`dropped`](Self::dropped) for the region's daemon now, instead of at the shutdown.
     #[doc(hidden)]
     pub async fn hand_over_dropped(&self) {
-        self.losses()
-            .hand_over_replicators(self.source_region().filter(|_| !self.has_rules()))
-            .await;
+        if !self.has_rules() {
+            self.losses().hand_over(self.source_region()).await;
+        }
+    }
+
+    /// Call it before each scrape. What is dropped after the last one is then counted after a restart.
+    #[doc(hidden)]
+    pub fn note_scrape(&self) {
+        self.losses().note_scrape();
     }
 
     /// Whether rules are in force. Topics that other processes own are expected then.

@@ -1,7 +1,6 @@
 //! An Apache Pulsar cluster as a remote.
 
 use std::collections::BTreeMap;
-use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,13 +10,13 @@ use georepl_replicator::pulsar::source::Checked;
 use georepl_replicator::pulsar::{
     Needs, PulsarError, PulsarRemote, PulsarSource, Remedy, partition_of,
 };
-use georepl_replicator::verify::{self, Item};
+use georepl_replicator::verify::{self, Item, Scan, Series, Stored};
 use georepl_replicator::{
     OpenError, OpenedSession, Opening, RemoteProducer, SessionEvents, Source,
 };
 
 use super::names::NameMap;
-use super::remote::{Diagnostics, Holding, Remote};
+use super::remote::{Copies, Diagnostics, Remote};
 use super::subscriptions::Destination;
 use crate::error::{Error, ErrorKind};
 use crate::region::Region;
@@ -181,24 +180,14 @@ impl Diagnostics for PulsarTarget {
         self.client.read_back_problem(&self.names.apply(topic))
     }
 
-    async fn holding(&self, sender: &str, topic: &str) -> Result<Option<Holding>, Error> {
-        let scan = match self.client.scan(&self.names.apply(topic)).await {
-            Ok(scan) => scan,
-            Err(error @ PulsarError::Link { .. }) => return Err(error.into()),
-            Err(_) => return Ok(None),
-        };
-        // Each batch of entries yields a batch of the copies among them.
-        let (mut batches, mut found) = (verify::copies(scan, sender.into()), Holding::Nothing);
-        while let Some(copies) = batches.try_next().await? {
-            if !copies.is_empty() {
-                return Ok(Some(Holding::Copies));
-            }
-            found = Holding::OtherMessages;
+    async fn scan(&self, topic: &str) -> Result<Option<Scan<Stored>>, Error> {
+        match self.client.scan(&self.names.apply(topic)).await {
+            Err(error @ PulsarError::Link { .. }) => Err(error.into()),
+            scan => Ok(scan.ok()),
         }
-        Ok(Some(found))
     }
 
-    async fn has_copies(&self, Source { cluster, topic }: Source) -> Result<bool, Error> {
+    async fn copies(&self, Source { cluster, topic }: Source) -> Result<Copies, Error> {
         let topic = self.names.apply(&topic);
         self.client.log_in().await?;
         let scan = async {
@@ -208,16 +197,26 @@ impl Diagnostics for PulsarTarget {
                 Ok(None)
             }
         };
-        let copies = match scan.await {
+        let mut copies = match scan.await {
             Ok(Some(scan)) => verify::copies(scan, cluster),
             Err(error) if error.remedy() == Remedy::Reconnect => return Err(error.into()),
             // The topic is missing, or the role may not read it.
-            Ok(None) | Err(_) => return Ok(false),
+            Ok(None) | Err(_) => return Ok(Copies::None),
         };
-        let search =
-            copies.try_any(|batch| ready(batch.iter().any(|it| matches!(it, Item::Entry(_)))));
-        let found = tokio::time::timeout(COPY_SEARCH_TIMEOUT, search).await;
-        found.unwrap_or(Ok(false)).map_err(|error| Error::new(ErrorKind::Unreachable, error))
+        let (start, mut found) = (tokio::time::Instant::now(), Copies::None);
+        while found != Copies::None || start.elapsed() < COPY_SEARCH_TIMEOUT {
+            let batch =
+                copies.try_next().await.map_err(|it| Error::new(ErrorKind::Unreachable, it))?;
+            let Some(batch) = batch else { break };
+            for item in batch {
+                match item {
+                    Item::Entry(_) => return Ok(Copies::Direct),
+                    Item::Other(Series::Own(0), copy) => found = Copies::Relayed(copy),
+                    _ => {}
+                }
+            }
+        }
+        Ok(found)
     }
 }
 

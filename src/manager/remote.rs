@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use georepl_replicator::verify::{Scan, Stored};
 use georepl_replicator::{
     EmbeddedRemote, Limits, MemoryShare, Rate, RateLimiter, RemoteProducer, ReplicatorConfig,
 };
@@ -51,11 +52,15 @@ impl Quota {
     }
 }
 
-#[cfg_attr(not(feature = "pulsar"), expect(dead_code, reason = "only Pulsar reports it"))]
-pub(super) enum Holding {
-    Nothing,
-    OtherMessages,
-    Copies,
+/// What a remote has of a source's topic.
+#[cfg(feature = "pulsar")]
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Copies {
+    None,
+    /// The source has sent some.
+    Direct,
+    /// All came through a backup or another cluster, and this is the last.
+    Relayed(georepl_replicator::verify::Copied),
 }
 
 /// What a remote can report about a topic outside a session. Topics have the source's names.
@@ -67,12 +72,11 @@ pub(super) trait Diagnostics: Send + Sync {
     /// Why the remote could not be searched for duplicates.
     fn read_back_problem(&self, topic: &str) -> Option<String>;
 
-    /// What the remote's topic holds of the cluster `sender`. `None` if it refuses a reader.
-    async fn holding(&self, sender: &str, topic: &str) -> Result<Option<Holding>, Error>;
+    /// `None` if the remote refuses a reader.
+    async fn scan(&self, topic: &str) -> Result<Option<Scan<Stored>>, Error>;
 
-    /// Whether the remote has entries of this topic from this cluster.
     #[cfg(feature = "pulsar")]
-    async fn has_copies(&self, source: georepl_replicator::Source) -> Result<bool, Error>;
+    async fn copies(&self, source: georepl_replicator::Source) -> Result<Copies, Error>;
 }
 
 impl Remote {
@@ -194,11 +198,11 @@ impl Remote {
 
 #[cfg(feature = "pulsar")]
 impl Remote {
-    /// Whether the remote has entries of a topic from this cluster, which a new anchor must know.
-    pub(super) async fn has_copies(
+    /// What the remote has of a topic from this cluster, which a new anchor must know.
+    pub(super) async fn copies(
         &self,
         mut source: georepl_replicator::Source,
-    ) -> Result<bool, Error> {
+    ) -> Result<Copies, Error> {
         use georepl_replicator::{
             EventSink, Incarnation, OpenError, Opening, Revision, SessionEvent, SessionEvents,
             SessionId,
@@ -212,7 +216,7 @@ impl Remote {
         }
 
         if let Some(diagnostics) = &self.diagnostics {
-            return diagnostics.has_copies(source).await;
+            return diagnostics.copies(source).await;
         }
         source.topic = self.topic_name(&source.topic).into();
         // The owners of an anchor are times, so this session is after the earlier anchors' and
@@ -222,12 +226,12 @@ impl Remote {
             Opening { source, session, incarnation: Incarnation(1), revision: Revision(0) };
         let open = self.producer.open(opening, SessionEvents::new(session, Arc::new(Ignore)));
         match tokio::time::timeout(self.current_limits().open_timeout, open).await {
-            Ok(Ok(opened)) => Ok(opened.watermark.is_some()),
+            Ok(Ok(opened)) => Ok(opened.watermark.map_or(Copies::None, |_| Copies::Direct)),
             Ok(Err(
                 OpenError::LaterOwner { .. }
                 | OpenError::LaterIncarnation { .. }
                 | OpenError::LaterRevision { .. },
-            )) => Ok(true),
+            )) => Ok(Copies::Direct),
             Ok(Err(error @ OpenError::NotWritable(_))) => Err(Error::other(error)),
             Ok(Err(error)) => Err(Error::new(ErrorKind::Unreachable, error)),
             Err(_) => Err(Error::new(ErrorKind::Unreachable, "the handshake timed out")),

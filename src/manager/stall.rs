@@ -29,22 +29,15 @@ pub(super) fn is_conflict(why: &Why) -> bool {
     )
 }
 
-/// Waits until the remote has needed an operator for some time, although the replicator retries.
-/// A failed read counts too if a directory `lacks_bookies`, because only a restart finds them again.
-pub(super) async fn refused_for_long(replicator: &Replicator, lacks_bookies: bool) -> String {
+/// Waits until the replicator has needed an operator for some time, although it retries.
+pub(super) async fn refused_for_long(replicator: &Replicator) -> String {
     let mut polls = 0;
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
         let diagnosis = replicator.diagnose();
         match diagnosis.why.reason {
-            Reason::Refused { .. } | Reason::RemoteNotWritable { .. }
-                if diagnosis.state() == ReplicationState::Blocked =>
-            {
-                polls += 1
-            }
-            Reason::ReadFailed { .. } if lacks_bookies => polls += 1,
-            Reason::Connecting { last: Some(ref last), .. }
-                if lacks_bookies && last.contains(Reason::WATERMARK_UNREADABLE) =>
+            _ if diagnosis.state() == ReplicationState::Blocked
+                && diagnosis.why.wake != Wake::Operator =>
             {
                 polls += 1
             }

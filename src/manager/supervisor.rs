@@ -26,11 +26,11 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::assess::{self, describe, describe_pause};
 use super::options::Options;
-use super::remote::{Holding, Quota, Remote};
+use super::remote::{Quota, Remote};
 use super::replication::{Finish, Phase, Replication, STOP_TIMEOUT};
 use super::restore::Probe;
 use super::slots::Slot;
-use super::{Start, monitor, restore, stall};
+use super::{Start, monitor, repeats, restore, stall};
 use crate::error::{Error, ErrorKind};
 use crate::region::{Hold, Region};
 use crate::source::TopicSource;
@@ -395,6 +395,7 @@ impl Supervisor {
                 false => Ok(Started::Paused(topic)),
             };
         }
+        let begins_restore = options.restore && Box::pin(self.begins_restore(&cursor)).await?;
         #[cfg(feature = "pulsar")]
         if let Some(restore) = self.subscription_restore().await? {
             Box::pin(restore.create()).await?;
@@ -404,7 +405,7 @@ impl Supervisor {
             if embedded.log_id() == 0 {
                 restore::resume_after(&cursor, remote.name()).await?;
             }
-        } else if restore::must_begin(&cursor) || self.is_remote_emptied().await? {
+        } else if begins_restore {
             match remote_is_empty || !producer.keeps_watermark() {
                 true => {
                     let plan = embedded.plan_restore(region.name(), remote.name()).await;
@@ -412,7 +413,16 @@ impl Supervisor {
                         plan.map_err(|it| Error::other(format!("cannot plan the restore: {it}")))?;
                     let plan =
                         if producer.keeps_watermark() { plan } else { plan.without_handshake() };
+                    let gone = loss::unrecoverable(&cursor).await;
                     restore::begin(&cursor, &plan).await?;
+                    if let Some((what, entries)) = gone {
+                        tracing::warn!(
+                            topic = replication.topic(),
+                            remote = remote.name(),
+                            "{what}"
+                        );
+                        replication.report_skipped(entries);
+                    }
                 }
                 false => producer = probe.insert(Probe::new(producer)).clone(),
             }
@@ -420,6 +430,15 @@ impl Supervisor {
         let own = (embedded, region.instance().await.map_err(Error::other)?);
         let replicator = self.run_replicator(cursor.clone(), Some(own), producer).await?;
         Ok(Started::Running(cursor, replicator, probe))
+    }
+
+    /// Fails if the restore would repeat messages at a Pulsar remote.
+    async fn begins_restore(&self, cursor: &ManagedCursor) -> Result<bool, Error> {
+        let (remote, topic) = (&self.remote, self.replication.topic());
+        match restore::must_begin(cursor) {
+            true => repeats::check_restore(remote, topic, cursor.ledger()).await.map(|()| true),
+            false => repeats::is_emptied(remote, self.source.name(), topic).await,
+        }
     }
 
     /// What the rules have held for the remote counts as a cursor, which no later start moves.
@@ -433,23 +452,6 @@ impl Supervisor {
         let link = (self.replication.topic(), self.remote.name());
         let since = region.covered_since(link, until_deleted).await.map_err(Error::other)?;
         Ok(since.filter(|since| *since < own).map_or(start, Start::Time))
-    }
-
-    /// Pulsar has no watermark that would show that it has lost an earlier restore.
-    async fn is_remote_emptied(&self) -> Result<bool, Error> {
-        let Some(diagnostics) = &self.remote.diagnostics else { return Ok(false) };
-        let (topic, remote) = (self.replication.topic(), self.remote.name());
-        match diagnostics.holding(self.source.name(), topic).await? {
-            Some(Holding::Nothing) => Ok(true),
-            Some(Holding::Copies) | None => Ok(false),
-            Some(Holding::OtherMessages) => {
-                let cause = format!(
-                    "{remote} has other messages, and none of the earlier restore, which its consumers may \
-                     have consumed; to send it again, run georepl remote remove {remote} {topic} first"
-                );
-                Err(Error::advised(Advice::GiveUp, cause))
-            }
-        }
     }
 
     /// A region's `topic` comes with the region's instance ID.
@@ -470,7 +472,8 @@ impl Supervisor {
                 .memory(quota.memory.clone())
                 .metrics(replication.metrics());
         if let Some((topic, instance)) = topic {
-            builder = builder.region_topic(topic, instance);
+            let lacks_bookies = source.region().is_some_and(|it| !it.missing().is_empty());
+            builder = builder.region_topic(topic, instance, lacks_bookies);
         }
         // Pulsar, which keeps no watermark, registers schemas through its own protocol.
         if producer.keeps_watermark() {
@@ -611,8 +614,7 @@ impl Supervisor {
     /// A restore ends with the subscriptions in the backup.
     #[cfg_attr(not(feature = "pulsar"), expect(unused_variables))]
     async fn drain_region(&self, cursor: &ManagedCursor, replicator: &Replicator) -> Outcome {
-        let lacks_bookies = self.source.region().is_some_and(|it| !it.missing().is_empty());
-        let outcome = drain(replicator, lacks_bookies).await;
+        let outcome = drain(replicator).await;
         #[cfg(feature = "pulsar")]
         if matches!(outcome, Outcome::Drained)
             && let Err(error) = Box::pin(self.finish_restore(cursor)).await
@@ -672,10 +674,10 @@ async fn recreation(cursor: &ManagedCursor, replicator: &Replicator) {
     }
 }
 
-async fn drain(replicator: &Replicator, lacks_bookies: bool) -> Outcome {
+async fn drain(replicator: &Replicator) -> Outcome {
     let drained = tokio::select! {
         drained = stall::drained(replicator) => drained,
-        cause = stall::refused_for_long(replicator, lacks_bookies) => return Outcome::Blocked(cause),
+        cause = stall::refused_for_long(replicator) => return Outcome::Blocked(cause),
     };
     match drained {
         Ok(verified) => verified.map_or_else(Outcome::Blocked, |()| Outcome::Drained),

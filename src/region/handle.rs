@@ -497,7 +497,7 @@ impl EmbeddedTopics for Region {
                 // Only a restart finds a directory's missing bookie again.
                 if error.is_permanent()
                     || !self.missing.is_empty()
-                    || georepl_storage::NotEnoughBookies::is_lack_of_space(&error.to_string()) =>
+                    || georepl_storage::NotEnoughBookies::is_in(&error.to_string()) =>
             {
                 Err(OpenError::NotWritable(message(error)))
             }

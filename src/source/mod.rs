@@ -51,7 +51,8 @@ pub(crate) struct Replicated {
     /// A Pulsar source's ledgers. A scan may end before them.
     #[cfg(feature = "pulsar")]
     pub(crate) ledgers: georepl_replicator::pulsar::source::Ledgers,
-    pub(crate) gap: Option<Gap>,
+    /// What a comparison of the retained entries cannot show.
+    pub(crate) problems: Vec<String>,
     /// The topic was replicated without subscriptions, so a remote may have deleted it as inactive.
     #[cfg(feature = "pulsar")]
     pub(crate) may_be_deleted: bool,

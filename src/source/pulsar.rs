@@ -240,8 +240,14 @@ impl TopicSource for ClusterSource {
             ..<_>::default()
         };
         let Some(AnchorState { progress, gap, .. }) = anchor else { return Ok(found) };
-        let gap = gap.map(|gap| describe_gap(gap, (topic, remote)));
-        Ok(Replicated { mark_delete: mark_delete(&ledgers, place), progress, gap, ..found })
+        // Only the sync compares the compacted history.
+        let needs_history = |it: &Synced| it.through.is_some_and(|it| it < ledgers.start());
+        let lacking = selected.into_iter().filter(|(_, it)| it.missing > 0 && needs_history(it));
+        let lacking =
+            lacking.filter_map(|(name, it)| Some(format!("subscription {name}: {}", it.problem?)));
+        let gap = gap.map(|gap| describe_gap(gap, (topic, remote)).text);
+        let problems = gap.into_iter().chain(lacking).collect();
+        Ok(Replicated { mark_delete: mark_delete(&ledgers, place), progress, problems, ..found })
     }
 
     async fn originals(&self, topic: &str) -> Result<(Scan<Stored>, Option<Position>), Error> {

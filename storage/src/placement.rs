@@ -34,11 +34,10 @@ pub struct NotEnoughBookies {
 }
 
 impl NotEnoughBookies {
-    /// Whether an error's text has this error, with bookies that are read-only for lack of space.
+    /// Whether an error's text has this error.
     #[doc(hidden)]
-    pub fn is_lack_of_space(text: &str) -> bool {
-        text.contains(" more are read-only; free disk")
-            && !text.contains("and 0 more are read-only")
+    pub fn is_in(text: &str) -> bool {
+        text.contains(" writable bookies are needed, ")
     }
 }
 

@@ -204,7 +204,7 @@ async fn replication_to_a_remote_without_space_says_so_and_goes_on_when_there_is
         }
     };
     let said = in_time("the reason", said).await;
-    assert!(georepl::storage::NotEnoughBookies::is_lack_of_space(&said), "{said}");
+    assert!(georepl::storage::NotEnoughBookies::is_in(&said), "{said}");
     running.shutdown(Duration::ZERO).await;
     let acknowledged = cursor.mark_delete_offset().get();
     cursor.close().await.expect("the cursor closes");

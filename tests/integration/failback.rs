@@ -164,6 +164,41 @@ async fn restored_region_notices_that_its_restorer_was_wiped() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn seek_refills_a_remote_that_loses_the_messages_from_before_a_restore() {
+    for (left, is_continued) in [(0, false), (0, true), (1, false), (1, true)] {
+        let [lost, west, east, backup] = ["west", "west", "east", "east"].map(region);
+        for (index, payload) in ["a", "b", "c"].into_iter().enumerate() {
+            publish(&lost, payload).await;
+            if index < left {
+                // The same cursor fills both, as if `backup` were a copy of east's directory.
+                copy(&lost, &backup, Options::new()).await;
+                let admin = Admin::new(Manager::new(lost.clone()));
+                admin.remove_remote("east", &[], Mode::Force).await.expect("it is removed");
+            }
+        }
+        copy(&lost, &east, Options::new()).await;
+        copy(&east, &west, Options::new().restore()).await;
+        let mut expected = vec!["a@west", "b@west", "c@west"];
+        if is_continued {
+            publish(&west, "d").await;
+            expected.push("d@west");
+        }
+        assert_eq!(copy(&west, &east, Options::new()).await, u64::from(is_continued));
+        for _ in 0..2 {
+            let failed = run(&west, &backup, Options::new()).await.failed;
+            assert!(failed.is_some_and(|it| it.contains("lost")), "{left} {is_continued}");
+        }
+        let admin = Admin::new(Manager::new(west.clone()));
+        let why = admin.why(&[]).await.expect("it lists").remove(0);
+        assert!(why.stuck && (left == 0 || why.why.contains("seek to earliest")), "{why:?}");
+        admin.seek(ORDERS, "east", StartAt::Earliest, Mode::Force).await.expect("it seeks");
+        copy(&west, &backup, Options::new()).await;
+        assert_eq!(copy(&west, &backup, Options::new()).await, 0);
+        assert_eq!(contents(&backup).await, expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_restore_into_a_region_that_has_its_data_is_refused() {
     let (west, east) = (region("west"), region("east"));
     publish(&west, "w1").await;

@@ -86,11 +86,9 @@ impl ReplicatorBuilder {
     /// Says that the source is a cursor of `topic`, in the region with this instance ID. The replicator then completes a
     /// failback by itself.
     #[doc(hidden)]
-    pub fn region_topic(self, topic: EmbeddedTopic, instance: u64) -> Self {
-        Self {
-            region: Some(RegionTopic { log: topic.log_id(), topic, instance, ttl: None }),
-            ..self
-        }
+    pub fn region_topic(self, topic: EmbeddedTopic, instance: u64, lacks_bookies: bool) -> Self {
+        let region = RegionTopic { log: topic.log_id(), topic, instance, ttl: None, lacks_bookies };
+        Self { region: Some(region), ..self }
     }
 
     /// Takes ownership of `source`, and returns a stopped replicator with a task on the current runtime. Shut down an

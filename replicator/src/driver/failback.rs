@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use futures::TryStreamExt;
-use georepl_cursor::{Loss, Position, Progress, StartAt};
+use georepl_cursor::{Position, Progress, StartAt};
 
 use super::flow_control::oldest_kept_ms;
 use super::{Event, Shared};
 use crate::failback::{
-    AtMark, Cause, Decision, Evidence, Handshake, History, Id, Record, Request, Resync,
+    AtMark, Cause, Decision, Evidence, Handshake, History, Id, Recheck, Record, Request, Resync,
     has_predecessors,
 };
 use crate::machine::Held;
@@ -27,6 +27,8 @@ pub(super) struct RegionTopic {
     /// The topic's log ID when the replicator was built.
     pub(super) log: u64,
     pub(super) ttl: Option<Duration>,
+    /// Only a restart finds a directory's missing bookies again.
+    pub(super) lacks_bookies: bool,
 }
 
 impl RegionTopic {
@@ -103,13 +105,11 @@ pub(super) async fn examine(
     };
     let rebuilt = handshake.rebuilt_watermark().map(Held::Before);
     if !handshake.is_due() {
-        if let Some((last, theirs)) = handshake.skipped_and_lost().zip(theirs) {
-            let lose = |progress: &mut Progress| {
-                Record::note_had(progress, theirs, local);
-                (progress.last_published, progress.loss) = (Some(last), Some(Loss { left: None }));
-            };
-            shared.source.store(&lose).await?;
-            return Ok(Outcome::Reload);
+        if let Some((recheck, theirs)) = handshake.recheck().zip(theirs) {
+            shared.source.store(&|progress| recheck.apply(progress, theirs, local)).await?;
+            if matches!(recheck, Recheck::Lost { skipped: Some(_), .. }) {
+                return Ok(Outcome::Reload);
+            }
         }
         let instance = shared.region.as_ref().map_or(0, |region| region.instance);
         let is_same_region = progress.last_published.is_some()

@@ -135,6 +135,9 @@ impl Drop for Unanswered<'_> {
     }
 }
 
+pub(super) const WATERMARK_UNREADABLE: &str =
+    "cannot read the source entry at the remote's watermark";
+
 /// Opens a session, and compares what the remote holds with the source's own log.
 async fn opened(shared: &Arc<Shared>, remote: &dyn RemoteProducer, opening: Opening) -> Event {
     let (id, incarnation) = (opening.session, opening.incarnation);
@@ -194,7 +197,7 @@ async fn opened(shared: &Arc<Shared>, remote: &dyn RemoteProducer, opening: Open
                 Err(SourceError::Closed(_)) => Event::Input(Input::CursorClosed),
                 Err(error) => {
                     let at = watermark.map_or_else(String::new, |it| format!(" {}", it.position));
-                    let message = format!("{}{at}: {error}", crate::Reason::WATERMARK_UNREADABLE);
+                    let message = format!("{WATERMARK_UNREADABLE}{at}: {error}");
                     failed(OpenError::Unreachable(message.into()))
                 }
             }

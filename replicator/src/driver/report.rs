@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::link::WATERMARK_UNREADABLE;
 use super::{Replicator, Shared, Task};
 use crate::machine::Machine;
 use crate::metrics::{Backlog, Observed, Status};
@@ -55,6 +56,11 @@ impl Shared {
         if matches!(diagnosis.why.reason, Reason::ReadFailed { .. }) && self.source.is_overtaken() {
             diagnosis.why.wake = Wake::Operator;
         }
+        diagnosis.lacks_bookies = self.region.as_ref().is_some_and(|it| it.lacks_bookies)
+            && match &diagnosis.why.reason {
+                Reason::Connecting { last: Some(last), .. } => last.contains(WATERMARK_UNREADABLE),
+                reason => matches!(reason, Reason::ReadFailed { .. }),
+            };
         diagnosis
     }
 }

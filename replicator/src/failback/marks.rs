@@ -55,6 +55,16 @@ impl Marks {
         })
     }
 
+    /// Whether no mark of `earlier` is missing or lower here.
+    pub(super) fn includes(&self, earlier: &Self) -> bool {
+        earlier.iter().all(|Mark { origin, audience, id }| {
+            self.iter().any(|mark| {
+                (&mark.origin, mark.audience, mark.id.log) == (origin, *audience, id.log)
+                    && mark.id.position >= id.position
+            })
+        })
+    }
+
     /// Returns false if there is no space for a new mark.
     #[must_use]
     pub(super) fn raise(&mut self, mark: &Mark) -> bool {

@@ -1,6 +1,6 @@
 //! The sender's decision after a handshake: continue, adapt the cursor to a new log, or block.
 
-use georepl_cursor::{Kept, Position, Progress, Published};
+use georepl_cursor::{Kept, Loss, Position, Progress, Published};
 
 use super::history::{History, Request};
 use super::id::{Id, follows_trimmed};
@@ -66,6 +66,31 @@ pub(crate) struct Resync {
     mark: Option<Position>,
 }
 
+/// A change of the cursor, because the remote has less of this cluster's lost logs than it had.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Recheck {
+    /// The replicator blocks until a seek. `skipped` becomes the last published entry if the
+    /// watermark `left` would otherwise agree with the cursor.
+    Lost { skipped: Option<Published>, left: Option<Published> },
+    /// From now on the cursor skips only what the remote has left.
+    Accepted,
+    /// The remote has the messages again.
+    Returned,
+}
+
+impl Recheck {
+    pub(crate) fn apply(self, progress: &mut Progress, theirs: &History, local: &str) {
+        Record::note_lost(progress, matches!(self, Self::Lost { .. }));
+        match self {
+            Self::Lost { skipped: Some(last), left } => {
+                (progress.last_published, progress.loss) = (Some(last), Some(Loss { left }));
+            }
+            Self::Accepted => Record::note_left(progress, theirs, local),
+            Self::Lost { .. } | Self::Returned => {}
+        }
+    }
+}
+
 impl Handshake<'_> {
     fn own_log(&self) -> u64 {
         self.own.map_or(0, |own| own.log)
@@ -94,14 +119,22 @@ impl Handshake<'_> {
         self.theirs?.restored.last(self.local, self.own_log())
     }
 
-    /// Stands for the last published entry if the remote has lost the messages of this cluster's lost
-    /// log. The cursor has skipped those, and has published nothing since.
-    pub(crate) fn skipped_and_lost(&self) -> Option<Published> {
-        let is_empty =
-            self.watermark.is_none() && self.theirs?.marks.of(self.local).next().is_none();
-        let had_some = Record::had(self.progress).of(self.local).next().is_some();
-        let is_lost = is_empty && had_some && self.progress.last_published.is_none();
-        self.acknowledged.filter(|_| is_lost).map(rebuilt)
+    /// Compares the remote with what it had of this cluster's lost logs. The cursor skips those
+    /// messages, so the watermark does not reveal their loss. Call it unless the handshake is due.
+    pub(crate) fn recheck(&self) -> Option<Recheck> {
+        let (noticed, incarnation) = (Record::of(self.progress).lost, self.progress.incarnation);
+        if self.theirs?.marks.includes(&Record::had(self.progress)) {
+            return noticed.map(|_| Recheck::Returned);
+        }
+        let is_accepted = noticed.is_some_and(|at| at < incarnation);
+        let Some(position) = self.acknowledged.filter(|_| !is_accepted) else {
+            return Some(Recheck::Accepted);
+        };
+        let left = self.watermark.map(Published::from);
+        // An empty remote may only lack its disk, and is not behind once that is back.
+        let skipped = Published { incarnation: left.map_or(0, |_| incarnation), position };
+        let skipped = Some(skipped).filter(|_| self.progress.last_published <= left);
+        noticed.is_none().then_some(Recheck::Lost { skipped, left })
     }
 
     /// The watermark that the remote's restore has rebuilt, until this source has sent it an entry.

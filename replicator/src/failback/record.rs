@@ -13,6 +13,9 @@ const REMOTE_LOG: &str = "failback.remote";
 /// The cause follows. The value is the incarnation.
 const BLOCKED: &str = "failback.blocked/";
 const HAD: &str = "failback.had/";
+const HAD_ONLY: &str = "failback.had-only";
+/// The value is the incarnation.
+const LOST: &str = "failback.lost";
 const FORWARDS: &str = "forward";
 const SKIPS: &str = "restore.skip";
 const PASSED: &str = "restore.passed/";
@@ -111,8 +114,16 @@ impl Cause {
 
 /// Why the cursor's last handshake could not complete a failback, unless a seek has accepted that.
 pub fn explain(progress: &Progress) -> Option<&'static str> {
-    let (cause, incarnation) = Record::of(progress).blocked?;
-    (incarnation == progress.incarnation).then(|| cause.describe())
+    let Record { blocked, own_log, .. } = Record::of(progress);
+    let left = progress.loss.and_then(|loss| loss.left);
+    let is_of_lost_log = left.is_some_and(|left| (1..own_log).contains(&left.incarnation));
+    match blocked.filter(|(_, incarnation)| *incarnation == progress.incarnation) {
+        Some((cause, _)) => Some(cause.describe()),
+        None => is_of_lost_log.then_some(
+            "the remote's position is from before this topic's restore and means nothing here; seek \
+             to earliest, which repeats no message that the remote has",
+        ),
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -122,6 +133,10 @@ pub(crate) struct Record {
     pub(super) remote_log: Option<u64>,
     /// With the incarnation in which it happened. A seek starts a later one.
     pub(super) blocked: Option<(Cause, u64)>,
+    /// The incarnation in which the remote turned out to lack some of what it [had](Self::had).
+    pub(super) lost: Option<u64>,
+    /// The remote has lost messages, so it may lack even those that it sent here.
+    pub(super) had_only: bool,
     /// Whether the last replicator forwarded.
     pub(crate) forwards: bool,
     /// Whether entries that the remote's restore has delivered are skipped.
@@ -154,6 +169,8 @@ impl Record {
             own_log: number(OWN_LOG).unwrap_or(0),
             remote_log: number(REMOTE_LOG),
             blocked: Cause::ALL.into_iter().find_map(blocked),
+            lost: number(LOST),
+            had_only: properties.contains_key(HAD_ONLY),
             forwards: properties.contains_key(FORWARDS),
             skips: properties.contains_key(SKIPS),
             passed: find_position(PASSED, properties),
@@ -192,8 +209,18 @@ impl Record {
 
     /// Records what the remote has of the lost logs of `local`. Store it before a [`Resync`](super::Resync).
     pub(crate) fn note_had(progress: &mut Progress, theirs: &History, local: &str) {
-        progress.others.retain(|name, _| !name.starts_with(HAD));
+        progress.others.retain(|name, _| !name.starts_with(HAD) && name != LOST);
         progress.others.extend(theirs.marks.only(local).to_properties(HAD));
+    }
+
+    /// As [`note_had`](Self::note_had), after the remote has lost some.
+    pub(super) fn note_left(progress: &mut Progress, theirs: &History, local: &str) {
+        Self::note_had(progress, theirs, local);
+        set(progress, HAD_ONLY, Some(1));
+    }
+
+    pub(super) fn note_lost(progress: &mut Progress, is_lost: bool) {
+        set(progress, LOST, is_lost.then_some(progress.incarnation));
     }
 
     pub(super) fn had(progress: &Progress) -> Marks {

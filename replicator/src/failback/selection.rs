@@ -90,8 +90,9 @@ impl Selection {
         let covers = |marks: &Marks| marks.covers(origin, facts.audience(), id.log, id.position);
         if is_own {
             // The remote may have been restored since it sent this copy.
-            let is_from_remote =
-                facts.sender() == Some(remote) && facts.origin_tag().sender_log == theirs.log;
+            let is_from_remote = facts.sender() == Some(remote)
+                && facts.origin_tag().sender_log == theirs.log
+                && !self.record.had_only;
             let has_copy = is_from_remote || covers(&self.had) || covers(&theirs.restored);
             unless(has_copy || !facts.is_meant_for(remote), Route::Relay(None))
         } else if is_theirs {

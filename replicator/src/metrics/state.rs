@@ -84,7 +84,7 @@ impl Diagnosis {
     /// The replicator's state. It is [`Blocked`](ReplicationState::Blocked) if an operator has to act.
     pub fn state(&self) -> ReplicationState {
         match self.why.reason {
-            _ if self.loss.is_some() => ReplicationState::Blocked,
+            _ if self.loss.is_some() || self.lacks_bookies => ReplicationState::Blocked,
             _ if self.wait == Some(Wait::Idle) => ReplicationState::Idle,
             Reason::Refused { .. } if self.quarantines => ReplicationState::Retrying,
             _ => ReplicationState::of(&self.why),

@@ -354,9 +354,7 @@ fn open_error(refusal: &Refusal) -> OpenError {
     let message: Arc<str> = refusal.to_string().into();
     match refusal {
         Refusal::Terminated { .. } => OpenError::Terminated(message),
-        _ if georepl_storage::NotEnoughBookies::is_lack_of_space(&message) => {
-            OpenError::NotWritable(message)
-        }
+        _ if georepl_storage::NotEnoughBookies::is_in(&message) => OpenError::NotWritable(message),
         _ => OpenError::Unreachable(message),
     }
 }

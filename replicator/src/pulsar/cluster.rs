@@ -240,6 +240,10 @@ pub(super) async fn shape(at: &Connection, topic: &str) -> Result<Option<u32>, P
                 "{root} does not exist at the remote; create it with the same number of partitions as at the source"
             )
         }
+        (Some((root, _)), Some(0)) => format!(
+            "{root} is non-partitioned at the remote, but has partitions at the source; delete it at \
+             the remote, where a client may have created it"
+        ),
         (Some((root, index)), Some(count)) => format!(
             "{root} has {count} partitions at the remote, so partition {index} does not exist; raise the count to match the source"
         ),

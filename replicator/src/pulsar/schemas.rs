@@ -159,22 +159,42 @@ async fn missing(
     Ok(missing)
 }
 
-/// A broker ignores the formatting of a definition in JSON, and Avro's `doc` and `aliases`.
+/// A broker ignores the formatting of a definition in JSON, Avro's `doc` and `aliases`, and whether
+/// a name includes its namespace.
 pub(super) fn is_same(a: &Schema, b: &Schema) -> bool {
-    fn strip(value: &mut Value) {
+    const BUILT_IN: &str =
+        "null boolean int long float double bytes string record enum fixed array map";
+    fn qualified(name: &str, namespace: &str) -> String {
+        let is_full = name.contains('.') || BUILT_IN.split(' ').any(|it| it == name);
+        if is_full || namespace.is_empty() { name.into() } else { format!("{namespace}.{name}") }
+    }
+    fn normalize(value: &mut Value, mut namespace: String) {
         match value {
-            Value::Array(items) => items.iter_mut().for_each(strip),
+            Value::String(name) => *name = qualified(name, &namespace),
+            Value::Array(items) => items.iter_mut().for_each(|it| normalize(it, namespace.clone())),
             Value::Object(fields) => {
                 // A JSON Schema may have a property of such a name, whose value is an object.
                 fields.retain(|name, it| it.is_object() || (name != "doc" && name != "aliases"));
-                fields.iter_mut().filter(|it| it.0 != "default").for_each(|it| strip(it.1));
+                let kind = fields.get("type").and_then(Value::as_str);
+                if matches!(kind, Some("record" | "enum" | "fixed")) {
+                    let own = fields.remove("namespace");
+                    let own = own.as_ref().and_then(Value::as_str).unwrap_or(&namespace);
+                    let name = fields.get("name").and_then(Value::as_str).unwrap_or_default();
+                    let name = qualified(name, own);
+                    namespace = name.rsplit_once('.').map_or("", |it| it.0).into();
+                    fields.insert("name".into(), name.into());
+                }
+                for (key, it) in fields.iter_mut().filter(|it| it.0 != "default") {
+                    let is_type = ["type", "fields", "items", "values"].contains(&&**key);
+                    normalize(it, if is_type { namespace.clone() } else { String::new() });
+                }
             }
             _ => {}
         }
     }
     let json = |schema: &Schema| {
         let mut value = serde_json::from_slice(&schema.data).ok()?;
-        strip(&mut value);
+        normalize(&mut value, String::new());
         Some(value)
     };
     a.kind == b.kind && (a.data == b.data || json(a).is_some_and(|a| Some(a) == json(b)))
@@ -259,5 +279,23 @@ async fn get(
     match broker.ask(|request_id| wire::GetSchema { request_id, topic, schema_version }).await {
         Err(error) if error.is(ServerError::TopicNotFound) => Ok(None),
         found => found.map(Some),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn avro_names_are_compared_with_their_namespaces() {
+        let record = |name: &str, reference: &str| {
+            let fields = format!(r#"[{{"name":"next","type":["null","{reference}"]}}]"#);
+            let data = format!(r#"{{"type":"record",{name},"fields":{fields}}}"#).into();
+            Schema { data, ..Schema::default() }
+        };
+        let short = record(r#""name":"R","namespace":"shop""#, "R");
+        assert!(is_same(&short, &record(r#""name":"shop.R","doc":"d""#, "shop.R")));
+        assert!(!is_same(&short, &record(r#""name":"bank.R""#, "R")));
+        assert!(!is_same(&short, &record(r#""name":"shop.R""#, "bank.R")));
     }
 }

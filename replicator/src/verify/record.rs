@@ -10,7 +10,8 @@ use crate::message::Facts;
 pub struct Digest(pub [u8; 32]);
 
 impl Digest {
-    pub(crate) fn of(facts: &Facts<'_>) -> Self {
+    #[doc(hidden)]
+    pub fn of(facts: &Facts<'_>) -> Self {
         let (mut digest, payload) = (Sha256::new(), facts.frame().payload());
         digest.update((payload.len() as u64).to_be_bytes());
         digest.update(payload);

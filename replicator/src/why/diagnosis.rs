@@ -51,6 +51,8 @@ pub struct Diagnosis {
     pub(crate) quarantines: bool,
     /// The data loss that an earlier handshake found, unless `why` reports it.
     pub(crate) loss: Option<Reason>,
+    /// Whether reads fail in a region that was opened without some of its bookies.
+    pub(crate) lacks_bookies: bool,
 }
 
 impl Diagnosis {
@@ -67,7 +69,7 @@ impl Diagnosis {
 
 impl From<Why> for Diagnosis {
     fn from(why: Why) -> Self {
-        Self { why, wait: None, quarantines: false, loss: None }
+        Self { why, wait: None, quarantines: false, loss: None, lacks_bookies: false }
     }
 }
 
@@ -75,6 +77,11 @@ impl fmt::Display for Diagnosis {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Some([_, cause, wake_up]) = self.wait.map(Wait::words) else {
             self.why.fmt(f)?;
+            if self.lacks_bookies {
+                f.write_str(
+                    "; bookies of the region are missing, so bring their files back and restart",
+                )?;
+            }
             return self.loss.iter().try_for_each(|loss| write!(f, "; {loss}"));
         };
         let behind = counted(self.why.backlog, "entry", "entries");

@@ -67,13 +67,16 @@ fn remotes(out: &mut dyn Write, report: &Remotes) -> io::Result<Health> {
 }
 
 fn removed(out: &mut dyn Write, report: &RemoteChange) -> io::Result<Health> {
-    let RemoteChange { done, backlog, quarantined, .. } = report;
+    let RemoteChange { done, backlog, quarantined, lost, .. } = report;
     let would = if *done { "" } else { "would be " };
     let health = changes(out, report, &format!("{would}removed"), "")?;
     writeln!(
         out,
         "{backlog} entries in the backlog and {quarantined} in quarantine {would}given up"
     )?;
+    if *lost > 0 {
+        writeln!(out, "{lost} entries that the remote has lost {would}given up")?;
+    }
     Ok(health)
 }
 

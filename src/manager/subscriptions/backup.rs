@@ -134,7 +134,7 @@ impl SubscriptionPositions {
     }
 
     /// The positions of each cluster that was backed up into the topic.
-    pub(super) async fn load(region: &Region, topic: &str) -> Result<Vec<Self>, Error> {
+    pub(crate) async fn load(region: &Region, topic: &str) -> Result<Vec<Self>, Error> {
         let (folder, store, mut all) = (folder(topic)?, region.store(), Vec::new());
         for cluster in store.children(&folder).await.map_err(Error::other)? {
             let stored = store.get(&format!("{folder}/{cluster}")).await.map_err(Error::other)?;

@@ -166,28 +166,25 @@ impl Follower {
         match &mut self.sink {
             Sink::Pulsar(sync) => sync.advance(&positions, &mut synced).await,
             Sink::Store(store, topic) => {
-                let places = positions.mark_deletes.iter();
-                let new: BTreeMap<_, _> =
-                    places.map(|(name, place)| (name.clone(), Synced::through(*place))).collect();
+                let unsent = unsent(&cursor.notes().await);
+                let stored = |(name, place): (&String, &_)| {
+                    let mut it = Synced::through(*place);
+                    it.missing =
+                        unsent.as_ref().map_or(0, |range| positions.backlog_in(name, range));
+                    it.problem = (it.missing > 0).then(|| format!(
+                        "the backup lacks up to {} entries of its backlog, because of a late start or \
+                         a skip; consume them at the source, or make a new backup", it.missing
+                    ));
+                    (name.clone(), it)
+                };
+                let new = BTreeMap::from_iter(positions.mark_deletes.iter().map(stored));
                 let mut stored =
                     SubscriptionPositions::new(self.source.name(), positions.start, new.clone());
                 stored.replicated = Some(cursor.place()).map(|it| (it.ledger.get(), it.entries));
                 stored.partitions = self.partitions;
                 stored.unselected.clone_from(&positions.unselected);
                 match store.store_subscriptions(topic, stored).await {
-                    Ok(()) => {
-                        synced = new;
-                        let unsent = unsent(&cursor.notes().await);
-                        for (name, it) in &mut synced {
-                            it.missing = unsent
-                                .as_ref()
-                                .map_or(0, |range| positions.backlog_in(name, range));
-                            it.problem = (it.missing > 0).then(|| format!(
-                                "the backup lacks up to {} entries of its backlog, because of a late start or \
-                                 a skip; consume them at the source, or make a new backup", it.missing
-                            ));
-                        }
-                    }
+                    Ok(()) => synced = new,
                     Err(error) => {
                         for name in new.into_keys() {
                             synced.entry(name).or_default().problem = Some(error.to_string());

@@ -7,7 +7,7 @@ use georepl_cursor::{ManagedCursor, ManagedLedger, Offset, Place, Position};
 use georepl_replicator::filter::Scope;
 use georepl_replicator::message::Frame;
 use georepl_replicator::pulsar::failover::machine::Acked;
-use georepl_replicator::pulsar::failover::{Positions, SubscriptionSync};
+use georepl_replicator::pulsar::failover::{Positions, SubscriptionSync, Synced};
 use georepl_replicator::pulsar::partition_of;
 use georepl_storage::{Advice, LedgerId};
 
@@ -173,6 +173,13 @@ impl Restore {
                      topic at the remote and restore again"
                 )));
             }
+        }
+        let mut stored = self.stored.iter().flat_map(|it| &it.subscriptions);
+        if let Some((name, Synced { missing, .. })) = stored.find(|(_, it)| it.missing > 0) {
+            return Err(Error::other(format!(
+                "the backup lacks up to {missing} entries of the backlog of the subscription {name}, \
+                 because of a late start or a skip; it has the others"
+            )));
         }
         self.check_retained(backup).await
     }

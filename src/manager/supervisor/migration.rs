@@ -12,7 +12,8 @@ use tokio::time::sleep;
 
 use super::Supervisor;
 use crate::error::{Error, ErrorKind};
-use crate::manager::subscriptions::{Destination, Follower, Restore};
+use crate::manager::subscriptions::{Destination, Follower, Restore, SubscriptionPositions};
+use crate::region::Region;
 
 /// The schemas that no message uses are copied after so many survey intervals.
 const SURVEYS_PER_SCHEMA_COPY: u32 = 6;
@@ -62,8 +63,9 @@ impl Supervisor {
         // A backup has subscriptions. Any other copy in a region may become one.
         let omissions = match (is_region, &follower) {
             (true, Some(_)) => Omissions::Reported,
+            (true, None) => Omissions::Noted,
             (false, _) if self.options.forward => Omissions::Earlier,
-            _ => Omissions::Noted,
+            (false, _) => Omissions::Forwardable(remote.name.clone()),
         };
         cursor.record_omissions(omissions).await?;
         let mut migration = Migration { follower, schema: None };
@@ -152,13 +154,32 @@ impl Supervisor {
         Restore::of(region, topic, destination, &remote.topic_name(topic)).await
     }
 
+    /// Fails if a backup of Pulsar has sent nothing to a topic that cannot have had its messages.
+    async fn require_restore(&self, region: &Region, cursor: &ManagedCursor) -> Result<(), Error> {
+        let (remote, topic, backup) = (&self.remote, self.replication.topic(), cursor.ledger());
+        let has_sent = cursor.progress().last_published.is_some() || backup.start() == backup.end();
+        let Some(destination) = remote.destination.as_ref().filter(|_| !has_sent) else {
+            return Ok(());
+        };
+        if SubscriptionPositions::load(region, topic).await?.is_empty() {
+            return Ok(());
+        }
+        let first_ms = cursor.timestamp_ms(backup.start()).await.unwrap_or(0);
+        match destination.is_unused(&remote.topic_name(topic), first_ms).await? {
+            true => Err(Error::other(
+                "this is a backup of Pulsar, and none of its messages were sent; add --restore",
+            )),
+            false => Ok(()),
+        }
+    }
+
     /// Gives a Pulsar remote the rest of a backup after its messages.
     pub(super) async fn finish_restore(&self, cursor: &ManagedCursor) -> Result<(), Error> {
         let is_pulsar = matches!(self.remote.destination, Some(Destination::Pulsar(_)));
-        let Some(region) = self.source.region().filter(|_| is_pulsar && self.options.restore)
-        else {
-            return Ok(());
-        };
+        let Some(region) = self.source.region().filter(|_| is_pulsar) else { return Ok(()) };
+        if !self.options.restore {
+            return self.require_restore(region, cursor).await;
+        }
         self.copy_schemas(&mut None).await?;
         // The subscriptions move even if the restore has left entries out.
         let moved = match self.subscription_restore().await? {

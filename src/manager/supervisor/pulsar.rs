@@ -19,8 +19,9 @@ use super::migration::Migration;
 use super::{Next, Outcome, Supervisor, drain};
 use crate::error::{Error, ErrorKind};
 use crate::manager::assess::{Reason, describe_pause};
+use crate::manager::remote::Copies;
 use crate::manager::replication::{Finish, Phase};
-use crate::manager::{Start, monitor, stall};
+use crate::manager::{Start, monitor, repeats, stall};
 use crate::source::pulsar as source;
 
 const STANDBY_DELAY: Duration = Duration::from_secs(2);
@@ -90,8 +91,11 @@ impl Supervisor {
         if cursor.gap().is_none() && cursor.is_new().await {
             let of = Source { cluster: source.name().clone(), topic: topic.into() };
             let ask = async {
-                let has_copies = remote.has_copies(of).await?;
-                self.note_new_remote(cursor).await.map(|()| has_copies)
+                let copies = remote.copies(of).await?;
+                if let Copies::Relayed(last) = copies {
+                    repeats::check_migration(cursor, last, (topic, remote.name())).await?;
+                }
+                self.note_new_remote(cursor).await.map(|()| copies == Copies::Direct)
             };
             let has_copies =
                 Box::pin(self.in_turn(ask)).await.map_err(|it| self.remote_failed(&it))?;
@@ -120,7 +124,7 @@ impl Supervisor {
             );
             return Next::Reconnect;
         }
-        let detail = format!("the remote is not accepting writes: {error}");
+        let detail = format!("cannot write to the remote: {error}");
         self.wait_for(Reason::recorded("remote-not-writable"), detail);
         Next::Retry
     }
@@ -137,7 +141,7 @@ impl Supervisor {
             biased;
             _ = cursor.closed() => None,
             _ = cursor.blocked() => None,
-            outcome = drain(&replicator, false), if options.until_drained => Some(outcome),
+            outcome = drain(&replicator), if options.until_drained => Some(outcome),
             () = replication.stop_requested() => Some(Outcome::at_stop(&replicator)),
             why = monitor::run(record, (&replicator, replication), options.stop_when_blocked) => {
                 Some(Outcome::of(&why))

@@ -19,7 +19,7 @@ pub(crate) async fn unresolved(cursor: &ManagedCursor, remote: &str) -> Option<S
 
 /// The lost entries that no seek can resend, and their number. That is an estimate, because a topic
 /// does not keep the sizes of its deleted ledgers.
-pub(super) async fn unrecoverable(cursor: &ManagedCursor) -> Option<(String, u64)> {
+pub(crate) async fn unrecoverable(cursor: &ManagedCursor) -> Option<(String, u64)> {
     let Progress { loss, last_published, .. } = cursor.progress();
     let (loss, last) = (loss?, last_published?);
     // Positions of different incarnations are not comparable. A restore has incarnation 0.

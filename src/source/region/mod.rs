@@ -90,6 +90,22 @@ impl TopicSource for RegionSource {
         Ok(TopicRecord { ledger: Some(ledger), ..record })
     }
 
+    async fn partitions_of(&self, topic: String) -> Vec<String> {
+        let exists = async |topic: &str| {
+            let stored = StoredTopic::read(topic, self.0.client().clone(), self.0.store()).await;
+            stored.map(|it| it.is_some()).ok()
+        };
+        let prefix = format!("{topic}-partition-");
+        // A later request reports a failure.
+        if exists(&format!("{prefix}0")).await != Some(true) || exists(&topic).await != Some(false)
+        {
+            return vec![topic];
+        }
+        let Ok(mut all) = self.0.topics().await else { return vec![topic] };
+        all.retain(|it| it.strip_prefix(&prefix).is_some_and(|index| index.parse::<u32>().is_ok()));
+        if all.is_empty() { vec![topic] } else { all }
+    }
+
     async fn outline(&self, topic: &str) -> Option<(Vec<String>, bool)> {
         let stored = StoredTopic::read(topic, self.0.client().clone(), self.0.store()).await;
         let Some(stored) = stored.ok()? else { return Some((Vec::new(), false)) };

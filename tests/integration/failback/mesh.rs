@@ -156,6 +156,19 @@ async fn restored_region_blocks_if_it_has_trimmed_what_a_remote_lacks() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn restore_counts_the_lost_entries_that_the_source_has_deleted() {
+    let (west, wiped) = (small("west"), region("east"));
+    publish_all(&west, "a b c d e").await;
+    copy(&west, &region("east"), Options::new()).await;
+    trim(&west).await;
+    let (manager, options) = (Manager::new(west), Options::new().restore().until_drained());
+    let restore =
+        manager.start(ORDERS, &Remote::region(wiped.clone()), options).expect("it starts");
+    assert_eq!((restore.finished().await.failed, payloads(&wiped).await), (None, "e".into()));
+    assert_eq!(Vec::from_iter(manager.dropped().iter().map(|it| it.entries)), [4]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn third_region_blocks_if_it_has_trimmed_what_the_restore_lacked() {
     let (west, east, north) = (small("west"), small("east"), small("north"));
     publish(&north, "n1").await;

@@ -81,6 +81,50 @@ fn skipped_entries_are_reported_once_and_resent_ones_do_not_count() {
 }
 
 #[test]
+fn entries_that_a_daemon_drops_after_its_last_scrape_are_counted_after_its_restart() {
+    let west = West::new("");
+    west.run("pause --remote east");
+    west.publish("orders", &lines(3..8));
+    let mut daemon = west.start("");
+    blocked(&daemon, "paused");
+    west.run("skip orders --remote east --count 2 --yes");
+    assert_eq!(dropped(&daemon, "skip"), Some(2.));
+    west.run("clear orders --remote east --yes");
+    assert!(daemon.stop("TERM").success());
+    let daemon = west.start("");
+    assert_eq!(until("the count", || dropped(&daemon, "skip").filter(|it| *it > 0.)), 3.);
+}
+
+#[test]
+fn backlog_on_a_missing_bookie_needs_an_operator() {
+    let west = West::new("");
+    west.run("quorums --set 1,1,1");
+    let holds = |topic: &str| {
+        west.publish(topic, &lines(0..1));
+        let stats = stdout(&on(&west.region, &["stats-internal", topic]));
+        let stats: serde_json::Value = serde_json::from_str(&stats).unwrap();
+        let ledger = stats["ledgers"][0]["ledgerId"].to_string();
+        stdout(&on(&west.region, &["ledger", "show", &ledger])).contains("west-bookie-1")
+    };
+    let topic = (0..100).map(|n| format!("t{n}")).find(|it| holds(it)).unwrap();
+    // The last ledger has to be readable, or the topic would not open.
+    until("a ledger on another bookie", || {
+        west.publish(&topic, &lines(1..2));
+        let stats = stdout(&on(&west.region, &["stats-internal", &topic]));
+        let stats: serde_json::Value = serde_json::from_str(&stats).unwrap();
+        let last = stats["ledgers"].as_array()?.iter().rfind(|it| it["entries"] != 0)?["ledgerId"]
+            .to_string();
+        (!stdout(&on(&west.region, &["ledger", "show", &last])).contains("west-bookie-1"))
+            .then_some(())
+    });
+    fs::remove_file(format!("{}/bookie-west-bookie-1.redb", west.region)).unwrap();
+    let daemon = west.start("");
+    let is_failing = |it: &serde_json::Value| it["reason"] == "read-failed";
+    let row = until("the failure", || daemon.replications().into_iter().find(is_failing));
+    assert!(row["state"] == "stuck" && row.to_string().contains("restart"), "{row}");
+}
+
+#[test]
 fn new_topic_is_listed_and_sent_whole_by_a_rule_that_starts_at_latest() {
     const LATEST: &str = "start = 'latest'";
     let west = West::new(LATEST);

@@ -391,8 +391,13 @@ impl World {
             }
             return;
         }
+        let rebuilt = handshake.rebuilt_watermark();
+        if let Some(recheck) = handshake.recheck() {
+            assert!(remote.entries.is_empty() || !matches!(recheck, Recheck::Lost { .. }));
+            recheck.apply(&mut link.progress, &theirs, local);
+        }
         let held = match watermark {
-            None => handshake.rebuilt_watermark().map_or(Held::Through(None), Held::Before),
+            None => rebuilt.map_or(Held::Through(None), Held::Before),
             Some(earlier) if earlier.incarnation < incarnation => Held::Before(earlier.into()),
             Some(Watermark { position, checksum, .. }) => match source.at(position, Some(checksum))
             {

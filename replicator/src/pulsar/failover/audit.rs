@@ -61,7 +61,7 @@ pub(super) async fn run(
     machines: &BTreeMap<String, Machine>,
     audits: &mut BTreeMap<String, Audit>,
 ) -> Result<(), PulsarError> {
-    let mut subjects = BTreeMap::new();
+    let (mut subjects, history_end) = (BTreeMap::new(), positions.history_end());
     for (name, machine) in machines {
         let Some(acked) = positions.acked.get(name) else { continue };
         // `Synced::ahead` reports what the remote has acknowledged.
@@ -72,13 +72,13 @@ pub(super) async fn run(
         let scanned = machine.deliverable().map(|range| range.end).max().filter(|_| is_paused);
         let to = scanned.map_or(positions.replicated, |it| it.min(positions.replicated)).max(from);
         let covered = machine.deliverable().chain(acked.ranges.iter().cloned());
-        let uncovered = uncovered(from..to, covered, &positions.ledgers);
+        let uncovered = uncovered(from..to, covered, (history_end, &positions.ledgers));
         let audit = Audit { complete: start..to, missing: 0, first: None };
         subjects.insert(name, Subject { machine, uncovered, audit });
     }
     let ranges = || subjects.values().flat_map(|it| &it.uncovered);
     if let Some(span) = ranges().map(|it| it.start).min().zip(ranges().map(|it| it.end).max()) {
-        search(&sides, span, &mut Vec::from_iter(subjects.values_mut())).await?;
+        search(&sides, span, history_end, &mut Vec::from_iter(subjects.values_mut())).await?;
     }
     let finish = |(name, Subject { mut audit, .. }): (&String, _)| {
         audit.first.take_if(|_| audit.missing == 0);
@@ -91,12 +91,13 @@ pub(super) async fn run(
 
 async fn search(
     Sides { source, remote, remote_name, ledgers }: &Sides<'_>,
-    span: (Place, Place),
+    (from, to): (Place, Place),
+    history_end: Place,
     subjects: &mut [&mut Subject<'_>],
 ) -> Result<(), PulsarError> {
     let has_others = subjects.iter().any(|it| it.machine.has_local_messages());
     let mut sought = HashMap::new();
-    let at_source = |entry: Scanned, facts: &Facts<'_>| {
+    let mut at_source = |entry: Scanned, facts: &Facts<'_>| {
         let mut is_missing = false;
         for it in subjects.iter_mut() {
             if it.needs(entry.at) && !it.machine.delivers_original(entry, ledgers) {
@@ -109,7 +110,11 @@ async fn search(
         }
         ControlFlow::Continue(())
     };
-    Box::pin(source.scan(span, (remote_name, TopicStart::default()), at_source)).await?;
+    let parts = [(true, (from, to.min(history_end))), (false, (from.max(history_end), to))];
+    for (is_history, span) in parts.into_iter().filter(|(_, (from, to))| from < to) {
+        let other = (*remote_name, TopicStart::default());
+        Box::pin(source.read(is_history, span, other, &mut at_source)).await?;
+    }
     let from = subjects.iter().map(|it| it.machine.acked().mark_delete).min();
     let Some(from) = from.filter(|_| !sought.is_empty()) else { return Ok(()) };
     // A third cluster or an old broker's replicator may have sent the same message.
@@ -126,18 +131,19 @@ async fn search(
     Box::pin(remote.scan((from, ledgers.end()), ("", TopicStart::default()), at_remote)).await
 }
 
-/// The parts of `wanted` that have entries and that no range covers, in order.
+/// The parts of `wanted` that may have entries and that no range covers, in order.
 fn uncovered(
     wanted: Range<Place>,
     covered: impl Iterator<Item = Range<Place>>,
-    ledgers: &Ledgers,
+    (history_end, ledgers): (Place, &Ledgers),
 ) -> Vec<Range<Place>> {
     let mut covered: Vec<_> = covered.chain([wanted.end..wanted.end]).collect();
     covered.sort_by_key(|range| range.start);
     let (mut from, mut parts) = (wanted.start, Vec::new());
     for range in covered {
         let to = range.start.min(wanted.end);
-        if ledgers.next(from).is_some_and(|entry| Place::before(entry) < to) {
+        if from < to.min(history_end) || ledgers.next(from).is_some_and(|it| Place::before(it) < to)
+        {
             parts.push(from..to);
         }
         from = from.max(range.end);
@@ -156,7 +162,7 @@ mod tests {
         let at = |ledger, entries| Place { ledger: LedgerId(ledger), entries };
         let ledgers = Ledgers::new(vec![at(3, 10), at(7, 10)]);
         let parts = |covered: &[Range<Place>]| {
-            uncovered(at(3, 2)..at(7, 8), covered.iter().cloned(), &ledgers)
+            uncovered(at(3, 2)..at(7, 8), covered.iter().cloned(), (at(0, 0), &ledgers))
         };
         assert_eq!(parts(&[at(7, 0)..at(7, 9), at(3, 0)..at(3, 10)]), []);
         assert_eq!(

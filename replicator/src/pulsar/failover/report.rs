@@ -69,7 +69,8 @@ impl Synced {
         // The compacted history is in no ledger, and counts as one entry.
         let history = self.through == Some(ORIGIN) && self.ahead.is_some();
         let would_skip = unacked_between(ORIGIN, passed).max(history.into());
-        let missing = self.missing.min(unacked_between(passed, replicated));
+        let backlog = if passed == ORIGIN { u64::MAX } else { unacked_between(passed, replicated) };
+        let missing = self.missing.min(backlog);
         Failover {
             subscription: name.into(),
             would_lose: would_skip

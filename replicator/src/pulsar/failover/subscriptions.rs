@@ -63,8 +63,14 @@ impl Positions {
             let has_consumed = through.is_some_and(|it| ORIGIN < it && it <= *place);
             if place.entries == 0 && *place <= self.ledgers.start() && !has_consumed {
                 *place = ORIGIN;
+                self.acked.entry(name.clone()).and_modify(|it| it.mark_delete = ORIGIN);
             }
         }
+    }
+
+    /// The entries before this place are in the compacted history, and in no ledger.
+    pub(super) fn history_end(&self) -> Place {
+        if self.is_compacted { self.ledgers.start() } else { ORIGIN }
     }
 
     /// Positions with individual acknowledgements.
@@ -75,11 +81,13 @@ impl Positions {
         Self { acked, ..positions }
     }
 
-    /// The entries in `range` that a subscription has not acknowledged. Markers count as entries.
+    /// The entries in `range` that a subscription has not acknowledged. Markers count as entries,
+    /// and the compacted history as one.
     #[doc(hidden)]
     pub fn backlog_in(&self, subscription: &str, range: &Range<Place>) -> u64 {
         self.acked.get(subscription).map_or(0, |acked| {
-            self.ledgers.count(range.start, range.end)
+            let history = range.start.max(acked.mark_delete) < range.end.min(self.history_end());
+            u64::from(history) + self.ledgers.count(range.start, range.end)
                 - acked.count(&self.ledgers, range.start, range.end)
         })
     }

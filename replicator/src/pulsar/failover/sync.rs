@@ -189,7 +189,9 @@ impl SubscriptionSync {
                 (Err(error), _) => {
                     Some(format!("cannot compare its backlog with the remote: {error}"))
                 }
-                (_, found) => found.map(|(missing, first)| describe_missing(missing, first)),
+                (_, found) => {
+                    found.map(|(missing, first)| describe_missing(missing, first, positions))
+                }
             };
             result.problem = result.problem.take().or(problem);
         }
@@ -293,10 +295,12 @@ impl SubscriptionSync {
     }
 }
 
-fn describe_missing(entries: u64, first: Position) -> String {
+fn describe_missing(entries: u64, first: Position, positions: &Positions) -> String {
+    let is_history = Place::before(first) < positions.history_end();
+    let to = if is_history { "earliest".to_owned() } else { first.to_string() };
     format!(
         "the remote would not deliver {entries} entries of its backlog, from {first} on; consume \
-         them at the source, or send them with georepl seek --to {first}, which repeats the later \
+         them at the source, or send them with georepl seek --to {to}, which repeats the later \
          ones; messages of other clusters need --forward, and replicate_to must allow the remote"
     )
 }

@@ -22,7 +22,8 @@ use crate::pulsar::consumer::{EXCLUSIVE, FAILOVER, KEY_SHARED, SHARED, Subscribe
 use crate::pulsar::error::{PulsarError, Remedy};
 use crate::pulsar::reader::Reader;
 use crate::pulsar::source::{
-    Content, Internals, Ledgers, RECORD_PROPERTY, id_before, parse_place, place_after, subscription,
+    Content, Internals, Ledgers, ORIGIN, RECORD_PROPERTY, id_before, parse_place, place_after,
+    subscription,
 };
 use crate::pulsar::subscription::Subscriber;
 use crate::pulsar::wire::{MessageId, ServerError};
@@ -145,6 +146,17 @@ impl Topic {
     /// Visits the entries between two places. `other` is the cluster whose positions are wanted.
     pub(super) async fn scan(
         &self,
+        span: (Place, Place),
+        other: (&str, TopicStart),
+        visit: impl FnMut(Scanned, &Facts<'_>) -> ControlFlow<()>,
+    ) -> Result<(), PulsarError> {
+        self.read(false, span, other, visit).await
+    }
+
+    /// As [`scan`](Self::scan), of the compacted ledger if `is_compacted`.
+    pub(super) async fn read(
+        &self,
+        is_compacted: bool,
         (from, to): (Place, Place),
         other: (&str, TopicStart),
         mut visit: impl FnMut(Scanned, &Facts<'_>) -> ControlFlow<()>,
@@ -152,7 +164,9 @@ impl Topic {
         let _turn = self.cluster.scans.acquire().await;
         let broker = self.cluster.broker(&self.cluster.service, &self.name).await?;
         let mut subscriber = Subscriber::new(&self.cluster, &broker, &self.name).await?;
-        let mut reader = Reader::open(&mut subscriber, id_before(from)).await?;
+        subscriber.read_compacted = is_compacted;
+        let after = if is_compacted && from == ORIGIN { MessageId::NONE } else { id_before(from) };
+        let mut reader = Reader::open(&mut subscriber, after).await?;
         loop {
             let entries = reader.read().await?;
             let is_last = entries.last().is_none_or(|(id, _)| place_after(*id) >= to);

@@ -110,7 +110,7 @@ impl PulsarCursor {
     pub async fn record_omissions(&self, omissions: Omissions) -> Result<(), CursorError> {
         let set = |session: &mut Session| {
             session.omissions = omissions;
-            if matches!(omissions, Omissions::Reported | Omissions::Earlier)
+            if matches!(session.omissions, Omissions::Reported | Omissions::Earlier)
                 && session.record.notes.remove(Omissions::NOTE).is_some()
             {
                 let gap = Gap { kind: GapKind::Omitted, from: ORIGIN, to: session.record.place };

@@ -22,6 +22,7 @@ use super::prefetch::Prefetch;
 use super::queue::Queue;
 use super::record::{Record, Stamp, new_epoch};
 use super::rest::{Internals, id_before, place_after};
+use crate::filter::Scope;
 use crate::message::{Frame, unix_time_ms};
 use crate::pulsar::connection::{Heard, Seat};
 use crate::pulsar::subscription::{READER, Subscriber};
@@ -94,13 +95,15 @@ struct Reader {
 }
 
 /// What the anchor records of the entries that the replicator filters.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Omissions {
     /// Nothing.
     #[default]
     Ignored,
     /// That there were some, in the note [`Omissions::NOTE`].
     Noted,
+    /// The same, but only for those that it could forward to the remote of this name.
+    Forwardable(Arc<str>),
     /// A [`GapKind::Omitted`], also for those that were only noted.
     Reported,
     /// Such a gap only for those that were noted, because it would forward them now.
@@ -305,7 +308,7 @@ impl Session {
     /// Updates the record from the queue, and returns its stamp.
     pub(super) fn follow_queue(&mut self) -> Stamp {
         let (mut queue, record) = (self.shared.queue.lock(), &mut self.record);
-        match (queue.omitted.take(), self.omissions) {
+        match (queue.omitted.take(), &self.omissions) {
             (Some(_), Omissions::Noted) => {
                 record.notes.insert(Omissions::NOTE.into(), String::new());
             }
@@ -414,8 +417,21 @@ impl Session {
         if has_withheld { Err(filtered("compacted messages")) } else { Ok(()) }
     }
 
+    fn note_forwardable(&mut self, entries: &[(Position, Bytes)]) {
+        let Omissions::Forwardable(remote) = &self.omissions else { return };
+        let (scope, local) = (Scope::of(&self.record.progress, true), self.anchor.source.name());
+        let is_forwardable = |(at, entry): &(Position, Bytes)| {
+            let Ok(frame) = Frame::parse(entry.clone()) else { return false };
+            frame.facts().is_ok_and(|facts| scope.relay(&facts, *at, local, remote).is_some())
+        };
+        if !self.record.notes.contains_key(Omissions::NOTE) && entries.iter().any(is_forwardable) {
+            self.record.notes.insert(Omissions::NOTE.into(), String::new());
+        }
+    }
+
     /// Hands entries to the replicator. Returns false if a rewind has restarted the machine instead.
     fn publish(&mut self, entries: &mut Vec<(Position, Bytes)>) -> bool {
+        self.note_forwardable(entries);
         let (ledgers, place) = (self.machine.ledgers(), self.machine.place());
         let mut queue = self.shared.queue.lock();
         if queue.extend(entries, place) {

@@ -115,6 +115,30 @@ fn unconsumed_copies_of_a_deleted_topic_are_kept() {
 }
 
 #[test]
+fn compacted_history_counts_as_backlog() {
+    let route = Route::new(&SHARED);
+    let topic = route.topic("table");
+    SHARED.java(format!("produce west {topic} --count 9 --key k%"));
+    route.admin(format!("compact {topic}"));
+    route.trim(&topic);
+    route.admin(format!("subscribe {topic} app"));
+    let (from, late) = (&route.west, "--subscriptions --start latest");
+    route.shell.run(&format!("replicate --from {from} --to backup {topic} {late}"), 1);
+    route.shell.run(&format!("remote remove backup {topic} --region {from} --yes"), 0);
+    let refusal = route.failure(&route.line("replicate", &format!("{topic} {late}")));
+    assert!(
+        refusal.contains("not deliver 3 entries") && refusal.contains("--to earliest"),
+        "{refusal}"
+    );
+    assert_eq!(route.failover(&topic)[0], Some(3));
+    route.shell.run(&route.line("verify", &topic), 1);
+    route.operate(&format!("seek {topic} --to earliest --yes"), 0);
+    route.replicate(&format!("{topic} --subscriptions"), 0);
+    route.shell.run(&route.line("verify", &topic), 0);
+    assert_eq!(route.backlog_in_east(&topic, "app"), [6, 7, 8]);
+}
+
+#[test]
 fn backup_restores_schemas_partitions_and_subscriptions() {
     let route = Route::new(&SHARED);
     let root = format!("persistent://{}/t", route.namespace);
@@ -143,7 +167,7 @@ fn backup_restores_schemas_partitions_and_subscriptions() {
     }
     // The first restore was a drill, and east has lost these messages again.
     SHARED.java(format!("admin east delete {second}"));
-    route.shell.run(&restore, 0);
+    route.shell.run(&restore.replace("--all", &root), 0);
     assert_eq!(route.backlog_in_east(&second, "app"), [3, 4, 5]);
     assert!(SHARED.java(format!("admin east internals {empty}"))["cursors"]["app"].is_object());
     assert_eq!(SHARED.java(format!("admin east partitions-of {root}")), 3);

@@ -8,6 +8,7 @@ mod gaps;
 mod guide;
 mod operating;
 mod reasons;
+mod repeats;
 mod seeded;
 mod settings;
 
