@@ -15,6 +15,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} cannot accept writes or repair ledgers. /readyz has the cause."
+      - alert: GeoreplRulesNotApplied
+        expr: georepl_rule_errors > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot list the topics, or cannot start replicating some. Its status page has the cause."
       - alert: GeoreplReplicationBlocked
         expr: sum by (local, remote) (georepl_replication_state{state="blocked"}) > 0
         for: 2m

@@ -79,7 +79,7 @@ impl Admin {
         let (mut remotes, mut unopened, mut owned_elsewhere) =
             (BTreeMap::new(), BTreeMap::new(), 0);
         let assess = async |topic: String| {
-            let assessed = self.assess(&topic, Depth::Replications).await;
+            let assessed = self.assess(&topic, Depth::Replications, false).await;
             (topic, assessed.map(|it| it.replications))
         };
         for (topic, assessed) in self.for_topics(&[], assess).await? {

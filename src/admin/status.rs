@@ -139,8 +139,9 @@ impl Admin {
     /// # Errors
     /// The metadata store fails.
     pub async fn status(&self, topics: &[String]) -> Result<Status, Error> {
+        let is_named = !topics.is_empty();
         let (topics, bookies) = (self.partitions_of(topics).await?, self.bookies());
-        let topics = self.for_topics(&topics, |name| self.topic_status(name)).await?;
+        let topics = self.for_topics(&topics, |name| self.topic_status(name, is_named)).await?;
         let (topics, warnings): (Vec<_>, Vec<_>) = topics.into_iter().unzip();
         let (mut warnings, mut marked, region) =
             (warnings.concat(), Vec::new(), self.source().region());
@@ -224,8 +225,11 @@ impl Admin {
     }
 
     /// Also returns the topic's warnings.
-    async fn topic_status(&self, topic: String) -> (TopicStatus, Vec<String>) {
-        let Assessed { record, replications } = match self.assess(&topic, Depth::Everything).await {
+    async fn topic_status(&self, topic: String, is_named: bool) -> (TopicStatus, Vec<String>) {
+        let Assessed { record, replications } = match self
+            .assess(&topic, Depth::Everything, is_named)
+            .await
+        {
             Ok(assessed) => assessed,
             Err(Unopened { error, is_owned_elsewhere }) => {
                 let state = if is_owned_elsewhere { "OwnedElsewhere" } else { "Unopened" };

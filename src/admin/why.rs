@@ -57,11 +57,11 @@ impl Admin {
     /// # Errors
     /// The topics cannot be listed.
     pub async fn why(&self, topics: &[String]) -> Result<Vec<ReplicationStatus>, Error> {
-        let topics = self.partitions_of(topics).await?;
-        Ok(self.for_topics(&topics, |topic| self.explain(topic)).await?.concat())
+        let (topics, is_named) = (self.partitions_of(topics).await?, !topics.is_empty());
+        Ok(self.for_topics(&topics, |topic| self.explain(topic, is_named)).await?.concat())
     }
 
-    async fn explain(&self, topic: String) -> Vec<ReplicationStatus> {
+    async fn explain(&self, topic: String, is_named: bool) -> Vec<ReplicationStatus> {
         let explain = |(remote, record, found): (String, ReplicationRecord, Assessment)| {
             let stop = record.stop.filter(|_| found.reason == Reason::NotRunning);
             ReplicationStatus {
@@ -82,7 +82,7 @@ impl Admin {
                 remote: Some(remote),
             }
         };
-        match self.assess(&topic, Depth::Replications).await {
+        match self.assess(&topic, Depth::Replications, is_named).await {
             Ok(assessed) => assessed.replications.into_iter().map(explain).collect(),
             Err(Unopened { error, is_owned_elsewhere }) => {
                 let reason =
@@ -100,9 +100,22 @@ impl Admin {
         }
     }
 
-    pub(super) async fn assess(&self, topic: &str, depth: Depth) -> Result<Assessed, Unopened> {
+    /// A topic that `is_named` is expected to be replicated, so the cause is sought if it is not.
+    pub(super) async fn assess(
+        &self,
+        topic: &str,
+        depth: Depth,
+        is_named: bool,
+    ) -> Result<Assessed, Unopened> {
         let has_rules = self.manager.has_rules();
-        let mut record = match Box::pin(self.inspect(topic, depth)).await {
+        let inspect = async {
+            let record = self.inspect(topic, depth).await?;
+            if is_named && record.replications.is_empty() {
+                self.source().require_access(topic).await?;
+            }
+            Ok::<_, Error>(record)
+        };
+        let mut record = match Box::pin(inspect).await {
             Ok(record) => record,
             Err(error) => {
                 let owner = match self.source().region() {

@@ -45,7 +45,9 @@ pub(super) async fn check(
     }
     if let Some(to) = to {
         to.name().map(|name| admin.manager().check_remote_name(name)).transpose()?;
-        findings.extend(pulsar::target(admin, to, names, None)?.check(source, &topics).await);
+        findings.extend(
+            pulsar::target(admin, to, names, None)?.check(source, to.name(), &topics).await,
+        );
     }
     findings.sort_by(|a, b| a.topic.cmp(&b.topic));
     Ok(findings)

@@ -41,6 +41,14 @@ impl Host for DaemonHost {
         let mut warnings = Vec::from_iter(self.reload_error.lock().iter().map(warn));
         let unmatched = self.admin.manager().unmatched();
         warnings.extend(unmatched.iter().map(|it| format!("Rules: {it}")));
+        let errors = self.admin.manager().rule_errors();
+        warnings.extend(errors.first_key_value().map(|(topic, error)| match &**topic {
+            "*" => format!("New topics are not replicated, because the listing fails: {error}"),
+            _ => format!(
+                "Topics to which the rules do not apply: {}. {topic}: {error}",
+                errors.len()
+            ),
+        }));
         let unopened = self.admin.manager().unopened();
         warnings.extend(unopened.first_key_value().map(|(topic, cause)| {
             format!("Topics that do not open: {}. {topic}: {cause}", unopened.len())
@@ -51,6 +59,7 @@ impl Host for DaemonHost {
 
     fn refresh_gauges(&self) {
         self.arrivals.export(self.admin.manager());
+        metrics::gauge!("georepl_rule_errors").set(self.admin.manager().rule_errors().len() as f64);
     }
 
     async fn reload(&self) -> Result<(), Error> {

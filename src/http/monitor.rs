@@ -25,6 +25,7 @@ pub(super) struct Monitor {
 
 impl Monitor {
     pub(super) fn new(host: Arc<dyn Host>) -> Self {
+        host.admin().manager().expect_scrapes();
         Self { host, started: Instant::now(), history: Mutex::default() }
     }
 

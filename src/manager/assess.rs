@@ -15,7 +15,7 @@ use crate::source::{ReplicationRecord, Stop};
 const FAILURES_UNTIL_BLOCKED: u32 = 4;
 
 /// The reasons that a replicator records for other processes, and the state that each implies.
-const RECORDED: [(&str, State); 12] = [
+const RECORDED: [(&str, State); 13] = [
     ("connecting", State::Retrying),
     ("read-failed", State::Retrying),
     ("storing", State::Retrying),
@@ -28,6 +28,7 @@ const RECORDED: [(&str, State); 12] = [
     ("unreadable", State::Blocked),
     ("quarantine-full", State::Blocked),
     ("stopped", State::Blocked),
+    ("not-opened", State::Blocked),
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -28,6 +28,8 @@ pub(super) struct Context {
     pub(super) patterns: Mutex<Vec<Pattern>>,
     /// The patterns of the rules that have matched no topic.
     pub(super) unmatched: Mutex<Vec<(super::Rule, String)>>,
+    /// Why the rules are not applied to a topic, or under `*` to any new one.
+    pub(super) rule_errors: Mutex<BTreeMap<Arc<str>, Error>>,
     pub(super) slots: Slots,
     pub(super) budget: MemoryBudget,
     pub(super) metrics: Metrics,
@@ -45,6 +47,7 @@ impl Context {
         Self {
             patterns: Mutex::new(vec![Pattern::unchecked("*")]),
             unmatched: Mutex::default(),
+            rule_errors: Mutex::default(),
             losses: Arc::new(Losses::new(source.name().clone())),
             survey: Survey::new(source.clone(), slots.clone(), metrics.clone()),
             filter: Mutex::default(),
@@ -65,7 +68,6 @@ impl Context {
         let source = self.source.clone();
         check_topic_name(&topic).map_err(Error::invalid)?;
         remote.check(source.name(), &options)?;
-        remote.names.check(&topic)?;
         options.check(source.region().is_none())?;
         let create = || {
             let metrics = self.metrics.replication(source.name(), remote.name(), &topic);
@@ -99,6 +101,14 @@ impl Context {
             quotas.insert(remote.to_owned(), Arc::downgrade(&quota));
             quota
         })
+    }
+
+    pub(super) fn set_rule_error(&self, topic: &str, error: Option<Error>) {
+        let mut errors = self.rule_errors.lock();
+        match error {
+            Some(error) => errors.insert(topic.into(), error),
+            None => errors.remove(topic),
+        };
     }
 
     pub(super) fn accepts(&self, topic: &str) -> bool {

@@ -15,6 +15,8 @@ use crate::source::{Link, now_ms};
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// A command on another host can change a region on BookKeeper while its daemons run.
 const TAKE_OVER_INTERVAL: Duration = Duration::from_secs(30);
+/// A count that no scrape has read in this time has no Prometheus.
+const SCRAPE_INTERVAL_MAX_MS: u64 = 600_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Cause {
@@ -126,17 +128,26 @@ impl Losses {
         self.tallies.lock().values().map(|tally| tally.dropped.clone()).collect()
     }
 
+    pub(super) fn expect_scrapes(&self) {
+        self.is_scraped.store(true, Ordering::Relaxed);
+    }
+
     /// Prometheus is reading the counters, so what they have needs no handover.
     pub(super) fn note_scrape(&self) {
-        self.is_scraped.store(true, Ordering::Relaxed);
         self.pass_on();
     }
 
-    pub(super) fn is_scraped(&self) -> bool {
-        self.is_scraped.load(Ordering::Relaxed)
+    /// A manager with rules has reported its counts, except those that Prometheus may yet want.
+    pub(super) fn keep_unscraped(&self) {
+        let is_scraped = self.is_scraped.load(Ordering::Relaxed);
+        for Tally { dropped, passed_on, .. } in self.tallies.lock().values_mut() {
+            if !is_scraped || dropped.time + SCRAPE_INTERVAL_MAX_MS < now_ms() {
+                *passed_on = dropped.entries;
+            }
+        }
     }
 
-    /// Leaves the new counts for the region's daemon. Without a region, it only marks them.
+    /// Leaves the new counts for the region's daemon.
     pub(super) async fn hand_over(&self, region: Option<&Arc<Region>>) {
         for Dropped { remote, cause, entries, topic, .. } in self.pass_on() {
             let Some(region) = region else { return };

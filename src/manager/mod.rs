@@ -247,6 +247,7 @@ impl Manager {
         remote: &Remote,
         options: Options,
     ) -> Result<Replication, Error> {
+        remote.names.check(topic)?;
         let quota = self.0.context.quota(remote.name());
         let replication = self.0.context.start(topic.into(), remote, options)?;
         remote.rate.into_iter().for_each(|rate| quota.limiter.set(rate));
@@ -291,6 +292,13 @@ impl Manager {
         self.0.context.survey.unopened.lock().clone()
     }
 
+    /// The topics to which the rules cannot be applied, and `*` while the topics cannot be listed.
+    /// It does no I/O.
+    #[doc(hidden)]
+    pub fn rule_errors(&self) -> BTreeMap<Arc<str>, Error> {
+        self.0.context.rule_errors.lock().clone()
+    }
+
     /// A warning for each rule or exception that has selected no topic, and one if another process
     /// has applied other rules to the region.
     pub fn unmatched(&self) -> Vec<String> {
@@ -314,8 +322,7 @@ impl Manager {
         // First, because the reconciler's end stops its replications with the default timeout.
         stop_all();
         let reconciler = self.0.reconciler.lock().take();
-        // Prometheus would miss what a daemon has dropped since the last scrape.
-        let hands_over = reconciler.is_none() || self.losses().is_scraped();
+        let had_rules = reconciler.is_some();
         if let Some(Reconciler { task, .. }) = reconciler {
             task.abort();
             let _ = task.await;
@@ -324,8 +331,12 @@ impl Manager {
             replication.finished().await;
         }
         self.0.context.survey.clear();
+        self.0.context.rule_errors.lock().clear();
         self.losses().flush();
-        self.losses().hand_over(self.source_region().filter(|_| hands_over)).await;
+        if had_rules {
+            self.losses().keep_unscraped();
+        }
+        self.losses().hand_over(self.source_region()).await;
     }
 
     /// Checks that a remote does not have the region's own name.
@@ -388,7 +399,13 @@ impl Manager {
         }
     }
 
-    /// Call it before each scrape. What is dropped after the last one is then counted after a restart.
+    /// From now on, a shutdown leaves the recent counts that were not scraped to the next manager.
+    #[doc(hidden)]
+    pub fn expect_scrapes(&self) {
+        self.losses().expect_scrapes();
+    }
+
+    /// Call it before each scrape.
     #[doc(hidden)]
     pub fn note_scrape(&self) {
         self.losses().note_scrape();

@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use futures::TryStreamExt;
 use georepl_replicator::pulsar::source::Checked;
 use georepl_replicator::pulsar::{
-    Needs, PulsarError, PulsarRemote, PulsarSource, Remedy, partition_of,
+    Grade, Needs, PulsarError, PulsarRemote, PulsarSource, Remedy, partition_of,
 };
 use georepl_replicator::verify::{self, Item, Scan, Series, Stored};
 use georepl_replicator::{
@@ -17,7 +17,8 @@ use georepl_replicator::{
 
 use super::names::NameMap;
 use super::remote::{Copies, Diagnostics, Remote};
-use super::subscriptions::Destination;
+use super::repeats;
+use super::subscriptions::{Destination, SubscriptionPositions, partition_count};
 use crate::error::{Error, ErrorKind};
 use crate::region::Region;
 
@@ -115,7 +116,12 @@ impl PulsarTarget {
                 })?;
                 topics.extend_from_slice(expected);
                 topics.push(self.names.revert(topic));
-                partition_counts(&topics).get(&*at_source).copied()
+                let stored = SubscriptionPositions::load(source, &self.names.revert(topic)).await;
+                let stored = stored.map_err(|error| PulsarError::Unfit(error.to_string()))?;
+                partition_counts(&topics)
+                    .get(&*at_source)
+                    .copied()
+                    .max(Some(partition_count(&stored)))
             }
             Template::Pulsar(source) => source.partitions(&at_source).await?,
         };
@@ -124,7 +130,12 @@ impl PulsarTarget {
 
     /// What would fail if a Pulsar source's topics were replicated. It changes nothing.
     #[doc(hidden)]
-    pub async fn check(&self, source: &PulsarSource, topics: &[String]) -> Vec<Checked> {
+    pub async fn check(
+        &self,
+        source: &PulsarSource,
+        name: Option<&str>,
+        topics: &[String],
+    ) -> Vec<Checked> {
         let mut needs = Vec::new();
         for topic in topics {
             let count = async { source.partitions(partition_of(topic)?.0).await.ok()? };
@@ -145,6 +156,13 @@ impl PulsarTarget {
                 findings.push(self.client.check_creation(topic, count).await);
                 findings.extend(self.client.check_encryption(topic).await);
             }
+            if let Err(error) = self.check_repeats(source, name, at_source).await {
+                findings.push(Checked::new(
+                    Some(topic),
+                    "repeats",
+                    (Grade::Failed, error.to_string()),
+                ));
+            }
             if !schema_versions.is_empty() {
                 findings.push(self.client.check_compatibility(topic, (source, at_source)).await);
             }
@@ -158,6 +176,25 @@ impl PulsarTarget {
             .iter_mut()
             .for_each(|it| it.topic = it.topic.as_deref().map(|it| self.names.revert(it)));
         findings
+    }
+
+    /// Fails as the first replication of a topic would. Other checks report a failed request.
+    async fn check_repeats(
+        &self,
+        source: &PulsarSource,
+        name: Option<&str>,
+        topic: &str,
+    ) -> Result<(), Error> {
+        let Ok(state) = source.inspect(topic).await else { return Ok(()) };
+        let anchor =
+            state.anchors.iter().find(|it| name.is_none_or(|name| name == it.0)).map(|it| it.1);
+        if anchor.is_some_and(|it| it.progress.incarnation > 0) {
+            return Ok(());
+        }
+        let of = Source { cluster: source.name().clone(), topic: topic.into() };
+        let Ok(Copies::Relayed(last)) = self.copies(of).await else { return Ok(()) };
+        let place = anchor.map_or(state.ledgers.start(), |it| it.place);
+        repeats::check_migration((source, place), last, (topic, name.unwrap_or("REMOTE"))).await
     }
 }
 

@@ -238,6 +238,7 @@ impl Task {
                 Err(error) => round.applied.errors.push(("*".to_owned(), error.clone())),
             }
         }
+        self.plan.context.set_rule_error("*", changed.as_ref().err().cloned());
         let names = match changed {
             Ok(names) => names,
             Err(error) => return tracing::warn!("{error}; will retry"),

@@ -64,25 +64,22 @@ pub(super) async fn check_restore(
     }
 }
 
-/// Fails if a new anchor would send `last` again, which reached the remote through a backup or
+/// Fails if a new anchor at `place` would send `last` again, which reached the remote through a backup or
 /// another cluster.
 #[cfg(feature = "pulsar")]
 pub(super) async fn check_migration(
-    cursor: &georepl_replicator::pulsar::PulsarCursor,
+    (source, place): (&georepl_replicator::pulsar::PulsarSource, georepl_cursor::Place),
     last: verify::Copied,
     (topic, remote): crate::source::Link<'_>,
 ) -> Result<(), Error> {
     use georepl_cursor::Place;
-    use georepl_replicator::source::{Fetched, LogSource};
 
     let next = Place::after(last.source);
-    if next <= cursor.place() {
+    if next <= place {
         return Ok(());
     }
-    let unreachable = |error| Error::new(crate::ErrorKind::Unreachable, error);
-    let Fetched::Entry(entry) = cursor.fetch(last.source).await.map_err(unreachable)? else {
-        return Ok(());
-    };
+    let found = source.first_entry(topic, Place::before(last.source)).await?;
+    let Some((_, entry)) = found else { return Ok(()) };
     // A cluster that was itself restored has a copy there, which it does not send.
     let is_original = |frame: Frame| {
         frame
@@ -93,7 +90,7 @@ pub(super) async fn check_migration(
         true => Err(refusal(format!(
             "{remote} has the messages up to {} from a restore or through another cluster, and would get \
              them again; delete the topic there, or continue after them with georepl seek {topic} \
-             --remote {remote} --to {}:{} --yes, which leaves their acknowledgements as they are",
+             --remote {remote} --to {}:{} --yes, and run this again",
             last.source, next.ledger, next.entries
         ))),
         false => Ok(()),

@@ -242,7 +242,13 @@ impl Replication {
         self.0.losses.record(self.link(), Cause::Quarantine, quarantined - before[1]);
     }
 
-    #[cfg(feature = "pulsar")]
+    /// The topic was deleted with the last known backlog. A region's deletion counts that itself.
+    pub(super) fn report_deleted(&self) {
+        let mut backlog = None;
+        self.change(|state| backlog = state.last.backlog.as_mut().map(std::mem::take));
+        self.0.losses.record(self.link(), Cause::Removal, backlog.unwrap_or(0));
+    }
+
     pub(super) fn report_skipped(&self, entries: u64) {
         self.0.losses.record(self.link(), Cause::Skip, entries);
     }

@@ -122,7 +122,8 @@ impl Outcome {
 }
 
 enum Started {
-    Running(Arc<ManagedCursor>, Replicator, Option<Arc<Probe>>),
+    /// With whether the cursor knew of a loss at the remote before.
+    Running(Arc<ManagedCursor>, Replicator, Option<Arc<Probe>>, bool),
     Paused(ManagedLedger),
 }
 
@@ -279,6 +280,10 @@ impl Supervisor {
     }
 
     async fn attempt(&self, was_parked: bool, remote_is_empty: bool) -> Next {
+        if let Err(collision) = self.remote.names.check(self.replication.topic()) {
+            self.fail(collision);
+            return Next::Retry;
+        }
         #[cfg(feature = "pulsar")]
         if let Some(source) = self.source.pulsar() {
             return Box::pin(self.attempt_pulsar(source)).await;
@@ -296,8 +301,8 @@ impl Supervisor {
             }
         };
         let error = match started {
-            Ok(Started::Running(cursor, replicator, probe)) => {
-                return self.replicate(&cursor, replicator, probe.as_deref()).await;
+            Ok(Started::Running(cursor, replicator, probe, knew_loss)) => {
+                return self.replicate(&cursor, replicator, probe.as_deref(), knew_loss).await;
             }
             Ok(Started::Paused(topic)) => return Next::Paused(topic),
             Err(error) => error,
@@ -397,8 +402,8 @@ impl Supervisor {
         }
         let begins_restore = options.restore && Box::pin(self.begins_restore(&cursor)).await?;
         #[cfg(feature = "pulsar")]
-        if let Some(restore) = self.subscription_restore().await? {
-            Box::pin(restore.create()).await?;
+        if options.restore {
+            Box::pin(self.begin_restore(region, begins_restore || cursor.backlog() > 0)).await?;
         }
         let (mut producer, mut probe) = (remote.producer.clone(), None);
         if !options.restore {
@@ -428,8 +433,9 @@ impl Supervisor {
             }
         }
         let own = (embedded, region.instance().await.map_err(Error::other)?);
+        let knew_loss = cursor.progress().loss.is_some();
         let replicator = self.run_replicator(cursor.clone(), Some(own), producer).await?;
-        Ok(Started::Running(cursor, replicator, probe))
+        Ok(Started::Running(cursor, replicator, probe, knew_loss))
     }
 
     /// Fails if the restore would repeat messages at a Pulsar remote.
@@ -495,6 +501,7 @@ impl Supervisor {
         cursor: &ManagedCursor,
         replicator: Replicator,
         probe: Option<&Probe>,
+        knew_loss: bool,
     ) -> Next {
         let (topic, remote) = (cursor.ledger(), self.remote.name());
         let mut outcome = self.outcome(cursor, &replicator, probe).await;
@@ -522,6 +529,14 @@ impl Supervisor {
                     && restore::is_empty(&cursor.progress()) =>
             {
                 (None, Phase::Starting, Next::Restore)
+            }
+            // A replicator stops when it has stored a loss after a failback. The next one reports it.
+            (Outcome::Crashed(_) | Outcome::Blocked(_), Ok(()))
+                if stall::has_crashed(&why.why)
+                    && !knew_loss
+                    && cursor.progress().loss.is_some() =>
+            {
+                (reason, Phase::Starting, Next::Reload)
             }
             (Outcome::Outdated, _) => (reason, Phase::Starting, Next::Reload),
             (Outcome::Blocked(cause), _) => {

@@ -25,6 +25,8 @@ use crate::source::{Arrival, CursorRecord, Depth, ReplicationRecord, TopicRecord
 /// Lets a replication that is being restarted take its slot again.
 const DEBOUNCE: Duration = Duration::from_millis(500);
 const INTERVAL: Duration = Duration::from_secs(5);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
+const SWEEP_SPACING: Duration = Duration::from_millis(500);
 const CONCURRENT_TOPICS: usize = 8;
 
 pub(super) struct Survey {
@@ -70,6 +72,23 @@ impl Survey {
 
     /// `accepts` says whether a topic is this process's to report.
     pub(super) async fn run(&self, accepts: impl Fn(&str) -> bool) {
+        tokio::join!(self.sweep(), self.visit_due(accepts));
+    }
+
+    /// Other processes create anchors in a Pulsar source without this one's knowledge.
+    async fn sweep(&self) {
+        while self.source.region().is_none() {
+            sleep(SWEEP_INTERVAL).await;
+            for topic in
+                BTreeSet::from_iter(self.slots.replications().iter().map(|it| it.topic().into()))
+            {
+                self.request(&topic);
+                sleep(SWEEP_SPACING).await;
+            }
+        }
+    }
+
+    async fn visit_due(&self, accepts: impl Fn(&str) -> bool) {
         let mut repeat_at = None;
         loop {
             let wait = repeat_at.map_or(Duration::MAX, |at| at - Instant::now());

@@ -97,6 +97,11 @@ pub(crate) trait TopicSource: Send + Sync {
     /// Checks that a topic can be replicated.
     async fn require(&self, topic: &str) -> Result<(), Error>;
 
+    /// Fails if the source would refuse a replication before that could store anything.
+    async fn require_access(&self, _topic: &str) -> Result<(), Error> {
+        Ok(())
+    }
+
     /// Reads a topic's stored state, and changes nothing.
     async fn inspect(&self, topic: &str, depth: Depth) -> Result<TopicRecord, Error>;
 

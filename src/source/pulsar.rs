@@ -25,7 +25,7 @@ use georepl_replicator::pulsar::source::{
 use georepl_replicator::pulsar::{PulsarCursor, PulsarSource};
 use georepl_replicator::source::LogSource;
 use georepl_replicator::verify::{Scan, Stored};
-use georepl_replicator::{Change, Reason, Replicator, SchemaSource};
+use georepl_replicator::{Change, Replicator, SchemaSource};
 use georepl_storage::{Advice, EntryId, LedgerId};
 
 use super::moves::guard;
@@ -84,6 +84,10 @@ impl TopicSource for ClusterSource {
 
     async fn require(&self, topic: &str) -> Result<(), Error> {
         Ok(self.0.inspect(topic).await.map(drop)?)
+    }
+
+    async fn require_access(&self, topic: &str) -> Result<(), Error> {
+        Ok(Box::pin(self.0.rehearse(topic)).await?)
     }
 
     async fn inspect(&self, topic: &str, depth: Depth) -> Result<TopicRecord, Error> {
@@ -404,15 +408,15 @@ pub(crate) async fn take_skipped(cursor: &PulsarCursor) -> Result<u64, CursorErr
     cursor.set_note(SKIPPED, None).await.map(|()| skipped)
 }
 
-fn stall(notes: &BTreeMap<String, String>) -> Option<Stop> {
+pub(crate) fn stall(notes: &BTreeMap<String, String>) -> Option<Stop> {
     let (since, rest) = notes.get(STALLED)?.split_once(' ')?;
     let (name, why) = rest.split_once(' ')?;
     Some(Stop { ago: age(since), reason: Some(name.to_owned()), why: why.to_owned() })
 }
 
 /// Writes or removes the record of a stall. A failure closes the cursor, which reports it.
-pub(crate) async fn record_stall(cursor: &PulsarCursor, reason: Option<Reason>) {
-    let note = reason.map(|it| format!("{} {} {}", now_ms(), it.name(), cut(&it.to_string())));
+pub(crate) async fn record_stall(cursor: &PulsarCursor, stall: Option<(&str, String)>) {
+    let note = stall.map(|(reason, why)| format!("{} {reason} {}", now_ms(), cut(&why)));
     let _ = cursor.set_note(STALLED, note).await;
 }
 

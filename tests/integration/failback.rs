@@ -186,7 +186,7 @@ async fn seek_refills_a_remote_that_loses_the_messages_from_before_a_restore() {
         assert_eq!(copy(&west, &east, Options::new()).await, u64::from(is_continued));
         for _ in 0..2 {
             let failed = run(&west, &backup, Options::new()).await.failed;
-            assert!(failed.is_some_and(|it| it.contains("lost")), "{left} {is_continued}");
+            assert!(failed.is_some_and(|it| it.contains("seek")), "{left} {is_continued}");
         }
         let admin = Admin::new(Manager::new(west.clone()));
         let why = admin.why(&[]).await.expect("it lists").remove(0);
@@ -195,6 +195,11 @@ async fn seek_refills_a_remote_that_loses_the_messages_from_before_a_restore() {
         copy(&west, &backup, Options::new()).await;
         assert_eq!(copy(&west, &backup, Options::new()).await, 0);
         assert_eq!(contents(&backup).await, expected);
+        if !is_continued {
+            assert!(run(&west, &east, Options::new()).await.failed.is_some());
+            admin.seek(ORDERS, "east", StartAt::Earliest, Mode::Force).await.expect("it seeks");
+            assert_eq!(copy(&west, &east, Options::new()).await, 0, "it has all from before");
+        }
     }
 }
 

@@ -74,8 +74,8 @@ pub(crate) enum Recheck {
     Lost { skipped: Option<Published>, left: Option<Published> },
     /// From now on the cursor skips only what the remote has left.
     Accepted,
-    /// The remote has the messages again.
-    Returned,
+    /// The remote has the messages again, and perhaps more that this cursor has not sent.
+    Returned { has_more: bool },
 }
 
 impl Recheck {
@@ -86,7 +86,8 @@ impl Recheck {
                 (progress.last_published, progress.loss) = (Some(last), Some(Loss { left }));
             }
             Self::Accepted => Record::note_left(progress, theirs, local),
-            Self::Lost { .. } | Self::Returned => {}
+            Self::Returned { has_more: true } => Record::note_had(progress, theirs, local),
+            Self::Lost { .. } | Self::Returned { .. } => {}
         }
     }
 }
@@ -123,8 +124,12 @@ impl Handshake<'_> {
     /// messages, so the watermark does not reveal their loss. Call it unless the handshake is due.
     pub(crate) fn recheck(&self) -> Option<Recheck> {
         let (noticed, incarnation) = (Record::of(self.progress).lost, self.progress.incarnation);
-        if self.theirs?.marks.includes(&Record::had(self.progress)) {
-            return noticed.map(|_| Recheck::Returned);
+        let (has, had) = (self.theirs?.marks.only(self.local), Record::had(self.progress));
+        if has.includes(&had) {
+            // An older backup of the remote can have more than the remote that it replaces.
+            let is_untouched = self.watermark.is_none_or(|it| it.incarnation.0 < self.own_log());
+            let has_more = self.own_log() != 0 && is_untouched && has != had;
+            return (has_more || noticed.is_some()).then_some(Recheck::Returned { has_more });
         }
         let is_accepted = noticed.is_some_and(|at| at < incarnation);
         let Some(position) = self.acknowledged.filter(|_| !is_accepted) else {

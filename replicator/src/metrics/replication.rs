@@ -109,6 +109,21 @@ impl ReplicationMetrics {
         }
     }
 
+    /// After [`set_stored`](Self::set_stored): takes the backlog's size and age from its source.
+    #[doc(hidden)]
+    pub async fn measure_stored(&self, source: &dyn LogSource) {
+        let is_due = {
+            let mut state = self.tracker.state.lock();
+            state.bytes = source.backlog_bytes();
+            state.entries > 0 && state.measured.is_none()
+        };
+        if is_due && let Some(timestamp_ms) = source.timestamp_ms(source.acknowledged()).await {
+            let mut state = self.tracker.state.lock();
+            state.ages.measured(self.tracker.now(), Offset::ZERO, timestamp_ms);
+            state.measured = Some(Offset::ZERO);
+        }
+    }
+
     /// Reports the state `blocked` for a cause that a running replicator does not know.
     #[doc(hidden)]
     pub fn set_blocked(&self, is_blocked: bool) {

@@ -1,13 +1,16 @@
 //! Pulsar's admin API, for what its binary protocol does not do: creating topics and telling policies.
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use georepl_storage::Backoff;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, LOCATION};
 use hyper::{HeaderMap, Method, Request, Response, StatusCode};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
+use tokio::time::Instant;
 
 use super::address::{Address, admin_hosts, topic_parts};
 use super::error::{PulsarError, one_line};
@@ -113,7 +116,8 @@ impl<'a> Admin<'a> {
         self.request(method, path, body).await?.ok()
     }
 
-    /// Returns the response of the first host that can be reached, whatever its status.
+    /// Returns the response of the first host that can be reached, whatever its status. It waits
+    /// while the broker limits the request rate.
     ///
     /// Its type is erased, because the callers' futures would exceed the compiler's recursion limit.
     pub(super) fn request<'b>(
@@ -122,20 +126,29 @@ impl<'a> Admin<'a> {
         path: &'b str,
         body: String,
     ) -> BoxFuture<'b, Result<Reply, PulsarError>> {
-        Box::pin(self.try_hosts(method, path, body))
+        Box::pin(async move {
+            let (start, mut delays) = (Instant::now(), RATE_LIMITED.delays());
+            loop {
+                let reply = self.try_hosts(&method, path, &body).await?;
+                let is_limited = reply.status == StatusCode::TOO_MANY_REQUESTS
+                    && start.elapsed() < self.config.request_timeout;
+                let Some(delay) = delays.next().filter(|_| is_limited) else { return Ok(reply) };
+                tokio::time::sleep(delay.mul_f64(0.5 + fastrand::f64())).await;
+            }
+        })
     }
 
     async fn try_hosts(
         &self,
-        method: Method,
+        method: &Method,
         path: &str,
-        body: String,
+        body: &str,
     ) -> Result<Reply, PulsarError> {
         let first = self.config.admin_turn.load(Ordering::Relaxed);
         let mut turn = first;
         loop {
             let host = &self.hosts[turn % self.hosts.len()];
-            let reply = self.follow(host, &method, path, &body).await;
+            let reply = self.follow(host, method, path, body).await;
             turn += 1;
             if !matches!(reply, Err(PulsarError::Link { .. })) || turn == first + self.hosts.len() {
                 return reply;
@@ -214,6 +227,9 @@ pub(super) fn topic_path(topic: &str) -> Result<String, PulsarError> {
 }
 
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_');
+/// For brokers with `httpRequestsLimitEnabled`.
+const RATE_LIMITED: Backoff =
+    Backoff { first: Duration::from_millis(50), longest: Duration::from_millis(500) };
 const REDIRECTS_MAX: usize = 8;
 /// Topic lists, internal stats and messages can be large.
 const BODY_BYTES_MAX: usize = 64 << 20;

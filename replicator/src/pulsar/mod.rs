@@ -155,6 +155,12 @@ impl PulsarRemote {
         self.entrance().await.map(drop)
     }
 
+    /// Whether the configuration has the admin API's URL.
+    #[doc(hidden)]
+    pub fn has_admin(&self) -> bool {
+        self.cluster.config.admin_url.is_some()
+    }
+
     /// Looks a topic up without creating it. Returns whether it exists.
     ///
     /// # Errors

@@ -59,6 +59,8 @@ struct Stats {
     created_ms: u64,
     /// The backlog of each durable subscription.
     backlogs: Vec<u64>,
+    /// The durable subscriptions that have a consumer.
+    consumed: Vec<String>,
 }
 
 struct Guard {
@@ -104,6 +106,15 @@ impl PulsarRemote {
         }
         let found = stats(&self.cluster, topic).await.ok().flatten();
         Ok(found.is_none_or(|it| !(1..=unix_ms).contains(&it.created_ms)))
+    }
+}
+
+impl PulsarRemote {
+    /// A topic's creation time in Unix milliseconds or 0, and its subscriptions that have a consumer.
+    #[doc(hidden)]
+    pub async fn usage(&self, topic: &str) -> Result<(u64, Vec<String>), PulsarError> {
+        let found = stats(&self.cluster, topic).await?;
+        Ok(found.map(|it| (it.created_ms, it.consumed)).unwrap_or_default())
     }
 }
 
@@ -265,11 +276,13 @@ async fn stats(cluster: &Cluster, topic: &str) -> Result<Option<Stats>, PulsarEr
         return Ok(None);
     }
     let stats = reply.ok()?;
-    let subscriptions = stats["subscriptions"].as_object().into_iter().flatten().map(|it| it.1);
-    let durable = subscriptions.filter(|it| it["isDurable"] == true || it["durable"] == true);
+    let subscriptions = stats["subscriptions"].as_object().into_iter().flatten();
+    let durable = subscriptions.filter(|(_, it)| it["isDurable"] == true || it["durable"] == true);
+    let consumed = durable.clone().filter(|(_, it)| it["consumers"][0].is_object());
     Ok(Some(Stats {
         created_ms: stats["topicCreationTimeStamp"].as_u64().unwrap_or(0),
-        backlogs: durable.map(|it| it["msgBacklog"].as_u64().unwrap_or(u64::MAX)).collect(),
+        backlogs: durable.map(|(_, it)| it["msgBacklog"].as_u64().unwrap_or(u64::MAX)).collect(),
+        consumed: consumed.map(|(name, _)| name.clone()).collect(),
     }))
 }
 
@@ -278,7 +291,7 @@ async fn identify(
     topic: &str,
     incarnation: u64,
 ) -> Result<Option<Known>, PulsarError> {
-    let Some(Stats { created_ms, backlogs }) = stats(cluster, topic).await? else {
+    let Some(Stats { created_ms, backlogs, .. }) = stats(cluster, topic).await? else {
         return Ok(None);
     };
     let (admin, _turn) = (Admin::of(&cluster.config)?, cluster.openings.acquire().await);

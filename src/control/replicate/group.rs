@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use georepl::manager::{Manager, Options, Progress, Remote, Replication};
 use georepl::{Error, ErrorKind};
+use serde_json::json;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::selection::Selection;
@@ -90,14 +91,21 @@ impl<'a> Group<'a> {
             return Err(refused.clone().into());
         }
         let mut next_report = Instant::now() + PROGRESS_INTERVAL;
-        let mut next_hand_over = next_report;
+        let (mut next_hand_over, mut unlisted) = (next_report, None);
         let outcome = loop {
             let retries = self.until == Until::Stopped
                 && (self.selection.is_some() || self.started().count() < self.members.len());
             let Self { members, selection, .. } = self;
             tokio::select! {
-                Ok(created) = Selection::next_of(selection.as_mut()) => {
-                    self.add_created(created);
+                listed = Selection::next_of(selection.as_mut()) => {
+                    let cause = listed.as_ref().err().map(Error::to_string);
+                    if let Some(cause) = cause.as_ref().filter(|_| cause != unlisted) {
+                        let warnings = [format!("new topics are not replicated, because the listing fails: {cause}")];
+                        // The next report notices a closed connection.
+                        let _ = outbox.send(&Reply::Progress(json!({ "warnings": warnings }))).await;
+                    }
+                    unlisted = cause;
+                    self.add_created(listed.unwrap_or_default());
                     continue;
                 }
                 () = finished(members), if !retries => return Ok(()),
@@ -215,7 +223,6 @@ mod tests {
     use futures::future::maybe_done;
     use georepl::replicator::EmbeddedTopics;
     use georepl::{Admin, Region};
-    use serde_json::json;
 
     use super::*;
 

@@ -83,6 +83,11 @@ impl Topic {
         obsolete.iter().for_each(|it| it.replication.stop());
         for stopping in &obsolete {
             stopping.replication.finished().await;
+            // A Pulsar source also omits the topics that the rules no longer match.
+            let is_listed = || plan.rules.patterns().iter().any(|it| it.matches(&self.name));
+            if !exists && plan.context.source.region().is_none() && is_listed() {
+                stopping.replication.report_deleted();
+            }
         }
         let (stopped, unchanged) = (obsolete.len(), self.running.len());
         let mut applied = Applied { stopped, unchanged, ..Applied::default() };
@@ -102,6 +107,7 @@ impl Topic {
         self.running.shrink_to_fit();
         self.is_new = !exists || (self.is_new && error.is_some());
         self.failures = error.as_ref().map_or(0, |_| self.failures.saturating_add(1));
+        plan.context.set_rule_error(&self.name, error.clone());
         if let Some(error) = error {
             if self.failures == 1 {
                 tracing::warn!(topic = &*self.name, "cannot apply the rules; will retry: {error}");

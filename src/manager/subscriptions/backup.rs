@@ -26,6 +26,9 @@ pub struct SubscriptionPositions {
     /// The ledger, and the entries in it, up to which the topic is backed up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) replicated: Option<(u64, u64)>,
+    /// The topic's end when the last run started, until `replicated` has reached it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) awaited: Option<(u64, u64)>,
     /// The partition count of the source's topic, if this is a partition.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) partitions: Option<u32>,
@@ -114,6 +117,7 @@ impl SubscriptionPositions {
             topic,
             subscriptions,
             replicated,
+            awaited: None,
             partitions,
             earlier,
             unselected,
@@ -170,6 +174,17 @@ mod tests {
     const KEY: &str = "subscriptions/acme%2Feu%2Fpersistent%2Forders/west";
     const STORED: &str = r#"{"format":1,"cluster":"west","topic":{"created_ms":1798247443604,"retained_from":"3:-1"},"subscriptions":{"audit":{"through":"3:-1"},"billing":{"through":"7:41"}}}"#;
     const TOPIC: &str = "persistent://acme/eu/orders";
+
+    #[test]
+    fn optional_fields_are_stable() {
+        let stored = r#"{"format":1,"cluster":"west","topic":{"created_ms":1},"subscriptions":{"a":{"through":"3:1","missing":2,"problem":"p"}},"replicated":[3,4],"awaited":[3,9],"partitions":2}"#;
+        let read = SubscriptionPositions::decode(stored.as_bytes()).unwrap();
+        assert_eq!(
+            (read.replicated, read.awaited, read.partitions),
+            (Some((3, 4)), Some((3, 9)), Some(2))
+        );
+        assert_eq!(serde_json::to_string(&read).unwrap(), stored);
+    }
 
     #[tokio::test]
     async fn stored_positions_are_read_and_written_unchanged_and_newer_ones_are_refused() {

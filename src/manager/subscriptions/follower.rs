@@ -5,6 +5,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use georepl_cursor::Place;
 use georepl_replicator::pulsar::failover::{
     Failover, Positions, SubscriptionSync, Subscriptions, Synced,
 };
@@ -30,6 +31,8 @@ pub(crate) struct Follower {
     topic: String,
     /// The partition count of the source's topic, for a backup.
     partitions: Option<u32>,
+    /// The place after the topic's last entry at the start, for a backup.
+    awaited: Option<Place>,
     /// What the latest complete sync passed on.
     passed_on: Option<Positions>,
 }
@@ -63,6 +66,7 @@ impl Follower {
             sink,
             topic: topic.into(),
             partitions: None,
+            awaited: None,
             passed_on: None,
         }
     }
@@ -88,7 +92,13 @@ impl Follower {
                     )
                 })
             }
-            _ => Ok(()),
+            Sink::Pulsar(_) => Ok(()),
+            // A restore must find out if this run is interrupted. The last sync reports a problem.
+            Sink::Store(..) => {
+                self.awaited = positions.last_entry().map(Place::after);
+                let _ = Box::pin(self.sync(Ok(positions), cursor)).await;
+                Ok(())
+            }
         }
     }
 
@@ -180,7 +190,9 @@ impl Follower {
                 let new = BTreeMap::from_iter(positions.mark_deletes.iter().map(stored));
                 let mut stored =
                     SubscriptionPositions::new(self.source.name(), positions.start, new.clone());
-                stored.replicated = Some(cursor.place()).map(|it| (it.ledger.get(), it.entries));
+                let pair = |it: Place| (it.ledger.get(), it.entries);
+                stored.replicated = Some(pair(cursor.place()));
+                stored.awaited = self.awaited.filter(|end| *end > cursor.place()).map(pair);
                 stored.partitions = self.partitions;
                 stored.unselected.clone_from(&positions.unselected);
                 match store.store_subscriptions(topic, stored).await {

@@ -9,4 +9,4 @@ mod restore;
 pub use self::backup::{SchemaHistory, SubscriptionPositions, SubscriptionStore};
 pub(super) use self::destination::Destination;
 pub(super) use self::follower::Follower;
-pub(super) use self::restore::Restore;
+pub(super) use self::restore::{Restore, partition_count};

@@ -8,7 +8,7 @@ use georepl_replicator::filter::Scope;
 use georepl_replicator::message::Frame;
 use georepl_replicator::pulsar::failover::machine::Acked;
 use georepl_replicator::pulsar::failover::{Positions, SubscriptionSync, Synced};
-use georepl_replicator::pulsar::partition_of;
+use georepl_replicator::pulsar::{PulsarRemote, partition_of};
 use georepl_storage::{Advice, LedgerId};
 
 use super::backup::SubscriptionPositions;
@@ -56,6 +56,7 @@ impl Restore {
         if let (Some((root, index)), Some((there, _))) =
             (partition_of(topic), partition_of(remote_topic))
             && !stored.is_empty()
+            && partition_count(&stored) <= index + 1
             && region.inspect(&format!("{root}-partition-{}", index + 1)).await?.is_none()
             && let Some(count) = remote.partitions(there).await?.filter(|count| *count > index + 1)
         {
@@ -70,6 +71,35 @@ impl Restore {
         }
         let sync = SubscriptionSync::new(remote, remote_topic, region.name());
         Ok(stored.iter().any(|it| !it.subscriptions.is_empty()).then_some(Self { sync, stored }))
+    }
+
+    /// Fails if the remote's topic is the one that was backed up, or if a consumer would get messages
+    /// before its subscription is moved past them.
+    pub(crate) async fn check_unused(
+        (region, topic): (&Region, &str),
+        remote: &PulsarRemote,
+        remote_topic: &str,
+    ) -> Result<(), Error> {
+        let stored = SubscriptionPositions::load(region, topic).await?;
+        if stored.is_empty() || !remote.has_admin() {
+            return Ok(());
+        }
+        let (created_ms, consumed) = remote.usage(remote_topic).await?;
+        let is_stored =
+            |name: &&String| stored.iter().any(|it| it.subscriptions.contains_key(*name));
+        let cause = match consumed.iter().find(is_stored) {
+            _ if stored.iter().any(|it| it.topic.was_created_at(created_ms)) => {
+                "the remote still has the topic that was backed up, and a restore would repeat its \
+                 messages; restore only the lost topics, by name, or delete this one there first"
+                    .into()
+            }
+            Some(name) => format!(
+                "the subscription {name} has a consumer at the remote, which would get consumed \
+                 messages again; stop it until the restore has ended"
+            ),
+            None => return Ok(()),
+        };
+        Err(Error::advised(Advice::GiveUp, cause))
     }
 
     /// Fails if the source has replaced the topic by one with fewer partitions, or with or without any.
@@ -112,7 +142,8 @@ impl Restore {
     ) -> Result<(), Error> {
         let (backup, scope) = (cursor.ledger(), Scope::of(&cursor.progress(), false));
         // In any other region, `replicate_to` may rightly keep a message from this remote.
-        let is_of_pulsar = !SubscriptionPositions::load(region, topic).await?.is_empty();
+        let mut stored = SubscriptionPositions::load(region, topic).await?;
+        let is_of_pulsar = !stored.is_empty();
         let (mut at, mut restricted, mut newer) = (backup.start(), 0, 0);
         while at < cursor.mark_delete_offset() {
             for entry in backup
@@ -125,6 +156,11 @@ impl Restore {
                 let Some(facts) = frame.facts().ok().filter(|it| it.marker().is_none()) else {
                     continue;
                 };
+                for it in &mut stored {
+                    let after = it.topic.origin(&facts, &it.cluster).map(Place::after);
+                    it.awaited
+                        .take_if(|end| Some(*end) <= after.map(|it| (it.ledger.get(), it.entries)));
+                }
                 if scope.restore_before.is_some_and(|end| entry.position < end) {
                     let is_sent =
                         scope.relay(&facts, entry.position, region.name(), remote).is_some();
@@ -135,7 +171,11 @@ impl Restore {
             }
         }
         Err(Error::other(match (newer, restricted) {
-            (0, 0) => return Ok(()),
+            (0, 0) if stored.iter().any(|it| it.awaited.is_some()) => {
+                "the last backup was interrupted before it had all messages; the remote has those that \
+                 the backup has".into()
+            }
+            (0, 0) => return check_neighbours((region, topic), partition_count(&stored)).await,
             (0, _) => format!(
                 "{restricted} entries were not restored, because their replicate_to does not name {remote}"
             ),
@@ -265,6 +305,25 @@ impl Restore {
         let mut topics = self.stored.iter().flat_map(|it| [it].into_iter().chain(&it.earlier));
         topics.find_map(|it| Some((it, it.topic.origin(&facts, &it.cluster)?)))
     }
+}
+
+/// The partition count that the source had, or 0.
+pub(crate) fn partition_count(stored: &[SubscriptionPositions]) -> u32 {
+    stored.iter().filter_map(|it| it.partitions).max().unwrap_or(0)
+}
+
+/// Fails if the backup lacks the partition before or after this one.
+async fn check_neighbours((region, topic): (&Region, &str), count: u32) -> Result<(), Error> {
+    let Some((root, index)) = partition_of(topic) else { return Ok(()) };
+    for other in index.checked_sub(1).into_iter().chain([index + 1]).filter(|it| *it < count) {
+        let name = format!("{root}-partition-{other}");
+        if SubscriptionPositions::load(region, &name).await?.is_empty() {
+            return Err(Error::other(format!(
+                "this partition is restored, but the backup lacks {name}, which stays empty"
+            )));
+        }
+    }
+    Ok(())
 }
 
 fn failed(subscription: &str, cause: impl std::fmt::Display) -> Error {

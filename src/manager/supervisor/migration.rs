@@ -72,7 +72,7 @@ impl Supervisor {
         let prepared = match (&mut migration.follower, &remote.diagnostics) {
             // A region numbers schemas as they arrive. Pulsar gets each before its first message.
             (Some(follower), _) if is_region => {
-                // For a backup, this only notes the topic's start and its partition count.
+                // For a backup, this stores the first positions.
                 let noted = follower.create_subscriptions(cursor).await;
                 self.copy_schemas(&mut migration.schema).await.and(noted)
             }
@@ -147,11 +147,27 @@ impl Supervisor {
     }
 
     /// `None` unless this replication restores subscriptions.
-    pub(super) async fn subscription_restore(&self) -> Result<Option<Restore>, Error> {
+    async fn subscription_restore(&self) -> Result<Option<Restore>, Error> {
         let (remote, topic) = (&self.remote, self.replication.topic());
         let destination = remote.destination.as_ref().filter(|_| self.options.restore);
         let Some(region) = self.source.region() else { return Ok(None) };
         Restore::of(region, topic, destination, &remote.topic_name(topic)).await
+    }
+
+    /// Prepares a Pulsar remote for the messages of a restore, if there are any to send.
+    pub(super) async fn begin_restore(
+        &self,
+        region: &Region,
+        has_messages: bool,
+    ) -> Result<(), Error> {
+        let (remote, topic) = (&self.remote, self.replication.topic());
+        if let Some(Destination::Pulsar(client)) =
+            remote.destination.as_ref().filter(|_| has_messages)
+        {
+            Restore::check_unused((region, topic), client, &remote.topic_name(topic)).await?;
+        }
+        let Some(restore) = self.subscription_restore().await? else { return Ok(()) };
+        restore.create().await
     }
 
     /// Fails if a backup of Pulsar has sent nothing to a topic that cannot have had its messages.

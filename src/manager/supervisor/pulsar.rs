@@ -16,12 +16,12 @@ use georepl_replicator::{Replicator, Source};
 use georepl_storage::LedgerId;
 
 use super::migration::Migration;
-use super::{Next, Outcome, Supervisor, drain};
+use super::{Next, Outcome, RECONNECTS, Supervisor, drain};
 use crate::error::{Error, ErrorKind};
 use crate::manager::assess::{Reason, describe_pause};
 use crate::manager::remote::Copies;
 use crate::manager::replication::{Finish, Phase};
-use crate::manager::{Start, monitor, repeats, stall};
+use crate::manager::{Snapshot, Start, monitor, repeats, stall};
 use crate::source::pulsar as source;
 
 const STANDBY_DELAY: Duration = Duration::from_secs(2);
@@ -51,7 +51,7 @@ impl Supervisor {
             biased;
             () = self.replication.stop_requested() => Err(STOPPED),
             error = cursor.closed() => Err(self.source_failed(source, error)),
-            started = Box::pin(self.start_pulsar(source, &cursor)) => started,
+            started = Box::pin(self.keep_starting(source, &cursor)) => started,
         };
         match started {
             Ok(started) => Box::pin(self.replicate_pulsar(source, &cursor, started)).await,
@@ -60,6 +60,35 @@ impl Supervisor {
                 let _ = cursor.close().await;
                 next
             }
+        }
+    }
+
+    /// Keeps the anchor while the remote fails, so that other processes see the owner and the cause.
+    async fn keep_starting(
+        &self,
+        source: &Arc<PulsarSource>,
+        cursor: &Arc<PulsarCursor>,
+    ) -> Result<(Replicator, Migration), Next> {
+        let mut failures = 0_u32;
+        loop {
+            let next = match Box::pin(self.start_pulsar(source, cursor)).await {
+                Err(next @ (Next::Retry | Next::Reconnect)) => next,
+                started => return started,
+            };
+            let Snapshot { reason, detail, .. } = self.replication.snapshot();
+            if failures == 0
+                || source::stall(&cursor.notes().await)
+                    .is_none_or(|it| it.reason.as_deref() != Some(reason))
+            {
+                source::record_stall(cursor, Some((reason, detail.unwrap_or_default()))).await;
+            }
+            failures = match next {
+                Next::Retry if self.options.until_drained => return Err(next),
+                Next::Retry => failures.saturating_add(1),
+                _ => RECONNECTS.min(failures + 1),
+            };
+            self.replication.metrics().measure_stored(&**cursor).await;
+            self.wait(&next, failures).await;
         }
     }
 
@@ -93,7 +122,12 @@ impl Supervisor {
             let ask = async {
                 let copies = remote.copies(of).await?;
                 if let Copies::Relayed(last) = copies {
-                    repeats::check_migration(cursor, last, (topic, remote.name())).await?;
+                    repeats::check_migration(
+                        (source, cursor.place()),
+                        last,
+                        (topic, remote.name()),
+                    )
+                    .await?;
                 }
                 self.note_new_remote(cursor).await.map(|()| copies == Copies::Direct)
             };
@@ -136,7 +170,9 @@ impl Supervisor {
         (replicator, mut migration): (Replicator, Migration),
     ) -> Next {
         let Self { options, replication, .. } = self;
-        let record = |reason| source::record_stall(cursor, reason);
+        let record = |reason: Option<georepl_replicator::Reason>| {
+            source::record_stall(cursor, reason.map(|it| (it.name(), it.to_string())))
+        };
         let mut outcome = tokio::select! {
             biased;
             _ = cursor.closed() => None,
@@ -233,6 +269,7 @@ impl Supervisor {
         }
         // The backlog keeps growing.
         loop {
+            self.replication.metrics().measure_stored(cursor).await;
             tokio::time::sleep(BACKLOG_INTERVAL).await;
             self.note_anchor(cursor);
         }
@@ -241,7 +278,10 @@ impl Supervisor {
     fn source_failed(&self, source: &PulsarSource, error: CursorError) -> Next {
         let detail = error.to_string();
         match error {
-            CursorError::NotFound(_) => self.missing(error.into()),
+            CursorError::NotFound(_) => {
+                self.replication.report_deleted();
+                self.missing(error.into())
+            }
             CursorError::Standby(_)
                 if self.options.until_drained
                     && self.replication.snapshot().counters.restarts == 0 =>

@@ -87,7 +87,7 @@ fn entries_that_a_daemon_drops_after_its_last_scrape_are_counted_after_its_resta
     west.publish("orders", &lines(3..8));
     let mut daemon = west.start("");
     blocked(&daemon, "paused");
-    west.run("skip orders --remote east --count 2 --yes");
+    west.run("skip orders --remote east 2 --yes");
     assert_eq!(dropped(&daemon, "skip"), Some(2.));
     west.run("clear orders --remote east --yes");
     assert!(daemon.stop("TERM").success());

@@ -79,6 +79,29 @@ fn entries_that_were_dropped_before_the_first_scrape_alert_with_tools() {
 }
 
 #[test]
+fn topic_that_a_mapping_refuses_is_stuck() {
+    let site = Site::new();
+    let remote =
+        "[remote.east]\nurl = 'georepl://127.0.0.1:1'\nmap = ['public/us=public/default']\n";
+    let west = site.daemon("west", &format!("{remote}[[rule]]\nmatch = '*'\nto = 'east'\n"));
+    west.publish("orders", &lines(0..1));
+    let row =
+        until("the row", || west.replications().into_iter().find(|it| it["state"] == "stuck"));
+    assert!(row.to_string().contains("change the mapping"), "{row}");
+}
+
+#[test]
+#[ignore = "needs tools: .ci/run"]
+fn source_that_cannot_be_listed_alerts_with_tools() {
+    let home = tempfile::tempdir().unwrap();
+    let source = "source = 'pulsar://127.0.0.1:1?admin=http://127.0.0.1:1#west'";
+    let rules = to_east(([127, 0, 0, 1], 1).into(), "shop/eu/*");
+    let west = Daemon::start(BINARY, home.path(), &format!("{source}\n{HTTP}{rules}"));
+    until("the warning", || overview(&west)["warnings"].to_string().find("the listing fails"));
+    assert_alerts(&west, &[("RulesNotApplied", 6, "severity", &["critical"])]);
+}
+
+#[test]
 fn pattern_that_matches_nothing_gets_a_warning_until_it_matches() {
     let site = Site::new();
     let rules = |pattern| to_east(([127, 0, 0, 1], 1).into(), pattern);

@@ -92,6 +92,12 @@ impl Positions {
         })
     }
 
+    /// The topic's last retained entry.
+    #[doc(hidden)]
+    pub fn last_entry(&self) -> Option<Position> {
+        self.ledgers.last()
+    }
+
     /// Whether any subscription has not acknowledged the entry.
     pub(crate) fn need(&self, entry: Position) -> bool {
         self.acked.values().any(|acked| !acked.contains(entry))

@@ -36,7 +36,8 @@ type Outcome = (Grade, String);
 type Judge = fn(&Value) -> Outcome;
 
 impl Checked {
-    fn new(topic: Option<&str>, aspect: &str, (grade, detail): Outcome) -> Self {
+    #[doc(hidden)]
+    pub fn new(topic: Option<&str>, aspect: &str, (grade, detail): Outcome) -> Self {
         Self { topic: topic.map(Into::into), aspect: aspect.into(), grade, detail }
     }
 }
@@ -74,6 +75,11 @@ impl PulsarSource {
                 {
                     self.get(&format!("{}/{policy}", namespace_path(topic))).await
                 }
+                // Topic policies may be disabled. An unset policy then hides the brokers' default.
+                Err(refused @ CursorError::Refused(_)) => {
+                    let own = self.get(&format!("{}/{policy}", namespace_path(topic))).await;
+                    own.ok().filter(|it| judge(it).0 != Grade::Ok).ok_or(refused)
+                }
                 value => value,
             };
             findings.push(checked(aspect, value.map_or_else(unknown, |value| judge(&value))));
@@ -90,7 +96,8 @@ impl PulsarSource {
     }
 
     /// Connects as many consumers as a replication does, and of the same type.
-    async fn rehearse(&self, topic: &str) -> Result<(), CursorError> {
+    #[doc(hidden)]
+    pub async fn rehearse(&self, topic: &str) -> Result<(), CursorError> {
         let is_running = self.inspect(topic).await?.anchors.values().any(|it| it.owner.is_some());
         let connection = self.connection(topic).await?;
         let mut subscriber = Subscriber::new(&self.cluster, &connection, topic).await?;
@@ -287,7 +294,7 @@ impl PulsarRemote {
     }
 }
 
-fn namespace_path(topic: &str) -> String {
+pub(super) fn namespace_path(topic: &str) -> String {
     format!("namespaces/{}", topic.split('/').skip(2).take(2).collect::<Vec<_>>().join("/"))
 }
 

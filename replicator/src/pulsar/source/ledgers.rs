@@ -28,7 +28,7 @@ impl Ledgers {
     }
 
     /// The last listed entry.
-    pub(super) fn last(&self) -> Option<Position> {
+    pub(crate) fn last(&self) -> Option<Position> {
         self.0.iter().rev().find_map(|end| end.entry_before())
     }
 

@@ -93,7 +93,9 @@ impl PulsarSource {
 
 fn is_system_topic(topic: &str) -> bool {
     let own = root(topic).rsplit('/').next().unwrap_or_default();
+    let snapshot = own.strip_prefix("__transaction_buffer_snapshot");
     own == "__change_events"
-        || own.starts_with("__transaction_")
+        || matches!(snapshot, Some("" | "_segments" | "_indexes"))
+        || topic.starts_with("persistent://pulsar/system/__transaction_log_")
         || own.ends_with("__transaction_pending_ack")
 }

@@ -240,7 +240,8 @@ impl PulsarSource {
     }
 
     /// The first deliverable entry after `place`.
-    async fn first_entry(
+    #[doc(hidden)]
+    pub async fn first_entry(
         &self,
         topic: &str,
         place: Place,

@@ -10,6 +10,7 @@ use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode
 use serde_json::{Value, json};
 
 use super::PulsarSource;
+use super::check::namespace_path;
 use super::error::CursorError;
 use super::ledgers::{Ledgers, ORIGIN};
 use super::machine::Survey;
@@ -257,7 +258,7 @@ impl PulsarSource {
             self.policy(topic, "backlogQuotaMap")
         );
         let (ttl, quotas) = match policies {
-            Err(CursorError::Refused(_)) => return Ok(Some(ASSUMED_TTL)),
+            Err(CursorError::Refused(_)) => Box::pin(self.likely_policies(topic)).await?,
             policies => policies?,
         };
         let quota =
@@ -267,6 +268,31 @@ impl PulsarSource {
         let evicted =
             quota.and_then(|it| positive(&it["limitTime"])).map(|it| it - it.div_ceil(10));
         Ok(positive(&ttl).into_iter().chain(evicted).min().map(Duration::from_secs))
+    }
+
+    /// The TTL and the backlog quotas, if topic policies are disabled or the role may not read them.
+    async fn likely_policies(&self, topic: &str) -> Result<(Value, Value), CursorError> {
+        let read = async |path: String| match self.get(&path).await {
+            Err(CursorError::Refused(_)) => Ok(Value::Null),
+            found => found,
+        };
+        let mut ttl = read(format!("{}/messageTTL", namespace_path(topic))).await?;
+        if ttl.is_null() {
+            let default = read("brokers/configuration/runtime".into()).await?;
+            let default = &default["ttlDurationDefaultInSeconds"];
+            let default = default.as_u64().or_else(|| default.as_str()?.parse().ok());
+            ttl = default.unwrap_or(ASSUMED_TTL.as_secs()).into();
+        }
+        let mut quotas = read(format!("{}/backlogQuotaMap", namespace_path(topic))).await?;
+        if quotas["message_age"].is_null() {
+            // Any consumer may read the limit, but not what happens at it.
+            let stats = read(topic_resource(topic, "stats?subscriptionBacklogSize=false")?).await?;
+            let limit = stats.get("backlogQuotaLimitTime").cloned();
+            let limit = limit.unwrap_or_else(|| ASSUMED_TTL.as_secs().into());
+            let quota = json!({ "policy": "consumer_backlog_eviction", "limitTime": limit });
+            quotas = json!({ "message_age": quota });
+        }
+        Ok((ttl, quotas))
     }
 
     /// A topic policy, or the namespace's or the broker's if the topic has none.

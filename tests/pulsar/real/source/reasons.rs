@@ -1,7 +1,7 @@
 //! Each reason of a Pulsar source's replication, on every output. Its topic and its remote have its name.
 
 use georepl_tests::daemon::{Daemon, HTTP, until};
-use georepl_tests::outputs::{assert_agree, assert_alerts};
+use georepl_tests::outputs::{assert_agree, assert_alerts, metric};
 
 use super::Route;
 use crate::real::SHARED;
@@ -91,4 +91,36 @@ fn all_outputs_and_the_shipped_alerts_agree_on_each_reason() {
         shell.run(&replicate(reason), 1);
     }
     shell.run(&format!("{} --start replicator", replicate("source-refused")), 1);
+}
+
+#[test]
+fn backlog_that_never_reached_its_remote_has_a_cause_an_age_and_a_count_when_it_is_deleted() {
+    let route = Route::new(&SHARED);
+    let Route { shell, west, namespace, .. } = &route;
+    let topic = route.topic("t");
+    route.produce(&topic, 0..3);
+    let published = std::time::Instant::now();
+    let refused = route.topic("refused");
+    route.post(
+        "west",
+        &format!("persistent/{namespace}/refused/subscriptionTypesEnabled"),
+        r#"["Shared"]"#,
+    );
+    until("the refusal", || route.why(&refused)["why"].as_str()?.find("Exclusive"));
+    let remote = "[remote.east]\nurl = 'georepl://127.0.0.1:1'\n";
+    let config =
+        format!("source = '{west}'\n{HTTP}{remote}[[rule]]\nmatch = '{topic}'\nto = 'east'\n");
+    let daemon = Daemon::start(env!("CARGO_BIN_EXE_georepl"), shell.0.path(), &config);
+    assert_eq!(route.until_reason(&topic, "connecting")["stuck"], false);
+    until("the age from before the start", || {
+        let age = published.elapsed().as_secs_f64();
+        let metrics = daemon.http().send("GET /metrics").body;
+        metric(&metrics, &["georepl_replication_oldest_age_seconds"]).filter(|it| *it >= age)
+    });
+    let admin = SHARED.servers.variable("WEST_ADMIN");
+    let url = format!("{admin}/admin/v2/persistent/{namespace}/t?force=true");
+    super::rest("DELETE", &url, &serde_json::Value::Null).unwrap();
+    let dropped =
+        || daemon.http().send("GET /v1/overview").json()["dropped"][0]["entries"].as_u64();
+    assert_eq!(until("the count", dropped), 3);
 }

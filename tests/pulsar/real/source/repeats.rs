@@ -43,12 +43,14 @@ fn backup_needs_the_restore_flag_and_a_migration_continues_after_it() {
     route.shell.run(&format!("{send} --restore"), 0);
     route.produce(&topic, 5..7);
     let migrate = route.line("replicate", &format!("{topic} --subscriptions"));
+    assert!(route.failure(&route.line("check", &topic)).contains("from a restore"));
     let refusal = route.failure(&migrate);
     let (_, advice) = refusal.split_once("georepl seek ").expect("it has a remedy");
     let (advice, _) = advice.split_once(',').expect("a sentence follows");
     route.shell.run(&format!("seek {advice} --region {}", route.west), 0);
+    route.consume(&topic, "app --count 2");
     route.shell.run(&migrate, 0);
-    assert_eq!(route.backlog_in_east(&topic, "app"), [2, 3, 4, 5, 6]);
+    assert_eq!(route.backlog_in_east(&topic, "app"), [4, 5, 6]);
 }
 
 #[test]
@@ -65,6 +67,44 @@ fn restore_fails_if_the_backup_lacks_a_part_of_a_backlog() {
         route.failure(&format!("replicate --from backup --to {} --all --restore", route.east));
     assert!(refusal.contains("the backup lacks up to 3 entries"), "{refusal}");
     assert_eq!(route.backlog_in_east(&topic, "app"), [3]);
+}
+
+#[test]
+fn restore_is_refused_for_the_trimmed_original() {
+    let route = Route::new(&SHARED);
+    let topic = route.backed_up("__transaction_audit");
+    route.consume(&topic, "app --count 3");
+    route.trim(&topic);
+    let restore = |to| format!("replicate --from backup --to {to} --all --restore");
+    assert!(
+        route.failure(&restore(&route.west)).contains("still has the topic that was backed up")
+    );
+    let listed =
+        route.shell.json(&route.line("verify", &format!("--match {}/*", route.namespace)), 1);
+    assert_eq!(listed["topics"][0]["topic"], topic);
+}
+
+#[test]
+fn restore_of_an_interrupted_backup_fails_and_keeps_the_partition_count() {
+    let route = Route::new(&SHARED);
+    let root = format!("persistent://{}/t", route.namespace);
+    let [first, second] = [0, 1].map(|index| format!("{root}-partition-{index}"));
+    route.admin(format!("partitioned {root} 3"));
+    route.admin(format!("subscribe {root} app"));
+    route.produce(&first, 0..300);
+    let back_up = format!("replicate --from {} --to backup --subscriptions", route.west);
+    route.shell.run(&format!("{back_up} {second}"), 0);
+    let mut slow = route.shell.spawn(&format!("{back_up} {first} --rate 1"));
+    let consume = format!("consume --region backup {first}");
+    slow.until(|| !route.shell.command(&consume).output().unwrap().stdout.is_empty());
+    drop(slow);
+    let said =
+        route.failure(&format!("replicate --from backup --to {} --all --restore", route.east));
+    assert!(
+        said.contains("was interrupted") && said.contains(&format!("lacks {root}-partition-2")),
+        "{said}"
+    );
+    assert_eq!(SHARED.java(format!("admin east partitions-of {root}")), 3);
 }
 
 #[test]
