@@ -264,7 +264,13 @@ fn admin_api_of_another_cluster_is_refused_and_verify_needs_a_local_backlog() {
 fn forwarding_that_is_added_late_reports_what_was_skipped() {
     let route = Route::new(&SHARED);
     let topic = route.topic("t");
+    // No option would have sent this one.
     SHARED.java(format!("produce west {topic} --replicate-to none"));
+    route.replicate(&topic, 0);
+    route.replicate(&format!("{topic} --forward"), 0);
+
+    route.shell.run(&format!("publish --region north {topic} --input lines"), 0);
+    route.shell.run(&format!("replicate --from north --to {} {topic}", route.west), 0);
     route.replicate(&topic, 0);
     assert!(route.refusal(&format!("{topic} --forward")).contains("the copy lacks"));
 }
