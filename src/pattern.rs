@@ -37,6 +37,14 @@ impl Pattern {
         self.0.matches(topic) || partitioned.is_some_and(|(name, _)| self.0.matches(name))
     }
 
+    /// A pattern for all topics of the namespaces that this one can match.
+    pub(crate) fn widened(&self) -> Self {
+        let glob = self.to_string();
+        let literal = glob.split(['*', '?']).next().unwrap_or_default();
+        let parts = literal.split_inclusive('/').take(4).filter(|it| it.ends_with('/'));
+        Self::unchecked(&parts.chain(["*"]).collect::<String>())
+    }
+
     /// What is probably wrong with a pattern that matches no topic, and how to write it instead.
     pub fn likely_mistake(&self) -> Option<&'static str> {
         let glob = self.to_string();

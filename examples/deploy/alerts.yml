@@ -86,7 +86,7 @@ groups:
               increase(georepl_replication_dropped_total[10m]) > 0
                 or georepl_replication_dropped_total unless georepl_replication_dropped_total offset 10m
                 or georepl_replication_dropped_total and on (instance) time() - georepl_start_timestamp_seconds < 600
-            ) unless georepl_replication_dropped_total{cause=~"ttl|quarantine"}
+            ) unless georepl_replication_dropped_total{cause=~"ttl|quarantine|filter"}
           ) > 0
         labels: {severity: warning}
         annotations:
@@ -101,7 +101,10 @@ groups:
         annotations:
           summary: "The Pulsar source of {{ $labels.instance }} deleted messages before they were replicated. Run georepl why."
       - alert: GeoreplSourceFiltered
-        expr: increase(georepl_source_filtered_total[1h]) > 0
+        expr: |
+          increase(georepl_source_filtered_total[1h]) > 0
+            or georepl_source_filtered_total > 0 unless georepl_source_filtered_total offset 1h
+            or georepl_source_filtered_total > 0 and on (instance) time() - georepl_start_timestamp_seconds < 600
         labels: {severity: warning}
         annotations:
           summary: "An entry filter of the Pulsar source of {{ $labels.instance }} withheld messages, which were not replicated."

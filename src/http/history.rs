@@ -45,6 +45,7 @@ pub(crate) struct Sample {
     pub(crate) reason: &'static str,
     pub(crate) why: String,
     pub(crate) backlog: u64,
+    pub(crate) is_backlog_unknown: bool,
     pub(crate) quarantine: usize,
     pub(crate) lag: Duration,
     /// The entries and bytes that the remote has confirmed so far.
@@ -62,11 +63,23 @@ impl Sample {
             State::Stopped => Condition::Ok,
             state => state.into(),
         };
+        let is_backlog_unknown = !snapshot.backlog_known;
         let Snapshot { topic, remote, reason, detail, backlog, quarantine, lag, counters, .. } =
             snapshot;
         let published = [counters.published, counters.published_bytes];
         let why = detail.unwrap_or_default();
-        Some(Self { topic, remote, condition, reason, why, backlog, quarantine, lag, published })
+        Some(Self {
+            topic,
+            remote,
+            condition,
+            reason,
+            why,
+            backlog,
+            is_backlog_unknown,
+            quarantine,
+            lag,
+            published,
+        })
     }
 }
 
@@ -92,6 +105,8 @@ pub(super) struct ReplicationRow {
     #[serde(flatten)]
     load: Load,
     #[serde(skip)]
+    is_backlog_unknown: bool,
+    #[serde(skip)]
     published: [u64; 2],
 }
 
@@ -105,6 +120,9 @@ pub(super) struct RemoteRow {
     retrying: u64,
     paused: u64,
     opening: u64,
+    /// The topics that retry, and whose backlog is unknown.
+    #[serde(skip)]
+    unknown: u64,
     quarantine: usize,
     #[serde(flatten)]
     load: Load,
@@ -140,6 +158,7 @@ impl History {
                 reason,
                 why,
                 backlog,
+                is_backlog_unknown,
                 quarantine,
                 lag,
                 published,
@@ -162,6 +181,7 @@ impl History {
                 opening,
                 quarantine,
                 load,
+                is_backlog_unknown,
                 published,
             }
         };
@@ -196,13 +216,14 @@ fn rank(state: Condition, load: Load) -> impl Ord {
 
 impl RemoteRow {
     pub(super) fn warning(&self) -> Option<String> {
-        let Self { remote, opening, .. } = self;
-        (*opening > 0).then(|| {
+        let (remote, opening) = (&self.remote, self.opening + self.unknown);
+        (opening > 0).then(|| {
             format!("Topics that are still opening, so that the backlog for {remote} lacks theirs: {opening}")
         })
     }
 
-    fn add(&mut self, ReplicationRow { remote, state, quarantine, load, .. }: &ReplicationRow) {
+    fn add(&mut self, row: &ReplicationRow) {
+        let ReplicationRow { remote, state, quarantine, load, is_backlog_unknown, .. } = row;
         self.remote.clone_from(remote);
         self.state = self.state.max(*state);
         self.topics += 1;
@@ -210,6 +231,7 @@ impl RemoteRow {
         self.retrying += u64::from(*state == Condition::Retrying);
         self.paused += u64::from(*state == Condition::Paused);
         self.opening += u64::from(*state == Condition::Opening);
+        self.unknown += u64::from(*state == Condition::Retrying && *is_backlog_unknown);
         self.quarantine += quarantine;
         self.load.backlog += load.backlog;
         self.load.lag_seconds = self.load.lag_seconds.max(load.lag_seconds);

@@ -167,10 +167,13 @@ pub(crate) fn assess(
     };
     let has_released = record.quarantine.values().any(|it| it.is_released());
     let is_left_behind = is_unattended && (backlog != Some(0) || has_released);
-    let is_blocked = has_failed || (is_left_behind && subject.has_rules);
+    // An outage also fails the subscription sync, and passes by itself.
+    let problem =
+        record.subscription_problem.as_ref().filter(|_| reason.state() != State::Retrying);
+    let is_blocked = has_failed || problem.is_some() || (is_left_behind && subject.has_rules);
     let state = if is_blocked { State::Blocked } else { reason.state() };
     let gap = record.gap.as_ref().map(|gap| format!("{}{}", gap.text, subject.region_option()));
-    for note in gap.iter().chain(&record.loss).chain(&record.notes) {
+    for note in gap.iter().chain(&record.loss).chain(problem).chain(&record.notes) {
         if !detail.contains(note) {
             detail += &format!("{}{note}", if detail.is_empty() { "" } else { "; " });
         }

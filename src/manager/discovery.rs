@@ -9,12 +9,17 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, OptionFuture};
 use parking_lot::Mutex;
 use tokio::sync::mpsc::UnboundedReceiver;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::context::Context;
 use crate::error::Error;
 use crate::pattern::Pattern;
 use crate::region::{Hold, TopicEvent};
+use crate::source::Depth;
+
+/// The replications start first.
+const UNMATCHED_DELAY: Duration = Duration::from_secs(5);
+const UNMATCHED_SPACING: Duration = Duration::from_millis(100);
 
 /// Reports the topics of a source as they are created and deleted.
 ///
@@ -116,6 +121,27 @@ impl TopicWatch {
         let scan = async move { source.topics(&patterns, &|name| known.contains(name)).await };
         self.scan = Some(scan.boxed());
     }
+}
+
+/// Surveys once the topics that no rule matches in the rules' namespaces of a Pulsar source. An
+/// earlier process may have had a rule for them. It does not return.
+pub(super) async fn survey_unmatched(context: &Context) {
+    while context.source.region().is_none() {
+        sleep(UNMATCHED_DELAY).await;
+        let patterns = context.patterns.lock().clone();
+        let namespaces = Vec::from_iter(patterns.iter().map(Pattern::widened));
+        let Ok(topics) = context.source.topics(&namespaces, &|_| false).await else { continue };
+        for topic in topics.iter().filter(|topic| !patterns.iter().any(|it| it.matches(topic))) {
+            let record = context.source.inspect(topic, Depth::Replications).await;
+            // The role may lack access to topics that no rule has ever matched.
+            if record.is_ok_and(|it| !it.replications.is_empty()) {
+                context.survey.request(&topic.as_str().into());
+            }
+            sleep(UNMATCHED_SPACING).await;
+        }
+        break;
+    }
+    std::future::pending().await
 }
 
 impl fmt::Debug for TopicWatch {

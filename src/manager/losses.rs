@@ -25,6 +25,7 @@ pub(crate) enum Cause {
     Skip,
     Discard,
     Removal,
+    Filter,
 }
 
 /// The entries that were not sent to one remote for one cause, since the manager was created.
@@ -33,7 +34,7 @@ pub(crate) enum Cause {
 pub struct Dropped {
     /// The remote's name.
     pub remote: String,
-    /// `ttl`, `quarantine`, `skip`, `discard` or `removal`. A quarantined entry can still be released.
+    /// `ttl`, `quarantine`, `skip`, `discard`, `removal` or `filter`. A quarantined entry can still be released.
     pub cause: &'static str,
     /// Their number.
     pub entries: u64,
@@ -60,7 +61,8 @@ struct Tally {
 }
 
 impl Cause {
-    const ALL: [Self; 5] = [Self::Ttl, Self::Quarantine, Self::Skip, Self::Discard, Self::Removal];
+    const ALL: [Self; 6] =
+        [Self::Ttl, Self::Quarantine, Self::Skip, Self::Discard, Self::Removal, Self::Filter];
 
     /// The name, and what has happened to the entries.
     const fn words(self) -> (&'static str, &'static str) {
@@ -70,6 +72,7 @@ impl Cause {
             Self::Skip => ("skip", "an operator skipped them"),
             Self::Discard => ("discard", "an operator discarded them from quarantine"),
             Self::Removal => ("removal", "an operator removed their cursor or their topic"),
+            Self::Filter => ("filter", "an entry filter of the Pulsar source withheld them"),
         }
     }
 }

@@ -363,10 +363,16 @@ impl Manager {
     }
 
     /// The full names of the source's topics, sorted. With rules, those of a Pulsar source are
-    /// limited to the rules' patterns.
+    /// limited to the rules' patterns and to the topics with a cursor that no rule uses.
     pub(crate) async fn topics(&self) -> Result<Vec<String>, Error> {
         let patterns = self.0.context.patterns.lock().clone();
-        self.source().topics(&patterns, &|_| false).await
+        let mut topics = self.source().topics(&patterns, &|_| false).await?;
+        if self.has_pulsar_source() {
+            topics.extend(self.unattended().iter().map(|it| it.topic.to_string()));
+            topics.sort();
+            topics.dedup();
+        }
+        Ok(topics)
     }
 
     pub(crate) fn source(&self) -> &dyn TopicSource {

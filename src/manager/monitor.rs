@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use georepl_replicator::{Diagnosis, Reason, Replicator};
+use georepl_replicator::{Diagnosis, Reason, Replicator, StopReason};
 use tokio::time::sleep;
 
 use super::assess::can_start;
@@ -11,6 +11,7 @@ use super::stall;
 
 /// A busy replicator changes with every batch. Changes within this time cause one check.
 const DEBOUNCE: Duration = Duration::from_millis(200);
+const BACKLOG_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Returns when the replicator has crashed, or when it is blocked and `until_blocked` is set.
 /// Records stalls as they happen, because the process may be killed. It needs no timer while the
@@ -51,7 +52,11 @@ pub(super) async fn run<F: Future<Output = ()>>(
             recorded = record;
         }
         sleep(DEBOUNCE).await;
-        match stall::until_prolonged(&why).filter(|left| !left.is_zero()) {
+        // A stopped replicator does not notice the entry that blocks it.
+        let poll = matches!(why.reason, Reason::Stopped(StopReason::RemoteTerminated(_)))
+            .then_some(BACKLOG_INTERVAL)
+            .filter(|_| why.backlog == 0);
+        match stall::until_prolonged(&why).filter(|left| !left.is_zero()).or(poll) {
             Some(left) => drop(tokio::time::timeout(left, changed).await),
             None => changed.await,
         }

@@ -193,7 +193,7 @@ impl PulsarTarget {
         }
         let of = Source { cluster: source.name().clone(), topic: topic.into() };
         let Ok(Copies::Relayed(last)) = self.copies(of).await else { return Ok(()) };
-        let place = anchor.map_or(state.ledgers.start(), |it| it.place);
+        let place = anchor.map_or_else(|| state.ledgers.start(), |it| it.place);
         repeats::check_migration((source, place), last, (topic, name.unwrap_or("REMOTE"))).await
     }
 }

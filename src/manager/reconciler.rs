@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep_until};
 
 use self::topic::{Plan, Topic};
 use super::context::Context;
-use super::discovery::TopicWatch;
+use super::discovery::{TopicWatch, survey_unmatched};
 use super::remote::Quota;
 use super::rules::Rules;
 use crate::error::Error;
@@ -117,6 +117,7 @@ impl Reconciler {
             tokio::select! {
                 () = task.run(received, freed) => {}
                 () = Box::pin(surveyed.survey.run(|topic| surveyed.accepts(topic))) => {}
+                () = Box::pin(survey_unmatched(&surveyed)) => {}
                 () = Box::pin(surveyed.losses.take_over(surveyed.source.region())) => {}
             }
         };

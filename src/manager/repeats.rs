@@ -78,15 +78,9 @@ pub(super) async fn check_migration(
     if next <= place {
         return Ok(());
     }
-    let found = source.first_entry(topic, Place::before(last.source)).await?;
-    let Some((_, entry)) = found else { return Ok(()) };
     // A cluster that was itself restored has a copy there, which it does not send.
-    let is_original = |frame: Frame| {
-        frame
-            .facts()
-            .is_ok_and(|it| it.replicated_from().is_none() && Digest::of(&it) == last.digest)
-    };
-    match Frame::parse(entry).is_ok_and(is_original) {
+    let is_original = |frame: Frame| frame.facts().is_ok_and(|it| it.replicated_from().is_none());
+    match entry_of(source, topic, last).await?.is_some_and(is_original) {
         true => Err(refusal(format!(
             "{remote} has the messages up to {} from a restore or through another cluster, and would get \
              them again; delete the topic there, or continue after them with georepl seek {topic} \
@@ -95,6 +89,18 @@ pub(super) async fn check_migration(
         ))),
         false => Ok(()),
     }
+}
+
+/// The source's entry that has the copy's position and content.
+#[cfg(feature = "pulsar")]
+pub(super) async fn entry_of(
+    source: &georepl_replicator::pulsar::PulsarSource,
+    topic: &str,
+    copy: verify::Copied,
+) -> Result<Option<Frame>, Error> {
+    let found = source.first_entry(topic, georepl_cursor::Place::before(copy.source)).await?;
+    let frame = found.filter(|it| it.0 == copy.source).and_then(|it| Frame::parse(it.1).ok());
+    Ok(frame.filter(|it| it.facts().is_ok_and(|facts| Digest::of(&facts) == copy.digest)))
 }
 
 /// `None` unless the remote is Pulsar and accepts a reader.

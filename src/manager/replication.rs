@@ -70,6 +70,10 @@ struct Last {
     gap: Option<Gap>,
     /// The remote's unresolved loss, when the replication was paused.
     loss: Option<String>,
+    /// Why the running replicator's last subscription sync failed.
+    subscription_problem: Option<String>,
+    /// What an open transaction at a Pulsar source keeps from the running replicator.
+    transaction: Option<String>,
 }
 
 pub(super) enum Phase {
@@ -222,9 +226,11 @@ impl Replication {
         self.0.state.send_modify(|state| {
             change(state);
             let Some(metrics) = &state.metrics else { return };
-            // A running replicator reports to the metrics itself, but knows of no gap.
+            // A running replicator reports to the metrics itself, but knows of no gap and no subscription.
             let is_running = matches!(state.phase, Phase::Running(..));
-            metrics.set_blocked(is_running && state.last.gap.is_some());
+            let has_problem = state.last.gap.is_some() || state.last.subscription_problem.is_some();
+            metrics
+                .set_blocked(is_running && has_problem && state.assess(self.link()).needs_operator);
             if !is_running {
                 let Assessment { state: now, reason, backlog, .. } = state.assess(self.link());
                 metrics.set_state(now, reason.name());
@@ -249,8 +255,8 @@ impl Replication {
         self.0.losses.record(self.link(), Cause::Removal, backlog.unwrap_or(0));
     }
 
-    pub(super) fn report_skipped(&self, entries: u64) {
-        self.0.losses.record(self.link(), Cause::Skip, entries);
+    pub(super) fn report_dropped(&self, cause: Cause, entries: u64) {
+        self.0.losses.record(self.link(), cause, entries);
     }
 
     pub(super) fn allows_deletion(&self) -> bool {
@@ -303,6 +309,7 @@ impl Replication {
         self.change(|state| {
             state.take_totals(self.topic());
             state.enter(next);
+            (state.last.subscription_problem, state.last.transaction) = (None, None);
             (state.last.why, state.last.backlog) = (describe(why), Some(why.why.backlog));
         });
         self.report_losses();
@@ -319,6 +326,18 @@ impl Replication {
     #[cfg(feature = "pulsar")]
     pub(super) fn set_anchor(&self, gap: Option<Gap>, backlog: u64) {
         self.change(|state| (state.last.gap, state.last.backlog) = (gap, Some(backlog)));
+    }
+
+    #[cfg(feature = "pulsar")]
+    pub(super) fn set_subscription_problem(&self, problem: Option<String>) {
+        if problem.is_some() || self.0.state.borrow().last.subscription_problem.is_some() {
+            self.change(|state| state.last.subscription_problem = problem);
+        }
+    }
+
+    #[cfg(feature = "pulsar")]
+    pub(super) fn set_open_transaction(&self, cause: Option<String>) {
+        self.0.state.send_modify(|state| state.last.transaction = cause);
     }
 
     pub(super) fn set_loss(&self, loss: Option<String>) {

@@ -30,7 +30,7 @@ use super::remote::{Quota, Remote};
 use super::replication::{Finish, Phase, Replication, STOP_TIMEOUT};
 use super::restore::Probe;
 use super::slots::Slot;
-use super::{Start, monitor, repeats, restore, stall};
+use super::{Cause, Start, monitor, repeats, restore, stall};
 use crate::error::{Error, ErrorKind};
 use crate::region::{Hold, Region};
 use crate::source::TopicSource;
@@ -405,6 +405,10 @@ impl Supervisor {
         if options.restore {
             Box::pin(self.begin_restore(region, begins_restore || cursor.backlog() > 0)).await?;
         }
+        #[cfg(feature = "pulsar")]
+        if options.restore || options.forward {
+            Box::pin(self.forward_backup(region, &cursor)).await?;
+        }
         let (mut producer, mut probe) = (remote.producer.clone(), None);
         if !options.restore {
             if embedded.log_id() == 0 {
@@ -426,7 +430,7 @@ impl Supervisor {
                             remote = remote.name(),
                             "{what}"
                         );
-                        replication.report_skipped(entries);
+                        replication.report_dropped(Cause::Skip, entries);
                     }
                 }
                 false => producer = probe.insert(Probe::new(producer)).clone(),

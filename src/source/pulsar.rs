@@ -5,7 +5,10 @@
 //! | `paused` | when it was paused, in milliseconds since 1970 |
 //! | `stalled` | milliseconds since 1970, the reason's name, and the reason, with spaces between |
 //! | `skipped` | the entries that operators have skipped, until a replication has reported them |
+//! | `operations` | what operators have done, one per line, until a replication has logged it |
 //! | `filtered` | empty; the replication has filtered entries, which a later backup or `--forward` lacks |
+//! | `resume` | empty; the anchor replaces a lost one, and has to move to the remote's last copy |
+//! | `sender` | the source's name in the copies |
 //! | `unsent` | two places around the entries that a late start or an operator has skipped, as JSON |
 //! | `first` | the topic's creation time and its first ledger when subscriptions were first read, as JSON |
 //! | `subscriptions` | each subscription's [`Synced`], as JSON |
@@ -39,9 +42,13 @@ use crate::pattern::Pattern;
 const PAUSED: &str = "paused";
 const STALLED: &str = "stalled";
 const SKIPPED: &str = "skipped";
+const OPERATIONS: &str = "operations";
 const UNSENT: &str = "unsent";
+pub(crate) const RESUME: &str = "resume";
 pub(crate) const FIRST: &str = "first";
 pub(crate) const SUBSCRIPTIONS: &str = "subscriptions";
+/// The anchor's record must stay small while no replication runs.
+const OPERATIONS_MAX: usize = 8;
 const CONCURRENT_LISTINGS: usize = 8;
 
 pub(crate) struct ClusterSource(pub(crate) Arc<PulsarSource>);
@@ -110,6 +117,7 @@ impl TopicSource for ClusterSource {
                 lost_entries: lost_before(&ledgers, &progress, place),
                 resent: resent(&ledgers, &progress, place),
                 gap: gap.map(|gap| describe_gap(gap, (topic, &remote))),
+                subscription_problem: first_problem(&synced),
                 ..ReplicationRecord::default()
             };
             if depth == Depth::Everything && !synced.is_empty() {
@@ -197,9 +205,17 @@ impl TopicSource for ClusterSource {
         // Entries that look resent may never have been sent, so they count here.
         let start = if report.given_up > 0 { ledgers.start() } else { from };
         note_move(&cursor, start..to, report.skipped + report.given_up).await?;
+        if is_seek || anchor.gap.is_some_and(|gap| gap.kind == anchor::GapKind::AnchorLost) {
+            cursor.set_note(RESUME, (!is_seek).then(String::new)).await?;
+        }
         if matches!(how, Move::Seek(StartAt::Earliest)) {
             cursor.set_note(anchor::Omissions::NOTE, None).await?;
         }
+        let CursorMove { skipped, sent_again, .. } = report;
+        let gap = if anchor.gap.is_some() { ", and accepted a gap" } else { "" };
+        let what =
+            format!("moved the cursor, to skip {skipped} entries and resend {sent_again}{gap}");
+        note_operation(&cursor, &what).await?;
         cursor.close().await?;
         Ok(CursorMove {
             unrecoverable: anchor.gap.map(|gap| format!("accepted the {gap}")),
@@ -219,6 +235,8 @@ impl TopicSource for ClusterSource {
         }
         let cursor = evict(&self.0, topic, remote).await?;
         cursor.set_note(PAUSED, paused.then(|| now_ms().to_string())).await?;
+        let verb = if paused { "paused" } else { "resumed" };
+        note_operation(&cursor, &format!("{verb} the replication")).await?;
         cursor.close().await?;
         Ok(true)
     }
@@ -364,6 +382,12 @@ pub(crate) fn synced(notes: &BTreeMap<String, String>) -> BTreeMap<String, Synce
     notes.get(SUBSCRIPTIONS).and_then(|note| serde_json::from_str(note).ok()).unwrap_or_default()
 }
 
+pub(crate) fn first_problem(synced: &BTreeMap<String, Synced>) -> Option<String> {
+    let describe =
+        |(name, it): (_, &Synced)| Some(format!("subscription {name}: {}", it.problem.as_ref()?));
+    synced.iter().find_map(describe)
+}
+
 pub(crate) fn unsent(notes: &BTreeMap<String, String>) -> Option<Range<Place>> {
     let places: [(u64, u64); 2] = serde_json::from_str(notes.get(UNSENT)?).ok()?;
     let [start, end] = places.map(|(ledger, entries)| Place { ledger: LedgerId(ledger), entries });
@@ -406,6 +430,24 @@ fn skipped(notes: &BTreeMap<String, String>) -> u64 {
 pub(crate) async fn take_skipped(cursor: &PulsarCursor) -> Result<u64, CursorError> {
     let skipped = skipped(&cursor.notes().await);
     cursor.set_note(SKIPPED, None).await.map(|()| skipped)
+}
+
+async fn note_operation(cursor: &PulsarCursor, what: &str) -> Result<(), CursorError> {
+    let earlier = cursor.notes().await.remove(OPERATIONS).unwrap_or_default();
+    let lines = Vec::from_iter(earlier.lines().chain([what]));
+    let latest = &lines[lines.len().saturating_sub(OPERATIONS_MAX)..];
+    cursor.set_note(OPERATIONS, Some(latest.join("\n"))).await
+}
+
+/// Logs what operators have done, in any process, since the last call.
+pub(crate) async fn log_operations(
+    cursor: &PulsarCursor,
+    (topic, remote): Link<'_>,
+) -> Result<(), CursorError> {
+    for what in cursor.notes().await.get(OPERATIONS).into_iter().flat_map(|it| it.lines()) {
+        tracing::warn!(topic, remote, "an operator {what}");
+    }
+    cursor.set_note(OPERATIONS, None).await
 }
 
 pub(crate) fn stall(notes: &BTreeMap<String, String>) -> Option<Stop> {

@@ -50,6 +50,8 @@ pub(crate) struct ReplicationRecord {
     /// The address of the process that is connected to a Pulsar source's anchor.
     pub(crate) owner: Option<String>,
     pub(crate) gap: Option<Gap>,
+    /// Why a consumer that moves to the remote would miss messages, or get them again.
+    pub(crate) subscription_problem: Option<String>,
     /// The entries that the remote or the source has lost, until an operator resolves that.
     pub(crate) loss: Option<String>,
     /// How many the remote has lost.

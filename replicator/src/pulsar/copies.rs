@@ -9,12 +9,16 @@ use georepl_cursor::Position;
 use georepl_storage::{EntryId, LedgerId};
 use parking_lot::Mutex;
 
-use super::wire::ServerError;
+use super::subscription::Subscriber;
+use super::wire::{MessageId, ServerError};
 use super::{PulsarError, PulsarRemote, Reader};
 use crate::message::Frame;
 use crate::partition::{partition_of, root};
 use crate::session::Source;
 use crate::verify::{self, Copied, CopyReader, Item, Scan, Stored, VerifyError};
+
+/// The last copy is first looked for among so many entries.
+const TAIL_ENTRIES: i64 = 16;
 
 impl PulsarRemote {
     /// One of the [differences](CopyReader::differences).
@@ -27,6 +31,35 @@ impl PulsarRemote {
     /// [`PulsarError`].
     pub async fn scan(&self, topic: &str) -> Result<Scan<Stored>, PulsarError> {
         Ok(self.reader(topic).await?.into_scan())
+    }
+
+    /// The last copy that the cluster has sent to an existing topic.
+    #[doc(hidden)]
+    pub async fn last_copy(
+        &self,
+        Source { cluster, topic }: &Source,
+    ) -> Result<Option<Copied>, VerifyError> {
+        let broker = self.broker(topic).await?;
+        let whole = self.reader(topic).await?;
+        let end = whole.end();
+        whole.close().await?;
+        let tail = MessageId { entry_id: (end.entry_id - TAIL_ENTRIES).max(-1), ..end };
+        for after in [tail, MessageId::NONE] {
+            let mut subscriber = Subscriber::new(&self.cluster, &broker, topic).await?;
+            let scan = Reader::open(&mut subscriber, after).await?.into_scan();
+            let (mut batches, mut last) = (verify::copies(scan, cluster.clone()), None);
+            while let Some(batch) = batches.try_next().await? {
+                let mut copies = batch.into_iter().filter_map(|item| match item {
+                    Item::Entry(copy) => Some(copy),
+                    _ => None,
+                });
+                last = copies.next_back().or(last);
+            }
+            if last.is_some() {
+                return Ok(last);
+            }
+        }
+        Ok(None)
     }
 }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use georepl_cursor::{Loss, Progress};
+use georepl_cursor::{Loss, Position, Progress};
 use hyper::StatusCode;
 use serde_json::Value;
 use tokio::task::AbortHandle;
@@ -18,13 +18,13 @@ use super::cluster::Cluster;
 use super::subscription::Subscriber;
 use super::wire::{MessageId, ServerError};
 use super::{PulsarError, PulsarRemote, Remedy};
-use crate::message::unix_time_ms;
+use crate::message::{Frame, unix_time_ms};
 use crate::partition::root;
 use crate::producer::{
     OpenedSession, Opening, Prepared, RemoteProducer, RemoteSession, SessionEvents,
 };
 use crate::session::{OpenError, Outgoing};
-use crate::source::LogSource;
+use crate::source::{Fetched, LogSource};
 
 const KEYS: [&str; 5] =
     ["remote.incarnation", "remote.created", "remote.active", "remote.lifetime", "remote.pinned"];
@@ -57,6 +57,7 @@ pub(super) struct LastSession {
 
 struct Stats {
     created_ms: u64,
+    is_empty: bool,
     /// The backlog of each durable subscription.
     backlogs: Vec<u64>,
     /// The durable subscriptions that have a consumer.
@@ -173,9 +174,17 @@ impl RemoteProducer for Guard {
         Box::pin(self.cluster.verify_admin(&topic)).await.map_err(not_writable)?;
         let progress = self.cursor.progress();
         let known = Known::read(&progress).filter(|it| it.incarnation == incarnation);
-        if let Some(known) = known.filter(|_| progress.last_published.is_some())
-            && (progress.loss.is_some() || Box::pin(self.is_lost(&topic, known)).await?)
-        {
+        let is_lost = match (known, progress.last_published) {
+            (Some(known), Some(_)) => {
+                progress.loss.is_some() || Box::pin(self.is_lost(&topic, known)).await?
+            }
+            // The earlier sessions had no admin API.
+            (None, Some(last)) if last.incarnation == incarnation => {
+                progress.loss.is_some() || Box::pin(self.lacks(&topic, last.position)).await
+            }
+            _ => false,
+        };
+        if is_lost {
             if progress.loss.is_none() {
                 let lose = |progress: &mut Progress| progress.loss = Some(Loss { left: None });
                 self.cursor.store(&lose).await.map_err(unstored)?;
@@ -215,6 +224,26 @@ impl RemoteProducer for Guard {
 }
 
 impl Guard {
+    /// Whether the topic is empty, although its retention would have kept the copy of `last`.
+    async fn lacks(&self, topic: &str, last: Position) -> bool {
+        let retention = async {
+            let is_empty = stats(&self.cluster, topic).await?.is_none_or(|it| it.is_empty);
+            let admin = Admin::of(&self.cluster.config)?;
+            if is_empty { admin.policy(topic, "retention").await } else { Ok(Value::Null) }
+        };
+        // Entries need no admin API.
+        let Ok(retention) = retention.await else { return false };
+        let minutes = match u64::try_from(retention["retentionTimeInMinutes"].as_i64().unwrap_or(0))
+        {
+            Ok(0) => return false,
+            Ok(minutes) => minutes,
+            Err(_) => return true,
+        };
+        let Ok(Fetched::Entry(entry)) = self.cursor.fetch(last).await else { return false };
+        let published_ms = Frame::parse(entry).ok().and_then(|it| it.timestamp_ms());
+        published_ms.is_some_and(|it| unix_time_ms().saturating_sub(it) / 60_000 < minutes)
+    }
+
     async fn is_lost(&self, topic: &str, known: Known) -> Result<bool, PulsarError> {
         let created_ms = match stats(&self.cluster, topic).await {
             Ok(stats) => stats.map(|it| it.created_ms),
@@ -281,6 +310,7 @@ async fn stats(cluster: &Cluster, topic: &str) -> Result<Option<Stats>, PulsarEr
     let consumed = durable.clone().filter(|(_, it)| it["consumers"][0].is_object());
     Ok(Some(Stats {
         created_ms: stats["topicCreationTimeStamp"].as_u64().unwrap_or(0),
+        is_empty: stats["storageSize"] == 0,
         backlogs: durable.map(|(_, it)| it["msgBacklog"].as_u64().unwrap_or(u64::MAX)).collect(),
         consumed: consumed.map(|(name, _)| name.clone()).collect(),
     }))

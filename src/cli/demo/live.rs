@@ -51,6 +51,7 @@ impl Host for Demo {
                 why: diagnosis.to_string(),
                 quarantine: replicator.quarantine().len(),
                 backlog: diagnosis.why.backlog,
+                is_backlog_unknown: false,
                 lag: Duration::from_secs(stats.replication_delay_in_seconds),
                 published: [stats.msg_out_count, stats.bytes_out_count],
             }

@@ -50,8 +50,10 @@ impl State {
         let loss = self.last.loss.clone().filter(|_| {
             matches!(self.phase, Phase::Paused(..) | Phase::Waiting(Reason::Paused, _))
         });
+        let (gap, subscription_problem) =
+            (self.last.gap.clone(), self.last.subscription_problem.clone());
         let record =
-            ReplicationRecord { cursor, stop, loss, gap: self.last.gap.clone(), ..<_>::default() };
+            ReplicationRecord { cursor, stop, loss, gap, subscription_problem, ..<_>::default() };
         let subject = Subject { topic, remote, address: None, has_rules: false };
         assess(subject, &record, self.activity(remote).as_ref())
     }
@@ -61,7 +63,14 @@ impl State {
         let (reason, detail) = match &self.phase {
             _ if self.finish.is_some() => return None,
             Phase::Stopped => return None,
-            Phase::Running(replicator, _) => return Some(Activity::Running(replicator.diagnose())),
+            Phase::Running(replicator, _) => {
+                match (replicator.diagnose(), &self.last.transaction) {
+                    (it, Some(cause)) if it.state() == ReplicationState::Replicating => {
+                        (Reason::recorded("transaction-open"), cause.clone())
+                    }
+                    (it, _) => return Some(Activity::Running(it)),
+                }
+            }
             Phase::Failed(error) => {
                 return Some(Activity::Failing {
                     error: error.clone(),

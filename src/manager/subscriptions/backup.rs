@@ -38,6 +38,12 @@ pub struct SubscriptionPositions {
     /// The source's subscriptions that this run does not select. Their stored positions stay.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) unselected: Vec<String>,
+    /// What the backup lacks of the topic, unless an operator has accepted that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) lacks: Option<String>,
+    /// They were not read from the source, and replace no positions that were.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    indirect: bool,
 }
 
 /// A backup that stores subscription positions beside its messages. A [`Region`] is one.
@@ -80,7 +86,11 @@ impl SubscriptionStore for Region {
         let (key, store) = (format!("{}/{cluster}", folder(topic)?), self.store());
         let stored = store.get(&key).await.map_err(Error::other)?;
         let before = stored.as_ref().map(|it| SubscriptionPositions::decode(&it.value)).transpose();
-        positions.succeed(before.map_err(|why| unreadable(topic, &why))?);
+        match before.map_err(|why| unreadable(topic, &why))? {
+            Some(before) if positions.indirect && !before.indirect => return Ok(()),
+            _ if positions.indirect => {}
+            before => positions.succeed(before),
+        }
         let value = serde_json::to_vec(&positions).map_err(Error::other)?;
         if stored.as_ref().is_some_and(|stored| stored.value == value) {
             return Ok(());
@@ -121,7 +131,24 @@ impl SubscriptionPositions {
             partitions,
             earlier,
             unselected,
+            lacks: None,
+            indirect: false,
         }
+    }
+
+    /// For a topic that the backup could not open.
+    pub(crate) fn unread(cluster: &str, cause: &dyn std::fmt::Display) -> Self {
+        let lacks = Some(format!("it could not read the topic: {cause}"));
+        Self { lacks, ..Self::new(cluster, TopicStart::default(), BTreeMap::new()) }.relayed()
+    }
+
+    /// For a copy of the backup.
+    pub(crate) fn relayed(self) -> Self {
+        Self { indirect: true, ..self }
+    }
+
+    pub(crate) fn has_subscriptions(&self) -> bool {
+        !self.subscriptions.is_empty()
     }
 
     /// Takes over what still holds of the stored positions.
@@ -177,7 +204,7 @@ mod tests {
 
     #[test]
     fn optional_fields_are_stable() {
-        let stored = r#"{"format":1,"cluster":"west","topic":{"created_ms":1},"subscriptions":{"a":{"through":"3:1","missing":2,"problem":"p"}},"replicated":[3,4],"awaited":[3,9],"partitions":2}"#;
+        let stored = r#"{"format":1,"cluster":"west","topic":{"created_ms":1},"subscriptions":{"a":{"through":"3:1","missing":2,"problem":"p"}},"replicated":[3,4],"awaited":[3,9],"partitions":2,"lacks":"l","indirect":true}"#;
         let read = SubscriptionPositions::decode(stored.as_bytes()).unwrap();
         assert_eq!(
             (read.replicated, read.awaited, read.partitions),

@@ -10,13 +10,14 @@ use georepl_replicator::pulsar::failover::{
     Failover, Positions, SubscriptionSync, Subscriptions, Synced,
 };
 use georepl_replicator::pulsar::{PulsarCursor, PulsarError, PulsarSource, partition_of};
+use georepl_replicator::source::LogSource;
 use tokio::time::sleep;
 use wildmatch::WildMatch;
 
 use super::backup::{SubscriptionPositions, SubscriptionStore};
 use super::destination::Destination;
 use crate::error::Error;
-use crate::source::pulsar::{FIRST, SUBSCRIPTIONS, synced, unsent};
+use crate::source::pulsar::{FIRST, SUBSCRIPTIONS, first_problem, synced, unsent};
 
 /// Gives the first session time to create the remote topic.
 const FIRST_DELAY: Duration = Duration::from_secs(1);
@@ -33,6 +34,8 @@ pub(crate) struct Follower {
     partitions: Option<u32>,
     /// The place after the topic's last entry at the start, for a backup.
     awaited: Option<Place>,
+    /// No handshake has shown yet that the backup has what the anchor has passed.
+    is_starting: bool,
     /// What the latest complete sync passed on.
     passed_on: Option<Positions>,
 }
@@ -67,6 +70,7 @@ impl Follower {
             topic: topic.into(),
             partitions: None,
             awaited: None,
+            is_starting: false,
             passed_on: None,
         }
     }
@@ -96,14 +100,20 @@ impl Follower {
             // A restore must find out if this run is interrupted. The last sync reports a problem.
             Sink::Store(..) => {
                 self.awaited = positions.last_entry().map(Place::after);
+                self.is_starting = true;
                 let _ = Box::pin(self.sync(Ok(positions), cursor)).await;
+                (self.is_starting, self.passed_on) = (false, None);
                 Ok(())
             }
         }
     }
 
-    /// Cancel-safe.
-    pub(crate) async fn run(&mut self, cursor: &PulsarCursor) -> Infallible {
+    /// `report` gets the failure of each sync, or `None`. Cancel-safe.
+    pub(crate) async fn run(
+        &mut self,
+        cursor: &PulsarCursor,
+        report: impl Fn(Option<String>),
+    ) -> Infallible {
         let (mut logged, mut polls) = (None, 0);
         sleep(FIRST_DELAY).await;
         let mut positions = self.subscriptions.positions().await;
@@ -113,6 +123,7 @@ impl Follower {
             if let Some(failure) = failure.as_ref().filter(|_| failure != logged) {
                 tracing::warn!(topic = self.topic, "{failure}");
             }
+            report(failure.clone());
             (logged, polls) = (failure, (polls + 1) % POLLS_PER_CHECK);
             self.passed_on.take_if(|_| polls == 0);
             positions = self.subscriptions.surveyed(cursor).await;
@@ -121,8 +132,10 @@ impl Follower {
 
     /// The last sync. It fails unless each subscription's whole backlog is at the remote.
     pub(crate) async fn finish(&mut self, cursor: &PulsarCursor) -> Result<(), Error> {
-        if let Sink::Pulsar(sync) = &mut self.sink {
-            sync.examine_everything();
+        match &mut self.sink {
+            Sink::Pulsar(sync) => sync.examine_everything(),
+            // This records the entries that the replicator has left out.
+            Sink::Store(..) => cursor.store(&|_| {}).await.map_err(Error::other)?,
         }
         self.passed_on = None;
         let positions = self.subscriptions.positions().await;
@@ -192,7 +205,10 @@ impl Follower {
                     SubscriptionPositions::new(self.source.name(), positions.start, new.clone());
                 let pair = |it: Place| (it.ledger.get(), it.entries);
                 stored.replicated = Some(pair(cursor.place()));
-                stored.awaited = self.awaited.filter(|end| *end > cursor.place()).map(pair);
+                let is_unproven = self.is_starting || cursor.progress().loss.is_some();
+                stored.awaited =
+                    self.awaited.filter(|end| is_unproven || *end > cursor.place()).map(pair);
+                stored.lacks = cursor.gap().map(|gap| gap.to_string());
                 stored.partitions = self.partitions;
                 stored.unselected.clone_from(&positions.unselected);
                 match store.store_subscriptions(topic, stored).await {
@@ -207,10 +223,8 @@ impl Follower {
         }
         let note = serde_json::to_string(&synced).map_err(Error::other)?;
         cursor.set_note(SUBSCRIPTIONS, (!synced.is_empty()).then_some(note)).await?;
-        if let Some((name, why)) =
-            synced.iter().find_map(|(name, it)| Some((name, it.problem.as_ref()?)))
-        {
-            return Err(Error::other(format!("subscription {name}: {why}")));
+        if let Some(problem) = first_problem(&synced) {
+            return Err(Error::other(problem));
         }
         self.passed_on = Some(positions);
         Ok(())

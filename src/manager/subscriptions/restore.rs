@@ -70,7 +70,10 @@ impl Restore {
             ));
         }
         let sync = SubscriptionSync::new(remote, remote_topic, region.name());
-        Ok(stored.iter().any(|it| !it.subscriptions.is_empty()).then_some(Self { sync, stored }))
+        Ok(stored
+            .iter()
+            .any(SubscriptionPositions::has_subscriptions)
+            .then_some(Self { sync, stored }))
     }
 
     /// Fails if the remote's topic is the one that was backed up, or if a consumer would get messages
@@ -171,8 +174,11 @@ impl Restore {
             }
         }
         Err(Error::other(match (newer, restricted) {
+            (0, 0) if let Some(lacks) = stored.iter().find_map(|it| it.lacks.as_ref()) => {
+                format!("the remote has what the backup has, but the last backup failed: {lacks}")
+            }
             (0, 0) if stored.iter().any(|it| it.awaited.is_some()) => {
-                "the last backup was interrupted before it had all messages; the remote has those that \
+                "the last backup failed or was interrupted before it had all messages; the remote has those that \
                  the backup has".into()
             }
             (0, 0) => return check_neighbours((region, topic), partition_count(&stored)).await,

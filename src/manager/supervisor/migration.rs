@@ -3,17 +3,21 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use georepl_cursor::ManagedCursor;
+use georepl_cursor::{ManagedCursor, Place, StartAt};
+use georepl_replicator::Source;
 use georepl_replicator::filter::Scope;
-use georepl_replicator::pulsar::source::Omissions;
+use georepl_replicator::pulsar::source::{CursorError, Omissions};
 use georepl_replicator::pulsar::{PulsarCursor, PulsarSource};
 use georepl_replicator::source::LogSource;
 use tokio::time::sleep;
 
 use super::Supervisor;
 use crate::error::{Error, ErrorKind};
+use crate::manager::remote::Copies;
+use crate::manager::repeats;
 use crate::manager::subscriptions::{Destination, Follower, Restore, SubscriptionPositions};
 use crate::region::Region;
+use crate::source::pulsar::RESUME;
 
 /// The schemas that no message uses are copied after so many survey intervals.
 const SURVEYS_PER_SCHEMA_COPY: u32 = 6;
@@ -44,6 +48,53 @@ impl Supervisor {
                 .map_err(unavailable)?;
         }
         Ok(())
+    }
+
+    /// Moves an anchor that replaces a lost one to the last copy at a Pulsar remote, because a read-back
+    /// has too little time for a whole topic.
+    pub(super) async fn skip_copied(
+        &self,
+        source: &PulsarSource,
+        cursor: &PulsarCursor,
+    ) -> Result<(), Error> {
+        let topic = self.replication.topic();
+        if !cursor.notes().await.contains_key(RESUME) {
+            return Ok(());
+        }
+        let of = |topic: &str| Source { cluster: source.name().clone(), topic: topic.into() };
+        if let Some(Destination::Pulsar(client)) = &self.remote.destination
+            && self.remote.copies(of(topic)).await? == Copies::Direct
+            && let Some(last) = client.last_copy(&of(&self.remote.topic_name(topic))).await?
+            && cursor.place() < Place::before(last.source)
+            && repeats::entry_of(source, topic, last).await?.is_some()
+        {
+            cursor.seek(StartAt::Position(last.source), &|_| {}).await.map_err(Error::other)?;
+            let (remote, entry) = (self.remote.name(), last.source);
+            tracing::info!(topic, remote, %entry, "continuing at the remote's last copy");
+        }
+        Ok(cursor.set_note(RESUME, None).await?)
+    }
+
+    /// Leaves an empty topic in a backup that has none, so that a restore reports what it lacks.
+    pub(super) async fn note_in_backup(&self, cause: &CursorError) {
+        let Self { remote, source, replication, .. } = self;
+        let (topic, cluster) = (replication.topic(), source.name().clone());
+        let there = remote.topic_name(topic);
+        let note = async {
+            if let Some(Destination::Store(store)) = &remote.destination
+                && !remote.subscriptions.is_empty()
+                && store.is_unused(&there).await?
+            {
+                let positions = SubscriptionPositions::unread(&cluster, cause);
+                store.store_subscriptions(&there, positions).await?;
+                // The handshake creates the topic.
+                remote.copies(Source { cluster, topic: topic.into() }).await?;
+            }
+            Ok::<_, Error>(())
+        };
+        if let Err(error) = Box::pin(note).await {
+            tracing::debug!(topic, "cannot record the failure in the backup: {error}");
+        }
     }
 
     /// Prepares the remote for the first copy. A replication that follows its topic fails only if a
@@ -98,7 +149,8 @@ impl Supervisor {
     ) -> Infallible {
         let subscriptions = async {
             let Some(follower) = follower else { return std::future::pending().await };
-            Box::pin(follower.run(cursor)).await
+            let report = |problem| self.replication.set_subscription_problem(problem);
+            Box::pin(follower.run(cursor, report)).await
         };
         let schemas = async {
             let (mut was_caught_up, mut logged) = (false, None);
@@ -168,6 +220,38 @@ impl Supervisor {
         }
         let Some(restore) = self.subscription_restore().await? else { return Ok(()) };
         restore.create().await
+    }
+
+    /// Gives another region the subscriptions and the schemas of a backup whose messages it gets. A
+    /// Pulsar remote would get only the messages.
+    pub(super) async fn forward_backup(
+        &self,
+        region: &Region,
+        cursor: &ManagedCursor,
+    ) -> Result<(), Error> {
+        let Self { remote, options, replication, .. } = self;
+        let Some(destination) = &remote.destination else { return Ok(()) };
+        let there = remote.topic_name(replication.topic());
+        for positions in SubscriptionPositions::load(region, replication.topic()).await? {
+            match destination {
+                Destination::Store(store) => {
+                    store.store_subscriptions(&there, positions.relayed()).await?;
+                    self.copy_schemas(&mut None).await?;
+                }
+                Destination::Pulsar(_)
+                    if options.until_drained
+                        && !options.restore
+                        && positions.has_subscriptions()
+                        && cursor.progress().last_published.is_none() =>
+                {
+                    return Err(Error::other(
+                        "this is a backup of Pulsar, and --forward would leave out its subscriptions; use --restore instead",
+                    ));
+                }
+                Destination::Pulsar(_) => {}
+            }
+        }
+        Ok(())
     }
 
     /// Fails if a backup of Pulsar has sent nothing to a topic that cannot have had its messages.

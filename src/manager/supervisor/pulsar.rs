@@ -21,12 +21,13 @@ use crate::error::{Error, ErrorKind};
 use crate::manager::assess::{Reason, describe_pause};
 use crate::manager::remote::Copies;
 use crate::manager::replication::{Finish, Phase};
-use crate::manager::{Snapshot, Start, monitor, repeats, stall};
+use crate::manager::{Cause, Snapshot, Start, monitor, repeats, stall};
 use crate::source::pulsar as source;
 
 const STANDBY_DELAY: Duration = Duration::from_secs(2);
 const STANDBY_DELAY_PER_TOPIC: Duration = Duration::from_millis(8);
 const BACKLOG_INTERVAL: Duration = Duration::from_secs(5);
+const TRANSACTION_OPEN: &str = "transaction-open";
 const STOPPED: Next = Next::Finish(Finish::StoppedOrFailed);
 
 impl Supervisor {
@@ -38,7 +39,16 @@ impl Supervisor {
             Start::Time(time) => Begin::Time(time),
             Start::Replicator => Begin::Subscription(source.replicator_cursor(self.remote.name())),
         };
-        let open = source.open(self.replication.topic(), self.remote.name(), &options);
+        let open = async {
+            let opened = source.open(self.replication.topic(), self.remote.name(), &options).await;
+            if matches!(opened, Err(CursorError::Unavailable(_) | CursorError::Refused(_))) {
+                self.note_stored_backlog(source).await;
+            }
+            if let Err(error @ CursorError::Refused(_)) = &opened {
+                self.note_in_backup(error).await;
+            }
+            opened
+        };
         let opened = tokio::select! {
             opened = Box::pin(self.in_turn(open)) => opened,
             () = self.replication.stop_requested() => return STOPPED,
@@ -60,6 +70,17 @@ impl Supervisor {
                 let _ = cursor.close().await;
                 next
             }
+        }
+    }
+
+    /// The admin API may respond although the anchor does not open.
+    async fn note_stored_backlog(&self, source: &PulsarSource) {
+        let link @ (topic, remote) = (self.replication.topic(), self.remote.name());
+        if let Ok(state) = Box::pin(source.inspect(topic)).await
+            && let Some(anchor) = state.anchors.get(remote)
+        {
+            let gap = anchor.gap.map(|gap| source::describe_gap(gap, link));
+            self.replication.set_anchor(gap, anchor.backlog);
         }
     }
 
@@ -104,7 +125,9 @@ impl Supervisor {
         self.note_anchor(cursor);
         // A command that ends soon leaves the count to a process that is monitored.
         if !options.until_drained {
-            replication.report_skipped(source::take_skipped(cursor).await.map_err(failed)?);
+            source::log_operations(cursor, (topic, remote.name())).await.map_err(failed)?;
+            let skipped = source::take_skipped(cursor).await.map_err(failed)?;
+            replication.report_dropped(Cause::Skip, skipped);
         }
         if source::paused_for(&cursor.notes().await).is_some() {
             replication.set_loss(crate::source::remote_loss(&cursor.progress()));
@@ -143,7 +166,11 @@ impl Supervisor {
             let gap = source::describe_gap(gap, (topic, remote.name()));
             return Err(self.hold(cursor, Reason::Gap, gap.text).await);
         }
-        let migration = Box::pin(self.in_turn(self.begin_migration(source, cursor))).await;
+        let migration = async {
+            self.skip_copied(source, cursor).await?;
+            self.begin_migration(source, cursor).await
+        };
+        let migration = Box::pin(self.in_turn(migration)).await;
         let migration = migration.map_err(|error| self.remote_failed(&error))?;
         source::record_stall(cursor, None).await;
         let built = self.run_replicator(cursor.clone(), None, remote.producer.clone()).await;
@@ -232,17 +259,27 @@ impl Supervisor {
     async fn beside(&self, cursor: &PulsarCursor) -> Infallible {
         let mut known = None;
         loop {
-            known = cursor.gap_other_than(known).await;
+            tokio::select! {
+                gap = cursor.gap_other_than(known) => known = gap,
+                () = cursor.has_withheld() => {}
+            }
             self.note_anchor(cursor);
         }
     }
 
-    /// Logs an open transaction that holds entries back. It returns only if the backlog has to be drained.
+    /// Reports an open transaction that holds entries back. It returns only if the backlog has to be drained.
     async fn watch_transactions(&self, cursor: &PulsarCursor) -> String {
         let mut hidden = None;
         loop {
             hidden = cursor.hidden_other_than(hidden).await;
-            let Some(entry) = hidden else { continue };
+            let stall = source::stall(&cursor.notes().await).and_then(|it| it.reason);
+            let Some(entry) = hidden else {
+                self.replication.set_open_transaction(None);
+                if stall.as_deref() == Some(TRANSACTION_OPEN) {
+                    source::record_stall(cursor, None).await;
+                }
+                continue;
+            };
             let cause = format!(
                 "an open transaction at the source holds back the {} entries from {entry} on; they \
                  can be replicated once it is committed, is aborted or has timed out",
@@ -250,6 +287,10 @@ impl Supervisor {
             );
             if self.options.until_drained {
                 return cause;
+            }
+            self.replication.set_open_transaction(Some(cause.clone()));
+            if stall.is_none_or(|it| it == TRANSACTION_OPEN) {
+                source::record_stall(cursor, Some((TRANSACTION_OPEN, cause.clone()))).await;
             }
             tracing::warn!(
                 topic = self.replication.topic(),
@@ -323,5 +364,6 @@ impl Supervisor {
         let link = (self.replication.topic(), self.remote.name());
         let gap = cursor.gap().map(|gap| source::describe_gap(gap, link));
         self.replication.set_anchor(gap, cursor.backlog());
+        self.replication.report_dropped(Cause::Filter, cursor.take_withheld());
     }
 }

@@ -20,6 +20,8 @@ use crate::pulsar::wire::{Command, ServerError};
 
 /// A standby may win the anchor after each eviction.
 const EVICTIONS_MAX: usize = 8;
+/// The note with the source's name.
+const SENDER: &str = "sender";
 const WRITES_MAX: u32 = 5;
 const WRITE_RETRY_DELAY: Duration = Duration::from_millis(20);
 
@@ -136,12 +138,29 @@ impl Anchor {
                 self.source.refuse_migrated().await?;
                 record.gap = Some(Gap { kind: GapKind::AnchorLost, from, to: record.floor() });
             }
+            self.check_sender(&mut record)?;
             return Ok(Loaded { record, stored, internals, is_stamped, expired });
         };
         let stamp = internals.cursor(&self.name)?.stamp.or(erased);
         let is_stamped = stamp.is_some_and(|stamp| record.advance(stamp));
         remembered.map(|stamp| record.advance(stamp));
+        self.check_sender(&mut record)?;
         Ok(Loaded { record, stored, internals, is_stamped, expired })
+    }
+
+    /// The copies name their source, and those with another name would not be recognised.
+    fn check_sender(&self, record: &mut Record) -> Result<(), CursorError> {
+        let name = self.source.name();
+        match record.notes.insert(SENDER.into(), name.to_string()) {
+            Some(earlier) if earlier != **name && record.progress.last_published.is_some() => {
+                Err(CursorError::Refused(format!(
+                    "the remote's copies name their source {earlier}, not {name}; end the source's \
+                     address with trust-name=true#{earlier}, or delete the copies, run georepl remote \
+                     remove and start again"
+                )))
+            }
+            _ => Ok(()),
+        }
     }
 
     async fn new_record(

@@ -79,6 +79,23 @@ impl PulsarCursor {
             .hidden
     }
 
+    /// Waits until [`take_withheld`](Self::take_withheld) has entries. Cancel-safe.
+    #[doc(hidden)]
+    pub async fn has_withheld(&self) {
+        let _ = self.shared.status.subscribe().wait_for(|status| status.withheld > 0).await;
+    }
+
+    /// The entries that the broker's entry filters have withheld since the last call.
+    #[doc(hidden)]
+    pub fn take_withheld(&self) -> u64 {
+        let mut withheld = 0;
+        self.shared.status.send_if_modified(|status| {
+            withheld = std::mem::take(&mut status.withheld);
+            false
+        });
+        withheld
+    }
+
     /// The topic's `internalStats` at each periodic survey.
     pub(crate) fn surveys(&self) -> broadcast::Receiver<Arc<serde_json::Value>> {
         self.shared.surveys.subscribe()

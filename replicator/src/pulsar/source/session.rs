@@ -58,6 +58,8 @@ pub(super) struct Status {
     /// An open transaction has been hiding this entry and all later ones for some time.
     pub(super) hidden: Option<Position>,
     pub(super) closed: Option<CursorError>,
+    /// The entries that a filter has withheld, until they are taken.
+    pub(super) withheld: u64,
 }
 
 pub(super) struct Session {
@@ -478,6 +480,7 @@ impl Session {
         };
         if let Some((entry, _)) = self.holes.last.take_if(was_skipped) {
             self.anchor.source.count_filtered(&self.anchor.topic, entry);
+            self.shared.status.send_modify(|status| status.withheld += 1);
         }
         Ok(())
     }

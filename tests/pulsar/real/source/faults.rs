@@ -23,6 +23,7 @@ fn only_committed_transactions_arrive(clusters: &Clusters) {
     clusters.java(format!("abort west {topic}"));
     begin(4);
     route.arrive(&topic, 0..4);
+    assert_eq!(route.until_reason(&topic, "transaction-open")["stuck"], false);
     clusters.java(format!("commit west {topic}"));
     route.arrive(&topic, 0..6);
     until("the marker to be acknowledged", || (route.why(&topic)["backlog"] == 0).then_some(()));

@@ -44,8 +44,6 @@ fn all_outputs_and_the_shipped_alerts_agree_on_each_reason() {
             "[remote.{reason}]\nurl = '{url}'\n[[rule]]\nmatch = '{namespace}/*{reason}'\nto = '{reason}'\n{option}\n"
         );
     }
-    // A daemon lists only the topics that a pattern matches.
-    config += &format!("[[rule]]\nmatch = '{namespace}/*'\nexcept = '*'\nto = 'gap'\n");
     for reason in ["gap", "not-running", "stopped", "paused"] {
         route.produce(&topic(reason), 2..5);
     }
@@ -78,6 +76,7 @@ fn all_outputs_and_the_shipped_alerts_agree_on_each_reason() {
     let dropped =
         || daemon.http().send("GET /v1/overview").json()["dropped"][0]["entries"].as_u64();
     assert_eq!(until("the skip of another process", dropped), 2);
+    assert!(daemon.log().concat().contains("an operator moved the cursor, to skip 2 entries"));
     assert_alerts(
         &daemon,
         &[
@@ -123,4 +122,43 @@ fn backlog_that_never_reached_its_remote_has_a_cause_an_age_and_a_count_when_it_
     let dropped =
         || daemon.http().send("GET /v1/overview").json()["dropped"][0]["entries"].as_u64();
     assert_eq!(until("the count", dropped), 3);
+}
+
+#[test]
+fn trouble_that_a_running_replicator_does_not_notice_is_in_every_report() {
+    let route = Route::new(&SHARED);
+    let Route { shell, west, east, namespace, .. } = &route;
+    let [lacking, terminated] = ["lacking", "terminated"].map(|name| route.topic(name));
+    route.admin(format!("subscribe {lacking} app"));
+    route.produce(&terminated, 0..1);
+    let start = |source: &str| {
+        let config = format!(
+            "source = '{source}'\n{HTTP}[remote.east]\nurl = '{east}'\nsubscriptions = '*'\n\
+             [[rule]]\nmatch = '{namespace}/*'\nto = 'east'\n"
+        );
+        Daemon::start(env!("CARGO_BIN_EXE_georepl"), shell.0.path(), &config)
+    };
+    let mut daemon = start(west);
+    route.arrive(&terminated, 0..1);
+    route.post("east", &format!("persistent/{namespace}/terminated/terminate"), "");
+    let has_stopped = |it: &serde_json::Value| it["reason"] == "stopped";
+    until("the stop", || daemon.replications().into_iter().find(has_stopped));
+    route.produce(&terminated, 1..4);
+    SHARED.java(format!("produce west {lacking} --replicate-to none"));
+    until("both topics to be stuck everywhere", || {
+        let metrics = daemon.http().send("GET /metrics").body;
+        let is_stuck = |topic: &String| {
+            let is_row = |it: &serde_json::Value| it["topic"] == *topic && it["state"] == "stuck";
+            route.why(topic)["stuck"] == true
+                && daemon.replications().iter().any(is_row)
+                && metric(&metrics, &[topic, "state=\"blocked\""]) == Some(1.0)
+        };
+        [&lacking, &terminated].into_iter().all(is_stuck).then_some(())
+    });
+    assert!(daemon.stop("TERM").success());
+
+    let daemon = start(&format!("pulsar://127.0.0.1:1?{}", west.split_once('?').unwrap().1));
+    let has_backlog =
+        |it: &serde_json::Value| it["reason"] == "source-unavailable" && it["backlog"] == 3;
+    until("the backlog without a broker", || daemon.replications().into_iter().find(has_backlog));
 }

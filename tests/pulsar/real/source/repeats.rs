@@ -1,5 +1,7 @@
 //! Restores and migrations into a topic that has the messages already.
 
+use georepl_tests::daemon::until;
+
 use super::Route;
 use crate::real::SHARED;
 
@@ -118,4 +120,78 @@ fn forwarding_can_begin_after_the_remotes_own_messages_were_filtered() {
     route.replicate(&topic, 0);
     route.replicate(&format!("{topic} --forward"), 0);
     assert_eq!(SHARED.numbers("east", &topic), [0, 1, 2]);
+}
+
+#[test]
+fn forwarded_backup_keeps_its_subscriptions_or_is_refused() {
+    let route = Route::new(&SHARED);
+    let (topic, east) = (route.backed_up("t"), &route.east);
+    let refusal = route
+        .failure(&format!("replicate --from backup --to {east} --all --forward --create-topics"));
+    assert!(refusal.contains("use --restore instead"), "{refusal}");
+    route.shell.run("replicate --from backup --to offsite --all --forward", 0);
+    route.shell.run(&format!("replicate --from offsite --to {east} --all --restore"), 0);
+    assert_eq!(route.backlog_in_east(&topic, "app"), [2, 3, 4]);
+}
+
+#[test]
+fn restore_fails_after_each_kind_of_failed_backup() {
+    let route = Route::new(&SHARED);
+    let Route { west, east, namespace, .. } = &route;
+    let (quiet, omitted, refused) =
+        (route.backed_up("quiet"), route.topic("omitted"), route.topic("refused"));
+    SHARED.java(format!("produce west {omitted} --replicate-to none"));
+    // The listing and the stats work, and only the anchor is refused.
+    route.admin(format!("subscribe {refused} app"));
+    route.post("west", &format!("persistent/{namespace}/refused/maxSubscriptionsPerTopic"), "1");
+    until("the limit", || (route.why(&refused)["stuck"] == true).then_some(()));
+    std::fs::create_dir(route.shell.0.path().join("new")).unwrap();
+    route.failure(&format!(
+        "replicate --from {west} --to new/backup --match {namespace}/* --subscriptions"
+    ));
+    let report =
+        route.shell.json(&format!("replicate --from new/backup --to {east} --all --restore"), 1);
+    for (topic, cause) in [
+        (quiet, "before it had all messages"),
+        (omitted, "the copy lacks"),
+        (refused, "could not read the topic"),
+    ] {
+        let found = report["topics"].as_array().unwrap().iter().find(|it| it["topic"] == topic);
+        assert!(
+            found.is_some_and(|it| it["failed"].to_string().contains(cause)),
+            "{topic}: {report}"
+        );
+    }
+}
+
+#[test]
+fn new_anchor_continues_after_the_last_copy_and_keeps_the_name_of_its_source() {
+    let route = Route::new(&SHARED);
+    let topic = route.topic("t");
+    route.admin(format!("retain {}", route.namespace));
+    route.produce(&topic, 0..40);
+    route.replicate(&topic, 0);
+    route.shell.run(&format!("remote remove --region {} east {topic} --yes", route.west), 0);
+    route.produce(&topic, 40..42);
+    assert!(route.failure(&route.line("replicate", &topic)).contains("--gap --yes"));
+    route.operate(&format!("skip {topic} --gap --yes"), 0);
+    let report = route.replicate(&topic, 0);
+    assert_eq!([&report["published"], &report["duplicate"]], [2, 1]);
+    assert_eq!(SHARED.numbers("east", &topic), Vec::from_iter(0..42));
+
+    let renamed = route.line("replicate", &topic).replace("#west", "&trust-name=true#wset");
+    assert!(route.failure(&renamed).contains("name their source west, not wset"));
+}
+
+#[test]
+fn topic_that_was_deleted_after_a_run_without_the_admin_api_is_noticed() {
+    let route = Route::new(&SHARED);
+    let topic = route.topic("t");
+    route.produce(&topic, 0..2);
+    let plain = route.east.split_once('?').unwrap().0;
+    route
+        .shell
+        .run(&format!("replicate --from {} --to {plain}?timeout=60#east {topic}", route.west), 0);
+    SHARED.java(format!("admin east delete {topic}"));
+    assert!(route.failure(&route.line("replicate", &topic)).contains("was deleted at the remote"));
 }
