@@ -53,6 +53,13 @@ impl Host for DaemonHost {
         warnings.extend(unopened.first_key_value().map(|(topic, cause)| {
             format!("Topics that do not open: {}. {topic}: {cause}", unopened.len())
         }));
+        let ahead = self.admin.manager().subscriptions_ahead();
+        warnings.extend(ahead.first().map(|(topic, cause)| {
+            format!(
+                "Topics with a subscription that is ahead at the remote: {}. {topic}: {cause}",
+                ahead.len()
+            )
+        }));
         warnings.extend(self.resources.warnings());
         warnings
     }

@@ -167,9 +167,11 @@ pub(crate) fn assess(
     };
     let has_released = record.quarantine.values().any(|it| it.is_released());
     let is_left_behind = is_unattended && (backlog != Some(0) || has_released);
-    // An outage also fails the subscription sync, and passes by itself.
-    let problem =
-        record.subscription_problem.as_ref().filter(|_| reason.state() != State::Retrying);
+    // An outage also fails the subscription sync, and passes by itself. No sync runs during a pause.
+    let problem = record
+        .subscription_problem
+        .as_ref()
+        .filter(|_| !matches!(reason.state(), State::Retrying | State::Paused));
     let is_blocked = has_failed || problem.is_some() || (is_left_behind && subject.has_rules);
     let state = if is_blocked { State::Blocked } else { reason.state() };
     let gap = record.gap.as_ref().map(|gap| format!("{}{}", gap.text, subject.region_option()));

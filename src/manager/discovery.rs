@@ -123,9 +123,10 @@ impl TopicWatch {
     }
 }
 
-/// Surveys once the topics that no rule matches in the rules' namespaces of a Pulsar source. An
-/// earlier process may have had a rule for them. It does not return.
+/// Surveys the anchors of topics that no rule matches, in the rules' namespaces of a Pulsar source. An
+/// earlier process may have had a rule for them, and may still be running. It does not return.
 pub(super) async fn survey_unmatched(context: &Context) {
+    let mut anchored = Vec::<Arc<str>>::new();
     while context.source.region().is_none() {
         sleep(UNMATCHED_DELAY).await;
         let patterns = context.patterns.lock().clone();
@@ -135,11 +136,14 @@ pub(super) async fn survey_unmatched(context: &Context) {
             let record = context.source.inspect(topic, Depth::Replications).await;
             // The role may lack access to topics that no rule has ever matched.
             if record.is_ok_and(|it| !it.replications.is_empty()) {
-                context.survey.request(&topic.as_str().into());
+                context.survey.request(anchored.push_mut(topic.as_str().into()));
             }
             sleep(UNMATCHED_SPACING).await;
         }
         break;
+    }
+    while !anchored.is_empty() {
+        context.survey.sweep_once(anchored.iter().cloned()).await;
     }
     std::future::pending().await
 }

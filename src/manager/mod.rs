@@ -299,6 +299,13 @@ impl Manager {
         self.0.context.rule_errors.lock().clone()
     }
 
+    /// The topics with a subscription that is ahead at the remote, and the explanation. It does no I/O.
+    #[doc(hidden)]
+    pub fn subscriptions_ahead(&self) -> Vec<(String, String)> {
+        let warning = |it: &Replication| Some((it.topic().to_owned(), it.warning()?));
+        self.replications().iter().filter_map(warning).collect()
+    }
+
     /// A warning for each rule or exception that has selected no topic, and one if another process
     /// has applied other rules to the region.
     pub fn unmatched(&self) -> Vec<String> {

@@ -5,15 +5,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use futures::TryStreamExt;
+use futures::{StreamExt, TryStreamExt};
+use georepl_replicator::message::Frame;
 use georepl_replicator::pulsar::source::Checked;
 use georepl_replicator::pulsar::{
     Grade, Needs, PulsarError, PulsarRemote, PulsarSource, Remedy, partition_of,
 };
-use georepl_replicator::verify::{self, Item, Scan, Series, Stored};
+use georepl_replicator::verify::{self, Digest, Item, Scan, Series, Stored};
 use georepl_replicator::{
     OpenError, OpenedSession, Opening, RemoteProducer, SessionEvents, Source,
 };
+use parking_lot::Mutex;
 
 use super::names::NameMap;
 use super::remote::{Copies, Diagnostics, Remote};
@@ -188,13 +190,13 @@ impl PulsarTarget {
         let Ok(state) = source.inspect(topic).await else { return Ok(()) };
         let anchor =
             state.anchors.iter().find(|it| name.is_none_or(|name| name == it.0)).map(|it| it.1);
-        if anchor.is_some_and(|it| it.progress.incarnation > 0) {
-            return Ok(());
+        if let Some(anchor) = anchor.filter(|it| it.progress.incarnation > 0) {
+            return Ok(source.check_sender(&anchor.notes, &anchor.progress)?);
         }
         let of = Source { cluster: source.name().clone(), topic: topic.into() };
-        let Ok(Copies::Relayed(last)) = self.copies(of).await else { return Ok(()) };
+        let Ok(copies) = self.copies(of).await else { return Ok(()) };
         let place = anchor.map_or_else(|| state.ledgers.start(), |it| it.place);
-        repeats::check_migration((source, place), last, (topic, name.unwrap_or("REMOTE"))).await
+        repeats::check_migration((source, place), &copies, (topic, name.unwrap_or("REMOTE"))).await
     }
 }
 
@@ -234,8 +236,15 @@ impl Diagnostics for PulsarTarget {
                 Ok(None)
             }
         };
+        let foreign = Arc::new(Mutex::new(None));
+        let last = foreign.clone();
+        let note_foreign = move |batch: &Vec<Item<Stored>>| {
+            if let Some(copy) = batch.iter().rev().find_map(as_foreign) {
+                *last.lock() = Some(copy);
+            }
+        };
         let mut copies = match scan.await {
-            Ok(Some(scan)) => verify::copies(scan, cluster),
+            Ok(Some(scan)) => verify::copies(scan.inspect_ok(note_foreign).boxed(), cluster),
             Err(error) if error.remedy() == Remedy::Reconnect => return Err(error.into()),
             // The topic is missing, or the role may not read it.
             Ok(None) | Err(_) => return Ok(Copies::None),
@@ -253,8 +262,18 @@ impl Diagnostics for PulsarTarget {
                 }
             }
         }
-        Ok(found)
+        Ok(foreign.lock().take().filter(|_| found == Copies::None).unwrap_or(found))
     }
+}
+
+fn as_foreign(item: &Item<Stored>) -> Option<Copies> {
+    let Item::Entry((_, entry)) = item else { return None };
+    let frame = Frame::parse(entry.clone()).ok()?;
+    let facts = frame.facts().ok()?;
+    Some(Copies::Foreign(
+        facts.sender()?.to_owned(),
+        (facts.source_position()?, Digest::of(&facts)),
+    ))
 }
 
 #[async_trait]

@@ -54,13 +54,15 @@ impl Quota {
 
 /// What a remote has of a source's topic.
 #[cfg(feature = "pulsar")]
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub(super) enum Copies {
     None,
     /// The source has sent some.
     Direct,
     /// All came through a backup or another cluster, and this is the last.
     Relayed(georepl_replicator::verify::Copied),
+    /// None names the source. This is the last one from another cluster: its name, and the entry there.
+    Foreign(String, super::repeats::Entry),
 }
 
 /// What a remote can report about a topic outside a session. Topics have the source's names.

@@ -64,23 +64,38 @@ pub(super) async fn check_restore(
     }
 }
 
-/// Fails if a new anchor at `place` would send `last` again, which reached the remote through a backup or
-/// another cluster.
+/// The position and the content of an entry.
+#[cfg(feature = "pulsar")]
+pub(super) type Entry = (georepl_cursor::Position, Digest);
+
+/// Fails if a new anchor at `place` would repeat copies that reached the remote through a backup, through
+/// another cluster, or under another name.
 #[cfg(feature = "pulsar")]
 pub(super) async fn check_migration(
     (source, place): (&georepl_replicator::pulsar::PulsarSource, georepl_cursor::Place),
-    last: verify::Copied,
+    copies: &super::remote::Copies,
     (topic, remote): crate::source::Link<'_>,
 ) -> Result<(), Error> {
     use georepl_cursor::Place;
 
+    use super::remote::Copies;
+
+    // A cluster that was itself restored has a copy there, which it does not send.
+    let is_original = |frame: Frame| frame.facts().is_ok_and(|it| it.replicated_from().is_none());
+    let last = match copies {
+        Copies::Relayed(last) => last,
+        Copies::Foreign(name, entry)
+            if entry_of(source, topic, *entry).await?.is_some_and(is_original) =>
+        {
+            return Err(source.other_sender(name).into());
+        }
+        _ => return Ok(()),
+    };
     let next = Place::after(last.source);
     if next <= place {
         return Ok(());
     }
-    // A cluster that was itself restored has a copy there, which it does not send.
-    let is_original = |frame: Frame| frame.facts().is_ok_and(|it| it.replicated_from().is_none());
-    match entry_of(source, topic, last).await?.is_some_and(is_original) {
+    match entry_of(source, topic, (last.source, last.digest)).await?.is_some_and(is_original) {
         true => Err(refusal(format!(
             "{remote} has the messages up to {} from a restore or through another cluster, and would get \
              them again; delete the topic there, or continue after them with georepl seek {topic} \
@@ -91,16 +106,16 @@ pub(super) async fn check_migration(
     }
 }
 
-/// The source's entry that has the copy's position and content.
+/// The source's entry that has this position and content.
 #[cfg(feature = "pulsar")]
 pub(super) async fn entry_of(
     source: &georepl_replicator::pulsar::PulsarSource,
     topic: &str,
-    copy: verify::Copied,
+    (position, digest): Entry,
 ) -> Result<Option<Frame>, Error> {
-    let found = source.first_entry(topic, georepl_cursor::Place::before(copy.source)).await?;
-    let frame = found.filter(|it| it.0 == copy.source).and_then(|it| Frame::parse(it.1).ok());
-    Ok(frame.filter(|it| it.facts().is_ok_and(|facts| Digest::of(&facts) == copy.digest)))
+    let found = source.first_entry(topic, georepl_cursor::Place::before(position)).await?;
+    let frame = found.filter(|it| it.0 == position).and_then(|it| Frame::parse(it.1).ok());
+    Ok(frame.filter(|it| it.facts().is_ok_and(|facts| Digest::of(&facts) == digest)))
 }
 
 /// `None` unless the remote is Pulsar and accepts a reader.

@@ -12,13 +12,13 @@ use georepl_replicator::{Diagnosis, Rate, RateLimiter, Replicator, Why};
 use tokio::sync::{Mutex, OwnedMutexGuard, watch};
 use tokio::time::Instant;
 
-use super::assess::{Assessment, Reason, describe};
+use super::assess::{Assessment, Reason, Subject, assess, describe};
 use super::losses::{Cause, Losses};
 use super::progress::{Counters, Progress};
 use super::remote::Diagnostics;
 use super::stall;
 use crate::error::Error;
-use crate::source::{Gap, Link};
+use crate::source::{Gap, Link, ReplicationRecord};
 
 /// How long a stop waits for receipts. The next start resolves what is still in flight then.
 pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -74,6 +74,10 @@ struct Last {
     subscription_problem: Option<String>,
     /// What an open transaction at a Pulsar source keeps from the running replicator.
     transaction: Option<String>,
+    /// For a standby, the record of an owner that needs an operator. That process may not be monitored.
+    stuck_owner: Option<Box<ReplicationRecord>>,
+    /// A subscription that is ahead at the remote.
+    warning: Option<String>,
 }
 
 pub(super) enum Phase {
@@ -309,7 +313,8 @@ impl Replication {
         self.change(|state| {
             state.take_totals(self.topic());
             state.enter(next);
-            (state.last.subscription_problem, state.last.transaction) = (None, None);
+            let Last { subscription_problem, transaction, warning, .. } = &mut state.last;
+            (*subscription_problem, *transaction, *warning) = (None, None, None);
             (state.last.why, state.last.backlog) = (describe(why), Some(why.why.backlog));
         });
         self.report_losses();
@@ -329,15 +334,36 @@ impl Replication {
     }
 
     #[cfg(feature = "pulsar")]
-    pub(super) fn set_subscription_problem(&self, problem: Option<String>) {
-        if problem.is_some() || self.0.state.borrow().last.subscription_problem.is_some() {
-            self.change(|state| state.last.subscription_problem = problem);
+    pub(super) fn set_synced(&self, problem: Option<String>, warning: Option<String>) {
+        let is_same = |it: &Last| it.subscription_problem.is_none() && it.warning == warning;
+        if problem.is_some() || !is_same(&self.0.state.borrow().last) {
+            self.change(|state| {
+                (state.last.subscription_problem, state.last.warning) = (problem, warning)
+            });
         }
     }
 
     #[cfg(feature = "pulsar")]
     pub(super) fn set_open_transaction(&self, cause: Option<String>) {
         self.0.state.send_modify(|state| state.last.transaction = cause);
+    }
+
+    /// Takes what the source has stored. Only a standby knows less than that.
+    pub(super) fn set_stored(&self, record: ReplicationRecord) {
+        if self.0.state.borrow().is_standby() {
+            let subject = Subject {
+                topic: self.topic(),
+                remote: self.remote(),
+                address: None,
+                has_rules: false,
+            };
+            let is_stuck = record.owner.is_some() && assess(subject, &record, None).needs_operator;
+            self.change(|state| state.last.stuck_owner = is_stuck.then(|| Box::new(record)));
+        }
+    }
+
+    pub(super) fn warning(&self) -> Option<String> {
+        self.0.state.borrow().last.warning.clone()
     }
 
     pub(super) fn set_loss(&self, loss: Option<String>) {
@@ -386,6 +412,13 @@ impl State {
         }
         self.failures = self.failures.saturating_add(matches!(phase, Phase::Failed(_)).into());
         self.phase = phase;
+        if !self.is_standby() {
+            self.last.stuck_owner = None;
+        }
+    }
+
+    const fn is_standby(&self) -> bool {
+        matches!(self.phase, Phase::Waiting(Reason::Standby, _))
     }
 
     /// Call it before the replicator is dropped.

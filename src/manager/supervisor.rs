@@ -406,9 +406,7 @@ impl Supervisor {
             Box::pin(self.begin_restore(region, begins_restore || cursor.backlog() > 0)).await?;
         }
         #[cfg(feature = "pulsar")]
-        if options.restore || options.forward {
-            Box::pin(self.forward_backup(region, &cursor)).await?;
-        }
+        Box::pin(self.forward_backup(region, &cursor)).await?;
         let (mut producer, mut probe) = (remote.producer.clone(), None);
         if !options.restore {
             if embedded.log_id() == 0 {

@@ -78,14 +78,17 @@ impl Survey {
     /// Other processes create anchors in a Pulsar source without this one's knowledge.
     async fn sweep(&self) {
         while self.source.region().is_none() {
-            sleep(SWEEP_INTERVAL).await;
-            for topic in
-                BTreeSet::from_iter(self.slots.replications().iter().map(|it| it.topic().into()))
-            {
-                self.request(&topic);
-                sleep(SWEEP_SPACING).await;
-            }
+            let topics = self.slots.replications().into_iter().map(|it| it.topic().into());
+            self.sweep_once(BTreeSet::from_iter(topics).into_iter()).await;
         }
+    }
+
+    pub(super) async fn sweep_once(&self, topics: impl Iterator<Item = Arc<str>>) {
+        for topic in topics {
+            self.request(&topic);
+            sleep(SWEEP_SPACING).await;
+        }
+        sleep(SWEEP_INTERVAL).await;
     }
 
     async fn visit_due(&self, accepts: impl Fn(&str) -> bool) {
@@ -164,8 +167,12 @@ impl Survey {
         };
         let (mut all, mut remotes) = (self.unattended.lock(), BTreeMap::new());
         for (remote, record) in replications {
+            if let Some(replication) = self.slots.replication(&topic, &remote) {
+                replication.set_stored(record);
+                continue;
+            }
             // Another process reports an anchor that it is connected to.
-            if self.slots.replication(&topic, &remote).is_some() || record.owner.is_some() {
+            if record.owner.is_some() {
                 continue;
             }
             let metrics = self.metrics.replication(self.source.name(), &remote, &topic);

@@ -46,7 +46,7 @@ const OPERATIONS: &str = "operations";
 const UNSENT: &str = "unsent";
 pub(crate) const RESUME: &str = "resume";
 pub(crate) const FIRST: &str = "first";
-pub(crate) const SUBSCRIPTIONS: &str = "subscriptions";
+const SUBSCRIPTIONS: &str = "subscriptions";
 /// The anchor's record must stay small while no replication runs.
 const OPERATIONS_MAX: usize = 8;
 const CONCURRENT_LISTINGS: usize = 8;
@@ -388,6 +388,21 @@ pub(crate) fn first_problem(synced: &BTreeMap<String, Synced>) -> Option<String>
     synced.iter().find_map(describe)
 }
 
+/// For a replication that no longer syncs subscriptions. Their positions stay for a later one.
+pub(crate) async fn forget_problems(cursor: &PulsarCursor) -> Result<(), CursorError> {
+    let mut synced = synced(&cursor.notes().await);
+    synced.values_mut().for_each(|it| it.problem = None);
+    store_synced(cursor, &synced).await
+}
+
+pub(crate) async fn store_synced(
+    cursor: &PulsarCursor,
+    synced: &BTreeMap<String, Synced>,
+) -> Result<(), CursorError> {
+    let note = (!synced.is_empty()).then(|| serde_json::json!(synced).to_string());
+    cursor.set_note(SUBSCRIPTIONS, note).await
+}
+
 pub(crate) fn unsent(notes: &BTreeMap<String, String>) -> Option<Range<Place>> {
     let places: [(u64, u64); 2] = serde_json::from_str(notes.get(UNSENT)?).ok()?;
     let [start, end] = places.map(|(ledger, entries)| Place { ledger: LedgerId(ledger), entries });
@@ -414,12 +429,7 @@ pub(crate) async fn note_move(
     // The next sync replaces this upper bound.
     let mut synced = synced(&notes);
     synced.values_mut().for_each(|it| it.missing += dropped);
-    cursor
-        .set_note(
-            SUBSCRIPTIONS,
-            (!synced.is_empty()).then(|| serde_json::json!(synced).to_string()),
-        )
-        .await
+    store_synced(cursor, &synced).await
 }
 
 fn skipped(notes: &BTreeMap<String, String>) -> u64 {

@@ -105,6 +105,10 @@ impl ReplicationMetrics {
         let mut state = state.lock();
         state.status.quarantined = quarantined as u64;
         if let Some(entries) = backlog.filter(|_| state.cursor.is_none()) {
+            // The oldest entry is another one.
+            if entries < state.entries {
+                (state.ages, state.measured) = Default::default();
+            }
             state.advance(series, clock.now(), Offset::ZERO, entries);
         }
     }

@@ -26,8 +26,16 @@ use crate::producer::{
 use crate::session::{OpenError, Outgoing};
 use crate::source::{Fetched, LogSource};
 
-const KEYS: [&str; 5] =
-    ["remote.incarnation", "remote.created", "remote.active", "remote.lifetime", "remote.pinned"];
+const KEYS: [&str; 6] = [
+    "remote.incarnation",
+    "remote.created",
+    "remote.active",
+    "remote.lifetime",
+    "remote.pinned",
+    "remote.retention",
+];
+/// When the first session started, if that had no admin API.
+const FIRST_SESSION: &str = "remote.first";
 /// Each refresh of [`Known::active_ms`] is a metadata write at the source.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(3_600);
 const OTHER_CLUSTER: &str = "the remote's admin API does not show georepl's reader; check that admin=URL belongs to the same cluster as the brokers";
@@ -45,6 +53,8 @@ struct Known {
     lifetime_ms: u64,
     /// Whether a subscription keeps it beyond that.
     is_pinned: bool,
+    /// The shortest retention that a session has seen since it got its first copy.
+    retention_ms: u64,
 }
 
 /// How a topic's last session in this process has ended. It is more exact than [`Known`].
@@ -87,9 +97,6 @@ impl PulsarRemote {
         producer: Arc<dyn RemoteProducer>,
         cursor: Arc<dyn LogSource>,
     ) -> Arc<dyn RemoteProducer> {
-        if self.cluster.config.admin_url.is_none() {
-            return producer;
-        }
         Arc::new(Guard { cluster: self.cluster.clone(), producer, cursor })
     }
 
@@ -173,14 +180,33 @@ impl RemoteProducer for Guard {
             |error: crate::source::SourceError| OpenError::Unreachable(error.to_string().into());
         Box::pin(self.cluster.verify_admin(&topic)).await.map_err(not_writable)?;
         let progress = self.cursor.progress();
+        if self.cluster.config.admin_url.is_none() {
+            if progress.last_published.is_none() && !progress.others.contains_key(FIRST_SESSION) {
+                let now_ms = unix_time_ms().cast_signed();
+                let note = |it: &mut Progress| _ = it.others.insert(FIRST_SESSION.into(), now_ms);
+                self.cursor.store(&note).await.map_err(unstored)?;
+            }
+            return self.producer.open(opening, events).await;
+        }
         let known = Known::read(&progress).filter(|it| it.incarnation == incarnation);
-        let is_lost = match (known, progress.last_published) {
-            (Some(known), Some(_)) => {
-                progress.loss.is_some() || Box::pin(self.is_lost(&topic, known)).await?
+        let last = progress
+            .last_published
+            .filter(|it| it.incarnation == incarnation)
+            .map(|it| it.position);
+        let is_lost = match (known, last) {
+            (Some(known), _) if progress.last_published.is_some() => {
+                progress.loss.is_some() || Box::pin(self.is_lost(&topic, known, last)).await?
             }
             // The earlier sessions had no admin API.
-            (None, Some(last)) if last.incarnation == incarnation => {
-                progress.loss.is_some() || Box::pin(self.lacks(&topic, last.position)).await
+            (None, Some(last)) => {
+                let since_ms =
+                    progress.others.get(FIRST_SESSION).map_or(0, |it| it.cast_unsigned());
+                let is_empty = stats(&self.cluster, &topic)
+                    .await
+                    .is_ok_and(|it| it.is_none_or(|it| it.is_empty));
+                progress.loss.is_some()
+                    || (is_empty
+                        && Box::pin(self.would_retain(&topic, (last, since_ms), FOREVER)).await)
             }
             _ => false,
         };
@@ -190,7 +216,7 @@ impl RemoteProducer for Guard {
                 self.cursor.store(&lose).await.map_err(unstored)?;
             }
             return Err(OpenError::NotWritable(format!(
-                "{topic} was deleted at the remote, with the entries that it had confirmed; resend \
+                "{topic} was deleted or truncated at the remote, with the entries that it had confirmed; resend \
                  those that the source still has with georepl seek --to earliest"
             ).into()));
         }
@@ -198,7 +224,14 @@ impl RemoteProducer for Guard {
             self.producer.open(opening, events).await?;
         // The producer may have created the topic.
         Box::pin(self.cluster.verify_admin(&topic)).await.map_err(not_writable)?;
-        match Box::pin(identify(&self.cluster, &topic, incarnation)).await {
+        match Box::pin(identify(
+            &self.cluster,
+            &topic,
+            incarnation,
+            known.filter(|_| last.is_some()),
+        ))
+        .await
+        {
             Ok(Some(found)) if !known.is_some_and(|known| known.is_as_good_as(found)) => {
                 self.cursor.store(&|progress| found.write(progress)).await.map_err(unstored)?;
             }
@@ -224,28 +257,41 @@ impl RemoteProducer for Guard {
 }
 
 impl Guard {
-    /// Whether the topic is empty, although its retention would have kept the copy of `last`.
-    async fn lacks(&self, topic: &str, last: Position) -> bool {
-        let retention = async {
-            let is_empty = stats(&self.cluster, topic).await?.is_none_or(|it| it.is_empty);
-            let admin = Admin::of(&self.cluster.config)?;
-            if is_empty { admin.policy(topic, "retention").await } else { Ok(Value::Null) }
-        };
+    /// Whether the topic's retention would have kept the copy of `last`, which was stored after
+    /// `since_ms`. Earlier sessions have seen a retention of at least `retention_ms`.
+    async fn would_retain(
+        &self,
+        topic: &str,
+        (last, since_ms): (Position, u64),
+        retention_ms: u64,
+    ) -> bool {
+        let policy = async { Admin::of(&self.cluster.config)?.policy(topic, "retention").await };
         // Entries need no admin API.
-        let Ok(retention) = retention.await else { return false };
-        let minutes = match u64::try_from(retention["retentionTimeInMinutes"].as_i64().unwrap_or(0))
-        {
-            Ok(0) => return false,
-            Ok(minutes) => minutes,
-            Err(_) => return true,
+        let retention_ms = retention_ms.min(assured_ms(&policy.await.unwrap_or_default()));
+        let published_ms = match self.cursor.fetch(last).await {
+            Ok(Fetched::Entry(entry)) => Frame::parse(entry).ok().and_then(|it| it.timestamp_ms()),
+            _ => None,
         };
-        let Ok(Fetched::Entry(entry)) = self.cursor.fetch(last).await else { return false };
-        let published_ms = Frame::parse(entry).ok().and_then(|it| it.timestamp_ms());
-        published_ms.is_some_and(|it| unix_time_ms().saturating_sub(it) / 60_000 < minutes)
+        unix_time_ms().saturating_sub(since_ms.max(published_ms.unwrap_or(0))) < retention_ms
     }
 
-    async fn is_lost(&self, topic: &str, known: Known) -> Result<bool, PulsarError> {
+    /// `last` is the last entry that this incarnation has sent.
+    async fn is_lost(
+        &self,
+        topic: &str,
+        known: Known,
+        last: Option<Position>,
+    ) -> Result<bool, PulsarError> {
         let created_ms = match stats(&self.cluster, topic).await {
+            // The topic was truncated.
+            Ok(Some(Stats { is_empty: true, .. }))
+                if let Some(last) = last.filter(|_| known.retention_ms > 0)
+                    && self
+                        .would_retain(topic, (last, known.created_ms), known.retention_ms)
+                        .await =>
+            {
+                return Ok(true);
+            }
             Ok(stats) => stats.map(|it| it.created_ms),
             // The topic may have been replaced, which a later session finds out.
             Err(_) => {
@@ -289,7 +335,10 @@ async fn refresh(cluster: Arc<Cluster>, cursor: Arc<dyn LogSource>, topic: Arc<s
     loop {
         tokio::time::sleep(REFRESH_INTERVAL).await;
         let Some(known) = Known::read(&cursor.progress()) else { continue };
-        let found = Box::pin(identify(&cluster, &topic, known.incarnation)).await.ok().flatten();
+        let found = Box::pin(identify(&cluster, &topic, known.incarnation, Some(known)))
+            .await
+            .ok()
+            .flatten();
         if let Some(found) = found.filter(|it| it.created_ms == known.created_ms) {
             // A failure also ends the replicator, which reports it.
             let _ = cursor.store(&|progress| found.write(progress)).await;
@@ -320,6 +369,7 @@ async fn identify(
     cluster: &Cluster,
     topic: &str,
     incarnation: u64,
+    earlier: Option<Known>,
 ) -> Result<Option<Known>, PulsarError> {
     let Some(Stats { created_ms, backlogs, .. }) = stats(cluster, topic).await? else {
         return Ok(None);
@@ -334,7 +384,25 @@ async fn identify(
     let lifetime_ms = lifetime_ms(&inactivity, &retention);
     let is_pinned = !backlogs.is_empty()
         && inactivity["inactiveTopicDeleteMode"] != "delete_when_subscriptions_caught_up";
-    Ok(Some(Known { incarnation, created_ms, active_ms: unix_time_ms(), lifetime_ms, is_pinned }))
+    let retention_ms = assured_ms(&retention).min(earlier.map_or(FOREVER, |it| it.retention_ms));
+    Ok(Some(Known {
+        incarnation,
+        created_ms,
+        active_ms: unix_time_ms(),
+        lifetime_ms,
+        is_pinned,
+        retention_ms,
+    }))
+}
+
+/// For how long a retention policy keeps every entry. A size limit can delete one at any time.
+fn assured_ms(retention: &Value) -> u64 {
+    match retention["retentionTimeInMinutes"].as_i64() {
+        Some(minutes) if retention["retentionSizeInMB"].as_i64().is_some_and(|it| it < 0) => {
+            u64::try_from(minutes).map_or(FOREVER, |it| it.saturating_mul(60_000).min(FOREVER))
+        }
+        _ => 0,
+    }
 }
 
 /// A policy that the role may not read is null. The broker may then delete the topic at almost any time.
@@ -351,7 +419,7 @@ fn lifetime_ms(inactivity: &Value, retention: &Value) -> u64 {
 
 impl Known {
     fn read(progress: &Progress) -> Option<Self> {
-        let [incarnation, created_ms, active_ms, lifetime_ms, pinned] =
+        let [incarnation, created_ms, active_ms, lifetime_ms, pinned, retention_ms] =
             KEYS.map(|key| progress.others.get(key).map(|it| it.cast_unsigned()));
         Some(Self {
             incarnation: incarnation?,
@@ -359,12 +427,15 @@ impl Known {
             active_ms: active_ms?,
             lifetime_ms: lifetime_ms?,
             is_pinned: pinned? != 0,
+            retention_ms: retention_ms.unwrap_or(0),
         })
     }
 
     fn write(self, progress: &mut Progress) {
-        let Self { incarnation, created_ms, active_ms, lifetime_ms, is_pinned } = self;
-        let values = [incarnation, created_ms, active_ms, lifetime_ms, is_pinned.into()];
+        let Self { incarnation, created_ms, active_ms, lifetime_ms, is_pinned, retention_ms } =
+            self;
+        let values =
+            [incarnation, created_ms, active_ms, lifetime_ms, is_pinned.into(), retention_ms];
         progress
             .others
             .extend(KEYS.map(String::from).into_iter().zip(values.map(u64::cast_signed)));

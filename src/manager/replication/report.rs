@@ -55,7 +55,11 @@ impl State {
         let record =
             ReplicationRecord { cursor, stop, loss, gap, subscription_problem, ..<_>::default() };
         let subject = Subject { topic, remote, address: None, has_rules: false };
-        assess(subject, &record, self.activity(remote).as_ref())
+        assess(
+            subject,
+            self.last.stuck_owner.as_deref().unwrap_or(&record),
+            self.activity(remote).as_ref(),
+        )
     }
 
     fn activity(&self, remote: &str) -> Option<Activity> {

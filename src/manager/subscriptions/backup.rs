@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use async_trait::async_trait;
-use georepl_cursor::key_name;
+use georepl_cursor::{Place, key_name};
 use georepl_replicator::pulsar::Schema;
 use georepl_replicator::pulsar::failover::{Synced, TopicStart};
-use georepl_storage::Expected;
+use georepl_storage::{Expected, LedgerId};
 use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
@@ -41,6 +41,15 @@ pub struct SubscriptionPositions {
     /// What the backup lacks of the topic, unless an operator has accepted that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) lacks: Option<String>,
+    /// The end of the entries that a late start or a skip has left out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) unsent: Option<(u64, u64)>,
+    /// That of the anchor. A seek raises it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) incarnation: Option<u64>,
+    /// In a copy of a backup, the entries that the backup had.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) entries: Option<u64>,
     /// They were not read from the source, and replace no positions that were.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     indirect: bool,
@@ -87,6 +96,9 @@ impl SubscriptionStore for Region {
         let stored = store.get(&key).await.map_err(Error::other)?;
         let before = stored.as_ref().map(|it| SubscriptionPositions::decode(&it.value)).transpose();
         match before.map_err(|why| unreadable(topic, &why))? {
+            Some(before) if positions.is_unread() => {
+                positions = SubscriptionPositions { lacks: positions.lacks, ..before }
+            }
             Some(before) if positions.indirect && !before.indirect => return Ok(()),
             _ if positions.indirect => {}
             before => positions.succeed(before),
@@ -132,6 +144,9 @@ impl SubscriptionPositions {
             earlier,
             unselected,
             lacks: None,
+            unsent: None,
+            incarnation: None,
+            entries: None,
             indirect: false,
         }
     }
@@ -139,12 +154,17 @@ impl SubscriptionPositions {
     /// For a topic that the backup could not open.
     pub(crate) fn unread(cluster: &str, cause: &dyn std::fmt::Display) -> Self {
         let lacks = Some(format!("it could not read the topic: {cause}"));
-        Self { lacks, ..Self::new(cluster, TopicStart::default(), BTreeMap::new()) }.relayed()
+        Self { lacks, indirect: true, ..Self::new(cluster, TopicStart::default(), BTreeMap::new()) }
     }
 
-    /// For a copy of the backup.
-    pub(crate) fn relayed(self) -> Self {
-        Self { indirect: true, ..self }
+    /// Whether no run has read the topic under this cluster name.
+    pub(super) fn is_unread(&self) -> bool {
+        self.lacks.is_some() && self.replicated.is_none()
+    }
+
+    /// For a copy of the backup, which has so many entries.
+    pub(crate) fn relayed(self, entries: u64) -> Self {
+        Self { indirect: true, entries: self.entries.max(Some(entries)), ..self }
     }
 
     pub(crate) fn has_subscriptions(&self) -> bool {
@@ -161,6 +181,16 @@ impl SubscriptionPositions {
         if self.topic.is_later_than(&stored.topic) {
             self.earlier.truncate(EARLIER_MAX - 1);
             self.earlier.insert(0, stored);
+        } else if let Some((ledger, entries)) = stored.unsent
+            && self.unsent.is_none()
+            && self.incarnation <= stored.incarnation
+        {
+            // A new anchor knows nothing of them, and the backup takes them for duplicates.
+            (self.unsent, self.incarnation) = (stored.unsent, stored.incarnation);
+            let end = Some(Place { ledger: LedgerId(ledger), entries });
+            for (name, it) in self.subscriptions.iter_mut().filter(|(_, it)| it.through < end) {
+                it.missing = stored.subscriptions.get(name).map_or(1, |it| it.missing);
+            }
         }
     }
 
@@ -204,13 +234,30 @@ mod tests {
 
     #[test]
     fn optional_fields_are_stable() {
-        let stored = r#"{"format":1,"cluster":"west","topic":{"created_ms":1},"subscriptions":{"a":{"through":"3:1","missing":2,"problem":"p"}},"replicated":[3,4],"awaited":[3,9],"partitions":2,"lacks":"l","indirect":true}"#;
+        let stored = r#"{"format":1,"cluster":"west","topic":{"created_ms":1},"subscriptions":{"a":{"through":"3:1","missing":2,"problem":"p"}},"replicated":[3,4],"awaited":[3,9],"partitions":2,"lacks":"l","unsent":[3,2],"incarnation":1,"entries":4,"indirect":true}"#;
         let read = SubscriptionPositions::decode(stored.as_bytes()).unwrap();
         assert_eq!(
             (read.replicated, read.awaited, read.partitions),
             (Some((3, 4)), Some((3, 9)), Some(2))
         );
         assert_eq!(serde_json::to_string(&read).unwrap(), stored);
+    }
+
+    #[test]
+    fn skipped_entries_stay_missing_with_a_new_anchor_until_a_seek() {
+        let record = |subscription: &str, more: &str| {
+            let text = format!(
+                r#"{{"format":1,"cluster":"w","topic":{{"created_ms":1}},"subscriptions":{{"a":{{"through":"3:1"{subscription}}}}},{more}}}"#
+            );
+            SubscriptionPositions::decode(text.as_bytes()).unwrap()
+        };
+        let mut stored = record(r#","missing":2"#, r#""unsent":[3,4],"incarnation":1"#);
+        for (incarnation, missing) in [(0, 2), (1, 2), (2, 0)] {
+            let mut next = record("", &format!(r#""incarnation":{incarnation}"#));
+            next.succeed(Some(stored));
+            assert_eq!(next.subscriptions["a"].missing, missing);
+            stored = next;
+        }
     }
 
     #[tokio::test]

@@ -17,7 +17,7 @@ use wildmatch::WildMatch;
 use super::backup::{SubscriptionPositions, SubscriptionStore};
 use super::destination::Destination;
 use crate::error::Error;
-use crate::source::pulsar::{FIRST, SUBSCRIPTIONS, first_problem, synced, unsent};
+use crate::source::pulsar::{FIRST, first_problem, store_synced, synced, unsent};
 
 /// Gives the first session time to create the remote topic.
 const FIRST_DELAY: Duration = Duration::from_secs(1);
@@ -108,13 +108,13 @@ impl Follower {
         }
     }
 
-    /// `report` gets the failure of each sync, or `None`. Cancel-safe.
+    /// After each sync, `report` gets its failure and what [`ahead`](Self::ahead) has found. Cancel-safe.
     pub(crate) async fn run(
         &mut self,
         cursor: &PulsarCursor,
-        report: impl Fn(Option<String>),
+        report: impl Fn(Option<String>, Option<String>),
     ) -> Infallible {
-        let (mut logged, mut polls) = (None, 0);
+        let (mut logged, mut ahead, mut polls) = (None, None, 0);
         sleep(FIRST_DELAY).await;
         let mut positions = self.subscriptions.positions().await;
         loop {
@@ -123,7 +123,15 @@ impl Follower {
             if let Some(failure) = failure.as_ref().filter(|_| failure != logged) {
                 tracing::warn!(topic = self.topic, "{failure}");
             }
-            report(failure.clone());
+            if failure.is_none()
+                && let Ok(found) = Box::pin(self.ahead(cursor)).await
+            {
+                if let (Some(warning), None) = (&found, &ahead) {
+                    tracing::warn!(topic = self.topic, "{warning}");
+                }
+                ahead = found;
+            }
+            report(failure.clone(), ahead.clone());
             (logged, polls) = (failure, (polls + 1) % POLLS_PER_CHECK);
             self.passed_on.take_if(|_| polls == 0);
             positions = self.subscriptions.surveyed(cursor).await;
@@ -140,20 +148,21 @@ impl Follower {
         self.passed_on = None;
         let positions = self.subscriptions.positions().await;
         self.sync(positions, cursor).await?;
+        let ahead = self.ahead(cursor).await?;
+        ahead.map_or(Ok(()), |cause| Err(Error::other(cause)))
+    }
+
+    /// Describes a subscription whose consumer would skip entries at the remote.
+    async fn ahead(&self, cursor: &PulsarCursor) -> Result<Option<String>, Error> {
         let synced = synced(&cursor.notes().await);
         if synced.values().all(|it| it.ahead.is_none()) {
-            return Ok(());
+            return Ok(None);
         }
         let costs = self.subscriptions.failover(&synced, cursor.place()).await?;
-        let Some(Failover { subscription, would_skip, .. }) =
-            costs.iter().find(|it| it.would_skip > 0)
-        else {
-            return Ok(());
-        };
-        Err(Error::other(format!(
+        Ok(costs.iter().find(|it| it.would_skip > 0).map(|Failover { subscription, would_skip, .. }| format!(
             "the remote's subscription {subscription} has acknowledged {would_skip} entries that the \
              source's has not; if its consumer is to get them, reset it at the remote to the earliest \
-             message and run this again; if the consumer has moved, do not select the subscription"
+             message and sync again; if the consumer has moved, do not select the subscription"
         )))
     }
 
@@ -209,6 +218,8 @@ impl Follower {
                 stored.awaited =
                     self.awaited.filter(|end| is_unproven || *end > cursor.place()).map(pair);
                 stored.lacks = cursor.gap().map(|gap| gap.to_string());
+                stored.unsent = unsent.map(|range| pair(range.end));
+                stored.incarnation = Some(cursor.progress().incarnation);
                 stored.partitions = self.partitions;
                 stored.unselected.clone_from(&positions.unselected);
                 match store.store_subscriptions(topic, stored).await {
@@ -221,8 +232,7 @@ impl Follower {
                 }
             }
         }
-        let note = serde_json::to_string(&synced).map_err(Error::other)?;
-        cursor.set_note(SUBSCRIPTIONS, (!synced.is_empty()).then_some(note)).await?;
+        store_synced(cursor, &synced).await?;
         if let Some(problem) = first_problem(&synced) {
             return Err(Error::other(problem));
         }

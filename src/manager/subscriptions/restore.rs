@@ -147,6 +147,11 @@ impl Restore {
         // In any other region, `replicate_to` may rightly keep a message from this remote.
         let mut stored = SubscriptionPositions::load(region, topic).await?;
         let is_of_pulsar = !stored.is_empty();
+        // A run with a mistyped cluster name has failed, and no later run replaces its record.
+        if !stored.iter().all(SubscriptionPositions::is_unread) {
+            stored.retain(|it| !it.is_unread());
+        }
+        let entries = backup.end().since(backup.start()) + backup.trimmed_entries().await;
         let (mut at, mut restricted, mut newer) = (backup.start(), 0, 0);
         while at < cursor.mark_delete_offset() {
             for entry in backup
@@ -176,6 +181,12 @@ impl Restore {
         Err(Error::other(match (newer, restricted) {
             (0, 0) if let Some(lacks) = stored.iter().find_map(|it| it.lacks.as_ref()) => {
                 format!("the remote has what the backup has, but the last backup failed: {lacks}")
+            }
+            (0, 0) if let Some(all) = stored.iter().find_map(|it| it.entries.filter(|it| *it > entries)) => {
+                format!(
+                    "this copy of a backup has {entries} of its {all} entries, because a run was interrupted \
+                     or lacked --forward; the remote has those"
+                )
             }
             (0, 0) if stored.iter().any(|it| it.awaited.is_some()) => {
                 "the last backup failed or was interrupted before it had all messages; the remote has those that \

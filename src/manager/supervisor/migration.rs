@@ -6,7 +6,7 @@ use std::sync::Arc;
 use georepl_cursor::{ManagedCursor, Place, StartAt};
 use georepl_replicator::Source;
 use georepl_replicator::filter::Scope;
-use georepl_replicator::pulsar::source::{CursorError, Omissions};
+use georepl_replicator::pulsar::source::Omissions;
 use georepl_replicator::pulsar::{PulsarCursor, PulsarSource};
 use georepl_replicator::source::LogSource;
 use tokio::time::sleep;
@@ -17,7 +17,7 @@ use crate::manager::remote::Copies;
 use crate::manager::repeats;
 use crate::manager::subscriptions::{Destination, Follower, Restore, SubscriptionPositions};
 use crate::region::Region;
-use crate::source::pulsar::RESUME;
+use crate::source::pulsar::{RESUME, forget_problems};
 
 /// The schemas that no message uses are copied after so many survey intervals.
 const SURVEYS_PER_SCHEMA_COPY: u32 = 6;
@@ -66,7 +66,7 @@ impl Supervisor {
             && self.remote.copies(of(topic)).await? == Copies::Direct
             && let Some(last) = client.last_copy(&of(&self.remote.topic_name(topic))).await?
             && cursor.place() < Place::before(last.source)
-            && repeats::entry_of(source, topic, last).await?.is_some()
+            && repeats::entry_of(source, topic, (last.source, last.digest)).await?.is_some()
         {
             cursor.seek(StartAt::Position(last.source), &|_| {}).await.map_err(Error::other)?;
             let (remote, entry) = (self.remote.name(), last.source);
@@ -75,20 +75,21 @@ impl Supervisor {
         Ok(cursor.set_note(RESUME, None).await?)
     }
 
-    /// Leaves an empty topic in a backup that has none, so that a restore reports what it lacks.
-    pub(super) async fn note_in_backup(&self, cause: &CursorError) {
+    /// Records a failure in the backup, so that a restore reports it.
+    pub(super) async fn note_in_backup(&self, cause: &str) {
         let Self { remote, source, replication, .. } = self;
         let (topic, cluster) = (replication.topic(), source.name().clone());
         let there = remote.topic_name(topic);
         let note = async {
             if let Some(Destination::Store(store)) = &remote.destination
                 && !remote.subscriptions.is_empty()
-                && store.is_unused(&there).await?
             {
-                let positions = SubscriptionPositions::unread(&cluster, cause);
+                let positions = SubscriptionPositions::unread(&cluster, &cause);
                 store.store_subscriptions(&there, positions).await?;
-                // The handshake creates the topic.
-                remote.copies(Source { cluster, topic: topic.into() }).await?;
+                if store.is_unused(&there).await? {
+                    // The handshake creates the topic.
+                    remote.copies(Source { cluster, topic: topic.into() }).await?;
+                }
             }
             Ok::<_, Error>(())
         };
@@ -110,6 +111,9 @@ impl Supervisor {
                 let names = (remote.name(), remote.topic_name(topic));
                 Box::new(Follower::new(source, topic, &remote.subscriptions, to, names))
             });
+        if follower.is_none() && !self.options.until_drained {
+            forget_problems(cursor).await?;
+        }
         let is_region = matches!(remote.destination, Some(Destination::Store(_)));
         // A backup has subscriptions. Any other copy in a region may become one.
         let omissions = match (is_region, &follower) {
@@ -149,7 +153,7 @@ impl Supervisor {
     ) -> Infallible {
         let subscriptions = async {
             let Some(follower) = follower else { return std::future::pending().await };
-            let report = |problem| self.replication.set_subscription_problem(problem);
+            let report = |problem, warning| self.replication.set_synced(problem, warning);
             Box::pin(follower.run(cursor, report)).await
         };
         let schemas = async {
@@ -230,26 +234,33 @@ impl Supervisor {
         cursor: &ManagedCursor,
     ) -> Result<(), Error> {
         let Self { remote, options, replication, .. } = self;
-        let Some(destination) = &remote.destination else { return Ok(()) };
-        let there = remote.topic_name(replication.topic());
+        let is_relay = options.restore || options.forward;
+        let may_omit = options.until_drained && cursor.backlog() > 0;
+        let Some(destination) = remote.destination.as_ref().filter(|_| is_relay || may_omit) else {
+            return Ok(());
+        };
+        let (there, backup) = (remote.topic_name(replication.topic()), cursor.ledger());
+        let (progress, entries) = (cursor.progress(), backup.end().since(backup.start()));
+        let is_restored = options.restore || Scope::of(&progress, false).restore_before.is_some();
         for positions in SubscriptionPositions::load(region, replication.topic()).await? {
-            match destination {
-                Destination::Store(store) => {
-                    store.store_subscriptions(&there, positions.relayed()).await?;
+            let remedy = match destination {
+                Destination::Store(store) if is_relay => {
+                    store.store_subscriptions(&there, positions.relayed(entries)).await?;
                     self.copy_schemas(&mut None).await?;
+                    continue;
                 }
+                Destination::Store(_) => "its messages are sent only with --forward; add that",
                 Destination::Pulsar(_)
                     if options.until_drained
-                        && !options.restore
-                        && positions.has_subscriptions()
-                        && cursor.progress().last_published.is_none() =>
+                        && options.forward
+                        && !is_restored
+                        && (positions.has_subscriptions() || progress.last_published.is_none()) =>
                 {
-                    return Err(Error::other(
-                        "this is a backup of Pulsar, and --forward would leave out its subscriptions; use --restore instead",
-                    ));
+                    "--forward would leave out its subscriptions; use --restore instead"
                 }
-                Destination::Pulsar(_) => {}
-            }
+                Destination::Pulsar(_) => continue,
+            };
+            return Err(Error::other(format!("this is a backup of Pulsar, and {remedy}")));
         }
         Ok(())
     }

@@ -45,7 +45,7 @@ impl Supervisor {
                 self.note_stored_backlog(source).await;
             }
             if let Err(error @ CursorError::Refused(_)) = &opened {
-                self.note_in_backup(error).await;
+                self.note_in_backup(&error.to_string()).await;
             }
             opened
         };
@@ -144,14 +144,8 @@ impl Supervisor {
             let of = Source { cluster: source.name().clone(), topic: topic.into() };
             let ask = async {
                 let copies = remote.copies(of).await?;
-                if let Copies::Relayed(last) = copies {
-                    repeats::check_migration(
-                        (source, cursor.place()),
-                        last,
-                        (topic, remote.name()),
-                    )
+                repeats::check_migration((source, cursor.place()), &copies, (topic, remote.name()))
                     .await?;
-                }
                 self.note_new_remote(cursor).await.map(|()| copies == Copies::Direct)
             };
             let has_copies =
@@ -271,7 +265,10 @@ impl Supervisor {
     async fn watch_transactions(&self, cursor: &PulsarCursor) -> String {
         let mut hidden = None;
         loop {
-            hidden = cursor.hidden_other_than(hidden).await;
+            // The replicator's own stalls replace the record.
+            let wait = hidden.map_or(Duration::MAX, |_| BACKLOG_INTERVAL);
+            let changed = tokio::time::timeout(wait, cursor.hidden_other_than(hidden)).await;
+            let is_new = changed.map(|now| hidden = now).is_ok();
             let stall = source::stall(&cursor.notes().await).and_then(|it| it.reason);
             let Some(entry) = hidden else {
                 self.replication.set_open_transaction(None);
@@ -289,14 +286,13 @@ impl Supervisor {
                 return cause;
             }
             self.replication.set_open_transaction(Some(cause.clone()));
-            if stall.is_none_or(|it| it == TRANSACTION_OPEN) {
+            if stall.is_none_or(|it| is_new && it == TRANSACTION_OPEN) {
                 source::record_stall(cursor, Some((TRANSACTION_OPEN, cause.clone()))).await;
             }
-            tracing::warn!(
-                topic = self.replication.topic(),
-                remote = self.remote.name(),
-                "{cause}"
-            );
+            if is_new {
+                let (topic, remote) = (self.replication.topic(), self.remote.name());
+                tracing::warn!(topic, remote, "{cause}");
+            }
         }
     }
 
@@ -304,6 +300,7 @@ impl Supervisor {
     async fn hold(&self, cursor: &PulsarCursor, reason: Reason, detail: String) -> Next {
         self.note_anchor(cursor);
         self.wait_for(reason, detail.clone());
+        self.note_in_backup(&detail).await;
         if self.options.until_drained || (reason == Reason::Gap && self.options.stop_when_blocked) {
             self.replication.started(Phase::Failed(Error::other(detail)));
             return STOPPED;

@@ -1,10 +1,11 @@
 //! The anchor: a durable, exclusive subscription that gets no permits. It retains the backlog,
 //! elects the owner and holds the record.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use georepl_cursor::Place;
+use georepl_cursor::{Place, Progress};
 use georepl_storage::Mailbox;
 
 use super::PulsarSource;
@@ -138,29 +139,20 @@ impl Anchor {
                 self.source.refuse_migrated().await?;
                 record.gap = Some(Gap { kind: GapKind::AnchorLost, from, to: record.floor() });
             }
-            self.check_sender(&mut record)?;
+            self.note_sender(&mut record)?;
             return Ok(Loaded { record, stored, internals, is_stamped, expired });
         };
         let stamp = internals.cursor(&self.name)?.stamp.or(erased);
         let is_stamped = stamp.is_some_and(|stamp| record.advance(stamp));
         remembered.map(|stamp| record.advance(stamp));
-        self.check_sender(&mut record)?;
+        self.note_sender(&mut record)?;
         Ok(Loaded { record, stored, internals, is_stamped, expired })
     }
 
-    /// The copies name their source, and those with another name would not be recognised.
-    fn check_sender(&self, record: &mut Record) -> Result<(), CursorError> {
-        let name = self.source.name();
-        match record.notes.insert(SENDER.into(), name.to_string()) {
-            Some(earlier) if earlier != **name && record.progress.last_published.is_some() => {
-                Err(CursorError::Refused(format!(
-                    "the remote's copies name their source {earlier}, not {name}; end the source's \
-                     address with trust-name=true#{earlier}, or delete the copies, run georepl remote \
-                     remove and start again"
-                )))
-            }
-            _ => Ok(()),
-        }
+    fn note_sender(&self, record: &mut Record) -> Result<(), CursorError> {
+        self.source.check_sender(&record.notes, &record.progress)?;
+        record.notes.insert(SENDER.into(), self.source.name().to_string());
+        Ok(())
     }
 
     async fn new_record(
@@ -272,6 +264,30 @@ pub(super) fn start_at(wanted: Place, internals: &Internals) -> (Place, Option<P
 }
 
 impl PulsarSource {
+    /// Fails if an anchor's copies have another source name, because they would not be recognised.
+    #[doc(hidden)]
+    pub fn check_sender(
+        &self,
+        notes: &BTreeMap<String, String>,
+        progress: &Progress,
+    ) -> Result<(), CursorError> {
+        match notes.get(SENDER).filter(|_| progress.last_published.is_some()) {
+            Some(earlier) if **earlier != *self.name => Err(self.other_sender(earlier)),
+            _ => Ok(()),
+        }
+    }
+
+    /// The refusal of a remote whose copies give this source the name `earlier`.
+    #[doc(hidden)]
+    pub fn other_sender(&self, earlier: &str) -> CursorError {
+        let (name, earlier) = (&self.name, one_line(earlier));
+        CursorError::Refused(format!(
+            "the remote's copies name their source {earlier}, not {name}; end the source's address \
+             with trust-name=true#{earlier}, or delete the copies, run georepl remote remove and \
+             start again"
+        ))
+    }
+
     /// A cluster that has migrated deletes each drained subscription, which looks like a lost anchor.
     pub(super) async fn refuse_migrated(&self) -> Result<(), CursorError> {
         let state = self.get(&format!("clusters/{}/migrate", self.name)).await.unwrap_or_default();

@@ -162,3 +162,32 @@ fn trouble_that_a_running_replicator_does_not_notice_is_in_every_report() {
         |it: &serde_json::Value| it["reason"] == "source-unavailable" && it["backlog"] == 3;
     until("the backlog without a broker", || daemon.replications().into_iter().find(has_backlog));
 }
+
+#[test]
+fn daemon_warns_of_a_subscription_that_is_ahead_and_reports_the_stuck_owner_that_it_stands_by_for()
+{
+    let route = Route::new(&SHARED);
+    let Route { shell, west, east, namespace, .. } = &route;
+    let [ahead, owned] = ["ahead", "owned"].map(|name| route.topic(name));
+    route.admin(format!("subscribe {ahead} app"));
+    route.admin(format!("subscribe {owned} app"));
+    route.produce(&ahead, 0..2);
+    SHARED.java(format!("produce west {owned} --replicate-to none"));
+    let _owner =
+        shell.spawn(&route.line("replicate", &format!("{owned} --subscriptions --follow")));
+    until("the owner's problem", || route.why(&owned)["why"].as_str()?.find("subscription app"));
+    let config = format!(
+        "source = '{west}'\n{HTTP}[remote.east]\nurl = '{east}'\nsubscriptions = '*'\n\
+         [[rule]]\nmatch = '{namespace}/*'\nto = 'east'\n"
+    );
+    let daemon = Daemon::start(env!("CARGO_BIN_EXE_georepl"), shell.0.path(), &config);
+    route.arrive(&ahead, 0..2);
+    SHARED.java(format!("consume east {ahead} app --count 2"));
+    // A sync follows each change at the source.
+    route.produce(&ahead, 2..3);
+    until("the warning", || {
+        daemon.http().send("GET /v1/overview").body.find("ahead at the remote")
+    });
+    let is_stuck = |it: &serde_json::Value| it["topic"] == owned && it["state"] == "stuck";
+    until("the owner's state", || daemon.replications().into_iter().find(is_stuck));
+}

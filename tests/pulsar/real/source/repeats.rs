@@ -193,5 +193,57 @@ fn topic_that_was_deleted_after_a_run_without_the_admin_api_is_noticed() {
         .shell
         .run(&format!("replicate --from {} --to {plain}?timeout=60#east {topic}", route.west), 0);
     SHARED.java(format!("admin east delete {topic}"));
-    assert!(route.failure(&route.line("replicate", &topic)).contains("was deleted at the remote"));
+    assert!(route.failure(&route.line("replicate", &topic)).contains("was deleted or truncated"));
+}
+
+#[test]
+fn truncated_topic_and_copies_under_another_name_are_noticed() {
+    let route = Route::new(&SHARED);
+    let [truncated, renamed] = ["truncated", "renamed"].map(|name| route.topic(name));
+    route.admin(format!("retain {}", route.namespace));
+    [&truncated, &renamed].into_iter().for_each(|topic| route.produce(topic, 0..2));
+    route.replicate(&truncated, 0);
+    let (admin, namespace) = (SHARED.servers.variable("EAST_ADMIN"), &route.namespace);
+    let url = format!("{admin}/admin/v2/persistent/{namespace}/truncated/truncate");
+    until("the truncation", || {
+        super::rest("DELETE", &url, &serde_json::Value::Null).unwrap();
+        (SHARED.java(format!("admin east stats {truncated}"))["storageSize"] == 0).then_some(())
+    });
+    assert!(route.failure(&route.line("replicate", &truncated)).contains("or truncated"));
+
+    route
+        .shell
+        .run(&route.line("replicate", &renamed).replace("#west", "&trust-name=true#wset"), 0);
+    let are_refused = || {
+        for command in ["check", "replicate"] {
+            assert!(route.failure(&route.line(command, &renamed)).contains("their source wset"));
+        }
+    };
+    are_refused();
+    route.shell.run(&format!("remote remove --region {} east {renamed} --yes", route.west), 0);
+    are_refused();
+}
+
+#[test]
+fn restore_fails_for_a_copy_with_holes_and_until_a_failed_backup_has_succeeded() {
+    let route = Route::new(&SHARED);
+    let (topic, Route { west, east, shell, .. }) = (route.backed_up("t"), &route);
+    let restore = |from| {
+        format!("replicate --from {from} --to {east} --all --restore --map {topic}={topic}-{from}")
+    };
+    assert!(
+        route.failure("replicate --from backup --to offsite --all").contains("only with --forward")
+    );
+    shell.run(&format!("skip --region backup {topic} --remote offsite 3 --yes"), 0);
+    shell.run("replicate --from backup --to offsite --all --forward", 0);
+    assert!(route.failure(&restore("offsite")).contains("has 2 of its 5 entries"));
+
+    let back_up = format!("replicate --from {west} --to backup {topic} --subscriptions");
+    route.failure(&back_up.replace("#west", "#wset"));
+    shell.run(&format!("pause --region {west} --remote backup {topic}"), 0);
+    route.failure(&back_up);
+    assert!(route.failure(&restore("backup")).contains("the last backup failed"));
+    shell.run(&format!("resume --region {west} --remote backup {topic}"), 0);
+    shell.run(&back_up, 0);
+    shell.run(&restore("backup"), 0);
 }
