@@ -52,6 +52,10 @@ impl Quota {
     }
 }
 
+/// The position and the content of an entry.
+#[cfg(feature = "pulsar")]
+pub(super) type Entry = (georepl_cursor::Position, georepl_replicator::verify::Digest);
+
 /// What a remote has of a source's topic.
 #[cfg(feature = "pulsar")]
 #[derive(Clone, PartialEq, Eq)]
@@ -62,7 +66,7 @@ pub(super) enum Copies {
     /// All came through a backup or another cluster, and this is the last.
     Relayed(georepl_replicator::verify::Copied),
     /// None names the source. This is the last one from another cluster: its name, and the entry there.
-    Foreign(String, super::repeats::Entry),
+    Foreign(String, Entry),
 }
 
 /// What a remote can report about a topic outside a session. Topics have the source's names.

@@ -64,10 +64,6 @@ pub(super) async fn check_restore(
     }
 }
 
-/// The position and the content of an entry.
-#[cfg(feature = "pulsar")]
-pub(super) type Entry = (georepl_cursor::Position, Digest);
-
 /// Fails if a new anchor at `place` would repeat copies that reached the remote through a backup, through
 /// another cluster, or under another name.
 #[cfg(feature = "pulsar")]
@@ -111,7 +107,7 @@ pub(super) async fn check_migration(
 pub(super) async fn entry_of(
     source: &georepl_replicator::pulsar::PulsarSource,
     topic: &str,
-    (position, digest): Entry,
+    (position, digest): super::remote::Entry,
 ) -> Result<Option<Frame>, Error> {
     let found = source.first_entry(topic, georepl_cursor::Place::before(position)).await?;
     let frame = found.filter(|it| it.0 == position).and_then(|it| Frame::parse(it.1).ok());

@@ -205,6 +205,8 @@ fn truncated_topic_and_copies_under_another_name_are_noticed() {
     route.replicate(&truncated, 0);
     let (admin, namespace) = (SHARED.servers.variable("EAST_ADMIN"), &route.namespace);
     let url = format!("{admin}/admin/v2/persistent/{namespace}/truncated/truncate");
+    // Truncation spares the open ledger.
+    SHARED.java(format!("admin east unload {truncated}"));
     until("the truncation", || {
         super::rest("DELETE", &url, &serde_json::Value::Null).unwrap();
         (SHARED.java(format!("admin east stats {truncated}"))["storageSize"] == 0).then_some(())
