@@ -84,9 +84,12 @@ impl Supervisor {
             if let Some(Destination::Store(store)) = &remote.destination
                 && !remote.subscriptions.is_empty()
             {
+                // First, because an older owner refuses this request. It would take the record for
+                // new positions, and erase the stored ones.
+                let is_unused = store.is_unused(&there).await?;
                 let positions = SubscriptionPositions::unread(&cluster, &cause);
                 store.store_subscriptions(&there, positions).await?;
-                if store.is_unused(&there).await? {
+                if is_unused {
                     // The handshake creates the topic.
                     remote.copies(Source { cluster, topic: topic.into() }).await?;
                 }
@@ -94,7 +97,7 @@ impl Supervisor {
             Ok::<_, Error>(())
         };
         if let Err(error) = Box::pin(note).await {
-            tracing::debug!(topic, "cannot record the failure in the backup: {error}");
+            tracing::warn!(topic, "cannot record the failure in the backup: {error}");
         }
     }
 
