@@ -78,7 +78,8 @@ async fn execute(
             let source = Source { cluster: cluster.into(), topic: topic.into() };
             report(copies::send(owner, source, outbox).await?)
         }
-        Command::StoreSubscriptions { topic, positions } => {
+        Command::StoreSubscriptions { topic, positions }
+        | Command::StoreIndirect { topic, positions } => {
             report(owner.region()?.store_subscriptions(&topic, positions).await.map(|()| topic)?)
         }
         Command::StoreSchemas { topic, history } => {

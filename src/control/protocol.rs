@@ -36,6 +36,7 @@ impl Request {
             | Command::Verify { .. }
             | Command::Copies { .. }
             | Command::StoreSubscriptions { .. }
+            | Command::StoreIndirect { .. }
             | Command::StoreSchemas { .. }
             | Command::IsUnused { .. }
             | Command::Remotes
@@ -92,6 +93,11 @@ pub(crate) enum Command {
         topic: String,
     },
     StoreSubscriptions {
+        topic: String,
+        positions: manager::SubscriptionPositions,
+    },
+    /// An older owner refuses it. It would take these for positions that were read from the source.
+    StoreIndirect {
         topic: String,
         positions: manager::SubscriptionPositions,
     },

@@ -305,6 +305,20 @@ impl SubscriptionStore for RemoteRegion {
         }
     }
 
+    async fn store_indirect(
+        &self,
+        topic: &str,
+        positions: SubscriptionPositions,
+    ) -> Result<(), Error> {
+        match self.verified_route().await.map_err(other)? {
+            Route::InProcess(region) => region.store_indirect(topic, positions).await,
+            Route::Socket(stream) => {
+                let command = Command::StoreIndirect { topic: topic.into(), positions };
+                self.ask::<String>(stream, command).await.map(drop)
+            }
+        }
+    }
+
     async fn store_schemas(&self, topic: &str, history: SchemaHistory) -> Result<(), Error> {
         match self.verified_route().await.map_err(other)? {
             Route::InProcess(region) => region.store_schemas(topic, history).await,

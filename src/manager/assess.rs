@@ -147,6 +147,8 @@ pub(crate) fn assess(
     record: &ReplicationRecord,
     activity: Option<&Activity>,
 ) -> Assessment {
+    let awaits_backup = subject.has_rules && record.is_backed_up;
+    let subject = Subject { has_rules: subject.has_rules && !awaits_backup, ..subject };
     // A standby knows less than the owner's record.
     let is_standby = matches!(activity, Some(Activity::Waiting { reason: Reason::Standby, .. }));
     let activity = activity.filter(|_| !is_standby || record.cursor.name.is_empty());
@@ -166,7 +168,7 @@ pub(crate) fn assess(
         _ => is_unattended && (record.stop.is_some() || record.lacks_position),
     };
     let has_released = record.quarantine.values().any(|it| it.is_released());
-    let is_left_behind = is_unattended && (backlog != Some(0) || has_released);
+    let is_left_behind = is_unattended && !awaits_backup && (backlog != Some(0) || has_released);
     // An outage also fails the subscription sync, and passes by itself. No sync runs during a pause.
     let problem = record
         .subscription_problem

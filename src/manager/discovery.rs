@@ -12,7 +12,7 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::context::Context;
-use crate::error::Error;
+use crate::error::{Error, ErrorKind};
 use crate::pattern::Pattern;
 use crate::region::{Hold, TopicEvent};
 use crate::source::Depth;
@@ -133,9 +133,12 @@ pub(super) async fn survey_unmatched(context: &Context) {
         let namespaces = Vec::from_iter(patterns.iter().map(Pattern::widened));
         let Ok(topics) = context.source.topics(&namespaces, &|_| false).await else { continue };
         for topic in topics.iter().filter(|topic| !patterns.iter().any(|it| it.matches(topic))) {
-            let record = context.source.inspect(topic, Depth::Replications).await;
-            // The role may lack access to topics that no rule has ever matched.
-            if record.is_ok_and(|it| !it.replications.is_empty()) {
+            let may_have_anchors = match context.source.inspect(topic, Depth::Replications).await {
+                Ok(record) => !record.replications.is_empty(),
+                // The role may lack access to topics that no rule has ever matched.
+                Err(error) => error.kind() == ErrorKind::Unreachable,
+            };
+            if may_have_anchors {
                 context.survey.request(anchored.push_mut(topic.as_str().into()));
             }
             sleep(UNMATCHED_SPACING).await;

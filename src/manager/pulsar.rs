@@ -180,21 +180,22 @@ impl PulsarTarget {
         findings
     }
 
-    /// Fails as the first replication of a topic would. Other checks report a failed request.
+    /// Fails as the first replication of a topic would.
     async fn check_repeats(
         &self,
         source: &PulsarSource,
         name: Option<&str>,
         topic: &str,
     ) -> Result<(), Error> {
-        let Ok(state) = source.inspect(topic).await else { return Ok(()) };
+        let unchecked = |error: Error| Error::other(format!("cannot check: {error}"));
+        let state = source.inspect(topic).await.map_err(|it| unchecked(it.into()))?;
         let anchor =
             state.anchors.iter().find(|it| name.is_none_or(|name| name == it.0)).map(|it| it.1);
         if let Some(anchor) = anchor.filter(|it| it.progress.incarnation > 0) {
             return Ok(source.check_sender(&anchor.notes, &anchor.progress)?);
         }
         let of = Source { cluster: source.name().clone(), topic: topic.into() };
-        let Ok(copies) = self.copies(of).await else { return Ok(()) };
+        let copies = self.copies(of).await.map_err(unchecked)?;
         let place = anchor.map_or_else(|| state.ledgers.start(), |it| it.place);
         repeats::check_migration((source, place), &copies, (topic, name.unwrap_or("REMOTE"))).await
     }

@@ -489,7 +489,7 @@ impl Supervisor {
         }
         #[cfg(feature = "pulsar")]
         if let Some(super::subscriptions::Destination::Pulsar(client)) = &remote.destination {
-            producer = client.guard(producer, cursor.clone());
+            producer = client.guard(producer, cursor.clone(), self.options.until_drained);
         }
         let replicator = builder.build(cursor, producer).await.map_err(Error::other)?;
         replicator.start();

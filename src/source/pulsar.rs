@@ -8,6 +8,7 @@
 //! | `operations` | what operators have done, one per line, until a replication has logged it |
 //! | `filtered` | empty; the replication has filtered entries, which a later backup or `--forward` lacks |
 //! | `resume` | empty; the anchor replaces a lost one, and has to move to the remote's last copy |
+//! | `backed-up` | empty; the last run was a backup that has succeeded and ended |
 //! | `sender` | the source's name in the copies |
 //! | `unsent` | two places around the entries that a late start or an operator has skipped, as JSON |
 //! | `first` | the topic's creation time and its first ledger when subscriptions were first read, as JSON |
@@ -45,6 +46,7 @@ const SKIPPED: &str = "skipped";
 const OPERATIONS: &str = "operations";
 const UNSENT: &str = "unsent";
 pub(crate) const RESUME: &str = "resume";
+pub(crate) const BACKED_UP: &str = "backed-up";
 pub(crate) const FIRST: &str = "first";
 const SUBSCRIPTIONS: &str = "subscriptions";
 /// The anchor's record must stay small while no replication runs.
@@ -110,6 +112,7 @@ impl TopicSource for ClusterSource {
             let mut record = ReplicationRecord {
                 cursor: CursorRecord { name, mark_delete, backlog: Some(backlog), error: None },
                 lacks_position: !is_recorded,
+                is_backed_up: notes.contains_key(BACKED_UP),
                 paused_for: paused_for(&notes),
                 stop: stall(&notes),
                 owner,

@@ -45,6 +45,8 @@ pub(crate) struct ReplicationRecord {
     pub(crate) cursor: CursorRecord,
     /// The remote was never reached, or an anchor has lost its record.
     pub(crate) lacks_position: bool,
+    /// The last run was a complete backup, so the backlog waits for the next one and needs no rule.
+    pub(crate) is_backed_up: bool,
     pub(crate) paused_for: Option<Duration>,
     pub(crate) stop: Option<Stop>,
     /// The address of the process that is connected to a Pulsar source's anchor.

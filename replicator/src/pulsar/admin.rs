@@ -45,7 +45,20 @@ impl Reply {
             return Ok(self.body);
         }
         let reason = one_line(self.body["reason"].as_str().unwrap_or("no reason given"));
-        Err(PulsarError::Unfit(format!("the admin API returned {}: {reason}", self.status)))
+        Err(PulsarError::Unfit(format!("{RETURNED} {}: {reason}", self.status)))
+    }
+}
+
+/// `None` if the role may not make the request. Any other failure may pass.
+pub(super) fn permitted<T>(response: Result<T, PulsarError>) -> Result<Option<T>, PulsarError> {
+    let is_denial = |why: &str| {
+        [StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN]
+            .iter()
+            .any(|status| why.starts_with(&format!("{RETURNED} {status}")))
+    };
+    match response {
+        Err(PulsarError::Unfit(why)) if is_denial(&why) => Ok(None),
+        response => response.map(Some),
     }
 }
 
@@ -227,6 +240,7 @@ pub(super) fn topic_path(topic: &str) -> Result<String, PulsarError> {
 }
 
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_');
+const RETURNED: &str = "the admin API returned";
 /// For brokers with `httpRequestsLimitEnabled`.
 const RATE_LIMITED: Backoff =
     Backoff { first: Duration::from_millis(50), longest: Duration::from_millis(500) };

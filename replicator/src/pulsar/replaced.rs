@@ -13,7 +13,7 @@ use hyper::StatusCode;
 use serde_json::Value;
 use tokio::task::AbortHandle;
 
-use super::admin::Admin;
+use super::admin::{Admin, permitted};
 use super::cluster::Cluster;
 use super::subscription::Subscriber;
 use super::wire::{MessageId, ServerError};
@@ -39,6 +39,7 @@ const FIRST_SESSION: &str = "remote.first";
 /// Each refresh of [`Known::active_ms`] is a metadata write at the source.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(3_600);
 const OTHER_CLUSTER: &str = "the remote's admin API does not show georepl's reader; check that admin=URL belongs to the same cluster as the brokers";
+const UNCHECKED: &str = "cannot check for a deleted remote topic through the admin API";
 const FOREVER: u64 = i64::MAX.cast_unsigned();
 
 /// The remote topic that has received the copies of one incarnation.
@@ -78,6 +79,8 @@ struct Guard {
     cluster: Arc<Cluster>,
     producer: Arc<dyn RemoteProducer>,
     cursor: Arc<dyn LogSource>,
+    /// No later session may follow, so a failed check fails the session.
+    is_last_chance: bool,
 }
 
 struct Session {
@@ -96,8 +99,9 @@ impl PulsarRemote {
         &self,
         producer: Arc<dyn RemoteProducer>,
         cursor: Arc<dyn LogSource>,
+        is_last_chance: bool,
     ) -> Arc<dyn RemoteProducer> {
-        Arc::new(Guard { cluster: self.cluster.clone(), producer, cursor })
+        Arc::new(Guard { cluster: self.cluster.clone(), producer, cursor, is_last_chance })
     }
 
     /// Whether the topic has no messages, and cannot have had any at `unix_ms` as far as the broker tells.
@@ -112,7 +116,10 @@ impl PulsarRemote {
             Err(error) if error.remedy() == Remedy::Reconnect => return Err(error),
             Err(error) => return Ok(error.is(ServerError::TopicNotFound)),
         }
-        let found = stats(&self.cluster, topic).await.ok().flatten();
+        let found = match self.has_admin() {
+            true => permitted(stats(&self.cluster, topic).await)?.flatten(),
+            false => None,
+        };
         Ok(found.is_none_or(|it| !(1..=unix_ms).contains(&it.created_ms)))
     }
 }
@@ -193,22 +200,33 @@ impl RemoteProducer for Guard {
             .last_published
             .filter(|it| it.incarnation == incarnation)
             .map(|it| it.position);
-        let is_lost = match (known, last) {
+        let checked = match (known, last) {
+            (Some(_), _) | (_, Some(_)) if progress.loss.is_some() => {
+                Ok(progress.last_published.is_some())
+            }
             (Some(known), _) if progress.last_published.is_some() => {
-                progress.loss.is_some() || Box::pin(self.is_lost(&topic, known, last)).await?
+                Box::pin(self.is_lost(&topic, known, last)).await
             }
             // The earlier sessions had no admin API.
             (None, Some(last)) => {
                 let since_ms =
                     progress.others.get(FIRST_SESSION).map_or(0, |it| it.cast_unsigned());
-                let is_empty = stats(&self.cluster, &topic)
-                    .await
-                    .is_ok_and(|it| it.is_none_or(|it| it.is_empty));
-                progress.loss.is_some()
-                    || (is_empty
-                        && Box::pin(self.would_retain(&topic, (last, since_ms), FOREVER)).await)
+                Box::pin(self.was_emptied(&topic, (last, since_ms))).await
             }
-            _ => false,
+            _ => Ok(false),
+        };
+        let is_lost = match (&checked, known) {
+            (Ok(is_lost), _) => *is_lost,
+            (Err(error), Some(_)) if self.is_last_chance => {
+                return Err(OpenError::NotWritable(format!("{UNCHECKED}: {error}").into()));
+            }
+            // Entries need no admin API, and a later session checks again.
+            (Err(_), Some(known)) => {
+                let entrance = self.cluster.entrance(&self.cluster.service).await?;
+                super::cluster::partitions(&entrance, root(&topic)).await?.is_none()
+                    && !self.may_have_expired(&topic, known)
+            }
+            (Err(_), None) => false,
         };
         if is_lost {
             if progress.loss.is_none() {
@@ -224,24 +242,17 @@ impl RemoteProducer for Guard {
             self.producer.open(opening, events).await?;
         // The producer may have created the topic.
         Box::pin(self.cluster.verify_admin(&topic)).await.map_err(not_writable)?;
-        match Box::pin(identify(
-            &self.cluster,
-            &topic,
-            incarnation,
-            known.filter(|_| last.is_some()),
-        ))
-        .await
-        {
+        // Only a topic that has passed the check may become the known one.
+        let found = async {
+            checked?;
+            identify(&self.cluster, &topic, incarnation, known.filter(|_| last.is_some())).await
+        };
+        match Box::pin(found).await {
             Ok(Some(found)) if !known.is_some_and(|known| known.is_as_good_as(found)) => {
                 self.cursor.store(&|progress| found.write(progress)).await.map_err(unstored)?;
             }
             Ok(_) => {}
-            Err(error) => {
-                tracing::warn!(
-                    topic = &*topic,
-                    "cannot check for a deleted remote topic through the admin API: {error}"
-                );
-            }
+            Err(error) => tracing::warn!(topic = &*topic, "{UNCHECKED}: {error}"),
         }
         let refresher =
             tokio::spawn(refresh(self.cluster.clone(), self.cursor.clone(), topic.clone()))
@@ -264,15 +275,22 @@ impl Guard {
         topic: &str,
         (last, since_ms): (Position, u64),
         retention_ms: u64,
-    ) -> bool {
+    ) -> Result<bool, PulsarError> {
         let policy = async { Admin::of(&self.cluster.config)?.policy(topic, "retention").await };
-        // Entries need no admin API.
-        let retention_ms = retention_ms.min(assured_ms(&policy.await.unwrap_or_default()));
+        let retention_ms =
+            retention_ms.min(assured_ms(&permitted(policy.await)?.unwrap_or_default()));
         let published_ms = match self.cursor.fetch(last).await {
             Ok(Fetched::Entry(entry)) => Frame::parse(entry).ok().and_then(|it| it.timestamp_ms()),
             _ => None,
         };
-        unix_time_ms().saturating_sub(since_ms.max(published_ms.unwrap_or(0))) < retention_ms
+        Ok(unix_time_ms().saturating_sub(since_ms.max(published_ms.unwrap_or(0))) < retention_ms)
+    }
+
+    /// For a topic whose creation time is not stored.
+    async fn was_emptied(&self, topic: &str, last: (Position, u64)) -> Result<bool, PulsarError> {
+        let found = permitted(stats(&self.cluster, topic).await)?;
+        let is_empty = found.is_some_and(|it| it.is_none_or(|it| it.is_empty));
+        Ok(is_empty && self.would_retain(topic, last, FOREVER).await?)
     }
 
     /// `last` is the last entry that this incarnation has sent.
@@ -282,26 +300,29 @@ impl Guard {
         known: Known,
         last: Option<Position>,
     ) -> Result<bool, PulsarError> {
-        let created_ms = match stats(&self.cluster, topic).await {
+        let created_ms = match permitted(stats(&self.cluster, topic).await)? {
             // The topic was truncated.
-            Ok(Some(Stats { is_empty: true, .. }))
+            Some(Some(Stats { is_empty: true, .. }))
                 if let Some(last) = last.filter(|_| known.retention_ms > 0)
                     && self
                         .would_retain(topic, (last, known.created_ms), known.retention_ms)
-                        .await =>
+                        .await? =>
             {
                 return Ok(true);
             }
-            Ok(stats) => stats.map(|it| it.created_ms),
-            // The topic may have been replaced, which a later session finds out.
-            Err(_) => {
+            Some(stats) => stats.map(|it| it.created_ms),
+            None => {
                 let entrance = self.cluster.entrance(&self.cluster.service).await?;
                 super::cluster::partitions(&entrance, root(topic)).await?.map(|_| known.created_ms)
             }
         };
-        let last = self.cluster.last_sessions.lock().get(topic).copied();
         Ok(!created_ms.is_some_and(|it| it == known.created_ms || known.created_ms == 0)
-            && !known.may_have_expired(last, unix_time_ms()))
+            && !self.may_have_expired(topic, known))
+    }
+
+    fn may_have_expired(&self, topic: &str, known: Known) -> bool {
+        let last = self.cluster.last_sessions.lock().get(topic).copied();
+        known.may_have_expired(last, unix_time_ms())
     }
 }
 
@@ -375,10 +396,8 @@ async fn identify(
         return Ok(None);
     };
     let (admin, _turn) = (Admin::of(&cluster.config)?, cluster.openings.acquire().await);
-    let policy = async |name| match admin.policy(topic, name).await {
-        Err(error @ PulsarError::Link { .. }) => Err(error),
-        policy => Ok(policy.unwrap_or_default()),
-    };
+    let policy =
+        async |name| permitted(admin.policy(topic, name).await).map(Option::unwrap_or_default);
     let (inactivity, retention) =
         (policy("inactiveTopicPolicies").await?, policy("retention").await?);
     let lifetime_ms = lifetime_ms(&inactivity, &retention);
@@ -395,10 +414,10 @@ async fn identify(
     }))
 }
 
-/// For how long a retention policy keeps every entry. A size limit can delete one at any time.
+/// For how long a retention policy keeps the last entry. A size limit deletes only earlier ledgers.
 fn assured_ms(retention: &Value) -> u64 {
     match retention["retentionTimeInMinutes"].as_i64() {
-        Some(minutes) if retention["retentionSizeInMB"].as_i64().is_some_and(|it| it < 0) => {
+        Some(minutes) if retention["retentionSizeInMB"].as_i64().is_some_and(|it| it != 0) => {
             u64::try_from(minutes).map_or(FOREVER, |it| it.saturating_mul(60_000).min(FOREVER))
         }
         _ => 0,

@@ -65,6 +65,17 @@ pub trait SubscriptionStore: Send + Sync {
         positions: SubscriptionPositions,
     ) -> Result<(), Error>;
 
+    /// Stores a failed run's record, or another backup's positions. Neither replaces the positions
+    /// that were read from the source, so a store that cannot tell them apart takes none.
+    #[doc(hidden)]
+    async fn store_indirect(
+        &self,
+        _topic: &str,
+        _positions: SubscriptionPositions,
+    ) -> Result<(), Error> {
+        Ok(())
+    }
+
     /// Stores the schemas that the topic lacks, in order. Without it, a backup has only those that
     /// its messages use.
     #[doc(hidden)]
@@ -109,6 +120,14 @@ impl SubscriptionStore for Region {
         }
         let expected = stored.map_or(Expected::Absent, |stored| Expected::Version(stored.version));
         store.put(&key, value.into(), expected).await.map(drop).map_err(Error::other)
+    }
+
+    async fn store_indirect(
+        &self,
+        topic: &str,
+        positions: SubscriptionPositions,
+    ) -> Result<(), Error> {
+        self.store_subscriptions(topic, positions).await
     }
 
     async fn store_schemas(&self, topic: &str, history: SchemaHistory) -> Result<(), Error> {
@@ -158,7 +177,7 @@ impl SubscriptionPositions {
     }
 
     /// Whether no run has read the topic under this cluster name.
-    pub(super) fn is_unread(&self) -> bool {
+    fn is_unread(&self) -> bool {
         self.lacks.is_some() && self.replicated.is_none()
     }
 

@@ -147,10 +147,6 @@ impl Restore {
         // In any other region, `replicate_to` may rightly keep a message from this remote.
         let mut stored = SubscriptionPositions::load(region, topic).await?;
         let is_of_pulsar = !stored.is_empty();
-        // A run with a mistyped cluster name has failed, and no later run replaces its record.
-        if !stored.iter().all(SubscriptionPositions::is_unread) {
-            stored.retain(|it| !it.is_unread());
-        }
         let entries = backup.end().since(backup.start()) + backup.trimmed_entries().await;
         let (mut at, mut restricted, mut newer) = (backup.start(), 0, 0);
         while at < cursor.mark_delete_offset() {
@@ -179,8 +175,10 @@ impl Restore {
             }
         }
         Err(Error::other(match (newer, restricted) {
-            (0, 0) if let Some(lacks) = stored.iter().find_map(|it| it.lacks.as_ref()) => {
-                format!("the remote has what the backup has, but the last backup failed: {lacks}")
+            (0, 0) if let Some((cluster, lacks)) =
+                stored.iter().find_map(|it| Some((&it.cluster, it.lacks.as_ref()?))) =>
+            {
+                format!("the remote has what the backup has, but the last backup failed in {cluster}: {lacks}")
             }
             (0, 0) if let Some(all) = stored.iter().find_map(|it| it.entries.filter(|it| *it > entries)) => {
                 format!(

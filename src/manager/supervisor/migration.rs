@@ -17,7 +17,7 @@ use crate::manager::remote::Copies;
 use crate::manager::repeats;
 use crate::manager::subscriptions::{Destination, Follower, Restore, SubscriptionPositions};
 use crate::region::Region;
-use crate::source::pulsar::{RESUME, forget_problems};
+use crate::source::pulsar::{BACKED_UP, RESUME, forget_problems};
 
 /// The schemas that no message uses are copied after so many survey intervals.
 const SURVEYS_PER_SCHEMA_COPY: u32 = 6;
@@ -84,12 +84,9 @@ impl Supervisor {
             if let Some(Destination::Store(store)) = &remote.destination
                 && !remote.subscriptions.is_empty()
             {
-                // First, because an older owner refuses this request. It would take the record for
-                // new positions, and erase the stored ones.
-                let is_unused = store.is_unused(&there).await?;
                 let positions = SubscriptionPositions::unread(&cluster, &cause);
-                store.store_subscriptions(&there, positions).await?;
-                if is_unused {
+                store.store_indirect(&there, positions).await?;
+                if store.is_unused(&there).await? {
                     // The handshake creates the topic.
                     remote.copies(Source { cluster, topic: topic.into() }).await?;
                 }
@@ -126,6 +123,7 @@ impl Supervisor {
             (false, _) => Omissions::Forwardable(remote.name.clone()),
         };
         cursor.record_omissions(omissions).await?;
+        cursor.set_note(BACKED_UP, None).await?;
         let mut migration = Migration { follower, schema: None };
         let prepared = match (&mut migration.follower, &remote.diagnostics) {
             // A region numbers schemas as they arrive. Pulsar gets each before its first message.
@@ -188,7 +186,10 @@ impl Supervisor {
             if let Some(follower) = &mut migration.follower {
                 follower.finish(cursor).await?;
             }
-            self.copy_schemas(&mut None).await
+            self.copy_schemas(&mut None).await?;
+            let is_backup = migration.follower.is_some()
+                && matches!(self.remote.destination, Some(Destination::Store(_)));
+            Ok(cursor.set_note(BACKED_UP, is_backup.then(String::new)).await?)
         };
         tokio::select! {
             finished = Box::pin(finish) => finished,
@@ -248,14 +249,13 @@ impl Supervisor {
         for positions in SubscriptionPositions::load(region, replication.topic()).await? {
             let remedy = match destination {
                 Destination::Store(store) if is_relay => {
-                    store.store_subscriptions(&there, positions.relayed(entries)).await?;
+                    store.store_indirect(&there, positions.relayed(entries)).await?;
                     self.copy_schemas(&mut None).await?;
                     continue;
                 }
                 Destination::Store(_) => "its messages are sent only with --forward; add that",
                 Destination::Pulsar(_)
-                    if options.until_drained
-                        && options.forward
+                    if options.forward
                         && !is_restored
                         && (positions.has_subscriptions() || progress.last_published.is_none()) =>
                 {
@@ -263,7 +263,11 @@ impl Supervisor {
                 }
                 Destination::Pulsar(_) => continue,
             };
-            return Err(Error::other(format!("this is a backup of Pulsar, and {remedy}")));
+            let error = Error::other(format!("this is a backup of Pulsar, and {remedy}"));
+            if options.until_drained {
+                return Err(error);
+            }
+            self.warn(&error);
         }
         Ok(())
     }

@@ -44,7 +44,10 @@ impl Supervisor {
             if matches!(opened, Err(CursorError::Unavailable(_) | CursorError::Refused(_))) {
                 self.note_stored_backlog(source).await;
             }
-            if let Err(error @ CursorError::Refused(_)) = &opened {
+            // No later run would replace a record under a mistyped name.
+            if let Err(error @ CursorError::Refused(_)) = &opened
+                && !error.is_wrong_name()
+            {
                 self.note_in_backup(&error.to_string()).await;
             }
             opened

@@ -27,6 +27,12 @@ pub enum CursorError {
 }
 
 impl CursorError {
+    /// Whether the source was refused for its `#NAME`. Each such refusal names this option.
+    #[doc(hidden)]
+    pub fn is_wrong_name(&self) -> bool {
+        matches!(self, Self::Refused(why) if why.contains("trust-name=true"))
+    }
+
     /// For a request that the admin API has refused.
     pub(super) fn of_response(status: StatusCode, path: &str, error: &PulsarError) -> Self {
         let message = format!("source cluster: {error} (/admin/v2/{path})");

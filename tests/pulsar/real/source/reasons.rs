@@ -191,3 +191,32 @@ fn daemon_warns_of_a_subscription_that_is_ahead_and_reports_the_stuck_owner_that
     let is_stuck = |it: &serde_json::Value| it["topic"] == owned && it["state"] == "stuck";
     until("the owner's state", || daemon.replications().into_iter().find(is_stuck));
 }
+
+#[test]
+fn daemon_reports_no_periodic_backup_as_stuck_and_forgets_a_subscription_that_it_does_not_select() {
+    let route = Route::new(&SHARED);
+    let Route { shell, west, east, namespace, .. } = &route;
+    let topic = route.topic("t");
+    route.admin(format!("subscribe {topic} app"));
+    route.produce(&topic, 0..2);
+    shell.run(&route.line("replicate", &format!("{topic} --subscriptions --start latest")), 1);
+    assert_eq!(route.why(&topic)["stuck"], true);
+    shell.run(&format!("replicate --from {west} --to backup {topic} --subscriptions"), 0);
+    shell.run(&format!("replicate --from {west} --to forgotten {topic}"), 0);
+    route.produce(&topic, 2..4);
+    let config = format!(
+        "source = '{west}'\n{HTTP}[remote.east]\nurl = '{east}'\n[[rule]]\nmatch = '{namespace}/*'\nto = 'east'\n"
+    );
+    let daemon = Daemon::start(env!("CARGO_BIN_EXE_georepl"), shell.0.path(), &config);
+    for (remote, backlog, is_stuck) in
+        [("east", 0, false), ("backup", 2, false), ("forgotten", 2, true)]
+    {
+        until(remote, || {
+            daemon.replications().into_iter().find(|it| {
+                it["remote"] == remote
+                    && it["backlog"] == backlog
+                    && (it["state"] == "stuck") == is_stuck
+            })
+        });
+    }
+}

@@ -202,8 +202,12 @@ fn truncated_topic_and_copies_under_another_name_are_noticed() {
     let [truncated, renamed] = ["truncated", "renamed"].map(|name| route.topic(name));
     route.admin(format!("retain {}", route.namespace));
     [&truncated, &renamed].into_iter().for_each(|topic| route.produce(topic, 0..2));
-    route.replicate(&truncated, 0);
     let (admin, namespace) = (SHARED.servers.variable("EAST_ADMIN"), &route.namespace);
+    let limited = r#"{"retentionTimeInMinutes":-1,"retentionSizeInMB":100}"#;
+    route.post("east", &format!("namespaces/{namespace}/retention"), limited);
+    route.replicate(&truncated, 0);
+    let unchecked = route.line("replicate", &truncated).replace(&admin, "http://127.0.0.1:1");
+    assert!(route.failure(&unchecked).contains("cannot check for a deleted remote topic"));
     let url = format!("{admin}/admin/v2/persistent/{namespace}/truncated/truncate");
     // Truncation spares the open ledger.
     SHARED.java(format!("admin east unload {truncated}"));

@@ -3,6 +3,8 @@
 //! The official client is the only judge. If the commands exit with 0, each subscription receives in
 //! east whatever it would receive in west. If nothing harmful was picked, they exit with 0.
 //!
+//! Two seeds in ten go through a backup directory and a restore, and some of those through a copy of it.
+//!
 //! `GEOREPL_SEED` is the first seed, and `GEOREPL_SEEDS` their number.
 
 use std::collections::BTreeSet;
@@ -36,6 +38,7 @@ const KINDS: [&str; 8] = [
     "--delay 1",
 ];
 const SUBSCRIPTIONS: [&str; 3] = ["app", "x-georepl.y", "pulsar.dedup-audit"];
+const COPY_BACKUP: &str = "replicate --from backup --to offsite --all --forward";
 const WEST: usize = 0;
 const EAST: usize = 1;
 const NAMES: [&str; 2] = ["west", "east"];
@@ -59,6 +62,8 @@ struct Run<'a> {
     rng: Rng,
     shell: Shell,
     namespace: String,
+    /// What west is replicated to: `east`, or `backup`.
+    remote: &'static str,
     topics: Vec<Topic>,
     /// The numbers that a reader of the compacted topic `table` must find.
     table: Vec<u64>,
@@ -133,11 +138,32 @@ impl Run<'_> {
 
     fn line(&self, command: &str) -> String {
         let (Site { addresses: [west, east], .. }, namespace) = (self.site, &self.namespace);
-        format!("{command} --from {west} --to {east} --match {namespace}/*")
+        let to = match self.remote {
+            "east" => east,
+            _ if command.starts_with("replicate") => "backup --forward",
+            _ if command == "check" => east,
+            backup => backup,
+        };
+        format!("{command} --from {west} --to {to} --match {namespace}/*")
     }
 
     fn georepl(&mut self, command: &str) -> bool {
-        let output = self.shell.command(&self.line(command)).output().unwrap();
+        self.succeeds(&self.line(command))
+    }
+
+    /// Returns whether east has been restored. A copy of the backup can date from the rehearsal.
+    fn restore(&mut self) -> bool {
+        let from = if self.rng.bool() { "backup" } else { "offsite" };
+        if from == "offsite" && !self.succeeds(COPY_BACKUP) {
+            return false;
+        }
+        let line =
+            format!("replicate --from {from} --to {} --all --restore", self.site.addresses[EAST]);
+        (0..self.rng.u32(1..3)).all(|_| self.succeeds(&line))
+    }
+
+    fn succeeds(&mut self, command: &str) -> bool {
+        let output = self.shell.command(command).output().unwrap();
         let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         self.story.push(format!("georepl {command}: {}\n{said}", output.status));
         assert!(matches!(output.status.code(), Some(0 | 1)), "it hung or crashed");
@@ -292,7 +318,7 @@ impl Run<'_> {
         drop(following);
         self.story.push("georepl is killed".into());
         self.await_anchors(0);
-        if !self.east_retains {
+        if !self.east_retains && self.remote == "east" {
             self.harm.push("read-back may not find the last copies");
         }
     }
@@ -303,7 +329,8 @@ impl Run<'_> {
         for partition in self.topics.iter().flat_map(Topic::partitions).chain(table) {
             until("the anchor", || {
                 let stats = self.site.clusters.java(format!("admin west stats {partition}"));
-                let connected = stats["subscriptions"]["georepl.east"]["consumers"].as_array();
+                let anchor = format!("georepl.{}", self.remote);
+                let connected = stats["subscriptions"][anchor]["consumers"].as_array();
                 (connected.map_or(0, Vec::len) == consumers).then_some(())
             });
         }
@@ -375,9 +402,13 @@ impl Run<'_> {
             4 => (
                 "the anchor is evicted",
                 WEST,
-                format!("POST {at}/subscription/georepl.east/skip_all"),
+                format!("POST {at}/subscription/georepl.{}/skip_all", self.remote),
             ),
-            5 => ("the anchor is deleted", WEST, format!("DELETE {at}/subscription/georepl.east")),
+            5 => (
+                "the anchor is deleted",
+                WEST,
+                format!("DELETE {at}/subscription/georepl.{}", self.remote),
+            ),
             6 => ("east's topic is truncated", EAST, format!("DELETE {at}/truncate")),
             7 => ("east's subscription is deleted", EAST, format!("DELETE {at}/subscription/app")),
             8 => {
@@ -431,6 +462,9 @@ impl Run<'_> {
         assert!(is_fit || !self.harm.is_empty(), "check failed");
         if !self.one_in(4) {
             self.rehearse();
+            if self.remote != "east" && self.rng.bool() {
+                self.succeeds(COPY_BACKUP);
+            }
             self.events();
         }
         self.use_topics(1);
@@ -445,11 +479,15 @@ impl Run<'_> {
         // Each command has to find the fault by itself.
         let is_copied = self.georepl(&format!("replicate --subscriptions{}", self.options));
         let is_equal = self.georepl("verify");
+        // The restore is judged by its own exit status, also after a failed backup.
+        let is_restored = self.remote != "east" && self.restore();
         if let Some(partition) = self.open_transaction.take() {
             self.java(format!("commit west {partition}"));
         }
-        assert!((is_copied && is_equal) || !self.harm.is_empty(), "a harmless migration failed");
-        is_copied
+        let is_done = if self.remote == "east" { is_copied } else { is_restored };
+        let is_whole = is_copied && is_equal && is_done;
+        assert!(is_whole || !self.harm.is_empty(), "a harmless migration failed");
+        is_done
     }
 
     fn judge(&mut self) {
@@ -490,6 +528,7 @@ fn play(site: &Site, seed: u64) -> Option<bool> {
         rng: Rng::with_seed(seed),
         shell: Shell::new(),
         namespace: format!("public/seed{seed}"),
+        remote: if matches!(seed % 10, 0 | 9) { "backup" } else { "east" },
         topics: Vec::new(),
         table: Vec::new(),
         next_number: 1,
@@ -545,7 +584,7 @@ fn play_seeds(default: u64) {
 
 #[test]
 fn exit_status_0_means_that_no_consumer_misses_a_message() {
-    play_seeds(8);
+    play_seeds(10);
 }
 
 #[test]
