@@ -217,6 +217,7 @@ impl Admin {
             (None, Some(ledger)) => Some(crate::source::region::replication(ledger, remote).await),
             (stored, _) => stored,
         };
+        self.manager.expect_removal((&topic, remote));
         self.source().remove((&topic, remote)).await?;
         tracing::warn!(topic, remote, "an operator removed the cursor");
         let entries = stored.map_or(0, |it| it.undelivered());

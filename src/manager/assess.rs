@@ -15,7 +15,7 @@ use crate::source::{ReplicationRecord, Stop};
 const FAILURES_UNTIL_BLOCKED: u32 = 4;
 
 /// The reasons that a replicator records for other processes, and the state that each implies.
-const RECORDED: [(&str, State); 13] = [
+const RECORDED: [(&str, State); 14] = [
     ("connecting", State::Retrying),
     ("read-failed", State::Retrying),
     ("storing", State::Retrying),
@@ -29,6 +29,7 @@ const RECORDED: [(&str, State); 13] = [
     ("quarantine-full", State::Blocked),
     ("stopped", State::Blocked),
     ("not-opened", State::Blocked),
+    ("source-refused", State::Blocked),
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -44,12 +44,13 @@ impl Context {
     pub(super) fn new(source: Arc<dyn TopicSource>) -> Self {
         let (budget, metrics, slots) = (MemoryBudget::default(), Metrics::new(), Slots::default());
         metrics.watch_budget(source.name(), budget.clone());
+        let losses = Arc::new(Losses::new(source.name().clone()));
         Self {
             patterns: Mutex::new(vec![Pattern::unchecked("*")]),
             unmatched: Mutex::default(),
             rule_errors: Mutex::default(),
-            losses: Arc::new(Losses::new(source.name().clone())),
-            survey: Survey::new(source.clone(), slots.clone(), metrics.clone()),
+            losses: losses.clone(),
+            survey: Survey::new(source.clone(), slots.clone(), metrics.clone(), losses),
             filter: Mutex::default(),
             quotas: Mutex::default(),
             source,

@@ -396,6 +396,11 @@ impl Manager {
         self.hand_over_dropped().await;
     }
 
+    /// Call it before a cursor is removed whose backlog the caller counts.
+    pub(crate) fn expect_removal(&self, link: Link<'_>) {
+        self.0.context.survey.forget_backlog(link);
+    }
+
     pub(crate) fn slots(&self) -> &Slots {
         &self.0.context.slots
     }

@@ -74,8 +74,8 @@ struct Last {
     subscription_problem: Option<String>,
     /// What an open transaction at a Pulsar source keeps from the running replicator.
     transaction: Option<String>,
-    /// For a standby, the record of an owner that needs an operator. That process may not be monitored.
-    stuck_owner: Option<Box<ReplicationRecord>>,
+    /// For a standby, the record of an owner that has stalled. That process may not be monitored.
+    stalled_owner: Option<Box<ReplicationRecord>>,
     /// A subscription that is ahead at the remote.
     warning: Option<String>,
 }
@@ -357,8 +357,9 @@ impl Replication {
                 address: None,
                 has_rules: false,
             };
-            let is_stuck = record.owner.is_some() && assess(subject, &record, None).needs_operator;
-            self.change(|state| state.last.stuck_owner = is_stuck.then(|| Box::new(record)));
+            let is_stalled = record.owner.is_some()
+                && (record.stop.is_some() || assess(subject, &record, None).needs_operator);
+            self.change(|state| state.last.stalled_owner = is_stalled.then(|| Box::new(record)));
         }
     }
 
@@ -412,8 +413,10 @@ impl State {
         }
         self.failures = self.failures.saturating_add(matches!(phase, Phase::Failed(_)).into());
         self.phase = phase;
-        if !self.is_standby() {
-            self.last.stuck_owner = None;
+        match self.is_standby() {
+            // The owner may replicate it.
+            true => self.last.backlog = None,
+            false => self.last.stalled_owner = None,
         }
     }
 

@@ -16,6 +16,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::assess::{Subject, assess};
+use super::losses::{Cause, Losses};
 use super::progress::Snapshot;
 use super::slots::Slots;
 use crate::error::{Error, ErrorKind};
@@ -33,6 +34,7 @@ pub(super) struct Survey {
     source: Arc<dyn TopicSource>,
     slots: Slots,
     metrics: Metrics,
+    losses: Arc<Losses>,
     due: Mutex<BTreeSet<Arc<str>>>,
     changed: Notify,
     /// By topic and remote.
@@ -50,9 +52,14 @@ struct Unattended {
 }
 
 impl Survey {
-    pub(super) fn new(source: Arc<dyn TopicSource>, slots: Slots, metrics: Metrics) -> Self {
+    pub(super) fn new(
+        source: Arc<dyn TopicSource>,
+        slots: Slots,
+        metrics: Metrics,
+        losses: Arc<Losses>,
+    ) -> Self {
         let (due, changed, unattended, arrivals, unopened) = Default::default();
-        Self { source, slots, metrics, due, changed, unattended, arrivals, unopened }
+        Self { source, slots, metrics, losses, due, changed, unattended, arrivals, unopened }
     }
 
     pub(super) fn request(&self, topic: &Arc<str>) {
@@ -148,7 +155,43 @@ impl Survey {
         if let (Some(cause), None) = (unopened, earlier) {
             tracing::warn!(topic = &*topic, cause, "the topic does not open");
         }
-        self.update(topic, record);
+        if is_ours && self.source.region().is_none() {
+            self.count_dropped(&topic, &record).await;
+        }
+        self.update(topic.clone(), record);
+        let metrics = |(remote, it): (&String, &Unattended)| (remote.clone(), it.metrics.clone());
+        let listed =
+            self.unattended.lock().get(&topic).map(|it| Vec::from_iter(it.iter().map(metrics)));
+        for (remote, metrics) in listed.into_iter().flatten() {
+            metrics.measure_age(self.source.oldest_ms((&topic, &remote))).await;
+        }
+    }
+
+    /// Counts what was skipped or deleted of the backlogs that no replication reports. In a region, the
+    /// operation itself does that.
+    async fn count_dropped(&self, topic: &Arc<str>, record: &TopicRecord) {
+        for (remote, it) in self.unattended.lock().get(topic).into_iter().flatten() {
+            if !record.replications.contains_key(remote) {
+                self.losses.record((topic, remote), Cause::Removal, it.record.undelivered());
+            }
+        }
+        for (remote, it) in &record.replications {
+            let is_free = it.owner.is_none() && self.slots.replication(topic, remote).is_none();
+            // The next survey repeats a failed attempt.
+            if it.has_unreported
+                && is_free
+                && let Ok(skipped) = self.source.take_unreported((topic, remote)).await
+            {
+                self.losses.record((topic, remote), Cause::Skip, skipped);
+            }
+        }
+    }
+
+    /// This process removes the cursor, and counts its backlog.
+    pub(super) fn forget_backlog(&self, (topic, remote): (&str, &str)) {
+        if let Some(it) = self.unattended.lock().get_mut(topic).and_then(|it| it.get_mut(remote)) {
+            (it.record.cursor.backlog, it.record.lost_entries) = (None, 0);
+        }
     }
 
     async fn is_owned_elsewhere(&self, topic: &str) -> bool {

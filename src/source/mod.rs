@@ -111,6 +111,17 @@ pub(crate) trait TopicSource: Send + Sync {
         None
     }
 
+    /// When the first entry of a backlog was published, unless the topic's record shows that.
+    async fn oldest_ms(&self, _link: Link<'_>) -> Option<u64> {
+        None
+    }
+
+    /// Logs what operators have done to a cursor that no replication uses, and returns the entries
+    /// that they have skipped.
+    async fn take_unreported(&self, _link: Link<'_>) -> Result<u64, Error> {
+        Ok(0)
+    }
+
     /// The first entry that was published at or after `time`.
     async fn position_at(&self, topic: &str, time: SystemTime) -> Result<StartAt, Error>;
 

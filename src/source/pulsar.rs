@@ -22,9 +22,10 @@ use std::time::{Duration, SystemTime};
 use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt, stream};
 use georepl_cursor::{Loss, Place, Position, Progress, StartAt};
+use georepl_replicator::message::Frame;
 use georepl_replicator::pulsar::failover::{Subscriptions, Synced};
 use georepl_replicator::pulsar::source::{
-    self as anchor, AnchorState, CursorError, CursorOptions, Ledgers, TopicState,
+    self as anchor, AnchorState, CursorError, CursorOptions, Ledgers, STALLED, TopicState,
 };
 use georepl_replicator::pulsar::{PulsarCursor, PulsarSource};
 use georepl_replicator::source::LogSource;
@@ -41,7 +42,6 @@ use crate::error::{Error, ErrorKind};
 use crate::pattern::Pattern;
 
 const PAUSED: &str = "paused";
-const STALLED: &str = "stalled";
 const SKIPPED: &str = "skipped";
 const OPERATIONS: &str = "operations";
 const UNSENT: &str = "unsent";
@@ -51,6 +51,9 @@ pub(crate) const FIRST: &str = "first";
 const SUBSCRIPTIONS: &str = "subscriptions";
 /// The anchor's record must stay small while no replication runs.
 const OPERATIONS_MAX: usize = 8;
+const ACCEPTED_GAP: &str = ", and accepted a gap";
+const REHEARSALS_MAX: u32 = 4;
+const REHEARSAL_DELAY: Duration = Duration::from_millis(200);
 const CONCURRENT_LISTINGS: usize = 8;
 
 pub(crate) struct ClusterSource(pub(crate) Arc<PulsarSource>);
@@ -96,6 +99,13 @@ impl TopicSource for ClusterSource {
     }
 
     async fn require_access(&self, topic: &str) -> Result<(), Error> {
+        // A broker fences the topic for a moment after it has refused a daemon's attempt.
+        for _ in 1..REHEARSALS_MAX {
+            match Box::pin(self.0.rehearse(topic)).await {
+                Err(CursorError::Unavailable(_)) => tokio::time::sleep(REHEARSAL_DELAY).await,
+                result => return Ok(result?),
+            }
+        }
         Ok(Box::pin(self.0.rehearse(topic)).await?)
     }
 
@@ -112,6 +122,7 @@ impl TopicSource for ClusterSource {
             let mut record = ReplicationRecord {
                 cursor: CursorRecord { name, mark_delete, backlog: Some(backlog), error: None },
                 lacks_position: !is_recorded,
+                has_unreported: notes.contains_key(OPERATIONS) || notes.contains_key(SKIPPED),
                 is_backed_up: notes.contains_key(BACKED_UP),
                 paused_for: paused_for(&notes),
                 stop: stall(&notes),
@@ -131,6 +142,20 @@ impl TopicSource for ClusterSource {
         }
         let state = "LedgerOpened".to_owned();
         Ok(TopicRecord { state, entries, bytes, replications, ..TopicRecord::default() })
+    }
+
+    async fn oldest_ms(&self, (topic, remote): Link<'_>) -> Option<u64> {
+        let (_, anchor) = anchor_of(&self.0, topic, remote).await.ok()?;
+        let (_, entry) = Box::pin(self.0.first_entry(topic, anchor.place)).await.ok()??;
+        Frame::parse(entry).ok()?.timestamp_ms()
+    }
+
+    async fn take_unreported(&self, link @ (topic, remote): Link<'_>) -> Result<u64, Error> {
+        let cursor = self.0.open(topic, remote, &CursorOptions::default()).await?;
+        let skipped = take_unreported(&cursor, link, false).await;
+        // It has replicated nothing, so a failed close loses no position.
+        let _ = cursor.close().await;
+        Ok(skipped?)
     }
 
     async fn position_at(&self, topic: &str, time: SystemTime) -> Result<StartAt, Error> {
@@ -215,7 +240,7 @@ impl TopicSource for ClusterSource {
             cursor.set_note(anchor::Omissions::NOTE, None).await?;
         }
         let CursorMove { skipped, sent_again, .. } = report;
-        let gap = if anchor.gap.is_some() { ", and accepted a gap" } else { "" };
+        let gap = if anchor.gap.is_some() { ACCEPTED_GAP } else { "" };
         let what =
             format!("moved the cursor, to skip {skipped} entries and resend {sent_again}{gap}");
         note_operation(&cursor, &what).await?;
@@ -439,12 +464,6 @@ fn skipped(notes: &BTreeMap<String, String>) -> u64 {
     notes.get(SKIPPED).and_then(|note| note.parse().ok()).unwrap_or(0)
 }
 
-/// The entries that were skipped, by any process, since the last call.
-pub(crate) async fn take_skipped(cursor: &PulsarCursor) -> Result<u64, CursorError> {
-    let skipped = skipped(&cursor.notes().await);
-    cursor.set_note(SKIPPED, None).await.map(|()| skipped)
-}
-
 async fn note_operation(cursor: &PulsarCursor, what: &str) -> Result<(), CursorError> {
     let earlier = cursor.notes().await.remove(OPERATIONS).unwrap_or_default();
     let lines = Vec::from_iter(earlier.lines().chain([what]));
@@ -452,15 +471,22 @@ async fn note_operation(cursor: &PulsarCursor, what: &str) -> Result<(), CursorE
     cursor.set_note(OPERATIONS, Some(latest.join("\n"))).await
 }
 
-/// Logs what operators have done, in any process, since the last call.
-pub(crate) async fn log_operations(
+/// Logs what operators have done, in any process, since the last call, and returns the entries that
+/// they have skipped. It counts an accepted gap, unless this process `has_seen_gap`.
+pub(crate) async fn take_unreported(
     cursor: &PulsarCursor,
     (topic, remote): Link<'_>,
-) -> Result<(), CursorError> {
-    for what in cursor.notes().await.get(OPERATIONS).into_iter().flat_map(|it| it.lines()) {
+    has_seen_gap: bool,
+) -> Result<u64, CursorError> {
+    let notes = cursor.notes().await;
+    for what in notes.get(OPERATIONS).into_iter().flat_map(|it| it.lines()) {
         tracing::warn!(topic, remote, "an operator {what}");
+        if what.ends_with(ACCEPTED_GAP) && !has_seen_gap {
+            anchor::gaps_found(true).increment(1);
+        }
     }
-    cursor.set_note(OPERATIONS, None).await
+    cursor.set_note(OPERATIONS, None).await?;
+    cursor.set_note(SKIPPED, None).await.map(|()| skipped(&notes))
 }
 
 pub(crate) fn stall(notes: &BTreeMap<String, String>) -> Option<Stop> {

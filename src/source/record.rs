@@ -47,6 +47,8 @@ pub(crate) struct ReplicationRecord {
     pub(crate) lacks_position: bool,
     /// The last run was a complete backup, so the backlog waits for the next one and needs no rule.
     pub(crate) is_backed_up: bool,
+    /// An operator's change is in no daemon's log or counter yet.
+    pub(crate) has_unreported: bool,
     pub(crate) paused_for: Option<Duration>,
     pub(crate) stop: Option<Stop>,
     /// The address of the process that is connected to a Pulsar source's anchor.

@@ -116,12 +116,18 @@ impl ReplicationMetrics {
     /// After [`set_stored`](Self::set_stored): takes the backlog's size and age from its source.
     #[doc(hidden)]
     pub async fn measure_stored(&self, source: &dyn LogSource) {
+        self.tracker.state.lock().bytes = source.backlog_bytes();
+        self.measure_age(source.timestamp_ms(source.acknowledged())).await;
+    }
+
+    /// After [`set_stored`](Self::set_stored): awaits the oldest entry's timestamp, unless that is known.
+    #[doc(hidden)]
+    pub async fn measure_age(&self, oldest_ms: impl Future<Output = Option<u64>>) {
         let is_due = {
-            let mut state = self.tracker.state.lock();
-            state.bytes = source.backlog_bytes();
+            let state = self.tracker.state.lock();
             state.entries > 0 && state.measured.is_none()
         };
-        if is_due && let Some(timestamp_ms) = source.timestamp_ms(source.acknowledged()).await {
+        if is_due && let Some(timestamp_ms) = oldest_ms.await {
             let mut state = self.tracker.state.lock();
             state.ages.measured(self.tracker.now(), Offset::ZERO, timestamp_ms);
             state.measured = Some(Offset::ZERO);

@@ -57,7 +57,7 @@ impl State {
         let subject = Subject { topic, remote, address: None, has_rules: false };
         assess(
             subject,
-            self.last.stuck_owner.as_deref().unwrap_or(&record),
+            self.last.stalled_owner.as_deref().unwrap_or(&record),
             self.activity(remote).as_ref(),
         )
     }

@@ -125,12 +125,12 @@ impl Supervisor {
         let Self { remote, options, replication, .. } = self;
         let topic = replication.topic();
         let failed = |error| self.source_failed(source, error);
+        let has_seen_gap = replication.progress().gap.is_some();
         self.note_anchor(cursor);
         // A command that ends soon leaves the count to a process that is monitored.
         if !options.until_drained {
-            source::log_operations(cursor, (topic, remote.name())).await.map_err(failed)?;
-            let skipped = source::take_skipped(cursor).await.map_err(failed)?;
-            replication.report_dropped(Cause::Skip, skipped);
+            let skipped = source::take_unreported(cursor, (topic, remote.name()), has_seen_gap);
+            replication.report_dropped(Cause::Skip, skipped.await.map_err(failed)?);
         }
         if source::paused_for(&cursor.notes().await).is_some() {
             replication.set_loss(crate::source::remote_loss(&cursor.progress()));

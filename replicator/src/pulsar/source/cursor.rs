@@ -220,7 +220,10 @@ async fn run(
             let Some(session) = slot.as_mut() else { return };
             match session.turn(&mut news).await {
                 Ok(due) => due,
-                Err(error) => return end(&mut slot, error),
+                Err(error) => {
+                    Box::pin(session.note_refusal(&error)).await;
+                    return end(&mut slot, error);
+                }
             }
         };
         drop(slot);

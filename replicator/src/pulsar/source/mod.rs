@@ -112,7 +112,13 @@ pub struct CursorOptions {
     pub evict: bool,
 }
 
-fn gaps_found(is_certain: bool) -> metrics::Counter {
+/// The key of the note that says why a replication has stalled.
+#[doc(hidden)]
+pub const STALLED: &str = "stalled";
+
+/// The counter of gaps.
+#[doc(hidden)]
+pub fn gaps_found(is_certain: bool) -> metrics::Counter {
     let kind = if is_certain { "certain" } else { "possible" };
     metrics::counter!("georepl_source_gaps_total", "kind" => kind)
 }

@@ -25,6 +25,7 @@ use super::rest::{Internals, id_before, place_after};
 use crate::filter::Scope;
 use crate::message::{Frame, unix_time_ms};
 use crate::pulsar::connection::{Heard, Seat};
+use crate::pulsar::error::one_line;
 use crate::pulsar::subscription::{READER, Subscriber};
 use crate::pulsar::wire::MessageId;
 
@@ -170,6 +171,16 @@ impl Session {
         }
         session.publish_status();
         Ok(session)
+    }
+
+    /// Stores why the source has refused this session, for other processes. The caller reports the error.
+    pub(super) async fn note_refusal(&mut self, error: &CursorError) {
+        // The current record may have a position that the failed turn has not checked.
+        if let (CursorError::Refused(why), Some(mut stored)) = (error, self.stored.clone()) {
+            let note = format!("{} source-refused {}", unix_time_ms(), one_line(why));
+            stored.notes.insert(super::STALLED.into(), note);
+            let _ = self.anchor.write(&stored).await;
+        }
     }
 
     /// A record without a stamp looks evicted. A broker drops an ack that races with the record's write.

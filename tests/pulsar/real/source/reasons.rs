@@ -220,3 +220,42 @@ fn daemon_reports_no_periodic_backup_as_stuck_and_forgets_a_subscription_that_it
         });
     }
 }
+
+#[test]
+fn daemon_counts_what_is_dropped_from_a_backlog_without_a_rule_and_knows_its_age() {
+    let route = Route::new(&SHARED);
+    let Route { shell, west, east, namespace, .. } = &route;
+    let [cleared, removed] = ["cleared", "removed"].map(|name| route.topic(name));
+    shell.run(&format!("replicate --from {west} --to old --match {namespace}/*"), 0);
+    route.produce(&cleared, 0..2);
+    route.produce(&removed, 0..3);
+    let published = std::time::Instant::now();
+    let config = format!(
+        "source = '{west}'\n{HTTP}[remote.east]\nurl = '{east}'\n[[rule]]\nmatch = '{namespace}/*'\nto = 'east'\n"
+    );
+    let daemon = Daemon::start(env!("CARGO_BIN_EXE_georepl"), shell.0.path(), &config);
+    let value = |labels: &[&str]| metric(&daemon.http().send("GET /metrics").body, labels);
+    for topic in [&cleared, &removed] {
+        until("the age from before the start", || {
+            let age = published.elapsed().as_secs_f64();
+            value(&["oldest_age_seconds", "remote=\"old\"", topic]).filter(|it| *it >= age)
+        });
+    }
+    shell.run(&format!("clear --region {west} {cleared} --remote old --yes"), 0);
+    shell.run(&format!("remote remove --region {west} old {removed} --yes"), 0);
+    for (cause, entries) in [("cause=\"skip\"", 2.0), ("cause=\"removal\"", 3.0)] {
+        let dropped = || value(&["dropped_total", "remote=\"old\"", cause]).filter(|it| *it > 0.0);
+        assert_eq!(until(cause, dropped), entries);
+    }
+}
+
+#[test]
+fn refusal_of_the_reader_reaches_other_processes() {
+    let route = Route::new(&SHARED);
+    route.post("west", &format!("namespaces/{}/maxConsumersPerTopic", route.namespace), "1");
+    let topic = route.topic("t");
+    route.produce(&topic, 0..2);
+    route.shell.run(&route.line("replicate", &topic), 1);
+    assert!(route.why(&topic)["why"].to_string().contains("maxConsumersPerTopic"));
+    route.shell.run(&format!("status --region {} {topic}", route.west), 1);
+}
