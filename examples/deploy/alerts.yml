@@ -47,7 +47,7 @@ groups:
             georepl_replication_backlog > 0
               and georepl_replication_oldest_age_seconds > 60
               and rate(georepl_replication_published_total[2m]) == 0
-              unless ignoring (state) georepl_replication_state{state="paused"} > 0
+              unless ignoring (state) georepl_replication_state{state=~"paused|stopped"} > 0
           )
         for: 1m
         labels: {severity: warning}
@@ -73,7 +73,7 @@ groups:
         expr: |
           sum by (local, remote) (
             increase(georepl_replication_dropped_total{cause="ttl"}[10m]) > 0
-              or georepl_replication_dropped_total{cause="ttl"} unless georepl_replication_dropped_total offset 10m
+              or georepl_replication_dropped_total{cause="ttl"} unless last_over_time(georepl_replication_dropped_total[10m] offset 10m)
               or georepl_replication_dropped_total{cause="ttl"} and on (instance) time() - georepl_start_timestamp_seconds < 600
           ) > 0
         labels: {severity: warning}
@@ -84,7 +84,7 @@ groups:
           sum by (local, remote, cause) (
             (
               increase(georepl_replication_dropped_total[10m]) > 0
-                or georepl_replication_dropped_total unless georepl_replication_dropped_total offset 10m
+                or georepl_replication_dropped_total unless last_over_time(georepl_replication_dropped_total[10m] offset 10m)
                 or georepl_replication_dropped_total and on (instance) time() - georepl_start_timestamp_seconds < 600
             ) unless georepl_replication_dropped_total{cause=~"ttl|quarantine|filter"}
           ) > 0
@@ -95,7 +95,8 @@ groups:
         expr: |
           sum by (instance, kind) (
             increase(georepl_source_gaps_total[1h]) > 0
-              or georepl_source_gaps_total unless georepl_source_gaps_total offset 1h
+              or georepl_source_gaps_total unless last_over_time(georepl_source_gaps_total[10m] offset 1h)
+              or georepl_source_gaps_total and on (instance) time() - georepl_start_timestamp_seconds < 600
           ) > 0
         labels: {severity: critical}
         annotations:
@@ -103,7 +104,7 @@ groups:
       - alert: GeoreplSourceFiltered
         expr: |
           increase(georepl_source_filtered_total[1h]) > 0
-            or georepl_source_filtered_total > 0 unless georepl_source_filtered_total offset 1h
+            or georepl_source_filtered_total > 0 unless last_over_time(georepl_source_filtered_total[10m] offset 1h)
             or georepl_source_filtered_total > 0 and on (instance) time() - georepl_start_timestamp_seconds < 600
         labels: {severity: warning}
         annotations:
@@ -140,7 +141,7 @@ groups:
         expr: |
           increase(georepl_repair_single_replica_removed_total[1h]) > 0
             or georepl_repair_single_replica_removed_total > 0
-              unless georepl_repair_single_replica_removed_total offset 1h
+              unless last_over_time(georepl_repair_single_replica_removed_total[10m] offset 1h)
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} cannot repair ledgers with write quorum 1. Run georepl autorecovery list."

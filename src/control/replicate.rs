@@ -73,7 +73,10 @@ pub(super) async fn run(
     drop(overrides);
     let closed = target.close().await;
     outcome.and(closed)?;
-    let report = group.report();
+    let (report, warnings) = (group.report(), group.warnings());
+    if !warnings.is_empty() {
+        outbox.send(&Reply::Progress(json!({ "warnings": warnings }))).await?;
+    }
     match &report.topics[..] {
         [Progress { topic, failed: Some(reason), .. }] => {
             Err(Failure::failed(format!("{topic}: {reason}")))

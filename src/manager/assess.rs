@@ -159,7 +159,10 @@ pub(crate) fn assess(
         _ => record.cursor.backlog,
     };
     let is_unattended = reason == Reason::NotRunning;
+    let is_outage =
+        record.cursor.error.as_ref().is_some_and(|it| it.kind() == ErrorKind::Unreachable);
     let has_failed = match activity {
+        _ if awaits_backup && is_outage => false,
         _ if record.cursor.error.is_some() || record.loss.is_some() || record.gap.is_some() => true,
         Some(Activity::Failing { error, attempts, .. }) if reason == Reason::NotOpened => {
             // A replication may wait for its topic to be created.

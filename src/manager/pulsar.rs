@@ -151,6 +151,7 @@ impl PulsarTarget {
         }
         let mut findings =
             Vec::from_iter(self.client.check(&needs).await.into_iter().map(Checked::from));
+        findings.extend(self.client.check_seek_by_time().await);
         for (at_source, Needs { topic, schema_versions, .. }) in topics.iter().zip(&needs) {
             let Ok(plan) = self.plan(topic).await else { continue };
             if let Some((_, count)) = plan {

@@ -254,7 +254,10 @@ impl Task {
             self.topics.entry(name.clone()).or_insert_with(topic);
             self.reconcile(&name);
         }
-        self.listed = true;
+        // A round does this itself when it ends.
+        if !std::mem::replace(&mut self.listed, true) && self.round.is_none() {
+            self.note_unmatched();
+        }
     }
 
     fn reconcile(&mut self, name: &str) {
@@ -273,6 +276,10 @@ impl Task {
         self.plan.context.survey.request(&name);
         let before = self.topics.insert(name.clone(), Entry::Resting(topic));
         if matches!(before, Some(Entry::InFlight { outdated: true })) {
+            // The next pass counts what still runs, but not what this one has stopped.
+            if let Some(round) = self.round.as_mut().filter(|it| it.pending.contains(&name)) {
+                round.applied.stopped += applied.stopped;
+            }
             return self.reconcile(&name);
         }
         if let Some(round) = &mut self.round

@@ -78,6 +78,7 @@ struct Last {
     stalled_owner: Option<Box<ReplicationRecord>>,
     /// A subscription that is ahead at the remote.
     warning: Option<String>,
+    notice: Option<&'static str>,
 }
 
 pub(super) enum Phase {
@@ -365,6 +366,17 @@ impl Replication {
 
     pub(super) fn warning(&self) -> Option<String> {
         self.0.state.borrow().last.warning.clone()
+    }
+
+    /// What a replication that has succeeded has left out by design.
+    #[doc(hidden)]
+    pub fn notice(&self) -> Option<&'static str> {
+        self.0.state.borrow().last.notice
+    }
+
+    #[cfg(feature = "pulsar")]
+    pub(super) fn set_notice(&self, notice: &'static str) {
+        self.0.state.send_modify(|state| state.last.notice = Some(notice));
     }
 
     pub(super) fn set_loss(&self, loss: Option<String>) {

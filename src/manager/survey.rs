@@ -143,8 +143,20 @@ impl Survey {
                 let remotes: Vec<_> = outline.map(|it| it.0).or(known).unwrap_or_default();
                 unopened = remotes.is_empty().then(|| error.to_string());
                 let cursor = CursorRecord { error: Some(error), ..CursorRecord::default() };
-                let failed = ReplicationRecord { cursor, ..ReplicationRecord::default() };
-                let replications = remotes.into_iter().map(|it| (it, failed.clone())).collect();
+                let known = self.unattended.lock();
+                let failed = |remote: String| {
+                    let before = known.get(&topic).and_then(|it| it.get(&remote));
+                    let is_backed_up = before.is_some_and(|it| it.record.is_backed_up);
+                    (
+                        remote,
+                        ReplicationRecord {
+                            cursor: cursor.clone(),
+                            is_backed_up,
+                            ..<_>::default()
+                        },
+                    )
+                };
+                let replications = remotes.into_iter().map(failed).collect();
                 TopicRecord { replications, ..TopicRecord::default() }
             }
         };

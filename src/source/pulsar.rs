@@ -9,6 +9,7 @@
 //! | `filtered` | empty; the replication has filtered entries, which a later backup or `--forward` lacks |
 //! | `resume` | empty; the anchor replaces a lost one, and has to move to the remote's last copy |
 //! | `backed-up` | empty; the last run was a backup that has succeeded and ended |
+//! | `forwards` | empty; the last run sent the entries of other clusters too |
 //! | `sender` | the source's name in the copies |
 //! | `unsent` | two places around the entries that a late start or an operator has skipped, as JSON |
 //! | `first` | the topic's creation time and its first ledger when subscriptions were first read, as JSON |
@@ -47,6 +48,7 @@ const OPERATIONS: &str = "operations";
 const UNSENT: &str = "unsent";
 pub(crate) const RESUME: &str = "resume";
 pub(crate) const BACKED_UP: &str = "backed-up";
+pub(crate) const FORWARDS: &str = "forwards";
 pub(crate) const FIRST: &str = "first";
 const SUBSCRIPTIONS: &str = "subscriptions";
 /// The anchor's record must stay small while no replication runs.

@@ -40,7 +40,8 @@ impl PulsarRemote {
     }
 
     /// How the topic's schemas differ from the source's. Its copies name the versions in `used`.
-    pub(super) async fn schema_difference(
+    #[doc(hidden)]
+    pub async fn schema_difference(
         &self,
         topic: &str,
         used: &BTreeMap<u64, Position>,

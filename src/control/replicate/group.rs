@@ -1,6 +1,6 @@
 //! The replications of one `replicate` command.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use georepl::manager::{Manager, Options, Progress, Remote, Replication};
@@ -137,6 +137,19 @@ impl<'a> Group<'a> {
     pub(super) fn report(&self) -> Replicated {
         let (from, to) = (self.manager.name().to_string(), self.remote.name().to_owned());
         Replicated { from, to, topics: self.members.iter().map(Member::progress).collect() }
+    }
+
+    /// One warning for each notice.
+    pub(super) fn warnings(&self) -> Vec<String> {
+        let mut topics = BTreeMap::<_, Vec<_>>::new();
+        for replication in self.started() {
+            topics.entry(replication.notice()).or_default().push(replication.topic());
+        }
+        let describe = |(notice, topics): (Option<&str>, Vec<&str>)| match topics.len() {
+            1 => Some(format!("{}: {}", topics[0], notice?)),
+            count => Some(format!("{} and {} more topics: {}", topics[0], count - 1, notice?)),
+        };
+        topics.into_iter().filter_map(describe).collect()
     }
 
     fn add(&mut self, topic: String, options: Options) {

@@ -1,14 +1,18 @@
 //! What a supervisor carries to the remote beside the messages: subscription positions and schemas.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 
+use futures::TryStreamExt;
 use georepl_cursor::{ManagedCursor, Place, StartAt};
 use georepl_replicator::Source;
 use georepl_replicator::filter::Scope;
+use georepl_replicator::message::Frame;
 use georepl_replicator::pulsar::source::Omissions;
 use georepl_replicator::pulsar::{PulsarCursor, PulsarSource};
 use georepl_replicator::source::LogSource;
+use georepl_replicator::verify::Item;
 use tokio::time::sleep;
 
 use super::Supervisor;
@@ -17,7 +21,7 @@ use crate::manager::remote::Copies;
 use crate::manager::repeats;
 use crate::manager::subscriptions::{Destination, Follower, Restore, SubscriptionPositions};
 use crate::region::Region;
-use crate::source::pulsar::{BACKED_UP, RESUME, forget_problems};
+use crate::source::pulsar::{BACKED_UP, FORWARDS, RESUME, forget_problems};
 
 /// The schemas that no message uses are copied after so many survey intervals.
 const SURVEYS_PER_SCHEMA_COPY: u32 = 6;
@@ -98,6 +102,46 @@ impl Supervisor {
         }
     }
 
+    /// Fails if a run that has forgotten `--forward` would skip entries for good.
+    async fn keep_forwarding(
+        &self,
+        source: &PulsarSource,
+        cursor: &PulsarCursor,
+    ) -> Result<(), Error> {
+        let Self { remote, options, replication, .. } = self;
+        if options.forward || !cursor.notes().await.contains_key(FORWARDS) {
+            return Ok(cursor.set_note(FORWARDS, options.forward.then(String::new)).await?);
+        }
+        if !options.until_drained {
+            self.warn(&"the last run had --forward; this one skips the entries of other clusters");
+            return Ok(cursor.set_note(FORWARDS, None).await?);
+        }
+        let is_foreign = |item| {
+            let Item::Entry((position, entry)) = item else { return false };
+            let is_forwardable = |frame: Frame| {
+                frame.facts().is_ok_and(|it| {
+                    it.marker().is_none()
+                        && it.replicated_from().is_some_and(|it| it != remote.name())
+                })
+            };
+            Place::before(position) >= cursor.place()
+                && Frame::parse(entry).is_ok_and(is_forwardable)
+        };
+        let (mut scan, _) = source.scan(replication.topic()).await?;
+        let unreadable = |error| Error::new(ErrorKind::Unreachable, error);
+        while cursor.backlog() > 0
+            && let Some(batch) = scan.try_next().await.map_err(unreadable)?
+        {
+            if batch.into_iter().any(is_foreign) {
+                return Err(Error::other(
+                    "the last run had --forward, and the backlog has entries of other clusters; add \
+                     --forward, or run once with --follow to do without them",
+                ));
+            }
+        }
+        Ok(())
+    }
+
     /// Prepares the remote for the first copy. A replication that follows its topic fails only if a
     /// cluster is unreachable, and reports the other problems later.
     pub(super) async fn begin_migration(
@@ -114,6 +158,7 @@ impl Supervisor {
         if follower.is_none() && !self.options.until_drained {
             forget_problems(cursor).await?;
         }
+        Box::pin(self.keep_forwarding(source, cursor)).await?;
         let is_region = matches!(remote.destination, Some(Destination::Store(_)));
         // A backup has subscriptions. Any other copy in a region may become one.
         let omissions = match (is_region, &follower) {
@@ -187,6 +232,15 @@ impl Supervisor {
                 follower.finish(cursor).await?;
             }
             self.copy_schemas(&mut None).await?;
+            let is_pulsar = matches!(self.remote.destination, Some(Destination::Pulsar(_)));
+            // This records the entries that the replicator has left out.
+            cursor.store(&|_| {}).await.map_err(Error::other)?;
+            if is_pulsar && cursor.notes().await.contains_key(Omissions::NOTE) {
+                self.replication.set_notice(
+                    "the entries that came from other clusters were not copied; only a copy with \
+                     --forward has them",
+                );
+            }
             let is_backup = migration.follower.is_some()
                 && matches!(self.remote.destination, Some(Destination::Store(_)));
             Ok(cursor.set_note(BACKED_UP, is_backup.then(String::new)).await?)
@@ -304,6 +358,17 @@ impl Supervisor {
             Some(restore) => restore.advance(cursor).await,
             None => Ok(()),
         };
+        let (topic, there) =
+            (self.replication.topic(), self.remote.topic_name(self.replication.topic()));
+        if SubscriptionPositions::load(region, topic).await?.is_empty() {
+            self.replication.set_notice(
+                "no subscriptions were restored; a backup has them only if it was made with --subscriptions",
+            );
+        } else if let Some(Destination::Pulsar(client)) = &self.remote.destination
+            && let Some(difference) = client.schema_difference(&there, &BTreeMap::new()).await?
+        {
+            return Err(Error::other(difference));
+        }
         let known = self.first_end.get().copied().unwrap_or_else(|| cursor.ledger().end());
         Restore::check_whole(
             (region, self.replication.topic()),

@@ -45,16 +45,21 @@ impl Supervisor {
                 self.note_stored_backlog(source).await;
             }
             // No later run would replace a record under a mistyped name.
-            if let Err(error @ CursorError::Refused(_)) = &opened
-                && !error.is_wrong_name()
-            {
-                self.note_in_backup(&error.to_string()).await;
+            match &opened {
+                Err(error @ CursorError::Refused(_)) if !error.is_wrong_name() => {
+                    self.note_in_backup(&error.to_string()).await;
+                }
+                // The run may have copied other topics, and may be killed before this one opens.
+                Err(error @ CursorError::Unavailable(_)) if self.options.until_drained => {
+                    self.note_in_backup(&error.to_string()).await;
+                }
+                _ => {}
             }
             opened
         };
         let opened = tokio::select! {
             opened = Box::pin(self.in_turn(open)) => opened,
-            () = self.replication.stop_requested() => return STOPPED,
+            () = self.replication.stop_requested() => return self.stop_unread().await,
         };
         let cursor = match opened {
             Ok(cursor) => cursor,
@@ -62,7 +67,7 @@ impl Supervisor {
         };
         let started = tokio::select! {
             biased;
-            () = self.replication.stop_requested() => Err(STOPPED),
+            () = self.replication.stop_requested() => Err(self.stop_unread().await),
             error = cursor.closed() => Err(self.source_failed(source, error)),
             started = Box::pin(self.keep_starting(source, &cursor)) => started,
         };
@@ -74,6 +79,14 @@ impl Supervisor {
                 next
             }
         }
+    }
+
+    /// A backup that ends before it has read this topic has the other topics of a later time.
+    async fn stop_unread(&self) -> Next {
+        if self.options.until_drained {
+            Box::pin(self.note_in_backup("the run was interrupted")).await;
+        }
+        STOPPED
     }
 
     /// The admin API may respond although the anchor does not open.

@@ -164,6 +164,24 @@ impl PulsarRemote {
         Checked::new(Some(topic), "retention", outcome)
     }
 
+    /// Checks whether a seek by time finds a copy, which is older than its ledger. `None` if the role may
+    /// not read the brokers' settings, or if they have no such setting.
+    #[doc(hidden)]
+    pub async fn check_seek_by_time(&self) -> Option<Checked> {
+        const SKEW: &str = "managedLedgerCursorResetLedgerCloseTimestampMaxClockSkewMillis";
+        let admin = Admin::of(&self.cluster.config).ok()?;
+        let settings = admin.get("brokers/configuration/runtime").await.ok()?;
+        let skew = settings[SKEW].as_i64().or_else(|| settings[SKEW].as_str()?.parse().ok())?;
+        let outcome = match skew {
+            ..0 => ok("a seek by time searches all ledgers"),
+            _ => warning(format!(
+                "a seek by time at the remote can stop too early among the copies, and repeat them; if \
+                 applications seek, set {SKEW}=-1 there"
+            )),
+        };
+        Some(Checked::new(None, "seek-by-time", outcome))
+    }
+
     /// Checks whether the remote expires copies, which keep their publish time.
     #[doc(hidden)]
     pub async fn check_ttl(&self, topic: &str) -> Checked {

@@ -174,7 +174,7 @@ impl Session {
     }
 
     /// Stores why the source has refused this session, for other processes. The caller reports the error.
-    pub(super) async fn note_refusal(&mut self, error: &CursorError) {
+    pub(super) async fn note_refusal(&self, error: &CursorError) {
         // The current record may have a position that the failed turn has not checked.
         if let (CursorError::Refused(why), Some(mut stored)) = (error, self.stored.clone()) {
             let note = format!("{} source-refused {}", unix_time_ms(), one_line(why));

@@ -1,5 +1,7 @@
 //! Protocol fields and commands that the public types lack. Those types are exhaustive and cannot grow.
 
+use std::sync::LazyLock;
+
 use bytes::BufMut;
 use prost::Message;
 use prost::encoding::{bool as bool_field, bytes as bytes_field, int32, string};
@@ -22,6 +24,10 @@ impl Packets {
         // Any other consumer keeps an application's consumer from registering the topic's first schema.
         let schema = Schema { kind: AUTO_CONSUME, ..Schema::default() };
         prost::encoding::message::encode(SCHEMA_FIELD, &schema, &mut command);
+        // A broker tells consumers apart by host, name and ID, and each process starts with the same IDs.
+        static NAME: LazyLock<String> =
+            LazyLock::new(|| format!("georepl-{:08x}", fastrand::u32(..)));
+        string::encode(CONSUMER_NAME_FIELD, &NAME, &mut command);
         if read_compacted {
             bool_field::encode(READ_COMPACTED_FIELD, &true, &mut command);
         }
@@ -112,6 +118,7 @@ const LOOKUP: u8 = 23;
 const GET_OR_CREATE_SCHEMA: u8 = 39;
 const PRODUCER_NAME_FIELD: u32 = 4;
 const LISTENER_FIELD: u32 = 7;
+const CONSUMER_NAME_FIELD: u32 = 6;
 const READ_COMPACTED_FIELD: u32 = 11;
 const INITIAL_POSITION_FIELD: u32 = 13;
 const EARLIEST: i32 = 1;

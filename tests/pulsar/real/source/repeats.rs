@@ -253,3 +253,35 @@ fn restore_fails_for_a_copy_with_holes_and_until_a_failed_backup_has_succeeded()
     shell.run(&back_up, 0);
     shell.run(&restore("backup"), 0);
 }
+
+#[test]
+fn entries_of_other_clusters_are_left_out_with_a_warning_and_never_after_forwarding() {
+    let route = Route::new(&SHARED);
+    let [plain, forwarded] = ["plain", "forwarded"].map(|name| route.topic(name));
+    route.replicate(&format!("{forwarded} --forward"), 0);
+    route.produce(&forwarded, 0..1);
+    route.replicate(&forwarded, 0);
+    for topic in [&plain, &forwarded] {
+        route.shell.run(&format!("publish --region north {topic} --input lines"), 0);
+        route.shell.run(&format!("replicate --from north --to {} {topic}", route.west), 0);
+    }
+    assert!(route.shell.run(&route.line("replicate", &plain), 0).concat().contains("--forward"));
+    assert!(route.failure(&route.line("replicate", &forwarded)).contains("add --forward"));
+    assert_ne!(route.replicate(&format!("{forwarded} --forward"), 0)["published"], 0);
+}
+
+#[test]
+fn restore_warns_of_a_backup_without_subscriptions_and_a_subscribe_rate_refuses_no_command() {
+    let route = Route::new(&SHARED);
+    let Route { west, east, shell, namespace, .. } = &route;
+    let rate = r#"{"subscribeThrottlingRatePerConsumer":2,"ratePeriodInSecond":600}"#;
+    route.post("west", &format!("namespaces/{namespace}/subscribeRate"), rate);
+    let topic = route.topic("t");
+    for number in 0..4 {
+        route.produce(&topic, number..number + 1);
+        shell.run(&format!("replicate --from {west} --to backup {topic}"), 0);
+    }
+    let said =
+        shell.run(&format!("replicate --from backup --to {east} --all --restore"), 0).concat();
+    assert!(said.contains("no subscriptions were restored"), "{said}");
+}
