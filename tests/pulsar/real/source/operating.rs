@@ -81,14 +81,19 @@ fn check_warns_of_policies_and_what_needs_a_region_is_refused() {
     let (topic, Route { shell, west, east, namespace, .. }) = (route.topic("t"), &route);
     route.replicate(&topic, 0);
     let both = format!("--from {west} --to {east} {topic}");
-    assert_eq!(shell.check(&both, 0, "warning"), [""; 0]);
+    assert_eq!(shell.check(&both, 0, "warning"), ["seek-by-time"]);
     route.admin(format!("ttl {namespace} 600"));
     route.admin(format!("quota {namespace} 1000000"));
     route.post("west", &format!("namespaces/{namespace}/subscriptionExpirationTime"), "60");
     let inactive = r#"{"inactiveTopicDeleteMode":"delete_when_no_subscriptions","maxInactiveDurationSeconds":600,"deleteWhileInactive":true}"#;
     route.post("east", &format!("namespaces/{namespace}/inactiveTopicPolicies"), inactive);
-    let expected =
-        ["source-ttl", "source-backlog-quota", "source-subscription-expiry", "inactive-topics"];
+    let expected = [
+        "seek-by-time",
+        "source-ttl",
+        "source-backlog-quota",
+        "source-subscription-expiry",
+        "inactive-topics",
+    ];
     until("the policies", || (shell.check(&both, 0, "warning") == expected).then_some(()));
     assert_eq!(shell.check(&format!("--from {west} {topic}-none"), 1, "failed"), ["source-access"]);
 

@@ -269,6 +269,7 @@ fn forwarding_that_is_added_late_reports_what_was_skipped() {
     route.replicate(&topic, 0);
     route.replicate(&format!("{topic} --forward"), 0);
 
+    let topic = route.topic("u");
     route.shell.run(&format!("publish --region north {topic} --input lines"), 0);
     route.shell.run(&format!("replicate --from north --to {} {topic}", route.west), 0);
     route.replicate(&topic, 0);
