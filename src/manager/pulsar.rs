@@ -8,6 +8,7 @@ use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt};
 use georepl_replicator::message::Frame;
 use georepl_replicator::pulsar::source::Checked;
+use georepl_replicator::pulsar::wire::ServerError;
 use georepl_replicator::pulsar::{
     Grade, Needs, PulsarError, PulsarRemote, PulsarSource, Remedy, partition_of,
 };
@@ -202,6 +203,16 @@ impl PulsarTarget {
     }
 }
 
+/// Whether a failed read says nothing of the topic's contents, as while a broker unloads it.
+fn may_pass(error: &PulsarError) -> bool {
+    match error {
+        PulsarError::Server { code: ServerError::MetadataError, .. } => true,
+        // The topic allows no further consumer.
+        PulsarError::Server { code: ServerError::ConsumerBusy, .. } => false,
+        _ => error.remedy() == Remedy::Reconnect,
+    }
+}
+
 #[async_trait]
 impl Diagnostics for PulsarTarget {
     async fn preflight(&self, topic: &str) -> Result<(), Error> {
@@ -223,7 +234,7 @@ impl Diagnostics for PulsarTarget {
 
     async fn scan(&self, topic: &str) -> Result<Option<Scan<Stored>>, Error> {
         match self.client.scan(&self.names.apply(topic)).await {
-            Err(error @ PulsarError::Link { .. }) => Err(error.into()),
+            Err(error) if may_pass(&error) => Err(error.into()),
             scan => Ok(scan.ok()),
         }
     }
@@ -247,7 +258,9 @@ impl Diagnostics for PulsarTarget {
         };
         let mut copies = match scan.await {
             Ok(Some(scan)) => verify::copies(scan.inspect_ok(note_foreign).boxed(), cluster),
-            Err(error) if error.remedy() == Remedy::Reconnect => return Err(error.into()),
+            Err(error) if error.remedy() == Remedy::Reconnect || may_pass(&error) => {
+                return Err(error.into());
+            }
             // The topic is missing, or the role may not read it.
             Ok(None) | Err(_) => return Ok(Copies::None),
         };

@@ -160,6 +160,19 @@ impl Subscriptions {
         if acked.keys().any(|name| !self.is_wanted.contains_key(name)) {
             (self.is_wanted, self.created_ms) = self.topic.subscriptions().await?;
         }
+        // A reader may have left between the two requests. A durable cursor stays.
+        if acked.keys().any(|name| !self.is_wanted.contains_key(name))
+            && let Some(stored) =
+                crate::pulsar::admin::permitted(self.topic.stored_cursors().await)?
+            && let Some(name) = stored
+                .iter()
+                .find(|it| acked.contains_key(*it) && !self.is_wanted.contains_key(*it))
+        {
+            return Err(PulsarError::Unfit(format!(
+                "the broker has the cursor {name} but has not loaded its subscription, as happens with \
+                 lazyCursorRecovery=true; turn that setting off, and unload the topic"
+            )));
+        }
         acked.retain(|name, _| self.is_wanted.get(name) == Some(&true));
         let start =
             TopicStart { created_ms: self.created_ms, retained_from: Some(ledgers.start()) };

@@ -59,10 +59,8 @@ impl Topic {
         let Internals { ledgers, is_compacted, .. } =
             Internals::parse(stats).ok_or_else(incomplete)?;
         let cursors = stats["cursors"].as_object().into_iter().flatten();
-        let acked = cursors.filter_map(|(name, cursor)| {
-            let name = percent_decode_str(&name.replace('+', " ")).decode_utf8_lossy().into_owned();
-            Some((name, parse_acked(cursor)?))
-        });
+        let acked =
+            cursors.filter_map(|(name, cursor)| Some((decoded(name), parse_acked(cursor)?)));
         Ok(Cursors { ledgers, acked: acked.collect(), is_compacted })
     }
 
@@ -79,6 +77,13 @@ impl Topic {
             (name.clone(), !is_anchor && (it["isDurable"] == true || it["durable"] == true))
         });
         Ok((all.collect(), stats["topicCreationTimeStamp"].as_u64().unwrap_or(0)))
+    }
+
+    /// The cursors in the metadata store, which are the durable ones.
+    pub(super) async fn stored_cursors(&self) -> Result<Vec<String>, PulsarError> {
+        let info = self.request(Method::GET, "internal-info", Value::Null).await?;
+        let cursors = info["cursors"].as_object().into_iter().flatten();
+        Ok(cursors.map(|(name, _)| decoded(name)).collect())
     }
 
     /// Creates a missing subscription at the earliest entry.
@@ -209,6 +214,10 @@ impl Topic {
 /// Whether a policy keeps a consumer from creating the subscription.
 fn is_refusal(error: &PulsarError) -> bool {
     error.is(ServerError::SubscriptionNotFound) || error.is_consumer_limit()
+}
+
+fn decoded(cursor: &str) -> String {
+    percent_decode_str(&cursor.replace('+', " ")).decode_utf8_lossy().into_owned()
 }
 
 /// The admin API decodes a subscription's name twice.
