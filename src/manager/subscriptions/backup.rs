@@ -65,15 +65,18 @@ pub trait SubscriptionStore: Send + Sync {
         positions: SubscriptionPositions,
     ) -> Result<(), Error>;
 
-    /// Stores a failed run's record, or another backup's positions. Neither replaces the positions
-    /// that were read from the source, so a store that cannot tell them apart takes none.
+    /// Stores a failed run's record, or another backup's positions. By default the record is left out,
+    /// because it would replace the stored positions.
     #[doc(hidden)]
     async fn store_indirect(
         &self,
-        _topic: &str,
-        _positions: SubscriptionPositions,
+        topic: &str,
+        positions: SubscriptionPositions,
     ) -> Result<(), Error> {
-        Ok(())
+        if positions.is_unread() {
+            return Ok(());
+        }
+        self.store_subscriptions(topic, positions).await
     }
 
     /// Stores the schemas that the topic lacks, in order. Without it, a backup has only those that

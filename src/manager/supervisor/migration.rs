@@ -116,6 +116,9 @@ impl Supervisor {
             self.warn(&"the last run had --forward; this one skips the entries of other clusters");
             return Ok(cursor.set_note(FORWARDS, None).await?);
         }
+        if cursor.backlog() == 0 {
+            return Ok(());
+        }
         let is_foreign = |item| {
             let Item::Entry((position, entry)) = item else { return false };
             let is_forwardable = |frame: Frame| {
@@ -129,9 +132,7 @@ impl Supervisor {
         };
         let (mut scan, _) = source.scan(replication.topic()).await?;
         let unreadable = |error| Error::new(ErrorKind::Unreachable, error);
-        while cursor.backlog() > 0
-            && let Some(batch) = scan.try_next().await.map_err(unreadable)?
-        {
+        while let Some(batch) = scan.try_next().await.map_err(unreadable)? {
             if batch.into_iter().any(is_foreign) {
                 return Err(Error::other(
                     "the last run had --forward, and the backlog has entries of other clusters; add \
