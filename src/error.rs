@@ -30,6 +30,14 @@ pub enum ErrorKind {
     Other,
 }
 
+#[cfg(feature = "pulsar")]
+impl ErrorKind {
+    /// For a request to Pulsar. An outage or an unload is transient.
+    pub(crate) const fn of_failure(is_transient: bool) -> Self {
+        if is_transient { Self::Unreachable } else { Self::Other }
+    }
+}
+
 impl Error {
     /// An error of the given kind.
     pub fn new(kind: ErrorKind, message: impl ToString) -> Self {

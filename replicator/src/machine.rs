@@ -499,6 +499,7 @@ impl<E> Machine<E> {
         let before = flow.window.head();
         let published_before = self.progress.last_published;
         while let Some((position, bytes, how)) = flow.window.pop_settled() {
+            flow.forget_refusal(position);
             // The window holds an expired entry as discarded. Only an operator's discard is recorded.
             if how == Settled::Discarded && !self.progress.discarded.contains(&position) {
                 self.accounting.expired += 1;

@@ -1,21 +1,16 @@
 //! Compares a topic with its copy at a remote.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use georepl_replicator::Source;
 use georepl_replicator::verify::{CopyReader, Item, Passes, Report, VerifyError};
-use georepl_storage::Backoff;
 use parking_lot::Mutex;
 
 use super::Admin;
 use crate::error::{Error, ErrorKind};
-
-const RETRY: Backoff =
-    Backoff { first: Duration::from_millis(500), longest: Duration::from_secs(2) };
-const RETRIES: usize = 2;
+use crate::manager::Retries;
 
 impl Admin {
     /// Compares a topic, by content, with what the cluster `remote` has received of it. That
@@ -34,15 +29,12 @@ impl Admin {
     ) -> BoxFuture<'a, Result<Report, Error>> {
         async move {
             self.manager().check_remote_name(remote)?;
-            // A broker that unloads a topic closes its readers, or leaves their requests unanswered.
-            let mut retries =
-                RETRY.delays().take(if self.manager.has_pulsar_source() { RETRIES } else { 0 });
+            let mut retries = Retries::default();
             loop {
-                match (self.compare(topic, remote, reader, &mut on_entry).await, retries.next()) {
-                    (Err(error), Some(delay)) if error.kind() == ErrorKind::Unreachable => {
-                        tokio::time::sleep(delay).await;
-                    }
-                    (result, _) => return result,
+                let result = self.compare(topic, remote, reader, &mut on_entry).await;
+                if !self.manager.has_pulsar_source() || !retries.follow(result.as_ref().err()).await
+                {
+                    return result;
                 }
             }
         }

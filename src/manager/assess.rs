@@ -162,7 +162,7 @@ pub(crate) fn assess(
     let is_outage =
         record.cursor.error.as_ref().is_some_and(|it| it.kind() == ErrorKind::Unreachable);
     let has_failed = match activity {
-        _ if awaits_backup && is_outage => false,
+        _ if record.was_healthy && is_outage => false,
         _ if record.cursor.error.is_some() || record.loss.is_some() || record.gap.is_some() => true,
         Some(Activity::Failing { error, attempts, .. }) if reason == Reason::NotOpened => {
             // A replication may wait for its topic to be created.
@@ -173,15 +173,23 @@ pub(crate) fn assess(
     };
     let has_released = record.quarantine.values().any(|it| it.is_released());
     let is_left_behind = is_unattended && !awaits_backup && (backlog != Some(0) || has_released);
-    // An outage also fails the subscription sync, and passes by itself. No sync runs during a pause.
-    let problem = record
-        .subscription_problem
-        .as_ref()
+    // No sync runs during an outage or a pause.
+    let problems = record
+        .sync_problems
+        .iter()
         .filter(|_| !matches!(reason.state(), State::Retrying | State::Paused));
-    let is_blocked = has_failed || problem.is_some() || (is_left_behind && subject.has_rules);
-    let state = if is_blocked { State::Blocked } else { reason.state() };
+    let is_lasting = |problem: &Error| is_unattended || problem.kind() != ErrorKind::Unreachable;
+    let is_blocked =
+        has_failed || problems.clone().any(is_lasting) || (is_left_behind && subject.has_rules);
+    let problems = Vec::from_iter(problems.map(Error::to_string));
+    let state = match reason.state() {
+        _ if is_blocked => State::Blocked,
+        State::Blocked => State::Blocked,
+        _ if !problems.is_empty() => State::Retrying,
+        state => state,
+    };
     let gap = record.gap.as_ref().map(|gap| format!("{}{}", gap.text, subject.region_option()));
-    for note in gap.iter().chain(&record.loss).chain(problem).chain(&record.notes) {
+    for note in gap.iter().chain(&record.loss).chain(&problems).chain(&record.notes) {
         if !detail.contains(note) {
             detail += &format!("{}{note}", if detail.is_empty() { "" } else { "; " });
         }

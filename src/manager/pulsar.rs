@@ -314,7 +314,10 @@ impl From<PulsarError> for Error {
             PulsarError::Link { .. } => {
                 Self::new(ErrorKind::Unreachable, format!("Pulsar at {error}"))
             }
-            PulsarError::Server { .. } => Self::other(format!("Pulsar returned an error: {error}")),
+            PulsarError::Server { .. } => {
+                let kind = ErrorKind::of_failure(error.is_transient());
+                Self::new(kind, format!("Pulsar returned an error: {error}"))
+            }
             PulsarError::Tls { .. } | PulsarError::Unfit(_) => Self::other(error),
         }
     }

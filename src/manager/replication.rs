@@ -71,7 +71,9 @@ struct Last {
     /// The remote's unresolved loss, when the replication was paused.
     loss: Option<String>,
     /// Why the running replicator's last subscription sync failed.
-    subscription_problem: Option<String>,
+    subscription_problem: Option<Error>,
+    /// Why the remote has rejected a schema version.
+    schema_problem: Option<Error>,
     /// What an open transaction at a Pulsar source keeps from the running replicator.
     transaction: Option<String>,
     /// For a standby, the record of an owner that has stalled. That process may not be monitored.
@@ -233,9 +235,11 @@ impl Replication {
             let Some(metrics) = &state.metrics else { return };
             // A running replicator reports to the metrics itself, but knows of no gap and no subscription.
             let is_running = matches!(state.phase, Phase::Running(..));
-            let has_problem = state.last.gap.is_some() || state.last.subscription_problem.is_some();
+            let Last { gap, subscription_problem, schema_problem, .. } = &state.last;
+            let has_problem =
+                gap.is_some() || subscription_problem.is_some() || schema_problem.is_some();
             metrics
-                .set_blocked(is_running && has_problem && state.assess(self.link()).needs_operator);
+                .set_trouble((is_running && has_problem).then(|| state.assess(self.link()).state));
             if !is_running {
                 let Assessment { state: now, reason, backlog, .. } = state.assess(self.link());
                 metrics.set_state(now, reason.name());
@@ -314,8 +318,9 @@ impl Replication {
         self.change(|state| {
             state.take_totals(self.topic());
             state.enter(next);
-            let Last { subscription_problem, transaction, warning, .. } = &mut state.last;
-            (*subscription_problem, *transaction, *warning) = (None, None, None);
+            let Last { subscription_problem, schema_problem, transaction, warning, .. } =
+                &mut state.last;
+            (*subscription_problem, *schema_problem, *transaction, *warning) = Default::default();
             (state.last.why, state.last.backlog) = (describe(why), Some(why.why.backlog));
         });
         self.report_losses();
@@ -335,12 +340,19 @@ impl Replication {
     }
 
     #[cfg(feature = "pulsar")]
-    pub(super) fn set_synced(&self, problem: Option<String>, warning: Option<String>) {
+    pub(super) fn set_synced(&self, problem: Option<Error>, warning: Option<String>) {
         let is_same = |it: &Last| it.subscription_problem.is_none() && it.warning == warning;
         if problem.is_some() || !is_same(&self.0.state.borrow().last) {
             self.change(|state| {
                 (state.last.subscription_problem, state.last.warning) = (problem, warning)
             });
+        }
+    }
+
+    #[cfg(feature = "pulsar")]
+    pub(super) fn set_schema_problem(&self, problem: Option<Error>) {
+        if problem.is_some() || self.0.state.borrow().last.schema_problem.is_some() {
+            self.change(|state| state.last.schema_problem = problem);
         }
     }
 
@@ -359,7 +371,9 @@ impl Replication {
                 has_rules: false,
             };
             let is_stalled = record.owner.is_some()
-                && (record.stop.is_some() || assess(subject, &record, None).needs_operator);
+                && (record.stop.is_some()
+                    || !record.sync_problems.is_empty()
+                    || assess(subject, &record, None).needs_operator);
             self.change(|state| state.last.stalled_owner = is_stalled.then(|| Box::new(record)));
         }
     }

@@ -4,6 +4,8 @@
 //! the next publish, for an operator, or for another process to release the topic.
 
 #[cfg(feature = "pulsar")]
+mod backup;
+#[cfg(feature = "pulsar")]
 mod migration;
 #[cfg(feature = "pulsar")]
 mod pulsar;
@@ -30,7 +32,7 @@ use super::remote::{Quota, Remote};
 use super::replication::{Finish, Phase, Replication, STOP_TIMEOUT};
 use super::restore::Probe;
 use super::slots::Slot;
-use super::{Cause, Start, monitor, repeats, restore, stall};
+use super::{Cause, Retries, Start, monitor, repeats, restore, stall};
 use crate::error::{Error, ErrorKind};
 use crate::region::{Hold, Region};
 use crate::source::TopicSource;
@@ -291,7 +293,7 @@ impl Supervisor {
         let Self { source, options, replication, .. } = self;
         let region = source.region().expect("a source is Pulsar or a region");
         let started = tokio::select! {
-            started = Box::pin(self.in_turn(self.start(region, remote_is_empty))) => started,
+            started = Box::pin(self.start_with_retries(region, remote_is_empty)) => started,
             // The region completes the opening by itself.
             () = replication.stop_requested() => {
                 if !was_parked && !options.until_deleted {
@@ -352,6 +354,22 @@ impl Supervisor {
         }
         drop(permit);
         start.await
+    }
+
+    /// A restore reads the remote before it has a replicator, which would retry.
+    async fn start_with_retries(
+        &self,
+        region: &Region,
+        remote_is_empty: bool,
+    ) -> Result<Started, Error> {
+        let (is_last, mut retries) =
+            (self.options.restore && self.options.until_drained, Retries::default());
+        loop {
+            let started = self.in_turn(self.start(region, remote_is_empty)).await;
+            if !is_last || !retries.follow(started.as_ref().err()).await {
+                return started;
+            }
+        }
     }
 
     async fn start(&self, region: &Region, remote_is_empty: bool) -> Result<Started, Error> {
@@ -631,14 +649,10 @@ impl Supervisor {
     /// A restore ends with the subscriptions in the backup.
     #[cfg_attr(not(feature = "pulsar"), expect(unused_variables))]
     async fn drain_region(&self, cursor: &ManagedCursor, replicator: &Replicator) -> Outcome {
-        let outcome = drain(replicator).await;
         #[cfg(feature = "pulsar")]
-        if matches!(outcome, Outcome::Drained)
-            && let Err(error) = Box::pin(self.finish_restore(cursor)).await
-        {
-            return Outcome::Blocked(error.to_string());
-        }
-        outcome
+        return Box::pin(self.drain_backup(cursor, replicator)).await;
+        #[cfg(not(feature = "pulsar"))]
+        drain(replicator).await
     }
 
     /// Waits until the replicator is idle or has to be replaced, and no operation is using it.

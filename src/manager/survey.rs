@@ -109,9 +109,11 @@ impl Survey {
             sleep(DEBOUNCE).await;
             let (topics, started) = (std::mem::take(&mut *self.due.lock()), Instant::now());
             let visit = |topic: Arc<str>| self.visit(accepts(&topic), topic);
-            stream::iter(topics).for_each_concurrent(CONCURRENT_TOPICS, visit).await;
-            // The surveys get at most a tenth of the time.
-            let next = Instant::now() + INTERVAL.max(started.elapsed() * 9);
+            let visits = stream::iter(topics).map(visit).buffer_unordered(CONCURRENT_TOPICS);
+            let was_reachable = visits.fold(true, async |all, this| all && this).await;
+            // The surveys get at most a tenth of the time. Waiting for a timeout is no load.
+            let load = if was_reachable { started.elapsed() } else { Duration::ZERO };
+            let next = Instant::now() + INTERVAL.max(load * 9);
             repeat_at = repeat_at.or(Some(next)).filter(|_| !self.watched().is_empty());
         }
     }
@@ -121,7 +123,8 @@ impl Survey {
         self.unattended.lock().keys().cloned().chain(unopened).collect()
     }
 
-    async fn visit(&self, is_ours: bool, topic: Arc<str>) {
+    /// Returns whether the source was reachable.
+    async fn visit(&self, is_ours: bool, topic: Arc<str>) -> bool {
         let is_unattended = |remote: &String| self.slots.replication(&topic, remote).is_none();
         let outline =
             if is_ours { self.source.outline(&topic).await } else { Some(<_>::default()) };
@@ -132,6 +135,7 @@ impl Survey {
             Some((_, true)) => self.source.inspect(&topic, Depth::Everything).await,
             _ => self.source.inspect(&topic, Depth::Replications).await,
         };
+        let is_outage = inspected.as_ref().is_err_and(|it| it.kind() == ErrorKind::Unreachable);
         let mut unopened = None;
         let record = match inspected {
             Ok(record) => record,
@@ -146,14 +150,11 @@ impl Survey {
                 let known = self.unattended.lock();
                 let failed = |remote: String| {
                     let before = known.get(&topic).and_then(|it| it.get(&remote));
-                    let is_backed_up = before.is_some_and(|it| it.record.is_backed_up);
+                    let was_healthy =
+                        before.is_some_and(|it| !it.snapshot(&topic, &remote).needs_operator);
                     (
                         remote,
-                        ReplicationRecord {
-                            cursor: cursor.clone(),
-                            is_backed_up,
-                            ..<_>::default()
-                        },
+                        ReplicationRecord { cursor: cursor.clone(), was_healthy, ..<_>::default() },
                     )
                 };
                 let replications = remotes.into_iter().map(failed).collect();
@@ -177,6 +178,7 @@ impl Survey {
         for (remote, metrics) in listed.into_iter().flatten() {
             metrics.measure_age(self.source.oldest_ms((&topic, &remote))).await;
         }
+        !is_outage
     }
 
     /// Counts what was skipped or deleted of the backlogs that no replication reports. In a region, the
@@ -184,7 +186,17 @@ impl Survey {
     async fn count_dropped(&self, topic: &Arc<str>, record: &TopicRecord) {
         for (remote, it) in self.unattended.lock().get(topic).into_iter().flatten() {
             if !record.replications.contains_key(remote) {
-                self.losses.record((topic, remote), Cause::Removal, it.record.undelivered());
+                let (topic, entries) = (&**topic, it.record.undelivered());
+                if entries > 0 {
+                    tracing::warn!(
+                        topic,
+                        remote,
+                        entries,
+                        "the anchor is gone; its last known backlog counts as dropped, although \
+                         another process may have replicated it just before"
+                    );
+                }
+                self.losses.record((topic, remote), Cause::Removal, entries);
             }
         }
         for (remote, it) in &record.replications {

@@ -10,6 +10,7 @@
 //! | `resume` | empty; the anchor replaces a lost one, and has to move to the remote's last copy |
 //! | `backed-up` | empty; the last run was a backup that has succeeded and ended |
 //! | `forwards` | empty; the last run sent the entries of other clusters too |
+//! | `schemas` | why the remote has rejected a schema version |
 //! | `sender` | the source's name in the copies |
 //! | `unsent` | two places around the entries that a late start or an operator has skipped, as JSON |
 //! | `first` | the topic's creation time and its first ledger when subscriptions were first read, as JSON |
@@ -50,6 +51,9 @@ pub(crate) const RESUME: &str = "resume";
 pub(crate) const BACKED_UP: &str = "backed-up";
 pub(crate) const FORWARDS: &str = "forwards";
 pub(crate) const FIRST: &str = "first";
+pub(crate) const SCHEMAS: &str = "schemas";
+/// Stands for the subscriptions that could not be read, until the next sync.
+pub(crate) const UNREAD: &str = "*";
 const SUBSCRIPTIONS: &str = "subscriptions";
 /// The anchor's record must stay small while no replication runs.
 const OPERATIONS_MAX: usize = 8;
@@ -133,7 +137,10 @@ impl TopicSource for ClusterSource {
                 lost_entries: lost_before(&ledgers, &progress, place),
                 resent: resent(&ledgers, &progress, place),
                 gap: gap.map(|gap| describe_gap(gap, (topic, &remote))),
-                subscription_problem: first_problem(&synced),
+                sync_problems: first_problem(&synced)
+                    .into_iter()
+                    .chain(schema_problem(&notes))
+                    .collect(),
                 ..ReplicationRecord::default()
             };
             if depth == Depth::Everything && !synced.is_empty() {
@@ -412,16 +419,23 @@ pub(crate) fn synced(notes: &BTreeMap<String, String>) -> BTreeMap<String, Synce
     notes.get(SUBSCRIPTIONS).and_then(|note| serde_json::from_str(note).ok()).unwrap_or_default()
 }
 
-pub(crate) fn first_problem(synced: &BTreeMap<String, Synced>) -> Option<String> {
-    let describe =
-        |(name, it): (_, &Synced)| Some(format!("subscription {name}: {}", it.problem.as_ref()?));
-    synced.iter().find_map(describe)
+/// One that needs an operator comes before a transient one.
+pub(crate) fn first_problem(synced: &BTreeMap<String, Synced>) -> Option<Error> {
+    let problems =
+        synced.iter().filter_map(|(name, it)| Some((it.is_transient, name, it.problem.as_ref()?)));
+    let (is_transient, name, problem) = problems.min()?;
+    Some(Error::new(ErrorKind::of_failure(is_transient), format!("subscription {name}: {problem}")))
+}
+
+pub(crate) fn schema_problem(notes: &BTreeMap<String, String>) -> Option<Error> {
+    notes.get(SCHEMAS).map(Error::other)
 }
 
 /// For a replication that no longer syncs subscriptions. Their positions stay for a later one.
 pub(crate) async fn forget_problems(cursor: &PulsarCursor) -> Result<(), CursorError> {
     let mut synced = synced(&cursor.notes().await);
-    synced.values_mut().for_each(|it| it.problem = None);
+    synced.remove(UNREAD);
+    synced.values_mut().for_each(|it| (it.problem, it.is_transient) = (None, false));
     store_synced(cursor, &synced).await
 }
 

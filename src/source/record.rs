@@ -47,6 +47,8 @@ pub(crate) struct ReplicationRecord {
     pub(crate) lacks_position: bool,
     /// The last run was a complete backup, so the backlog waits for the next one and needs no rule.
     pub(crate) is_backed_up: bool,
+    /// It needed no operator before its source became unreachable.
+    pub(crate) was_healthy: bool,
     /// An operator's change is in no daemon's log or counter yet.
     pub(crate) has_unreported: bool,
     pub(crate) paused_for: Option<Duration>,
@@ -54,8 +56,8 @@ pub(crate) struct ReplicationRecord {
     /// The address of the process that is connected to a Pulsar source's anchor.
     pub(crate) owner: Option<String>,
     pub(crate) gap: Option<Gap>,
-    /// Why a consumer that moves to the remote would miss messages, or get them again.
-    pub(crate) subscription_problem: Option<String>,
+    /// Why the subscriptions or the schemas were not copied. Those of kind `Unreachable` may pass.
+    pub(crate) sync_problems: Vec<Error>,
     /// The entries that the remote or the source has lost, until an operator resolves that.
     pub(crate) loss: Option<String>,
     /// How many the remote has lost.

@@ -423,6 +423,7 @@ impl<E> Flow<E> {
             self.releasing = Releasing::Nothing;
         }
         if released || self.window.settle(position, how) {
+            self.forget_refusal(position);
             self.known = self.known.max(Some(position));
             if let Session::Open { failures, .. } = &mut self.session {
                 *failures = 0;
@@ -435,6 +436,11 @@ impl<E> Flow<E> {
         let failures = before.map_or(0, |refused| refused.retry.failures).saturating_add(1);
         let at = now + limits.refused_backoff.delay(failures);
         self.refused = Some(RefusedHead { position, retry: Retry { at, failures, message } });
+    }
+
+    /// The entry will not be sent again.
+    pub(super) fn forget_refusal(&mut self, position: Position) {
+        self.refused.take_if(|refused| refused.position == position);
     }
 
     fn failures(&self) -> u32 {

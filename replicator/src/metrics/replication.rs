@@ -53,7 +53,7 @@ struct State {
     cursor: Option<(WeakManagedLedger, Box<str>)>,
     /// Its state and reason apply while there is no replicator.
     status: Status,
-    is_blocked: bool,
+    trouble: Option<ReplicationState>,
     entries: u64,
     bytes: u64,
     ages: Ages,
@@ -134,10 +134,10 @@ impl ReplicationMetrics {
         }
     }
 
-    /// Reports the state `blocked` for a cause that a running replicator does not know.
+    /// Reports this state for a cause that a running replicator does not know, unless that is blocked.
     #[doc(hidden)]
-    pub fn set_blocked(&self, is_blocked: bool) {
-        self.tracker.state.lock().is_blocked = is_blocked;
+    pub fn set_trouble(&self, state: Option<ReplicationState>) {
+        self.tracker.state.lock().trouble = state;
     }
 
     /// The backlog, without waiting for storage. The size of a moving backlog is an estimate. If the oldest entry was not
@@ -202,7 +202,7 @@ impl Tracker {
             replicator: None,
             cursor: None,
             status: Status { state: ReplicationState::Starting, reason: "starting", ..STOPPED },
-            is_blocked: false,
+            trouble: None,
             entries: 0,
             bytes: 0,
             ages: Ages::default(),
@@ -212,15 +212,13 @@ impl Tracker {
     }
 
     pub(super) fn status(&self) -> Status {
-        let (replicator, status, is_blocked) = {
+        let (replicator, status, trouble) = {
             let state = self.state.lock();
-            (state.replicator.clone(), state.status, state.is_blocked)
+            (state.replicator.clone(), state.status, state.trouble)
         };
         let status = replicator.and_then(|it| it.upgrade()).map_or(status, |it| it.status());
-        Status {
-            state: if is_blocked { ReplicationState::Blocked } else { status.state },
-            ..status
-        }
+        let trouble = trouble.filter(|_| status.state != ReplicationState::Blocked);
+        Status { state: trouble.unwrap_or(status.state), ..status }
     }
 
     pub(super) fn backlog(&self) -> Backlog {

@@ -13,9 +13,10 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use super::address::{Address, admin_hosts, topic_parts};
-use super::error::{PulsarError, one_line};
+use super::error::{PulsarError, is_unloading, one_line};
 use super::http;
 use super::settings::Settings;
+use super::wire::ServerError;
 use crate::partition::root;
 
 /// The admin API of a cluster.
@@ -39,13 +40,24 @@ impl Reply {
         matches!(self.status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)
     }
 
+    /// Whether the broker is limiting the request rate, or is unloading the topic.
+    fn is_transient(&self) -> bool {
+        let reason = self.body["reason"].as_str().unwrap_or_default();
+        matches!(self.status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE)
+            || (!self.status.is_success() && is_unloading(reason))
+    }
+
     /// The body of a successful response.
     pub(super) fn ok(self) -> Result<Value, PulsarError> {
         if self.status.is_success() {
             return Ok(self.body);
         }
         let reason = one_line(self.body["reason"].as_str().unwrap_or("no reason given"));
-        Err(PulsarError::Unfit(format!("{RETURNED} {}: {reason}", self.status)))
+        let message = format!("{RETURNED} {}: {reason}", self.status);
+        Err(match self.is_transient() {
+            true => PulsarError::Server { code: ServerError::ServiceNotReady, message },
+            false => PulsarError::Unfit(message),
+        })
     }
 }
 
@@ -129,8 +141,8 @@ impl<'a> Admin<'a> {
         self.request(method, path, body).await?.ok()
     }
 
-    /// Returns the response of the first host that can be reached, whatever its status. It waits
-    /// while the broker limits the request rate.
+    /// Returns the response of the first host that can be reached, whatever its status. It retries
+    /// while the broker limits the request rate, and a read also while it unloads the topic.
     ///
     /// Its type is erased, because the callers' futures would exceed the compiler's recursion limit.
     pub(super) fn request<'b>(
@@ -140,12 +152,19 @@ impl<'a> Admin<'a> {
         body: String,
     ) -> BoxFuture<'b, Result<Reply, PulsarError>> {
         Box::pin(async move {
-            let (start, mut delays) = (Instant::now(), RATE_LIMITED.delays());
+            let (start, mut delays) = (Instant::now(), RETRY.delays());
             loop {
                 let reply = self.try_hosts(&method, path, &body).await?;
-                let is_limited = reply.status == StatusCode::TOO_MANY_REQUESTS
-                    && start.elapsed() < self.config.request_timeout;
-                let Some(delay) = delays.next().filter(|_| is_limited) else { return Ok(reply) };
+                let patience = match reply.status {
+                    StatusCode::TOO_MANY_REQUESTS => self.config.request_timeout,
+                    // A late write could follow that of an anchor's next owner.
+                    _ if method != Method::GET => Duration::ZERO,
+                    status if status.is_server_error() || reply.is_transient() => UNLOAD_TIME,
+                    _ => Duration::ZERO,
+                };
+                let Some(delay) = delays.next().filter(|_| start.elapsed() < patience) else {
+                    return Ok(reply);
+                };
                 tokio::time::sleep(delay.mul_f64(0.5 + fastrand::f64())).await;
             }
         })
@@ -241,8 +260,8 @@ pub(super) fn topic_path(topic: &str) -> Result<String, PulsarError> {
 
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_');
 const RETURNED: &str = "the admin API returned";
-/// For brokers with `httpRequestsLimitEnabled`.
-const RATE_LIMITED: Backoff =
+const UNLOAD_TIME: Duration = Duration::from_secs(2);
+const RETRY: Backoff =
     Backoff { first: Duration::from_millis(50), longest: Duration::from_millis(500) };
 const REDIRECTS_MAX: usize = 8;
 /// Topic lists, internal stats and messages can be large.

@@ -137,6 +137,7 @@ impl From<PulsarError> for VerifyError {
     fn from(error: PulsarError) -> Self {
         match error {
             PulsarError::Link { .. } => Self::Unreachable(format!("Pulsar at {error}")),
+            _ if error.is_transient() => Self::Unreachable(error.to_string()),
             _ => Self::failed(error),
         }
     }

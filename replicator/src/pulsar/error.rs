@@ -1,6 +1,7 @@
 //! What goes wrong with a Pulsar cluster, and what is done about it.
 
 use super::wire::ServerError;
+use crate::schema::SchemaError;
 use crate::session::OpenError;
 
 /// Why something could not be done at a Pulsar cluster.
@@ -66,6 +67,35 @@ impl PulsarError {
         matches!(self, Self::Server { code, .. } if *code == wanted)
     }
 
+    /// Whether a broker is unreachable, overloaded, or unloading the topic. A retry may then succeed.
+    #[doc(hidden)]
+    pub fn is_transient(&self) -> bool {
+        use ServerError as E;
+        match self {
+            Self::Link { .. }
+            | Self::Server { code: E::ServiceNotReady | E::TooManyRequests, .. } => true,
+            Self::Server {
+                code: E::MetadataError | E::PersistenceError | E::UnknownError | E::ConsumerNotFound,
+                message,
+            } => is_unloading(message),
+            _ => false,
+        }
+    }
+
+    /// A [`SchemaError`] has only text, from which [`of_schemas`](Self::of_schemas) recovers the class.
+    pub(super) fn for_schemas_of(self, topic: &str) -> SchemaError {
+        let class = if self.is_transient() { SOURCE_UNAVAILABLE } else { "" };
+        SchemaError { topic: topic.into(), reason: format!("{class}{self}") }
+    }
+
+    /// For a failure of the source's schemas.
+    pub(super) fn of_schemas(error: SchemaError) -> Self {
+        match error.reason.starts_with(SOURCE_UNAVAILABLE) {
+            true => Self::Server { code: ServerError::ServiceNotReady, message: error.to_string() },
+            false => Self::Config(error.to_string()),
+        }
+    }
+
     /// A broker has the same code for a subscription that is in use.
     pub(super) fn is_consumer_limit(&self) -> bool {
         self.is(ServerError::ConsumerBusy) && self.to_string().contains("consumers limit")
@@ -76,6 +106,7 @@ impl PulsarError {
         use ServerError as E;
         let code = match self {
             Self::Link { .. } => return Remedy::Reconnect,
+            _ if self.is_transient() => return Remedy::Reconnect,
             Self::Config(_) | Self::Tls { .. } | Self::Unfit(_) => return Remedy::Block,
             Self::Server { code, .. } => code,
         };
@@ -121,6 +152,24 @@ impl From<PulsarError> for OpenError {
     }
 }
 
+/// Brokers report an unload under codes that permanent failures have too, so only the text shows it.
+pub(super) fn is_unloading(message: &str) -> bool {
+    const PHRASES: [&str; 10] = [
+        "being unloaded",
+        "can't find owner",
+        "not served by this instance",
+        "temporarily unavailable",
+        "is fenced",
+        "already fenced",
+        "already closed",
+        "closing or deleting",
+        "consumer not found",
+        "cached state was cleared",
+    ];
+    let message = message.to_lowercase();
+    PHRASES.iter().any(|phrase| message.contains(phrase))
+}
+
 /// A broker's words are shown on terminals and stored with the topic. They come with the names of Java's exceptions.
 pub(super) fn one_line(message: &str) -> String {
     let is_class = |word: &&str| word.contains('.') && word.ends_with("Exception:");
@@ -129,4 +178,5 @@ pub(super) fn one_line(message: &str) -> String {
     words.join(" ").chars().take(MESSAGE_CHARS_MAX).collect()
 }
 
+const SOURCE_UNAVAILABLE: &str = "the source is unavailable: ";
 const MESSAGE_CHARS_MAX: usize = 400;

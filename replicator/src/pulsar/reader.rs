@@ -33,6 +33,8 @@ pub struct Reader {
     is_shared: bool,
     /// It has received a delayed message after later ones.
     is_disordered: bool,
+    /// The broker has responded to the last poll of the current wait.
+    has_responded: bool,
 }
 
 impl Reader {
@@ -54,6 +56,7 @@ impl Reader {
             permits: 0,
             ahead: AHEAD_FIRST,
             is_disordered: false,
+            has_responded: false,
             is_shared: subscriber.misses_delayed(),
         })
     }
@@ -117,7 +120,10 @@ impl Reader {
             }
             // On a slow link a large entry takes longer than a request.
             if heard.is_err() && connection.bytes_read() - before < PROGRESS_BYTES {
-                return Err(silent(address, span));
+                return Err(match self.has_responded {
+                    true => PulsarError::link(address, THROTTLED),
+                    false => silent(address, span),
+                });
             }
             for heard in news.drain(..) {
                 match heard {
@@ -138,12 +144,15 @@ impl Reader {
         // The last poll has to end before the request timeout, which reports a silent broker.
         let seconds = self.seat.connection.config().request_timeout.as_secs();
         let mut polls_left = seconds.saturating_sub(2).clamp(1, QUIET_POLLS_MAX);
+        self.has_responded = false;
         while timeout(QUIET, self.mailbox.recv_into(news)).await.is_err() {
             // The broker acknowledges what it withholds, and the mark-delete position follows.
             if self.first.is_some() && !self.is_shared {
                 self.seat.ack_cumulative(self.at, &[]);
             }
-            let Ok((_, acked)) = self.seat.positions().await else { continue };
+            let polled = self.seat.positions().await;
+            self.has_responded = polled.is_ok();
+            let Ok((_, acked)) = polled else { continue };
             if acked >= Some(self.end) {
                 self.at = self.end;
                 break;
@@ -194,6 +203,7 @@ impl fmt::Debug for Reader {
 }
 
 pub(super) const DELAYED: &str = "the topic allows only shared subscriptions, which hide delayed messages; enable Exclusive or Failover";
+const THROTTLED: &str = "the broker responds, but has dispatched no entry within the timeout; if a dispatchRate or subscriptionDispatchRate throttles the topic, raise it or the address's timeout";
 const QUIET: Duration = Duration::from_secs(1);
 const QUIET_POLLS_MAX: u64 = 8;
 const CONFIRMATION: Backoff = Backoff { first: Duration::from_millis(5), longest: QUIET };

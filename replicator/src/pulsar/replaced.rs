@@ -217,7 +217,7 @@ impl RemoteProducer for Guard {
         };
         let is_lost = match (&checked, known) {
             (Ok(is_lost), _) => *is_lost,
-            (Err(error), Some(_)) if self.is_last_chance => {
+            (Err(error), _) if self.is_last_chance => {
                 return Err(OpenError::NotWritable(format!("{UNCHECKED}: {error}").into()));
             }
             // Entries need no admin API, and a later session checks again.

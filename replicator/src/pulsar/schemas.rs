@@ -13,7 +13,6 @@ use super::config::PulsarConfig;
 use super::connection::Connection;
 use super::error::{PulsarError, Remedy};
 use super::wire::{self, Packets, Schema, ServerError};
-use crate::schema::SchemaError;
 
 impl PulsarRemote {
     /// Registers the source's schemas that the topic lacks, whether or not a message uses them.
@@ -59,7 +58,8 @@ impl PulsarRemote {
         }
         let broker = self.cluster.owner(&self.entrance().await?, topic).await?;
         for (version, entry) in used {
-            let ours = source.schema_of_entry(topic, *entry).await.map_err(unreadable)?;
+            let ours =
+                source.schema_of_entry(topic, *entry).await.map_err(PulsarError::of_schemas)?;
             let Some(ours) = ours else { continue };
             let fault = match schema_at(&broker, topic, Some(version.to_be_bytes().to_vec().into()))
                 .await?
@@ -73,7 +73,7 @@ impl PulsarRemote {
             )));
         }
         let Some(theirs) = schema_at(&broker, topic, None).await? else { return Ok(None) };
-        let history = source.history(topic, last).await.map_err(unreadable)?;
+        let history = source.history(topic, last).await.map_err(PulsarError::of_schemas)?;
         let which = match history.iter().rev().position(|ours| is_same(ours, &theirs)) {
             Some(0) => return Ok(None),
             Some(age) => format!(
@@ -138,7 +138,8 @@ async fn missing(
     let (mut theirs, mut missing) = (Vec::new(), Vec::new());
     let mut unread = latest_version(broker, topic).await?;
     for version in (0..=last).rev() {
-        let ours = source.schema(topic, &version.to_be_bytes()).await.map_err(unreadable)?;
+        let ours =
+            source.schema(topic, &version.to_be_bytes()).await.map_err(PulsarError::of_schemas)?;
         let Some(ours) = ours else { break };
         // A broker accepts the types `NONE` and `BYTES`, and stores nothing.
         if ours.kind <= 0 {
@@ -215,17 +216,24 @@ async fn register(
         Ok((wire::GetOrCreateSchemaResponse { schema_version, .. }, _)) => {
             Ok(schema_version.unwrap_or_default())
         }
-        Err(error) if error.remedy() == Remedy::RetryEntry => Err(PulsarError::Unfit(format!(
-            "the remote rejected its schema: {error}; after a breaking change, set the remote's \
-                 schemaCompatibilityStrategy to ALWAYS_COMPATIBLE for the copy"
-        ))),
+        Err(error) if error.remedy() == Remedy::RetryEntry => {
+            let remedy = match error.to_string().contains("auto updating is disabled") {
+                true => "set the remote's isAllowAutoUpdateSchema to true",
+                false => {
+                    "after a breaking change, set the remote's schemaCompatibilityStrategy to ALWAYS_COMPATIBLE"
+                }
+            };
+            Err(PulsarError::Unfit(format!(
+                "the remote rejected its schema: {error}; {remedy} for the copy"
+            )))
+        }
         Err(error) => Err(error),
     }
 }
 
 async fn source_version(config: &PulsarConfig, topic: &str) -> Result<Option<u64>, PulsarError> {
     let Some(source) = &config.schemas else { return Ok(None) };
-    source.latest_version(topic).await.map_err(unreadable)
+    source.latest_version(topic).await.map_err(PulsarError::of_schemas)
 }
 
 /// The schema that the remote has to know for messages of this version.
@@ -242,16 +250,12 @@ pub(super) async fn source_schema(
         Some(source) => source.schema(topic, version).await,
         None => Ok(None),
     };
-    schema.map_err(unreadable)?.ok_or_else(|| {
+    schema.map_err(PulsarError::of_schemas)?.ok_or_else(|| {
         let version: String = version.iter().take(16).map(|byte| format!("{byte:02x}")).collect();
         PulsarError::Unfit(format!(
             "the source has no schema version {version}; register it at the source"
         ))
     })
-}
-
-fn unreadable(error: SchemaError) -> PulsarError {
-    PulsarError::Config(error.to_string())
 }
 
 /// A schema of the topic; without a version the newest.

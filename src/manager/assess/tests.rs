@@ -83,7 +83,19 @@ fn each_reason_without_a_replicator_has_its_state() {
     let paused = ReplicationRecord { paused_for: Some(since), ..record(3) };
     let owned = ReplicationRecord { owner: Some("host".into()), ..record(3) };
     let stop = Some(Stop { ago: since, reason: Some("newer".into()), why: String::new() });
+    let outage = Error::new(ErrorKind::Unreachable, "down");
+    let unsynced =
+        |error: &Error| ReplicationRecord { sync_problems: vec![error.clone()], ..record(0) };
+    let unread = |was_healthy| {
+        let cursor = CursorRecord { error: Some(outage.clone()), ..CursorRecord::default() };
+        ReplicationRecord { cursor, was_healthy, ..ReplicationRecord::default() }
+    };
     for (stored, activity, name, state) in [
+        (unsynced(&outage), waiting(Reason::Idle), "idle", Retrying),
+        (unsynced(&outage), None, "not-running", Blocked),
+        (unsynced(&Error::other("rejected")), waiting(Reason::Idle), "idle", Blocked),
+        (unread(true), None, "not-opened", Retrying),
+        (unread(false), None, "not-opened", Blocked),
         (record(3), waiting(Reason::Starting), "starting", Starting),
         (record(0), waiting(Reason::Idle), "idle", Idle),
         (record(3), waiting(Reason::Standby), "standby", OwnedElsewhere),

@@ -2,7 +2,7 @@
 
 use georepl_replicator::metrics::ReplicationState;
 
-use super::{Phase, Replication, State};
+use super::{Last, Phase, Replication, State};
 use crate::manager::assess::{Activity, Assessment, Reason, Subject, assess, describe_pause};
 use crate::manager::progress::{Counters, Progress, Snapshot};
 use crate::manager::stall;
@@ -50,10 +50,10 @@ impl State {
         let loss = self.last.loss.clone().filter(|_| {
             matches!(self.phase, Phase::Paused(..) | Phase::Waiting(Reason::Paused, _))
         });
-        let (gap, subscription_problem) =
-            (self.last.gap.clone(), self.last.subscription_problem.clone());
-        let record =
-            ReplicationRecord { cursor, stop, loss, gap, subscription_problem, ..<_>::default() };
+        let Last { gap, subscription_problem, schema_problem, .. } = &self.last;
+        let (gap, sync_problems) =
+            (gap.clone(), subscription_problem.iter().chain(schema_problem).cloned().collect());
+        let record = ReplicationRecord { cursor, stop, loss, gap, sync_problems, ..<_>::default() };
         let subject = Subject { topic, remote, address: None, has_rules: false };
         assess(
             subject,

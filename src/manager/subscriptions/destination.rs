@@ -6,7 +6,7 @@ use georepl_replicator::SchemaSource;
 use georepl_replicator::pulsar::{PulsarRemote, Schema};
 
 use super::backup::{SchemaHistory, SubscriptionStore};
-use crate::error::Error;
+use crate::error::{Error, ErrorKind};
 
 #[derive(Clone)]
 pub(crate) enum Destination {
@@ -25,12 +25,13 @@ impl Destination {
         topic: &str,
         copied: &mut Option<u64>,
     ) -> Result<(), Error> {
-        let latest = source.latest_version(topic).await.map_err(Error::other)?;
+        let unreadable = |error| Error::new(ErrorKind::Unreachable, error);
+        let latest = source.latest_version(topic).await.map_err(unreadable)?;
         let Some(last) = latest.filter(|_| latest != *copied) else { return Ok(()) };
         let stored = match self {
             Self::Pulsar(client) => client.copy_schemas(topic).await.map_err(Error::from),
             Self::Store(store) => {
-                let history = source.history(topic, last).await.map_err(Error::other)?;
+                let history = source.history(topic, last).await.map_err(unreadable)?;
                 let history = SchemaHistory(history.iter().map(Schema::to_bytes).collect());
                 store.store_schemas(topic, history).await
             }

@@ -16,8 +16,8 @@ use wildmatch::WildMatch;
 
 use super::backup::{SubscriptionPositions, SubscriptionStore};
 use super::destination::Destination;
-use crate::error::Error;
-use crate::source::pulsar::{FIRST, first_problem, store_synced, synced, unsent};
+use crate::error::{Error, ErrorKind};
+use crate::source::pulsar::{FIRST, UNREAD, first_problem, store_synced, synced, unsent};
 
 /// Gives the first session time to create the remote topic.
 const FIRST_DELAY: Duration = Duration::from_secs(1);
@@ -112,14 +112,13 @@ impl Follower {
     pub(crate) async fn run(
         &mut self,
         cursor: &PulsarCursor,
-        report: impl Fn(Option<String>, Option<String>),
+        report: impl Fn(Option<Error>, Option<String>),
     ) -> Infallible {
         let (mut logged, mut ahead, mut polls) = (None, None, 0);
         sleep(FIRST_DELAY).await;
         let mut positions = self.subscriptions.positions().await;
         loop {
-            let failure =
-                Box::pin(self.sync(positions, cursor)).await.err().map(|error| error.to_string());
+            let failure = Box::pin(self.sync(positions, cursor)).await.err();
             if let Some(failure) = failure.as_ref().filter(|_| failure != logged) {
                 tracing::warn!(topic = self.topic, "{failure}");
             }
@@ -189,7 +188,16 @@ impl Follower {
         positions: Result<Positions, PulsarError>,
         cursor: &PulsarCursor,
     ) -> Result<(), Error> {
-        let positions = self.select(positions, cursor).await?;
+        let positions = match self.select(positions, cursor).await {
+            Err(error) if error.kind() != ErrorKind::Unreachable => {
+                let mut synced = synced(&cursor.notes().await);
+                synced.entry(UNREAD.into()).or_default().problem = Some(error.to_string());
+                self.passed_on = None;
+                store_synced(cursor, &synced).await?;
+                return Err(error);
+            }
+            positions => positions?,
+        };
         if self.passed_on.as_ref() == Some(&positions) {
             return Ok(());
         }
@@ -198,6 +206,7 @@ impl Follower {
         match &mut self.sink {
             Sink::Pulsar(sync) => sync.advance(&positions, &mut synced).await,
             Sink::Store(store, topic) => {
+                synced.remove(UNREAD);
                 let unsent = unsent(&cursor.notes().await);
                 let stored = |(name, place): (&String, &_)| {
                     let mut it = Synced::through(*place);
@@ -226,7 +235,9 @@ impl Follower {
                     Ok(()) => synced = new,
                     Err(error) => {
                         for name in new.into_keys() {
-                            synced.entry(name).or_default().problem = Some(error.to_string());
+                            let it = synced.entry(name).or_default();
+                            it.problem = Some(error.to_string());
+                            it.is_transient = error.kind() == ErrorKind::Unreachable;
                         }
                     }
                 }
@@ -234,7 +245,7 @@ impl Follower {
         }
         store_synced(cursor, &synced).await?;
         if let Some(problem) = first_problem(&synced) {
-            return Err(Error::other(problem));
+            return Err(problem);
         }
         self.passed_on = Some(positions);
         Ok(())

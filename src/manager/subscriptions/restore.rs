@@ -13,7 +13,7 @@ use georepl_storage::{Advice, LedgerId};
 
 use super::backup::SubscriptionPositions;
 use super::destination::Destination;
-use crate::error::Error;
+use crate::error::{Error, ErrorKind};
 use crate::region::Region;
 
 const READ_BYTES: u64 = 1 << 20;
@@ -21,6 +21,10 @@ const READ_BYTES: u64 = 1 << 20;
 pub(crate) struct Restore {
     sync: SubscriptionSync,
     stored: Vec<SubscriptionPositions>,
+    /// What each subscription has consumed of the backup's entries before `translated`. That is not
+    /// only a prefix if they are from several clusters, or from a topic that was deleted with a backlog.
+    consumed: BTreeMap<String, Consumed>,
+    translated: Option<Offset>,
 }
 
 /// One subscription's acknowledgements, by the backup's positions.
@@ -70,10 +74,12 @@ impl Restore {
             ));
         }
         let sync = SubscriptionSync::new(remote, remote_topic, region.name());
-        Ok(stored
-            .iter()
-            .any(SubscriptionPositions::has_subscriptions)
-            .then_some(Self { sync, stored }))
+        Ok(stored.iter().any(SubscriptionPositions::has_subscriptions).then_some(Self {
+            sync,
+            stored,
+            consumed: BTreeMap::new(),
+            translated: None,
+        }))
     }
 
     /// Fails if the remote's topic is the one that was backed up, or if a consumer would get messages
@@ -204,23 +210,31 @@ impl Restore {
     /// Call it before the first message is sent, because Pulsar deletes messages that no subscription needs.
     pub(crate) async fn create(&self) -> Result<(), Error> {
         let names = Vec::from_iter(self.names().map(String::as_str));
-        self.sync.create_all(&names).await.map_err(|error| failed(&names.join(" or "), error))
+        self.sync
+            .create_all(&names)
+            .await
+            .map_err(|error| failed(&names.join(" or "), &error, error.is_transient()))
+    }
+
+    /// Acknowledges the consumed messages among those that the remote has.
+    pub(crate) async fn catch_up(&mut self, cursor: &ManagedCursor) -> Result<(), Error> {
+        self.translate(cursor).await?;
+        let acked = |it: &Consumed| Acked::new(it.mark_delete, it.ranges.clone());
+        let acked = self.consumed.iter().map(|(name, it)| (name.clone(), acked(it))).collect();
+        let mut synced = BTreeMap::new();
+        self.sync.examine_everything();
+        self.sync.carry_individual_acks();
+        self.sync.advance(&Positions::of(acked), &mut synced).await;
+        let failure =
+            |(name, it): (String, Synced)| Some(failed(&name, it.problem?, it.is_transient));
+        synced.into_iter().find_map(failure).map_or(Ok(()), Err)
     }
 
     /// Moves the subscriptions once the remote has the backup's messages.
     pub(crate) async fn advance(mut self, cursor: &ManagedCursor) -> Result<(), Error> {
-        let (backup, end) = (cursor.ledger(), Scope::of(&cursor.progress(), false).restore_before);
-        let (consumed, mut synced) = (self.translate(backup, end).await?, BTreeMap::new());
-        let acked = |it: &Consumed| Acked::new(it.mark_delete, it.ranges.clone());
-        let acked = consumed.iter().map(|(name, it)| (name.clone(), acked(it))).collect();
-        self.sync.examine_everything();
-        self.sync.carry_individual_acks();
-        self.sync.advance(&Positions::of(acked), &mut synced).await;
-        for (name, Consumed { mark_delete, backlog, .. }) in consumed {
-            if let Some(problem) = synced.get(&name).and_then(|it| it.problem.as_ref()) {
-                return Err(failed(&name, problem));
-            }
-            let deliverable = self.sync.deliverable(&name, mark_delete);
+        self.catch_up(cursor).await?;
+        for (name, &Consumed { mark_delete, backlog, .. }) in &self.consumed {
+            let deliverable = self.sync.deliverable(name, mark_delete);
             if deliverable < backlog {
                 return Err(Error::other(format!(
                     "the subscription {name} would deliver {deliverable} of the {backlog} entries of its \
@@ -236,7 +250,7 @@ impl Restore {
                  because of a late start or a skip; it has the others"
             )));
         }
-        self.check_retained(backup).await
+        self.check_retained(cursor.ledger()).await
     }
 
     /// Fails if the backup's own retention has deleted entries that a subscription needs.
@@ -249,9 +263,9 @@ impl Restore {
             false => Vec::new(),
         };
         let starts = match first.into_iter().next() {
-            Some(entry) => {
-                Vec::from_iter(self.origin(entry.payload).map(|(it, at)| (it, Place::before(at))))
-            }
+            Some(entry) => Vec::from_iter(
+                origin(&self.stored, entry.payload).map(|(it, at)| (it, Place::before(at))),
+            ),
             None => Vec::from_iter(self.stored.iter().filter_map(|it| {
                 it.replicated
                     .map(|(ledger, entries)| (it, Place { ledger: LedgerId(ledger), entries }))
@@ -281,26 +295,25 @@ impl Restore {
         self.stored.iter().flat_map(|it| it.subscriptions.keys())
     }
 
-    /// What each subscription has consumed of the backup's entries. That is not only a prefix if
-    /// they are from several clusters, or from a topic that was deleted with a backlog.
-    async fn translate(
-        &self,
-        backup: &ManagedLedger,
-        restored: Option<Position>,
-    ) -> Result<BTreeMap<String, Consumed>, Error> {
-        let mark_delete = Place { ledger: LedgerId(0), entries: 0 };
-        let none = Consumed { mark_delete, ranges: Vec::new(), backlog: 0 };
-        let mut all: BTreeMap<_, _> =
-            self.names().map(|name| (name.clone(), none.clone())).collect();
-        let (mut at, end) = (backup.start(), backup.end());
+    /// Extends `consumed` to the entries that the cursor has passed.
+    async fn translate(&mut self, cursor: &ManagedCursor) -> Result<(), Error> {
+        let (backup, restored) =
+            (cursor.ledger(), Scope::of(&cursor.progress(), false).restore_before);
+        if self.translated.is_none() {
+            let mark_delete = Place { ledger: LedgerId(0), entries: 0 };
+            let none = Consumed { mark_delete, ranges: Vec::new(), backlog: 0 };
+            self.consumed = self.names().map(|name| (name.clone(), none.clone())).collect();
+        }
+        let (mut at, end) =
+            (self.translated.unwrap_or_else(|| backup.start()), cursor.mark_delete_offset());
         while at < end {
             for entry in backup.read(at, end, READ_BYTES).await.map_err(Error::other)? {
                 // The backup may still be following its source.
                 if restored.is_some_and(|end| entry.position >= end) {
-                    return Ok(all);
+                    return Ok(());
                 }
-                let origin = self.origin(entry.payload);
-                for (name, consumed) in &mut all {
+                let origin = origin(&self.stored, entry.payload);
+                for (name, consumed) in &mut self.consumed {
                     let is_consumed = origin.is_some_and(|(stored, position)| {
                         let through = stored.subscriptions.get(name).and_then(|it| it.through);
                         through > Some(Place::before(position))
@@ -308,18 +321,22 @@ impl Restore {
                     consumed.add(entry.position, is_consumed);
                 }
                 at = entry.offset.plus(1);
+                self.translated = Some(at);
             }
         }
-        Ok(all)
+        Ok(())
     }
+}
 
-    /// The positions of the cluster that sent an entry, and the entry's position there.
-    fn origin(&self, entry: bytes::Bytes) -> Option<(&SubscriptionPositions, Position)> {
-        let frame = Frame::parse(entry).ok()?;
-        let facts = frame.facts().ok()?;
-        let mut topics = self.stored.iter().flat_map(|it| [it].into_iter().chain(&it.earlier));
-        topics.find_map(|it| Some((it, it.topic.origin(&facts, &it.cluster)?)))
-    }
+/// The positions of the cluster that sent an entry, and the entry's position there.
+fn origin(
+    stored: &[SubscriptionPositions],
+    entry: bytes::Bytes,
+) -> Option<(&SubscriptionPositions, Position)> {
+    let frame = Frame::parse(entry).ok()?;
+    let facts = frame.facts().ok()?;
+    let mut topics = stored.iter().flat_map(|it| [it].into_iter().chain(&it.earlier));
+    topics.find_map(|it| Some((it, it.topic.origin(&facts, &it.cluster)?)))
 }
 
 /// The partition count that the source had, or 0.
@@ -341,8 +358,11 @@ async fn check_neighbours((region, topic): (&Region, &str), count: u32) -> Resul
     Ok(())
 }
 
-fn failed(subscription: &str, cause: impl std::fmt::Display) -> Error {
-    Error::other(format!(
-        "cannot restore the subscription {subscription}: {cause}; check ?admin=URL in the address, and restore again"
-    ))
+fn failed(subscription: &str, cause: impl std::fmt::Display, is_transient: bool) -> Error {
+    Error::new(
+        ErrorKind::of_failure(is_transient),
+        format!(
+            "cannot restore the subscription {subscription}: {cause}; check ?admin=URL in the address, and restore again"
+        ),
+    )
 }

@@ -1,11 +1,10 @@
 //! What a supervisor carries to the remote beside the messages: subscription positions and schemas.
 
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 
 use futures::TryStreamExt;
-use georepl_cursor::{ManagedCursor, Place, StartAt};
+use georepl_cursor::{Place, StartAt};
 use georepl_replicator::Source;
 use georepl_replicator::filter::Scope;
 use georepl_replicator::message::Frame;
@@ -18,10 +17,12 @@ use tokio::time::sleep;
 use super::Supervisor;
 use crate::error::{Error, ErrorKind};
 use crate::manager::remote::Copies;
-use crate::manager::repeats;
-use crate::manager::subscriptions::{Destination, Follower, Restore, SubscriptionPositions};
-use crate::region::Region;
-use crate::source::pulsar::{BACKED_UP, FORWARDS, RESUME, forget_problems};
+use crate::manager::subscriptions::{Destination, Follower, SubscriptionPositions};
+use crate::manager::{Retries, repeats};
+use crate::source::cut;
+use crate::source::pulsar::{
+    BACKED_UP, FORWARDS, RESUME, SCHEMAS, forget_problems, schema_problem,
+};
 
 /// The schemas that no message uses are copied after so many survey intervals.
 const SURVEYS_PER_SCHEMA_COPY: u32 = 6;
@@ -204,14 +205,16 @@ impl Supervisor {
             Box::pin(follower.run(cursor, report)).await
         };
         let schemas = async {
-            let (mut was_caught_up, mut logged) = (false, None);
+            let (mut was_caught_up, mut logged, mut surveys) = (false, None, 1);
             loop {
-                sleep(source.survey_interval() * SURVEYS_PER_SCHEMA_COPY).await;
+                self.replication.set_schema_problem(schema_problem(&cursor.notes().await));
+                sleep(source.survey_interval() * surveys).await;
                 // A topic that enforces schemas takes older messages without one only while it has none.
                 was_caught_up |= cursor.backlog() == 0;
                 if was_caught_up {
-                    let failure = Box::pin(self.copy_schemas(schema)).await.err();
+                    let failure = Box::pin(self.sync_schemas(cursor, schema)).await.err();
                     failure.iter().filter(|_| failure != logged).for_each(|it| self.warn(it));
+                    surveys = if failure.is_some() { 1 } else { SURVEYS_PER_SCHEMA_COPY };
                     logged = failure;
                 }
             }
@@ -229,10 +232,19 @@ impl Supervisor {
         cursor: &PulsarCursor,
     ) -> Result<(), Error> {
         let finish = async {
-            if let Some(follower) = &mut migration.follower {
-                follower.finish(cursor).await?;
+            let mut retries = Retries::default();
+            loop {
+                let synced = async {
+                    if let Some(follower) = &mut migration.follower {
+                        follower.finish(cursor).await?;
+                    }
+                    self.sync_schemas(cursor, &mut None).await
+                };
+                let synced = synced.await;
+                if !retries.follow(synced.as_ref().err()).await {
+                    break synced?;
+                }
             }
-            self.copy_schemas(&mut None).await?;
             let is_pulsar = matches!(self.remote.destination, Some(Destination::Pulsar(_)));
             // This records the entries that the replicator has left out.
             cursor.store(&|_| {}).await.map_err(Error::other)?;
@@ -248,135 +260,31 @@ impl Supervisor {
         };
         tokio::select! {
             finished = Box::pin(finish) => finished,
+            error = cursor.closed() => Err(error.into()),
             () = self.replication.stop_requested() => {
                 Err(Error::other("stopped before the subscriptions and the schemas were copied; run it again"))
             }
         }
     }
 
-    async fn copy_schemas(&self, copied: &mut Option<u64>) -> Result<(), Error> {
+    /// Records a rejection with the anchor, because no entry need ever run into it.
+    async fn sync_schemas(
+        &self,
+        cursor: &PulsarCursor,
+        copied: &mut Option<u64>,
+    ) -> Result<(), Error> {
+        let result = self.copy_schemas(copied).await;
+        let failure = result.as_ref().err();
+        if failure.is_none_or(|it| it.kind() == ErrorKind::Other) {
+            cursor.set_note(SCHEMAS, failure.map(|it| cut(&it.to_string()).to_owned())).await?;
+        }
+        result
+    }
+
+    pub(super) async fn copy_schemas(&self, copied: &mut Option<u64>) -> Result<(), Error> {
         let Some(destination) = &self.remote.destination else { return Ok(()) };
         let schemas = self.remote.names.schemas(self.source.schemas());
         let topic = self.remote.topic_name(self.replication.topic());
         destination.copy_schemas(&*schemas, &topic, copied).await
-    }
-
-    /// `None` unless this replication restores subscriptions.
-    async fn subscription_restore(&self) -> Result<Option<Restore>, Error> {
-        let (remote, topic) = (&self.remote, self.replication.topic());
-        let destination = remote.destination.as_ref().filter(|_| self.options.restore);
-        let Some(region) = self.source.region() else { return Ok(None) };
-        Restore::of(region, topic, destination, &remote.topic_name(topic)).await
-    }
-
-    /// Prepares a Pulsar remote for the messages of a restore, if there are any to send.
-    pub(super) async fn begin_restore(
-        &self,
-        region: &Region,
-        has_messages: bool,
-    ) -> Result<(), Error> {
-        let (remote, topic) = (&self.remote, self.replication.topic());
-        if let Some(Destination::Pulsar(client)) =
-            remote.destination.as_ref().filter(|_| has_messages)
-        {
-            Restore::check_unused((region, topic), client, &remote.topic_name(topic)).await?;
-        }
-        let Some(restore) = self.subscription_restore().await? else { return Ok(()) };
-        restore.create().await
-    }
-
-    /// Gives another region the subscriptions and the schemas of a backup whose messages it gets. A
-    /// Pulsar remote would get only the messages.
-    pub(super) async fn forward_backup(
-        &self,
-        region: &Region,
-        cursor: &ManagedCursor,
-    ) -> Result<(), Error> {
-        let Self { remote, options, replication, .. } = self;
-        let is_relay = options.restore || options.forward;
-        let may_omit = options.until_drained && cursor.backlog() > 0;
-        let Some(destination) = remote.destination.as_ref().filter(|_| is_relay || may_omit) else {
-            return Ok(());
-        };
-        let (there, backup) = (remote.topic_name(replication.topic()), cursor.ledger());
-        let (progress, entries) = (cursor.progress(), backup.end().since(backup.start()));
-        let is_restored = options.restore || Scope::of(&progress, false).restore_before.is_some();
-        for positions in SubscriptionPositions::load(region, replication.topic()).await? {
-            let remedy = match destination {
-                Destination::Store(store) if is_relay => {
-                    store.store_indirect(&there, positions.relayed(entries)).await?;
-                    self.copy_schemas(&mut None).await?;
-                    continue;
-                }
-                Destination::Store(_) => "its messages are sent only with --forward; add that",
-                Destination::Pulsar(_)
-                    if options.forward
-                        && !is_restored
-                        && (positions.has_subscriptions() || progress.last_published.is_none()) =>
-                {
-                    "--forward would leave out its subscriptions; use --restore instead"
-                }
-                Destination::Pulsar(_) => continue,
-            };
-            let error = Error::other(format!("this is a backup of Pulsar, and {remedy}"));
-            if options.until_drained {
-                return Err(error);
-            }
-            self.warn(&error);
-        }
-        Ok(())
-    }
-
-    /// Fails if a backup of Pulsar has sent nothing to a topic that cannot have had its messages.
-    async fn require_restore(&self, region: &Region, cursor: &ManagedCursor) -> Result<(), Error> {
-        let (remote, topic, backup) = (&self.remote, self.replication.topic(), cursor.ledger());
-        let has_sent = cursor.progress().last_published.is_some() || backup.start() == backup.end();
-        let Some(destination) = remote.destination.as_ref().filter(|_| !has_sent) else {
-            return Ok(());
-        };
-        if SubscriptionPositions::load(region, topic).await?.is_empty() {
-            return Ok(());
-        }
-        let first_ms = cursor.timestamp_ms(backup.start()).await.unwrap_or(0);
-        match destination.is_unused(&remote.topic_name(topic), first_ms).await? {
-            true => Err(Error::other(
-                "this is a backup of Pulsar, and none of its messages were sent; add --restore",
-            )),
-            false => Ok(()),
-        }
-    }
-
-    /// Gives a Pulsar remote the rest of a backup after its messages.
-    pub(super) async fn finish_restore(&self, cursor: &ManagedCursor) -> Result<(), Error> {
-        let is_pulsar = matches!(self.remote.destination, Some(Destination::Pulsar(_)));
-        let Some(region) = self.source.region().filter(|_| is_pulsar) else { return Ok(()) };
-        if !self.options.restore {
-            return self.require_restore(region, cursor).await;
-        }
-        self.copy_schemas(&mut None).await?;
-        // The subscriptions move even if the restore has left entries out.
-        let moved = match self.subscription_restore().await? {
-            Some(restore) => restore.advance(cursor).await,
-            None => Ok(()),
-        };
-        let (topic, there) =
-            (self.replication.topic(), self.remote.topic_name(self.replication.topic()));
-        if SubscriptionPositions::load(region, topic).await?.is_empty() {
-            self.replication.set_notice(
-                "no subscriptions were restored; a backup has them only if it was made with --subscriptions",
-            );
-        } else if let Some(Destination::Pulsar(client)) = &self.remote.destination
-            && let Some(difference) = client.schema_difference(&there, &BTreeMap::new()).await?
-        {
-            return Err(Error::other(difference));
-        }
-        let known = self.first_end.get().copied().unwrap_or_else(|| cursor.ledger().end());
-        Restore::check_whole(
-            (region, self.replication.topic()),
-            (cursor, known),
-            self.remote.name(),
-        )
-        .await
-        .and(moved)
     }
 }

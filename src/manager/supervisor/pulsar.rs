@@ -73,11 +73,14 @@ impl Supervisor {
         };
         match started {
             Ok(started) => Box::pin(self.replicate_pulsar(source, &cursor, started)).await,
-            Err(next) => {
-                // It has replicated nothing, so a failed close loses no position.
-                let _ = cursor.close().await;
-                next
-            }
+            // It has replicated nothing, so a failed close loses no position.
+            Err(next) => match (cursor.close().await, next) {
+                // An unload at the source has caused the failure.
+                (Err(error @ CursorError::Unavailable(_)), Next::Retry) => {
+                    self.source_failed(source, error)
+                }
+                (_, next) => next,
+            },
         }
     }
 
@@ -224,10 +227,11 @@ impl Supervisor {
             cause = self.watch_transactions(cursor) => Some(Outcome::Blocked(cause)),
             never = self.follow(&mut migration, (source, cursor)) => match never {},
         };
+        let mut is_unfinished = false;
         if matches!(outcome, Some(Outcome::Drained))
             && let Err(error) = self.finish_migration(&mut migration, cursor).await
         {
-            outcome = Some(Outcome::Blocked(error.to_string()));
+            (outcome, is_unfinished) = (Some(Outcome::Blocked(error.to_string())), true);
         }
         let mut why = replicator.diagnose();
         replicator.shutdown(replication.stop_timeout()).await;
@@ -239,6 +243,8 @@ impl Supervisor {
         let closed = cursor.close().await;
         why.why.backlog = cursor.backlog();
         self.note_anchor(cursor);
+        // An unload at the source has caused the failure.
+        outcome.take_if(|_| is_unfinished && matches!(closed, Err(CursorError::Unavailable(_))));
         let (phase, next) = match (outcome, closed) {
             (Some(Outcome::Blocked(cause)), _) => (Phase::Failed(Error::other(cause)), STOPPED),
             (Some(Outcome::Stopped), Err(error)) => (

@@ -9,6 +9,13 @@ use super::{Asking, Flow, RefusedHead, Releasing, Retry, Session};
 use crate::machine::until;
 use crate::why::{Reason, RewindReason, TransactionEnd, Wait, Wake};
 
+impl RefusedHead {
+    fn reason(&self) -> Reason {
+        let Retry { failures, message, .. } = &self.retry;
+        Reason::Refused { position: self.position, times: *failures, message: message.clone() }
+    }
+}
+
 impl<E> Flow<E> {
     pub(in crate::machine) fn open_due(&self) -> Option<Time> {
         match self.session {
@@ -81,6 +88,12 @@ impl<E> Flow<E> {
                 | Reason::Reading
                 | Reason::AwaitingReceipts { .. },
             ) => Reason::RemoteNotWritable { message: message.clone() },
+            // One rejection may be chance. After two, a resend is no progress until it has succeeded.
+            (None, Reason::Rewinding(_) | Reason::Reading | Reason::AwaitingReceipts { .. })
+                if let Some(refused) = self.refused.as_ref().filter(|it| it.retry.failures > 1) =>
+            {
+                refused.reason()
+            }
             (_, reason) => reason,
         }
     }
@@ -93,9 +106,7 @@ impl<E> Flow<E> {
             return Reason::Stopping;
         }
         if let Some(refused) = self.held_back().or_else(|| self.reopened_for()) {
-            let Retry { failures, message, .. } = &refused.retry;
-            let position = refused.position;
-            return Reason::Refused { position, times: *failures, message: message.clone() };
+            return refused.reason();
         }
         match &self.session {
             Session::Closed { failures, last, .. } | Session::Opening { failures, last, .. } => {
@@ -155,7 +166,12 @@ impl<E> Flow<E> {
     pub(in crate::machine) fn wake(&self, now: Time) -> Wake {
         let after = |at: Option<Time>| at.map_or(Duration::ZERO, |at| until(now, at));
         let awaited = self.open_due().or_else(|| self.receipts_due());
-        match self.reason() {
+        let reason = match self.reason() {
+            // A resend is in progress.
+            Reason::Refused { .. } => self.own_reason(),
+            reason => reason,
+        };
+        match reason {
             Reason::RemoteBehind { .. }
             | Reason::RemoteAhead { .. }
             | Reason::CursorBehind { .. }

@@ -142,3 +142,24 @@ fn refusal_is_named_at_once_and_until_the_next_opening_fails() {
         assert!(connecting);
     }
 }
+
+#[test]
+fn entry_that_was_refused_twice_stays_the_reason_until_a_resend_succeeds() {
+    let mut tested = three_under_way();
+    for times in 1..=2 {
+        tested.refuses(0);
+        tested.input(Input::CancelAnswered(true));
+        tested.opened(None, 0);
+        let is_refused = |tested: &Tested| matches!(tested.reason(), Reason::Refused { .. });
+        assert_eq!(is_refused(&tested), times == 2, "while it is read");
+        tested.dispatched(0);
+        tested.completed(0, entries(0..3));
+        tested.waits(3);
+        tested.tick(at(times));
+        let why = tested.machine.why(at(times), 3);
+        assert_eq!(is_refused(&tested), times == 2, "{why}");
+        assert!(matches!(why.wake, Wake::Remote(_)), "{why}");
+    }
+    tested.published([0]);
+    assert!(matches!(tested.reason(), Reason::AwaitingReceipts { .. }));
+}

@@ -23,6 +23,9 @@ pub struct Synced {
     /// Why the latest sync failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
+    /// Whether `problem` is an outage or an unload, so that the next sync may succeed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_transient: bool,
 }
 
 fn is_zero(count: &u64) -> bool {

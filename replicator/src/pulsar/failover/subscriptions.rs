@@ -10,7 +10,7 @@ use super::acked::Acked;
 use super::origin::TopicStart;
 use super::report::{Failover, Synced};
 use super::topic::{Cursors, Topic};
-use crate::pulsar::source::{Ledgers, ORIGIN};
+use crate::pulsar::source::{Ledgers, ORIGIN, not_loaded};
 use crate::pulsar::{PulsarCursor, PulsarError, PulsarSource};
 
 /// The applications' subscriptions of one partition at the source.
@@ -161,17 +161,15 @@ impl Subscriptions {
             (self.is_wanted, self.created_ms) = self.topic.subscriptions().await?;
         }
         // A reader may have left between the two requests. A durable cursor stays.
-        if acked.keys().any(|name| !self.is_wanted.contains_key(name))
-            && let Some(stored) =
-                crate::pulsar::admin::permitted(self.topic.stored_cursors().await)?
-            && let Some(name) = stored
-                .iter()
-                .find(|it| acked.contains_key(*it) && !self.is_wanted.contains_key(*it))
-        {
-            return Err(PulsarError::Unfit(format!(
-                "the broker has the cursor {name} but has not loaded its subscription, as happens with \
-                 lazyCursorRecovery=true; turn that setting off, and unload the topic"
-            )));
+        if acked.keys().any(|name| !self.is_wanted.contains_key(name)) {
+            let stored = self.topic.stored_cursors().await?;
+            // A new subscription follows its cursor.
+            (self.is_wanted, self.created_ms) = self.topic.subscriptions().await?;
+            let is_hidden =
+                |it: &&String| acked.contains_key(*it) && !self.is_wanted.contains_key(*it);
+            if let Some(name) = stored.iter().find(is_hidden) {
+                return Err(PulsarError::Unfit(not_loaded(name)));
+            }
         }
         acked.retain(|name, _| self.is_wanted.get(name) == Some(&true));
         let start =

@@ -140,6 +140,7 @@ impl SubscriptionSync {
                     Err(error) => Err(error.clone()),
                 };
                 let result = synced.entry(name.into()).or_default();
+                result.is_transient = is_done.as_ref().is_err_and(PulsarError::is_transient);
                 match is_done {
                     Ok(false) => drop(pending.insert(name, state)),
                     Ok(true) => {
@@ -193,7 +194,10 @@ impl SubscriptionSync {
                     found.map(|(missing, first)| describe_missing(missing, first, positions))
                 }
             };
-            result.problem = result.problem.take().or(problem);
+            if result.problem.is_none() {
+                result.problem = problem;
+                result.is_transient = audited.as_ref().is_err_and(PulsarError::is_transient);
+            }
         }
     }
 

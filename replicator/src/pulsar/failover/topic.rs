@@ -116,7 +116,14 @@ impl Topic {
         let partition = partition_of(&self.name).map_or(-1, |(_, index)| i64::from(index));
         let id = json!({ "ledgerId": last.ledger.get(), "entryId": last.entry.get(), "partitionIndex": partition });
         let resource = format!("{}/expireMessages", resource_of(name));
-        self.request(Method::POST, &resource, id).await.map(drop)
+        let reply = self.exchange(Method::POST, &resource, id).await?;
+        match reply.status {
+            // Another expiry is in progress. The caller checks the cursor.
+            StatusCode::CONFLICT => Ok(()),
+            // With `lazyCursorRecovery`, only a consumer makes the broker load the subscription.
+            StatusCode::NOT_FOUND => self.attach(name).await?.leave().await,
+            _ => reply.ok().map(drop),
+        }
     }
 
     /// Sends individual acknowledgements as a consumer that receives nothing.
@@ -186,7 +193,7 @@ impl Topic {
         }
     }
 
-    /// A conflict means that a subscription exists or an expiry is in progress. The caller checks the cursor.
+    /// A conflict means that a subscription exists. The caller checks the cursor.
     async fn request(
         &self,
         method: Method,

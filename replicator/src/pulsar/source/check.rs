@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::PulsarSource;
 use super::error::{CursorError, NEEDS_EXCLUSIVE};
 use super::rest::not_shown;
-use crate::pulsar::admin::{Admin, Reply};
+use crate::pulsar::admin::{Admin, Reply, permitted};
 use crate::pulsar::check::{Finding, Grade};
 use crate::pulsar::cluster::Cluster;
 use crate::pulsar::error::one_line;
@@ -60,6 +60,10 @@ impl PulsarSource {
         }
         let mut findings =
             vec![checked("source-access", ok("the role can read the topic and its stats"))];
+        if let Err(error) = Subscriptions::of(self, topic).count().await {
+            let detail = format!("--subscriptions would fail: {error}");
+            findings.push(checked("source-subscriptions", warning(detail)));
+        }
         let policies: [(_, _, Judge); 5] = [
             ("source-entry-filters", "entryFilters", filters),
             ("source-ttl", "messageTTL", ttl),
@@ -170,7 +174,10 @@ impl PulsarRemote {
     pub async fn check_seek_by_time(&self) -> Option<Checked> {
         const SKEW: &str = "managedLedgerCursorResetLedgerCloseTimestampMaxClockSkewMillis";
         let admin = Admin::of(&self.cluster.config).ok()?;
-        let settings = admin.get("brokers/configuration/runtime").await.ok()?;
+        let settings = match permitted(admin.get("brokers/configuration/runtime").await) {
+            Ok(settings) => settings?,
+            Err(error) => return Some(Checked::new(None, "seek-by-time", unknown(error))),
+        };
         let skew = settings[SKEW].as_i64().or_else(|| settings[SKEW].as_str()?.parse().ok())?;
         let outcome = match skew {
             ..0 => ok("a seek by time searches all ledgers"),

@@ -41,7 +41,7 @@ impl CursorError {
             StatusCode::CONFLICT
             | StatusCode::PRECONDITION_FAILED
             | StatusCode::TOO_MANY_REQUESTS => Self::Unavailable(message),
-            _ if status.is_server_error() => Self::Unavailable(message),
+            _ if status.is_server_error() || error.is_transient() => Self::Unavailable(message),
             _ => Self::Refused(message),
         }
     }

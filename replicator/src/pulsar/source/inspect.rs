@@ -1,6 +1,8 @@
 //! Reads the state of a topic's anchors without connecting to them.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
 
 use georepl_cursor::{Place, Progress};
 
@@ -9,7 +11,12 @@ use super::error::CursorError;
 use super::ledgers::{Ledgers, ORIGIN};
 use super::machine::{Gap, Question, Step};
 use super::record::Record;
-use super::rest::{Cursor, Internals};
+use super::rest::{Cursor, Internals, Subscription, not_loaded};
+use crate::pulsar::consumer::Subscribe;
+use crate::pulsar::wire::ServerError;
+
+/// A broker shows a new subscription within this time after its cursor.
+const CREATION_TIME: Duration = Duration::from_millis(500);
 
 /// A topic or a partition of the source.
 #[derive(Clone, Debug)]
@@ -52,7 +59,7 @@ impl PulsarSource {
     /// [`CursorError`].
     pub async fn inspect(&self, topic: &str) -> Result<TopicState, CursorError> {
         self.refuse_scalable(topic)?;
-        let subscriptions = match self.subscriptions(topic).await {
+        let mut subscriptions = match self.subscriptions(topic).await {
             Err(CursorError::NotFound(_)) if self.is_partition(topic).await? => {
                 let (ledgers, anchors) = Default::default();
                 return Ok(TopicState { ledgers, entries: 0, bytes: 0, anchors });
@@ -61,6 +68,11 @@ impl PulsarSource {
             subscriptions => subscriptions?,
         };
         let (internals, prefix) = (self.internals(topic).await?, self.anchor_name(""));
+        for name in internals.cursors.keys().filter(|name| name.starts_with(&prefix)) {
+            if !subscriptions.contains_key(name) {
+                subscriptions = Box::pin(self.load_anchor(topic, name)).await?;
+            }
+        }
         let mut anchors = BTreeMap::new();
         for (name, subscription) in subscriptions {
             let (Some(remote), Ok(cursor)) = (name.strip_prefix(&prefix), internals.cursor(&name))
@@ -97,6 +109,28 @@ impl PulsarSource {
         }
         let (entries, bytes) = (internals.entries(), internals.bytes);
         Ok(TopicState { ledgers: internals.ledgers, entries, bytes, anchors })
+    }
+
+    /// With `lazyCursorRecovery`, a broker shows a subscription only after it has had a consumer.
+    async fn load_anchor(
+        &self,
+        topic: &str,
+        name: &str,
+    ) -> Result<BTreeMap<String, Subscription>, CursorError> {
+        // Otherwise the anchor is being created or deleted.
+        tokio::time::sleep(CREATION_TIME).await;
+        let subscriptions = self.subscriptions(topic).await?;
+        if subscriptions.contains_key(name) || self.internals(topic).await?.cursor(name).is_err() {
+            return Ok(subscriptions);
+        }
+        let connection = self.connection(topic).await?;
+        match Subscribe::durable(topic, name).send(&connection, Arc::default()).await {
+            Ok(seat) => seat.leave().await?,
+            Err(error) if error.is(ServerError::ConsumerBusy) => {}
+            Err(error) if error.is_transient() => return Err(error.into()),
+            Err(_) => return Err(CursorError::Refused(not_loaded(name))),
+        }
+        self.subscriptions(topic).await
     }
 
     async fn find_gap(

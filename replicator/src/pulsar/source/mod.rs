@@ -55,7 +55,9 @@ pub use self::machine::Inspection;
 pub use self::machine::{Gap, GapKind, Machine, Question, Step, Survey};
 pub(super) use self::record::PROPERTY as RECORD_PROPERTY;
 use self::record::Stamp;
-pub(super) use self::rest::{Internals, id_before, parse_place, place_after, subscription};
+pub(super) use self::rest::{
+    Internals, id_before, not_loaded, parse_place, place_after, subscription,
+};
 #[doc(hidden)]
 pub use self::session::Omissions;
 use self::session::{Session, without_broker_metadata};
@@ -322,16 +324,12 @@ impl SchemaSource for PulsarSource {
     async fn schema(&self, topic: &str, version: &[u8]) -> Result<Option<Schema>, SchemaError> {
         let version = Some(Bytes::copy_from_slice(version));
         let schema = async { schema_at(&*self.connection(topic).await?, topic, version).await };
-        let failed =
-            |error: PulsarError| SchemaError { topic: topic.into(), reason: error.to_string() };
-        Box::pin(schema).await.map_err(failed)
+        Box::pin(schema).await.map_err(|error| error.for_schemas_of(topic))
     }
 
     async fn latest_version(&self, topic: &str) -> Result<Option<u64>, SchemaError> {
         let latest = async { latest_version(&*self.connection(topic).await?, topic).await };
-        let failed =
-            |error: PulsarError| SchemaError { topic: topic.into(), reason: error.to_string() };
-        Box::pin(latest).await.map_err(failed)
+        Box::pin(latest).await.map_err(|error| error.for_schemas_of(topic))
     }
 
     async fn schema_of_entry(
@@ -339,9 +337,9 @@ impl SchemaSource for PulsarSource {
         topic: &str,
         at: Position,
     ) -> Result<Option<Schema>, SchemaError> {
-        let failed =
-            |error: PulsarError| SchemaError { topic: topic.into(), reason: error.to_string() };
-        let found = Box::pin(self.first_entry(topic, Place::before(at))).await.map_err(failed)?;
+        let found = Box::pin(self.first_entry(topic, Place::before(at)))
+            .await
+            .map_err(|error| error.for_schemas_of(topic))?;
         let frame = found.filter(|it| it.0 == at).and_then(|it| Frame::parse(it.1).ok());
         let version = frame.and_then(|it| Some(it.facts().ok()?.schema_version().to_vec()));
         match version.filter(|version| !version.is_empty()) {

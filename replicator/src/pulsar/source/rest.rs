@@ -354,6 +354,14 @@ pub(super) fn not_shown(name: &str) -> CursorError {
     ))
 }
 
+/// For a durable cursor that the topic's stats do not show.
+pub(crate) fn not_loaded(name: &str) -> String {
+    format!(
+        "the broker has the cursor {name} but has not loaded its subscription, as happens with \
+         lazyCursorRecovery=true; turn that setting off, and unload the topic"
+    )
+}
+
 fn topic_resource(topic: &str, resource: &str) -> Result<String, CursorError> {
     Ok(format!("persistent/{}/{resource}", topic_path(topic)?))
 }

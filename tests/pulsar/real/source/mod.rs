@@ -11,6 +11,7 @@ mod reasons;
 mod repeats;
 mod seeded;
 mod settings;
+mod unloads;
 
 use georepl_tests::daemon::until;
 use serde_json::Value;

@@ -259,3 +259,28 @@ fn refusal_of_the_reader_reaches_other_processes() {
     assert!(route.why(&topic)["why"].to_string().contains("maxConsumersPerTopic"));
     route.shell.run(&format!("status --region {} {topic}", route.west), 1);
 }
+
+#[test]
+fn rejected_schema_that_no_message_uses_is_stuck_until_the_remote_accepts_it() {
+    let route = Route::new(&SHARED);
+    let Route { shell, west, east, namespace, .. } = &route;
+    let (topic, policy) =
+        (route.topic("t"), format!("namespaces/{namespace}/isAllowAutoUpdateSchema"));
+    route.post("east", &policy, "false");
+    SHARED.java(format!("produce west {topic} --count 0 --schema avro"));
+    let config = format!(
+        "source = '{west}'\n{HTTP}[remote.east]\nurl = '{east}'\n[[rule]]\nmatch = '{namespace}/*'\nto = 'east'\n"
+    );
+    let daemon = Daemon::start(env!("CARGO_BIN_EXE_georepl"), shell.0.path(), &config);
+    let until_stuck = |is_stuck: bool| {
+        until("every report to agree", || {
+            let why = route.why(&topic);
+            let gauge = metric(&daemon.http().send("GET /metrics").body, &["state=\"blocked\""]);
+            let is_on_page = daemon.replications().iter().any(|it| it["state"] == "stuck");
+            ([why["stuck"] == true, gauge == Some(1.0), is_on_page] == [is_stuck; 3]).then_some(why)
+        })
+    };
+    assert!(until_stuck(true).to_string().contains("isAllowAutoUpdateSchema"));
+    route.post("east", &policy, "true");
+    until_stuck(false);
+}

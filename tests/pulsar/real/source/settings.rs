@@ -18,7 +18,7 @@ impl Route<'_> {
         self.shell.run(&self.line("replicate", arguments), 1).concat()
     }
 
-    fn back_up(&self, from: &str, directory: &str, status: i32) -> String {
+    pub(super) fn back_up(&self, from: &str, directory: &str, status: i32) -> String {
         let selection = format!("--match {}/* --subscriptions --forward", self.namespace);
         self.shell
             .run(&format!("replicate --from {from} --to {directory} {selection}"), status)
@@ -480,4 +480,65 @@ fn backup_and_restore_fail_if_a_subscription_would_lack_its_backlog() {
     route.shell.run(&restore, 0);
     SHARED.java(format!("consume east {topic} georepl.audit --count 3"));
     assert!(route.shell.run(&restore, 1).concat().contains("deliver 2 of the 5 entries"));
+}
+
+#[test]
+fn restore_keeps_consumed_messages_out_of_the_backlog_quota() {
+    let route = Route::new(&SHARED);
+    let (Route { east, namespace, shell, .. }, topic) = (&route, route.topic("t"));
+    route.admin(format!("subscribe {topic} app"));
+    SHARED.java(format!("produce west {topic} --count 40 --size 5000"));
+    SHARED.java(format!("consume west {topic} app --count 38"));
+    route.back_up(&route.west, "backup", 0);
+    let quota = r#"{"limitSize":50000,"limitTime":-1,"policy":"producer_exception"}"#;
+    route.post("east", &format!("namespaces/{namespace}/backlogQuota"), quota);
+    shell.run(&format!("replicate --from backup --to {east} --all --restore --rate 10"), 0);
+    assert_eq!(SHARED.java(format!("backlog east {topic} app")), json!([38, 39]));
+}
+
+#[test]
+fn verify_names_a_dispatch_rate_that_outlasts_its_timeout() {
+    let route = Route::new(&SHARED);
+    let topic = route.topic("t");
+    route.produce(&topic, 0..3);
+    let rate = r#"{"dispatchThrottlingRateInMsg":1,"dispatchThrottlingRateInByte":-1,"ratePeriodInSecond":3600}"#;
+    route.post("east", &format!("namespaces/{}/dispatchRate", route.namespace), rate);
+    route.replicate(&topic, 0);
+    let verify = route.line("verify", &topic).replace("timeout=60#east", "timeout=2#east");
+    until("the policy's name", || {
+        let output = route.shell.command(&verify).output().unwrap();
+        assert!(!output.status.success());
+        String::from_utf8_lossy(&output.stderr).contains("dispatchRate").then_some(())
+    });
+}
+
+#[test]
+#[ignore = "slow: .ci/full servers"]
+fn lazy_cursor_recovery_hides_no_anchor_and_no_subscription() {
+    let clusters = Clusters::up("--conf lazyCursorRecovery=true");
+    let route = Route::new(&clusters);
+    let topic = route.topic("t");
+    let migrate = format!("{topic} --subscriptions");
+    route.admin(format!("subscribe {topic} app"));
+    route.produce(&topic, 0..4);
+    route.replicate(&migrate, 0);
+    clusters.java(format!("admin east unload {topic}"));
+    clusters.java(format!("consume west {topic} app --count 2"));
+    route.replicate(&migrate, 0);
+    assert_eq!(clusters.java(format!("backlog east {topic} app")), json!([2, 3]));
+
+    route.produce(&topic, 4..5);
+    until("a load that hides the subscriptions", || {
+        route.admin(format!("unload {topic}"));
+        let stats = route.admin(format!("stats {topic}"));
+        stats["subscriptions"].as_object()?.is_empty().then_some(())
+    });
+    clusters.java_until(format!("admin west internals {topic}"), |it| {
+        it["cursors"].as_object().is_some_and(|it| it.len() == 2)
+    });
+    assert_eq!(route.why(&topic)["backlog"], 1);
+    let checked = route.shell.run(&route.line("check", &topic), 0).concat();
+    for said in [checked, route.refusal(&migrate), route.why(&topic).to_string()] {
+        assert!(said.contains("lazyCursorRecovery"), "{said}");
+    }
 }

@@ -1,0 +1,176 @@
+//! What a supervisor does beside the messages if its region is a backup of Pulsar.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use georepl_cursor::ManagedCursor;
+use georepl_replicator::filter::Scope;
+use georepl_replicator::source::LogSource;
+use georepl_replicator::{Reason, Replicator};
+use tokio::time::sleep;
+
+use super::{Outcome, Supervisor, drain};
+use crate::error::Error;
+use crate::manager::Retries;
+use crate::manager::subscriptions::{Destination, Restore, SubscriptionPositions};
+use crate::region::Region;
+
+const QUOTA_POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+impl Supervisor {
+    /// A restore ends with the subscriptions in the backup.
+    pub(super) async fn drain_backup(
+        &self,
+        cursor: &ManagedCursor,
+        replicator: &Replicator,
+    ) -> Outcome {
+        let outcome = tokio::select! {
+            outcome = drain(replicator) => outcome,
+            never = self.relieve_quota(cursor, replicator) => match never {},
+        };
+        let mut retries = Retries::default();
+        while matches!(outcome, Outcome::Drained)
+            && let Err(error) = Box::pin(self.finish_restore(cursor)).await
+        {
+            if !retries.follow(Some(&error)).await {
+                return Outcome::Blocked(error.to_string());
+            }
+        }
+        outcome
+    }
+
+    /// Acknowledges the consumed messages of a restore while the remote blocks its producer, because
+    /// they count against the backlog quota. The end of the restore reports any failure.
+    async fn relieve_quota(&self, cursor: &ManagedCursor, replicator: &Replicator) -> Infallible {
+        let mut restore = None;
+        loop {
+            sleep(QUOTA_POLL_INTERVAL).await;
+            if !matches!(replicator.why().reason, Reason::RemoteNotWritable { .. }) {
+                continue;
+            }
+            if restore.is_none() {
+                restore = Box::pin(self.subscription_restore()).await.ok().flatten();
+            }
+            if let Some(restore) = &mut restore {
+                let _ = Box::pin(restore.catch_up(cursor)).await;
+            }
+        }
+    }
+
+    /// `None` unless this replication restores subscriptions.
+    async fn subscription_restore(&self) -> Result<Option<Restore>, Error> {
+        let (remote, topic) = (&self.remote, self.replication.topic());
+        let destination = remote.destination.as_ref().filter(|_| self.options.restore);
+        let Some(region) = self.source.region() else { return Ok(None) };
+        Restore::of(region, topic, destination, &remote.topic_name(topic)).await
+    }
+
+    /// Prepares a Pulsar remote for the messages of a restore, if there are any to send.
+    pub(super) async fn begin_restore(
+        &self,
+        region: &Region,
+        has_messages: bool,
+    ) -> Result<(), Error> {
+        let (remote, topic) = (&self.remote, self.replication.topic());
+        if let Some(Destination::Pulsar(client)) =
+            remote.destination.as_ref().filter(|_| has_messages)
+        {
+            Restore::check_unused((region, topic), client, &remote.topic_name(topic)).await?;
+        }
+        let Some(restore) = self.subscription_restore().await? else { return Ok(()) };
+        restore.create().await
+    }
+
+    /// Gives another region the subscriptions and the schemas of a backup whose messages it gets. A
+    /// Pulsar remote would get only the messages.
+    pub(super) async fn forward_backup(
+        &self,
+        region: &Region,
+        cursor: &ManagedCursor,
+    ) -> Result<(), Error> {
+        let Self { remote, options, replication, .. } = self;
+        let is_relay = options.restore || options.forward;
+        let may_omit = options.until_drained && cursor.backlog() > 0;
+        let Some(destination) = remote.destination.as_ref().filter(|_| is_relay || may_omit) else {
+            return Ok(());
+        };
+        let (there, backup) = (remote.topic_name(replication.topic()), cursor.ledger());
+        let (progress, entries) = (cursor.progress(), backup.end().since(backup.start()));
+        let is_restored = options.restore || Scope::of(&progress, false).restore_before.is_some();
+        for positions in SubscriptionPositions::load(region, replication.topic()).await? {
+            let remedy = match destination {
+                Destination::Store(store) if is_relay => {
+                    store.store_indirect(&there, positions.relayed(entries)).await?;
+                    self.copy_schemas(&mut None).await?;
+                    continue;
+                }
+                Destination::Store(_) => "its messages are sent only with --forward; add that",
+                Destination::Pulsar(_)
+                    if options.forward
+                        && !is_restored
+                        && (positions.has_subscriptions() || progress.last_published.is_none()) =>
+                {
+                    "--forward would leave out its subscriptions; use --restore instead"
+                }
+                Destination::Pulsar(_) => continue,
+            };
+            let error = Error::other(format!("this is a backup of Pulsar, and {remedy}"));
+            if options.until_drained {
+                return Err(error);
+            }
+            self.warn(&error);
+        }
+        Ok(())
+    }
+
+    /// Fails if a backup of Pulsar has sent nothing to a topic that cannot have had its messages.
+    async fn require_restore(&self, region: &Region, cursor: &ManagedCursor) -> Result<(), Error> {
+        let (remote, topic, backup) = (&self.remote, self.replication.topic(), cursor.ledger());
+        let has_sent = cursor.progress().last_published.is_some() || backup.start() == backup.end();
+        let Some(destination) = remote.destination.as_ref().filter(|_| !has_sent) else {
+            return Ok(());
+        };
+        if SubscriptionPositions::load(region, topic).await?.is_empty() {
+            return Ok(());
+        }
+        let first_ms = cursor.timestamp_ms(backup.start()).await.unwrap_or(0);
+        match destination.is_unused(&remote.topic_name(topic), first_ms).await? {
+            true => Err(Error::other(
+                "this is a backup of Pulsar, and none of its messages were sent; add --restore",
+            )),
+            false => Ok(()),
+        }
+    }
+
+    /// Gives a Pulsar remote the rest of a backup after its messages.
+    async fn finish_restore(&self, cursor: &ManagedCursor) -> Result<(), Error> {
+        let is_pulsar = matches!(self.remote.destination, Some(Destination::Pulsar(_)));
+        let Some(region) = self.source.region().filter(|_| is_pulsar) else { return Ok(()) };
+        if !self.options.restore {
+            return self.require_restore(region, cursor).await;
+        }
+        self.copy_schemas(&mut None).await?;
+        // The subscriptions move even if the restore has left entries out.
+        let moved = match self.subscription_restore().await? {
+            Some(restore) => restore.advance(cursor).await,
+            None => Ok(()),
+        };
+        let (topic, there) =
+            (self.replication.topic(), self.remote.topic_name(self.replication.topic()));
+        let known = self.first_end.get().copied().unwrap_or_else(|| cursor.ledger().end());
+        Restore::check_whole((region, topic), (cursor, known), self.remote.name())
+            .await
+            .and(moved)?;
+        if SubscriptionPositions::load(region, topic).await?.is_empty() {
+            self.replication.set_notice(
+                "no subscriptions were restored; a backup has them only if it was made with --subscriptions",
+            );
+        } else if let Some(Destination::Pulsar(client)) = &self.remote.destination
+            && let Some(difference) = client.schema_difference(&there, &BTreeMap::new()).await?
+        {
+            return Err(Error::other(difference));
+        }
+        Ok(())
+    }
+}
