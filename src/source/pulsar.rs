@@ -57,7 +57,9 @@ pub(crate) const UNREAD: &str = "*";
 const SUBSCRIPTIONS: &str = "subscriptions";
 /// The anchor's record must stay small while no replication runs.
 const OPERATIONS_MAX: usize = 8;
-const ACCEPTED_GAP: &str = ", and accepted a gap";
+/// How the line of an operation ends, by whether the gap was certain.
+const ACCEPTED_GAP: [(bool, &str); 2] =
+    [(false, ", and accepted a possible gap"), (true, ", and accepted a gap")];
 const REHEARSALS_MAX: u32 = 4;
 const REHEARSAL_DELAY: Duration = Duration::from_millis(200);
 const CONCURRENT_LISTINGS: usize = 8;
@@ -249,7 +251,7 @@ impl TopicSource for ClusterSource {
             cursor.set_note(anchor::Omissions::NOTE, None).await?;
         }
         let CursorMove { skipped, sent_again, .. } = report;
-        let gap = if anchor.gap.is_some() { ACCEPTED_GAP } else { "" };
+        let gap = anchor.gap.map_or("", |gap| ACCEPTED_GAP[usize::from(gap.blocks())].1);
         let what =
             format!("moved the cursor, to skip {skipped} entries and resend {sent_again}{gap}");
         note_operation(&cursor, &what).await?;
@@ -497,8 +499,9 @@ pub(crate) async fn take_unreported(
     let notes = cursor.notes().await;
     for what in notes.get(OPERATIONS).into_iter().flat_map(|it| it.lines()) {
         tracing::warn!(topic, remote, "an operator {what}");
-        if what.ends_with(ACCEPTED_GAP) && !has_seen_gap {
-            anchor::gaps_found(true).increment(1);
+        let accepted = ACCEPTED_GAP.into_iter().find(|it| what.ends_with(it.1) && !has_seen_gap);
+        if let Some((is_certain, _)) = accepted {
+            anchor::gaps_found(is_certain).increment(1);
         }
     }
     cursor.set_note(OPERATIONS, None).await?;
@@ -513,7 +516,7 @@ pub(crate) fn stall(notes: &BTreeMap<String, String>) -> Option<Stop> {
 
 /// Writes or removes the record of a stall. A failure closes the cursor, which reports it.
 pub(crate) async fn record_stall(cursor: &PulsarCursor, stall: Option<(&str, String)>) {
-    let note = stall.map(|(reason, why)| format!("{} {reason} {}", now_ms(), cut(&why)));
+    let note = stall.map(|(reason, why)| anchor::stall_note(reason, cut(&why)));
     let _ = cursor.set_note(STALLED, note).await;
 }
 

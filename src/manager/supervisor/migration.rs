@@ -3,22 +3,19 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use futures::TryStreamExt;
 use georepl_cursor::{Place, StartAt};
 use georepl_replicator::Source;
 use georepl_replicator::filter::Scope;
-use georepl_replicator::message::Frame;
 use georepl_replicator::pulsar::source::Omissions;
 use georepl_replicator::pulsar::{PulsarCursor, PulsarSource};
 use georepl_replicator::source::LogSource;
-use georepl_replicator::verify::Item;
 use tokio::time::sleep;
 
 use super::Supervisor;
 use crate::error::{Error, ErrorKind};
 use crate::manager::remote::Copies;
 use crate::manager::subscriptions::{Destination, Follower, SubscriptionPositions};
-use crate::manager::{Retries, repeats};
+use crate::manager::{Options, Retries, repeats};
 use crate::source::cut;
 use crate::source::pulsar::{
     BACKED_UP, FORWARDS, RESUME, SCHEMAS, forget_problems, schema_problem,
@@ -103,45 +100,17 @@ impl Supervisor {
         }
     }
 
-    /// Fails if a run that has forgotten `--forward` would skip entries for good.
-    async fn keep_forwarding(
-        &self,
-        source: &PulsarSource,
-        cursor: &PulsarCursor,
-    ) -> Result<(), Error> {
-        let Self { remote, options, replication, .. } = self;
-        if options.forward || !cursor.notes().await.contains_key(FORWARDS) {
-            return Ok(cursor.set_note(FORWARDS, options.forward.then(String::new)).await?);
-        }
-        if !options.until_drained {
-            self.warn(&"the last run had --forward; this one skips the entries of other clusters");
-            return Ok(cursor.set_note(FORWARDS, None).await?);
-        }
-        if cursor.backlog() == 0 {
-            return Ok(());
-        }
-        let is_foreign = |item| {
-            let Item::Entry((position, entry)) = item else { return false };
-            let is_forwardable = |frame: Frame| {
-                frame.facts().is_ok_and(|it| {
-                    it.marker().is_none()
-                        && it.replicated_from().is_some_and(|it| it != remote.name())
-                })
-            };
-            Place::before(position) >= cursor.place()
-                && Frame::parse(entry).is_ok_and(is_forwardable)
-        };
-        let (mut scan, _) = source.scan(replication.topic()).await?;
-        let unreadable = |error| Error::new(ErrorKind::Unreachable, error);
-        while let Some(batch) = scan.try_next().await.map_err(unreadable)? {
-            if batch.into_iter().any(is_foreign) {
-                return Err(Error::other(
-                    "the last run had --forward, and the backlog has entries of other clusters; add \
-                     --forward, or run once with --follow to do without them",
-                ));
+    /// Keeps a run that has forgotten `--forward` from skipping entries for good.
+    async fn keep_forwarding(&self, cursor: &PulsarCursor) -> Result<(), Error> {
+        let Options { forward, until_drained, .. } = self.options;
+        if !forward && cursor.notes().await.contains_key(FORWARDS) {
+            if until_drained {
+                cursor.refuse_forwardable(self.remote.name.clone()).await;
+                return Ok(());
             }
+            self.warn(&"the last run had --forward; this one skips the entries of other clusters");
         }
-        Ok(())
+        Ok(cursor.set_note(FORWARDS, forward.then(String::new)).await?)
     }
 
     /// Prepares the remote for the first copy. A replication that follows its topic fails only if a
@@ -160,7 +129,7 @@ impl Supervisor {
         if follower.is_none() && !self.options.until_drained {
             forget_problems(cursor).await?;
         }
-        Box::pin(self.keep_forwarding(source, cursor)).await?;
+        self.keep_forwarding(cursor).await?;
         let is_region = matches!(remote.destination, Some(Destination::Store(_)));
         // A backup has subscriptions. Any other copy in a region may become one.
         let omissions = match (is_region, &follower) {

@@ -122,6 +122,14 @@ impl PulsarCursor {
         self.change(|_| {}, move |session| session.confirm(has_copies).boxed()).await
     }
 
+    /// Closes the cursor before the first entry that this remote would get only by forwarding.
+    #[doc(hidden)]
+    pub async fn refuse_forwardable(&self, remote: Arc<str>) {
+        if let Some(session) = self.session.lock().await.as_mut() {
+            session.must_forward_to = Some(remote);
+        }
+    }
+
     /// Records the entries that the replicator filters from now on, before any later position.
     #[doc(hidden)]
     pub async fn record_omissions(&self, omissions: Omissions) -> Result<(), CursorError> {

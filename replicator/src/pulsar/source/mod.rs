@@ -118,6 +118,12 @@ pub struct CursorOptions {
 #[doc(hidden)]
 pub const STALLED: &str = "stalled";
 
+/// The value of the note [`STALLED`].
+#[doc(hidden)]
+pub fn stall_note(reason: &str, why: &str) -> String {
+    format!("{} {reason} {why}", crate::message::unix_time_ms())
+}
+
 /// The counter of gaps.
 #[doc(hidden)]
 pub fn gaps_found(is_certain: bool) -> metrics::Counter {

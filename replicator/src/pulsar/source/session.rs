@@ -40,6 +40,8 @@ const SURVEYS_PER_CHECKPOINT: u32 = 6;
 const TRANSACTION_SURVEYS: u32 = 3;
 /// After so many, an unreadable entry is. A bookie can restart in that time.
 const UNREADABLE_SURVEYS: u32 = 12;
+const NEEDS_FORWARD: &str = "the last run had --forward, and the backlog has entries of other \
+    clusters; add --forward, or run once with --follow to do without them";
 
 /// What a session shares with its cursor.
 pub(super) struct Shared {
@@ -80,6 +82,8 @@ pub(super) struct Session {
     probe_at: Option<Place>,
     holes: Holes,
     pub(super) omissions: Omissions,
+    /// The session ends before an entry that this remote would get only by forwarding.
+    pub(super) must_forward_to: Option<Arc<str>>,
     /// The entry that has not arrived, and at how many periodic surveys it was missing.
     overdue: Option<(Position, u32)>,
     pace: Pace,
@@ -150,6 +154,7 @@ impl Session {
             probe_at: None,
             holes: Holes::default(),
             omissions: Omissions::default(),
+            must_forward_to: None,
             overdue: None,
             pace: Pace::default(),
             surveys: 0,
@@ -177,7 +182,7 @@ impl Session {
     pub(super) async fn note_refusal(&self, error: &CursorError) {
         // The current record may have a position that the failed turn has not checked.
         if let (CursorError::Refused(why), Some(mut stored)) = (error, self.stored.clone()) {
-            let note = format!("{} source-refused {}", unix_time_ms(), one_line(why));
+            let note = super::stall_note("source-refused", &one_line(why));
             stored.notes.insert(super::STALLED.into(), note);
             let _ = self.anchor.write(&stored).await;
         }
@@ -404,6 +409,7 @@ impl Session {
             if !entries.is_empty() || step == Some(Step::Reopen) {
                 self.require_unfiltered_history().await?;
             }
+            self.check_forwardable(&entries)?;
             if !self.publish(&mut entries) {
                 continue;
             }
@@ -430,21 +436,27 @@ impl Session {
         if has_withheld { Err(filtered("compacted messages")) } else { Ok(()) }
     }
 
-    fn note_forwardable(&mut self, entries: &[(Position, Bytes)]) {
-        let Omissions::Forwardable(remote) = &self.omissions else { return };
+    fn check_forwardable(&mut self, entries: &[(Position, Bytes)]) -> Result<(), CursorError> {
+        let ((Some(remote), _) | (_, Omissions::Forwardable(remote))) =
+            (&self.must_forward_to, &self.omissions)
+        else {
+            return Ok(());
+        };
         let (scope, local) = (Scope::of(&self.record.progress, true), self.anchor.source.name());
         let is_forwardable = |(at, entry): &(Position, Bytes)| {
             let Ok(frame) = Frame::parse(entry.clone()) else { return false };
             frame.facts().is_ok_and(|facts| scope.relay(&facts, *at, local, remote).is_some())
         };
-        if !self.record.notes.contains_key(Omissions::NOTE) && entries.iter().any(is_forwardable) {
-            self.record.notes.insert(Omissions::NOTE.into(), String::new());
+        match self.must_forward_to {
+            _ if !entries.iter().any(is_forwardable) => {}
+            Some(_) => return Err(CursorError::Refused(NEEDS_FORWARD.into())),
+            None => drop(self.record.notes.insert(Omissions::NOTE.into(), String::new())),
         }
+        Ok(())
     }
 
     /// Hands entries to the replicator. Returns false if a rewind has restarted the machine instead.
     fn publish(&mut self, entries: &mut Vec<(Position, Bytes)>) -> bool {
-        self.note_forwardable(entries);
         let (ledgers, place) = (self.machine.ledgers(), self.machine.place());
         let mut queue = self.shared.queue.lock();
         if queue.extend(entries, place) {

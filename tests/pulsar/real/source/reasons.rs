@@ -284,3 +284,23 @@ fn rejected_schema_that_no_message_uses_is_stuck_until_the_remote_accepts_it() {
     route.post("east", &policy, "true");
     until_stuck(false);
 }
+
+#[test]
+fn gap_that_was_accepted_while_no_daemon_ran_is_counted_by_the_next_one() {
+    let route = Route::new(&SHARED);
+    let (Route { shell, west, east, .. }, topic) = (&route, route.topic("t"));
+    route.produce(&topic, 0..2);
+    route.replicate(&topic, 0);
+    route.produce(&topic, 2..5);
+    route.operate(&format!("pause {topic}"), 0);
+    route.operate(&format!("resume {topic}"), 0);
+    route.admin(format!("clear {topic} georepl.east"));
+    route.trim(&topic);
+    route.operate(&format!("skip {topic} --gap --yes"), 0);
+    let config = format!(
+        "source = '{west}'\n{HTTP}[remote.east]\nurl = '{east}'\n[[rule]]\nmatch = '{topic}'\nto = 'east'\n"
+    );
+    let daemon = Daemon::start(env!("CARGO_BIN_EXE_georepl"), shell.0.path(), &config);
+    let gaps = || metric(&daemon.http().send("GET /metrics").body, &["gaps_total", "certain"]);
+    assert_eq!(until("the count", || gaps().filter(|it| *it > 0.0)), 1.0);
+}

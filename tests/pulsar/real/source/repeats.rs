@@ -285,3 +285,16 @@ fn restore_warns_of_a_backup_without_subscriptions_and_a_subscribe_rate_refuses_
         shell.run(&format!("replicate --from backup --to {east} --all --restore"), 0).concat();
     assert!(said.contains("no subscriptions were restored"), "{said}");
 }
+
+#[test]
+fn restore_fails_if_the_remotes_latest_schema_is_an_older_version() {
+    let route = Route::new(&SHARED);
+    let topic = route.topic("t");
+    for schema in ["json", "json2"] {
+        SHARED.java(format!("produce west {topic} --schema {schema}"));
+    }
+    route.back_up(&route.west, "backup", 0);
+    SHARED.java(format!("produce east {topic} --count 0 --schema json2"));
+    let restore = format!("replicate --from backup --to {} --all --restore", route.east);
+    assert!(route.failure(&restore).contains("the source's older version 0"));
+}
