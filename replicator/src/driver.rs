@@ -387,10 +387,11 @@ impl Task {
             tokio::select! {
                 biased;
                 taken = self.shared.events.recv_into(&mut events) => if taken.is_err() { break },
+                // Other replicators queue behind this one's turn in a limiter, so no timer may starve it.
+                () = self.flow.ready() => events.push(Event::Input(Input::Tick)),
                 () = sleep(self.shared.clock, wake), if wake.is_some() => {
                     events.push(Event::Input(Input::Tick));
                 }
-                () = self.flow.ready() => events.push(Event::Input(Input::Tick)),
                 // The others cannot starve it: while it is waited for nothing is sent, and the window fills.
                 found = LookAhead::next(ahead.as_deref_mut(), &self.shared.config.limits) => {
                     events.push(Event::Input(found));

@@ -32,8 +32,7 @@ impl Admin {
             let mut retries = Retries::default();
             loop {
                 let result = self.compare(topic, remote, reader, &mut on_entry).await;
-                if !self.manager.has_pulsar_source() || !retries.follow(result.as_ref().err()).await
-                {
+                if !retries.follow(result.as_ref().err()).await {
                     return result;
                 }
             }

@@ -15,7 +15,7 @@ use crate::source::{ReplicationRecord, Stop};
 const FAILURES_UNTIL_BLOCKED: u32 = 4;
 
 /// The reasons that a replicator records for other processes, and the state that each implies.
-const RECORDED: [(&str, State); 14] = [
+const RECORDED: [(&str, State); 15] = [
     ("connecting", State::Retrying),
     ("read-failed", State::Retrying),
     ("storing", State::Retrying),
@@ -30,6 +30,7 @@ const RECORDED: [(&str, State); 14] = [
     ("stopped", State::Blocked),
     ("not-opened", State::Blocked),
     ("source-refused", State::Blocked),
+    ("sync-failed", State::Blocked),
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,6 +46,8 @@ pub(crate) enum Reason {
     Gap,
     SourceUnavailable,
     SourceRefused,
+    /// The entries flow, but the subscriptions or the schemas do not.
+    SyncFailed,
     /// With its name and its state.
     OfReplicator(&'static str, State),
 }
@@ -106,6 +109,7 @@ impl Reason {
             Self::Gap => "gap",
             Self::SourceUnavailable => "source-unavailable",
             Self::SourceRefused => "source-refused",
+            Self::SyncFailed => "sync-failed",
             Self::OfReplicator(name, _) => name,
         }
     }
@@ -124,7 +128,7 @@ impl Reason {
             Self::Paused => State::Paused,
             Self::OwnedElsewhere | Self::Standby => State::OwnedElsewhere,
             Self::NotRunning => State::Stopped,
-            Self::NotOpened | Self::SourceUnavailable => State::Retrying,
+            Self::NotOpened | Self::SourceUnavailable | Self::SyncFailed => State::Retrying,
             Self::Gap | Self::SourceRefused => State::Blocked,
             Self::OfReplicator(_, state) => state,
         }
@@ -153,7 +157,7 @@ pub(crate) fn assess(
     // A standby knows less than the owner's record.
     let is_standby = matches!(activity, Some(Activity::Waiting { reason: Reason::Standby, .. }));
     let activity = activity.filter(|_| !is_standby || record.cursor.name.is_empty());
-    let (reason, since, mut detail) = cause(subject, record, activity);
+    let (mut reason, since, mut detail) = cause(subject, record, activity);
     let backlog = match activity {
         Some(Activity::Running(diagnosis)) => Some(diagnosis.why.backlog),
         _ => record.cursor.backlog,
@@ -182,23 +186,21 @@ pub(crate) fn assess(
     let is_blocked =
         has_failed || problems.clone().any(is_lasting) || (is_left_behind && subject.has_rules);
     let problems = Vec::from_iter(problems.map(Error::to_string));
-    let state = match reason.state() {
-        _ if is_blocked => State::Blocked,
-        State::Blocked => State::Blocked,
-        _ if !problems.is_empty() => State::Retrying,
-        state => state,
+    let is_replicating = match reason {
+        Reason::Idle | Reason::OfReplicator(..) => true,
+        Reason::OwnedElsewhere => record.owner.is_some(),
+        _ => false,
     };
+    if !problems.is_empty() && is_replicating && reason.state() != State::Blocked {
+        (reason, detail) = (Reason::SyncFailed, String::new());
+    }
+    let state = if is_blocked { State::Blocked } else { reason.state() };
     let gap = record.gap.as_ref().map(|gap| format!("{}{}", gap.text, subject.region_option()));
     for note in gap.iter().chain(&record.loss).chain(&problems).chain(&record.notes) {
         if !detail.contains(note) {
             detail += &format!("{}{note}", if detail.is_empty() { "" } else { "; " });
         }
     }
-    let is_replicating = match reason {
-        Reason::Idle | Reason::OfReplicator(..) => true,
-        Reason::OwnedElsewhere => record.owner.is_some(),
-        _ => false,
-    };
     let needs_operator = state == State::Blocked || is_left_behind;
     Assessment { state, reason, needs_operator, is_replicating, since, backlog, detail }
 }
@@ -296,6 +298,9 @@ pub(super) fn describe_pause(remote: &str) -> String {
 pub(super) fn describe(diagnosis: &Diagnosis) -> String {
     let Why { reason, .. } = &diagnosis.why;
     let hint = match reason {
+        Stall::RemoteNotWritable { message } if message.contains("ProducerBlockedQuota") => {
+            "; raise the remote's backlog quota, or let its consumers catch up"
+        }
         Stall::RemoteNotWritable { message } if message.contains("backlog quota") => {
             "; if the remote is a region, run georepl status there to see which cursors have a backlog"
         }
@@ -303,7 +308,7 @@ pub(super) fn describe(diagnosis: &Diagnosis) -> String {
             "; from a region, replicate --restore refills an empty remote"
         }
         Stall::Refused { .. } if diagnosis.state() == State::Blocked => {
-            "; allow the entry at the remote, or skip or quarantine it"
+            "; allow the entry at the remote, skip it, or quarantine it if the source is a region"
         }
         _ => "",
     };

@@ -87,7 +87,7 @@ pub struct Snapshot {
     pub state: ReplicationState,
     /// A stable name: a [`Diagnosis::name`](crate::replicator::Diagnosis::name), `starting`,
     /// `paused`, `owned-elsewhere`, `not-opened` or `not-running`. A Pulsar source adds `gap`,
-    /// `standby`, `source-unavailable` and `source-refused`.
+    /// `standby`, `source-unavailable`, `source-refused` and `sync-failed`.
     pub reason: &'static str,
     /// How long the reason has applied.
     pub since: Duration,

@@ -20,8 +20,8 @@ use parking_lot::Mutex;
 
 use super::names::NameMap;
 use super::remote::{Copies, Diagnostics, Remote};
-use super::repeats;
 use super::subscriptions::{Destination, SubscriptionPositions, partition_count};
+use super::{Retries, repeats};
 use crate::error::{Error, ErrorKind};
 use crate::region::Region;
 
@@ -160,12 +160,17 @@ impl PulsarTarget {
                 findings.push(self.client.check_creation(topic, count).await);
                 findings.extend(self.client.check_encryption(topic).await);
             }
-            if let Err(error) = self.check_repeats(source, name, at_source).await {
+            let mut retries = Retries::default();
+            while let Err(error) = self.check_repeats(source, name, at_source).await {
+                if retries.follow(Some(&error)).await {
+                    continue;
+                }
                 findings.push(Checked::new(
                     Some(topic),
                     "repeats",
                     (Grade::Failed, error.to_string()),
                 ));
+                break;
             }
             if !schema_versions.is_empty() {
                 findings.push(self.client.check_compatibility(topic, (source, at_source)).await);
@@ -189,7 +194,7 @@ impl PulsarTarget {
         name: Option<&str>,
         topic: &str,
     ) -> Result<(), Error> {
-        let unchecked = |error: Error| Error::other(format!("cannot check: {error}"));
+        let unchecked = |error: Error| Error::new(error.kind(), format!("cannot check: {error}"));
         let state = source.inspect(topic).await.map_err(|it| unchecked(it.into()))?;
         let anchor =
             state.anchors.iter().find(|it| name.is_none_or(|name| name == it.0)).map(|it| it.1);

@@ -80,7 +80,7 @@ struct Last {
     stalled_owner: Option<Box<ReplicationRecord>>,
     /// A subscription that is ahead at the remote.
     warning: Option<String>,
-    notice: Option<&'static str>,
+    notices: Vec<&'static str>,
 }
 
 pub(super) enum Phase {
@@ -238,8 +238,10 @@ impl Replication {
             let Last { gap, subscription_problem, schema_problem, .. } = &state.last;
             let has_problem =
                 gap.is_some() || subscription_problem.is_some() || schema_problem.is_some();
-            metrics
-                .set_trouble((is_running && has_problem).then(|| state.assess(self.link()).state));
+            let found = (is_running && has_problem).then(|| state.assess(self.link()));
+            metrics.set_trouble(found.map(|Assessment { state, reason, .. }| {
+                (state, (reason == Reason::SyncFailed).then(|| reason.name()))
+            }));
             if !is_running {
                 let Assessment { state: now, reason, backlog, .. } = state.assess(self.link());
                 metrics.set_state(now, reason.name());
@@ -384,13 +386,16 @@ impl Replication {
 
     /// What a replication that has succeeded has left out by design.
     #[doc(hidden)]
-    pub fn notice(&self) -> Option<&'static str> {
-        self.0.state.borrow().last.notice
+    pub fn notices(&self) -> Vec<&'static str> {
+        self.0.state.borrow().last.notices.clone()
     }
 
     #[cfg(feature = "pulsar")]
-    pub(super) fn set_notice(&self, notice: &'static str) {
-        self.0.state.send_modify(|state| state.last.notice = Some(notice));
+    pub(super) fn add_notice(&self, notice: &'static str) {
+        self.0.state.send_modify(|state| {
+            state.last.notices.retain(|it| *it != notice);
+            state.last.notices.push(notice);
+        });
     }
 
     pub(super) fn set_loss(&self, loss: Option<String>) {

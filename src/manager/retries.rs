@@ -3,21 +3,18 @@
 use std::time::Duration;
 
 use georepl_storage::Backoff;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use crate::error::{Error, ErrorKind};
 
 const DELAYS: Backoff =
     Backoff { first: Duration::from_millis(250), longest: Duration::from_secs(2) };
 const RETRIES_MAX: u32 = 5;
-/// Attempts that end in a timeout get fewer retries.
-const TIME_MAX: Duration = Duration::from_secs(45);
 
 /// A broker that unloads a topic closes its readers, rejects requests, or leaves them unanswered.
 #[derive(Default)]
 pub(crate) struct Retries {
     failures: u32,
-    first: Option<Instant>,
 }
 
 impl Retries {
@@ -25,8 +22,7 @@ impl Retries {
     pub(crate) async fn follow(&mut self, failure: Option<&Error>) -> bool {
         self.failures += 1;
         let retries = failure.is_some_and(|error| error.kind() == ErrorKind::Unreachable)
-            && self.failures <= RETRIES_MAX
-            && self.first.get_or_insert_with(Instant::now).elapsed() < TIME_MAX;
+            && self.failures <= RETRIES_MAX;
         if retries {
             sleep(DELAYS.delay(self.failures)).await;
         }

@@ -17,6 +17,7 @@ use std::time::{Duration, SystemTime};
 
 use georepl_cursor::{ManagedCursor, ManagedLedger, Offset, Progress, StartAt};
 use georepl_replicator::failback;
+use georepl_replicator::metrics::ReplicationState;
 use georepl_replicator::source::LogSource;
 use georepl_replicator::{
     Diagnosis, EmbeddedTopic, Reason, RemoteProducer, Replicator, StopReason, WithSchemas,
@@ -596,7 +597,16 @@ impl Supervisor {
                 (None, phase, Next::Idle(topic.clone(), acknowledged))
             }
         };
-        stops::record_reason(topic, remote, reason).await;
+        match (&outcome, &phase) {
+            // The replicator has succeeded, and the rest of a restore has failed.
+            (Outcome::Blocked(_), Phase::Failed(cause))
+                if why.state() == ReplicationState::Replicating =>
+            {
+                let option = if self.options.restore { "; the run had --restore" } else { "" };
+                stops::record(topic, remote, Some(&format!("{cause}{option}"))).await;
+            }
+            _ => stops::record_reason(topic, remote, reason).await,
+        }
         if let Phase::Failed(cause) = &phase {
             self.warn(cause);
         }

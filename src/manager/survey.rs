@@ -40,6 +40,8 @@ pub(super) struct Survey {
     /// By topic and remote.
     unattended: Mutex<BTreeMap<Arc<str>, BTreeMap<String, Unattended>>>,
     arrivals: Mutex<BTreeMap<Arc<str>, Vec<Arrival>>>,
+    /// The anchors without a replication whose gap is logged and counted.
+    gaps: Mutex<BTreeSet<(Arc<str>, String)>>,
     /// The topics without remotes that do not open, with the cause.
     pub(super) unopened: Mutex<BTreeMap<Arc<str>, String>>,
 }
@@ -58,8 +60,8 @@ impl Survey {
         metrics: Metrics,
         losses: Arc<Losses>,
     ) -> Self {
-        let (due, changed, unattended, arrivals, unopened) = Default::default();
-        Self { source, slots, metrics, losses, due, changed, unattended, arrivals, unopened }
+        let (due, changed, unattended, arrivals, gaps, unopened) = Default::default();
+        Self { source, slots, metrics, losses, due, changed, unattended, arrivals, gaps, unopened }
     }
 
     pub(super) fn request(&self, topic: &Arc<str>) {
@@ -145,7 +147,9 @@ impl Survey {
                 let known =
                     self.unattended.lock().get(&topic).map(|it| it.keys().cloned().collect());
                 let remotes: Vec<_> = outline.map(|it| it.0).or(known).unwrap_or_default();
-                unopened = remotes.is_empty().then(|| error.to_string());
+                let is_reported =
+                    !remotes.is_empty() || !self.slots.replications_of(&topic).is_empty();
+                unopened = (!is_reported).then(|| error.to_string());
                 let cursor = CursorRecord { error: Some(error), ..CursorRecord::default() };
                 let known = self.unattended.lock();
                 let failed = |remote: String| {
@@ -201,10 +205,21 @@ impl Survey {
         }
         for (remote, it) in &record.replications {
             let is_free = it.owner.is_none() && self.slots.replication(topic, remote).is_none();
+            let key = (topic.clone(), remote.clone());
+            let has_seen_gap = self.gaps.lock().contains(&key);
+            if let Some(gap) = it.gap.as_ref().filter(|_| is_free && !has_seen_gap) {
+                tracing::warn!(topic = &**topic, remote, "{}", gap.text);
+                #[cfg(feature = "pulsar")]
+                georepl_replicator::pulsar::source::gaps_found(gap.blocks).increment(1);
+                self.gaps.lock().insert(key);
+            } else if it.gap.is_none() && it.cursor.error.is_none() {
+                self.gaps.lock().remove(&key);
+            }
             // The next survey repeats a failed attempt.
             if it.has_unreported
                 && is_free
-                && let Ok(skipped) = self.source.take_unreported((topic, remote)).await
+                && let Ok(skipped) =
+                    self.source.take_unreported((topic, remote), has_seen_gap).await
             {
                 self.losses.record((topic, remote), Cause::Skip, skipped);
             }

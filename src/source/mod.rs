@@ -118,7 +118,7 @@ pub(crate) trait TopicSource: Send + Sync {
 
     /// Logs what operators have done to a cursor that no replication uses, and returns the entries
     /// that they have skipped.
-    async fn take_unreported(&self, _link: Link<'_>) -> Result<u64, Error> {
+    async fn take_unreported(&self, _link: Link<'_>, _has_seen_gap: bool) -> Result<u64, Error> {
         Ok(0)
     }
 

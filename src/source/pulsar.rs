@@ -60,8 +60,6 @@ const OPERATIONS_MAX: usize = 8;
 /// How the line of an operation ends, by whether the gap was certain.
 const ACCEPTED_GAP: [(bool, &str); 2] =
     [(false, ", and accepted a possible gap"), (true, ", and accepted a gap")];
-const REHEARSALS_MAX: u32 = 4;
-const REHEARSAL_DELAY: Duration = Duration::from_millis(200);
 const CONCURRENT_LISTINGS: usize = 8;
 
 pub(crate) struct ClusterSource(pub(crate) Arc<PulsarSource>);
@@ -107,13 +105,6 @@ impl TopicSource for ClusterSource {
     }
 
     async fn require_access(&self, topic: &str) -> Result<(), Error> {
-        // A broker fences the topic for a moment after it has refused a daemon's attempt.
-        for _ in 1..REHEARSALS_MAX {
-            match Box::pin(self.0.rehearse(topic)).await {
-                Err(CursorError::Unavailable(_)) => tokio::time::sleep(REHEARSAL_DELAY).await,
-                result => return Ok(result?),
-            }
-        }
         Ok(Box::pin(self.0.rehearse(topic)).await?)
     }
 
@@ -161,9 +152,13 @@ impl TopicSource for ClusterSource {
         Frame::parse(entry).ok()?.timestamp_ms()
     }
 
-    async fn take_unreported(&self, link @ (topic, remote): Link<'_>) -> Result<u64, Error> {
+    async fn take_unreported(
+        &self,
+        link @ (topic, remote): Link<'_>,
+        has_seen_gap: bool,
+    ) -> Result<u64, Error> {
         let cursor = self.0.open(topic, remote, &CursorOptions::default()).await?;
-        let skipped = take_unreported(&cursor, link, false).await;
+        let skipped = take_unreported(&cursor, link, has_seen_gap).await;
         // It has replicated nothing, so a failed close loses no position.
         let _ = cursor.close().await;
         Ok(skipped?)

@@ -53,7 +53,7 @@ struct State {
     cursor: Option<(WeakManagedLedger, Box<str>)>,
     /// Its state and reason apply while there is no replicator.
     status: Status,
-    trouble: Option<ReplicationState>,
+    trouble: Option<(ReplicationState, Option<&'static str>)>,
     entries: u64,
     bytes: u64,
     ages: Ages,
@@ -134,9 +134,9 @@ impl ReplicationMetrics {
         }
     }
 
-    /// Reports this state for a cause that a running replicator does not know, unless that is blocked.
+    /// Reports this state, and the reason if given, for a cause that a running replicator does not know, unless that is blocked.
     #[doc(hidden)]
-    pub fn set_trouble(&self, state: Option<ReplicationState>) {
+    pub fn set_trouble(&self, state: Option<(ReplicationState, Option<&'static str>)>) {
         self.tracker.state.lock().trouble = state;
     }
 
@@ -218,7 +218,8 @@ impl Tracker {
         };
         let status = replicator.and_then(|it| it.upgrade()).map_or(status, |it| it.status());
         let trouble = trouble.filter(|_| status.state != ReplicationState::Blocked);
-        Status { state: trouble.unwrap_or(status.state), ..status }
+        let (state, reason) = trouble.unwrap_or((status.state, None));
+        Status { state, reason: reason.unwrap_or(status.reason), ..status }
     }
 
     pub(super) fn backlog(&self) -> Backlog {

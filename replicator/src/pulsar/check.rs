@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::Method;
@@ -88,15 +89,24 @@ pub enum Grade {
 type Outcome = Result<(Grade, String), PulsarError>;
 
 pub(super) async fn run(cluster: &Cluster, topics: &[Needs]) -> Vec<Finding> {
-    let mut check = Check { cluster, topic: None, findings: Vec::new() };
+    let mut check = Check { cluster, topic: None, findings: Vec::new(), is_interrupted: false };
     match cluster.entrance(&cluster.service).await {
         Err(error) => check.fail(Aspect::Connection, error),
         Ok(entrance) => {
             check.entrance(&entrance);
             for needs in topics {
                 check.topic = Some(&needs.topic);
-                if let Err((aspect, error)) = Box::pin(check.topic(&entrance, needs)).await {
-                    check.fail(aspect, error);
+                let earlier = check.findings.len();
+                for attempt in 1.. {
+                    check.is_interrupted = false;
+                    if let Err((aspect, error)) = Box::pin(check.topic(&entrance, needs)).await {
+                        check.fail(aspect, error);
+                    }
+                    if !check.is_interrupted || !entrance.is_open() || attempt == ATTEMPTS_MAX {
+                        break;
+                    }
+                    check.findings.truncate(earlier);
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
             }
         }
@@ -108,6 +118,8 @@ struct Check<'a> {
     cluster: &'a Cluster,
     topic: Option<&'a str>,
     findings: Vec<Finding>,
+    /// Whether a step has failed as it does during an unload.
+    is_interrupted: bool,
 }
 
 impl Check<'_> {
@@ -281,6 +293,7 @@ impl Check<'_> {
     }
 
     fn note(&mut self, aspect: Aspect, outcome: Outcome) {
+        self.is_interrupted |= outcome.as_ref().is_err_and(PulsarError::is_transient);
         let (grade, detail) = outcome.unwrap_or_else(|error| (Grade::Failed, error.to_string()));
         self.findings.push(Finding { topic: self.topic.map(str::to_owned), aspect, grade, detail });
     }
@@ -319,6 +332,9 @@ fn warning(words: impl Into<String>) -> Outcome {
     Ok((Grade::Warning, words.into()))
 }
 
+/// A check outlasts an unload with these.
+pub(super) const ATTEMPTS_MAX: u32 = 4;
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(400);
 /// Versions of a topic's schema that are compared with the source's.
 const VERSIONS_MAX: u64 = 1_000;
 /// The types whose definition is text, by their numbers in the protocol and their names in the admin API.

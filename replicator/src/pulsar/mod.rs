@@ -57,6 +57,7 @@ mod subscription;
 mod check;
 mod read_back;
 
+mod keeping;
 mod lane;
 mod replaced;
 mod session;
@@ -81,6 +82,8 @@ use self::cluster::{Cluster, partitions, shape};
 pub use self::config::{PulsarConfig, Tls};
 use self::connection::Connection;
 pub use self::error::{PulsarError, Remedy};
+#[doc(hidden)]
+pub use self::keeping::Doomed;
 use self::lane::Lane;
 pub use self::machine::Order;
 pub use self::oauth2::OAuth2;

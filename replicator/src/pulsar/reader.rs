@@ -84,6 +84,11 @@ impl Reader {
         Err(PulsarError::Unfit(DELAYED.into()))
     }
 
+    /// Fails if the broker has dropped the consumer, as it does for an unload.
+    pub(super) async fn require_open(&self) -> Result<(), PulsarError> {
+        self.seat.positions().await.map(drop)
+    }
+
     /// Waits until the broker has closed the consumer. The topic may have room for only one.
     pub(super) async fn close(self) -> Result<(), PulsarError> {
         self.seat.leave().await

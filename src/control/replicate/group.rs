@@ -143,13 +143,15 @@ impl<'a> Group<'a> {
     pub(super) fn warnings(&self) -> Vec<String> {
         let mut topics = BTreeMap::<_, Vec<_>>::new();
         for replication in self.started() {
-            topics.entry(replication.notice()).or_default().push(replication.topic());
+            for notice in replication.notices() {
+                topics.entry(notice).or_default().push(replication.topic());
+            }
         }
-        let describe = |(notice, topics): (Option<&str>, Vec<&str>)| match topics.len() {
-            1 => Some(format!("{}: {}", topics[0], notice?)),
-            count => Some(format!("{} and {} more topics: {}", topics[0], count - 1, notice?)),
+        let describe = |(notice, topics): (&str, Vec<&str>)| match topics.len() {
+            1 => format!("{}: {notice}", topics[0]),
+            count => format!("{} and {} more topics: {notice}", topics[0], count - 1),
         };
-        topics.into_iter().filter_map(describe).collect()
+        topics.into_iter().map(describe).collect()
     }
 
     fn add(&mut self, topic: String, options: Options) {

@@ -91,9 +91,9 @@ fn each_reason_without_a_replicator_has_its_state() {
         ReplicationRecord { cursor, was_healthy, ..ReplicationRecord::default() }
     };
     for (stored, activity, name, state) in [
-        (unsynced(&outage), waiting(Reason::Idle), "idle", Retrying),
+        (unsynced(&outage), waiting(Reason::Idle), "sync-failed", Retrying),
         (unsynced(&outage), None, "not-running", Blocked),
-        (unsynced(&Error::other("rejected")), waiting(Reason::Idle), "idle", Blocked),
+        (unsynced(&Error::other("rejected")), waiting(Reason::Idle), "sync-failed", Blocked),
         (unread(true), None, "not-opened", Retrying),
         (unread(false), None, "not-opened", Blocked),
         (record(3), waiting(Reason::Starting), "starting", Starting),

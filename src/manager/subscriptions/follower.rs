@@ -11,6 +11,7 @@ use georepl_replicator::pulsar::failover::{
 };
 use georepl_replicator::pulsar::{PulsarCursor, PulsarError, PulsarSource, partition_of};
 use georepl_replicator::source::LogSource;
+use georepl_storage::Advice;
 use tokio::time::sleep;
 use wildmatch::WildMatch;
 
@@ -160,7 +161,7 @@ impl Follower {
         let costs = self.subscriptions.failover(&synced, cursor.place()).await?;
         Ok(costs.iter().find(|it| it.would_skip > 0).map(|Failover { subscription, would_skip, .. }| format!(
             "the remote's subscription {subscription} has acknowledged {would_skip} entries that the \
-             source's has not; if its consumer is to get them, reset it at the remote to the earliest \
+             source's has not, through a consumer, a TTL or a backlog quota; if its consumer is to get them, reset it at the remote to the earliest \
              message and sync again; if the consumer has moved, do not select the subscription"
         )))
     }
@@ -171,7 +172,11 @@ impl Follower {
         cursor: &PulsarCursor,
     ) -> Result<Positions, Error> {
         let mut positions = positions.map_err(Error::from).map_err(|error| {
-            Error::new(error.kind(), format!("cannot read the source's subscriptions: {error}"))
+            let cause = format!("cannot read the source's subscriptions: {error}");
+            match error.kind() {
+                ErrorKind::Other => Error::advised(Advice::GiveUp, cause),
+                kind => Error::new(kind, cause),
+            }
         })?;
         let notes = cursor.notes().await;
         positions.keep_history(&synced(&notes));

@@ -238,8 +238,8 @@ impl Restore {
             if deliverable < backlog {
                 return Err(Error::other(format!(
                     "the subscription {name} would deliver {deliverable} of the {backlog} entries of its \
-                     backlog in the backup; unless its consumer is meant to have the others, delete the \
-                     topic at the remote and restore again"
+                     backlog in the backup, because a consumer, a TTL or a backlog quota has removed the \
+                     others; unless that is intended, delete the topic at the remote and restore again"
                 )));
             }
         }
@@ -291,7 +291,7 @@ impl Restore {
         Ok(())
     }
 
-    fn names(&self) -> impl Iterator<Item = &String> {
+    pub(crate) fn names(&self) -> impl Iterator<Item = &String> {
         self.stored.iter().flat_map(|it| it.subscriptions.keys())
     }
 
@@ -359,10 +359,9 @@ async fn check_neighbours((region, topic): (&Region, &str), count: u32) -> Resul
 }
 
 fn failed(subscription: &str, cause: impl std::fmt::Display, is_transient: bool) -> Error {
+    let remedy = if is_transient { "" } else { "check ?admin=URL in the address, and " };
     Error::new(
         ErrorKind::of_failure(is_transient),
-        format!(
-            "cannot restore the subscription {subscription}: {cause}; check ?admin=URL in the address, and restore again"
-        ),
+        format!("cannot restore the subscription {subscription}: {cause}; {remedy}restore again"),
     )
 }

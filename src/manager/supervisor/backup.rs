@@ -152,10 +152,11 @@ impl Supervisor {
         }
         self.copy_schemas(&mut None).await?;
         // The subscriptions move even if the restore has left entries out.
-        let moved = match self.subscription_restore().await? {
-            Some(restore) => restore.advance(cursor).await,
-            None => Ok(()),
-        };
+        let (mut names, mut moved) = (Vec::new(), Ok(()));
+        if let Some(restore) = self.subscription_restore().await? {
+            names.extend(restore.names().cloned());
+            moved = restore.advance(cursor).await;
+        }
         let (topic, there) =
             (self.replication.topic(), self.remote.topic_name(self.replication.topic()));
         let known = self.first_end.get().copied().unwrap_or_else(|| cursor.ledger().end());
@@ -163,7 +164,7 @@ impl Supervisor {
             .await
             .and(moved)?;
         if SubscriptionPositions::load(region, topic).await?.is_empty() {
-            self.replication.set_notice(
+            self.replication.add_notice(
                 "no subscriptions were restored; a backup has them only if it was made with --subscriptions",
             );
         } else if let Some(Destination::Pulsar(client)) = &self.remote.destination
@@ -171,6 +172,6 @@ impl Supervisor {
         {
             return Err(Error::other(difference));
         }
-        Ok(())
+        self.check_kept(&Vec::from_iter(names.iter().map(String::as_str))).await
     }
 }

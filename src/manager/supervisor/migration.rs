@@ -7,7 +7,7 @@ use georepl_cursor::{Place, StartAt};
 use georepl_replicator::Source;
 use georepl_replicator::filter::Scope;
 use georepl_replicator::pulsar::source::Omissions;
-use georepl_replicator::pulsar::{PulsarCursor, PulsarSource};
+use georepl_replicator::pulsar::{Doomed, PulsarCursor, PulsarSource};
 use georepl_replicator::source::LogSource;
 use tokio::time::sleep;
 
@@ -18,7 +18,7 @@ use crate::manager::subscriptions::{Destination, Follower, SubscriptionPositions
 use crate::manager::{Options, Retries, repeats};
 use crate::source::cut;
 use crate::source::pulsar::{
-    BACKED_UP, FORWARDS, RESUME, SCHEMAS, forget_problems, schema_problem,
+    BACKED_UP, FORWARDS, RESUME, SCHEMAS, forget_problems, schema_problem, synced,
 };
 
 /// The schemas that no message uses are copied after so many survey intervals.
@@ -155,6 +155,9 @@ impl Supervisor {
             },
             _ => Ok(()),
         };
+        if let Err(error) = &prepared {
+            self.note_in_backup(&error.to_string()).await;
+        }
         match prepared {
             Err(error) if self.options.until_drained || error.kind() == ErrorKind::Unreachable => {
                 Err(error)
@@ -174,12 +177,18 @@ impl Supervisor {
             Box::pin(follower.run(cursor, report)).await
         };
         let schemas = async {
-            let (mut was_caught_up, mut logged, mut surveys) = (false, None, 1);
+            let (mut was_caught_up, mut end, mut logged, mut surveys) = (false, None, None, 1);
             loop {
                 self.replication.set_schema_problem(schema_problem(&cursor.notes().await));
                 sleep(source.survey_interval() * surveys).await;
                 // A topic that enforces schemas takes older messages without one only while it has none.
                 was_caught_up |= cursor.backlog() == 0;
+                if !was_caught_up && end.is_none() {
+                    // A busy topic always has entries in flight.
+                    let state = Box::pin(source.inspect(self.replication.topic())).await;
+                    end = state.ok().map(|it| it.ledgers.end());
+                }
+                was_caught_up |= end.is_some_and(|end| cursor.place() >= end);
                 if was_caught_up {
                     let failure = Box::pin(self.sync_schemas(cursor, schema)).await.err();
                     failure.iter().filter(|_| failure != logged).for_each(|it| self.warn(it));
@@ -207,7 +216,10 @@ impl Supervisor {
                     if let Some(follower) = &mut migration.follower {
                         follower.finish(cursor).await?;
                     }
-                    self.sync_schemas(cursor, &mut None).await
+                    self.sync_schemas(cursor, &mut None).await?;
+                    let synced = synced(&cursor.notes().await);
+                    let names = synced.keys().filter(|_| migration.follower.is_some());
+                    self.check_kept(&Vec::from_iter(names.map(String::as_str))).await
                 };
                 let synced = synced.await;
                 if !retries.follow(synced.as_ref().err()).await {
@@ -218,7 +230,7 @@ impl Supervisor {
             // This records the entries that the replicator has left out.
             cursor.store(&|_| {}).await.map_err(Error::other)?;
             if is_pulsar && cursor.notes().await.contains_key(Omissions::NOTE) {
-                self.replication.set_notice(
+                self.replication.add_notice(
                     "the entries that came from other clusters were not copied; only a copy with \
                      --forward has them",
                 );
@@ -234,6 +246,26 @@ impl Supervisor {
                 Err(Error::other("stopped before the subscriptions and the schemas were copied; run it again"))
             }
         }
+    }
+
+    /// Fails if a Pulsar remote is about to drop a backlog of these subscriptions.
+    pub(super) async fn check_kept(&self, subscriptions: &[&str]) -> Result<(), Error> {
+        let Some(Destination::Pulsar(client)) = &self.remote.destination else { return Ok(()) };
+        let there = self.remote.topic_name(self.replication.topic());
+        match Box::pin(client.doomed(&there, subscriptions)).await {
+            Ok(None) => {}
+            Ok(Some(Doomed::Backlog(cause))) => return Err(Error::other(cause)),
+            Ok(Some(Doomed::Unretained)) => self.replication.add_notice(
+                "the remote will delete the copies, because the topic has no subscription and no \
+                 retention there; set a retention now",
+            ),
+            // Entries need no admin API.
+            Err(_) if subscriptions.is_empty() => self.replication.add_notice(
+                "the remote's admin API did not show whether a retention keeps the copies",
+            ),
+            Err(error) => return Err(error.into()),
+        }
+        Ok(())
     }
 
     /// Records a rejection with the anchor, because no entry need ever run into it.

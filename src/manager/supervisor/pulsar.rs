@@ -184,7 +184,12 @@ impl Supervisor {
             self.begin_migration(source, cursor).await
         };
         let migration = Box::pin(self.in_turn(migration)).await;
-        let migration = migration.map_err(|error| self.remote_failed(&error))?;
+        let migration = migration.map_err(|error| match error.kind() {
+            ErrorKind::Other if error.is_permanent() => {
+                failed(CursorError::Refused(error.to_string()))
+            }
+            _ => self.remote_failed(&error),
+        })?;
         source::record_stall(cursor, None).await;
         let built = self.run_replicator(cursor.clone(), None, remote.producer.clone()).await;
         Ok((built.map_err(|error| failed(CursorError::Unavailable(error.to_string())))?, migration))
@@ -235,9 +240,13 @@ impl Supervisor {
         }
         let mut why = replicator.diagnose();
         replicator.shutdown(replication.stop_timeout()).await;
-        match outcome {
+        match &outcome {
             Some(Outcome::Drained) => record(None).await,
             Some(_) if stall::is_blocked(&why.why) => record(Some(why.why.reason.clone())).await,
+            Some(Outcome::Blocked(cause)) if is_unfinished => {
+                source::record_stall(cursor, Some((Reason::SyncFailed.name(), cause.clone())))
+                    .await;
+            }
             _ => {}
         }
         let closed = cursor.close().await;

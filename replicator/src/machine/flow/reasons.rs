@@ -46,7 +46,7 @@ impl<E> Flow<E> {
             self.read_due,
             drain.map(|rewinding| rewinding.drain_until),
             self.read_retry.as_ref().map(|retry| retry.at),
-            self.held_back().map(|refused| refused.retry.at),
+            self.resend_at(),
             self.stop_at,
             self.paced_until(),
             self.timer.map(|timer| timer.at),
@@ -58,6 +58,17 @@ impl<E> Flow<E> {
     fn paced_until(&self) -> Option<Time> {
         let waits = || self.may_send().is_some() && self.window.first_ready().is_some();
         self.pace.resumes_at().filter(|_| waits() && self.held_back().is_none())
+    }
+
+    /// When the refused entry can go. A time in the past would make the driver spin.
+    fn resend_at(&self) -> Option<Time> {
+        let at = self.held_back()?.retry.at;
+        match self.releasing {
+            Releasing::Ready(..) => Some(at),
+            // The permit wakes it.
+            _ if self.awaits_permit() => None,
+            _ => Some(at).max(self.pace.resumes_at()),
+        }
     }
 
     /// The refusal, while its entry is the next to be sent.

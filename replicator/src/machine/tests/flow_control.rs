@@ -195,3 +195,23 @@ fn waiting_read_holds_no_memory_and_denied_entries_are_read_again() {
     tested.dispatched(2);
     assert_eq!(chain(&tested.completed(2, sized(2..3, 9_000_000))), [(Some(1), 2)]);
 }
+
+#[test]
+fn refused_entry_that_waits_for_a_permit_has_no_timer_in_the_past() {
+    let mut tested = Tested::started(reads(1));
+    tested.dispatched(0);
+    tested.completed(0, entries(0..1));
+    tested.waits(1);
+    tested.machine.require_permits(true);
+    tested.refuses(0);
+    tested.input(Input::CancelAnswered(true));
+    tested.opened(None, 0);
+    tested.dispatched(0);
+    tested.completed(0, entries(0..1));
+    tested.waits(1);
+    assert_eq!(chain(&tested.tick(at(5))), []);
+    assert_eq!(tested.machine.wake_at(), None);
+    let permit = tested.machine.request_permit(|_, _| true).unwrap();
+    tested.machine.grant_permit(permit);
+    assert_eq!(chain(&tested.input(Input::Tick)), [(None, 0)]);
+}

@@ -147,8 +147,8 @@ impl Subscriptions {
     #[doc(hidden)]
     pub async fn surveyed(&mut self, cursor: &PulsarCursor) -> Result<Positions, PulsarError> {
         let cursors = match cursor.surveys().recv().await {
-            Ok(stats) => self.topic.cursors_in(&stats)?,
-            Err(_) => self.topic.cursors().await?,
+            Ok(Some(stats)) => self.topic.cursors_in(&stats)?,
+            Ok(None) | Err(_) => self.topic.cursors().await?,
         };
         self.select(cursors).await
     }

@@ -10,7 +10,7 @@ use super::PulsarSource;
 use super::error::{CursorError, NEEDS_EXCLUSIVE};
 use super::rest::not_shown;
 use crate::pulsar::admin::{Admin, Reply, permitted};
-use crate::pulsar::check::{Finding, Grade};
+use crate::pulsar::check::{ATTEMPTS_MAX, Finding, Grade, RETRY_DELAY};
 use crate::pulsar::cluster::Cluster;
 use crate::pulsar::error::one_line;
 use crate::pulsar::failover::Subscriptions;
@@ -102,6 +102,17 @@ impl PulsarSource {
     /// Connects as many consumers as a replication does, and of the same type.
     #[doc(hidden)]
     pub async fn rehearse(&self, topic: &str) -> Result<(), CursorError> {
+        // A broker also fences the topic for a moment after it has refused a daemon's attempt.
+        for _ in 1..ATTEMPTS_MAX {
+            match Box::pin(self.rehearse_once(topic)).await {
+                Err(CursorError::Unavailable(_)) => tokio::time::sleep(RETRY_DELAY).await,
+                result => return result,
+            }
+        }
+        Box::pin(self.rehearse_once(topic)).await
+    }
+
+    async fn rehearse_once(&self, topic: &str) -> Result<(), CursorError> {
         let is_running = self.inspect(topic).await?.anchors.values().any(|it| it.owner.is_some());
         let connection = self.connection(topic).await?;
         let mut subscriber = Subscriber::new(&self.cluster, &connection, topic).await?;
@@ -121,6 +132,9 @@ impl PulsarSource {
         }
         let is_shown = self.subscriptions(topic).await?.contains_key(&subscriber.name);
         for reader in readers {
+            if !is_shown {
+                reader.require_open().await?;
+            }
             reader.close().await?;
         }
         match (is_shown, subscriber.is_exclusive()) {

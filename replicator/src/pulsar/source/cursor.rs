@@ -96,8 +96,8 @@ impl PulsarCursor {
         withheld
     }
 
-    /// The topic's `internalStats` at each periodic survey.
-    pub(crate) fn surveys(&self) -> broadcast::Receiver<Arc<serde_json::Value>> {
+    /// The topic's `internalStats` at each periodic survey, or `None` if that has failed.
+    pub(crate) fn surveys(&self) -> broadcast::Receiver<Option<Arc<serde_json::Value>>> {
         self.shared.surveys.subscribe()
     }
 

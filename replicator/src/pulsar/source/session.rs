@@ -49,8 +49,8 @@ pub(super) struct Shared {
     /// The queue has changed.
     pub(super) wake: Notify,
     pub(super) status: watch::Sender<Status>,
-    /// The responses of the periodic surveys.
-    pub(super) surveys: broadcast::Sender<Arc<Value>>,
+    /// The responses of the periodic surveys, or `None` after a failed one.
+    pub(super) surveys: broadcast::Sender<Option<Arc<Value>>>,
 }
 
 #[derive(Clone, Default)]
@@ -552,10 +552,11 @@ impl Session {
         if let Err(CursorError::Unavailable(why)) = &surveyed {
             // Entries without holes need no admin API.
             tracing::debug!(topic = &*self.anchor.topic, "cannot poll the topic: {why}");
+            let _ = self.shared.surveys.send(None);
             return Ok(());
         }
         let (internals, stats) = surveyed?;
-        let _ = self.shared.surveys.send(Arc::new(stats));
+        let _ = self.shared.surveys.send(Some(Arc::new(stats)));
         let read = self.reader.as_ref().and_then(|it| internals.cursor(&it.name).ok()?.read);
         read.into_iter().for_each(|read| self.machine.reader_has_read(read));
         self.holes.last = None;

@@ -541,4 +541,42 @@ fn lazy_cursor_recovery_hides_no_anchor_and_no_subscription() {
     for said in [checked, route.refusal(&migrate), route.why(&topic).to_string()] {
         assert!(said.contains("lazyCursorRecovery"), "{said}");
     }
+    route.back_up(&route.west, "backup", 1);
+    let restore = format!("replicate --from backup --to {} --all --restore", route.east);
+    let said = route.failure(&format!("{restore} --map {0}/t={0}/restored", route.namespace));
+    assert!(said.contains("the last backup failed"), "{said}");
+}
+
+#[test]
+fn migration_and_restore_report_what_the_remote_is_about_to_delete() {
+    let route = Route::new(&SHARED);
+    let Route { east, namespace, shell, .. } = &route;
+    let [migrated, restored, unretained] =
+        ["migrated", "restored", "unretained"].map(|it| route.topic(it));
+    for topic in [&migrated, &restored] {
+        route.admin(format!("subscribe {topic} app"));
+        route.produce(topic, 0..3);
+    }
+    route.produce(&unretained, 0..3);
+    route.back_up(&route.west, "backup", 0);
+    let restore = |topic| format!("replicate --from backup --to {east} {topic} --restore");
+    let admin = SHARED.servers.variable("EAST_ADMIN");
+    rest("DELETE", &format!("{admin}/admin/v2/namespaces/{namespace}/retention"), &Value::Null)
+        .unwrap();
+    assert!(shell.run(&restore(&unretained), 0).concat().contains("set a retention now"));
+
+    // The broker expires messages only every few minutes.
+    route.post("east", &format!("namespaces/{namespace}/messageTTL"), "1");
+    for line in
+        [route.line("replicate", &format!("{migrated} --subscriptions")), restore(&restored)]
+    {
+        let said = until("the backlog to be older", || {
+            let output = shell.command(&line).output().unwrap();
+            (!output.status.success()).then(|| String::from_utf8_lossy(&output.stderr).into_owned())
+        });
+        assert!(said.contains("TTL"), "{said}");
+    }
+    for (region, topic) in [(&*route.west, &migrated), ("backup", &restored)] {
+        assert!(shell.run(&format!("why --region {region} {topic}"), 1).concat().contains("TTL"));
+    }
 }

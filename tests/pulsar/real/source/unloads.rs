@@ -46,6 +46,8 @@ fn unload_fails_no_migration_backup_restore_or_comparison() {
             ("migrated", route.line("verify", &migrated)),
             ("restored", format!("replicate --from {west} --to backup {restored} --subscriptions")),
             ("restored", format!("replicate --from backup --to {east} --all --restore")),
+            ("restored", format!("verify --from backup --to {east}")),
+            ("migrated", route.line("check", &migrated)),
         ] {
             with_unload(&route, (side, name), &line);
         }
