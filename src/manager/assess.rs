@@ -271,8 +271,9 @@ impl Subject<'_> {
             );
         }
         let from = self.address.unwrap_or("<region>");
-        text +=
-            &format!("; run georepl replicate --from {from} --to <address of {remote}> {topic}");
+        text += &format!(
+            "; run georepl replicate --from {from} --to <address of {remote}> {topic} with the options of the earlier runs"
+        );
         match (record.lacks_position, &record.stop) {
             (false, _) => text,
             (true, None) => format!("{text}, or dismiss this with {remove}"),

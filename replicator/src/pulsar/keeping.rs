@@ -8,13 +8,13 @@ use crate::message::unix_time_ms;
 
 const STATS: &str = "stats?subscriptionBacklogSize=true&getEarliestTimeInBacklog=true";
 
-/// What the broker's next checks will delete.
+/// What a policy of the remote does to the copies.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Doomed {
-    /// A part of a subscription's backlog. The text has the cause and the remedy.
+    /// The broker's next check drops a part of a backlog. The text has the cause and the remedy.
     Backlog(String),
-    /// Everything, because the topic has no subscription and no retention.
-    Unretained,
+    /// The broker may delete some later, or the policy is unknown.
+    Risk(&'static str),
 }
 
 impl PulsarRemote {
@@ -25,59 +25,100 @@ impl PulsarRemote {
         &self,
         topic: &str,
         subscriptions: &[&str],
-    ) -> Result<Option<Doomed>, PulsarError> {
-        let Ok(admin) = Admin::of(&self.cluster.config) else { return Ok(None) };
+    ) -> Result<Vec<Doomed>, PulsarError> {
+        let Ok(admin) = Admin::of(&self.cluster.config) else { return Ok(Vec::new()) };
         let _turn = self.cluster.openings.acquire().await;
         let stats = admin.get(&format!("persistent/{}/{STATS}", topic_path(topic)?)).await?;
-        let policy = async |name| permitted(admin.policy(topic, name).await);
+        // Null if the role may not read it, or if only the brokers' hidden default applies.
+        let policy =
+            async |name| permitted(admin.policy(topic, name).await).map(Option::unwrap_or_default);
         let mut all = stats["subscriptions"].as_object().into_iter().flatten();
         if !all.any(|(_, it)| it["isDurable"] == true || it["durable"] == true) {
-            let is_unretained = stats["storageSize"].as_u64() > Some(0)
-                && policy("retention").await?.is_some_and(|it| it["retentionTimeInMinutes"] == 0);
-            return Ok(is_unretained.then_some(Doomed::Unretained));
+            let Some(bytes) = positive(&stats["storageSize"]) else { return Ok(Vec::new()) };
+            return Ok(Vec::from_iter(
+                unretained(bytes, &policy("retention").await?).map(Doomed::Risk),
+            ));
         }
-        let backlogs = subscriptions.iter().map(|name| (name, &stats["subscriptions"][name]));
-        let backlogs = Vec::from_iter(backlogs.filter(|it| it.1["msgBacklog"].as_u64() > Some(0)));
+        let backlogs = subscriptions.iter().map(|name| (*name, &stats["subscriptions"][name]));
+        let backlogs =
+            Vec::from_iter(backlogs.filter(|it| positive(&it.1["msgBacklog"]).is_some()));
         if backlogs.is_empty() {
-            return Ok(None);
+            return Ok(Vec::new());
         }
-        let ttl = policy("messageTTL").await?.unwrap_or_default();
-        let quotas = policy("backlogQuotaMap").await?.unwrap_or_default();
-        Ok(backlogs.into_iter().find_map(|(name, backlog)| {
-            let policy = exceeded((&stats, backlog), (&ttl, &quotas), unix_time_ms())?;
-            Some(Doomed::Backlog(format!(
-                "the backlog of the subscription {name} exceeds the remote's {policy}, so the broker \
-                 will drop a part; raise that, and run this again"
-            )))
-        }))
+        let (ttl, quotas) = (policy("messageTTL").await?, policy("backlogQuotaMap").await?);
+        let judge = |backlog| threats(&stats, backlog, (&ttl, &quotas), unix_time_ms());
+        Ok(backlogs.into_iter().flat_map(judge).collect())
     }
 }
 
-/// The policy that drops a part of a backlog. A policy that the role may not read is null.
-fn exceeded(
-    (stats, backlog): (&Value, &Value),
+fn positive(value: &Value) -> Option<u64> {
+    value.as_u64().filter(|it| *it > 0)
+}
+
+/// For a topic of this size that has no subscription.
+fn unretained(bytes: u64, retention: &Value) -> Option<&'static str> {
+    match retention["retentionTimeInMinutes"].as_i64() {
+        None => Some(
+            "the topic has no subscription at the remote, and georepl can see no retention there; \
+             without one, the remote deletes the copies",
+        ),
+        Some(0) => Some(
+            "the remote will delete the copies, because the topic has no subscription and no \
+             retention there; set a retention now",
+        ),
+        _ if positive(&retention["retentionSizeInMB"])
+            .is_some_and(|limit| bytes >> 20 >= limit) =>
+        {
+            Some(
+                "the remote will delete the older copies, because they exceed its retention size; raise that now",
+            )
+        }
+        _ => None,
+    }
+}
+
+fn threats(
+    stats: &Value,
+    (name, backlog): (&str, &Value),
     (ttl, quotas): (&Value, &Value),
     now_ms: u64,
-) -> Option<String> {
-    let positive = |value: &Value| value.as_u64().filter(|it| *it > 0);
+) -> Vec<Doomed> {
     // The stats have the limits, but not what happens at them.
-    let evicts_at = |kind: &str, field: &str, in_stats: &str| match &quotas[kind] {
+    let may_evict_at = |kind: &str, field: &str, in_stats: &str| match &quotas[kind] {
         Value::Null => positive(&stats[in_stats]),
         quota => positive(&quota[field]).filter(|_| quota["policy"] == "consumer_backlog_eviction"),
     };
+    let dropped = |policy: String, effect: &str| {
+        Doomed::Backlog(format!(
+            "the backlog of the subscription {name} exceeds the remote's {policy}, so the broker \
+             {effect} a part; raise that, and run this again"
+        ))
+    };
+    let size = may_evict_at("destination_storage", "limitSize", "backlogQuotaLimitSize")
+        .filter(|limit| positive(&backlog["backlogSize"]) >= Some(*limit))
+        .map(|limit| {
+            let effect =
+                if quotas["destination_storage"].is_null() { "may drop" } else { "will drop" };
+            dropped(format!("backlog quota of {limit} bytes"), effect)
+        });
+    // By default a broker measures the age of the ledger, not that of the messages.
+    let age = may_evict_at("message_age", "limitTime", "backlogQuotaLimitTime").map(|_| {
+        Doomed::Risk("the remote has a backlog quota by age, which may evict the backlog before its consumers start")
+    });
     let oldest_ms = positive(&backlog["earliestMsgPublishTimeInBacklog"]);
-    let age = oldest_ms.map(|oldest| now_ms.saturating_sub(oldest) / 1_000);
-    let size_limit = evicts_at("destination_storage", "limitSize", "backlogQuotaLimitSize");
-    [
-        ("backlog quota", size_limit, positive(&backlog["backlogSize"]), "bytes"),
-        ("backlog quota", evicts_at("message_age", "limitTime", "backlogQuotaLimitTime"), age, "s"),
-        ("TTL", positive(ttl), age, "s"),
-    ]
-    .into_iter()
-    .find_map(|(policy, limit, has, unit)| {
-        let limit = limit.filter(|limit| has >= Some(*limit))?;
-        Some(format!("{policy} of {limit} {unit}"))
-    })
+    let expiry = match positive(ttl) {
+        Some(ttl) if oldest_ms.is_some_and(|it| now_ms.saturating_sub(it) / 1_000 >= ttl) => {
+            Some(dropped(format!("TTL of {ttl} s"), "will drop"))
+        }
+        Some(_) => Some(Doomed::Risk(
+            "the remote has a TTL, which may expire the backlog before its consumers start",
+        )),
+        None if ttl.is_null() => Some(Doomed::Risk(
+            "georepl cannot see the remote's TTL; if it has one, old messages of the backlog expire at once",
+        )),
+        None => None,
+    };
+    size.into_iter().chain(age).chain(expiry).collect()
 }
 
 #[cfg(test)]
@@ -87,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_limit_that_is_exceeded_and_may_drop_messages_counts() {
+    fn only_a_limit_that_is_exceeded_and_may_drop_messages_is_a_failure() {
         let backlog = json!({"backlogSize": 500, "earliestMsgPublishTimeInBacklog": 1_000});
         let stats = json!({"backlogQuotaLimitSize": 400, "backlogQuotaLimitTime": -1});
         let size =
@@ -96,15 +137,32 @@ mod tests {
         let mut by_age = size(-1, evicting);
         by_age["message_age"] = json!({"limitTime": 50, "policy": evicting});
         for (ttl, quotas, expected) in [
-            (0, size(400, evicting), Some("backlog quota of 400 bytes")),
-            (0, Value::Null, Some("backlog quota of 400 bytes")),
-            (0, size(400, "producer_exception"), None),
-            (61, size(600, evicting), None),
-            (60, size(600, evicting), Some("TTL of 60 s")),
-            (0, by_age, Some("backlog quota of 50 s")),
+            (Some(0), size(400, evicting), &["Backlog", "400 bytes, so the broker will"][..]),
+            (Some(0), Value::Null, &["Backlog", "400 bytes, so the broker may"]),
+            (Some(0), size(400, "producer_exception"), &["[]"]),
+            (Some(61), size(600, evicting), &["[Risk", "has a TTL"]),
+            (Some(60), size(600, evicting), &["Backlog", "TTL of 60 s"]),
+            (None, size(600, evicting), &["[Risk", "cannot see"]),
+            (Some(0), by_age, &["[Risk", "by age"]),
         ] {
-            let found = exceeded((&stats, &backlog), (&json!(ttl), &quotas), 61_000);
-            assert_eq!(found.as_deref(), expected, "{ttl} {quotas}");
+            let found =
+                format!("{:?}", threats(&stats, ("app", &backlog), (&json!(ttl), &quotas), 61_000));
+            assert!(expected.iter().all(|it| found.contains(it)), "{ttl:?} {quotas}: {found}");
+        }
+    }
+
+    #[test]
+    fn copies_without_a_subscription_need_a_retention_that_holds_them() {
+        let policy =
+            |minutes, size| json!({"retentionTimeInMinutes": minutes, "retentionSizeInMB": size});
+        for (retention, is_kept) in [
+            (Value::Null, false),
+            (policy(0, 0), false),
+            (policy(9, 2), false),
+            (policy(9, 3), true),
+            (policy(-1, -1), true),
+        ] {
+            assert_eq!(unretained(2 << 20, &retention).is_none(), is_kept, "{retention}");
         }
     }
 }

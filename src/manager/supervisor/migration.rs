@@ -235,6 +235,12 @@ impl Supervisor {
                      --forward has them",
                 );
             }
+            if migration.follower.is_none() && !synced(&cursor.notes().await).is_empty() {
+                self.replication.add_notice(
+                    "an earlier run had --subscriptions, and this one has not updated them; run it \
+                     again with that option",
+                );
+            }
             let is_backup = migration.follower.is_some()
                 && matches!(self.remote.destination, Some(Destination::Store(_)));
             Ok(cursor.set_note(BACKED_UP, is_backup.then(String::new)).await?)
@@ -252,18 +258,18 @@ impl Supervisor {
     pub(super) async fn check_kept(&self, subscriptions: &[&str]) -> Result<(), Error> {
         let Some(Destination::Pulsar(client)) = &self.remote.destination else { return Ok(()) };
         let there = self.remote.topic_name(self.replication.topic());
-        match Box::pin(client.doomed(&there, subscriptions)).await {
-            Ok(None) => {}
-            Ok(Some(Doomed::Backlog(cause))) => return Err(Error::other(cause)),
-            Ok(Some(Doomed::Unretained)) => self.replication.add_notice(
-                "the remote will delete the copies, because the topic has no subscription and no \
-                 retention there; set a retention now",
-            ),
+        let found = match Box::pin(client.doomed(&there, subscriptions)).await {
             // Entries need no admin API.
-            Err(_) if subscriptions.is_empty() => self.replication.add_notice(
+            Err(_) if subscriptions.is_empty() => vec![Doomed::Risk(
                 "the remote's admin API did not show whether a retention keeps the copies",
-            ),
-            Err(error) => return Err(error.into()),
+            )],
+            found => found?,
+        };
+        for doomed in found {
+            match doomed {
+                Doomed::Backlog(cause) => return Err(Error::other(cause)),
+                Doomed::Risk(notice) => self.replication.add_notice(notice),
+            }
         }
         Ok(())
     }

@@ -22,11 +22,12 @@ use crate::manager::assess::{Reason, describe_pause};
 use crate::manager::remote::Copies;
 use crate::manager::replication::{Finish, Phase};
 use crate::manager::{Cause, Snapshot, Start, monitor, repeats, stall};
-use crate::source::pulsar as source;
+use crate::source::{cut, pulsar as source};
 
 const STANDBY_DELAY: Duration = Duration::from_secs(2);
 const STANDBY_DELAY_PER_TOPIC: Duration = Duration::from_millis(8);
 const BACKLOG_INTERVAL: Duration = Duration::from_secs(5);
+const UNLOADS_MAX: u64 = 4;
 const TRANSACTION_OPEN: &str = "transaction-open";
 const STOPPED: Next = Next::Finish(Finish::StoppedOrFailed);
 
@@ -76,12 +77,19 @@ impl Supervisor {
             // It has replicated nothing, so a failed close loses no position.
             Err(next) => match (cursor.close().await, next) {
                 // An unload at the source has caused the failure.
-                (Err(error @ CursorError::Unavailable(_)), Next::Retry) => {
+                (Err(error @ CursorError::Unavailable(_)), Next::Retry)
+                    if self.may_blame_unload() =>
+                {
                     self.source_failed(source, error)
                 }
                 (_, next) => next,
             },
         }
+    }
+
+    /// A refusal can also make the broker close the topic, and that recurs with every attempt.
+    fn may_blame_unload(&self) -> bool {
+        self.replication.snapshot().counters.restarts < UNLOADS_MAX
     }
 
     /// A backup that ends before it has read this topic has the other topics of a later time.
@@ -117,8 +125,12 @@ impl Supervisor {
             };
             let Snapshot { reason, detail, .. } = self.replication.snapshot();
             if failures == 0
-                || source::stall(&cursor.notes().await)
-                    .is_none_or(|it| it.reason.as_deref() != Some(reason))
+                || source::stall(&cursor.notes().await).is_none_or(|it| {
+                    // The text of an outage changes with each attempt.
+                    it.reason.as_deref() != Some(reason)
+                        || (matches!(next, Next::Retry)
+                            && detail.as_deref().map(cut) != Some(&it.why))
+                })
             {
                 source::record_stall(cursor, Some((reason, detail.unwrap_or_default()))).await;
             }
@@ -253,7 +265,8 @@ impl Supervisor {
         why.why.backlog = cursor.backlog();
         self.note_anchor(cursor);
         // An unload at the source has caused the failure.
-        outcome.take_if(|_| is_unfinished && matches!(closed, Err(CursorError::Unavailable(_))));
+        let is_unloaded = matches!(closed, Err(CursorError::Unavailable(_)));
+        outcome.take_if(|_| is_unfinished && is_unloaded && self.may_blame_unload());
         let (phase, next) = match (outcome, closed) {
             (Some(Outcome::Blocked(cause)), _) => (Phase::Failed(Error::other(cause)), STOPPED),
             (Some(Outcome::Stopped), Err(error)) => (
@@ -314,6 +327,7 @@ impl Supervisor {
                 cursor.backlog()
             );
             if self.options.until_drained {
+                source::record_stall(cursor, Some((TRANSACTION_OPEN, cause.clone()))).await;
                 return cause;
             }
             self.replication.set_open_transaction(Some(cause.clone()));

@@ -212,7 +212,12 @@ impl PulsarRemote {
                 "the remote expires the copies of messages that are older than {seconds} s; set its \
                  TTL after the migration"
             )),
-            _ => ok("copies do not expire"),
+            Some(0) => ok("copies do not expire"),
+            None => warning(
+                "the namespace has no TTL, and the brokers' default is unknown; check \
+                 ttlDurationDefaultInSeconds"
+                    .into(),
+            ),
         });
         Checked::new(Some(topic), "ttl", outcome)
     }
