@@ -155,14 +155,14 @@ impl<'a> Admin<'a> {
             let (start, mut delays) = (Instant::now(), RETRY.delays());
             loop {
                 let reply = self.try_hosts(&method, path, &body).await?;
-                let patience = match reply.status {
+                let retry_timeout = match reply.status {
                     StatusCode::TOO_MANY_REQUESTS => self.config.request_timeout,
                     // A late write could follow that of an anchor's next owner.
                     _ if method != Method::GET => Duration::ZERO,
                     status if status.is_server_error() || reply.is_transient() => UNLOAD_TIME,
                     _ => Duration::ZERO,
                 };
-                let Some(delay) = delays.next().filter(|_| start.elapsed() < patience) else {
+                let Some(delay) = delays.next().filter(|_| start.elapsed() < retry_timeout) else {
                     return Ok(reply);
                 };
                 tokio::time::sleep(delay.mul_f64(0.5 + fastrand::f64())).await;

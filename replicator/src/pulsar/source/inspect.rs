@@ -53,7 +53,8 @@ pub struct AnchorState {
 }
 
 impl PulsarSource {
-    /// The state of a topic and of its anchors. It changes nothing.
+    /// The state of a topic and of its anchors. It changes no stored state, but briefly connects to
+    /// an anchor that the broker has not loaded.
     ///
     /// # Errors
     /// [`CursorError`].

@@ -448,6 +448,7 @@ impl Session {
             frame.facts().is_ok_and(|facts| scope.relay(&facts, *at, local, remote).is_some())
         };
         match self.must_forward_to {
+            None if self.record.notes.contains_key(Omissions::NOTE) => {}
             _ if !entries.iter().any(is_forwardable) => {}
             Some(_) => return Err(CursorError::Refused(NEEDS_FORWARD.into())),
             None => drop(self.record.notes.insert(Omissions::NOTE.into(), String::new())),
