@@ -58,6 +58,7 @@ groups:
           max by (local, remote) (
             increase(georepl_replication_reconnects_total{topic!="_other"}[10m])
               unless ignoring (reason) max_over_time(georepl_replication_wait_reason{reason="refused"}[10m]) > 0
+              unless increase(georepl_replication_quarantined_total[10m]) > 0
           ) > 10
         labels: {severity: warning}
         annotations:

@@ -86,6 +86,10 @@ impl Scope {
     /// How a region rejects the first entry of a restore that could repeat its messages.
     pub const NOT_EMPTY: &str = "a restore needs an empty topic, and this one has messages; delete it at the remote and restore again, or do without the restore";
 
+    /// Why a run without `--forward` is refused.
+    #[doc(hidden)]
+    pub const NEEDS_FORWARD: &str = "the last run had --forward, and the backlog has entries of other clusters; add --forward, or run once with --follow to do without them";
+
     /// The scope of a cursor. A restore is stored with the cursor, so any replicator completes it.
     pub fn of(progress: &Progress, forward: bool) -> Self {
         let read = |names: [&str; 2]| {

@@ -120,12 +120,16 @@ impl Admin {
             Err(error) => {
                 let owner = match self.source().region() {
                     Some(region) if has_rules => region.replicating_owner(topic).await,
-                    _ => None,
+                    Some(region) => region.other_owner(topic).await,
+                    None => None,
                 };
-                let is_owned_elsewhere = owner.is_some();
+                let is_owned_elsewhere = has_rules && owner.is_some();
                 let describe = |TopicHeld { process, host, .. }| {
-                    let text = format!("process {process} on {host} owns and reports the topic");
-                    Error::new(error.kind(), text)
+                    let rest = match has_rules {
+                        true => "owns and reports the topic",
+                        false => "owns the topic; run this command on that host, as that user",
+                    };
+                    Error::new(error.kind(), format!("process {process} on {host} {rest}"))
                 };
                 let error = owner.map_or_else(|| error.clone(), describe);
                 return Err(Unopened { error, is_owned_elsewhere });

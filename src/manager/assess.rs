@@ -272,7 +272,8 @@ impl Subject<'_> {
         }
         let from = self.address.unwrap_or("<region>");
         text += &format!(
-            "; run georepl replicate --from {from} --to <address of {remote}> {topic} with the options of the earlier runs"
+            "; run georepl replicate --from {from} --to <address of {remote}> {topic}{}",
+            record.options.arguments(topic)
         );
         match (record.lacks_position, &record.stop) {
             (false, _) => text,

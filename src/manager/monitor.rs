@@ -36,9 +36,11 @@ pub(super) async fn run<F: Future<Output = ()>>(
             _ if stall::has_crashed(&why) => return diagnosis,
             _ if stall::is_blocked(&why) && until_blocked => return diagnosis,
             reason if stall::is_blocked(&why) => Some(reason.clone()),
-            // The details change with each attempt, so only a new kind of reason is recorded.
+            // The details change with each attempt, except for a refusal of the remote.
             reason if stall::is_prolonged(&why) => {
-                let same_kind = recorded.clone().filter(|old| old.name() == reason.name());
+                let same_kind = recorded.clone().filter(|old| {
+                    old.name() == reason.name() && !matches!(old, Reason::RemoteNotWritable { .. })
+                });
                 same_kind.or_else(|| Some(reason.clone()))
             }
             Reason::AwaitingReceipts { .. }

@@ -227,6 +227,10 @@ impl Diagnostics for PulsarTarget {
             self.client.look_up(topic).await
         };
         match ready.await {
+            Err(error) if self.client.admin_has_only_failed() => Err(Error::new(
+                ErrorKind::of_failure(error.is_transient()),
+                format!("cannot reach the remote's admin API: {error}; check admin=URL"),
+            )),
             // The replicator retries transient errors.
             Err(error) if error.remedy() != Remedy::Reconnect => Err(error.into()),
             _ => Ok(()),

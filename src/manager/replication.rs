@@ -81,6 +81,8 @@ struct Last {
     /// A subscription that is ahead at the remote.
     warning: Option<String>,
     notices: Vec<&'static str>,
+    /// When it found that the remote keeps a backlog only for some time.
+    expiry_checked: Option<std::time::Instant>,
 }
 
 pub(super) enum Phase {
@@ -396,6 +398,17 @@ impl Replication {
             state.last.notices.retain(|it| *it != notice);
             state.last.notices.push(notice);
         });
+    }
+
+    /// The time since it has checked a backlog that a policy of the remote expires.
+    #[doc(hidden)]
+    pub fn since_expiry_check(&self) -> Option<Duration> {
+        self.0.state.borrow().last.expiry_checked.map(|it| it.elapsed())
+    }
+
+    #[cfg(feature = "pulsar")]
+    pub(super) fn note_expiry(&self) {
+        self.0.state.send_modify(|it| it.last.expiry_checked = Some(std::time::Instant::now()));
     }
 
     pub(super) fn set_loss(&self, loss: Option<String>) {

@@ -16,6 +16,7 @@ use tokio::sync::watch;
 use super::remote::Remote;
 use super::stall;
 use crate::error::Error;
+use crate::source::RESTORES;
 
 /// The cursor properties that store where it was before the restore.
 const PREVIOUS: [&str; 2] = ["restore.previous.ledger", "restore.previous.entry"];
@@ -39,11 +40,16 @@ fn end(progress: &Progress) -> Option<Position> {
 }
 
 /// Moves the cursor to the first entry and records the end of the restore, in one write.
-pub(super) async fn begin(cursor: &ManagedCursor, restore: &Announcement) -> Result<(), Error> {
+pub(super) async fn begin(
+    cursor: &ManagedCursor,
+    restore: &Announcement,
+    is_to_pulsar: bool,
+) -> Result<(), Error> {
     let next = cursor.ledger().position_of(cursor.mark_delete_offset());
     let reset = cursor.reset(StartAt::Earliest, |progress| {
         Change::seek(StartAt::Earliest, progress).apply(progress);
         restore.apply(progress);
+        progress.others.extend(is_to_pulsar.then(|| (RESTORES.to_owned(), 1)));
         if let Some(Position { ledger, entry }) = next.or_else(|| end(progress)) {
             let ids = [ledger.get(), entry.get()].map(u64::cast_signed);
             progress.others.extend(PREVIOUS.map(str::to_owned).into_iter().zip(ids));

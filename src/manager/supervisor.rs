@@ -7,6 +7,7 @@
 mod backup;
 #[cfg(feature = "pulsar")]
 mod migration;
+mod options;
 #[cfg(feature = "pulsar")]
 mod pulsar;
 
@@ -426,6 +427,9 @@ impl Supervisor {
         }
         #[cfg(feature = "pulsar")]
         Box::pin(self.forward_backup(region, &cursor)).await?;
+        if self.compare_options(&*cursor).await? {
+            Box::pin(self.refuse_forwardable(&cursor)).await?;
+        }
         let (mut producer, mut probe) = (remote.producer.clone(), None);
         if !options.restore {
             if embedded.log_id() == 0 {
@@ -440,7 +444,7 @@ impl Supervisor {
                     let plan =
                         if producer.keeps_watermark() { plan } else { plan.without_handshake() };
                     let gone = loss::unrecoverable(&cursor).await;
-                    restore::begin(&cursor, &plan).await?;
+                    restore::begin(&cursor, &plan, remote.diagnostics.is_some()).await?;
                     if let Some((what, entries)) = gone {
                         tracing::warn!(
                             topic = replication.topic(),

@@ -8,6 +8,7 @@ mod moves;
 pub(crate) mod pulsar;
 mod record;
 pub(crate) mod region;
+mod runs;
 
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -27,6 +28,7 @@ pub(crate) use self::record::{
     CursorRecord, Gap, ReplicationRecord, Stop, TopicRecord, age, cut, never_replicated, now_ms,
     remote_loss,
 };
+pub(crate) use self::runs::{RESTORES, RunOptions};
 use crate::error::Error;
 use crate::pattern::Pattern;
 use crate::region::Region;

@@ -9,7 +9,6 @@
 //! | `filtered` | empty; the replication has filtered entries, which a later backup or `--forward` lacks |
 //! | `resume` | empty; the anchor replaces a lost one, and has to move to the remote's last copy |
 //! | `backed-up` | empty; the last run was a backup that has succeeded and ended |
-//! | `forwards` | empty; the last run sent the entries of other clusters too |
 //! | `schemas` | why the remote has rejected a schema version |
 //! | `sender` | the source's name in the copies |
 //! | `unsent` | two places around the entries that a late start or an operator has skipped, as JSON |
@@ -29,7 +28,7 @@ use georepl_replicator::pulsar::failover::{Subscriptions, Synced};
 use georepl_replicator::pulsar::source::{
     self as anchor, AnchorState, CursorError, CursorOptions, Ledgers, STALLED, TopicState,
 };
-use georepl_replicator::pulsar::{PulsarCursor, PulsarSource};
+use georepl_replicator::pulsar::{NOT_LOGGED_IN, PulsarCursor, PulsarSource};
 use georepl_replicator::source::LogSource;
 use georepl_replicator::verify::{Scan, Stored};
 use georepl_replicator::{Change, Replicator, SchemaSource};
@@ -49,7 +48,6 @@ const OPERATIONS: &str = "operations";
 const UNSENT: &str = "unsent";
 pub(crate) const RESUME: &str = "resume";
 pub(crate) const BACKED_UP: &str = "backed-up";
-pub(crate) const FORWARDS: &str = "forwards";
 pub(crate) const FIRST: &str = "first";
 pub(crate) const SCHEMAS: &str = "schemas";
 /// Stands for the subscriptions that could not be read, until the next sync.
@@ -123,6 +121,7 @@ impl TopicSource for ClusterSource {
                 lacks_position: !is_recorded,
                 has_unreported: notes.contains_key(OPERATIONS) || notes.contains_key(SKIPPED),
                 is_backed_up: notes.contains_key(BACKED_UP),
+                options: super::RunOptions::of(&progress),
                 paused_for: paused_for(&notes),
                 stop: stall(&notes),
                 owner,
@@ -344,10 +343,12 @@ async fn list(source: &PulsarSource, patterns: &[Pattern]) -> Result<Vec<String>
 fn existing(listed: Result<Vec<String>, CursorError>) -> Result<Vec<String>, Error> {
     match listed {
         Err(CursorError::NotFound(_)) => Ok(Vec::new()),
-        Err(CursorError::Refused(why)) => Err(Error::other(format!(
-            "{why}; grant the role consume on the namespace, and name the tenant and the namespace \
+        Err(CursorError::Refused(why)) if !why.contains(NOT_LOGGED_IN) => {
+            Err(Error::other(format!(
+                "{why}; grant the role consume on the namespace, and name the tenant and the namespace \
              unless it is their administrator"
-        ))),
+            )))
+        }
         listed => Ok(listed?),
     }
 }

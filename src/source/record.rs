@@ -51,6 +51,7 @@ pub(crate) struct ReplicationRecord {
     pub(crate) was_healthy: bool,
     /// An operator's change is in no daemon's log or counter yet.
     pub(crate) has_unreported: bool,
+    pub(crate) options: super::RunOptions,
     pub(crate) paused_for: Option<Duration>,
     pub(crate) stop: Option<Stop>,
     /// The address of the process that is connected to a Pulsar source's anchor.

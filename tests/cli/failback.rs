@@ -29,6 +29,17 @@ fn a_run_that_filters_everything_names_the_options_and_restore_refills_a_lost_re
     let north = east.replace("east", "north");
     replicate(east, &north, &["--forward"]);
     assert_eq!(Site::consumed(&north), ["a", "b", "c"]);
+    replicate(east, &north, &[]);
+    site.publish(&["d"]);
+    site.replicate();
+    assert!(words(&run(&["why", "--region", east])).0.contains(" --forward"));
+    assert_refused(
+        &run(&["replicate", "--from", east, "--to", &north, "--all"]),
+        1,
+        "add --forward",
+    );
+    replicate(east, &north, &["--forward"]);
+    assert_eq!(Site::consumed(&north), ["a", "b", "c", "d"]);
     let follow = ["replicate", "--from", east, "--to", west, "--all", "--restore", "--follow"];
     assert_refused(&run(&follow), 2, "--follow");
 }

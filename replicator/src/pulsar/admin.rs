@@ -9,13 +9,13 @@ use georepl_storage::Backoff;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, LOCATION};
 use hyper::{HeaderMap, Method, Request, Response, StatusCode};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::address::{Address, admin_hosts, topic_parts};
 use super::error::{PulsarError, is_unloading, one_line};
 use super::http;
-use super::settings::Settings;
+use super::settings::{Contact, Settings};
 use super::wire::ServerError;
 use crate::partition::root;
 
@@ -52,7 +52,9 @@ impl Reply {
         if self.status.is_success() {
             return Ok(self.body);
         }
-        let reason = one_line(self.body["reason"].as_str().unwrap_or("no reason given"));
+        let unstated =
+            if self.status == StatusCode::UNAUTHORIZED { NOT_LOGGED_IN } else { "no reason given" };
+        let reason = one_line(self.body["reason"].as_str().unwrap_or(unstated));
         let message = format!("{RETURNED} {}: {reason}", self.status);
         Err(match self.is_transient() {
             true => PulsarError::Server { code: ServerError::ServiceNotReady, message },
@@ -115,16 +117,39 @@ impl<'a> Admin<'a> {
         self.request(Method::GET, &path, String::new()).await
     }
 
-    /// The policy that applies to a topic. For a missing topic it is the namespace's, or null.
+    /// The policy that applies to a topic. If the topic is missing, or topic policies are disabled, it is
+    /// the namespace's or the brokers'. Null if the role may not read the brokers' default.
     pub(super) async fn policy(&self, topic: &str, name: &str) -> Result<Value, PulsarError> {
         let [tenant, namespace, _] = topic_parts(topic)?;
         match self
             .get(&format!("persistent/{}/{name}?applied=true", topic_path(root(topic))?))
             .await
         {
-            Err(_) => self.get(&format!("namespaces/{tenant}/{namespace}/{name}")).await,
+            Err(_) => match self.get(&format!("namespaces/{tenant}/{namespace}/{name}")).await? {
+                Value::Null => self.default_policy(name).await,
+                policy => Ok(policy),
+            },
             policy => policy,
         }
+    }
+
+    /// Only a superuser may read it. Null for other roles, and for a policy that is not listed here.
+    pub(super) async fn default_policy(&self, name: &str) -> Result<Value, PulsarError> {
+        let mut cached = self.config.defaults.lock().await;
+        if let Some((_, defaults)) = cached.as_ref().filter(|it| it.0.elapsed() < DEFAULTS_TIME) {
+            return Ok(defaults[name].clone());
+        }
+        let all = permitted(self.get("brokers/configuration/runtime").await)?.unwrap_or_default();
+        let number = |key: &str| all[key].as_i64().or_else(|| all[key].as_str()?.parse().ok());
+        let retention = number("defaultRetentionTimeInMinutes").map(|minutes| {
+            json!({"retentionTimeInMinutes": minutes, "retentionSizeInMB": number("defaultRetentionSizeInMB")})
+        });
+        let defaults = json!({
+            "messageTTL": number("ttlDurationDefaultInSeconds"),
+            "subscriptionExpirationTime": number("subscriptionExpirationTimeMinutes"),
+            "retention": retention,
+        });
+        Ok(cached.insert((Instant::now(), defaults)).1[name].clone())
     }
 
     /// What is at `path`, below `/admin/v2/`; null where nothing is set.
@@ -176,13 +201,29 @@ impl<'a> Admin<'a> {
         path: &str,
         body: &str,
     ) -> Result<Reply, PulsarError> {
-        let first = self.config.admin_turn.load(Ordering::Relaxed);
+        let (first, start) = (self.config.admin_turn.load(Ordering::Relaxed), Instant::now());
+        if let Contact::Failed(error, until) = &*self.config.admin_contact.lock()
+            && start < *until
+        {
+            return Err(error.clone());
+        }
         let mut turn = first;
         loop {
             let host = &self.hosts[turn % self.hosts.len()];
             let reply = self.follow(host, method, path, body).await;
             turn += 1;
             if !matches!(reply, Err(PulsarError::Link { .. })) || turn == first + self.hosts.len() {
+                let mut contact = self.config.admin_contact.lock();
+                match (&reply, &*contact) {
+                    (Ok(_), _) => *contact = Contact::Responded,
+                    (
+                        Err(error @ PulsarError::Link { .. }),
+                        Contact::Untried | Contact::Failed(..),
+                    ) => {
+                        *contact = Contact::Failed(error.clone(), start + start.elapsed() * 2);
+                    }
+                    _ => {}
+                }
                 return reply;
             }
             self.config.admin_turn.store(turn, Ordering::Relaxed);
@@ -259,6 +300,10 @@ pub(super) fn topic_path(topic: &str) -> Result<String, PulsarError> {
 }
 
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_');
+/// What a 401 without a reason means. A broker gives one for a missing permission.
+#[doc(hidden)]
+pub const NOT_LOGGED_IN: &str = "the token is missing, invalid or expired";
+const DEFAULTS_TIME: Duration = Duration::from_secs(60);
 const RETURNED: &str = "the admin API returned";
 const UNLOAD_TIME: Duration = Duration::from_secs(2);
 const RETRY: Backoff =

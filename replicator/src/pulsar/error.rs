@@ -89,7 +89,8 @@ impl PulsarError {
     }
 
     /// For a failure of the source's schemas.
-    pub(super) fn of_schemas(error: SchemaError) -> Self {
+    #[doc(hidden)]
+    pub fn of_schemas(error: SchemaError) -> Self {
         match error.reason.starts_with(SOURCE_UNAVAILABLE) {
             true => Self::Server { code: ServerError::ServiceNotReady, message: error.to_string() },
             false => Self::Config(error.to_string()),

@@ -15,6 +15,8 @@ pub enum Doomed {
     Backlog(String),
     /// The broker may delete some later, or the policy is unknown.
     Risk(&'static str),
+    /// As `Risk`, for a backlog that the broker keeps only for some time.
+    Expiry(&'static str),
 }
 
 impl PulsarRemote {
@@ -26,12 +28,23 @@ impl PulsarRemote {
         topic: &str,
         subscriptions: &[&str],
     ) -> Result<Vec<Doomed>, PulsarError> {
-        let Ok(admin) = Admin::of(&self.cluster.config) else { return Ok(Vec::new()) };
+        let Ok(admin) = Admin::of(&self.cluster.config) else {
+            return Ok(vec![Doomed::Risk(
+                "without admin=URL in the remote's address, georepl cannot see whether a retention \
+                 keeps the copies",
+            )]);
+        };
         let _turn = self.cluster.openings.acquire().await;
         let stats = admin.get(&format!("persistent/{}/{STATS}", topic_path(topic)?)).await?;
         // Null if the role may not read it, or if only the brokers' hidden default applies.
         let policy =
             async |name| permitted(admin.policy(topic, name).await).map(Option::unwrap_or_default);
+        if let Some(name) = subscriptions.iter().find(|it| stats["subscriptions"][it].is_null()) {
+            return Ok(vec![Doomed::Backlog(format!(
+                "the remote has deleted the subscription {name}; disable subscriptionExpirationTime \
+                 there, and run this again"
+            ))]);
+        }
         let mut all = stats["subscriptions"].as_object().into_iter().flatten();
         if !all.any(|(_, it)| it["isDurable"] == true || it["durable"] == true) {
             let Some(bytes) = positive(&stats["storageSize"]) else { return Ok(Vec::new()) };
@@ -42,12 +55,22 @@ impl PulsarRemote {
         let backlogs = subscriptions.iter().map(|name| (*name, &stats["subscriptions"][name]));
         let backlogs =
             Vec::from_iter(backlogs.filter(|it| positive(&it.1["msgBacklog"]).is_some()));
+        let mut found = Vec::new();
+        if !subscriptions.is_empty()
+            && positive(&policy("subscriptionExpirationTime").await?).is_some()
+        {
+            found.push(Doomed::Expiry(
+                "the remote has a subscriptionExpirationTime, which deletes a subscription with its \
+                 backlog unless its consumers start in time; disable that until they have",
+            ));
+        }
         if backlogs.is_empty() {
-            return Ok(Vec::new());
+            return Ok(found);
         }
         let (ttl, quotas) = (policy("messageTTL").await?, policy("backlogQuotaMap").await?);
         let judge = |backlog| threats(&stats, backlog, (&ttl, &quotas), unix_time_ms());
-        Ok(backlogs.into_iter().flat_map(judge).collect())
+        found.extend(backlogs.into_iter().flat_map(judge));
+        Ok(found)
     }
 }
 
@@ -103,14 +126,14 @@ fn threats(
         });
     // By default a broker measures the age of the ledger, not that of the messages.
     let age = may_evict_at("message_age", "limitTime", "backlogQuotaLimitTime").map(|_| {
-        Doomed::Risk("the remote has a backlog quota by age, which may evict the backlog before its consumers start")
+        Doomed::Expiry("the remote has a backlog quota by age, which may evict the backlog before its consumers start")
     });
     let oldest_ms = positive(&backlog["earliestMsgPublishTimeInBacklog"]);
     let expiry = match positive(ttl) {
         Some(ttl) if oldest_ms.is_some_and(|it| now_ms.saturating_sub(it) / 1_000 >= ttl) => {
             Some(dropped(format!("TTL of {ttl} s"), "will drop"))
         }
-        Some(_) => Some(Doomed::Risk(
+        Some(_) => Some(Doomed::Expiry(
             "the remote has a TTL, which may expire the backlog before its consumers start",
         )),
         None if ttl.is_null() => Some(Doomed::Risk(
@@ -140,10 +163,10 @@ mod tests {
             (Some(0), size(400, evicting), &["Backlog", "400 bytes, so the broker will"][..]),
             (Some(0), Value::Null, &["Backlog", "400 bytes, so the broker may"]),
             (Some(0), size(400, "producer_exception"), &["[]"]),
-            (Some(61), size(600, evicting), &["[Risk", "has a TTL"]),
+            (Some(61), size(600, evicting), &["[Expiry", "has a TTL"]),
             (Some(60), size(600, evicting), &["Backlog", "TTL of 60 s"]),
             (None, size(600, evicting), &["[Risk", "cannot see"]),
-            (Some(0), by_age, &["[Risk", "by age"]),
+            (Some(0), by_age, &["[Expiry", "by age"]),
         ] {
             let found =
                 format!("{:?}", threats(&stats, ("app", &backlog), (&json!(ttl), &quotas), 61_000));

@@ -77,6 +77,8 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use self::admin::Admin;
+#[doc(hidden)]
+pub use self::admin::NOT_LOGGED_IN;
 pub use self::check::{Aspect, Finding, Grade, Needs};
 use self::cluster::{Cluster, partitions, shape};
 pub use self::config::{PulsarConfig, Tls};
@@ -164,6 +166,12 @@ impl PulsarRemote {
         self.cluster.config.admin_url.is_some()
     }
 
+    /// Whether requests to the admin API have failed, and none has had a response.
+    #[doc(hidden)]
+    pub fn admin_has_only_failed(&self) -> bool {
+        matches!(*self.cluster.config.admin_contact.lock(), settings::Contact::Failed(..))
+    }
+
     /// Looks a topic up without creating it. Returns whether it exists.
     ///
     /// # Errors
@@ -217,7 +225,10 @@ impl PulsarRemote {
         if reply.is_denied() && count == 0 {
             let (broker, prefix) =
                 (self.broker(topic).await?, &self.cluster.options.replicator_prefix);
-            let _ = producer::try_replicator(&broker, prefix, topic).await;
+            match producer::try_replicator(&broker, prefix, topic).await {
+                Err(error) if error.is_transient() => return Err(error),
+                _ => {}
+            }
         }
         let is_conflict = reply.status == hyper::StatusCode::CONFLICT;
         let Err(refused) = reply.ok() else { return Ok(()) };

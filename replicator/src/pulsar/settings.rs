@@ -4,6 +4,10 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
+use parking_lot::Mutex;
+use serde_json::Value;
+use tokio::time::Instant;
+
 use super::config::{PulsarConfig, read};
 use super::error::PulsarError;
 use super::oauth2::{OAuth2, Tokens};
@@ -13,12 +17,26 @@ pub(super) struct Settings {
     oauth2: Option<Arc<Tokens>>,
     /// Which host of the admin API is tried first.
     pub(super) admin_turn: AtomicUsize,
+    pub(super) admin_contact: Mutex<Contact>,
+    /// The brokers' default policies by name, and when they were read.
+    pub(super) defaults: tokio::sync::Mutex<Option<(Instant, Value)>>,
+}
+
+/// Whether the admin API has ever responded. Its address is probably wrong until then.
+#[derive(Clone, Default)]
+pub(super) enum Contact {
+    #[default]
+    Untried,
+    /// Requests fail with this error until this time, so that they do not all wait for a timeout.
+    Failed(PulsarError, Instant),
+    Responded,
 }
 
 impl Settings {
     pub(super) fn new(config: PulsarConfig, oauth2: Option<OAuth2>) -> Result<Self, PulsarError> {
         let oauth2 = oauth2.map(|oauth2| Tokens::new(oauth2, &config).map(Arc::new)).transpose()?;
-        Ok(Self { config, oauth2, admin_turn: AtomicUsize::new(0) })
+        let (admin_turn, admin_contact, defaults) = Default::default();
+        Ok(Self { config, oauth2, admin_turn, admin_contact, defaults })
     }
 
     pub(super) fn has_token(&self) -> bool {

@@ -51,6 +51,7 @@ fn remotes(out: &mut dyn Write, report: &Remotes) -> io::Result<Health> {
         );
     }
     match report.remotes.is_empty() {
+        true if !report.unopened.is_empty() || report.owned_elsewhere > 0 => {}
         true => writeln!(out, "no topic is replicated; see georepl replicate --help")?,
         false => writeln!(out, "{table}")?,
     }

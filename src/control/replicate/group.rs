@@ -19,6 +19,7 @@ use crate::control::request::{PROGRESS_INTERVAL, report};
 const PROGRESS_DELAY_PER_TOPIC: Duration = Duration::from_millis(1);
 /// The process may be killed, so it stores the counts of dropped entries so often.
 const HAND_OVER_INTERVAL: Duration = Duration::from_secs(1);
+const RECHECK_AFTER: Duration = Duration::from_secs(5);
 /// How long the start waits for operations such as `seek` or `resume` on its topics.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -40,7 +41,7 @@ struct Member {
     options: Options,
     /// An error means that the manager refused the topic, usually because it is busy.
     started: Result<Replication, Error>,
-    /// The counters of a deleted topic with the same name.
+    /// The counters of its earlier runs, or of a deleted topic with the same name.
     earlier: Progress,
 }
 
@@ -91,7 +92,7 @@ impl<'a> Group<'a> {
             return Err(refused.clone().into());
         }
         let mut next_report = Instant::now() + PROGRESS_INTERVAL;
-        let (mut next_hand_over, mut unlisted) = (next_report, None);
+        let (mut next_hand_over, mut unlisted, mut has_rechecked) = (next_report, None, false);
         let outcome = loop {
             let retries = self.until == Until::Stopped
                 && (self.selection.is_some() || self.started().count() < self.members.len());
@@ -108,7 +109,13 @@ impl<'a> Group<'a> {
                     self.add_created(listed.unwrap_or_default());
                     continue;
                 }
-                () = finished(members), if !retries => return Ok(()),
+                () = finished(members), if !retries => {
+                    if std::mem::replace(&mut has_rechecked, true) {
+                        return Ok(());
+                    }
+                    self.recheck();
+                    continue;
+                }
                 () = inbox.end() => break Ok(()),
                 () = owner.closing() => break Err(owner.shut_down("run the command again")),
                 () = sleep_until(next_report) => {}
@@ -182,6 +189,19 @@ impl<'a> Group<'a> {
                 _ => continue,
             }
             member.started = self.manager.start(&member.topic, self.remote, member.options);
+        }
+    }
+
+    /// Runs the topics again whose backlog the remote may have expired while it got the others.
+    fn recheck(&mut self) {
+        for member in &mut self.members {
+            let is_due = |it: &Replication| {
+                it.since_expiry_check() > Some(RECHECK_AFTER) && it.progress().failed.is_none()
+            };
+            if member.started.as_ref().is_ok_and(is_due) {
+                member.earlier = member.progress();
+                member.started = self.manager.start(&member.topic, self.remote, member.options);
+            }
         }
     }
 

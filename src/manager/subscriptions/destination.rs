@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use georepl_replicator::SchemaSource;
-use georepl_replicator::pulsar::{PulsarRemote, Schema};
+use georepl_replicator::pulsar::{PulsarError, PulsarRemote, Schema, SchemaError};
 
 use super::backup::{SchemaHistory, SubscriptionStore};
 use crate::error::{Error, ErrorKind};
@@ -25,7 +25,12 @@ impl Destination {
         topic: &str,
         copied: &mut Option<u64>,
     ) -> Result<(), Error> {
-        let unreadable = |error| Error::new(ErrorKind::Unreachable, error);
+        let unreadable = |error: SchemaError| {
+            Error::new(
+                ErrorKind::of_failure(PulsarError::of_schemas(error.clone()).is_transient()),
+                error,
+            )
+        };
         let latest = source.latest_version(topic).await.map_err(unreadable)?;
         let Some(last) = latest.filter(|_| latest != *copied) else { return Ok(()) };
         let stored = match self {

@@ -15,6 +15,7 @@ use crate::error::Error;
 use crate::manager::Retries;
 use crate::manager::subscriptions::{Destination, Restore, SubscriptionPositions};
 use crate::region::Region;
+use crate::source::{RESTORES, RunOptions};
 
 const QUOTA_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -91,7 +92,8 @@ impl Supervisor {
     ) -> Result<(), Error> {
         let Self { remote, options, replication, .. } = self;
         let is_relay = options.restore || options.forward;
-        let may_omit = options.until_drained && cursor.backlog() > 0;
+        let is_unfinished = !options.restore && RunOptions::of(&cursor.progress()).restores;
+        let may_omit = is_unfinished || (options.until_drained && cursor.backlog() > 0);
         let Some(destination) = remote.destination.as_ref().filter(|_| is_relay || may_omit) else {
             return Ok(());
         };
@@ -106,6 +108,9 @@ impl Supervisor {
                     continue;
                 }
                 Destination::Store(_) => "its messages are sent only with --forward; add that",
+                Destination::Pulsar(_) if is_unfinished => {
+                    "its restore has not moved the subscriptions yet; finish it with --restore"
+                }
                 Destination::Pulsar(_)
                     if options.forward
                         && !is_restored
@@ -156,6 +161,9 @@ impl Supervisor {
         if let Some(restore) = self.subscription_restore().await? {
             names.extend(restore.names().cloned());
             moved = restore.advance(cursor).await;
+        }
+        if moved.is_ok() && RunOptions::of(&cursor.progress()).restores {
+            cursor.store(&|it| _ = it.others.remove(RESTORES)).await.map_err(Error::other)?;
         }
         let (topic, there) =
             (self.replication.topic(), self.remote.topic_name(self.replication.topic()));

@@ -15,11 +15,9 @@ use super::Supervisor;
 use crate::error::{Error, ErrorKind};
 use crate::manager::remote::Copies;
 use crate::manager::subscriptions::{Destination, Follower, SubscriptionPositions};
-use crate::manager::{Options, Retries, repeats};
+use crate::manager::{Retries, repeats};
 use crate::source::cut;
-use crate::source::pulsar::{
-    BACKED_UP, FORWARDS, RESUME, SCHEMAS, forget_problems, schema_problem, synced,
-};
+use crate::source::pulsar::{BACKED_UP, RESUME, SCHEMAS, forget_problems, schema_problem, synced};
 
 /// The schemas that no message uses are copied after so many survey intervals.
 const SURVEYS_PER_SCHEMA_COPY: u32 = 6;
@@ -100,19 +98,6 @@ impl Supervisor {
         }
     }
 
-    /// Keeps a run that has forgotten `--forward` from skipping entries for good.
-    async fn keep_forwarding(&self, cursor: &PulsarCursor) -> Result<(), Error> {
-        let Options { forward, until_drained, .. } = self.options;
-        if !forward && cursor.notes().await.contains_key(FORWARDS) {
-            if until_drained {
-                cursor.refuse_forwardable(self.remote.name.clone()).await;
-                return Ok(());
-            }
-            self.warn(&"the last run had --forward; this one skips the entries of other clusters");
-        }
-        Ok(cursor.set_note(FORWARDS, forward.then(String::new)).await?)
-    }
-
     /// Prepares the remote for the first copy. A replication that follows its topic fails only if a
     /// cluster is unreachable, and reports the other problems later.
     pub(super) async fn begin_migration(
@@ -129,7 +114,6 @@ impl Supervisor {
         if follower.is_none() && !self.options.until_drained {
             forget_problems(cursor).await?;
         }
-        self.keep_forwarding(cursor).await?;
         let is_region = matches!(remote.destination, Some(Destination::Store(_)));
         // A backup has subscriptions. Any other copy in a region may become one.
         let omissions = match (is_region, &follower) {
@@ -179,7 +163,8 @@ impl Supervisor {
         let schemas = async {
             let (mut was_caught_up, mut end, mut logged, mut surveys) = (false, None, None, 1);
             loop {
-                self.replication.set_schema_problem(schema_problem(&cursor.notes().await));
+                let stored = schema_problem(&cursor.notes().await);
+                self.replication.set_schema_problem(stored.or_else(|| logged.clone()));
                 sleep(source.survey_interval() * surveys).await;
                 // A topic that enforces schemas takes older messages without one only while it has none.
                 was_caught_up |= cursor.backlog() == 0;
@@ -269,6 +254,10 @@ impl Supervisor {
             match doomed {
                 Doomed::Backlog(cause) => return Err(Error::other(cause)),
                 Doomed::Risk(notice) => self.replication.add_notice(notice),
+                Doomed::Expiry(notice) => {
+                    self.replication.add_notice(notice);
+                    self.replication.note_expiry();
+                }
             }
         }
         Ok(())

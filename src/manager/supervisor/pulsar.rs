@@ -21,8 +21,9 @@ use crate::error::{Error, ErrorKind};
 use crate::manager::assess::{Reason, describe_pause};
 use crate::manager::remote::Copies;
 use crate::manager::replication::{Finish, Phase};
+use crate::manager::subscriptions::Destination;
 use crate::manager::{Cause, Snapshot, Start, monitor, repeats, stall};
-use crate::source::{cut, pulsar as source};
+use crate::source::{RunOptions, cut, pulsar as source};
 
 const STANDBY_DELAY: Duration = Duration::from_secs(2);
 const STANDBY_DELAY_PER_TOPIC: Duration = Duration::from_millis(8);
@@ -164,6 +165,9 @@ impl Supervisor {
             replication.set_loss(crate::source::remote_loss(&cursor.progress()));
             return Err(self.hold(cursor, Reason::Paused, describe_pause(remote.name())).await);
         }
+        if self.compare_options(&**cursor).await.map_err(|it| self.remote_failed(&it))? {
+            cursor.refuse_forwardable(remote.name.clone()).await;
+        }
         if options.until_drained
             && let Some(diagnostics) = &remote.diagnostics
             && let Err(error) = diagnostics.preflight(topic).await
@@ -202,13 +206,25 @@ impl Supervisor {
             }
             _ => self.remote_failed(&error),
         })?;
-        source::record_stall(cursor, None).await;
+        self.clear_stall(cursor).await;
         let built = self.run_replicator(cursor.clone(), None, remote.producer.clone()).await;
         Ok((built.map_err(|error| failed(CursorError::Unavailable(error.to_string())))?, migration))
     }
 
+    /// A run that leaves the subscriptions out has not resolved their failure.
+    async fn clear_stall(&self, cursor: &PulsarCursor) {
+        let reason = source::stall(&cursor.notes().await).and_then(|it| it.reason);
+        let omits_sync = self.remote.subscriptions.is_empty()
+            && !RunOptions::of(&cursor.progress()).subscriptions.is_empty();
+        if !omits_sync || reason.as_deref() != Some(Reason::SyncFailed.name()) {
+            source::record_stall(cursor, None).await;
+        }
+    }
+
     fn remote_failed(&self, error: &Error) -> Next {
-        if error.kind() == ErrorKind::Unreachable {
+        let lacks_admin = matches!(&self.remote.destination, Some(Destination::Pulsar(client))
+            if self.options.until_drained && client.admin_has_only_failed());
+        if error.kind() == ErrorKind::Unreachable && !lacks_admin {
             self.wait_for(
                 Reason::recorded("connecting"),
                 format!("connecting to the remote: {error}"),
@@ -253,7 +269,7 @@ impl Supervisor {
         let mut why = replicator.diagnose();
         replicator.shutdown(replication.stop_timeout()).await;
         match &outcome {
-            Some(Outcome::Drained) => record(None).await,
+            Some(Outcome::Drained) => self.clear_stall(cursor).await,
             Some(_) if stall::is_blocked(&why.why) => record(Some(why.why.reason.clone())).await,
             Some(Outcome::Blocked(cause)) if is_unfinished => {
                 source::record_stall(cursor, Some((Reason::SyncFailed.name(), cause.clone())))

@@ -202,6 +202,7 @@ pub(crate) async fn replication(ledger: &ManagedLedger, remote: &str) -> Replica
                 + loss::unrecoverable(&open).await.map_or(0, |(_, entries)| entries),
             resent: moves::resent(&open),
             notes: loss::notes(&open).await,
+            options: super::RunOptions::of(&open.progress()),
             quarantine: open.progress().kept,
             ..none
         },

@@ -175,6 +175,10 @@ impl PulsarRemote {
                     "the remote has no retention, so it deletes the copies that no subscription needs; \
                      set one for the namespace".into(),
                 ),
+                _ if let Some(size @ 1..) = policy["retentionSizeInMB"].as_i64() => warning(format!(
+                    "the remote retains at most {size} MB of each partition, and deletes older copies \
+                     that no subscription needs"
+                )),
                 ..0 => ok("the remote retains messages without a time limit"),
                 minutes => ok(&format!("the remote retains messages for {minutes} min")),
             }
@@ -247,14 +251,7 @@ impl PulsarRemote {
                 true => Subscriptions::of(source.0, source.1).count().await?,
                 false => 0,
             };
-            // Only a superuser may read the brokers' default.
-            let expiry = match policies["subscription_expiration_time_minutes"].as_u64() {
-                None => admin.get("brokers/configuration/runtime").await.ok().and_then(|it| {
-                    let minutes = &it["subscriptionExpirationTimeMinutes"];
-                    minutes.as_u64().or_else(|| minutes.as_str()?.parse().ok())
-                }),
-                own => own,
-            };
+            let expiry = admin.policy(topic, "subscriptionExpirationTime").await?.as_u64();
             Ok::<_, PulsarError>(match limit {
                 Some(limit @ 1..) if limit <= count as u64 => warning(format!(
                     "--subscriptions would fail, because maxSubscriptionsPerTopic is {limit} at the \

@@ -204,6 +204,11 @@ impl PulsarCursor {
     }
 }
 
+async fn refuse<T>(session: &Session, error: CursorError) -> Result<T, CursorError> {
+    Box::pin(session.note_refusal(&error)).await;
+    Err(error)
+}
+
 /// Ends a session, and remembers its position for the next one in this process.
 fn end(slot: &mut Option<Session>, cause: CursorError) {
     let Some(mut session) = slot.take() else { return };
@@ -348,7 +353,13 @@ impl LogSource for PulsarCursor {
             let existed = !ledgers.retains(place) || ledgers.next(place) == Some(position);
             Ok::<_, CursorError>(if existed { Fetched::Trimmed } else { Fetched::Absent })
         };
-        Box::pin(fetch).await.map_err(SourceError::unavailable)
+        match Box::pin(fetch).await {
+            // As an outage, it would be retried without end.
+            Err(error @ CursorError::Refused(_)) => {
+                Ok(self.change(|_| {}, |it| refuse(it, error).boxed()).await?)
+            }
+            fetched => fetched.map_err(SourceError::unavailable),
+        }
     }
 
     async fn last_position(&self) -> Result<Option<Position>, SourceError> {

@@ -278,9 +278,8 @@ impl PulsarSource {
         };
         let mut ttl = read(format!("{}/messageTTL", namespace_path(topic))).await?;
         if ttl.is_null() {
-            let default = read("brokers/configuration/runtime".into()).await?;
-            let default = &default["ttlDurationDefaultInSeconds"];
-            let default = default.as_u64().or_else(|| default.as_str()?.parse().ok());
+            let default =
+                Admin::of(&self.cluster.config)?.default_policy("messageTTL").await?.as_u64();
             ttl = default.unwrap_or(ASSUMED_TTL.as_secs()).into();
         }
         let mut quotas = read(format!("{}/backlogQuotaMap", namespace_path(topic))).await?;

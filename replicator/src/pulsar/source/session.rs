@@ -40,8 +40,6 @@ const SURVEYS_PER_CHECKPOINT: u32 = 6;
 const TRANSACTION_SURVEYS: u32 = 3;
 /// After so many, an unreadable entry is. A bookie can restart in that time.
 const UNREADABLE_SURVEYS: u32 = 12;
-const NEEDS_FORWARD: &str = "the last run had --forward, and the backlog has entries of other \
-    clusters; add --forward, or run once with --follow to do without them";
 
 /// What a session shares with its cursor.
 pub(super) struct Shared {
@@ -450,7 +448,7 @@ impl Session {
         match self.must_forward_to {
             None if self.record.notes.contains_key(Omissions::NOTE) => {}
             _ if !entries.iter().any(is_forwardable) => {}
-            Some(_) => return Err(CursorError::Refused(NEEDS_FORWARD.into())),
+            Some(_) => return Err(CursorError::Refused(Scope::NEEDS_FORWARD.into())),
             None => drop(self.record.notes.insert(Omissions::NOTE.into(), String::new())),
         }
         Ok(())

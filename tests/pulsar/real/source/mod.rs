@@ -7,6 +7,7 @@ mod faults;
 mod gaps;
 mod guide;
 mod operating;
+mod options;
 mod reasons;
 mod repeats;
 mod seeded;

@@ -453,9 +453,11 @@ fn pulsar_5_names_its_scalable_topics_and_takes_a_replicators_schemas() {
 fn interrupted_run_fails_although_it_has_no_backlog() {
     let mut route = Route::new(&SHARED);
     let topic = route.topic("t");
-    route.east = route.east.replace(&SHARED.servers.variable("EAST_ADMIN"), "http://127.0.0.1:1");
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let admin = format!("http://{}", silent.local_addr().unwrap());
+    route.east = route.east.replace(&SHARED.servers.variable("EAST_ADMIN"), &admin);
     let mut running = route.shell.spawn(&route.line("replicate", &topic));
-    running.says("127.0.0.1:1");
+    let _request = silent.accept().unwrap();
     running.signal("INT");
     running.says("interrupted before");
 }

@@ -1,0 +1,72 @@
+//! Keeps a run that has forgotten an option of the earlier ones from losing or repeating messages.
+
+use georepl_cursor::ManagedCursor;
+use georepl_replicator::filter::Scope;
+use georepl_replicator::message::Frame;
+use georepl_replicator::source::LogSource;
+use georepl_storage::Advice;
+
+use super::Supervisor;
+use crate::error::{Error, ErrorKind};
+use crate::source::RunOptions;
+
+const READ_BYTES: u64 = 1 << 20;
+
+impl Supervisor {
+    /// Stores this run's options, and returns whether it must refuse the entries of other clusters.
+    ///
+    /// A run that only drains the backlog adds to the stored options. One that follows replaces them.
+    pub(super) async fn compare_options(&self, cursor: &dyn LogSource) -> Result<bool, Error> {
+        let Self { remote, options, replication, .. } = self;
+        let (topic, progress) = (replication.topic(), cursor.progress());
+        let (mut stored, there) = (RunOptions::of(&progress), remote.topic_name(topic));
+        let has_sent =
+            progress.last_published.is_some_and(|it| it.incarnation == progress.incarnation);
+        if let Some(earlier) =
+            stored.topic.filter(|it| *it != there && has_sent && !options.restore)
+        {
+            return Err(Error::advised(
+                Advice::GiveUp,
+                format!(
+                    "earlier runs have sent this topic to {earlier}, and this one would continue in \
+                     {there}; use the same mapping, or start over with georepl seek --to earliest"
+                ),
+            ));
+        }
+        let has_forgotten = stored.forwards && !options.forward;
+        if has_forgotten && !options.until_drained {
+            self.warn(&"the last run had --forward; this one skips the entries of other clusters");
+        }
+        stored.topic = Some(there).filter(|it| it != topic || !remote.producer.keeps_watermark());
+        stored.forwards = options.forward || (has_forgotten && options.until_drained);
+        if self.source.region().is_none()
+            && !(remote.subscriptions.is_empty() && options.until_drained)
+        {
+            stored.subscriptions.clone_from(&remote.subscriptions);
+        }
+        stored.store(cursor).await.map_err(|it| Error::new(ErrorKind::Unreachable, it))?;
+        Ok(has_forgotten && options.until_drained)
+    }
+
+    /// Fails if the backlog has an entry that the remote gets only by forwarding.
+    pub(super) async fn refuse_forwardable(&self, cursor: &ManagedCursor) -> Result<(), Error> {
+        let (topic, progress) = (cursor.ledger(), cursor.progress());
+        let (mut at, end) = (cursor.mark_delete_offset(), topic.end());
+        while at < end {
+            for entry in topic.read(at, end, READ_BYTES).await.map_err(Error::other)? {
+                at = entry.offset.plus(1);
+                let Ok(frame) = Frame::parse(entry.payload) else { continue };
+                let Ok(facts) = frame.facts() else { continue };
+                let (local, remote) = (self.source.name(), self.remote.name());
+                let is_sent = |forward| {
+                    let scope = Scope::of(&progress, forward);
+                    scope.relay(&facts, entry.position, local, remote).is_some()
+                };
+                if is_sent(true) && !is_sent(false) {
+                    return Err(Error::advised(Advice::GiveUp, Scope::NEEDS_FORWARD));
+                }
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,98 @@
+//! The options of a replication's earlier runs, which a later run must not forget.
+//!
+//! They are properties of the cursor. Those hold numbers, so text is a part of the name.
+
+use georepl_cursor::Progress;
+use georepl_replicator::source::{LogSource, SourceError};
+
+const PREFIX: &str = "run.";
+const TOPIC: &str = "run.topic/";
+const SUBSCRIPTION: &str = "run.subscription/";
+const FORWARDS: &str = "run.forward";
+/// A seek removes it, like every property of a restore.
+pub(crate) const RESTORES: &str = "restore.unfinished";
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct RunOptions {
+    /// The topic's name at the remote, if that is Pulsar or the name differs.
+    pub(crate) topic: Option<String>,
+    pub(crate) forwards: bool,
+    /// Patterns for subscription names, sorted.
+    pub(crate) subscriptions: Vec<String>,
+    /// A restore into Pulsar has not moved its subscriptions yet.
+    pub(crate) restores: bool,
+}
+
+impl RunOptions {
+    pub(crate) fn of(progress: &Progress) -> Self {
+        let after = |prefix| {
+            progress.others.keys().filter_map(move |it| Some(it.strip_prefix(prefix)?.to_owned()))
+        };
+        Self {
+            topic: after(TOPIC).next(),
+            forwards: progress.others.contains_key(FORWARDS),
+            subscriptions: after(SUBSCRIPTION).collect(),
+            restores: progress.others.contains_key(RESTORES),
+        }
+    }
+
+    /// Writes only a change. It leaves [`restores`](Self::restores) to the restore.
+    pub(crate) async fn store(&self, cursor: &dyn LogSource) -> Result<(), SourceError> {
+        let stored = cursor.progress();
+        let mut wanted = stored.clone();
+        self.write(&mut wanted);
+        if wanted.others == stored.others {
+            return Ok(());
+        }
+        cursor.store(&|progress| self.write(progress)).await
+    }
+
+    fn write(&self, progress: &mut Progress) {
+        progress.others.retain(|name, _| !name.starts_with(PREFIX));
+        let topic = self.topic.iter().map(|name| format!("{TOPIC}{name}"));
+        let globs = self.subscriptions.iter().map(|glob| format!("{SUBSCRIPTION}{glob}"));
+        let names = topic.chain(globs).chain(self.forwards.then(|| FORWARDS.to_owned()));
+        progress.others.extend(names.map(|name| (name, 1)));
+    }
+
+    /// The options of `replicate` that repeat them, quoted for a shell. Each follows a space.
+    pub(crate) fn arguments(&self, topic: &str) -> String {
+        let mut words = Vec::new();
+        if let Some(there) = self.topic.as_deref().filter(|there| *there != topic) {
+            let [from, to] = match [topic, there].map(|it| it.rsplit_once("-partition-")) {
+                [Some((from, index)), Some((to, same))] if index == same => [from, to],
+                _ => [topic, there],
+            };
+            words.extend(["--map".to_owned(), format!("{from}={to}")]);
+        }
+        for glob in &self.subscriptions {
+            match glob.as_str() {
+                "*" => words.push("--subscriptions".to_owned()),
+                _ => words.extend(["--subscription".to_owned(), glob.clone()]),
+            }
+        }
+        let flags = [(self.forwards, "--forward"), (self.restores, "--restore")];
+        words.extend(flags.into_iter().filter(|it| it.0).map(|it| it.1.to_owned()));
+        let quote = |word: &String| format!(" {}", shlex::try_quote(word).unwrap_or_default());
+        words.iter().map(quote).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stored_options_become_arguments_that_a_shell_takes_as_text() {
+        let stored = r#"{"restore.unfinished":1,"run.forward":1,"run.subscription/a $(b)*":1,"run.topic/persistent://c/d/t-partition-2":1}"#;
+        let stored = Progress::from_properties(serde_json::from_str(stored).unwrap()).unwrap();
+        let options = RunOptions::of(&stored);
+        assert_eq!(
+            options.arguments("persistent://a/b/t-partition-2"),
+            " --map 'persistent://a/b/t=persistent://c/d/t' --subscription 'a $(b)*' --forward --restore"
+        );
+        let mut written = Progress::default();
+        options.write(&mut written);
+        assert_eq!(RunOptions::of(&written), RunOptions { restores: false, ..options });
+    }
+}
