@@ -264,7 +264,8 @@ impl Subject<'_> {
             let reason = reason.as_ref().map(|it| format!("with reason {it} ")).unwrap_or_default();
             text += &format!("; the last one stopped {reason}{} ago: {why}", approximate(*ago));
         }
-        let remove = format!("georepl remote remove {remote} {topic}{region} --yes");
+        let quoted = shlex::try_quote(topic).unwrap_or_default();
+        let remove = format!("georepl remote remove {remote} {quoted}{region} --yes");
         if self.has_rules {
             return format!(
                 "{text}; no rule sends this topic to {remote}, so add one, or run {remove}"
@@ -272,7 +273,7 @@ impl Subject<'_> {
         }
         let from = self.address.unwrap_or("<region>");
         text += &format!(
-            "; run georepl replicate --from {from} --to <address of {remote}> {topic}{}",
+            "; run georepl replicate --from {from} --to <address of {remote}> {quoted}{}",
             record.options.arguments(topic)
         );
         match (record.lacks_position, &record.stop) {
@@ -280,7 +281,7 @@ impl Subject<'_> {
             (true, None) => format!("{text}, or dismiss this with {remove}"),
             (true, Some(_)) => {
                 format!(
-                    "{text}, or dismiss this with georepl clear {topic} --remote {remote}{region} --yes"
+                    "{text}, or dismiss this with georepl clear {quoted} --remote {remote}{region} --yes"
                 )
             }
         }

@@ -494,8 +494,9 @@ impl EmbeddedTopics for Region {
         match self.topic_or(name, Absent::Create).await {
             Ok(topic) => Ok(topic.expect("a missing topic is created")),
             Err(error)
-                // Only a restart finds a directory's missing bookie again.
+                // A directory has no servers that could come back by themselves.
                 if error.is_permanent()
+                    || self.embedded.is_some()
                     || !self.missing.is_empty()
                     || georepl_storage::NotEnoughBookies::is_in(&error.to_string()) =>
             {

@@ -177,7 +177,8 @@ impl TopicSource for ClusterSource {
         let source = &self.0;
         let (ledgers, anchor) = anchor_of(source, topic, remote).await?;
         let (from, end) = (anchor.place, ledgers.end());
-        let in_history = from < ledgers.start() && anchor.gap.is_none();
+        let in_history = anchor.backlog > ledgers.count(from, end) && anchor.gap.is_none();
+        let history = |range| Box::pin(source.count_history(topic, range));
         let to = match how {
             Move::Skip(2..) if in_history => {
                 return Err(Error::invalid("in the compacted history, skip one entry at a time"));
@@ -185,19 +186,31 @@ impl TopicSource for ClusterSource {
             Move::Skip(0) if let Some(gap) = anchor.gap.filter(|gap| gap.starts_at(from)) => gap.to,
             Move::Skip(entries) => ledgers.advance(from, entries),
             Move::Clear | Move::Seek(StartAt::Latest) => end,
-            Move::Seek(StartAt::Earliest) => ledgers.start(),
-            Move::Seek(StartAt::Position(at)) if ledgers.has(Place::before(at)) => {
+            Move::Seek(StartAt::Earliest) => Place { ledger: LedgerId(0), entries: 0 },
+            Move::Seek(StartAt::Position(at))
+                if ledgers.has(Place::before(at))
+                    || history(Place::before(at)..Place::after(at)).await? > 0 =>
+            {
                 Place::before(at)
             }
             Move::Seek(StartAt::Position(at)) => {
                 return Err(Error::invalid(format!("topic {topic} has no entry {at}")));
             }
         };
-        let (backlog, is_seek) = (ledgers.count(to, end), matches!(how, Move::Seek(_)));
-        let keeps_history = matches!(how, Move::Skip(0) | Move::Seek(StartAt::Earliest));
+        let is_seek = matches!(how, Move::Seek(_));
+        let count = async |from, to| history(from..to).await.map(|it| it + ledgers.count(from, to));
+        let (forward, backward, backlog) = match how {
+            Move::Skip(entries) if in_history => {
+                (entries, 0, count(from, end).await?.saturating_sub(entries))
+            }
+            _ if in_history => {
+                (count(from, to).await?, count(to, from).await?, count(to, end).await?)
+            }
+            _ => (ledgers.count(from, to), count(to, from).await?, count(to, end).await?),
+        };
         let report = CursorMove {
-            skipped: ledgers.count(from, to).max(u64::from(in_history && !keeps_history)),
-            sent_again: ledgers.count(to, from),
+            skipped: forward,
+            sent_again: backward,
             // Only the owner knows what it has in flight.
             may_repeat: if is_seek && anchor.owner.is_some() {
                 backlog.min(anchor.backlog)

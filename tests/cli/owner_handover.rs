@@ -231,3 +231,25 @@ fn replication_that_is_killed_while_it_tries_in_vain_has_left_a_note_of_it() {
     site.replicate();
     assert_ok(&site.on_west(&["why"]));
 }
+
+#[test]
+fn remote_topic_with_damaged_replicas_ends_the_replication() {
+    let site = Site::new();
+    site.publish(&["one"]);
+    site.replicate();
+    let killed = Server::start(&site.east);
+    site.publish(&["two"]);
+    site.replicate();
+    drop(killed);
+    for file in std::fs::read_dir(&site.east).unwrap().map(|it| it.unwrap().path()) {
+        if file.extension().is_some_and(|it| it == "entries") {
+            let mut bytes = std::fs::read(&file).unwrap();
+            bytes.iter_mut().take(200_000).skip(100).for_each(|byte| *byte ^= 0x55);
+            std::fs::write(file, bytes).unwrap();
+        }
+    }
+    site.publish(&["three"]);
+    let refused = run(&["replicate", "--from", &site.west, "--to", &site.east, "orders"]);
+    assert_eq!(refused.status.code(), Some(1), "{refused:?}");
+    assert!(words(&refused).1.contains("not accepting writes"), "{refused:?}");
+}

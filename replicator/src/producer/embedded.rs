@@ -247,6 +247,7 @@ impl EmbeddedTopic {
         let Opening { source, session, incarnation, revision } = opening;
         let unreachable =
             |error: &dyn fmt::Display| OpenError::Unreachable(error.to_string().into());
+        let unstored = |error: &dyn fmt::Display| OpenError::NotWritable(error.to_string().into());
         let invalid =
             |name| unreachable(&format_args!("the handshake has the invalid field {name}"));
         let request = Request::from_properties(events.failback_request()).map_err(invalid)?;
@@ -262,7 +263,7 @@ impl EmbeddedTopic {
             }
         })?;
         self.0.catch_up(epoch).await.map_err(|refusal| open_error(&refusal))?;
-        self.0.begin_keeping().await.map_err(|error| unreachable(&error))?;
+        self.0.begin_keeping().await.map_err(|error| unstored(&error))?;
         let now_us = self.0.timestamp_us();
         let answer = {
             let mut state = self.0.state.lock();
@@ -274,7 +275,7 @@ impl EmbeddedTopic {
         };
         // A lower id, and an earlier incarnation, are refused from the answer on, also after a
         // crash: without this two owners of the source could both be current.
-        self.0.keep().await.map_err(|error| unreachable(&error))?;
+        self.0.keep().await.map_err(|error| unstored(&error))?;
         self.0.report_restores();
         // Safe to drop while waiting: the session opens without anybody to send in it.
         let watermark = match answer {

@@ -132,7 +132,7 @@ impl Reader {
             }
             for heard in news.drain(..) {
                 match heard {
-                    Heard::Message(id, entry) => entries.extend(self.take(id, entry)),
+                    Heard::Message(id, entry, _) => entries.extend(self.take(id, entry)),
                     Heard::Ended(error) => return Err(*error),
                     Heard::Other(_) | Heard::Receipt(_) => {
                         return Err(PulsarError::link(address, "the broker closed the reader"));

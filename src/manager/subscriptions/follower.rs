@@ -148,6 +148,11 @@ impl Follower {
         self.passed_on = None;
         let positions = self.subscriptions.positions().await;
         self.sync(positions, cursor).await?;
+        if let Sink::Pulsar(sync) = &self.sink {
+            let mut synced = synced(&cursor.notes().await);
+            sync.find_partial_acks(&mut synced).await?;
+            store_synced(cursor, &synced).await?;
+        }
         let ahead = self.ahead(cursor).await?;
         ahead.map_or(Ok(()), |cause| Err(Error::other(cause)))
     }

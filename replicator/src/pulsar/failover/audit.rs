@@ -30,12 +30,15 @@ pub(super) struct Audit {
     complete: Range<Place>,
     pub(super) missing: u64,
     pub(super) first: Option<Position>,
+    /// The remote still has the copy of `first`, before the subscription's mark-delete position.
+    pub(super) is_acked: bool,
 }
 
-/// The two topics, and the remote's cluster name.
+/// The two topics, and their cluster names.
 pub(super) struct Sides<'a> {
     pub(super) source: &'a Topic,
     pub(super) remote: &'a Topic,
+    pub(super) sender: &'a str,
     pub(super) remote_name: &'a str,
     pub(super) ledgers: &'a Ledgers,
 }
@@ -73,12 +76,26 @@ pub(super) async fn run(
         let to = scanned.map_or(positions.replicated, |it| it.min(positions.replicated)).max(from);
         let covered = machine.deliverable().chain(acked.ranges.iter().cloned());
         let uncovered = uncovered(from..to, covered, (history_end, &positions.ledgers));
-        let audit = Audit { complete: start..to, missing: 0, first: None };
+        let audit = Audit { complete: start..to, missing: 0, first: None, is_acked: false };
         subjects.insert(name, Subject { machine, uncovered, audit });
     }
     let ranges = || subjects.values().flat_map(|it| &it.uncovered);
     if let Some(span) = ranges().map(|it| it.start).min().zip(ranges().map(|it| it.end).max()) {
         search(&sides, span, history_end, &mut Vec::from_iter(subjects.values_mut())).await?;
+    }
+    for Subject { machine, audit, .. } in subjects.values_mut().filter(|it| it.audit.missing > 0) {
+        let visit = |copy: Scanned, _: &Facts<'_>| {
+            audit.is_acked = copy.origin == audit.first;
+            if copy.origin < audit.first {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            }
+        };
+        let acked = (sides.ledgers.start(), machine.acked().mark_delete);
+        if sides.ledgers.count(acked.0, acked.1) > 0 {
+            Box::pin(sides.remote.scan(acked, (sides.sender, positions.start), visit)).await?;
+        }
     }
     let finish = |(name, Subject { mut audit, .. }): (&String, _)| {
         audit.first.take_if(|_| audit.missing == 0);
@@ -90,7 +107,7 @@ pub(super) async fn run(
 }
 
 async fn search(
-    Sides { source, remote, remote_name, ledgers }: &Sides<'_>,
+    Sides { source, remote, remote_name, ledgers, .. }: &Sides<'_>,
     (from, to): (Place, Place),
     history_end: Place,
     subjects: &mut [&mut Subject<'_>],

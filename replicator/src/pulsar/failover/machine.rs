@@ -200,6 +200,13 @@ impl Machine {
         self.runs_max = usize::MAX;
     }
 
+    /// The place after a copy's original, unless the source subscription has acknowledged that individually.
+    pub(super) fn unconsumed_original(&self, copy: Position) -> Option<Place> {
+        let before = self.copies.source_of(copy)?;
+        (self.individual.skip(before) == before)
+            .then_some(Place { entries: before.entries + 1, ..before })
+    }
+
     pub(super) fn acked(&self) -> &Acked {
         &self.acked
     }

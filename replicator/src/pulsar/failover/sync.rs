@@ -11,7 +11,7 @@ use georepl_storage::Backoff;
 use tokio::time::Instant;
 
 use super::audit::{self, Audit, Sides};
-use super::machine::{Acks, Machine, Side};
+use super::machine::{Acks, Machine, Scanned, Side};
 use super::origin::TopicStart;
 use super::report::Synced;
 use super::subscriptions::Positions;
@@ -36,6 +36,8 @@ pub struct SubscriptionSync {
     /// The audits get at most a tenth of the time.
     next_audit: Option<Instant>,
     carries_individual: bool,
+    /// The last batch that a scan of the remote has read.
+    last_batch: Option<Position>,
 }
 
 /// Per topic, subscription and side. A run takes about 64 bytes.
@@ -68,6 +70,7 @@ impl SubscriptionSync {
             audits,
             next_audit,
             carries_individual: false,
+            last_batch: None,
         }
     }
 
@@ -161,6 +164,29 @@ impl SubscriptionSync {
         }
     }
 
+    /// Marks the subscriptions as ahead that have acknowledged only a part of a batch at the remote.
+    /// Call it after [`advance`](Self::advance).
+    #[doc(hidden)]
+    pub async fn find_partial_acks(
+        &self,
+        synced: &mut BTreeMap<String, Synced>,
+    ) -> Result<(), PulsarError> {
+        for (name, machine) in &self.machines {
+            let Some(result) = synced.get_mut(name) else { continue };
+            if self.last_batch.is_none_or(|it| Place::before(it) < machine.acked().mark_delete) {
+                continue;
+            }
+            let batches = match Box::pin(self.remote.partly_acked(name)).await {
+                // That consumer has the rest of the batch.
+                Err(error) if error.is(ServerError::ConsumerBusy) => continue,
+                batches => batches?,
+            };
+            let originals = batches.into_iter().filter_map(|it| machine.unconsumed_original(it));
+            result.ahead = result.ahead.max(originals.max());
+        }
+        Ok(())
+    }
+
     /// The copies from `consumed` on that a subscription would deliver, as of the last sync.
     #[doc(hidden)]
     pub fn deliverable(&self, subscription: &str, consumed: Place) -> u64 {
@@ -179,20 +205,19 @@ impl SubscriptionSync {
         let Some((source, remote_name)) = &self.echoes else { return };
         let (start, mut audited) = (Instant::now(), Ok(()));
         if self.next_audit.is_none_or(|due| due <= start) {
-            let sides = Sides { source, remote: &self.remote, remote_name, ledgers };
+            let (remote, sender) = (&self.remote, &*self.sender);
+            let sides = Sides { source, remote, sender, remote_name, ledgers };
             audited = audit::run(sides, positions, &self.machines, &mut self.audits).await;
             self.next_audit = audited.is_ok().then(|| start + start.elapsed() * 10);
         }
         for (name, result) in synced {
-            let found = self.audits.get(name).and_then(|it| Some((it.missing, it.first?)));
-            result.missing = found.map_or(0, |(missing, _)| missing);
+            let found = self.audits.get(name).and_then(|it| Some((it, it.first?)));
+            result.missing = found.map_or(0, |(audit, _)| audit.missing);
             let problem = match (&audited, found) {
                 (Err(error), _) => {
                     Some(format!("cannot compare its backlog with the remote: {error}"))
                 }
-                (_, found) => {
-                    found.map(|(missing, first)| describe_missing(missing, first, positions))
-                }
+                (_, found) => found.map(|(audit, first)| describe_missing(audit, first, positions)),
             };
             if result.problem.is_none() {
                 result.problem = problem;
@@ -244,7 +269,9 @@ impl SubscriptionSync {
                 *from < end && (side == Side::Source || ledgers.next(*from).is_some())
             };
             let Some(from) = from.filter(is_new) else { continue };
-            let visit = |entry, _: &Facts<'_>| {
+            let visit = |entry: Scanned, facts: &Facts<'_>| {
+                let is_batch = side == Side::Remote && facts.messages() > 1;
+                self.last_batch = self.last_batch.max(is_batch.then_some(entry.at));
                 self.machines.values_mut().for_each(|it| it.on_entry(side, entry, &ledgers));
                 match self.machines.values().any(|machine| machine.scan_from(side).is_some()) {
                     true => ControlFlow::Continue(()),
@@ -299,7 +326,15 @@ impl SubscriptionSync {
     }
 }
 
-fn describe_missing(entries: u64, first: Position, positions: &Positions) -> String {
+fn describe_missing(audit: &Audit, first: Position, positions: &Positions) -> String {
+    let entries = audit.missing;
+    if audit.is_acked {
+        return format!(
+            "the remote would not deliver {entries} entries of its backlog, from {first} on, because \
+             it has acknowledged their copies; reset it at the remote to the earliest message, and \
+             sync again"
+        );
+    }
     let is_history = Place::before(first) < positions.history_end();
     let to = if is_history { "earliest".to_owned() } else { first.to_string() };
     format!(

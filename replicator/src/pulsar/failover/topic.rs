@@ -3,12 +3,15 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use georepl_cursor::{Place, Position};
+use georepl_storage::Mailbox;
 use hyper::{Method, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde_json::{Value, json};
+use tokio::time::timeout;
 
 use super::acked::Acked;
 use super::machine::Scanned;
@@ -17,7 +20,7 @@ use crate::message::{Facts, Frame};
 use crate::partition::partition_of;
 use crate::pulsar::admin::{Admin, Reply, topic_path};
 use crate::pulsar::cluster::Cluster;
-use crate::pulsar::connection::Seat;
+use crate::pulsar::connection::{Heard, Seat};
 use crate::pulsar::consumer::{EXCLUSIVE, FAILOVER, KEY_SHARED, SHARED, Subscribe};
 use crate::pulsar::error::{PulsarError, Remedy};
 use crate::pulsar::reader::Reader;
@@ -139,17 +142,50 @@ impl Topic {
         seat.leave().await
     }
 
+    /// The batches at the start of a backlog of which the subscription has acknowledged a part. Only
+    /// a delivery shows that, so it receives what a consumer prefetches, and acknowledges nothing.
+    pub(super) async fn partly_acked(&self, name: &str) -> Result<Vec<Position>, PulsarError> {
+        let mailbox = Arc::new(Mailbox::new());
+        let seat =
+            self.attach_as(name, [EXCLUSIVE, FAILOVER, SHARED, KEY_SHARED], &mailbox).await?;
+        let (end, _) = seat.positions().await?;
+        let (mut found, mut news, mut permits) = (Vec::new(), Vec::new(), PREFETCH);
+        seat.flow(PREFETCH);
+        // The broker withholds markers and delayed messages, so the last entry may never come.
+        while permits > 0 && timeout(QUIET, mailbox.recv_into(&mut news)).await.is_ok() {
+            for heard in news.drain(..) {
+                let Heard::Message(id, entry, has_ack_set) = heard else { continue };
+                found.extend(place_after(id).entry_before().filter(|_| has_ack_set));
+                let messages = Frame::parse(entry).and_then(|it| Ok(it.facts()?.messages()));
+                permits = if id < end { permits.saturating_sub(messages.unwrap_or(1)) } else { 0 };
+            }
+        }
+        // It fails if the broker has dropped the consumer.
+        seat.positions().await?;
+        seat.leave().await.map(|()| found)
+    }
+
     /// Connects a consumer that receives nothing.
     async fn attach(&self, name: &str) -> Result<Seat, PulsarError> {
+        self.attach_as(name, [SHARED, FAILOVER, KEY_SHARED, EXCLUSIVE], &Arc::default()).await
+    }
+
+    /// Takes the first subscription type that the topic allows.
+    async fn attach_as(
+        &self,
+        name: &str,
+        [preferred @ .., last]: [i32; 4],
+        mailbox: &Arc<Mailbox<Heard>>,
+    ) -> Result<Seat, PulsarError> {
         let broker = self.cluster.broker(&self.cluster.service, &self.name).await?;
-        let mut types = [SHARED, FAILOVER, KEY_SHARED].into_iter();
+        let mut types = preferred.into_iter();
         loop {
-            let sub_type = types.next().unwrap_or(EXCLUSIVE);
+            let sub_type = types.next().unwrap_or(last);
             let creates_topic = partition_of(&self.name).is_some();
             let subscribe =
                 Subscribe { sub_type, creates_topic, ..Subscribe::durable(&self.name, name) };
-            match subscribe.send(&broker, Arc::default()).await {
-                Err(error) if error.is(ServerError::NotAllowedError) && sub_type != EXCLUSIVE => {}
+            match subscribe.send(&broker, mailbox.clone()).await {
+                Err(error) if error.is(ServerError::NotAllowedError) && sub_type != last => {}
                 seat => return seat,
             }
         }
@@ -256,3 +292,6 @@ fn parse_acked(cursor: &Value) -> Option<Acked> {
 }
 
 const ACKS_PER_COMMAND: usize = 1_000;
+/// The default receiver queue of Pulsar's clients, in messages.
+const PREFETCH: u32 = 1_000;
+const QUIET: Duration = Duration::from_secs(2);

@@ -40,7 +40,7 @@ pub struct AnchorState {
     pub is_recorded: bool,
     /// Everything before this place is replicated.
     pub place: Place,
-    /// The retained entries after it, including markers. The compacted history counts as one.
+    /// The retained entries after it, including markers. In the compacted history it is an upper bound.
     pub backlog: u64,
     /// The address of the process that is connected to the anchor, as the broker sees it.
     pub owner: Option<String>,
@@ -98,10 +98,10 @@ impl PulsarSource {
             if record.place == ORIGIN && record.history_end.is_none() && record.gap.is_none() {
                 record.place = internals.ledgers.start();
             }
-            let has_history = record.place < record.floor();
+            let history =
+                if record.place < record.floor() { internals.compacted.max(1) } else { 0 };
             let Record { place, gap, progress, notes, .. } = record;
-            let backlog =
-                internals.ledgers.count(place, internals.ledgers.end()) + u64::from(has_history);
+            let backlog = internals.ledgers.count(place, internals.ledgers.end()) + history;
             let owner = subscription.consumer;
             anchors.insert(
                 remote.into(),

@@ -30,6 +30,7 @@ mod session;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -264,6 +265,32 @@ impl PulsarSource {
         Ok(first.and_then(|(id, entry)| {
             Some((place_after(id).entry_before()?, without_broker_metadata(entry)))
         }))
+    }
+
+    /// The entries in `range` that only the compacted ledger still has. It reads them.
+    #[doc(hidden)]
+    pub async fn count_history(
+        &self,
+        topic: &str,
+        range: Range<Place>,
+    ) -> Result<u64, CursorError> {
+        let Internals { ledgers, is_compacted, .. } = self.internals(topic).await?;
+        let end = range.end.min(ledgers.start());
+        if !is_compacted || end <= range.start {
+            return Ok(0);
+        }
+        let connection = self.connection(topic).await?;
+        let mut subscriber = Subscriber::new(&self.cluster, &connection, topic).await?;
+        subscriber.read_compacted = true;
+        let after = if range.start == ORIGIN { MessageId::NONE } else { id_before(range.start) };
+        let (mut reader, mut count) = (Reader::open(&mut subscriber, after).await?, 0);
+        loop {
+            let entries = reader.read().await?;
+            count += entries.iter().filter(|(id, _)| place_after(*id) <= end).count() as u64;
+            if entries.last().is_none_or(|(id, _)| place_after(*id) > end) {
+                return Ok(reader.close().await.map(|()| count)?);
+            }
+        }
     }
 
     async fn reader(&self, topic: &str, after: MessageId) -> Result<Reader, PulsarError> {

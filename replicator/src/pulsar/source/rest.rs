@@ -30,6 +30,8 @@ pub(crate) struct Internals {
     pub(super) cursors: BTreeMap<String, Cursor>,
     pub(super) bytes: u64,
     pub(crate) is_compacted: bool,
+    /// The entries of the compacted ledger. The retained ledgers may have some of them too.
+    pub(super) compacted: u64,
     /// The size of the response, which other subscriptions' acknowledgements can inflate.
     pub(super) response_bytes: usize,
 }
@@ -88,12 +90,14 @@ impl Internals {
             let next = parse_place(&cursor["readPosition"]).and_then(Place::entry_before);
             Some((name, Cursor { mark_delete, read: next.map(Place::before), stamp }))
         });
+        let compacted = stats["compactedLedger"]["entries"].as_u64().unwrap_or(0);
         Some(Self {
             ledgers: Ledgers::new(ends),
             last_confirmed: confirmed.entry_before(),
             cursors: cursors.collect(),
             bytes: stats["totalSize"].as_u64().unwrap_or(0),
-            is_compacted: stats["compactedLedger"]["entries"].as_i64() > Some(0),
+            is_compacted: compacted > 0,
+            compacted,
             response_bytes: 0,
         })
     }

@@ -15,7 +15,7 @@ use super::anchor::{Anchor, Loaded, closed, start_at};
 use super::compacted::without_compacted_out;
 use super::error::CursorError;
 use super::holes::{Content, Filtering, Holes};
-use super::ledgers::ORIGIN;
+use super::ledgers::{Ledgers, ORIGIN};
 use super::machine::{Gap, GapKind, Machine, Question, Step};
 use super::pace::Pace;
 use super::prefetch::Prefetch;
@@ -79,6 +79,8 @@ pub(super) struct Session {
     /// The broker delivers nothing between this place and the awaited entry, so that needs a probe.
     probe_at: Option<Place>,
     holes: Holes,
+    /// An upper bound on the entries of the compacted history that the machine has not delivered.
+    history_left: u64,
     pub(super) omissions: Omissions,
     /// The session ends before an entry that this remote would get only by forwarding.
     pub(super) must_forward_to: Option<Arc<str>>,
@@ -151,6 +153,7 @@ impl Session {
             awaited: None,
             probe_at: None,
             holes: Holes::default(),
+            history_left: internals.compacted,
             omissions: Omissions::default(),
             must_forward_to: None,
             overdue: None,
@@ -277,6 +280,7 @@ impl Session {
         let skipped = ledgers.count(from, record.place);
         self.shared.queue.lock().move_to(record.place, skipped);
         (self.machine, self.milestone) = (record.machine(), None);
+        self.history_left = internals.compacted;
         self.take_survey(&internals, true, unix_time_ms())?;
         self.advance().await?;
         self.write().await?;
@@ -363,7 +367,7 @@ impl Session {
 
     fn hear(&mut self, heard: Heard) -> Result<(), CursorError> {
         match (heard, &mut self.reader) {
-            (Heard::Message(id, entry), Some(reader)) => {
+            (Heard::Message(id, entry, _), Some(reader)) => {
                 let mut entry = without_broker_metadata(entry);
                 let messages =
                     Frame::parse(entry.clone()).and_then(|it| Ok(it.facts()?.messages()));
@@ -456,12 +460,12 @@ impl Session {
 
     /// Hands entries to the replicator. Returns false if a rewind has restarted the machine instead.
     fn publish(&mut self, entries: &mut Vec<(Position, Bytes)>) -> bool {
-        let (ledgers, place) = (self.machine.ledgers(), self.machine.place());
+        self.history_left = self.history_left.saturating_sub(entries.len() as u64);
+        let place = self.machine.place();
         let mut queue = self.shared.queue.lock();
         if queue.extend(entries, place) {
             if !self.record.is_blocked() {
-                let history = u64::from(self.machine.reads_history());
-                queue.unread = ledgers.count(place, ledgers.end()) + history;
+                queue.unread = self.unread(self.machine.ledgers());
             }
             // Only a completed read makes the replicator look at the place again.
             if self.awaited.take_if(|entry| Place::after(*entry) <= queue.place()).is_some() {
@@ -528,8 +532,13 @@ impl Session {
         self.milestone.get_or_insert_with(|| (internals.ledgers.end(), time));
         let mut queue = self.shared.queue.lock();
         queue.entry_bytes = internals.bytes / internals.entries().max(1);
-        queue.unread = internals.ledgers.count(self.machine.place(), internals.ledgers.end());
+        queue.unread = self.unread(&internals.ledgers);
         Ok(())
+    }
+
+    fn unread(&self, ledgers: &Ledgers) -> u64 {
+        let history = if self.machine.reads_history() { self.history_left.max(1) } else { 0 };
+        ledgers.count(self.machine.place(), ledgers.end()) + history
     }
 
     /// Examines the end of the topic after a survey, unless entries are waiting.

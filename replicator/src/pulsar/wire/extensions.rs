@@ -79,6 +79,15 @@ pub(in super::super) fn leading_mark_delete(bytes: &[u8]) -> Option<MessageId> {
     Envelope::decode(command).ok()?.response?.mark_delete
 }
 
+/// Whether the first packet in `bytes` delivers a batch of which the subscription has acknowledged a part.
+pub(in super::super) fn leading_has_ack_set(bytes: &[u8]) -> bool {
+    let command = size(bytes).and_then(|(_, rest)| size(rest)).and_then(|(n, rest)| rest.get(..n));
+    // Without either tag of the field, no second decoding is needed.
+    let command = command.filter(|it| it.iter().any(|byte| matches!(byte, 0x20 | 0x22)));
+    let delivery = command.and_then(|it| Envelope::decode(it).ok()?.delivery);
+    delivery.is_some_and(|it| !it.ack_set.is_empty())
+}
+
 #[derive(Message)]
 struct Ack {
     #[prost(uint64, required, tag = 1)]
@@ -101,8 +110,16 @@ struct AckProperty {
 
 #[derive(Message)]
 struct Envelope {
+    #[prost(message, optional, tag = 9)]
+    delivery: Option<Delivery>,
     #[prost(message, optional, tag = 30)]
     response: Option<LastMessageId>,
+}
+
+#[derive(Message)]
+struct Delivery {
+    #[prost(int64, repeated, tag = 4)]
+    ack_set: Vec<i64>,
 }
 
 #[derive(Message)]

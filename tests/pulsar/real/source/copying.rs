@@ -71,6 +71,22 @@ pub(super) fn compacted_history_arrives(clusters: &Clusters) {
 }
 
 #[test]
+fn backlog_and_cursor_moves_count_the_compacted_history() {
+    let route = Route::new(&SHARED);
+    let topic = route.topic("table");
+    SHARED.java(format!("produce west {topic} --count 9 --key k%"));
+    route.admin(format!("compact {topic}"));
+    route.trim(&topic);
+    route.replicate(&topic, 0);
+    let seek = format!("seek {topic} --to earliest");
+    route.shell.run(&format!("{seek} --region {} --remote east", route.west), 4);
+    let moved = route.operate(&format!("{seek} --yes"), 0);
+    assert_eq!([&moved["sent_again"], &moved["backlog"], &route.why(&topic)["backlog"]], [3; 3]);
+    assert_eq!(route.operate(&format!("clear {topic} --yes"), 0)["passed_over"], 3);
+    assert_eq!(route.why(&topic)["backlog"], 0);
+}
+
+#[test]
 fn compacted_history_is_copied_before_the_retained_entries() {
     compacted_history_arrives(&SHARED);
 }

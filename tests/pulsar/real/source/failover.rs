@@ -232,3 +232,24 @@ async fn consumer_and_schemas_survive_the_loss_of_the_source_brokers() {
         2
     );
 }
+
+#[test]
+fn rehearsal_consumer_is_found_by_a_part_of_a_batch_and_after_a_local_message() {
+    let route = Route::new(&SHARED);
+    for (name, local, consumed) in [("partial", 0, 3), ("local", 1, 21)] {
+        let topic = route.topic(name);
+        let line = route.line("replicate", &format!("{topic} --subscriptions"));
+        route.admin(format!("subscribe {topic} app"));
+        SHARED.java(format!("produce west {topic} --count 20 --batch 10"));
+        route.shell.run(&line, 0);
+        SHARED.java(format!("produce east {topic} --from 900 --count {local}"));
+        SHARED.java(format!("consume east {topic} app --count {consumed}"));
+        let refusal = route.shell.run(&line, 1).concat();
+        assert!(refusal.contains("reset it at the remote"), "{refusal}");
+        let path = topic.replacen("://", "/", 1);
+        route.post("east", &format!("{path}/subscription/app/resetcursor/1"), "");
+        route.shell.run(&line, 0);
+        let expected = Vec::from_iter((0..20).chain(900..900 + local));
+        assert_eq!(SHARED.java(format!("backlog east {topic} app")), serde_json::json!(expected));
+    }
+}
