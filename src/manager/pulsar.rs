@@ -229,7 +229,9 @@ impl Diagnostics for PulsarTarget {
         match ready.await {
             Err(error) if self.client.admin_has_only_failed() => Err(Error::new(
                 ErrorKind::of_failure(error.is_transient()),
-                format!("cannot reach the remote's admin API: {error}; check admin=URL"),
+                format!(
+                    "cannot reach the remote's admin API: {error}; check admin=URL, or raise timeout="
+                ),
             )),
             // The replicator retries transient errors.
             Err(error) if error.remedy() != Remedy::Reconnect => Err(error.into()),

@@ -202,17 +202,20 @@ impl<'a> Admin<'a> {
         body: &str,
     ) -> Result<Reply, PulsarError> {
         let (first, start) = (self.config.admin_turn.load(Ordering::Relaxed), Instant::now());
-        if let Contact::Failed(error, until) = &*self.config.admin_contact.lock()
-            && start < *until
-        {
-            return Err(error.clone());
-        }
+        let rounds = match &*self.config.admin_contact.lock() {
+            Contact::Failed(error, until) if start < *until => return Err(error.clone()),
+            // A broker that has just started is slow to answer its first request.
+            Contact::Untried => 2,
+            _ => 1,
+        };
         let mut turn = first;
         loop {
             let host = &self.hosts[turn % self.hosts.len()];
             let reply = self.follow(host, method, path, body).await;
             turn += 1;
-            if !matches!(reply, Err(PulsarError::Link { .. })) || turn == first + self.hosts.len() {
+            if !matches!(reply, Err(PulsarError::Link { .. }))
+                || turn == first + rounds * self.hosts.len()
+            {
                 let mut contact = self.config.admin_contact.lock();
                 match (&reply, &*contact) {
                     (Ok(_), _) => *contact = Contact::Responded,

@@ -208,7 +208,7 @@ impl fmt::Debug for Reader {
 }
 
 pub(super) const DELAYED: &str = "the topic allows only shared subscriptions, which hide delayed messages; enable Exclusive or Failover";
-const THROTTLED: &str = "the broker responds, but has dispatched no entry within the timeout; if a dispatchRate or subscriptionDispatchRate throttles the topic, raise it or the address's timeout";
+pub(super) const THROTTLED: &str = "the broker responds, but has dispatched no entry within the timeout; if a dispatchRate or subscriptionDispatchRate throttles the topic, raise it or the address's timeout";
 const QUIET: Duration = Duration::from_secs(1);
 const QUIET_POLLS_MAX: u64 = 8;
 const CONFIRMATION: Backoff = Backoff { first: Duration::from_millis(5), longest: QUIET };

@@ -173,14 +173,16 @@ impl SubscriptionSync {
     ) -> Result<(), PulsarError> {
         for (name, machine) in &self.machines {
             let Some(result) = synced.get_mut(name) else { continue };
-            if self.last_batch.is_none_or(|it| Place::before(it) < machine.acked().mark_delete) {
-                continue;
-            }
-            let batches = match Box::pin(self.remote.partly_acked(name)).await {
-                // That consumer has the rest of the batch.
-                Err(error) if error.is(ServerError::ConsumerBusy) => continue,
-                batches => batches?,
-            };
+            let end = self.last_batch.map(Place::after);
+            let Some(end) = end.filter(|end| *end > machine.acked().mark_delete) else { continue };
+            let batches = Box::pin(self.remote.partly_acked(name, (machine.acked(), end))).await;
+            let batches = batches.map_err(|error| match error.is(ServerError::ConsumerBusy) {
+                true => PulsarError::Unfit(format!(
+                    "cannot check the backlog of the remote's subscription {name}: {error}; stop the \
+                     consumers there, or do not select the subscription"
+                )),
+                false => error,
+            })?;
             let originals = batches.into_iter().filter_map(|it| machine.unconsumed_original(it));
             result.ahead = result.ahead.max(originals.max());
         }

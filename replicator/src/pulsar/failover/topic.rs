@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use georepl_cursor::{Place, Position};
@@ -23,7 +22,7 @@ use crate::pulsar::cluster::Cluster;
 use crate::pulsar::connection::{Heard, Seat};
 use crate::pulsar::consumer::{EXCLUSIVE, FAILOVER, KEY_SHARED, SHARED, Subscribe};
 use crate::pulsar::error::{PulsarError, Remedy};
-use crate::pulsar::reader::Reader;
+use crate::pulsar::reader::{Reader, THROTTLED};
 use crate::pulsar::source::{
     Content, Internals, Ledgers, ORIGIN, RECORD_PROPERTY, id_before, parse_place, place_after,
     subscription,
@@ -144,24 +143,43 @@ impl Topic {
 
     /// The batches at the start of a backlog of which the subscription has acknowledged a part. Only
     /// a delivery shows that, so it receives what a consumer prefetches, and acknowledges nothing.
-    pub(super) async fn partly_acked(&self, name: &str) -> Result<Vec<Position>, PulsarError> {
-        let mailbox = Arc::new(Mailbox::new());
+    pub(super) async fn partly_acked(
+        &self,
+        name: &str,
+        (acked, end): (&Acked, Place),
+    ) -> Result<Vec<Position>, PulsarError> {
+        let (mut messages, mut last_batch) = (0, None);
+        let visit = |entry: Scanned, facts: &Facts<'_>| {
+            if !acked.contains(entry.at) {
+                messages += facts.messages();
+                last_batch = last_batch.max((facts.messages() > 1).then_some(entry.at));
+            }
+            if messages < PREFETCH { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        };
+        Box::pin(self.scan((acked.mark_delete, end), ("", TopicStart::default()), visit)).await?;
+        let (mailbox, mut found, mut news) = (Arc::new(Mailbox::new()), Vec::new(), Vec::new());
+        if last_batch.is_none() {
+            return Ok(found);
+        }
         let seat =
             self.attach_as(name, [EXCLUSIVE, FAILOVER, SHARED, KEY_SHARED], &mailbox).await?;
-        let (end, _) = seat.positions().await?;
-        let (mut found, mut news, mut permits) = (Vec::new(), Vec::new(), PREFETCH);
-        seat.flow(PREFETCH);
-        // The broker withholds markers and delayed messages, so the last entry may never come.
-        while permits > 0 && timeout(QUIET, mailbox.recv_into(&mut news)).await.is_ok() {
+        let (address, mut received) = (&seat.connection.route().address, None);
+        seat.flow(messages);
+        while received < last_batch {
+            let heard = timeout(self.cluster.config.request_timeout, mailbox.recv_into(&mut news));
+            heard
+                .await
+                .ok()
+                .and_then(Result::ok)
+                .ok_or_else(|| PulsarError::link(address, THROTTLED))?;
             for heard in news.drain(..) {
-                let Heard::Message(id, entry, has_ack_set) = heard else { continue };
-                found.extend(place_after(id).entry_before().filter(|_| has_ack_set));
-                let messages = Frame::parse(entry).and_then(|it| Ok(it.facts()?.messages()));
-                permits = if id < end { permits.saturating_sub(messages.unwrap_or(1)) } else { 0 };
+                let Heard::Message(id, _, has_ack_set) = heard else {
+                    return Err(PulsarError::link(address, "the broker closed the consumer"));
+                };
+                received = place_after(id).entry_before();
+                found.extend(received.filter(|_| has_ack_set));
             }
         }
-        // It fails if the broker has dropped the consumer.
-        seat.positions().await?;
         seat.leave().await.map(|()| found)
     }
 
@@ -294,4 +312,3 @@ fn parse_acked(cursor: &Value) -> Option<Acked> {
 const ACKS_PER_COMMAND: usize = 1_000;
 /// The default receiver queue of Pulsar's clients, in messages.
 const PREFETCH: u32 = 1_000;
-const QUIET: Duration = Duration::from_secs(2);

@@ -244,6 +244,10 @@ fn rehearsal_consumer_is_found_by_a_part_of_a_batch_and_after_a_local_message() 
         route.shell.run(&line, 0);
         SHARED.java(format!("produce east {topic} --from 900 --count {local}"));
         SHARED.java(format!("consume east {topic} app --count {consumed}"));
+        SHARED.java(format!("attach east {topic} app"));
+        let refusal = route.shell.run(&line, 1).concat();
+        assert!(local > 0 || refusal.contains("stop the consumers there"), "{refusal}");
+        SHARED.java(format!("detach east {topic}"));
         let refusal = route.shell.run(&line, 1).concat();
         assert!(refusal.contains("reset it at the remote"), "{refusal}");
         let path = topic.replacen("://", "/", 1);

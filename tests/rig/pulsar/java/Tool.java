@@ -1,5 +1,6 @@
 import com.fasterxml.jackson.databind.ObjectMapper;
 import java.io.BufferedReader;
+import java.io.Closeable;
 import java.io.InputStreamReader;
 import java.nio.file.Files;
 import java.nio.file.Path;
@@ -34,6 +35,8 @@ public final class Tool {
             arrive  CLUSTER TOPIC ENTRIES          see Bench
             lag     CLUSTER TOPIC [FROM]           see Bench
             connect CLUSTER TOPIC                  a producer that stays connected
+            attach  CLUSTER TOPIC SUBSCRIPTION     an exclusive consumer that stays connected
+            detach  CLUSTER TOPIC                  closes the latest such producer or consumer
             begin   CLUSTER TOPIC [--from 0] [--count 1]     a transaction with these messages; needs --transactions
             commit | abort CLUSTER TOPIC           ends that transaction
             token   ROLE [SECONDS]
@@ -47,6 +50,7 @@ public final class Tool {
     private final Map<String, Transaction> transactions = new TreeMap<>();
     private final Map<String, PulsarClient> transactionClients = new TreeMap<>();
     private final Map<String, Load> loads = new TreeMap<>();
+    private final Map<String, Closeable> connected = new TreeMap<>();
     private final Proxies proxies = new Proxies(this);
 
     private Tool(Path dir) {
@@ -96,7 +100,13 @@ public final class Tool {
             case "drain" -> Bench.drain(admin(cluster), cluster, words.get(1), words.get(2));
             case "arrive" -> Bench.arrive(admin(cluster), words.get(1), Long.parseLong(words.get(2)));
             case "lag" -> Bench.lag(client(cluster), words.get(1), words.size() > 2 ? client(words.get(2)) : null);
-            case "connect" -> client(cluster).newProducer().topic(words.get(1)).create().getProducerName();
+            case "connect" -> keep(words, client(cluster).newProducer().topic(words.get(1)).create()).getProducerName();
+            case "attach" -> keep(words, client(cluster).newConsumer().topic(words.get(1)).subscriptionName(words.get(2))
+                    .subscribe()).getConsumerName();
+            case "detach" -> {
+                connected.remove(cluster + words.get(1)).close();
+                yield true;
+            }
             case "consume" -> Consume.run(this, options);
             case "backlog" -> Consume.backlog(this, cluster, words.get(1), words.get(2));
             case "load" -> loads.put(cluster + words.get(1), new Load(client(cluster), options));
@@ -109,6 +119,11 @@ public final class Tool {
                     : Optional.of(new Date(System.currentTimeMillis() + 1000 * Long.parseLong(words.get(1)))));
             default -> throw new IllegalArgumentException(command);
         };
+    }
+
+    private <T extends Closeable> T keep(List<String> words, T client) {
+        connected.put(words.get(0) + words.get(1), client);
+        return client;
     }
 
     private String begin(String cluster, String topic, Options options) throws Exception {
