@@ -230,6 +230,7 @@ impl<E> Machine<E> {
                     (_, Some(Wait::Memory)) if !has_unread => {
                         (Reason::WaitingForEntries, Wake::Append, None)
                     }
+                    (full @ Reason::QuarantineFull { .. }, _) => (full, Wake::Operator, None),
                     (reason, wait) => (reason, flow.wake(now), wait),
                 }
             }

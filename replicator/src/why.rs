@@ -53,7 +53,7 @@ impl fmt::Display for StopReason {
             Self::NotStarted => write!(f, "the replicator was not started"),
             Self::Requested => write!(f, "the replicator was stopped on request"),
             Self::Drained => {
-                write!(f, "the topic is terminated and fully replicated")
+                write!(f, "the topic is terminated and has no backlog")
             }
             Self::CursorClosed => write!(f, "the cursor is closed"),
             Self::LaterOwner(session) => {

@@ -311,7 +311,8 @@ pub(super) fn describe(diagnosis: &Diagnosis) -> String {
             "; from a region, replicate --restore refills an empty remote"
         }
         Stall::Refused { .. } if diagnosis.state() == State::Blocked => {
-            "; allow the entry at the remote, skip it, or quarantine it if the source is a region"
+            "; allow the entry at the remote, or skip it; in a region you can also quarantine it, and \
+             one that was released needs georepl quarantine discard instead of a skip"
         }
         _ => "",
     };

@@ -392,7 +392,6 @@ impl Replication {
         self.0.state.borrow().last.notices.clone()
     }
 
-    #[cfg(feature = "pulsar")]
     pub(super) fn add_notice(&self, notice: &'static str) {
         self.0.state.send_modify(|state| {
             state.last.notices.retain(|it| *it != notice);

@@ -587,6 +587,12 @@ impl Supervisor {
                 return stopped;
             }
             (Outcome::Drained, Ok(())) => {
+                let quarantined = self.replication.snapshot().counters.quarantined;
+                if cursor.progress().kept.len() as u64 > quarantined {
+                    self.replication.add_notice(
+                        "the remote lacks entries that are in quarantine; see georepl quarantine list",
+                    );
+                }
                 (reason.filter(|_| unfinished), Phase::Stopped, Next::Finish(Finish::Drained))
             }
             (Outcome::Stopped, Ok(())) => (reason.filter(|_| unfinished), Phase::Stopped, stopped),

@@ -12,6 +12,7 @@
 //! | `schemas` | why the remote has rejected a schema version |
 //! | `sender` | the source's name in the copies |
 //! | `unsent` | two places around the entries that a late start or an operator has skipped, as JSON |
+//! | `unsynced` | the place at which a run without subscriptions has started after the last sync, as JSON |
 //! | `first` | the topic's creation time and its first ledger when subscriptions were first read, as JSON |
 //! | `subscriptions` | each subscription's [`Synced`], as JSON |
 
@@ -24,7 +25,7 @@ use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt, stream};
 use georepl_cursor::{Loss, Place, Position, Progress, StartAt};
 use georepl_replicator::message::Frame;
-use georepl_replicator::pulsar::failover::{Subscriptions, Synced};
+use georepl_replicator::pulsar::failover::{Failover, Subscriptions, Synced};
 use georepl_replicator::pulsar::source::{
     self as anchor, AnchorState, CursorError, CursorOptions, Ledgers, STALLED, TopicState,
 };
@@ -33,6 +34,7 @@ use georepl_replicator::source::LogSource;
 use georepl_replicator::verify::{Scan, Stored};
 use georepl_replicator::{Change, Replicator, SchemaSource};
 use georepl_storage::{Advice, EntryId, LedgerId};
+use wildmatch::WildMatch;
 
 use super::moves::guard;
 use super::{
@@ -46,6 +48,8 @@ const PAUSED: &str = "paused";
 const SKIPPED: &str = "skipped";
 const OPERATIONS: &str = "operations";
 const UNSENT: &str = "unsent";
+pub(crate) const UNSYNCED: &str = "unsynced";
+const ORIGIN: Place = Place { ledger: LedgerId(0), entries: 0 };
 pub(crate) const RESUME: &str = "resume";
 pub(crate) const BACKED_UP: &str = "backed-up";
 pub(crate) const FIRST: &str = "first";
@@ -135,9 +139,12 @@ impl TopicSource for ClusterSource {
                     .collect(),
                 ..ReplicationRecord::default()
             };
-            if depth == Depth::Everything && !synced.is_empty() {
-                record.subscriptions =
-                    Subscriptions::of(&self.0, topic).failover(&synced, place).await?;
+            let globs = &record.options.subscriptions;
+            if depth == Depth::Everything && !(synced.is_empty() && globs.is_empty()) {
+                let unchecked = progress.loss.map_or_else(|| unsynced(&notes), |_| Some(ORIGIN));
+                let subscriptions = Subscriptions::of(&self.0, topic);
+                let costs = failover(subscriptions, (synced, globs), unchecked, place);
+                record.subscriptions = Box::pin(costs).await?;
             }
             replications.insert(remote, record);
         }
@@ -186,7 +193,7 @@ impl TopicSource for ClusterSource {
             Move::Skip(0) if let Some(gap) = anchor.gap.filter(|gap| gap.starts_at(from)) => gap.to,
             Move::Skip(entries) => ledgers.advance(from, entries),
             Move::Clear | Move::Seek(StartAt::Latest) => end,
-            Move::Seek(StartAt::Earliest) => Place { ledger: LedgerId(0), entries: 0 },
+            Move::Seek(StartAt::Earliest) => ORIGIN,
             Move::Seek(StartAt::Position(at))
                 if ledgers.has(Place::before(at))
                     || history(Place::before(at)..Place::after(at)).await? > 0 =>
@@ -352,6 +359,32 @@ async fn list(source: &PulsarSource, patterns: &[Pattern]) -> Result<Vec<String>
     Ok(topics)
 }
 
+/// What no sync has compared counts as lost: the entries from `unchecked` on, and the backlog of a
+/// subscription that only matches the `globs`.
+async fn failover(
+    mut subscriptions: Subscriptions,
+    (mut synced, globs): (BTreeMap<String, Synced>, &[String]),
+    unchecked: Option<Place>,
+    replicated: Place,
+) -> Result<Vec<Failover>, Error> {
+    // A stored problem says why they cannot be read.
+    let positions = match synced.contains_key(UNREAD) {
+        true => BTreeMap::new().into(),
+        false => subscriptions.positions().await?,
+    };
+    for name in positions.mark_deletes.keys() {
+        let is_new = !synced.contains_key(name)
+            && globs.iter().any(|glob| WildMatch::new(glob).matches(name));
+        let from =
+            if is_new { Some(ORIGIN) } else { unchecked.filter(|_| synced.contains_key(name)) };
+        if let Some(from) = from {
+            let missing = &mut synced.entry(name.clone()).or_default().missing;
+            *missing += positions.backlog_in(name, &(from..replicated));
+        }
+    }
+    Ok(subscriptions.failover(&synced, replicated).await?)
+}
+
 /// A tenant or a namespace may be created later.
 fn existing(listed: Result<Vec<String>, CursorError>) -> Result<Vec<String>, Error> {
     match listed {
@@ -456,6 +489,19 @@ pub(crate) async fn store_synced(
 ) -> Result<(), CursorError> {
     let note = (!synced.is_empty()).then(|| serde_json::json!(synced).to_string());
     cursor.set_note(SUBSCRIPTIONS, note).await
+}
+
+fn unsynced(notes: &BTreeMap<String, String>) -> Option<Place> {
+    let (ledger, entries) = serde_json::from_str(notes.get(UNSYNCED)?).ok()?;
+    Some(Place { ledger: LedgerId(ledger), entries })
+}
+
+/// For a run that leaves out the subscriptions of an earlier one.
+pub(crate) async fn note_unsynced(cursor: &PulsarCursor) -> Result<(), CursorError> {
+    let notes = cursor.notes().await;
+    let Place { ledger, entries } = unsynced(&notes).unwrap_or_else(|| cursor.place());
+    let note = serde_json::json!([ledger.get(), entries]).to_string();
+    cursor.set_note(UNSYNCED, notes.contains_key(SUBSCRIPTIONS).then_some(note)).await
 }
 
 pub(crate) fn unsent(notes: &BTreeMap<String, String>) -> Option<Range<Place>> {

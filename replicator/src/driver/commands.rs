@@ -120,6 +120,11 @@ impl Task {
 pub(super) fn change(shared: &Arc<Shared>, change: Change) {
     let ReplicatorConfig { topic, remote_cluster, .. } = &shared.config;
     tracing::info!(%topic, remote = %remote_cluster, ?change, "applying a cursor change");
+    if let Change::Quarantine(entry) = change
+        && shared.source.progress().kept.contains_key(&entry)
+    {
+        tracing::warn!(%topic, remote = %remote_cluster, %entry, "a released entry has failed again, and returns to quarantine");
+    }
     let shared = Arc::clone(shared);
     tokio::spawn(async move {
         let apply = |progress: &mut Progress| change.apply(progress);

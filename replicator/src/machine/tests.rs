@@ -710,6 +710,7 @@ fn full_quarantine_blocks_and_says_so() {
     tested.completed(0, entries(0..1));
     let full = Reason::QuarantineFull { position: position(0), message: "no".into() };
     assert_eq!(tested.reason(), full);
+    assert_eq!(tested.machine.why(tested.now, 1).wake, Wake::Operator);
 }
 
 #[test]

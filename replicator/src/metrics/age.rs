@@ -93,6 +93,13 @@ impl Ages {
         self.spans.shrink_to_fit();
     }
 
+    /// Gives the oldest entry the offset zero, and keeps its age.
+    pub(super) fn renumber(&mut self) {
+        self.change_source();
+        self.head = Offset::ZERO;
+        self.spans.iter_mut().for_each(|span| span.offsets = Offset::ZERO..Offset::new(1));
+    }
+
     fn known(&self) -> Option<&Span> {
         self.spans.front().filter(|span| span.offsets.contains(&self.head))
     }
@@ -167,6 +174,15 @@ mod tests {
         assert_eq!(oldest(&mut ages, 3_611, 0, 1), 10);
         assert_eq!(oldest(&mut ages, 3_612, 1, 0), 0);
         assert_eq!(oldest(&mut ages, 3_700, 1, 1), 0);
+    }
+
+    #[test]
+    fn oldest_entry_keeps_its_age_when_the_replicator_ends() {
+        let mut ages = Ages::default();
+        ages.read(at(50), Offset::ZERO, &written_at(0..50));
+        assert_eq!(oldest(&mut ages, 50, 10, 40), 40);
+        ages.renumber();
+        assert_eq!(oldest(&mut ages, 60, 0, 40), 50);
     }
 
     #[test]

@@ -109,6 +109,7 @@ impl ReplicationMetrics {
             if entries < state.entries {
                 (state.ages, state.measured) = Default::default();
             }
+            state.ages.renumber();
             state.advance(series, clock.now(), Offset::ZERO, entries);
         }
     }

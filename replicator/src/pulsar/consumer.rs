@@ -22,6 +22,8 @@ pub(super) struct Subscribe<'a> {
     pub(super) start: Option<MessageId>,
     pub(super) read_compacted: bool,
     pub(super) creates_topic: bool,
+    /// Where a new durable subscription starts.
+    pub(super) from_earliest: bool,
 }
 
 impl<'a> Subscribe<'a> {
@@ -34,6 +36,7 @@ impl<'a> Subscribe<'a> {
             start: None,
             read_compacted: false,
             creates_topic: false,
+            from_earliest: true,
         }
     }
 
@@ -53,7 +56,7 @@ impl<'a> Subscribe<'a> {
             start_message_id: self.start,
             force_topic_creation: Some(self.creates_topic),
         };
-        let request = Packets::subscribe(&subscribe, self.read_compacted);
+        let request = Packets::subscribe(&subscribe, self.read_compacted, self.from_earliest);
         let wire::Success { .. } = seat.take_with(request).await?;
         Ok(seat)
     }

@@ -105,6 +105,8 @@ use crate::session::{OpenError, SessionId, Source};
 const CREATION: Backoff =
     Backoff { first: Duration::from_millis(20), longest: Duration::from_secs(1) };
 const CREATION_POLLS: usize = 8;
+const PARTITION: &str = "-partition-";
+const RESERVED_NAME: &str = "the admin API refuses a name that contains -partition-; rename the topic with --map, or let a client create it there automatically";
 
 /// A cluster of Apache Pulsar. One serves any number of topics, on a bounded number of connections to each broker.
 ///
@@ -222,7 +224,10 @@ impl PulsarRemote {
         }
         let reply = admin.create(topic, count).await?;
         // A broker that creates topics automatically gives a replicator a non-partitioned one.
-        if reply.is_denied() && count == 0 {
+        if (reply.is_denied() || topic.contains(PARTITION))
+            && count == 0
+            && !reply.status.is_success()
+        {
             let (broker, prefix) =
                 (self.broker(topic).await?, &self.cluster.options.replicator_prefix);
             match producer::try_replicator(&broker, prefix, topic).await {
@@ -233,6 +238,9 @@ impl PulsarRemote {
         let is_conflict = reply.status == hyper::StatusCode::CONFLICT;
         let Err(refused) = reply.ok() else { return Ok(()) };
         let refused = match refused {
+            PulsarError::Unfit(why) if why.contains("artition") && topic.contains(PARTITION) => {
+                PulsarError::Unfit(format!("cannot create {topic} at the remote: {RESERVED_NAME}"))
+            }
             PulsarError::Unfit(why) => PulsarError::Unfit(format!(
                 "cannot create {topic} at the remote: {why}; its namespace must exist there, and the role must be allowed to create topics"
             )),

@@ -218,6 +218,8 @@ impl RemoteProducer for Guard {
         let is_lost = match (&checked, known) {
             (Ok(is_lost), _) => *is_lost,
             (Err(error), _) if self.is_last_chance => {
+                // If the brokers are down too, it is an outage.
+                self.cluster.broker(&self.cluster.service, &topic).await?;
                 return Err(OpenError::NotWritable(format!("{UNCHECKED}: {error}").into()));
             }
             // Entries need no admin API, and a later session checks again.

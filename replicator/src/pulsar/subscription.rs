@@ -67,6 +67,10 @@ impl<'a> Subscriber<'a> {
                 && self.types.len() > 1
             {
                 self.types = &self.types[1..];
+            } else if *code == ServerError::UnknownError && start == MessageId::NONE {
+                // A terminated topic without entries has no ledger, and so no earliest position.
+                let seat = self.attempt(mailbox, MessageId::LATEST).await?;
+                return if seat.positions().await?.0.is_entry() { result } else { Ok(seat) };
             } else {
                 return result;
             }

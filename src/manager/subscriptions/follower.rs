@@ -18,7 +18,7 @@ use wildmatch::WildMatch;
 use super::backup::{SubscriptionPositions, SubscriptionStore};
 use super::destination::Destination;
 use crate::error::{Error, ErrorKind};
-use crate::source::pulsar::{FIRST, UNREAD, first_problem, store_synced, synced, unsent};
+use crate::source::pulsar::{FIRST, UNREAD, UNSYNCED, first_problem, store_synced, synced, unsent};
 
 /// Gives the first session time to create the remote topic.
 const FIRST_DELAY: Duration = Duration::from_secs(1);
@@ -257,6 +257,7 @@ impl Follower {
         if let Some(problem) = first_problem(&synced) {
             return Err(problem);
         }
+        cursor.set_note(UNSYNCED, None).await?;
         self.passed_on = Some(positions);
         Ok(())
     }

@@ -243,6 +243,15 @@ impl Restore {
                 )));
             }
         }
+        let mut synced =
+            BTreeMap::from_iter(self.names().map(|it| (it.clone(), Synced::default())));
+        self.sync.find_partial_acks(&mut synced).await?;
+        if let Some((name, _)) = synced.iter().find(|(_, it)| it.ahead.is_some()) {
+            return Err(Error::other(format!(
+                "a consumer at the remote has acknowledged a part of a batch in the backlog of the \
+                 subscription {name}; unless that is intended, delete the topic there and restore again"
+            )));
+        }
         let mut stored = self.stored.iter().flat_map(|it| &it.subscriptions);
         if let Some((name, Synced { missing, .. })) = stored.find(|(_, it)| it.missing > 0) {
             return Err(Error::other(format!(

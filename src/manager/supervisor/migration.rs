@@ -17,7 +17,9 @@ use crate::manager::remote::Copies;
 use crate::manager::subscriptions::{Destination, Follower, SubscriptionPositions};
 use crate::manager::{Retries, repeats};
 use crate::source::cut;
-use crate::source::pulsar::{BACKED_UP, RESUME, SCHEMAS, forget_problems, schema_problem, synced};
+use crate::source::pulsar::{
+    BACKED_UP, RESUME, SCHEMAS, forget_problems, note_unsynced, schema_problem, synced,
+};
 
 /// The schemas that no message uses are copied after so many survey intervals.
 const SURVEYS_PER_SCHEMA_COPY: u32 = 6;
@@ -111,8 +113,11 @@ impl Supervisor {
                 let names = (remote.name(), remote.topic_name(topic));
                 Box::new(Follower::new(source, topic, &remote.subscriptions, to, names))
             });
-        if follower.is_none() && !self.options.until_drained {
-            forget_problems(cursor).await?;
+        if follower.is_none() {
+            note_unsynced(cursor).await?;
+            if !self.options.until_drained {
+                forget_problems(cursor).await?;
+            }
         }
         let is_region = matches!(remote.destination, Some(Destination::Store(_)));
         // A backup has subscriptions. Any other copy in a region may become one.

@@ -24,6 +24,8 @@ static SHARED: LazyLock<Clusters> = LazyLock::new(|| {
     Clusters::up("--conf backlogQuotaCheckIntervalInSeconds=1 --east-conf maxMessageSize=100000")
 });
 
+static TRANSACTIONAL: LazyLock<Clusters> = LazyLock::new(|| Clusters::up("--transactions"));
+
 struct Clusters {
     java: Mutex<Running>,
     servers: Servers,

@@ -41,6 +41,8 @@ pub(super) struct Sides<'a> {
     pub(super) sender: &'a str,
     pub(super) remote_name: &'a str,
     pub(super) ledgers: &'a Ledgers,
+    /// An open transaction hides the remote's last entries.
+    pub(super) is_partial: bool,
 }
 
 struct Subject<'a> {
@@ -71,8 +73,9 @@ pub(super) async fn run(
         let start = acked.mark_delete.max(machine.acked_through().unwrap_or(acked.mark_delete));
         let earlier = audits.get(name).map(|it| &it.complete).filter(|it| it.start <= start);
         let from = earlier.map_or(start, |earlier| earlier.end.max(start));
-        let is_paused = machine.scan_from(Side::Remote).is_none();
+        let is_paused = sides.is_partial || machine.scan_from(Side::Remote).is_none();
         let scanned = machine.deliverable().map(|range| range.end).max().filter(|_| is_paused);
+        let scanned = if sides.is_partial { scanned.or(Some(from)) } else { scanned };
         let to = scanned.map_or(positions.replicated, |it| it.min(positions.replicated)).max(from);
         let covered = machine.deliverable().chain(acked.ranges.iter().cloned());
         let uncovered = uncovered(from..to, covered, (history_end, &positions.ledgers));
@@ -81,7 +84,7 @@ pub(super) async fn run(
     }
     let ranges = || subjects.values().flat_map(|it| &it.uncovered);
     if let Some(span) = ranges().map(|it| it.start).min().zip(ranges().map(|it| it.end).max()) {
-        search(&sides, span, history_end, &mut Vec::from_iter(subjects.values_mut())).await?;
+        search(&sides, span, positions, &mut Vec::from_iter(subjects.values_mut())).await?;
     }
     for Subject { machine, audit, .. } in subjects.values_mut().filter(|it| it.audit.missing > 0) {
         let visit = |copy: Scanned, _: &Facts<'_>| {
@@ -109,12 +112,14 @@ pub(super) async fn run(
 async fn search(
     Sides { source, remote, remote_name, ledgers, .. }: &Sides<'_>,
     (from, to): (Place, Place),
-    history_end: Place,
+    positions: &Positions,
     subjects: &mut [&mut Subject<'_>],
 ) -> Result<(), PulsarError> {
     let has_others = subjects.iter().any(|it| it.machine.has_local_messages());
-    let mut sought = HashMap::new();
+    let (mut sought, history_end) = (HashMap::new(), positions.history_end());
+    let mut visited = from.max(history_end);
     let mut at_source = |entry: Scanned, facts: &Facts<'_>| {
+        visited = visited.max(Place::after(entry.at));
         let mut is_missing = false;
         for it in subjects.iter_mut() {
             if it.needs(entry.at) && !it.machine.delivers_original(entry, ledgers) {
@@ -131,6 +136,15 @@ async fn search(
     for (is_history, span) in parts.into_iter().filter(|(_, (from, to))| from < to) {
         let other = (*remote_name, TopicStart::default());
         Box::pin(source.read(is_history, span, other, &mut at_source)).await?;
+    }
+    if let Some(hidden) = Box::pin(source.hidden(&positions.ledgers, (visited, to))).await? {
+        for Subject { uncovered, audit, .. } in subjects.iter_mut() {
+            for range in uncovered.iter().filter(|it| it.end > Place::before(hidden)) {
+                let start = range.start.max(Place::before(hidden));
+                audit.missing += positions.ledgers.count(start, range.end);
+                audit.first = audit.first.or_else(|| positions.ledgers.next(start));
+            }
+        }
     }
     let from = subjects.iter().map(|it| it.machine.acked().mark_delete).min();
     let Some(from) = from.filter(|_| !sought.is_empty()) else { return Ok(()) };

@@ -38,6 +38,12 @@ pub struct SubscriptionSync {
     carries_individual: bool,
     /// The last batch that a scan of the remote has read.
     last_batch: Option<Position>,
+    /// The source place after the latest copy that a scan has read.
+    last_copy: Option<Place>,
+    /// The first entry that an open transaction at the remote has kept from the last scan.
+    hidden: Option<Position>,
+    /// The remote's end when everything was first examined. All copies are before it.
+    copied_end: Option<Place>,
 }
 
 /// Per topic, subscription and side. A run takes about 64 bytes.
@@ -71,6 +77,9 @@ impl SubscriptionSync {
             next_audit,
             carries_individual: false,
             last_batch: None,
+            last_copy: None,
+            hidden: None,
+            copied_end: None,
         }
     }
 
@@ -149,7 +158,10 @@ impl SubscriptionSync {
                     Ok(true) => {
                         let ahead = self.machines[name].acked_through();
                         let ahead = ahead.filter(|place| *place > state.consumed);
-                        *result = Synced { ahead, ..Synced::through(state.consumed) };
+                        let seen = self.last_copy.max(result.through).unwrap_or(ORIGIN);
+                        let through =
+                            self.hidden.map_or(state.consumed, |_| seen.min(state.consumed));
+                        *result = Synced { ahead, ..Synced::through(through) };
                     }
                     Err(error) if error.is(ServerError::ConsumerBusy) => {
                         result.problem = Some("a consumer is using it at the remote".into());
@@ -208,7 +220,8 @@ impl SubscriptionSync {
         let (start, mut audited) = (Instant::now(), Ok(()));
         if self.next_audit.is_none_or(|due| due <= start) {
             let (remote, sender) = (&self.remote, &*self.sender);
-            let sides = Sides { source, remote, sender, remote_name, ledgers };
+            let is_partial = self.hidden.is_some();
+            let sides = Sides { source, remote, sender, remote_name, ledgers, is_partial };
             audited = audit::run(sides, positions, &self.machines, &mut self.audits).await;
             self.next_audit = audited.is_ok().then(|| start + start.elapsed() * 10);
         }
@@ -274,6 +287,8 @@ impl SubscriptionSync {
             let visit = |entry: Scanned, facts: &Facts<'_>| {
                 let is_batch = side == Side::Remote && facts.messages() > 1;
                 self.last_batch = self.last_batch.max(is_batch.then_some(entry.at));
+                let original = entry.origin.filter(|_| side == Side::Remote);
+                self.last_copy = self.last_copy.max(original.map(Place::after));
                 self.machines.values_mut().for_each(|it| it.on_entry(side, entry, &ledgers));
                 match self.machines.values().any(|machine| machine.scan_from(side).is_some()) {
                     true => ControlFlow::Continue(()),
@@ -282,7 +297,28 @@ impl SubscriptionSync {
             };
             Box::pin(topic.scan((from, end), other, visit)).await?;
         }
-        Ok(ledgers)
+        Box::pin(self.find_hidden(&ledgers)).await.map(|()| ledgers)
+    }
+
+    /// Fails if everything has to be examined, and a transaction may hide copies.
+    async fn find_hidden(&mut self, ledgers: &Ledgers) -> Result<(), PulsarError> {
+        let scanned = self.machines.values().filter_map(|it| it.scan_from(Side::Remote)).max();
+        let span = (scanned.unwrap_or_else(|| ledgers.end()), ledgers.end());
+        self.hidden = self.remote.hidden(ledgers, span).await?;
+        if self.runs_max < usize::MAX {
+            return Ok(());
+        }
+        let end = *self.copied_end.get_or_insert(span.1);
+        match self.hidden.filter(|it| Place::before(*it) < end) {
+            Some(entry) => Err(PulsarError::Server {
+                code: ServerError::ServiceNotReady,
+                message: format!(
+                    "an open transaction at the remote hides the entries from {entry} on; run this \
+                     again once it has ended"
+                ),
+            }),
+            None => Ok(()),
+        }
     }
 
     /// Sends one machine's acknowledgements. Returns true if it has none.

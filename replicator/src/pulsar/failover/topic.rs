@@ -1,8 +1,9 @@
 //! The requests that a subscription sync makes about one topic.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use georepl_cursor::{Place, Position};
@@ -10,7 +11,7 @@ use georepl_storage::Mailbox;
 use hyper::{Method, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde_json::{Value, json};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::acked::Acked;
 use super::machine::Scanned;
@@ -68,8 +69,7 @@ impl Topic {
 
     /// The subscriptions, whether each is durable and no anchor, and the topic's creation time in Unix milliseconds.
     pub(super) async fn subscriptions(&self) -> Result<(BTreeMap<String, bool>, u64), PulsarError> {
-        let stats =
-            self.request(Method::GET, "stats?subscriptionBacklogSize=false", Value::Null).await?;
+        let stats = self.stats().await?;
         let all = stats["subscriptions"].as_object().into_iter().flatten();
         let all = all.map(|(name, it)| {
             // A new anchor has its consumer before its record.
@@ -148,39 +148,85 @@ impl Topic {
         name: &str,
         (acked, end): (&Acked, Place),
     ) -> Result<Vec<Position>, PulsarError> {
-        let (mut messages, mut last_batch) = (0, None);
+        let (mut messages, mut awaited) = (0, BTreeSet::new());
         let visit = |entry: Scanned, facts: &Facts<'_>| {
             if !acked.contains(entry.at) {
                 messages += facts.messages();
-                last_batch = last_batch.max((facts.messages() > 1).then_some(entry.at));
+                awaited.extend((facts.messages() > 1).then_some(entry.at));
             }
             if messages < PREFETCH { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         };
         Box::pin(self.scan((acked.mark_delete, end), ("", TopicStart::default()), visit)).await?;
         let (mailbox, mut found, mut news) = (Arc::new(Mailbox::new()), Vec::new(), Vec::new());
-        if last_batch.is_none() {
+        if awaited.is_empty() {
             return Ok(found);
         }
         let seat =
             self.attach_as(name, [EXCLUSIVE, FAILOVER, SHARED, KEY_SHARED], &mailbox).await?;
-        let (address, mut received) = (&seat.connection.route().address, None);
+        let (address, mut heard_at) = (&seat.connection.route().address, Instant::now());
         seat.flow(messages);
-        while received < last_batch {
-            let heard = timeout(self.cluster.config.request_timeout, mailbox.recv_into(&mut news));
-            heard
-                .await
-                .ok()
-                .and_then(Result::ok)
-                .ok_or_else(|| PulsarError::link(address, THROTTLED))?;
+        while !awaited.is_empty() {
+            if timeout(QUIET, mailbox.recv_into(&mut news)).await.is_ok() {
+                heard_at = Instant::now();
+            } else {
+                let stats = &self.stats().await?["subscriptions"][name];
+                let consumers = &stats["consumers"];
+                if !consumers[1].is_null() {
+                    let message = "another consumer is connected".into();
+                    return Err(PulsarError::Server { code: ServerError::ConsumerBusy, message });
+                }
+                // No consumer can have received more than its limit of unacknowledged messages.
+                if consumers[0]["blockedConsumerOnUnackedMsgs"] == true
+                    || stats["blockedSubscriptionOnUnackedMsgs"] == true
+                {
+                    awaited.clear();
+                } else if heard_at.elapsed() >= self.cluster.config.request_timeout {
+                    return Err(PulsarError::link(address, THROTTLED));
+                }
+                mailbox.take_into(&mut news);
+            }
             for heard in news.drain(..) {
                 let Heard::Message(id, _, has_ack_set) = heard else {
                     return Err(PulsarError::link(address, "the broker closed the consumer"));
                 };
-                received = place_after(id).entry_before();
-                found.extend(received.filter(|_| has_ack_set));
+                let received = place_after(id).entry_before();
+                found.extend(received.filter(|it| awaited.remove(it) && has_ack_set));
             }
         }
         seat.leave().await.map(|()| found)
+    }
+
+    /// The first entry between two places that an open transaction has kept from a scan. The scan has
+    /// visited none of them.
+    pub(super) async fn hidden(
+        &self,
+        ledgers: &Ledgers,
+        (mut from, to): (Place, Place),
+    ) -> Result<Option<Position>, PulsarError> {
+        let next = |from| ledgers.next(from).filter(|it| Place::after(*it) <= to);
+        if next(from).is_none() {
+            return Ok(None);
+        }
+        if self.stats().await?["ongoingTxnCount"].as_u64().unwrap_or(0) == 0 {
+            // A transaction may have been committed since the scan.
+            let mut first = None;
+            let visit = |entry: Scanned, _: &Facts<'_>| {
+                first = Some(entry.at);
+                ControlFlow::Break(())
+            };
+            Box::pin(self.scan((from, to), ("", TopicStart::default()), visit)).await?;
+            return Ok(first);
+        }
+        while let Some(entry) = next(from)
+            && self.is_withheld(entry).await?
+        {
+            from = Place::after(entry);
+        }
+        Ok(next(from))
+    }
+
+    async fn stats(&self) -> Result<Value, PulsarError> {
+        self.request(Method::GET, "stats?subscriptionBacklogSize=false", Value::Null).await
     }
 
     /// Connects a consumer that receives nothing.
@@ -312,3 +358,4 @@ fn parse_acked(cursor: &Value) -> Option<Acked> {
 const ACKS_PER_COMMAND: usize = 1_000;
 /// The default receiver queue of Pulsar's clients, in messages.
 const PREFETCH: u32 = 1_000;
+const QUIET: Duration = Duration::from_secs(1);

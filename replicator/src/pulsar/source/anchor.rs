@@ -72,7 +72,8 @@ impl Anchor {
     ) -> Result<(Self, Option<Stamp>), CursorError> {
         let (name, mailbox) = (source.anchor_name(remote), Arc::new(Mailbox::new()));
         let (connection, mut erased) = (source.connection(topic).await?, None);
-        let mut subscribe = Subscribe::durable(topic, &name);
+        let from_earliest = source.has_ledger(topic).await?;
+        let mut subscribe = Subscribe { from_earliest, ..Subscribe::durable(topic, &name) };
         for _ in 0..EVICTIONS_MAX {
             let subscribed = match subscribe.send(&connection, mailbox.clone()).await {
                 Err(error) if error.is(ServerError::SubscriptionNotFound) => {
@@ -298,6 +299,22 @@ impl PulsarSource {
             )),
             false => Ok(()),
         }
+    }
+
+    /// A terminated topic without entries has none. A request for a subscription at its earliest
+    /// entry fails, and the broker never answers another one for that name.
+    async fn has_ledger(&self, topic: &str) -> Result<bool, CursorError> {
+        if self.with_ledger.lock().contains(topic) {
+            return Ok(true);
+        }
+        let has_ledger = match self.internal_stats(topic).await {
+            Ok((_, stats)) => !stats["ledgers"][0].is_null(),
+            Err(error @ CursorError::Unavailable(_)) => return Err(error),
+            // The subscription creates a partition, or reports the problem.
+            Err(_) => true,
+        };
+        self.with_ledger.lock().extend(has_ledger.then(|| topic.to_owned()));
+        Ok(has_ledger)
     }
 
     async fn is_owned(&self, topic: &str, anchor: &str) -> Result<bool, CursorError> {

@@ -9,6 +9,7 @@ use serde_json::Value;
 use super::PulsarSource;
 use super::error::{CursorError, NEEDS_EXCLUSIVE};
 use super::rest::not_shown;
+use crate::partition::root;
 use crate::pulsar::admin::{Admin, Reply, permitted};
 use crate::pulsar::check::{ATTEMPTS_MAX, Finding, Grade, RETRY_DELAY};
 use crate::pulsar::cluster::Cluster;
@@ -16,7 +17,7 @@ use crate::pulsar::error::one_line;
 use crate::pulsar::failover::Subscriptions;
 use crate::pulsar::subscription::{READER, Subscriber};
 use crate::pulsar::wire::{MessageId, ServerError};
-use crate::pulsar::{PulsarError, PulsarRemote, Reader};
+use crate::pulsar::{PARTITION, PulsarError, PulsarRemote, RESERVED_NAME, Reader};
 
 /// The result of one check. It serializes like a [`Finding`], and has more aspects.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -293,6 +294,9 @@ impl PulsarRemote {
             Admin::of(&self.cluster.config)?.request(Method::GET, &path, String::new()).await
         };
         let outcome = match reply.await {
+            _ if partitions > 0 && root(topic).contains(PARTITION) => {
+                (Grade::Failed, RESERVED_NAME.into())
+            }
             Ok(reply) if reply.is_denied() && partitions == 0 => warning(
                 "the role may not create the topic, so the broker must create it automatically"
                     .into(),

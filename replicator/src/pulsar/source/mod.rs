@@ -96,6 +96,8 @@ pub struct PulsarSource {
     partition_counts: Mutex<HashMap<String, BTreeMap<String, u32>>>,
     /// As of the last listings.
     scalable: Mutex<BTreeSet<String>>,
+    /// The topics that had a ledger when an anchor was first opened.
+    with_ledger: Mutex<BTreeSet<String>>,
     /// The messages that entry filters have withheld.
     filtered: AtomicU64,
     /// The name that the cluster reports. `None` if the role may not ask.
@@ -156,6 +158,7 @@ impl PulsarSource {
             anchors: Mutex::default(),
             partition_counts: Mutex::default(),
             scalable: Mutex::default(),
+            with_ledger: Mutex::default(),
             filtered: AtomicU64::new(0),
             own_name: OnceCell::new(),
         }))

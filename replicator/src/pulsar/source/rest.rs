@@ -80,7 +80,8 @@ impl Internals {
             // An open ledger is listed with no entries.
             ends.push(if end.ledger == confirmed.ledger { end.max(confirmed) } else { end });
         }
-        if *ends.last()? < confirmed {
+        // A terminated topic without entries has no ledger.
+        if ends.last().is_none_or(|end| *end < confirmed) {
             ends.push(confirmed);
         }
         let cursors = stats["cursors"].as_object()?.iter().filter_map(|(name, cursor)| {

@@ -19,7 +19,11 @@ impl Packets {
     }
 
     /// A subscribe with its `read_compacted`. A new durable subscription starts at the earliest entry.
-    pub(in super::super) fn subscribe(subscribe: &Subscribe, read_compacted: bool) -> Self {
+    pub(in super::super) fn subscribe(
+        subscribe: &Subscribe,
+        read_compacted: bool,
+        from_earliest: bool,
+    ) -> Self {
         let mut command = subscribe.encode_to_vec();
         // Any other consumer keeps an application's consumer from registering the topic's first schema.
         let schema = Schema { kind: AUTO_CONSUME, ..Schema::default() };
@@ -31,7 +35,7 @@ impl Packets {
         if read_compacted {
             bool_field::encode(READ_COMPACTED_FIELD, &true, &mut command);
         }
-        if subscribe.durable == Some(true) {
+        if from_earliest && subscribe.durable == Some(true) {
             int32::encode(INITIAL_POSITION_FIELD, &EARLIEST, &mut command);
         }
         Self::of_encoded(SUBSCRIBE, command)

@@ -5,7 +5,7 @@ use georepl::storage::{BookKeeperConfig, QuorumSizes, Storage};
 use georepl_tests::daemon::{Daemon, until};
 use serde_json::Value;
 
-use super::super::{Clusters, SHARED};
+use super::super::{Clusters, SHARED, TRANSACTIONAL};
 use super::Route;
 
 impl Route<'_> {
@@ -256,4 +256,74 @@ fn rehearsal_consumer_is_found_by_a_part_of_a_batch_and_after_a_local_message() 
         let expected = Vec::from_iter((0..20).chain(900..900 + local));
         assert_eq!(SHARED.java(format!("backlog east {topic} app")), serde_json::json!(expected));
     }
+}
+
+#[test]
+fn entries_that_a_transaction_hides_on_either_side_do_not_count_as_synced() {
+    let route = Route::new(&TRANSACTIONAL);
+    let [skipped, consumed] = ["skipped", "consumed"].map(|name| route.topic(name));
+    let run = |arguments: String, status| {
+        route.shell.run(&route.line("replicate", &format!("{arguments} --subscriptions")), status)
+    };
+    route.admin(format!("subscribe {skipped} app"));
+    TRANSACTIONAL.java(format!("begin west {skipped} --count 3"));
+    let said = run(format!("{skipped} --start latest"), 1).concat();
+    assert!(said.contains("would not deliver 3 entries"), "{said}");
+    TRANSACTIONAL.java(format!("abort west {skipped}"));
+
+    route.admin(format!("subscribe {consumed} app"));
+    run(consumed.clone(), 0);
+    TRANSACTIONAL.java(format!("begin east {consumed} --from 100"));
+    route.produce(&consumed, 0..5);
+    route.consume(&consumed, "app --count 2");
+    let said = run(consumed.clone(), 1).concat();
+    assert!(said.contains("open transaction at the remote") && !said.contains("seek"), "{said}");
+    assert_eq!(route.failover(&consumed)[1], Some(2));
+    TRANSACTIONAL.java(format!("commit east {consumed}"));
+    run(consumed.clone(), 0);
+    let backlog = TRANSACTIONAL.java(format!("backlog east {consumed} app"));
+    assert_eq!(backlog, serde_json::json!([100, 2, 3, 4]));
+}
+
+#[test]
+fn backlog_that_no_sync_has_compared_counts_as_lost() {
+    let route = Route::new(&SHARED);
+    let topic = route.topic("t");
+    let sync = format!("{topic} --subscriptions");
+    route.admin(format!("subscribe {topic} early"));
+    route.produce(&topic, 0..5);
+    route.replicate(&sync, 0);
+    route.produce(&topic, 5..8);
+    route.replicate(&topic, 0);
+    assert_eq!(route.failover(&topic), [3, 0, 0].map(Some));
+    route.admin(format!("subscribe {topic} added"));
+    assert_eq!(route.failover(&topic), [8, 0, 0].map(Some));
+    route.replicate(&sync, 0);
+    assert_eq!(route.failover(&topic), [0, 0, 0].map(Some));
+}
+
+#[test]
+fn second_restore_finds_a_drill_that_has_consumed_a_part_of_a_batch() {
+    let route = Route::new(&SHARED);
+    let topic = route.topic("t");
+    route.admin(format!("subscribe {topic} app"));
+    SHARED.java(format!("produce west {topic} --count 20 --batch 10"));
+    route.back_up(&route.west, "backup", 0);
+    let restore = format!("replicate --from backup --to {} --all --restore", route.east);
+    route.shell.run(&restore, 0);
+    SHARED.java(format!("consume east {topic} app --count 3"));
+    let said = route.shell.run(&restore, 1).concat();
+    assert!(said.contains("a part of a batch"), "{said}");
+}
+
+#[test]
+fn terminated_topic_without_a_ledger_is_a_complete_copy() {
+    let route = Route::new(&SHARED);
+    let topic = route.topic("t");
+    for command in [format!("subscribe {topic} app"), format!("terminate {topic}")] {
+        route.admin(command);
+    }
+    route.admin(format!("unload {topic}"));
+    route.replicate(&format!("{topic} --subscriptions"), 0);
+    route.shell.run(&route.line("verify", &topic), 0);
 }
