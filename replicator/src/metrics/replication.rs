@@ -183,7 +183,12 @@ impl ReplicationMetrics {
     ) {
         let Tracker { series, clock, state } = &*self.tracker;
         series.count(before, after);
-        let lag = state.lock().advance(series, clock.now(), acknowledged, backlog);
+        let mut state = state.lock();
+        // Its last turn may follow `set_state`.
+        let is_attached = state.replicator.is_some();
+        let lag = is_attached
+            .then(|| state.advance(series, clock.now(), acknowledged, backlog))
+            .flatten();
         if let Some(lag) = lag.filter(|_| after.published > before.published) {
             series.lag.record(lag);
         }
