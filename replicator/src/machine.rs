@@ -243,7 +243,14 @@ impl<E> Machine<E> {
                 last_published,
             })
             .filter(|_| !matches!(reason, Reason::RemoteBehind { .. }));
-        Diagnosis { wait, quarantines, loss, ..Why { reason, since, wake, backlog }.into() }
+        let has_released = self.progress.releases();
+        Diagnosis {
+            wait,
+            quarantines,
+            loss,
+            has_released,
+            ..Why { reason, since, wake, backlog }.into()
+        }
     }
 
     /// Why it ended for good, if it did: no start has an effect any more.

@@ -378,8 +378,10 @@ async fn failover(
         let from =
             if is_new { Some(ORIGIN) } else { unchecked.filter(|_| synced.contains_key(name)) };
         if let Some(from) = from {
-            let missing = &mut synced.entry(name.clone()).or_default().missing;
-            *missing += positions.backlog_in(name, &(from..replicated));
+            let it = synced.entry(name.clone()).or_default();
+            it.missing += positions.backlog_in(name, &(from..replicated));
+            // After a seek back, the remote has new copies of consumed entries.
+            it.through = it.through.min(Some(from));
         }
     }
     Ok(subscriptions.failover(&synced, replicated).await?)
@@ -499,7 +501,8 @@ fn unsynced(notes: &BTreeMap<String, String>) -> Option<Place> {
 /// For a run that leaves out the subscriptions of an earlier one.
 pub(crate) async fn note_unsynced(cursor: &PulsarCursor) -> Result<(), CursorError> {
     let notes = cursor.notes().await;
-    let Place { ledger, entries } = unsynced(&notes).unwrap_or_else(|| cursor.place());
+    let Place { ledger, entries } =
+        unsynced(&notes).map_or(cursor.place(), |it| it.min(cursor.place()));
     let note = serde_json::json!([ledger.get(), entries]).to_string();
     cursor.set_note(UNSYNCED, notes.contains_key(SUBSCRIPTIONS).then_some(note)).await
 }

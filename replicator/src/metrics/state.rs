@@ -85,6 +85,9 @@ impl Diagnosis {
     pub fn state(&self) -> ReplicationState {
         match self.why.reason {
             _ if self.loss.is_some() || self.lacks_bookies => ReplicationState::Blocked,
+            Reason::Stopped(StopReason::RemoteTerminated(_)) if self.has_released => {
+                ReplicationState::Blocked
+            }
             _ if self.wait == Some(Wait::Idle) => ReplicationState::Idle,
             Reason::Refused { .. } if self.quarantines => ReplicationState::Retrying,
             _ => ReplicationState::of(&self.why),

@@ -9,6 +9,7 @@ use georepl_cursor::Position;
 use georepl_storage::{EntryId, LedgerId};
 use parking_lot::Mutex;
 
+use super::admin::Admin;
 use super::subscription::Subscriber;
 use super::wire::{MessageId, ServerError};
 use super::{PulsarError, PulsarRemote, Reader};
@@ -30,7 +31,22 @@ impl PulsarRemote {
     /// # Errors
     /// [`PulsarError`].
     pub async fn scan(&self, topic: &str) -> Result<Scan<Stored>, PulsarError> {
-        Ok(self.reader(topic).await?.into_scan())
+        let mut reader = self.reader(topic).await?;
+        let is_hidden = async {
+            Ok::<_, PulsarError>(
+                reader.correct_end(topic).await? && {
+                    let stats = Admin::of(&self.cluster.config)?.stats(topic).await?.ok()?;
+                    stats["ongoingTxnCount"].as_u64() > Some(0)
+                },
+            )
+        };
+        // Entries need no admin API.
+        if Box::pin(is_hidden).await == Ok(true) {
+            return Err(PulsarError::Unfit(format!(
+                "an open transaction at the remote hides all entries of {topic}; run this again once it has ended"
+            )));
+        }
+        Ok(reader.into_scan())
     }
 
     /// The last copy that the cluster has sent to an existing topic.

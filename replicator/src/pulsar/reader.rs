@@ -5,12 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use georepl_cursor::Place;
 use georepl_storage::{Backoff, Mailbox};
 use tokio::time::{sleep, timeout};
 
+use super::admin::{Admin, topic_path};
 use super::config::silent;
 use super::connection::{Heard, Seat};
 use super::error::PulsarError;
+use super::source::{Internals, id_before};
 use super::subscription::Subscriber;
 use super::wire::MessageId;
 use crate::message::Frame;
@@ -59,6 +62,22 @@ impl Reader {
             has_responded: false,
             is_shared: subscriber.misses_delayed(),
         })
+    }
+
+    /// A broker reports no last entry for a topic that was terminated in an empty ledger, so this
+    /// takes the end from the admin API. Returns whether any other topic has only invisible entries.
+    pub(super) async fn correct_end(&mut self, topic: &str) -> Result<bool, PulsarError> {
+        let admin = Admin::of(self.seat.connection.config()).ok();
+        let Some(admin) = admin.filter(|_| !self.end.is_entry()) else { return Ok(false) };
+        let stats = admin.get(&format!("persistent/{}/internalStats", topic_path(topic)?)).await?;
+        let Some(last) = Internals::parse(&stats).and_then(|it| it.ledgers.last()) else {
+            return Ok(false);
+        };
+        let is_terminated = stats["state"] == "Terminated";
+        if is_terminated {
+            self.end = id_before(Place::after(last));
+        }
+        Ok(!is_terminated)
     }
 
     /// Lets the broker dispatch, and updates [`Reader::end`] and [`Reader::mark_delete`].

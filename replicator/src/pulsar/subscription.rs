@@ -14,6 +14,7 @@ use super::wire::{MessageId, ServerError};
 
 /// The fixed part of a non-durable subscription's name.
 pub(super) const READER: &str = "georepl-reader";
+const UNREADABLE_HISTORY: &str = "the broker lets no client read the compacted history of a terminated topic that has no ledger; select only the other topics, or give the history up with georepl clear";
 
 /// Subscribes to one topic, and remembers the name prefix and the type that the broker accepted.
 pub(super) struct Subscriber<'a> {
@@ -70,7 +71,13 @@ impl<'a> Subscriber<'a> {
             } else if *code == ServerError::UnknownError && start == MessageId::NONE {
                 // A terminated topic without entries has no ledger, and so no earliest position.
                 let seat = self.attempt(mailbox, MessageId::LATEST).await?;
-                return if seat.positions().await?.0.is_entry() { result } else { Ok(seat) };
+                return match seat.positions().await?.0.is_entry() {
+                    false => Ok(seat),
+                    true if message.is_empty() && self.read_compacted => {
+                        Err(PulsarError::Unfit(UNREADABLE_HISTORY.into()))
+                    }
+                    true => result,
+                };
             } else {
                 return result;
             }

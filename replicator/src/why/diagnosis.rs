@@ -53,6 +53,8 @@ pub struct Diagnosis {
     pub(crate) loss: Option<Reason>,
     /// Whether reads fail in a region that was opened without some of its bookies.
     pub(crate) lacks_bookies: bool,
+    /// Whether an entry that was released from quarantine waits to be sent.
+    pub(crate) has_released: bool,
 }
 
 impl Diagnosis {
@@ -69,7 +71,14 @@ impl Diagnosis {
 
 impl From<Why> for Diagnosis {
     fn from(why: Why) -> Self {
-        Self { why, wait: None, quarantines: false, loss: None, lacks_bookies: false }
+        Self {
+            why,
+            wait: None,
+            quarantines: false,
+            loss: None,
+            lacks_bookies: false,
+            has_released: false,
+        }
     }
 }
 

@@ -279,6 +279,7 @@ impl Topic {
         subscriber.read_compacted = is_compacted;
         let after = if is_compacted && from == ORIGIN { MessageId::NONE } else { id_before(from) };
         let mut reader = Reader::open(&mut subscriber, after).await?;
+        Box::pin(reader.correct_end(&self.name)).await?;
         loop {
             let entries = reader.read().await?;
             let is_last = entries.last().is_none_or(|(id, _)| place_after(*id) >= to);

@@ -298,7 +298,9 @@ impl PulsarSource {
 
     async fn reader(&self, topic: &str, after: MessageId) -> Result<Reader, PulsarError> {
         let connection = self.connection(topic).await?;
-        Reader::open(&mut Subscriber::new(&self.cluster, &connection, topic).await?, after).await
+        let mut subscriber = Subscriber::new(&self.cluster, &connection, topic).await?;
+        let mut reader = Reader::open(&mut subscriber, after).await?;
+        Box::pin(reader.correct_end(topic)).await.map(|_| reader)
     }
 
     async fn entrance(&self) -> Result<Arc<Connection>, PulsarError> {

@@ -327,3 +327,37 @@ fn terminated_topic_without_a_ledger_is_a_complete_copy() {
     route.replicate(&format!("{topic} --subscriptions"), 0);
     route.shell.run(&route.line("verify", &topic), 0);
 }
+
+#[test]
+fn topic_that_was_terminated_in_an_empty_ledger_is_compared() {
+    let route = Route::new(&SHARED);
+    let topic = route.topic("t");
+    route.admin(format!("subscribe {topic} app"));
+    route.produce(&topic, 0..5);
+    route.replicate(&format!("{topic} --subscriptions"), 0);
+    for cluster in ["west", "east"] {
+        for command in ["unload", "terminate", "unload"] {
+            SHARED.java(format!("admin {cluster} {command} {topic}"));
+        }
+        let report = route.shell.json(&route.line("verify", &topic), 0);
+        assert_eq!(report["topics"][0]["matched"], 5, "{report}");
+    }
+}
+
+#[test]
+fn restore_under_an_open_transaction_at_the_remote_is_not_sent_twice() {
+    let route = Route::new(&TRANSACTIONAL);
+    let topic = route.topic("t");
+    route.admin(format!("subscribe {topic} app"));
+    route.produce(&topic, 0..3);
+    route.back_up(&route.west, "backup", 0);
+    TRANSACTIONAL.java(format!("begin east {topic} --from 100"));
+    let restore = format!("replicate --from backup --to {} --all --restore", route.east);
+    route.shell.run(&restore, 1);
+    route.shell.run(&restore, 1);
+    let said = route.shell.run(&route.line("verify", &topic), 1).concat();
+    assert!(said.contains("open transaction at the remote"), "{said}");
+    TRANSACTIONAL.java(format!("abort east {topic}"));
+    route.shell.run(&restore, 0);
+    assert_eq!(TRANSACTIONAL.numbers("east", &topic), [0, 1, 2]);
+}
