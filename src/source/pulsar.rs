@@ -502,7 +502,7 @@ fn unsynced(notes: &BTreeMap<String, String>) -> Option<Place> {
 pub(crate) async fn note_unsynced(cursor: &PulsarCursor) -> Result<(), CursorError> {
     let notes = cursor.notes().await;
     let Place { ledger, entries } =
-        unsynced(&notes).map_or(cursor.place(), |it| it.min(cursor.place()));
+        unsynced(&notes).map_or_else(|| cursor.place(), |it| it.min(cursor.place()));
     let note = serde_json::json!([ledger.get(), entries]).to_string();
     cursor.set_note(UNSYNCED, notes.contains_key(SUBSCRIPTIONS).then_some(note)).await
 }
