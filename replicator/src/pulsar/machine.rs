@@ -14,7 +14,8 @@
 //! 1. An entry is answered for by a receipt that names its source position and where it is stored, or by being read back from
 //!    the topic with its position and checksum. By nothing else.
 //! 2. What was sent and not answered, by this machine or by one before it, is in doubt: the topic is read back before more is
-//!    sent. Only repeats depend on how much that finds.
+//!    sent. Only repeats depend on how much that finds. If the first resent entry is not stored right after the end that was
+//!    read, the broker may have been writing the old sends, so the topic is read back once more.
 //! 3. An entry that the remote is known to hold is not sent again.
 //! 4. An entry with a successor at the remote, or one that was called a duplicate and not found, is sent under a repair
 //!    identity, whose mark is another one.
@@ -137,6 +138,7 @@ pub(super) struct Machine {
     /// What is in doubt is stored behind this, if at all.
     anchor: Option<MessageId>,
     in_doubt: bool,
+    late_writes: LateWrites,
     /// Attempts in a row to read back that have failed.
     searches_failed: u32,
     /// The lowest entry that was called a duplicate, and under which name.
@@ -167,6 +169,15 @@ struct Session {
     gate: Gate,
 }
 
+/// Whether the broker may store this machine's unanswered sends after a read-back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum LateWrites {
+    None,
+    Possible,
+    /// The read-back has ended here. The next receipt shows whether anything has followed.
+    After(MessageId),
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Fate {
     Unknown,
@@ -193,6 +204,7 @@ impl Machine {
             has_false_holes: false,
             anchor: None,
             in_doubt: true,
+            late_writes: LateWrites::None,
             searches_failed: 0,
             denied: None,
             repair: 1,
@@ -207,6 +219,9 @@ impl Machine {
 
     /// A session begins, and no answer to an earlier one will be told any more. Returns what is held for certain.
     pub(super) fn begin(&mut self) -> Option<Watermark> {
+        if self.session.sends.iter().any(|(_, fate)| *fate == Fate::Unknown) {
+            self.late_writes = LateWrites::Possible;
+        }
         for (entry, fate) in mem::take(&mut self.session).sends {
             match fate {
                 Fate::Stored(_) | Fate::HeldBefore => {
@@ -255,7 +270,7 @@ impl Machine {
     }
 
     pub(super) fn read_back(&mut self, found: Found) {
-        let mut copies = BTreeMap::new();
+        let (mut copies, mut has_repeat) = (BTreeMap::new(), false);
         for (id, (position, checksum)) in found.copies {
             // An earlier incarnation's copies are what this one sends again on purpose. Where its beginning is not known, it
             // is where positions last went back other than into a hole.
@@ -265,14 +280,16 @@ impl Machine {
                 copies.clear();
             }
             if Some(id) > self.anchor {
-                copies.insert(position, checksum);
+                has_repeat |= copies.insert(position, checksum).is_some() && self.anchor.is_some();
             }
         }
         self.has_false_holes = !found.is_whole && !copies.is_empty();
         // At a start too: a process that was killed leaves no record of what it had in flight.
-        self.report.irregular.unresolved_doubts += u64::from(!found.is_whole);
+        self.report.irregular.unresolved_doubts += u64::from(!found.is_whole || has_repeat);
         self.held.extend(copies);
         self.anchor = found.end.or(self.anchor);
+        let end = found.end.filter(|_| found.is_whole && self.late_writes == LateWrites::Possible);
+        self.late_writes = end.map_or(LateWrites::None, LateWrites::After);
         (self.in_doubt, self.searches_failed) = (false, 0);
     }
 
@@ -306,6 +323,12 @@ impl Machine {
         self.refused_bytes.take_if(|refused| *refused <= bytes);
         self.report.receipts.push(Receipt::Published(position));
         self.advance();
+        if let LateWrites::After(end) = mem::replace(&mut self.late_writes, LateWrites::None)
+            && id.entry_id != 0
+            && id != (MessageId { entry_id: end.entry_id.saturating_add(1), ..end })
+        {
+            (self.anchor, self.in_doubt) = (Some(end), true);
+        }
     }
 
     /// The broker has not stored the entry of this sequence id, and says why.
@@ -332,7 +355,7 @@ impl Machine {
 
     /// The topic is in another cluster now, whose ids are its own.
     pub(super) fn migrated(&mut self) {
-        self.anchor = None;
+        (self.anchor, self.late_writes) = (None, LateWrites::None);
     }
 
     pub(super) fn take_report(&mut self) -> Report {
@@ -409,7 +432,9 @@ impl Machine {
         if entry.bytes > trusted || entry.kind == Kind::Chunk || self.order == Order::Strict {
             self.session.gate = Gate::UntilAnswered;
         }
-        self.highest_sent = self.highest_sent.max(Some(entry.position));
+        if Some(entry.position) > self.highest_sent {
+            (self.highest_sent, self.late_writes) = (Some(entry.position), LateWrites::None);
+        }
         self.session.sends.push_back((entry, Fate::Unknown));
         self.session.first_sequence + self.session.sends.len() as u64 - 1
     }
