@@ -12,7 +12,7 @@
 //! | `schemas` | why the remote has rejected a schema version |
 //! | `sender` | the source's name in the copies |
 //! | `unsent` | two places around the entries that a late start or an operator has skipped, as JSON |
-//! | `unsynced` | the place at which a run without subscriptions has started after the last sync, as JSON |
+//! | `unsynced` | the place from which no sync has compared, after a run without subscriptions or in an outage, as JSON |
 //! | `first` | the topic's creation time and its first ledger when subscriptions were first read, as JSON |
 //! | `subscriptions` | each subscription's [`Synced`], as JSON |
 
@@ -24,7 +24,6 @@ use std::time::{Duration, SystemTime};
 use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt, stream};
 use georepl_cursor::{Loss, Place, Position, Progress, StartAt};
-use georepl_replicator::message::Frame;
 use georepl_replicator::pulsar::failover::{Failover, Subscriptions, Synced};
 use georepl_replicator::pulsar::source::{
     self as anchor, AnchorState, CursorError, CursorOptions, Ledgers, STALLED, TopicState,
@@ -154,8 +153,7 @@ impl TopicSource for ClusterSource {
 
     async fn oldest_ms(&self, (topic, remote): Link<'_>) -> Option<u64> {
         let (_, anchor) = anchor_of(&self.0, topic, remote).await.ok()?;
-        let (_, entry) = Box::pin(self.0.first_entry(topic, anchor.place)).await.ok()??;
-        Frame::parse(entry).ok()?.timestamp_ms()
+        Box::pin(self.0.oldest_ms(topic, &self.0.anchor_name(remote), anchor.place)).await
     }
 
     async fn take_unreported(
@@ -314,14 +312,16 @@ impl TopicSource for ClusterSource {
             subscriptions: Some(subscriptions),
             ..<_>::default()
         };
-        let Some(AnchorState { progress, gap, .. }) = anchor else { return Ok(found) };
+        let Some(AnchorState { progress, gap, backlog, .. }) = anchor else { return Ok(found) };
+        let is_in_history = backlog > ledgers.count(place, ledgers.end()) && gap.is_none();
+        let history = is_in_history.then(|| "the compacted history is not replicated yet".into());
         // Only the sync compares the compacted history.
         let needs_history = |it: &Synced| it.through.is_some_and(|it| it < ledgers.start());
         let lacking = selected.into_iter().filter(|(_, it)| it.missing > 0 && needs_history(it));
         let lacking =
             lacking.filter_map(|(name, it)| Some(format!("subscription {name}: {}", it.problem?)));
         let gap = gap.map(|gap| describe_gap(gap, (topic, remote)).text);
-        let problems = gap.into_iter().chain(lacking).collect();
+        let problems = gap.into_iter().chain(history).chain(lacking).collect();
         Ok(Replicated { mark_delete: mark_delete(&ledgers, place), progress, problems, ..found })
     }
 
@@ -498,11 +498,10 @@ fn unsynced(notes: &BTreeMap<String, String>) -> Option<Place> {
     Some(Place { ledger: LedgerId(ledger), entries })
 }
 
-/// For a run that leaves out the subscriptions of an earlier one.
-pub(crate) async fn note_unsynced(cursor: &PulsarCursor) -> Result<(), CursorError> {
+/// Records that no sync compares the entries after `from`, as in a run without subscriptions.
+pub(crate) async fn note_unsynced(cursor: &PulsarCursor, from: Place) -> Result<(), CursorError> {
     let notes = cursor.notes().await;
-    let Place { ledger, entries } =
-        unsynced(&notes).map_or_else(|| cursor.place(), |it| it.min(cursor.place()));
+    let Place { ledger, entries } = unsynced(&notes).map_or(from, |it| it.min(from));
     let note = serde_json::json!([ledger.get(), entries]).to_string();
     cursor.set_note(UNSYNCED, notes.contains_key(SUBSCRIPTIONS).then_some(note)).await
 }

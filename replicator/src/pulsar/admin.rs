@@ -40,6 +40,10 @@ impl Reply {
         matches!(self.status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)
     }
 
+    fn lacks_transactions(&self) -> bool {
+        self.body["reason"].as_str().is_some_and(|it| it.contains("transactionCoordinatorEnabled"))
+    }
+
     /// Whether the broker is limiting the request rate, or is unloading the topic.
     fn is_transient(&self) -> bool {
         let reason = self.body["reason"].as_str().unwrap_or_default();
@@ -117,6 +121,27 @@ impl<'a> Admin<'a> {
         self.request(Method::GET, &path, String::new()).await
     }
 
+    /// Whether an open transaction has acknowledged entries of a subscription. The broker withholds
+    /// them, and no cursor shows that.
+    pub(super) async fn has_pending_acks(
+        &self,
+        topic: &str,
+        subscription: &str,
+    ) -> Result<bool, PulsarError> {
+        let name = utf8_percent_encode(subscription, ESCAPED);
+        let path = format!("{TRANSACTIONS}/pendingAckStats/{}/{name}", topic_path(topic)?);
+        let reply = self.request(Method::GET, &path, String::new()).await?;
+        if reply.lacks_transactions() {
+            return Ok(false);
+        }
+        let stats = permitted(reply.ok())?.unwrap_or_default();
+        if stats["state"] == "Initializing" {
+            let message = format!("the broker is loading the transactions of {subscription}");
+            return Err(PulsarError::Server { code: ServerError::ServiceNotReady, message });
+        }
+        Ok(stats["ongoingTxnSize"].as_u64() > Some(0))
+    }
+
     /// The policy that applies to a topic. If the topic is missing, or topic policies are disabled, it is
     /// the namespace's or the brokers'. Null if the role may not read the brokers' default.
     pub(super) async fn policy(&self, topic: &str, name: &str) -> Result<Value, PulsarError> {
@@ -183,7 +208,7 @@ impl<'a> Admin<'a> {
                 let retry_timeout = match reply.status {
                     StatusCode::TOO_MANY_REQUESTS => self.config.request_timeout,
                     // A late write could follow that of an anchor's next owner.
-                    _ if method != Method::GET => Duration::ZERO,
+                    _ if method != Method::GET || reply.lacks_transactions() => Duration::ZERO,
                     status if status.is_server_error() || reply.is_transient() => UNLOAD_TIME,
                     _ => Duration::ZERO,
                 };
@@ -241,7 +266,9 @@ impl<'a> Admin<'a> {
         path: &str,
         body: &str,
     ) -> Result<Reply, PulsarError> {
-        let (mut address, mut target) = (host.clone(), format!("{}/admin/v2/{path}", self.prefix));
+        let version = if path.starts_with(TRANSACTIONS) { 3 } else { 2 };
+        let mut target = format!("{}/admin/v{version}/{path}", self.prefix);
+        let mut address = host.clone();
         for _ in 0..REDIRECTS_MAX {
             let exchange = self.exchange(&address, method.clone(), &target, body.to_owned());
             let response = exchange.await?;
@@ -306,6 +333,8 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_');
 /// What a 401 without a reason means. A broker gives one for a missing permission.
 #[doc(hidden)]
 pub const NOT_LOGGED_IN: &str = "the token is missing, invalid or expired";
+/// The only resource that is below `/admin/v3/`.
+const TRANSACTIONS: &str = "transactions";
 const DEFAULTS_TIME: Duration = Duration::from_secs(60);
 const RETURNED: &str = "the admin API returned";
 const UNLOAD_TIME: Duration = Duration::from_secs(2);

@@ -9,7 +9,7 @@ use georepl_cursor::Position;
 use georepl_storage::{EntryId, LedgerId};
 use parking_lot::Mutex;
 
-use super::admin::Admin;
+use super::admin::{Admin, permitted};
 use super::subscription::Subscriber;
 use super::wire::{MessageId, ServerError};
 use super::{PulsarError, PulsarRemote, Reader};
@@ -40,8 +40,8 @@ impl PulsarRemote {
                 },
             )
         };
-        // Entries need no admin API.
-        if Box::pin(is_hidden).await == Ok(true) {
+        // Reading needs no permission for the admin API.
+        if permitted(Box::pin(is_hidden).await)? == Some(true) {
             return Err(PulsarError::Unfit(format!(
                 "an open transaction at the remote hides all entries of {topic}; run this again once it has ended"
             )));

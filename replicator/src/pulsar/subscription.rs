@@ -14,7 +14,7 @@ use super::wire::{MessageId, ServerError};
 
 /// The fixed part of a non-durable subscription's name.
 pub(super) const READER: &str = "georepl-reader";
-const UNREADABLE_HISTORY: &str = "the broker lets no client read the compacted history of a terminated topic that has no ledger; select only the other topics, or give the history up with georepl clear";
+pub(super) const UNREADABLE_HISTORY: &str = "the broker lets no client read the compacted history of a terminated topic that has no ledger; select only the other topics, or give the history up with georepl clear";
 
 /// Subscribes to one topic, and remembers the name prefix and the type that the broker accepted.
 pub(super) struct Subscriber<'a> {
@@ -68,12 +68,15 @@ impl<'a> Subscriber<'a> {
                 && self.types.len() > 1
             {
                 self.types = &self.types[1..];
-            } else if *code == ServerError::UnknownError && start == MessageId::NONE {
+            } else if *code == ServerError::UnknownError
+                && message.is_empty()
+                && start == MessageId::NONE
+            {
                 // A terminated topic without entries has no ledger, and so no earliest position.
                 let seat = self.attempt(mailbox, MessageId::LATEST).await?;
                 return match seat.positions().await?.0.is_entry() {
                     false => Ok(seat),
-                    true if message.is_empty() && self.read_compacted => {
+                    true if self.read_compacted => {
                         Err(PulsarError::Unfit(UNREADABLE_HISTORY.into()))
                     }
                     true => result,

@@ -18,7 +18,9 @@ use wildmatch::WildMatch;
 use super::backup::{SubscriptionPositions, SubscriptionStore};
 use super::destination::Destination;
 use crate::error::{Error, ErrorKind};
-use crate::source::pulsar::{FIRST, UNREAD, UNSYNCED, first_problem, store_synced, synced, unsent};
+use crate::source::pulsar::{
+    FIRST, UNREAD, UNSYNCED, first_problem, note_unsynced, store_synced, synced, unsent,
+};
 
 /// Gives the first session time to create the remote topic.
 const FIRST_DELAY: Duration = Duration::from_secs(1);
@@ -39,6 +41,8 @@ pub(crate) struct Follower {
     is_starting: bool,
     /// What the latest complete sync passed on.
     passed_on: Option<Positions>,
+    /// The anchor's place before the latest sync that has reached the remote.
+    compared: Option<Place>,
 }
 
 enum Sink {
@@ -73,6 +77,7 @@ impl Follower {
             awaited: None,
             is_starting: false,
             passed_on: None,
+            compared: None,
         }
     }
 
@@ -100,7 +105,7 @@ impl Follower {
             Sink::Pulsar(_) => Ok(()),
             // A restore must find out if this run is interrupted. The last sync reports a problem.
             Sink::Store(..) => {
-                self.awaited = positions.last_entry().map(Place::after);
+                self.awaited = positions.retained_end();
                 self.is_starting = true;
                 let _ = Box::pin(self.sync(Ok(positions), cursor)).await;
                 (self.is_starting, self.passed_on) = (false, None);
@@ -167,7 +172,7 @@ impl Follower {
         Ok(costs.iter().find(|it| it.would_skip > 0).map(|Failover { subscription, would_skip, .. }| format!(
             "the remote's subscription {subscription} has acknowledged {would_skip} entries that the \
              source's has not, through a consumer, a TTL or a backlog quota; if its consumer is to get them, reset it at the remote to the earliest \
-             message and sync again; if the consumer has moved, do not select the subscription"
+             message, unload the topic there and sync again; if the consumer has moved, do not select the subscription"
         )))
     }
 
@@ -198,6 +203,8 @@ impl Follower {
         positions: Result<Positions, PulsarError>,
         cursor: &PulsarCursor,
     ) -> Result<(), Error> {
+        let place = cursor.place();
+        let compared = *self.compared.get_or_insert(place);
         let positions = match self.select(positions, cursor).await {
             Err(error) if error.kind() != ErrorKind::Unreachable => {
                 let mut synced = synced(&cursor.notes().await);
@@ -254,6 +261,12 @@ impl Follower {
             }
         }
         store_synced(cursor, &synced).await?;
+        if synced.values().any(|it| it.is_transient) {
+            // A rule's TTL moves the anchor during an outage too.
+            note_unsynced(cursor, compared).await?;
+        } else {
+            self.compared = Some(place);
+        }
         if let Some(problem) = first_problem(&synced) {
             return Err(problem);
         }

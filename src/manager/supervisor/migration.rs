@@ -114,7 +114,7 @@ impl Supervisor {
                 Box::new(Follower::new(source, topic, &remote.subscriptions, to, names))
             });
         if follower.is_none() {
-            note_unsynced(cursor).await?;
+            note_unsynced(cursor, cursor.place()).await?;
             if !self.options.until_drained {
                 forget_problems(cursor).await?;
             }

@@ -186,6 +186,7 @@ impl<E> Flow<E> {
             Reason::RemoteBehind { .. }
             | Reason::RemoteAhead { .. }
             | Reason::CursorBehind { .. }
+            | Reason::QuarantineFull { .. }
             | Reason::Stopped(_) => Wake::Operator,
             Reason::Unreadable { .. } if self.window.unanswered() == 0 => Wake::Operator,
             Reason::Unreadable { .. } => Wake::Remote(after(self.receipts_due())),
@@ -197,8 +198,6 @@ impl<E> Flow<E> {
             Reason::Connecting { .. } | Reason::Refused { .. } if self.open_due().is_some() => {
                 Wake::Remote(after(self.open_due()))
             }
-            // What the machine makes of others.
-            Reason::QuarantineFull { .. } => Wake::Operator,
             Reason::Connecting { .. } | Reason::Refused { .. } | Reason::ReadFailed { .. } => {
                 Wake::Timer(after(self.wake_at()))
             }

@@ -92,10 +92,11 @@ impl Positions {
         })
     }
 
-    /// The topic's last retained entry.
+    /// The place after the topic's last retained entry, or else after its compacted history.
     #[doc(hidden)]
-    pub fn last_entry(&self) -> Option<Position> {
-        self.ledgers.last()
+    pub fn retained_end(&self) -> Option<Place> {
+        let history_end = self.is_compacted.then(|| self.history_end());
+        self.ledgers.last().map(Place::after).or(history_end)
     }
 
     /// Whether any subscription has not acknowledged the entry.

@@ -177,7 +177,7 @@ impl SubscriptionSync {
     }
 
     /// Marks the subscriptions as ahead that have acknowledged only a part of a batch at the remote.
-    /// Call it after [`advance`](Self::advance).
+    /// Fails for one with acknowledgements in an open transaction. Call it after [`advance`](Self::advance).
     #[doc(hidden)]
     pub async fn find_partial_acks(
         &self,
@@ -185,13 +185,19 @@ impl SubscriptionSync {
     ) -> Result<(), PulsarError> {
         for (name, machine) in &self.machines {
             let Some(result) = synced.get_mut(name) else { continue };
+            if machine.deliverable().next().is_some() && self.remote.has_pending_acks(name).await? {
+                return Err(PulsarError::Unfit(format!(
+                    "an open transaction at the remote has acknowledged entries of the subscription \
+                     {name}; stop the consumers there, and run this again once it has ended"
+                )));
+            }
             let end = self.last_batch.map(Place::after);
             let Some(end) = end.filter(|end| *end > machine.acked().mark_delete) else { continue };
             let batches = Box::pin(self.remote.partly_acked(name, (machine.acked(), end))).await;
             let batches = batches.map_err(|error| match error.is(ServerError::ConsumerBusy) {
                 true => PulsarError::Unfit(format!(
                     "cannot check the backlog of the remote's subscription {name}: {error}; stop the \
-                     consumers there, or do not select the subscription"
+                     consumers there"
                 )),
                 false => error,
             })?;

@@ -141,6 +141,11 @@ impl Topic {
         seat.leave().await
     }
 
+    pub(super) async fn has_pending_acks(&self, name: &str) -> Result<bool, PulsarError> {
+        let _turn = self.cluster.openings.acquire().await;
+        Admin::of(&self.cluster.config)?.has_pending_acks(&self.name, name).await
+    }
+
     /// The batches at the start of a backlog of which the subscription has acknowledged a part. Only
     /// a delivery shows that, so it receives what a consumer prefetches, and acknowledges nothing.
     pub(super) async fn partly_acked(

@@ -311,7 +311,7 @@ impl PulsarSource {
             Ok((_, stats)) => !stats["ledgers"][0].is_null(),
             Err(error @ CursorError::Unavailable(_)) => return Err(error),
             // The subscription creates a partition, or reports the problem.
-            Err(_) => true,
+            Err(_) => return Ok(true),
         };
         self.with_ledger.lock().extend(has_ledger.then(|| topic.to_owned()));
         Ok(has_ledger)

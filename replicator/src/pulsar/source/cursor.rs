@@ -20,7 +20,7 @@ use super::error::CursorError;
 use super::ledgers::ORIGIN;
 use super::machine::{Gap, GapKind};
 use super::session::{Move, Omissions, Session, Shared, report_omitted};
-use crate::message::{Frame, unix_time_ms};
+use crate::message::unix_time_ms;
 use crate::pulsar::connection::Heard;
 use crate::source::{Fetched, LogSource, ProgressUpdate, SourceError};
 
@@ -30,6 +30,7 @@ use crate::source::{Fetched, LogSource, ProgressUpdate, SourceError};
 pub struct PulsarCursor {
     source: Arc<PulsarSource>,
     topic: Arc<str>,
+    anchor: String,
     shared: Arc<Shared>,
     /// `None` once it is closed.
     session: Arc<Mutex<Option<Session>>>,
@@ -39,9 +40,10 @@ impl PulsarCursor {
     pub(super) fn spawn(session: Session) -> Arc<Self> {
         let (source, topic) = (session.anchor.source.clone(), session.anchor.topic.clone());
         let (shared, mailbox) = (session.shared.clone(), session.anchor.mailbox.clone());
+        let anchor = session.anchor.name.clone();
         let session = Arc::new(Mutex::new(Some(session)));
         tokio::spawn(run(Arc::downgrade(&session), shared.clone(), mailbox));
-        Arc::new(Self { source, topic, shared, session })
+        Arc::new(Self { source, topic, anchor, shared, session })
     }
 
     /// The place before which everything is acknowledged.
@@ -376,9 +378,7 @@ impl LogSource for PulsarCursor {
     }
 
     async fn timestamp_ms(&self, _offset: Offset) -> Option<u64> {
-        let (_, entry) =
-            Box::pin(self.source.first_entry(&self.topic, self.place())).await.ok()??;
-        Frame::parse(entry).ok()?.timestamp_ms()
+        Box::pin(self.source.oldest_ms(&self.topic, &self.anchor, self.place())).await
     }
 }
 

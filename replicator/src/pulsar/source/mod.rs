@@ -62,6 +62,7 @@ pub(super) use self::rest::{
 #[doc(hidden)]
 pub use self::session::Omissions;
 use self::session::{Session, without_broker_metadata};
+use super::admin::topic_path;
 use super::cluster::{Cluster, partitions};
 use super::config::PulsarConfig;
 use super::connection::Connection;
@@ -69,7 +70,7 @@ use super::error::{PulsarError, one_line};
 use super::options::PulsarOptions;
 use super::reader::Reader;
 use super::schemas::{latest_version, schema_at};
-use super::subscription::Subscriber;
+use super::subscription::{Subscriber, UNREADABLE_HISTORY};
 use super::wire::{MessageId, ServerError};
 use crate::message::Frame;
 use crate::schema::{Schema, SchemaError, SchemaSource};
@@ -257,6 +258,21 @@ impl PulsarSource {
         Ok((scan.map_ok(move |batch| batch.into_iter().map(strip).collect()).boxed(), end))
     }
 
+    /// The time of the first entry after an anchor's `place`, also if an open transaction hides it.
+    #[doc(hidden)]
+    pub async fn oldest_ms(&self, topic: &str, anchor: &str, place: Place) -> Option<u64> {
+        if let Some((_, entry)) = self.first_entry(topic, place).await.ok()? {
+            return Frame::parse(entry).ok()?.timestamp_ms();
+        }
+        let query = "subscriptionBacklogSize=false&getEarliestTimeInBacklog=true";
+        let path = format!("persistent/{}/stats?{query}", topic_path(topic).ok()?);
+        let stats =
+            self.get(&path).await.ok().filter(|it| it["ongoingTxnCount"].as_u64() > Some(0))?;
+        stats["subscriptions"][anchor]["earliestMsgPublishTimeInBacklog"]
+            .as_u64()
+            .filter(|it| *it > 0)
+    }
+
     /// The first deliverable entry after `place`.
     #[doc(hidden)]
     pub async fn first_entry(
@@ -277,7 +293,7 @@ impl PulsarSource {
         topic: &str,
         range: Range<Place>,
     ) -> Result<u64, CursorError> {
-        let Internals { ledgers, is_compacted, .. } = self.internals(topic).await?;
+        let Internals { ledgers, is_compacted, compacted, .. } = self.internals(topic).await?;
         let end = range.end.min(ledgers.start());
         if !is_compacted || end <= range.start {
             return Ok(0);
@@ -286,7 +302,11 @@ impl PulsarSource {
         let mut subscriber = Subscriber::new(&self.cluster, &connection, topic).await?;
         subscriber.read_compacted = true;
         let after = if range.start == ORIGIN { MessageId::NONE } else { id_before(range.start) };
-        let (mut reader, mut count) = (Reader::open(&mut subscriber, after).await?, 0);
+        let mut reader = match Reader::open(&mut subscriber, after).await {
+            Err(PulsarError::Unfit(why)) if why == UNREADABLE_HISTORY => return Ok(compacted),
+            reader => reader?,
+        };
+        let mut count = 0;
         loop {
             let entries = reader.read().await?;
             count += entries.iter().filter(|(id, _)| place_after(*id) <= end).count() as u64;

@@ -18,7 +18,7 @@ impl Packets {
         Self::of_encoded(LOOKUP, command)
     }
 
-    /// A subscribe with its `read_compacted`. A new durable subscription starts at the earliest entry.
+    /// A subscribe with its `read_compacted`. With `from_earliest`, a new durable subscription starts at the earliest entry.
     pub(in super::super) fn subscribe(
         subscribe: &Subscribe,
         read_compacted: bool,

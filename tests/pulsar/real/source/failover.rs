@@ -286,6 +286,41 @@ fn entries_that_a_transaction_hides_on_either_side_do_not_count_as_synced() {
 }
 
 #[test]
+fn acknowledgements_in_an_open_transaction_at_the_remote_fail_the_run() {
+    let route = Route::new(&TRANSACTIONAL);
+    let topic = route.topic("t");
+    let line = route.line("replicate", &format!("{topic} --subscriptions"));
+    route.admin(format!("subscribe {topic} app"));
+    route.produce(&topic, 0..5);
+    route.shell.run(&line, 0);
+    TRANSACTIONAL.java(format!("begin east {topic} --ack app --count 3"));
+    let said = route.shell.run(&line, 1).concat();
+    assert!(said.contains("open transaction at the remote has acknowledged"), "{said}");
+    TRANSACTIONAL.java(format!("abort east {topic}"));
+    route.shell.run(&line, 0);
+    assert_eq!(route.backlog_in_east(&topic, "app"), [0, 1, 2, 3, 4]);
+}
+
+#[test]
+fn compacted_history_that_no_client_can_read_fails_every_command() {
+    let route = Route::new(&SHARED);
+    let topic = route.topic("table");
+    SHARED.java(format!("produce west {topic} --count 9 --key k%"));
+    route.admin(format!("compact {topic}"));
+    route.trim(&topic);
+    for command in ["terminate", "unload"] {
+        route.admin(format!("{command} {topic}"));
+    }
+    let refusal = route.failure(&route.line("replicate", &topic));
+    assert!(refusal.contains("georepl clear"), "{refusal}");
+    route.shell.run(&route.line("verify", &topic), 1);
+    route.back_up(&route.west, "backup", 1);
+    route.shell.run(&format!("replicate --from backup --to {} --all --restore", route.east), 1);
+    route.operate(&format!("clear {topic} --yes"), 0);
+    route.replicate(&topic, 0);
+}
+
+#[test]
 fn backlog_that_no_sync_has_compared_counts_as_lost() {
     let route = Route::new(&SHARED);
     let topic = route.topic("t");

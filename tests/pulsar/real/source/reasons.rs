@@ -4,7 +4,7 @@ use georepl_tests::daemon::{Daemon, HTTP, until};
 use georepl_tests::outputs::{assert_agree, assert_alerts, metric};
 
 use super::Route;
-use crate::real::SHARED;
+use crate::real::{SHARED, TRANSACTIONAL};
 
 const STUCK: [&str; 6] =
     ["gap", "source-refused", "not-running", "remote-not-writable", "remote-behind", "stopped"];
@@ -303,4 +303,24 @@ fn gap_that_was_accepted_while_no_daemon_ran_is_counted_by_the_next_one() {
     let daemon = Daemon::start(env!("CARGO_BIN_EXE_georepl"), shell.0.path(), &config);
     let gaps = || metric(&daemon.http().send("GET /metrics").body, &["gaps_total", "certain"]);
     assert_eq!(until("the count", || gaps().filter(|it| *it > 0.0)), 1.0);
+}
+
+#[test]
+fn lag_includes_what_an_open_transaction_has_hidden_since_before_the_start() {
+    let route = Route::new(&TRANSACTIONAL);
+    let (topic, Route { west, east, shell, .. }) = (route.topic("t"), &route);
+    route.produce(&topic, 0..1);
+    route.replicate(&topic, 0);
+    TRANSACTIONAL.java(format!("begin west {topic} --from 1"));
+    let published = std::time::Instant::now();
+    let config = format!(
+        "source = '{west}'\n{HTTP}[remote.east]\nurl = '{east}'\n[[rule]]\nmatch = '{topic}'\nto = 'east'\n"
+    );
+    let daemon = Daemon::start(env!("CARGO_BIN_EXE_georepl"), shell.0.path(), &config);
+    until("the age from before the start", || {
+        let age = published.elapsed().as_secs_f64();
+        let metrics = daemon.http().send("GET /metrics").body;
+        metric(&metrics, &["georepl_replication_oldest_age_seconds"]).filter(|it| *it >= age)
+    });
+    TRANSACTIONAL.java(format!("abort west {topic}"));
 }

@@ -38,6 +38,7 @@ public final class Tool {
             attach  CLUSTER TOPIC SUBSCRIPTION     an exclusive consumer that stays connected
             detach  CLUSTER TOPIC                  closes the latest such producer or consumer
             begin   CLUSTER TOPIC [--from 0] [--count 1]     a transaction with these messages; needs --transactions
+                    [--ack SUBSCRIPTION]           it acknowledges so many messages instead
             commit | abort CLUSTER TOPIC           ends that transaction
             token   ROLE [SECONDS]
             serve   (commands follow as lines of standard input, each with its answer; one that fails ends nothing)
@@ -135,6 +136,14 @@ public final class Tool {
         }
         Transaction transaction = client.newTransaction().withTransactionTimeout(1, TimeUnit.HOURS).build().get();
         transactions.put(topic, transaction);
+        if (options.has("ack")) {
+            try (var consumer = client.newConsumer().topic(topic).subscriptionName(options.get("ack")).subscribe()) {
+                for (long i = 0; i < options.number("count", 1); i++) {
+                    consumer.acknowledgeAsync(consumer.receive().getMessageId(), transaction).get();
+                }
+                return null;
+            }
+        }
         try (var producer = client.newProducer().topic(topic).sendTimeout(0, TimeUnit.SECONDS).create()) {
             String last = null;
             for (long i = 0; i < options.number("count", 1); i++) {
