@@ -194,3 +194,23 @@ async fn subscriptions_are_refused_where_they_cannot_be_carried() {
         assert!(error.contains(cause), "{error}");
     }
 }
+
+#[tokio::test]
+async fn first_admin_request_is_tried_twice() {
+    use georepl::replicator::pulsar::{PulsarConfig, PulsarOptions, PulsarSource};
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let admin = listener.local_addr().unwrap();
+    let mut config = PulsarConfig::new("pulsar://127.0.0.1:1");
+    config.cluster = Some("west".into());
+    config.admin_url = Some(format!("http://{admin}"));
+    let source = PulsarSource::new(config, PulsarOptions::default()).unwrap();
+    tokio::spawn(async move {
+        drop(listener.accept().await);
+        let (mut client, _) = listener.accept().await.unwrap();
+        assert!(client.read(&mut [0; 1024]).await.unwrap() > 0);
+        client.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 8\r\n\r\n[\"shop\"]").await.unwrap();
+    });
+    assert_eq!(source.tenants().await.unwrap(), ["shop"]);
+}

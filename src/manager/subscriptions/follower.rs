@@ -86,6 +86,7 @@ impl Follower {
         &mut self,
         cursor: &PulsarCursor,
     ) -> Result<(), Error> {
+        self.compared = Some(cursor.place());
         let positions = self.subscriptions.positions().await;
         let positions = self.select(positions, cursor).await?;
         if let (Sink::Store(..), Some((root, _))) = (&self.sink, partition_of(&self.topic)) {
@@ -204,7 +205,6 @@ impl Follower {
         cursor: &PulsarCursor,
     ) -> Result<(), Error> {
         let place = cursor.place();
-        let compared = *self.compared.get_or_insert(place);
         let positions = match self.select(positions, cursor).await {
             Err(error) if error.kind() != ErrorKind::Unreachable => {
                 let mut synced = synced(&cursor.notes().await);
@@ -263,7 +263,7 @@ impl Follower {
         store_synced(cursor, &synced).await?;
         if synced.values().any(|it| it.is_transient) {
             // A rule's TTL moves the anchor during an outage too.
-            note_unsynced(cursor, compared).await?;
+            note_unsynced(cursor, self.compared.unwrap_or(place)).await?;
         } else {
             self.compared = Some(place);
         }

@@ -2,7 +2,8 @@
 
 use georepl::Region;
 use georepl::storage::{BookKeeperConfig, QuorumSizes, Storage};
-use georepl_tests::daemon::{Daemon, until};
+use georepl_tests::daemon::{Daemon, HTTP, until};
+use georepl_tests::link::Link;
 use serde_json::Value;
 
 use super::super::{Clusters, SHARED, TRANSACTIONAL};
@@ -335,6 +336,63 @@ fn backlog_that_no_sync_has_compared_counts_as_lost() {
     assert_eq!(route.failover(&topic), [8, 0, 0].map(Some));
     route.replicate(&sync, 0);
     assert_eq!(route.failover(&topic), [0, 0, 0].map(Some));
+}
+
+#[test]
+fn consumed_entries_that_were_resent_after_the_last_sync_count_as_repeats() {
+    let route = Route::new(&SHARED);
+    let topic = route.topic("t");
+    for name in ["app", "slow"] {
+        route.admin(format!("subscribe {topic} {name}"));
+    }
+    route.produce(&topic, 0..5);
+    route.consume(&topic, "app --count 5");
+    route.replicate(&format!("{topic} --subscriptions"), 0);
+    route.operate(&format!("seek {topic} --to earliest --yes"), 0);
+    route.replicate(&topic, 0);
+    assert_eq!(route.failover(&topic), [0, 5, 0].map(Some));
+}
+
+#[test]
+fn backlog_that_a_rule_expires_while_the_remote_is_down_counts_as_lost() {
+    let route = Route::new(&SHARED);
+    let (topic, Route { west, shell, .. }) = (route.topic("t"), &route);
+    route.admin(format!("subscribe {topic} app"));
+    route.produce(&topic, 0..1);
+    route.replicate(&format!("{topic} --subscriptions"), 0);
+    let proxy = SHARED.java("proxy open east");
+    let admin = Link::open();
+    admin.lead_to(SHARED.servers.variable("EAST_ADMIN").trim_start_matches("http://").parse().ok());
+    let east = format!("{}?admin=http://{}#east", proxy["broker"].as_str().unwrap(), admin.address);
+    let config = format!(
+        "source = '{west}'\n{HTTP}[remote.east]\nurl = '{east}'\nsubscriptions = '*'\n\
+         [[rule]]\nmatch = '{topic}'\nto = 'east'\nttl = '1s'\n"
+    );
+    let daemon = Daemon::start(env!("CARGO_BIN_EXE_georepl"), shell.0.path(), &config);
+    let is_idle = |it: &Value| it["reason"] == "waiting-for-entries";
+    until("the start", || daemon.replications().into_iter().find(is_idle));
+    SHARED.java(format!("proxy {} refuse", proxy["id"]));
+    admin.lead_to(None);
+    admin.cut();
+    route.produce(&topic, 1..4);
+    let dropped = || daemon.http().send("GET /v1/overview").json()["dropped"][0]["entries"] == 3;
+    until("the expiry", || (dropped() && route.why(&topic)["backlog"] == 0).then_some(()));
+    route.until_failover(&topic, [3, 0, 0]);
+}
+
+#[test]
+fn batches_are_checked_with_a_shared_consumer_that_has_an_unacknowledged_limit() {
+    let route = Route::new(&SHARED);
+    let (topic, namespace) = (route.topic("t"), &route.namespace);
+    route.post(
+        "east",
+        &format!("namespaces/{namespace}/subscriptionTypesEnabled"),
+        r#"["Shared"]"#,
+    );
+    route.post("east", &format!("namespaces/{namespace}/maxUnackedMessagesPerConsumer"), "100");
+    route.admin(format!("subscribe {topic} app"));
+    SHARED.java(format!("produce west {topic} --count 500 --batch 10"));
+    route.replicate(&format!("{topic} --subscriptions"), 0);
 }
 
 #[test]

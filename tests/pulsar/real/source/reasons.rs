@@ -324,3 +324,22 @@ fn lag_includes_what_an_open_transaction_has_hidden_since_before_the_start() {
     });
     TRANSACTIONAL.java(format!("abort west {topic}"));
 }
+
+#[test]
+fn released_entry_that_waits_for_a_terminated_remote_is_stuck() {
+    let route = Route::new(&SHARED);
+    let Route { shell, east, namespace, .. } = &route;
+    let topic = SHARED.topic(namespace, "t");
+    SHARED.limit(&topic, 1000);
+    std::fs::write(shell.0.path().join("large"), "x".repeat(3000)).unwrap();
+    shell.run(&format!("publish --region west {topic} --input large"), 0);
+    shell.report(&format!("replicate --from west --to {east} {topic} --quarantine-after 2"));
+    route.post("east", &format!("persistent/{namespace}/t/terminate"), "");
+    shell.run(&format!("quarantine release --region west {topic} 0:0 --remote east"), 0);
+    let config = format!(
+        "region = 'west'\n{HTTP}[remote.east]\nurl = '{east}'\n[[rule]]\nmatch = '{topic}'\nto = 'east'\n"
+    );
+    let daemon = Daemon::start(env!("CARGO_BIN_EXE_georepl"), shell.0.path(), &config);
+    until("the stuck row", || daemon.replications().into_iter().find(|it| it["state"] == "stuck"));
+    shell.run(&format!("why --region west {topic}"), 1);
+}

@@ -582,3 +582,13 @@ fn migration_and_restore_report_what_the_remote_is_about_to_delete() {
         assert!(shell.run(&format!("why --region {region} {topic}"), 1).concat().contains("TTL"));
     }
 }
+
+#[test]
+fn topic_whose_name_the_admin_api_reserves_is_created_by_its_producer() {
+    let route = Route::new(&SHARED);
+    let topic = format!("persistent://{}/by-partition-key", route.namespace);
+    route.admin(format!("retain {}", route.namespace));
+    route.produce(&topic, 0..2);
+    route.replicate(&topic, 0);
+    assert_eq!(SHARED.numbers("east", &topic), [0, 1]);
+}
