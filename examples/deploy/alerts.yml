@@ -114,12 +114,22 @@ groups:
       - alert: GeoreplOrderOrDuplicates
         expr: |
           sum by (local, remote) (
-            increase(georepl_replication_out_of_order_total[10m])
-              + increase(georepl_replication_unresolved_doubts_total[10m])
+            increase(georepl_replication_out_of_order_total[10m]) > 0
+              or increase(georepl_replication_unresolved_doubts_total[10m]) > 0
+              or georepl_replication_out_of_order_total > 0 unless last_over_time(georepl_replication_out_of_order_total[10m] offset 10m)
+              or georepl_replication_unresolved_doubts_total > 0 unless last_over_time(georepl_replication_unresolved_doubts_total[10m] offset 10m)
+              or georepl_replication_out_of_order_total > 0 and on (instance) time() - georepl_start_timestamp_seconds < 600
+              or georepl_replication_unresolved_doubts_total > 0 and on (instance) time() - georepl_start_timestamp_seconds < 600
           ) > 0
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.remote }} may have reordered or repeated entries. Run georepl verify."
+      - alert: GeoreplPeerRefused
+        expr: increase(georepl_peer_refusals_total{reason!~"handshakes|timeout"}[5m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} keeps refusing a peer ({{ $labels.reason }}). Its status page has the cause."
       - alert: GeoreplBookieUnhealthy
         expr: sum by (instance) (georepl_bookies{state!="writable"}) > 0
         for: 5m

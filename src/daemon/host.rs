@@ -1,16 +1,20 @@
 //! The daemon as the HTTP server sees it.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use georepl::{Admin, Error, TopicHeld};
 use parking_lot::Mutex;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 
 use super::arrivals::ArrivalGauges;
 use super::division::Division;
 use super::resources::Resources;
 use crate::http::{Host, Sample};
+
+/// A refused peer tries again well within this time.
+const REFUSAL_WARNING_TIME: Duration = Duration::from_secs(300);
 
 /// Receives the result of a reload.
 pub(super) type ReloadRequest = oneshot::Sender<Result<(), Error>>;
@@ -23,6 +27,8 @@ pub(super) struct DaemonHost {
     pub(super) reload_error: Mutex<Option<Error>>,
     pub(super) resources: Arc<Resources>,
     pub(super) arrivals: ArrivalGauges,
+    /// Set if the daemon has a peer listener.
+    pub(super) last_refusal: OnceLock<watch::Receiver<Option<(Instant, String)>>>,
 }
 
 #[async_trait]
@@ -60,6 +66,11 @@ impl Host for DaemonHost {
                 ahead.len()
             )
         }));
+        let refusal = self.last_refusal.get().and_then(|it| it.borrow().clone());
+        let refusal = refusal.filter(|(time, _)| time.elapsed() < REFUSAL_WARNING_TIME);
+        warnings.extend(
+            refusal.map(|(_, why)| format!("A peer was refused in the last 5 minutes: {why}")),
+        );
         warnings.extend(self.resources.warnings());
         warnings
     }

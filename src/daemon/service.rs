@@ -55,9 +55,16 @@ impl Service {
             let url = advertised.or_else(|| Some(format!("http://{}", bound?)));
             Arc::new(Division::new(admin.manager().clone(), region.clone(), url))
         });
-        let (reload_error, resources, arrivals) = Default::default();
-        let host =
-            Arc::new(DaemonHost { admin, division, reloads, reload_error, resources, arrivals });
+        let (reload_error, resources, arrivals, last_refusal) = Default::default();
+        let host = Arc::new(DaemonHost {
+            admin,
+            division,
+            reloads,
+            reload_error,
+            resources,
+            arrivals,
+            last_refusal,
+        });
         let (listener, remotes, recovery, tasks) = Default::default();
         Self { settings, owner, log, host, http, listener, remotes, recovery, tasks }
     }
@@ -74,6 +81,7 @@ impl Service {
             let region = self.host.admin.try_region()?;
             let listener = georepl::peer::listen(region.clone(), listener).await?;
             tracing::info!(address = %listener.local_addr(), "listening for peers");
+            self.host.last_refusal.get_or_init(|| listener.last_refusal());
             self.listener = Some(listener);
         }
         if let Some(division) = &self.host.division {

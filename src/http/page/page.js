@@ -249,6 +249,7 @@ function render(overview) {
   const onlyReceives = peers.length > 0 && remotes.length === 0;
   for (const part of [find(".charts"), find("#sending"), find("#topics").parentElement]) part?.toggleAttribute("hidden", onlyReceives);
   for (const part of [find("#receiving"), find("#received").parentElement]) part?.toggleAttribute("hidden", peers.length === 0);
+  find("#order").textContent = onlyReceives ? "latest arrival first" : "worst first";
   find("#losses").toggleAttribute("hidden", dropped.length === 0);
 
   table("#topics", replications.map((row) => [

@@ -83,6 +83,8 @@ fn metrics_and_log_follow_a_replication_that_is_refused_and_recovers() {
     let warning = logged("replication is stalled");
     assert!(warning.contains("stuck=1") && warning.contains("allow list"), "{warning}");
     assert!(!warning.contains("backlog"), "{warning}");
+    let warnings = east.http().send("GET /v1/overview").json()["warnings"].to_string();
+    assert!(warnings.contains("west may not write"), "{warnings}");
 
     east.reload(&config("east", &allow("orders")));
     logged("no longer stalled");

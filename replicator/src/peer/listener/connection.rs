@@ -55,6 +55,7 @@ pub(super) async fn serve(
     let handshake = timeout(limit, Box::pin(Connection::accept(&listener, stream)));
     let Some(handshake) = listener.closing.run_until_cancelled(handshake).await else { return };
     let timed_out = |_| Err(refusal("timeout", format!("no handshake within {limit:?}")));
+    let handshake = handshake.map(|it| it.inspect_err(|error| listener.note(error)));
     let mut connection = match handshake.unwrap_or_else(timed_out) {
         Ok(connection) => connection,
         // Port scans and TCP health checks end here.
@@ -73,6 +74,7 @@ pub(super) async fn serve(
         }
         Err(error) => {
             tracing::warn!(%address, "refused a peer: {error}");
+            listener.note(&error);
             error
         }
     };

@@ -8,10 +8,10 @@ mod state;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::net::TcpListener;
-use tokio::sync::{Mutex, Semaphore};
+use tokio::sync::{Mutex, Semaphore, watch};
 use tokio::task::{JoinHandle, JoinSet};
 
 use self::config::Policy;
@@ -72,6 +72,12 @@ impl PeerListener {
     /// One status per established connection.
     pub fn peers(&self) -> Vec<PeerStatus> {
         self.listener.peers()
+    }
+
+    /// When and why it has last refused a peer or one of its topics.
+    #[doc(hidden)]
+    pub fn last_refusal(&self) -> watch::Receiver<Option<(Instant, String)>> {
+        self.listener.last_refusal.subscribe()
     }
 
     /// Stops listening and ends every session. Senders repeat what has no receipt, and the

@@ -32,7 +32,7 @@ async fn dispatch(
     writer: &mut Writer,
 ) -> Result<Message, PeerError> {
     let request = reader.message(REQUEST_BYTES_MAX).await?;
-    let _permit = peer.admit_session()?;
+    let _permit = peer.admit_session().inspect_err(|error| peer.listener.note(error))?;
     match request {
         Message::Open(mut open) => {
             let failback = std::mem::take(&mut open.failback);
@@ -62,7 +62,7 @@ async fn while_allowed<T>(
     let (topic, own) = (printable(topic), peer.listener.destination.name());
     let message = format!("{cluster} may not write {topic}; add it to the allow list of {own}");
     tracing::warn!("refused a session: {message}");
-    Err(refusal("access", message))
+    Err(refusal("access", message)).inspect_err(|error| peer.listener.note(error))
 }
 
 async fn replicate(

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use metrics::{Counter, Gauge, counter, gauge};
 use parking_lot::Mutex;
@@ -55,6 +55,7 @@ pub(super) struct Listener {
     pub(super) closing: CancellationToken,
     /// Counts the work that the destination has completed for any peer.
     pub(super) completions: AtomicU64,
+    pub(super) last_refusal: watch::Sender<Option<(Instant, String)>>,
     connections: Arc<Semaphore>,
     topics: Semaphore,
     peers: Mutex<Vec<Weak<Peer>>>,
@@ -93,6 +94,7 @@ impl Listener {
             policy: watch::Sender::new(Arc::new(policy)),
             closing: CancellationToken::new(),
             completions: AtomicU64::new(0),
+            last_refusal: watch::Sender::new(None),
             connections: Arc::new(Semaphore::new(limits.connections as usize)),
             topics: Semaphore::new(limits.topics as usize),
             peers: Mutex::default(),
@@ -107,6 +109,13 @@ impl Listener {
     pub(super) fn peers(&self) -> Vec<PeerStatus> {
         let peers = self.peers.lock();
         peers.iter().filter_map(Weak::upgrade).map(|peer| peer.status.lock().clone()).collect()
+    }
+
+    /// Keeps a refusal for the status page. Other errors need not come from a peer.
+    pub(super) fn note(&self, error: &PeerError) {
+        if let PeerError::Refused(why) = error {
+            self.last_refusal.send_replace(Some((Instant::now(), why.clone())));
+        }
     }
 
     pub(super) fn completed(&self) {
