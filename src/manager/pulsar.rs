@@ -201,6 +201,9 @@ impl PulsarTarget {
         if let Some(anchor) = anchor.filter(|it| it.progress.incarnation > 0) {
             return Ok(source.check_sender(&anchor.notes, &anchor.progress)?);
         }
+        if self.names.apply(topic) == topic {
+            self.client.refuse_source(topic, source).await?;
+        }
         let of = Source { cluster: source.name().clone(), topic: topic.into() };
         let copies = self.copies(of).await.map_err(unchecked)?;
         let place = anchor.map_or_else(|| state.ledgers.start(), |it| it.place);

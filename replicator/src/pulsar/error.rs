@@ -155,7 +155,7 @@ impl From<PulsarError> for OpenError {
 
 /// Brokers report an unload under codes that permanent failures have too, so only the text shows it.
 pub(super) fn is_unloading(message: &str) -> bool {
-    const PHRASES: [&str; 10] = [
+    const PHRASES: [&str; 11] = [
         "being unloaded",
         "can't find owner",
         "not served by this instance",
@@ -165,6 +165,7 @@ pub(super) fn is_unloading(message: &str) -> bool {
         "already closed",
         "closing or deleting",
         "consumer not found",
+        "consumer was not connected",
         "cached state was cleared",
     ];
     let message = message.to_lowercase();

@@ -318,8 +318,16 @@ impl Guard {
                 super::cluster::partitions(&entrance, root(topic)).await?.map(|_| known.created_ms)
             }
         };
-        Ok(!created_ms.is_some_and(|it| it == known.created_ms || known.created_ms == 0)
-            && !self.may_have_expired(topic, known))
+        if created_ms.is_some_and(|it| it == known.created_ms || known.created_ms == 0) {
+            return Ok(false);
+        }
+        if !self.may_have_expired(topic, known) {
+            return Ok(true);
+        }
+        // Without the policies, nothing shows that the broker has deleted it.
+        let policy = Admin::of(&self.cluster.config)?.policy(topic, "retention").await;
+        let Some(last) = last.filter(|_| permitted(policy) == Ok(None)) else { return Ok(false) };
+        Ok(!matches!(self.cursor.fetch(last).await, Ok(Fetched::Trimmed)))
     }
 
     fn may_have_expired(&self, topic: &str, known: Known) -> bool {

@@ -53,6 +53,11 @@ impl<'a> Subscriber<'a> {
         })
     }
 
+    /// Uses only the configured prefix, as an anchor does.
+    pub(super) fn like_anchor(self, cluster: &Cluster) -> Self {
+        Self { prefix: cluster.options.subscription_prefix.clone(), is_prefix_final: true, ..self }
+    }
+
     pub(super) async fn subscribe(
         &mut self,
         mailbox: &Arc<Mailbox<Heard>>,
@@ -131,6 +136,6 @@ fn subject(token: &str) -> Option<String> {
 }
 
 /// The role in a broker's rejection of a subscription name. It covers certificates and tokens with another role claim.
-fn required_role(message: &str) -> Option<&str> {
+pub(super) fn required_role(message: &str) -> Option<&str> {
     Some(message.split_once("authentication role, like ")?.1.split_once("-xxxx")?.0)
 }

@@ -266,11 +266,13 @@ impl Follower {
             note_unsynced(cursor, self.compared.unwrap_or(place)).await?;
         } else {
             self.compared = Some(place);
+            if synced.values().all(|it| it.problem.is_none() || it.missing > 0) {
+                cursor.set_note(UNSYNCED, None).await?;
+            }
         }
         if let Some(problem) = first_problem(&synced) {
             return Err(problem);
         }
-        cursor.set_note(UNSYNCED, None).await?;
         self.passed_on = Some(positions);
         Ok(())
     }

@@ -178,6 +178,11 @@ impl Supervisor {
         if cursor.gap().is_none() && cursor.is_new().await {
             let of = Source { cluster: source.name().clone(), topic: topic.into() };
             let ask = async {
+                if let Some(Destination::Pulsar(client)) = &remote.destination
+                    && remote.topic_name(topic) == topic
+                {
+                    client.refuse_source(topic, source).await?;
+                }
                 let copies = remote.copies(of).await?;
                 repeats::check_migration((source, cursor.place()), &copies, (topic, remote.name()))
                     .await?;

@@ -45,7 +45,7 @@ pub(super) struct Cursors {
 
 impl Topic {
     pub(super) async fn cursors(&self) -> Result<Cursors, PulsarError> {
-        self.cursors_in(&self.request(Method::GET, "internalStats", Value::Null).await?)
+        self.cursors_in(&self.get("internalStats").await?)
     }
 
     /// The cursors by name. A partition that no client has used has none.
@@ -83,7 +83,7 @@ impl Topic {
 
     /// The cursors in the metadata store, which are the durable ones.
     pub(super) async fn stored_cursors(&self) -> Result<Vec<String>, PulsarError> {
-        let info = self.request(Method::GET, "internal-info", Value::Null).await?;
+        let info = self.get("internal-info").await?;
         let cursors = info["cursors"].as_object().into_iter().flatten();
         Ok(cursors.map(|(name, _)| decoded(name)).collect())
     }
@@ -99,10 +99,20 @@ impl Topic {
         }
         // The admin API creates it at the end and then moves it, and leaves it there if that fails.
         let earliest = json!({ "ledgerId": -1, "entryId": -1 });
-        let created = self.request(Method::PUT, &resource_of(name), earliest).await;
+        let reply = self.exchange(Method::PUT, &resource_of(name), earliest).await;
+        if reply.as_ref().is_ok_and(Reply::is_denied) {
+            return Err(PulsarError::Unfit(format!(
+                "the role may not use the subscription {name}; grant it consume and that subscription, \
+                 and check subscription_auth_mode"
+            )));
+        }
+        // A conflict means that it exists.
+        let created = reply.and_then(|it| {
+            if it.status == StatusCode::CONFLICT { Ok(Value::Null) } else { it.ok() }
+        });
         if created.is_err() {
             // It does not delete a subscription that has a consumer.
-            let _ = self.request(Method::DELETE, &resource_of(name), Value::Null).await;
+            let _ = self.exchange(Method::DELETE, &resource_of(name), Value::Null).await;
         }
         created.map(drop)
     }
@@ -231,7 +241,7 @@ impl Topic {
     }
 
     async fn stats(&self) -> Result<Value, PulsarError> {
-        self.request(Method::GET, "stats?subscriptionBacklogSize=false", Value::Null).await
+        self.get("stats?subscriptionBacklogSize=false").await
     }
 
     /// Connects a consumer that receives nothing.
@@ -299,16 +309,8 @@ impl Topic {
         }
     }
 
-    /// A conflict means that a subscription exists. The caller checks the cursor.
-    async fn request(
-        &self,
-        method: Method,
-        resource: &str,
-        body: Value,
-    ) -> Result<Value, PulsarError> {
-        let is_change = method != Method::GET;
-        let reply = self.exchange(method, resource, body).await?;
-        if is_change && reply.status == StatusCode::CONFLICT { Ok(Value::Null) } else { reply.ok() }
+    async fn get(&self, resource: &str) -> Result<Value, PulsarError> {
+        self.exchange(Method::GET, resource, Value::Null).await?.ok()
     }
 
     async fn exchange(

@@ -1,5 +1,6 @@
 //! Finds the policies that would stop a replication from a Pulsar source, or lose its backlog.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::Method;
@@ -13,6 +14,7 @@ use crate::partition::root;
 use crate::pulsar::admin::{Admin, Reply, permitted};
 use crate::pulsar::check::{ATTEMPTS_MAX, Finding, Grade, RETRY_DELAY};
 use crate::pulsar::cluster::Cluster;
+use crate::pulsar::consumer::Subscribe;
 use crate::pulsar::error::one_line;
 use crate::pulsar::failover::Subscriptions;
 use crate::pulsar::subscription::{READER, Subscriber};
@@ -116,7 +118,8 @@ impl PulsarSource {
     async fn rehearse_once(&self, topic: &str) -> Result<(), CursorError> {
         let is_running = self.inspect(topic).await?.anchors.values().any(|it| it.owner.is_some());
         let connection = self.connection(topic).await?;
-        let mut subscriber = Subscriber::new(&self.cluster, &connection, topic).await?;
+        let mut subscriber =
+            Subscriber::new(&self.cluster, &connection, topic).await?.like_anchor(&self.cluster);
         let mut readers = Vec::new();
         for _ in 0..if is_running { 1 } else { 2 } {
             match Reader::open(&mut subscriber, MessageId::LATEST).await {
@@ -147,6 +150,41 @@ impl PulsarSource {
 }
 
 impl PulsarRemote {
+    /// Fails if this topic is the source's own. Two clusters may have the same name, so it asks
+    /// the source for an Exclusive subscription that it holds here.
+    #[doc(hidden)]
+    pub async fn refuse_source(
+        &self,
+        topic: &str,
+        source: &PulsarSource,
+    ) -> Result<(), PulsarError> {
+        let is_same = async {
+            if self.partitions(root(topic)).await?.is_none() {
+                return Ok(false);
+            }
+            let (here, there) = (self.broker(topic).await?, source.connection(topic).await?);
+            let mut subscriber = Subscriber::new(&self.cluster, &here, topic).await?;
+            let seat = subscriber.subscribe(&Arc::default(), MessageId::LATEST).await?;
+            let start = Some(MessageId::LATEST);
+            let second = Subscribe { start, ..Subscribe::durable(topic, &subscriber.name) };
+            let is_busy = match second.send(&there, Arc::default()).await {
+                Ok(second) => second.leave().await.map(|()| false),
+                Err(error) if error.is(ServerError::ConsumerBusy) => Ok(!error.is_consumer_limit()),
+                Err(error) => Err(error),
+            };
+            seat.leave().await.and(is_busy)
+        };
+        match Box::pin(is_same).await {
+            Ok(true) => Err(PulsarError::Unfit(format!(
+                "the source and the remote are the same cluster, so {topic} would be copied into \
+                 itself; run georepl remote remove with this source address, and correct the hosts"
+            ))),
+            Err(error) if error.is_transient() => Err(error),
+            // A role or a policy may allow no reader.
+            Ok(false) | Err(_) => Ok(()),
+        }
+    }
+
     /// Checks whether the remote deletes a topic, with its copies, while georepl has no producer there.
     pub async fn check_inactivity(&self, topic: &str) -> Checked {
         let policy =

@@ -3,6 +3,7 @@
 use hyper::StatusCode;
 
 use crate::pulsar::error::{PulsarError, Remedy};
+use crate::pulsar::subscription::required_role;
 use crate::pulsar::wire::ServerError;
 
 pub(super) const NEEDS_EXCLUSIVE: &str = "the topic allows no Exclusive subscription, which georepl \
@@ -58,6 +59,9 @@ impl From<PulsarError> for CursorError {
             _ if error.is(ServerError::NotAllowedError) && message.contains("sub type") => {
                 Self::Refused(NEEDS_EXCLUSIVE.into())
             }
+            _ if let Some(role) = required_role(&message) => Self::Refused(format!(
+                "{message}; add subscription-prefix={role} to the source's address"
+            )),
             _ if error.is_consumer_limit() => Self::Refused(format!(
                 "{message}; georepl needs two consumers per topic and remote, so raise \
                  maxConsumersPerTopic or maxSameAddressConsumersPerTopic"

@@ -113,8 +113,8 @@ impl fmt::Display for Gap {
             ),
             GapKind::AnchorLost => write!(
                 f,
-                "gap: the topic was replicated before, but it was recreated or georepl's \
-                 subscription was deleted; entries before {ledger}:{entry} may be missing at the remote"
+                "gap: the topic was replicated before, but it was recreated, georepl's \
+                 subscription was deleted, or subscription-prefix has changed; entries before {ledger}:{entry} may be missing at the remote"
             ),
             GapKind::Omitted => write!(
                 f,

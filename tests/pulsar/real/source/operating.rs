@@ -144,6 +144,37 @@ fn role_with_consume_can_replicate_and_operate_within_its_namespace() {
 }
 
 #[test]
+#[ignore = "slow: .ci/full servers"]
+fn role_without_the_policies_notices_a_deleted_remote_topic_and_a_missing_prefix() {
+    let clusters = Clusters::up("--only east --token");
+    let (shell, namespace) = (Shell::new(), clusters.namespace("east"));
+    let topic = format!("persistent://{namespace}/t");
+    clusters.java(format!("admin east grant {namespace} mover consume produce"));
+    std::fs::write(shell.0.path().join("token"), clusters.java("token mover").as_str().unwrap())
+        .unwrap();
+    let [broker, admin] = ["EAST_BROKER", "EAST_ADMIN"].map(|it| clusters.servers.variable(it));
+    let east = format!("{broker}?admin={admin}&token=file:token&timeout=60#east");
+    let replicate = format!("replicate --from west --to {east} {topic}");
+    shell.publish(&topic);
+    shell.run(&replicate, 0);
+    let ended = std::time::Instant::now();
+    clusters.java(format!("admin east delete {topic}"));
+    until("the shortest time after which a broker deletes a topic", || {
+        (ended.elapsed().as_secs() > 1).then_some(())
+    });
+    shell.publish(&topic);
+    let said = shell.run(&replicate, 1).concat();
+    assert!(said.contains("was deleted or truncated"), "{said}");
+
+    clusters.java(format!("admin east topic {topic}"));
+    clusters.java(format!("admin east role-prefix {namespace}"));
+    until("the policy", || {
+        let findings = shell.report(&format!("check --from {east} {topic}"));
+        findings[0]["detail"].as_str()?.find("subscription-prefix=mover")
+    });
+}
+
+#[test]
 fn idle_replication_notices_a_deleted_remote_topic_and_a_seek_refills_it() {
     let route = Route::new(&SHARED);
     let topic = route.topic("t");

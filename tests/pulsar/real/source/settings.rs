@@ -592,3 +592,16 @@ fn topic_whose_name_the_admin_api_reserves_is_created_by_its_producer() {
     route.replicate(&topic, 0);
     assert_eq!(SHARED.numbers("east", &topic), [0, 1]);
 }
+
+#[test]
+fn topic_is_not_copied_into_itself() {
+    let mut route = Route::new(&SHARED);
+    let topic = SHARED.topic(&route.namespace, "t");
+    SHARED.java(format!("produce east {topic} --count 3"));
+    route.west = route.east.replace("#east", "#west");
+    for command in ["check", "replicate"] {
+        let said = route.shell.run(&route.line(command, &topic), 1).concat();
+        assert!(said.contains("copied into itself"), "{said}");
+    }
+    assert_eq!(SHARED.numbers("east", &topic), [0, 1, 2]);
+}
