@@ -242,7 +242,7 @@ impl PulsarRemote {
                 PulsarError::Unfit(format!("cannot create {topic} at the remote: {RESERVED_NAME}"))
             }
             PulsarError::Unfit(why) => PulsarError::Unfit(format!(
-                "cannot create {topic} at the remote: {why}; its namespace must exist there, and the role must be allowed to create topics"
+                "cannot create {topic} at the remote: {why}; its namespace must exist there, and the role must be allowed to produce and to create topics"
             )),
             other => other,
         };

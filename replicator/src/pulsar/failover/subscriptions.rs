@@ -11,7 +11,7 @@ use super::origin::TopicStart;
 use super::report::{Failover, Synced};
 use super::topic::{Cursors, Topic};
 use crate::pulsar::source::{Ledgers, ORIGIN, not_loaded};
-use crate::pulsar::{PulsarCursor, PulsarError, PulsarSource};
+use crate::pulsar::{PulsarCursor, PulsarError, PulsarRemote, PulsarSource};
 
 /// The applications' subscriptions of one partition at the source.
 pub struct Subscriptions {
@@ -136,12 +136,25 @@ impl Subscriptions {
         self.select(self.topic.cursors().await?).await
     }
 
-    /// The number of [`positions`](Self::positions). A partition that no client has used has none.
-    pub(crate) async fn count(mut self) -> Result<usize, PulsarError> {
+    /// The names of the [`positions`](Self::positions). A partition that no client has used has none.
+    pub(crate) async fn names(mut self) -> Result<Vec<String>, PulsarError> {
         if self.topic.existing().await?.is_empty() {
-            return Ok(0);
+            return Ok(Vec::new());
         }
-        Ok(self.positions().await?.mark_deletes.len())
+        Ok(self.positions().await?.mark_deletes.into_keys().collect())
+    }
+
+    /// Fails if the remote's role may not use one of these subscriptions in its `topic`.
+    pub(crate) async fn require_granted(
+        self,
+        remote: &PulsarRemote,
+        topic: &str,
+    ) -> Result<(), PulsarError> {
+        let there = Topic { cluster: remote.cluster.clone(), name: topic.into() };
+        for name in self.names().await? {
+            there.require_granted(&name).await?;
+        }
+        Ok(())
     }
 
     /// Waits for the cursor's next periodic survey, and takes the positions from its response.

@@ -28,7 +28,7 @@ use crate::pulsar::source::{
     Content, Internals, Ledgers, ORIGIN, RECORD_PROPERTY, id_before, parse_place, place_after,
     subscription,
 };
-use crate::pulsar::subscription::Subscriber;
+use crate::pulsar::subscription::{Subscriber, required_role};
 use crate::pulsar::wire::{MessageId, ServerError};
 
 pub(super) struct Topic {
@@ -100,12 +100,7 @@ impl Topic {
         // The admin API creates it at the end and then moves it, and leaves it there if that fails.
         let earliest = json!({ "ledgerId": -1, "entryId": -1 });
         let reply = self.exchange(Method::PUT, &resource_of(name), earliest).await;
-        if reply.as_ref().is_ok_and(Reply::is_denied) {
-            return Err(PulsarError::Unfit(format!(
-                "the role may not use the subscription {name}; grant it consume and that subscription, \
-                 and check subscription_auth_mode"
-            )));
-        }
+        reply.iter().try_for_each(|it| require_granted(name, it))?;
         // A conflict means that it exists.
         let created = reply.and_then(|it| {
             if it.status == StatusCode::CONFLICT { Ok(Value::Null) } else { it.ok() }
@@ -115,6 +110,12 @@ impl Topic {
             let _ = self.exchange(Method::DELETE, &resource_of(name), Value::Null).await;
         }
         created.map(drop)
+    }
+
+    /// Fails if the role may not use a subscription, which need not exist.
+    pub(super) async fn require_granted(&self, name: &str) -> Result<(), PulsarError> {
+        let resource = format!("{}/properties", resource_of(name));
+        require_granted(name, &self.exchange(Method::GET, &resource, Value::Null).await?)
     }
 
     pub(super) async fn is_withheld(&self, at: Position) -> Result<bool, PulsarError> {
@@ -129,6 +130,7 @@ impl Topic {
         let id = json!({ "ledgerId": last.ledger.get(), "entryId": last.entry.get(), "partitionIndex": partition });
         let resource = format!("{}/expireMessages", resource_of(name));
         let reply = self.exchange(Method::POST, &resource, id).await?;
+        require_granted(name, &reply)?;
         match reply.status {
             // Another expiry is in progress. The caller checks the cursor.
             StatusCode::CONFLICT => Ok(()),
@@ -324,6 +326,22 @@ impl Topic {
         let body = if body.is_null() { String::new() } else { body.to_string() };
         Admin::of(&self.cluster.config)?.request(method, &path, body).await
     }
+}
+
+fn require_granted(name: &str, reply: &Reply) -> Result<(), PulsarError> {
+    let reason = reply.body["reason"].as_str();
+    let remedy = match reason.and_then(required_role) {
+        Some(_) => {
+            "subscription_auth_mode=Prefix allows that only to an administrator of the tenant"
+        }
+        None if reply.is_denied() && reason.is_some() => {
+            "grant it consume, and add it to the subscription's roles if that has any"
+        }
+        None => return Ok(()),
+    };
+    Err(PulsarError::Unfit(format!(
+        "the remote's role may not use the subscription {name}; {remedy}"
+    )))
 }
 
 /// Whether a policy keeps a consumer from creating the subscription.

@@ -63,7 +63,7 @@ impl PulsarSource {
         }
         let mut findings =
             vec![checked("source-access", ok("the role can read the topic and its stats"))];
-        if let Err(error) = Subscriptions::of(self, topic).count().await {
+        if let Err(error) = Subscriptions::of(self, topic).names().await {
             let detail = format!("--subscriptions would fail: {error}");
             findings.push(checked("source-subscriptions", warning(detail)));
         }
@@ -282,12 +282,16 @@ impl PulsarRemote {
     pub async fn check_subscriptions(&self, topic: &str, source: (&PulsarSource, &str)) -> Checked {
         let found = async {
             let (admin, namespace) = (Admin::of(&self.cluster.config)?, namespace_path(topic));
+            if let Err(error) =
+                Subscriptions::of(source.0, source.1).require_granted(self, topic).await
+            {
+                return Ok(warning(format!("--subscriptions would fail: {error}")));
+            }
             let own = admin.policy(topic, "maxSubscriptionsPerTopic").await?;
             let policies = admin.get(&namespace).await?;
             let limit = own.as_u64().or_else(|| policies["max_subscriptions_per_topic"].as_u64());
-            let needs_prefix = policies["subscription_auth_mode"] == "Prefix";
-            let count = match needs_prefix || limit > Some(0) {
-                true => Subscriptions::of(source.0, source.1).count().await?,
+            let count = match limit > Some(0) {
+                true => Subscriptions::of(source.0, source.1).names().await?.len(),
                 false => 0,
             };
             let expiry = admin.policy(topic, "subscriptionExpirationTime").await?.as_u64();
@@ -301,11 +305,6 @@ impl PulsarRemote {
                     "the remote deletes a subscription after {minutes} min without a consumer; set \
                      subscriptionExpirationTime there only after the migration"
                 )),
-                _ if count > 0 && needs_prefix => warning(
-                    "the remote has subscription_auth_mode=Prefix, so --subscriptions fails for a \
-                     name that does not start with the role, unless that is an administrator"
-                        .into(),
-                ),
                 _ => {
                     ok("no policy of the namespace or the topic refuses the source's subscriptions")
                 }

@@ -172,6 +172,9 @@ fn role_without_the_policies_notices_a_deleted_remote_topic_and_a_missing_prefix
         let findings = shell.report(&format!("check --from {east} {topic}"));
         findings[0]["detail"].as_str()?.find("subscription-prefix=mover")
     });
+    let source = east.replace("#east", "&subscription-prefix=mover#west");
+    let findings = shell.report(&format!("check --from {source} --to {east} {topic}")).to_string();
+    assert!(findings.contains("may not use the subscription keep"), "{findings}");
 }
 
 #[test]
