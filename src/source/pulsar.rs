@@ -373,13 +373,18 @@ async fn failover(
         false => subscriptions.positions().await?,
     };
     for name in positions.mark_deletes.keys() {
-        let is_new = !synced.contains_key(name)
-            && globs.iter().any(|glob| WildMatch::new(glob).matches(name));
+        let is_new = match synced.get(name) {
+            // Each sync has failed.
+            Some(it) => it.through.is_none(),
+            None => globs.iter().any(|glob| WildMatch::new(glob).matches(name)),
+        };
         let from =
             if is_new { Some(ORIGIN) } else { unchecked.filter(|_| synced.contains_key(name)) };
         if let Some(from) = from {
             let it = synced.entry(name.clone()).or_default();
-            it.missing += positions.backlog_in(name, &(from..replicated));
+            let [whole, part] =
+                [ORIGIN, from].map(|it| positions.backlog_in(name, &(it..replicated)));
+            it.missing = whole.min(it.missing + part).max(it.missing);
             // After a seek back, the remote has new copies of consumed entries.
             it.through = it.through.min(Some(from));
         }

@@ -378,6 +378,13 @@ fn backlog_that_a_rule_expires_while_the_remote_is_down_counts_as_lost() {
     let dropped = || daemon.http().send("GET /v1/overview").json()["dropped"][0]["entries"] == 3;
     until("the expiry", || (dropped() && route.why(&topic)["backlog"] == 0).then_some(()));
     route.until_failover(&topic, [3, 0, 0]);
+    route.admin(format!("subscribe {topic} added"));
+    let added = until("a failed sync", || {
+        let status = shell.report(&format!("status --region {west} {topic}"));
+        let first = status["topics"][0]["cursors"][0]["subscriptions"][0].clone();
+        (first["subscription"] == "added" && first["problem"].is_string()).then_some(first)
+    });
+    assert_eq!(added["would_lose"], 4);
 }
 
 #[test]
