@@ -7,7 +7,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt};
 use georepl_replicator::message::Frame;
-use georepl_replicator::pulsar::source::Checked;
+use georepl_replicator::pulsar::source::{AnchorState, Checked, Gap};
 use georepl_replicator::pulsar::wire::ServerError;
 use georepl_replicator::pulsar::{
     Grade, Needs, PulsarError, PulsarRemote, PulsarSource, Remedy, partition_of,
@@ -18,12 +18,14 @@ use georepl_replicator::{
 };
 use parking_lot::Mutex;
 
+use super::assess::describe_pause;
 use super::names::NameMap;
 use super::remote::{Copies, Diagnostics, Remote};
 use super::subscriptions::{Destination, SubscriptionPositions, partition_count};
 use super::{Retries, repeats};
 use crate::error::{Error, ErrorKind};
 use crate::region::Region;
+use crate::source::pulsar::{describe_gap, paused_for};
 
 /// How long the start of a remote topic is searched for earlier copies.
 const COPY_SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -187,7 +189,7 @@ impl PulsarTarget {
         findings
     }
 
-    /// Fails as the first replication of a topic would.
+    /// Fails as the start of a replication would.
     async fn check_repeats(
         &self,
         source: &PulsarSource,
@@ -198,16 +200,38 @@ impl PulsarTarget {
         let state = source.inspect(topic).await.map_err(|it| unchecked(it.into()))?;
         let anchor =
             state.anchors.iter().find(|it| name.is_none_or(|name| name == it.0)).map(|it| it.1);
-        if let Some(anchor) = anchor.filter(|it| it.progress.incarnation > 0) {
-            return Ok(source.check_sender(&anchor.notes, &anchor.progress)?);
+        let (there, link) = (self.names.apply(topic), (topic, name.unwrap_or("REMOTE")));
+        if let Some(AnchorState { notes, progress, gap, .. }) = anchor {
+            source.check_sender(notes, progress)?;
+            if name.is_none() {
+                // The anchor may belong to another remote.
+                return Ok(());
+            }
+            if paused_for(notes).is_some() {
+                return Err(Error::other(describe_pause(link.1)));
+            }
+            repeats::check_mapping(progress, &there)?;
+            if let Some(gap) = gap.filter(Gap::blocks) {
+                return Err(Error::other(describe_gap(gap, link).text));
+            }
+            self.client.require_copies(&there, (source, topic), progress).await?;
+            if repeats::has_sent(progress) {
+                return Ok(());
+            }
         }
-        if self.names.apply(topic) == topic {
+        if there == topic {
             self.client.refuse_source(topic, source).await?;
         }
         let of = Source { cluster: source.name().clone(), topic: topic.into() };
         let copies = self.copies(of).await.map_err(unchecked)?;
+        if anchor.is_none() && copies == Copies::Direct && !state.has_replicator {
+            return Err(Error::other(
+                "the remote has copies, but the source has no anchor for it, so replicate reports a gap; \
+                 delete the topic at the remote, or accept that gap to continue after the copies",
+            ));
+        }
         let place = anchor.map_or_else(|| state.ledgers.start(), |it| it.place);
-        repeats::check_migration((source, place), &copies, (topic, name.unwrap_or("REMOTE"))).await
+        repeats::check_migration((source, place), &copies, link).await
     }
 }
 

@@ -5,13 +5,14 @@
 use std::collections::HashSet;
 
 use futures::TryStreamExt;
-use georepl_cursor::ManagedLedger;
+use georepl_cursor::{ManagedLedger, Progress};
 use georepl_replicator::message::Frame;
 use georepl_replicator::verify::{self, Digest, Item, Scan, Stored};
 use georepl_storage::Advice;
 
 use super::remote::Remote;
 use crate::error::Error;
+use crate::source::RunOptions;
 
 /// The first messages of each side that are looked for in the whole other side. Two topics with
 /// the same order overlap at the start of one of them.
@@ -61,6 +62,22 @@ pub(super) async fn check_restore(
             remote.name()
         ))),
         false => Ok(()),
+    }
+}
+
+/// Whether the remote has confirmed an entry since the start or the last seek.
+pub(super) fn has_sent(progress: &Progress) -> bool {
+    progress.last_published.is_some_and(|it| it.incarnation == progress.incarnation)
+}
+
+/// Fails if earlier runs have sent the topic to another one than `there`.
+pub(super) fn check_mapping(progress: &Progress, there: &str) -> Result<(), Error> {
+    match RunOptions::of(progress).topic.filter(|it| it != there && has_sent(progress)) {
+        Some(earlier) => Err(refusal(format!(
+            "earlier runs have sent this topic to {earlier}, and this one would continue in \
+             {there}; use the same mapping, or start over with georepl seek --to earliest"
+        ))),
+        None => Ok(()),
     }
 }
 

@@ -512,7 +512,8 @@ impl Supervisor {
         }
         #[cfg(feature = "pulsar")]
         if let Some(super::subscriptions::Destination::Pulsar(client)) = &remote.destination {
-            producer = client.guard(producer, cursor.clone(), self.options.until_drained);
+            let origin = source.pulsar().map(|it| (it.clone(), replication.topic().to_owned()));
+            producer = client.guard(producer, cursor.clone(), origin, self.options.until_drained);
         }
         let replicator = builder.build(cursor, producer).await.map_err(Error::other)?;
         replicator.start();

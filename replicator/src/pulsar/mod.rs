@@ -241,6 +241,11 @@ impl PulsarRemote {
             PulsarError::Unfit(why) if why.contains("artition") && topic.contains(PARTITION) => {
                 PulsarError::Unfit(format!("cannot create {topic} at the remote: {RESERVED_NAME}"))
             }
+            PulsarError::Unfit(why) if why.contains("maximum number of topics") => {
+                PulsarError::Unfit(format!(
+                    "cannot create {topic} at the remote: {why}; raise maxTopicsPerNamespace"
+                ))
+            }
             PulsarError::Unfit(why) => PulsarError::Unfit(format!(
                 "cannot create {topic} at the remote: {why}; its namespace must exist there, and the role must be allowed to produce and to create topics"
             )),

@@ -8,16 +8,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use georepl_cursor::{Loss, Position, Progress};
+use georepl_cursor::{Loss, Place, Position, Progress};
 use hyper::StatusCode;
 use serde_json::Value;
 use tokio::task::AbortHandle;
 
 use super::admin::{Admin, permitted};
 use super::cluster::Cluster;
+use super::machine::FIRST;
 use super::subscription::Subscriber;
 use super::wire::{MessageId, ServerError};
-use super::{PulsarError, PulsarRemote, Remedy};
+use super::{PulsarError, PulsarRemote, PulsarSource, Remedy};
 use crate::message::{Frame, unix_time_ms};
 use crate::partition::root;
 use crate::producer::{
@@ -26,13 +27,14 @@ use crate::producer::{
 use crate::session::{OpenError, Outgoing};
 use crate::source::{Fetched, LogSource};
 
-const KEYS: [&str; 6] = [
+const KEYS: [&str; 7] = [
     "remote.incarnation",
     "remote.created",
     "remote.active",
     "remote.lifetime",
     "remote.pinned",
     "remote.retention",
+    "remote.seeded",
 ];
 /// When the first session started, if that had no admin API.
 const FIRST_SESSION: &str = "remote.first";
@@ -56,6 +58,8 @@ struct Known {
     is_pinned: bool,
     /// The shortest retention that a session has seen since it got its first copy.
     retention_ms: u64,
+    /// It had messages after a seek, which may have passed entries for that reason.
+    was_seeded: bool,
 }
 
 /// How a topic's last session in this process has ended. It is more exact than [`Known`].
@@ -81,6 +85,21 @@ struct Guard {
     cursor: Arc<dyn LogSource>,
     /// No later session may follow, so a failed check fails the session.
     is_last_chance: bool,
+    /// A Pulsar source, and the topic's name there.
+    source: Option<(Arc<PulsarSource>, String)>,
+}
+
+/// Looks for the loss of one remote topic.
+struct Check<'a> {
+    cluster: &'a Cluster,
+    origin: Origin<'a>,
+    topic: &'a str,
+}
+
+/// What has the originals.
+enum Origin<'a> {
+    Log(&'a dyn LogSource),
+    Pulsar(&'a PulsarSource, &'a str),
 }
 
 struct Session {
@@ -99,9 +118,27 @@ impl PulsarRemote {
         &self,
         producer: Arc<dyn RemoteProducer>,
         cursor: Arc<dyn LogSource>,
+        source: Option<(Arc<PulsarSource>, String)>,
         is_last_chance: bool,
     ) -> Arc<dyn RemoteProducer> {
-        Arc::new(Guard { cluster: self.cluster.clone(), producer, cursor, is_last_chance })
+        Arc::new(Guard { cluster: self.cluster.clone(), producer, cursor, is_last_chance, source })
+    }
+
+    /// Fails as the [`guard`](Self::guard) of an anchor with this progress would.
+    #[doc(hidden)]
+    pub async fn require_copies(
+        &self,
+        topic: &str,
+        source: (&PulsarSource, &str),
+        progress: &Progress,
+    ) -> Result<(), PulsarError> {
+        let (known, last) = Known::of(progress, progress.incarnation);
+        let origin = Origin::Pulsar(source.0, source.1);
+        let check = Check { cluster: &self.cluster, origin, topic };
+        match self.has_admin() && Box::pin(check.run(progress, known, last)).await? {
+            true => Err(PulsarError::Unfit(describe_loss(topic))),
+            false => Ok(()),
+        }
     }
 
     /// Whether the topic has no messages, and cannot have had any at `unix_ms` as far as the broker tells.
@@ -195,26 +232,13 @@ impl RemoteProducer for Guard {
             }
             return self.producer.open(opening, events).await;
         }
-        let known = Known::read(&progress).filter(|it| it.incarnation == incarnation);
-        let last = progress
-            .last_published
-            .filter(|it| it.incarnation == incarnation)
-            .map(|it| it.position);
-        let checked = match (known, last) {
-            (Some(_), _) | (_, Some(_)) if progress.loss.is_some() => {
-                Ok(progress.last_published.is_some())
-            }
-            (Some(known), _) if progress.last_published.is_some() => {
-                Box::pin(self.is_lost(&topic, known, last)).await
-            }
-            // The earlier sessions had no admin API.
-            (None, Some(last)) => {
-                let since_ms =
-                    progress.others.get(FIRST_SESSION).map_or(0, |it| it.cast_unsigned());
-                Box::pin(self.was_emptied(&topic, (last, since_ms))).await
-            }
-            _ => Ok(false),
+        let (known, last) = Known::of(&progress, incarnation);
+        let origin = match &self.source {
+            Some((source, topic)) => Origin::Pulsar(source, topic),
+            None => Origin::Log(&*self.cursor),
         };
+        let check = Check { cluster: &self.cluster, origin, topic: &topic };
+        let checked = Box::pin(check.run(&progress, known, last)).await;
         let is_lost = match (&checked, known) {
             (Ok(is_lost), _) => *is_lost,
             (Err(error), _) if self.is_last_chance => {
@@ -226,19 +250,16 @@ impl RemoteProducer for Guard {
             (Err(_), Some(known)) => {
                 let entrance = self.cluster.entrance(&self.cluster.service).await?;
                 super::cluster::partitions(&entrance, root(&topic)).await?.is_none()
-                    && !self.may_have_expired(&topic, known)
+                    && !check.may_have_expired(known)
             }
             (Err(_), None) => false,
         };
         if is_lost {
-            if progress.loss.is_none() {
+            if progress.loss.is_none() && progress.last_published.is_some() {
                 let lose = |progress: &mut Progress| progress.loss = Some(Loss { left: None });
                 self.cursor.store(&lose).await.map_err(unstored)?;
             }
-            return Err(OpenError::NotWritable(format!(
-                "{topic} was deleted or truncated at the remote, with the entries that it had confirmed; resend \
-                 those that the source still has with georepl seek --to earliest"
-            ).into()));
+            return Err(OpenError::NotWritable(describe_loss(&topic).into()));
         }
         let OpenedSession { watermark, session: inner } =
             self.producer.open(opening, events).await?;
@@ -269,71 +290,114 @@ impl RemoteProducer for Guard {
     }
 }
 
-impl Guard {
+impl Check<'_> {
+    /// Whether the topic has lost copies. `last` is the last entry that this incarnation has sent.
+    async fn run(
+        &self,
+        progress: &Progress,
+        known: Option<Known>,
+        last: Option<Position>,
+    ) -> Result<bool, PulsarError> {
+        match (known, last) {
+            (Some(_), _) | (_, Some(_)) if progress.loss.is_some() => {
+                Ok(progress.last_published.is_some())
+            }
+            (Some(known), _) if progress.last_published.is_some() || known.was_seeded => {
+                self.is_lost(known, last).await
+            }
+            // The earlier sessions had no admin API.
+            (None, Some(last)) => {
+                let since_ms =
+                    progress.others.get(FIRST_SESSION).map_or(0, |it| it.cast_unsigned());
+                let found = permitted(stats(self.cluster, self.topic).await)?;
+                let is_empty = found.is_some_and(|it| it.is_none_or(|it| it.is_empty));
+                Ok(is_empty && self.would_retain((last, since_ms), FOREVER).await?)
+            }
+            _ => Ok(false),
+        }
+    }
+
+    /// For how long the topic's retention keeps a copy. `None` if the role may not read it.
+    async fn retention_ms(&self) -> Result<Option<u64>, PulsarError> {
+        let policy = Admin::of(&self.cluster.config)?.policy(self.topic, "retention").await;
+        Ok(permitted(policy)?.as_ref().map(assured_ms))
+    }
+
     /// Whether the topic's retention would have kept the copy of `last`, which was stored after
     /// `since_ms`. Earlier sessions have seen a retention of at least `retention_ms`.
     async fn would_retain(
         &self,
-        topic: &str,
         (last, since_ms): (Position, u64),
         retention_ms: u64,
     ) -> Result<bool, PulsarError> {
-        let policy = async { Admin::of(&self.cluster.config)?.policy(topic, "retention").await };
-        let retention_ms =
-            retention_ms.min(assured_ms(&permitted(policy.await)?.unwrap_or_default()));
-        let published_ms = match self.cursor.fetch(last).await {
-            Ok(Fetched::Entry(entry)) => Frame::parse(entry).ok().and_then(|it| it.timestamp_ms()),
-            _ => None,
-        };
+        let retention_ms = retention_ms.min(self.retention_ms().await?.unwrap_or(0));
+        let published_ms = self.origin.published_ms(last).await;
         Ok(unix_time_ms().saturating_sub(since_ms.max(published_ms.unwrap_or(0))) < retention_ms)
     }
 
-    /// For a topic whose creation time is not stored.
-    async fn was_emptied(&self, topic: &str, last: (Position, u64)) -> Result<bool, PulsarError> {
-        let found = permitted(stats(&self.cluster, topic).await)?;
-        let is_empty = found.is_some_and(|it| it.is_none_or(|it| it.is_empty));
-        Ok(is_empty && self.would_retain(topic, last, FOREVER).await?)
-    }
-
-    /// `last` is the last entry that this incarnation has sent.
-    async fn is_lost(
-        &self,
-        topic: &str,
-        known: Known,
-        last: Option<Position>,
-    ) -> Result<bool, PulsarError> {
-        let created_ms = match permitted(stats(&self.cluster, topic).await)? {
+    async fn is_lost(&self, known: Known, last: Option<Position>) -> Result<bool, PulsarError> {
+        let created_ms = match permitted(stats(self.cluster, self.topic).await)? {
             // The topic was truncated.
             Some(Some(Stats { is_empty: true, .. }))
                 if let Some(last) = last.filter(|_| known.retention_ms > 0)
-                    && self
-                        .would_retain(topic, (last, known.created_ms), known.retention_ms)
-                        .await? =>
+                    && self.would_retain((last, known.created_ms), known.retention_ms).await? =>
             {
                 return Ok(true);
             }
             Some(stats) => stats.map(|it| it.created_ms),
             None => {
                 let entrance = self.cluster.entrance(&self.cluster.service).await?;
-                super::cluster::partitions(&entrance, root(topic)).await?.map(|_| known.created_ms)
+                let count = super::cluster::partitions(&entrance, root(self.topic)).await?;
+                count.map(|_| known.created_ms)
             }
         };
         if created_ms.is_some_and(|it| it == known.created_ms || known.created_ms == 0) {
             return Ok(false);
         }
-        if !self.may_have_expired(topic, known) {
+        if !self.may_have_expired(known) {
             return Ok(true);
         }
-        // Without the policies, nothing shows that the broker has deleted it.
-        let policy = Admin::of(&self.cluster.config)?.policy(topic, "retention").await;
-        let Some(last) = last.filter(|_| permitted(policy) == Ok(None)) else { return Ok(false) };
-        Ok(!matches!(self.cursor.fetch(last).await, Ok(Fetched::Trimmed)))
+        // The broker may have deleted it. That matters if today's retention may want the entries.
+        let lifetime_ms = self.retention_ms().await?.unwrap_or(FOREVER);
+        Ok(!self.may_have_expired(Known { lifetime_ms, ..known }) && self.origin.has(last).await)
     }
 
-    fn may_have_expired(&self, topic: &str, known: Known) -> bool {
-        let last = self.cluster.last_sessions.lock().get(topic).copied();
+    fn may_have_expired(&self, known: Known) -> bool {
+        let last = self.cluster.last_sessions.lock().get(self.topic).copied();
         known.may_have_expired(last, unix_time_ms())
     }
+}
+
+impl Origin<'_> {
+    async fn published_ms(&self, at: Position) -> Option<u64> {
+        let entry = match self {
+            Self::Log(log) => match log.fetch(at).await.ok()? {
+                Fetched::Entry(entry) => entry,
+                _ => return None,
+            },
+            Self::Pulsar(source, topic) => {
+                let first = source.first_entry(topic, Place::before(at)).await.ok()?;
+                first.filter(|it| it.0 == at)?.1
+            }
+        };
+        Frame::parse(entry).ok()?.timestamp_ms()
+    }
+
+    /// False only if it is known to have deleted everything up to `last`.
+    async fn has(&self, last: Option<Position>) -> bool {
+        let Some(last) = last else { return true };
+        match self {
+            Self::Log(log) => !matches!(log.fetch(last).await, Ok(Fetched::Trimmed)),
+            Self::Pulsar(source, topic) => source.retains(topic, last).await != Ok(false),
+        }
+    }
+}
+
+fn describe_loss(topic: &str) -> String {
+    format!(
+        "{topic} was deleted or truncated at the remote, with the entries that it had confirmed; resend \
+         those that the source still has with georepl seek --to earliest"
+    )
 }
 
 impl RemoteSession for Session {
@@ -402,7 +466,7 @@ async fn identify(
     incarnation: u64,
     earlier: Option<Known>,
 ) -> Result<Option<Known>, PulsarError> {
-    let Some(Stats { created_ms, backlogs, .. }) = stats(cluster, topic).await? else {
+    let Some(Stats { created_ms, backlogs, is_empty, .. }) = stats(cluster, topic).await? else {
         return Ok(None);
     };
     let (admin, _turn) = (Admin::of(&cluster.config)?, cluster.openings.acquire().await);
@@ -421,6 +485,7 @@ async fn identify(
         lifetime_ms,
         is_pinned,
         retention_ms,
+        was_seeded: incarnation > FIRST.0 && !is_empty,
     }))
 }
 
@@ -447,8 +512,17 @@ fn lifetime_ms(inactivity: &Value, retention: &Value) -> u64 {
 }
 
 impl Known {
+    /// The topic of an incarnation, and the last entry that it has sent.
+    fn of(progress: &Progress, incarnation: u64) -> (Option<Self>, Option<Position>) {
+        let last = progress.last_published.filter(|it| it.incarnation == incarnation);
+        (
+            Self::read(progress).filter(|it| it.incarnation == incarnation),
+            last.map(|it| it.position),
+        )
+    }
+
     fn read(progress: &Progress) -> Option<Self> {
-        let [incarnation, created_ms, active_ms, lifetime_ms, pinned, retention_ms] =
+        let [incarnation, created_ms, active_ms, lifetime_ms, pinned, retention_ms, seeded] =
             KEYS.map(|key| progress.others.get(key).map(|it| it.cast_unsigned()));
         Some(Self {
             incarnation: incarnation?,
@@ -457,14 +531,29 @@ impl Known {
             lifetime_ms: lifetime_ms?,
             is_pinned: pinned? != 0,
             retention_ms: retention_ms.unwrap_or(0),
+            was_seeded: seeded == Some(1),
         })
     }
 
     fn write(self, progress: &mut Progress) {
-        let Self { incarnation, created_ms, active_ms, lifetime_ms, is_pinned, retention_ms } =
-            self;
-        let values =
-            [incarnation, created_ms, active_ms, lifetime_ms, is_pinned.into(), retention_ms];
+        let Self {
+            incarnation,
+            created_ms,
+            active_ms,
+            lifetime_ms,
+            is_pinned,
+            retention_ms,
+            was_seeded,
+        } = self;
+        let values = [
+            incarnation,
+            created_ms,
+            active_ms,
+            lifetime_ms,
+            is_pinned.into(),
+            retention_ms,
+            was_seeded.into(),
+        ];
         progress
             .others
             .extend(KEYS.map(String::from).into_iter().zip(values.map(u64::cast_signed)));

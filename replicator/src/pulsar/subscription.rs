@@ -68,6 +68,9 @@ impl<'a> Subscriber<'a> {
             let Err(PulsarError::Server { code, message }) = &result else { return result };
             if let Some(role) = required_role(message).filter(|_| !self.is_prefix_final) {
                 (self.prefix, self.is_prefix_final) = (Some(role.into()), true);
+            } else if message.contains("subscription only contains") && !self.is_prefix_final {
+                // `strictlyVerifySubscriptionName` refuses a role such as `abc@clients`.
+                (self.prefix, self.is_prefix_final) = (None, true);
             } else if *code == ServerError::NotAllowedError
                 && message.contains("sub type")
                 && self.types.len() > 1

@@ -8,6 +8,7 @@ use georepl_storage::Advice;
 
 use super::Supervisor;
 use crate::error::{Error, ErrorKind};
+use crate::manager::repeats;
 use crate::source::RunOptions;
 
 const READ_BYTES: u64 = 1 << 20;
@@ -20,18 +21,8 @@ impl Supervisor {
         let Self { remote, options, replication, .. } = self;
         let (topic, progress) = (replication.topic(), cursor.progress());
         let (mut stored, there) = (RunOptions::of(&progress), remote.topic_name(topic));
-        let has_sent =
-            progress.last_published.is_some_and(|it| it.incarnation == progress.incarnation);
-        if let Some(earlier) =
-            stored.topic.filter(|it| *it != there && has_sent && !options.restore)
-        {
-            return Err(Error::advised(
-                Advice::GiveUp,
-                format!(
-                    "earlier runs have sent this topic to {earlier}, and this one would continue in \
-                     {there}; use the same mapping, or start over with georepl seek --to earliest"
-                ),
-            ));
+        if !options.restore {
+            repeats::check_mapping(&progress, &there)?;
         }
         let has_forgotten = stored.forwards && !options.forward;
         if has_forgotten && !options.until_drained {

@@ -145,6 +145,29 @@ impl Supervisor {
         }
     }
 
+    /// The remote may have been restored or replaced since an earlier run that has sent nothing, or a seek.
+    async fn check_first_copy(
+        &self,
+        source: &PulsarSource,
+        cursor: &PulsarCursor,
+        is_new: bool,
+    ) -> Result<(), Error> {
+        let (remote, topic) = (&self.remote, self.replication.topic());
+        let Some(Destination::Pulsar(client)) = &remote.destination else { return Ok(()) };
+        if remote.topic_name(topic) == topic {
+            client.refuse_source(topic, source).await?;
+        }
+        let of = Source { cluster: source.name().clone(), topic: topic.into() };
+        if !is_new
+            && cursor.backlog() > 0
+            && let copies @ Copies::Relayed(_) = remote.copies(of).await?
+        {
+            repeats::check_migration((source, cursor.place()), &copies, (topic, remote.name()))
+                .await?;
+        }
+        Ok(())
+    }
+
     /// It does not return while the replication waits for an operator.
     async fn start_pulsar(
         &self,
@@ -175,14 +198,15 @@ impl Supervisor {
             self.fail(error);
             return Err(Next::Retry);
         }
-        if cursor.gap().is_none() && cursor.is_new().await {
+        let is_new = cursor.gap().is_none() && cursor.is_new().await;
+        if !cursor.gap().is_some_and(|it| it.blocks()) && !repeats::has_sent(&cursor.progress()) {
+            let checked =
+                Box::pin(self.in_turn(self.check_first_copy(source, cursor, is_new))).await;
+            checked.map_err(|it| self.remote_failed(&it))?;
+        }
+        if is_new {
             let of = Source { cluster: source.name().clone(), topic: topic.into() };
             let ask = async {
-                if let Some(Destination::Pulsar(client)) = &remote.destination
-                    && remote.topic_name(topic) == topic
-                {
-                    client.refuse_source(topic, source).await?;
-                }
                 let copies = remote.copies(of).await?;
                 repeats::check_migration((source, cursor.place()), &copies, (topic, remote.name()))
                     .await?;

@@ -163,6 +163,9 @@ impl PulsarRemote {
                 return Ok(false);
             }
             let (here, there) = (self.broker(topic).await?, source.connection(topic).await?);
+            if here.route() == there.route() {
+                return Ok(true);
+            }
             let mut subscriber = Subscriber::new(&self.cluster, &here, topic).await?;
             let seat = subscriber.subscribe(&Arc::default(), MessageId::LATEST).await?;
             let start = Some(MessageId::LATEST);
@@ -345,11 +348,35 @@ impl PulsarRemote {
                 ),
             ),
             reply => match reply.and_then(Reply::ok) {
-                Ok(_) => ok("georepl creates the missing topic or partitions"),
+                Ok(_) => self.judge_room(topic, partitions).await.unwrap_or_else(unknown),
                 Err(error) => (Grade::Failed, format!("cannot create the topic: {error}")),
             },
         };
         Checked::new(Some(topic), "partitions", outcome)
+    }
+
+    async fn judge_room(&self, topic: &str, partitions: u32) -> Result<Outcome, PulsarError> {
+        let (admin, namespace) = (Admin::of(&self.cluster.config)?, namespace_path(topic));
+        let limit = admin.get(&format!("{namespace}/maxTopicsPerNamespace")).await?;
+        let Some(limit @ 1..) = limit.as_u64() else {
+            return Ok(ok("georepl creates the missing topic or partitions"));
+        };
+        let listed = admin.get(&format!("{namespace}/topics")).await?;
+        let listed = listed.as_array().into_iter().flatten().filter_map(Value::as_str);
+        let others =
+            listed.filter(|it| root(it) != root(topic) && !it.contains("/__")).count() as u64;
+        let grade = if others + u64::from(partitions.max(1)) > limit {
+            Grade::Failed
+        } else {
+            Grade::Warning
+        };
+        Ok((
+            grade,
+            format!(
+                "the remote's namespace has {others} topics, and maxTopicsPerNamespace is {limit}; it \
+             needs room for each partition that is copied"
+            ),
+        ))
     }
 
     /// Compares the rules by which the two clusters accept a new schema.

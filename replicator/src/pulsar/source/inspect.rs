@@ -30,6 +30,9 @@ pub struct TopicState {
     pub bytes: u64,
     /// Its anchors, by remote.
     pub anchors: BTreeMap<String, AnchorState>,
+    /// Whether Pulsar's own replicator has a cursor on it.
+    #[doc(hidden)]
+    pub has_replicator: bool,
 }
 
 /// One remote's anchor. The place of a running replication lags by about a second.
@@ -63,7 +66,13 @@ impl PulsarSource {
         let mut subscriptions = match self.subscriptions(topic).await {
             Err(CursorError::NotFound(_)) if self.is_partition(topic).await? => {
                 let (ledgers, anchors) = Default::default();
-                return Ok(TopicState { ledgers, entries: 0, bytes: 0, anchors });
+                return Ok(TopicState {
+                    ledgers,
+                    entries: 0,
+                    bytes: 0,
+                    anchors,
+                    has_replicator: false,
+                });
             }
             Err(CursorError::NotFound(_)) => return Err(self.no_such_topic(topic)),
             subscriptions => subscriptions?,
@@ -109,7 +118,9 @@ impl PulsarSource {
             );
         }
         let (entries, bytes) = (internals.entries(), internals.bytes);
-        Ok(TopicState { ledgers: internals.ledgers, entries, bytes, anchors })
+        let replicators = self.replicator_cursor("");
+        let has_replicator = internals.cursors.keys().any(|name| name.starts_with(&replicators));
+        Ok(TopicState { ledgers: internals.ledgers, entries, bytes, anchors, has_replicator })
     }
 
     /// With `lazyCursorRecovery`, a broker shows a subscription only after it has had a consumer.

@@ -286,6 +286,12 @@ impl PulsarSource {
         }))
     }
 
+    /// Whether a ledger has the entry, or the compacted history may have it or earlier ones.
+    pub(super) async fn retains(&self, topic: &str, entry: Position) -> Result<bool, CursorError> {
+        let Internals { ledgers, is_compacted, .. } = self.internals(topic).await?;
+        Ok(is_compacted || ledgers.retains(Place::before(entry)))
+    }
+
     /// The entries in `range` that only the compacted ledger still has. It reads them.
     #[doc(hidden)]
     pub async fn count_history(

@@ -298,3 +298,45 @@ fn restore_fails_if_the_remotes_latest_schema_is_an_older_version() {
     let restore = format!("replicate --from backup --to {} --all --restore", route.east);
     assert!(route.failure(&restore).contains("the source's older version 0"));
 }
+
+#[test]
+fn restored_remote_is_noticed_by_an_old_anchor_and_its_deletion_after_the_advised_seek() {
+    let route = Route::new(&SHARED);
+    let topic = route.topic("t");
+    route.admin(format!("retain {}", route.namespace));
+    route.replicate(&topic, 0);
+    route.produce(&topic, 0..3);
+    route.back_up(&route.west, "backup", 0);
+    route.shell.run(&format!("replicate --from backup --to {} --all --restore", route.east), 0);
+    let said =
+        ["check", "replicate"].map(|it| route.shell.run(&route.line(it, &topic), 1).concat());
+    assert!(said.iter().all(|it| it.contains("from a restore")), "{said:?}");
+    route.operate(&format!("seek {topic} --to latest --yes"), 0);
+    route.replicate(&topic, 0);
+    SHARED.java(format!("admin east delete {topic}"));
+    let said =
+        ["check", "replicate"].map(|it| route.shell.run(&route.line(it, &topic), 1).concat());
+    assert!(said.iter().all(|it| it.contains("was deleted or truncated")), "{said:?}");
+}
+
+#[test]
+fn check_fails_for_what_a_rehearsal_has_left() {
+    let route = Route::new(&SHARED);
+    let (topic, namespace) = (route.topic("t"), &route.namespace);
+    let check = |more: &str, cause: &str| {
+        let said = route.shell.run(&route.line("check", &format!("{topic}{more}")), 1).concat();
+        assert!(said.contains(cause), "{said}");
+    };
+    route.produce(&topic, 0..2);
+    route.replicate(&topic, 0);
+    route.shell.run(&route.line("check", &topic), 0);
+    check(&format!(" --map {namespace}={}", SHARED.namespace("east")), "use the same mapping");
+    route.operate(&format!("pause {topic}"), 0);
+    check("", "paused");
+    route.shell.run(&format!("remote remove east {topic} --region {} --yes", route.west), 0);
+    check("", "no anchor");
+    SHARED.java(format!("admin east delete {topic}"));
+    SHARED.topic(namespace, "other");
+    route.post("east", &format!("namespaces/{namespace}/maxTopicsPerNamespace"), "1");
+    check("", "maxTopicsPerNamespace is 1");
+}
