@@ -201,7 +201,8 @@ impl PulsarTarget {
         let anchor =
             state.anchors.iter().find(|it| name.is_none_or(|name| name == it.0)).map(|it| it.1);
         let (there, link) = (self.names.apply(topic), (topic, name.unwrap_or("REMOTE")));
-        if let Some(AnchorState { notes, progress, gap, .. }) = anchor {
+        let is_checked = |it: &&AnchorState| name.is_some() || it.progress.incarnation > 0;
+        if let Some(AnchorState { notes, progress, gap, .. }) = anchor.filter(is_checked) {
             source.check_sender(notes, progress)?;
             if name.is_none() {
                 // The anchor may belong to another remote.

@@ -182,7 +182,7 @@ impl TopicSource for ClusterSource {
         let source = &self.0;
         let (ledgers, anchor) = anchor_of(source, topic, remote).await?;
         let (from, end) = (anchor.place, ledgers.end());
-        let in_history = anchor.backlog > ledgers.count(from, end) && anchor.gap.is_none();
+        let in_history = is_in_history(&ledgers, &anchor);
         let history = |range| Box::pin(source.count_history(topic, range));
         let to = match how {
             Move::Skip(2..) if in_history => {
@@ -312,9 +312,10 @@ impl TopicSource for ClusterSource {
             subscriptions: Some(subscriptions),
             ..<_>::default()
         };
-        let Some(AnchorState { progress, gap, backlog, .. }) = anchor else { return Ok(found) };
-        let is_in_history = backlog > ledgers.count(place, ledgers.end()) && gap.is_none();
-        let history = is_in_history.then(|| "the compacted history is not replicated yet".into());
+        let Some(anchor) = anchor else { return Ok(found) };
+        let history = is_in_history(&ledgers, &anchor)
+            .then(|| "the compacted history is not replicated yet".into());
+        let AnchorState { progress, gap, .. } = anchor;
         // Only the sync compares the compacted history.
         let needs_history = |it: &Synced| it.through.is_some_and(|it| it < ledgers.start());
         let lacking = selected.into_iter().filter(|(_, it)| it.missing > 0 && needs_history(it));
@@ -404,6 +405,11 @@ fn existing(listed: Result<Vec<String>, CursorError>) -> Result<Vec<String>, Err
         }
         listed => Ok(listed?),
     }
+}
+
+/// Whether the anchor's backlog starts in the compacted history.
+fn is_in_history(ledgers: &Ledgers, anchor: &AnchorState) -> bool {
+    anchor.backlog > ledgers.count(anchor.place, ledgers.end()) && anchor.gap.is_none()
 }
 
 /// The entry that starts at a place.

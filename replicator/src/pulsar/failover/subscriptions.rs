@@ -145,16 +145,18 @@ impl Subscriptions {
     }
 
     /// Fails if the remote's role may not use one of these subscriptions in its `topic`.
+    /// Returns their number.
     pub(crate) async fn require_granted(
         self,
         remote: &PulsarRemote,
         topic: &str,
-    ) -> Result<(), PulsarError> {
+    ) -> Result<usize, PulsarError> {
         let there = Topic { cluster: remote.cluster.clone(), name: topic.into() };
-        for name in self.names().await? {
-            there.require_granted(&name).await?;
+        let names = self.names().await?;
+        for name in &names {
+            there.require_granted(name).await?;
         }
-        Ok(())
+        Ok(names.len())
     }
 
     /// Waits for the cursor's next periodic survey, and takes the positions from its response.

@@ -115,7 +115,9 @@ impl Topic {
     /// Fails if the role may not use a subscription, which need not exist.
     pub(super) async fn require_granted(&self, name: &str) -> Result<(), PulsarError> {
         let resource = format!("{}/properties", resource_of(name));
-        require_granted(name, &self.exchange(Method::GET, &resource, Value::Null).await?)
+        let reply = self.exchange(Method::GET, &resource, Value::Null).await?;
+        require_granted(name, &reply)?;
+        if reply.status.is_server_error() { reply.ok().map(drop) } else { Ok(()) }
     }
 
     pub(super) async fn is_withheld(&self, at: Position) -> Result<bool, PulsarError> {

@@ -285,18 +285,16 @@ impl PulsarRemote {
     pub async fn check_subscriptions(&self, topic: &str, source: (&PulsarSource, &str)) -> Checked {
         let found = async {
             let (admin, namespace) = (Admin::of(&self.cluster.config)?, namespace_path(topic));
-            if let Err(error) =
-                Subscriptions::of(source.0, source.1).require_granted(self, topic).await
+            let count = match Subscriptions::of(source.0, source.1)
+                .require_granted(self, topic)
+                .await
             {
-                return Ok(warning(format!("--subscriptions would fail: {error}")));
-            }
+                Ok(count) => count,
+                Err(error) => return Ok(warning(format!("--subscriptions would fail: {error}"))),
+            };
             let own = admin.policy(topic, "maxSubscriptionsPerTopic").await?;
             let policies = admin.get(&namespace).await?;
             let limit = own.as_u64().or_else(|| policies["max_subscriptions_per_topic"].as_u64());
-            let count = match limit > Some(0) {
-                true => Subscriptions::of(source.0, source.1).names().await?.len(),
-                false => 0,
-            };
             let expiry = admin.policy(topic, "subscriptionExpirationTime").await?.as_u64();
             Ok::<_, PulsarError>(match limit {
                 Some(limit @ 1..) if limit <= count as u64 => warning(format!(
