@@ -169,7 +169,7 @@ struct Session {
     gate: Gate,
 }
 
-/// Whether the broker may store this machine's unanswered sends after a read-back.
+/// Whether the broker may store unanswered sends after a read-back, also those of a killed process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum LateWrites {
     None,
@@ -204,7 +204,7 @@ impl Machine {
             has_false_holes: false,
             anchor: None,
             in_doubt: true,
-            late_writes: LateWrites::None,
+            late_writes: LateWrites::Possible,
             searches_failed: 0,
             denied: None,
             repair: 1,
@@ -390,7 +390,11 @@ impl Machine {
             return Search::Behind { anchor: None, confirmed: None };
         }
         let begins = self.incarnation > FIRST && confirmed.is_none() && self.highest_sent.is_none();
-        if begins { Search::Nowhere } else { Search::Behind { anchor: self.anchor, confirmed } }
+        if begins {
+            self.late_writes = LateWrites::None;
+            return Search::Nowhere;
+        }
+        Search::Behind { anchor: self.anchor, confirmed }
     }
 
     /// Whether the entry is held. Leaves only what lies behind it.
@@ -432,9 +436,10 @@ impl Machine {
         if entry.bytes > trusted || entry.kind == Kind::Chunk || self.order == Order::Strict {
             self.session.gate = Gate::UntilAnswered;
         }
-        if Some(entry.position) > self.highest_sent {
-            (self.highest_sent, self.late_writes) = (Some(entry.position), LateWrites::None);
+        if self.highest_sent.is_some_and(|highest| highest < entry.position) {
+            self.late_writes = LateWrites::None;
         }
+        self.highest_sent = self.highest_sent.max(Some(entry.position));
         self.session.sends.push_back((entry, Fate::Unknown));
         self.session.first_sequence + self.session.sends.len() as u64 - 1
     }

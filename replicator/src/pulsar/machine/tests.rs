@@ -307,15 +307,17 @@ fn after_a_refusal_no_size_is_trusted_that_was_not_stored() {
 
 #[test]
 fn sends_that_are_stored_after_the_read_back_cost_one_reported_repeat() {
-    use Step::{Answer, Cut, Offer, Store, Straggle};
-    let mut world = World::new(Setting { deduplicates: false, stragglers: true, ..USUAL });
-    let lost = [Offer, Offer, Store, Answer, Offer, Offer, Offer, Cut];
-    let resent = [Offer, Offer, Straggle, Straggle, Straggle, Store, Answer];
-    lost.into_iter().chain(resent).for_each(|step| world.take(step).unwrap());
-    world.offer().unwrap();
-    assert_eq!(world.machine.report.irregular.unresolved_doubts, 1);
-    (2..ENTRIES).for_each(|_| world.take(Offer).unwrap());
-    assert_eq!((world.acknowledged, &world.log[..]), (ENTRIES, &[0, 1, 2, 3, 1][..]));
+    use Step::{Answer, Crash, Cut, Offer, Store, Straggle};
+    for end in [Cut, Crash(1)] {
+        let mut world = World::new(Setting { deduplicates: false, stragglers: true, ..USUAL });
+        let lost = [Offer, Offer, Store, Answer, Offer, Offer, Offer, end];
+        let resent = [Offer, Offer, Straggle, Straggle, Straggle, Store, Answer];
+        lost.into_iter().chain(resent).for_each(|step| world.take(step).unwrap());
+        world.offer().unwrap();
+        assert_eq!(world.machine.report.irregular.unresolved_doubts, 1);
+        (2..ENTRIES).for_each(|_| world.take(Offer).unwrap());
+        assert_eq!((world.acknowledged, &world.log[..]), (ENTRIES, &[0, 1, 2, 3, 1][..]));
+    }
 }
 
 #[test]
