@@ -76,6 +76,9 @@ async fn listener_certificate_must_be_trusted_current_and_issued_to_the_host() {
     }
     let plain = Pair::new(loopback()).await;
     assert_says(connect(plain.tls_client(west.clone())).await.unwrap_err(), "TLS failed");
+    let mut refusals = plain.listener.last_refusal();
+    let refusal = refusals.wait_for(Option::is_some).await.unwrap().clone();
+    assert_says(refusal.unwrap().1, "the peer uses TLS");
 
     let pair = Pair::new(listening(tls(&ca, ca.issue(&["east"])))).await;
     let mut config = pair.tls_client(west);

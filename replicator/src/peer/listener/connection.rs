@@ -26,6 +26,8 @@ use crate::peer::wire::{self, Hello, Message, PATH, REQUEST_BYTES_MAX, VERSIONS,
 
 /// How often a connection's certificate is verified again.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// The first byte that a TLS client sends.
+const TLS_HANDSHAKE: u8 = 0x16;
 /// How long a refused client has to read the reason and disconnect.
 const LINGER: Duration = Duration::from_secs(2);
 /// Streams beyond the topic limit, so that a session gets a refusal instead of waiting in a queue.
@@ -167,9 +169,18 @@ impl Connection {
 /// Completes the TLS handshake if the listener has certificates.
 async fn secure(
     listener: &Listener,
-    stream: Monitored,
+    mut stream: Monitored,
 ) -> Result<(Box<dyn Stream>, Chain), PeerError> {
     let Some(tls) = listener.policy().tls().await else {
+        let mut first = [0];
+        if stream.stream.peek(&mut first).await? == 1 && first == [TLS_HANDSHAKE] {
+            let message = "the peer uses TLS, and this listener has no certificate; give it one, or \
+                           use georepl:// at the peer";
+            // Any reply that is not TLS tells the client that no retry helps.
+            stream.write_all(message.as_bytes()).await?;
+            linger(stream).await;
+            return Err(refusal("certificate", message));
+        }
         return Ok((Box::new(stream), Chain::new()));
     };
     match tls.acceptor.accept(stream).into_fallible().await {
@@ -177,16 +188,20 @@ async fn secure(
             let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
             Ok((Box::new(stream), chain))
         }
-        Err((error, mut stream)) => {
-            // Closing a socket with unread data resets it, and the client would lose the alert.
-            let _ = stream.shutdown().await;
-            let _ = timeout(LINGER, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await;
+        Err((error, stream)) => {
+            linger(stream).await;
             Err(match error.into() {
                 PeerError::Refused(message) => refusal("certificate", message),
                 error => error,
             })
         }
     }
+}
+
+/// Closing a socket with unread data resets it, and the client would lose the reply.
+async fn linger(mut stream: Monitored) {
+    let _ = stream.shutdown().await;
+    let _ = timeout(LINGER, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await;
 }
 
 fn respond(
