@@ -40,9 +40,10 @@ impl Pattern {
     /// A pattern for all topics of the namespaces that this one can match.
     pub(crate) fn widened(&self) -> Self {
         let glob = self.to_string();
-        let literal = glob.split(['*', '?']).next().unwrap_or_default();
-        let parts = literal.split_inclusive('/').take(4).filter(|it| it.ends_with('/'));
-        Self::unchecked(&parts.chain(["*"]).collect::<String>())
+        // The scheme, the tenant and the namespace. A `*` at the end also matches the topic.
+        let parts = String::from_iter(glob.split_inclusive('/').take(4));
+        let namespaces = &parts[..parts.rfind(['/', '*']).map_or(0, |it| it + 1)];
+        Self::unchecked(&format!("{}*", namespaces.trim_end_matches('*')))
     }
 
     /// What is probably wrong with a pattern that matches no topic, and how to write it instead.
@@ -112,5 +113,22 @@ impl fmt::Display for Pattern {
 impl fmt::Debug for Pattern {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.to_string().fmt(f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn widened_pattern_keeps_its_namespaces() {
+        for (glob, expected) in [
+            ("persistent://shop/eu/orders-*", "persistent://shop/eu/*"),
+            ("persistent://shop/eu-*/orders", "persistent://shop/eu-*/*"),
+            ("persistent://shop/eu-*", "persistent://shop/eu-*"),
+            ("*orders", "*"),
+        ] {
+            assert_eq!(Pattern::unchecked(glob).widened().to_string(), expected);
+        }
     }
 }
