@@ -176,6 +176,8 @@ enum LateWrites {
     Possible,
     /// The read-back has ended here. The next receipt shows whether anything has followed.
     After(MessageId),
+    /// Something has followed.
+    Suspected,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -327,8 +329,16 @@ impl Machine {
             && id.entry_id != 0
             && id != (MessageId { entry_id: end.entry_id.saturating_add(1), ..end })
         {
-            (self.anchor, self.in_doubt) = (Some(end), true);
+            (self.anchor, self.in_doubt, self.late_writes) =
+                (Some(end), true, LateWrites::Suspected);
         }
+    }
+
+    /// The read-back that a receipt calls for. The driver reports that receipt afterwards, because no further entry need follow.
+    pub(super) fn follow_up(&self) -> Option<Search> {
+        let confirmed = self.watermark.map(|it| it.position);
+        (self.late_writes == LateWrites::Suspected && self.is_quiet())
+            .then_some(Search::Behind { anchor: self.anchor, confirmed })
     }
 
     /// The broker has not stored the entry of this sequence id, and says why.

@@ -142,8 +142,11 @@ impl Session {
         let (mut news, mut batches) = (Vec::new(), Vec::new());
         let mut tick = pin!(sleep(INTERVAL));
         while !self.lane.machine.has_failed() {
-            let errand = self.stage();
-            self.report();
+            let errand = self.lane.machine.follow_up().map(Errand::ReadBack).or_else(|| {
+                let errand = self.stage();
+                self.report();
+                errand
+            });
             // What lies before the entry goes first, whatever becomes of the errand.
             if let Some(errand) = errand.filter(|_| self.lane.machine.is_quiet()) {
                 if let Err(error) = Box::pin(self.carry_out(errand)).await {

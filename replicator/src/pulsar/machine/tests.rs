@@ -313,8 +313,10 @@ fn sends_that_are_stored_after_the_read_back_cost_one_reported_repeat() {
         let lost = [Offer, Offer, Store, Answer, Offer, Offer, Offer, end];
         let resent = [Offer, Offer, Straggle, Straggle, Straggle, Store, Answer];
         lost.into_iter().chain(resent).for_each(|step| world.take(step).unwrap());
+        assert!(world.machine.follow_up().is_some(), "no further entry is needed");
         world.offer().unwrap();
         assert_eq!(world.machine.report.irregular.unresolved_doubts, 1);
+        assert_eq!(world.machine.follow_up(), None);
         (2..ENTRIES).for_each(|_| world.take(Offer).unwrap());
         assert_eq!((world.acknowledged, &world.log[..]), (ENTRIES, &[0, 1, 2, 3, 1][..]));
     }
