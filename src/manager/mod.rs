@@ -22,6 +22,8 @@ mod replication;
 mod restore;
 mod retries;
 mod rules;
+#[cfg(feature = "pulsar")]
+mod seeding;
 pub(crate) mod slots;
 mod stall;
 mod start;

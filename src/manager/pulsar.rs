@@ -2,33 +2,26 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use async_trait::async_trait;
-use futures::{StreamExt, TryStreamExt};
-use georepl_replicator::message::Frame;
-use georepl_replicator::pulsar::source::{AnchorState, Checked, Gap};
+use georepl_replicator::pulsar::source::{AnchorState, Checked};
 use georepl_replicator::pulsar::wire::ServerError;
 use georepl_replicator::pulsar::{
     Grade, Needs, PulsarError, PulsarRemote, PulsarSource, Remedy, partition_of,
 };
-use georepl_replicator::verify::{self, Digest, Item, Scan, Series, Stored};
-use georepl_replicator::{
-    OpenError, OpenedSession, Opening, RemoteProducer, SessionEvents, Source,
-};
-use parking_lot::Mutex;
+use georepl_replicator::verify::{Scan, Stored};
+use georepl_replicator::{OpenError, OpenedSession, Opening, RemoteProducer, SessionEvents};
 
 use super::assess::describe_pause;
 use super::names::NameMap;
-use super::remote::{Copies, Diagnostics, Remote};
+use super::remote::{Diagnostics, Remote};
+use super::seeding::{Anchor, Found, Pair};
 use super::subscriptions::{Destination, SubscriptionPositions, partition_count};
 use super::{Retries, repeats};
 use crate::error::{Error, ErrorKind};
 use crate::region::Region;
+use crate::source::RunOptions;
 use crate::source::pulsar::{describe_gap, paused_for};
-
-/// How long the start of a remote topic is searched for earlier copies.
-const COPY_SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Builds a [`Remote`] for a Pulsar cluster.
 #[derive(Debug)]
@@ -155,25 +148,27 @@ impl PulsarTarget {
         let mut findings =
             Vec::from_iter(self.client.check(&needs).await.into_iter().map(Checked::from));
         findings.extend(self.client.check_seek_by_time().await);
-        for (at_source, Needs { topic, schema_versions, .. }) in topics.iter().zip(&needs) {
-            let Ok(plan) = self.plan(topic).await else { continue };
+        let mut plans = Vec::new();
+        for Needs { topic, .. } in &needs {
+            plans.push(self.plan(topic).await);
+        }
+        let planned = BTreeMap::from_iter(plans.iter().flatten().flatten().copied());
+        for ((at_source, needs), plan) in topics.iter().zip(&needs).zip(plans) {
+            let (Needs { topic, schema_versions, .. }, Ok(plan)) = (needs, plan) else { continue };
             if let Some((_, count)) = plan {
                 findings.retain(|it| it.topic.as_ref() != Some(topic) || it.aspect != "partitions");
-                findings.push(self.client.check_creation(topic, count).await);
+                findings.push(self.client.check_creation(topic, count, &planned).await);
                 findings.extend(self.client.check_encryption(topic).await);
             }
             let mut retries = Retries::default();
-            while let Err(error) = self.check_repeats(source, name, at_source).await {
-                if retries.follow(Some(&error)).await {
-                    continue;
+            let repeats = loop {
+                match self.check_repeats(source, name, at_source).await {
+                    Ok(warning) => break warning.map(|it| (Grade::Warning, it)),
+                    Err(error) if retries.follow(Some(&error)).await => {}
+                    Err(error) => break Some((Grade::Failed, error.to_string())),
                 }
-                findings.push(Checked::new(
-                    Some(topic),
-                    "repeats",
-                    (Grade::Failed, error.to_string()),
-                ));
-                break;
-            }
+            };
+            findings.extend(repeats.map(|it| Checked::new(Some(topic), "repeats", it)));
             if !schema_versions.is_empty() {
                 findings.push(self.client.check_compatibility(topic, (source, at_source)).await);
             }
@@ -189,61 +184,83 @@ impl PulsarTarget {
         findings
     }
 
-    /// Fails as the start of a replication would.
+    /// Fails as the start of a replication would, and returns a warning if that cannot be known.
     async fn check_repeats(
         &self,
         source: &PulsarSource,
         name: Option<&str>,
         topic: &str,
-    ) -> Result<(), Error> {
+    ) -> Result<Option<String>, Error> {
         let unchecked = |error: Error| Error::new(error.kind(), format!("cannot check: {error}"));
         let state = source.inspect(topic).await.map_err(|it| unchecked(it.into()))?;
-        let anchor =
-            state.anchors.iter().find(|it| name.is_none_or(|name| name == it.0)).map(|it| it.1);
-        let (there, link) = (self.names.apply(topic), (topic, name.unwrap_or("REMOTE")));
-        let is_checked = |it: &&AnchorState| name.is_some() || it.progress.incarnation > 0;
-        if let Some(AnchorState { notes, progress, gap, .. }) = anchor.filter(is_checked) {
-            source.check_sender(notes, progress)?;
-            if name.is_none() {
-                // The anchor may belong to another remote.
-                return Ok(());
+        let (client, there) = (&*self.client, &self.names.apply(topic));
+        let name = match name {
+            // Asking for the name would create a missing topic.
+            None if client.partitions(there).await?.is_some() && client.look_up(there).await? => {
+                client.name(there).await.ok()
             }
+            name => name.map(Arc::from),
+        };
+        if name.is_none()
+            && let Some((remote, it)) =
+                state.anchors.iter().find(|it| it.1.progress.incarnation > 0)
+        {
+            source.check_sender(&it.notes, &it.progress)?;
+            return Ok(Some(format!(
+                "the topic was replicated to {remote}; add #NAME to the remote's address, so that \
+                 check can compare it with that replication"
+            )));
+        }
+        let stored = name.as_deref().and_then(|name| state.anchors.get(name));
+        let link = (topic, name.as_deref().unwrap_or("REMOTE"));
+        let (progress, notes) = <_>::default();
+        let mut anchor = Anchor {
+            place: state.ledgers.start(),
+            has_backlog: true,
+            is_new: true,
+            forwards: false,
+            progress: &progress,
+            notes: &notes,
+        };
+        if let Some(AnchorState { notes, progress, gap, place, backlog, .. }) = stored {
+            source.check_sender(notes, progress)?;
             if paused_for(notes).is_some() {
                 return Err(Error::other(describe_pause(link.1)));
             }
-            repeats::check_mapping(progress, &there)?;
-            if let Some(gap) = gap.filter(Gap::blocks) {
-                return Err(Error::other(describe_gap(gap, link).text));
+            repeats::check_mapping(progress, there)?;
+            if let Some(gap) = gap {
+                return Err(Error::other(describe_gap(*gap, link).text));
             }
-            self.client.require_copies(&there, (source, topic), progress).await?;
-            if repeats::has_sent(progress) {
-                return Ok(());
+            client.require_copies(there, (source, topic), progress).await?;
+            let (has_backlog, forwards) = (*backlog > 0, RunOptions::of(progress).forwards);
+            let is_new = progress.incarnation == 0;
+            anchor = Anchor { place: *place, has_backlog, is_new, forwards, progress, notes };
+        }
+        match Box::pin(Pair { source, client, link, there }.check(&anchor)).await? {
+            Found::Overlap { refusal, .. } => Err(refusal),
+            Found::Clear { has_copies: true } if stored.is_none() && !state.has_replicator => {
+                Err(Error::other(
+                    "the remote has copies, but the source has no anchor for it, so replicate reports a gap; \
+                     delete the topic at the remote, or accept that gap to continue after the copies",
+                ))
             }
+            Found::Clear { .. } => Ok(None),
         }
-        if there == topic {
-            self.client.refuse_source(topic, source).await?;
-        }
-        let of = Source { cluster: source.name().clone(), topic: topic.into() };
-        let copies = self.copies(of).await.map_err(unchecked)?;
-        if anchor.is_none() && copies == Copies::Direct && !state.has_replicator {
-            return Err(Error::other(
-                "the remote has copies, but the source has no anchor for it, so replicate reports a gap; \
-                 delete the topic at the remote, or accept that gap to continue after the copies",
-            ));
-        }
-        let place = anchor.map_or_else(|| state.ledgers.start(), |it| it.place);
-        repeats::check_migration((source, place), &copies, link).await
     }
 }
 
-/// Whether a failed read says nothing of the topic's contents, as while a broker unloads it.
-fn may_pass(error: &PulsarError) -> bool {
-    match error {
-        PulsarError::Server { code: ServerError::MetadataError, .. } => true,
+/// `None` if the topic is missing, or the role or a policy allows no reader.
+pub(super) async fn scan_if_allowed(
+    open: impl Future<Output = Result<Option<Scan<Stored>>, PulsarError>>,
+) -> Result<Option<Scan<Stored>>, Error> {
+    // Some failures say nothing of the topic's contents, as while a broker unloads it.
+    Box::pin(open).await.or_else(|error| match error {
+        PulsarError::Server { code: ServerError::MetadataError, .. } => Err(error.into()),
         // The topic allows no further consumer.
-        PulsarError::Server { code: ServerError::ConsumerBusy, .. } => false,
-        _ => error.remedy() == Remedy::Reconnect,
-    }
+        PulsarError::Server { code: ServerError::ConsumerBusy, .. } => Ok(None),
+        _ if error.remedy() == Remedy::Reconnect => Err(error.into()),
+        _ => Ok(None),
+    })
 }
 
 #[async_trait]
@@ -272,62 +289,8 @@ impl Diagnostics for PulsarTarget {
     }
 
     async fn scan(&self, topic: &str) -> Result<Option<Scan<Stored>>, Error> {
-        match self.client.scan(&self.names.apply(topic)).await {
-            Err(error) if may_pass(&error) => Err(error.into()),
-            scan => Ok(scan.ok()),
-        }
+        scan_if_allowed(async { self.client.scan(&self.names.apply(topic)).await.map(Some) }).await
     }
-
-    async fn copies(&self, Source { cluster, topic }: Source) -> Result<Copies, Error> {
-        let topic = self.names.apply(&topic);
-        self.client.log_in().await?;
-        let scan = async {
-            if self.client.look_up(&topic).await? {
-                self.client.scan(&topic).await.map(Some)
-            } else {
-                Ok(None)
-            }
-        };
-        let foreign = Arc::new(Mutex::new(None));
-        let last = foreign.clone();
-        let note_foreign = move |batch: &Vec<Item<Stored>>| {
-            if let Some(copy) = batch.iter().rev().find_map(as_foreign) {
-                *last.lock() = Some(copy);
-            }
-        };
-        let mut copies = match scan.await {
-            Ok(Some(scan)) => verify::copies(scan.inspect_ok(note_foreign).boxed(), cluster),
-            Err(error) if error.remedy() == Remedy::Reconnect || may_pass(&error) => {
-                return Err(error.into());
-            }
-            // The topic is missing, or the role may not read it.
-            Ok(None) | Err(_) => return Ok(Copies::None),
-        };
-        let (start, mut found) = (tokio::time::Instant::now(), Copies::None);
-        while found != Copies::None || start.elapsed() < COPY_SEARCH_TIMEOUT {
-            let batch =
-                copies.try_next().await.map_err(|it| Error::new(ErrorKind::Unreachable, it))?;
-            let Some(batch) = batch else { break };
-            for item in batch {
-                match item {
-                    Item::Entry(_) => return Ok(Copies::Direct),
-                    Item::Other(Series::Own(0), copy) => found = Copies::Relayed(copy),
-                    _ => {}
-                }
-            }
-        }
-        Ok(foreign.lock().take().filter(|_| found == Copies::None).unwrap_or(found))
-    }
-}
-
-fn as_foreign(item: &Item<Stored>) -> Option<Copies> {
-    let Item::Entry((_, entry)) = item else { return None };
-    let frame = Frame::parse(entry.clone()).ok()?;
-    let facts = frame.facts().ok()?;
-    Some(Copies::Foreign(
-        facts.sender()?.to_owned(),
-        (facts.source_position()?, Digest::of(&facts)),
-    ))
 }
 
 #[async_trait]

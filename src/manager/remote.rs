@@ -52,23 +52,6 @@ impl Quota {
     }
 }
 
-/// The position and the content of an entry.
-#[cfg(feature = "pulsar")]
-pub(super) type Entry = (georepl_cursor::Position, georepl_replicator::verify::Digest);
-
-/// What a remote has of a source's topic.
-#[cfg(feature = "pulsar")]
-#[derive(Clone, PartialEq, Eq)]
-pub(super) enum Copies {
-    None,
-    /// The source has sent some.
-    Direct,
-    /// All came through a backup or another cluster, and this is the last.
-    Relayed(georepl_replicator::verify::Copied),
-    /// None names the source. This is the last one from another cluster: its name, and the entry there.
-    Foreign(String, Entry),
-}
-
 /// What a remote can report about a topic outside a session. Topics have the source's names.
 #[async_trait]
 pub(super) trait Diagnostics: Send + Sync {
@@ -80,9 +63,6 @@ pub(super) trait Diagnostics: Send + Sync {
 
     /// `None` if the remote refuses a reader.
     async fn scan(&self, topic: &str) -> Result<Option<Scan<Stored>>, Error>;
-
-    #[cfg(feature = "pulsar")]
-    async fn copies(&self, source: georepl_replicator::Source) -> Result<Copies, Error>;
 }
 
 impl Remote {
@@ -204,11 +184,11 @@ impl Remote {
 
 #[cfg(feature = "pulsar")]
 impl Remote {
-    /// What the remote has of a topic from this cluster, which a new anchor must know.
-    pub(super) async fn copies(
+    /// Whether a region has copies of a topic from this cluster, which a new anchor must know.
+    pub(super) async fn has_watermark(
         &self,
         mut source: georepl_replicator::Source,
-    ) -> Result<Copies, Error> {
+    ) -> Result<bool, Error> {
         use georepl_replicator::{
             EventSink, Incarnation, OpenError, Opening, Revision, SessionEvent, SessionEvents,
             SessionId,
@@ -221,9 +201,6 @@ impl Remote {
             fn session_event(&self, _: SessionId, _: SessionEvent) {}
         }
 
-        if let Some(diagnostics) = &self.diagnostics {
-            return diagnostics.copies(source).await;
-        }
         source.topic = self.topic_name(&source.topic).into();
         // The owners of an anchor are times, so this session is after the earlier anchors' and
         // before the replicator's.
@@ -232,12 +209,12 @@ impl Remote {
             Opening { source, session, incarnation: Incarnation(1), revision: Revision(0) };
         let open = self.producer.open(opening, SessionEvents::new(session, Arc::new(Ignore)));
         match tokio::time::timeout(self.current_limits().open_timeout, open).await {
-            Ok(Ok(opened)) => Ok(opened.watermark.map_or(Copies::None, |_| Copies::Direct)),
+            Ok(Ok(opened)) => Ok(opened.watermark.is_some()),
             Ok(Err(
                 OpenError::LaterOwner { .. }
                 | OpenError::LaterIncarnation { .. }
                 | OpenError::LaterRevision { .. },
-            )) => Ok(Copies::Direct),
+            )) => Ok(true),
             Ok(Err(error @ OpenError::NotWritable(_))) => Err(Error::other(error)),
             Ok(Err(error)) => Err(Error::new(ErrorKind::Unreachable, error)),
             Err(_) => Err(Error::new(ErrorKind::Unreachable, "the handshake timed out")),

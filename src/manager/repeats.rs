@@ -4,9 +4,10 @@
 
 use std::collections::HashSet;
 
-use futures::TryStreamExt;
-use georepl_cursor::{ManagedLedger, Progress};
-use georepl_replicator::message::Frame;
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryStreamExt};
+use georepl_cursor::{ManagedLedger, Position, Progress};
+use georepl_replicator::message::{Facts, Frame};
 use georepl_replicator::verify::{self, Digest, Item, Scan, Stored};
 use georepl_storage::Advice;
 
@@ -17,6 +18,9 @@ use crate::source::RunOptions;
 /// The first messages of each side that are looked for in the whole other side. Two topics with
 /// the same order overlap at the start of one of them.
 const SAMPLE: usize = 1 << 16;
+
+/// A topic's messages in their order.
+pub(super) type Digests = BoxStream<'static, Result<(Position, [u8; 32]), Error>>;
 
 /// Whether the remote has lost an earlier restore of the cluster `local`.
 pub(super) async fn is_emptied(remote: &Remote, local: &str, topic: &str) -> Result<bool, Error> {
@@ -45,17 +49,9 @@ pub(super) async fn check_restore(
     backup: &ManagedLedger,
 ) -> Result<(), Error> {
     let Some(there) = scan(remote, topic).await? else { return Ok(()) };
-    let (mut ours, mut theirs) = (HashSet::new(), HashSet::new());
-    any(verify::scan_topic(backup.clone()), |it| ours.insert(it) && ours.len() == SAMPLE).await?;
-    let is_ours = |digest| {
-        theirs.extend(Some(digest).filter(|_| theirs.len() < SAMPLE));
-        ours.contains(&digest)
-    };
-    let overlaps = any(there, is_ours).await?
-        || (ours.len() == SAMPLE
-            && !theirs.is_empty()
-            && any(verify::scan_topic(backup.clone()), |it| theirs.contains(&it)).await?);
-    match overlaps {
+    let all = |scan| digests(scan, |_, facts| Some(Digest::of(facts)));
+    let ours = || std::future::ready(Ok(all(verify::scan_topic(backup.clone()))));
+    match overlaps(ours, all(there)).await? {
         true => Err(refusal(format!(
             "{} has messages of this topic already, and a restore would repeat them; restore only the \
              lost topics, by name, or delete this one there first",
@@ -81,80 +77,47 @@ pub(super) fn check_mapping(progress: &Progress, there: &str) -> Result<(), Erro
     }
 }
 
-/// Fails if a new anchor at `place` would repeat copies that reached the remote through a backup, through
-/// another cluster, or under another name.
-#[cfg(feature = "pulsar")]
-pub(super) async fn check_migration(
-    (source, place): (&georepl_replicator::pulsar::PulsarSource, georepl_cursor::Place),
-    copies: &super::remote::Copies,
-    (topic, remote): crate::source::Link<'_>,
-) -> Result<(), Error> {
-    use georepl_cursor::Place;
-
-    use super::remote::Copies;
-
-    // A cluster that was itself restored has a copy there, which it does not send.
-    let is_original = |frame: Frame| frame.facts().is_ok_and(|it| it.replicated_from().is_none());
-    let last = match copies {
-        Copies::Relayed(last) => last,
-        Copies::Foreign(name, entry)
-            if entry_of(source, topic, *entry).await?.is_some_and(is_original) =>
-        {
-            return Err(source.other_sender(name).into());
-        }
-        _ => return Ok(()),
-    };
-    let next = Place::after(last.source);
-    if next <= place {
-        return Ok(());
-    }
-    match entry_of(source, topic, (last.source, last.digest)).await?.is_some_and(is_original) {
-        true => Err(refusal(format!(
-            "{remote} has the messages up to {} from a restore or through another cluster, and would get \
-             them again; delete the topic there, or continue after them with georepl seek {topic} \
-             --remote {remote} --to {}:{} --yes, and run this again",
-            last.source, next.ledger, next.entries
-        ))),
-        false => Ok(()),
-    }
-}
-
-/// The source's entry that has this position and content.
-#[cfg(feature = "pulsar")]
-pub(super) async fn entry_of(
-    source: &georepl_replicator::pulsar::PulsarSource,
-    topic: &str,
-    (position, digest): super::remote::Entry,
-) -> Result<Option<Frame>, Error> {
-    let found = source.first_entry(topic, georepl_cursor::Place::before(position)).await?;
-    let frame = found.filter(|it| it.0 == position).and_then(|it| Frame::parse(it.1).ok());
-    Ok(frame.filter(|it| it.facts().is_ok_and(|facts| Digest::of(&facts) == digest)))
-}
-
 /// `None` unless the remote is Pulsar and accepts a reader.
 async fn scan(remote: &Remote, topic: &str) -> Result<Option<Scan<Stored>>, Error> {
     let Some(diagnostics) = &remote.diagnostics else { return Ok(None) };
     diagnostics.scan(topic).await
 }
 
-/// Whether `test` accepts the digest of any message.
-async fn any(
-    mut scan: Scan<Stored>,
-    mut test: impl FnMut([u8; 32]) -> bool,
-) -> Result<bool, Error> {
-    let digest = |item| {
-        let Item::Entry((_, entry)) = item else { return None };
+/// `select` returns the digest of a message that counts.
+pub(super) fn digests(
+    scan: Scan<Stored>,
+    select: impl Fn(Position, &Facts<'_>) -> Option<Digest> + Send + 'static,
+) -> Digests {
+    let digest = move |item| {
+        let Item::Entry((position, entry)) = item else { return None };
         let frame = Frame::parse(entry).ok()?;
-        Some(Digest::of(&frame.facts().ok()?).0)
+        Some(Ok((position, select(position, &frame.facts().ok()?)?.0)))
     };
-    while let Some(batch) = scan.try_next().await? {
-        if batch.into_iter().filter_map(digest).any(&mut test) {
-            return Ok(true);
-        }
-    }
-    Ok(false)
+    let batches = scan.map_ok(move |batch| Vec::from_iter(batch.into_iter().filter_map(&digest)));
+    batches.map_ok(stream::iter).map_err(Error::from).try_flatten().boxed()
 }
 
-fn refusal(cause: String) -> Error {
+/// Whether both sides have a message in common. `ours` is read at most twice.
+pub(super) async fn overlaps<F: Future<Output = Result<Digests, Error>>>(
+    ours: impl Fn() -> F,
+    mut theirs: Digests,
+) -> Result<bool, Error> {
+    let first: HashSet<_> = ours().await?.take(SAMPLE).map_ok(|it| it.1).try_collect().await?;
+    let mut their_first = HashSet::new();
+    while !first.is_empty()
+        && let Some((_, digest)) = theirs.try_next().await?
+    {
+        if first.contains(&digest) {
+            return Ok(true);
+        }
+        their_first.extend(Some(digest).filter(|_| their_first.len() < SAMPLE));
+    }
+    if first.len() < SAMPLE || their_first.is_empty() {
+        return Ok(false);
+    }
+    ours().await?.try_any(|(_, digest)| std::future::ready(their_first.contains(&digest))).await
+}
+
+pub(super) fn refusal(cause: String) -> Error {
     Error::advised(Advice::GiveUp, cause)
 }

@@ -10,6 +10,7 @@
 //! | `resume` | empty; the anchor replaces a lost one, and has to move to the remote's last copy |
 //! | `backed-up` | empty; the last run was a backup that has succeeded and ended |
 //! | `schemas` | why the remote has rejected a schema version |
+//! | `seed` | the last entry that the remote has from a restore or through another cluster, and its topic, as JSON |
 //! | `sender` | the source's name in the copies |
 //! | `unsent` | two places around the entries that a late start or an operator has skipped, as JSON |
 //! | `unsynced` | the place from which no sync has compared, after a run without subscriptions or in an outage, as JSON |
@@ -50,6 +51,7 @@ const UNSENT: &str = "unsent";
 pub(crate) const UNSYNCED: &str = "unsynced";
 const ORIGIN: Place = Place { ledger: LedgerId(0), entries: 0 };
 pub(crate) const RESUME: &str = "resume";
+pub(crate) const SEED: &str = "seed";
 pub(crate) const BACKED_UP: &str = "backed-up";
 pub(crate) const FIRST: &str = "first";
 pub(crate) const SCHEMAS: &str = "schemas";
@@ -192,14 +194,14 @@ impl TopicSource for ClusterSource {
             Move::Skip(entries) => ledgers.advance(from, entries),
             Move::Clear | Move::Seek(StartAt::Latest) => end,
             Move::Seek(StartAt::Earliest) => ORIGIN,
-            Move::Seek(StartAt::Position(at))
-                if ledgers.has(Place::before(at))
-                    || history(Place::before(at)..Place::after(at)).await? > 0 =>
-            {
-                Place::before(at)
-            }
             Move::Seek(StartAt::Position(at)) => {
-                return Err(Error::invalid(format!("topic {topic} has no entry {at}")));
+                // The place after an entry is valid too, also in the compacted history.
+                let place = Place::before(at);
+                let previous = Place { entries: place.entries.saturating_sub(1), ..place };
+                if !ledgers.has(place) && history(previous..Place::after(at)).await? == 0 {
+                    return Err(Error::invalid(format!("topic {topic} has no entry {at}")));
+                }
+                place
             }
         };
         let is_seek = matches!(how, Move::Seek(_));
@@ -261,6 +263,7 @@ impl TopicSource for ClusterSource {
         }
         if matches!(how, Move::Seek(StartAt::Earliest)) {
             cursor.set_note(anchor::Omissions::NOTE, None).await?;
+            cursor.set_note(SEED, None).await?;
         }
         let CursorMove { skipped, sent_again, .. } = report;
         let gap = anchor.gap.map_or("", |gap| ACCEPTED_GAP[usize::from(gap.blocks())].1);

@@ -18,7 +18,7 @@ use crate::partition::{partition_of, root};
 use crate::session::Source;
 use crate::verify::{self, Copied, CopyReader, Item, Scan, Stored, VerifyError};
 
-/// The last copy is first looked for among so many entries.
+/// The length of a [tail](PulsarRemote::tail).
 const TAIL_ENTRIES: i64 = 16;
 
 impl PulsarRemote {
@@ -49,20 +49,32 @@ impl PulsarRemote {
         Ok(reader.into_scan())
     }
 
+    /// Scans a topic's last few entries.
+    #[doc(hidden)]
+    pub async fn tail(&self, topic: &str) -> Result<Scan<Stored>, PulsarError> {
+        if !self.look_up(topic).await? {
+            return Ok(stream::empty().boxed());
+        }
+        let broker = self.broker(topic).await?;
+        let mut subscriber = Subscriber::new(&self.cluster, &broker, topic).await?;
+        let latest = Reader::open(&mut subscriber, MessageId::LATEST).await?;
+        let end = latest.end();
+        latest.close().await?;
+        let tail = MessageId { entry_id: (end.entry_id - TAIL_ENTRIES).max(-1), ..end };
+        Ok(Reader::open(&mut subscriber, tail).await?.into_scan())
+    }
+
     /// The last copy that the cluster has sent to an existing topic.
     #[doc(hidden)]
     pub async fn last_copy(
         &self,
         Source { cluster, topic }: &Source,
     ) -> Result<Option<Copied>, VerifyError> {
-        let broker = self.broker(topic).await?;
-        let whole = self.reader(topic).await?;
-        let end = whole.end();
-        whole.close().await?;
-        let tail = MessageId { entry_id: (end.entry_id - TAIL_ENTRIES).max(-1), ..end };
-        for after in [tail, MessageId::NONE] {
-            let mut subscriber = Subscriber::new(&self.cluster, &broker, topic).await?;
-            let scan = Reader::open(&mut subscriber, after).await?.into_scan();
+        for is_whole in [false, true] {
+            let scan = match is_whole {
+                true => self.reader(topic).await?.into_scan(),
+                false => self.tail(topic).await?,
+            };
             let (mut batches, mut last) = (verify::copies(scan, cluster.clone()), None);
             while let Some(batch) = batches.try_next().await? {
                 let mut copies = batch.into_iter().filter_map(|item| match item {

@@ -10,12 +10,12 @@ use std::time::Duration;
 use async_trait::async_trait;
 use georepl_cursor::{Loss, Place, Position, Progress};
 use hyper::StatusCode;
-use serde_json::Value;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 use tokio::task::AbortHandle;
 
 use super::admin::{Admin, permitted};
 use super::cluster::Cluster;
-use super::machine::FIRST;
 use super::subscription::Subscriber;
 use super::wire::{MessageId, ServerError};
 use super::{PulsarError, PulsarRemote, PulsarSource, Remedy};
@@ -27,17 +27,18 @@ use crate::producer::{
 use crate::session::{OpenError, Outgoing};
 use crate::source::{Fetched, LogSource};
 
-const KEYS: [&str; 7] = [
+const KEYS: [&str; 6] = [
     "remote.incarnation",
     "remote.created",
     "remote.active",
     "remote.lifetime",
     "remote.pinned",
     "remote.retention",
-    "remote.seeded",
 ];
 /// When the first session started, if that had no admin API.
 const FIRST_SESSION: &str = "remote.first";
+/// The stored loss is [`Lost::Replaced`], so it ends if the known topic is found again.
+const REPLACED: &str = "remote.replaced";
 /// Each refresh of [`Known::active_ms`] is a metadata write at the source.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(3_600);
 const OTHER_CLUSTER: &str = "the remote's admin API does not show georepl's reader; check that admin=URL belongs to the same cluster as the brokers";
@@ -45,7 +46,7 @@ const UNCHECKED: &str = "cannot check for a deleted remote topic through the adm
 const FOREVER: u64 = i64::MAX.cast_unsigned();
 
 /// The remote topic that has received the copies of one incarnation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Known {
     incarnation: u64,
     /// 0 on brokers that do not report it.
@@ -58,8 +59,14 @@ struct Known {
     is_pinned: bool,
     /// The shortest retention that a session has seen since it got its first copy.
     retention_ms: u64,
-    /// It had messages after a seek, which may have passed entries for that reason.
-    was_seeded: bool,
+}
+
+/// How a topic has lost its copies.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Lost {
+    /// Another topic has its name, or none. The address may be another cluster's.
+    Replaced,
+    Emptied,
 }
 
 /// How a topic's last session in this process has ended. It is more exact than [`Known`].
@@ -135,7 +142,43 @@ impl PulsarRemote {
         let (known, last) = Known::of(progress, progress.incarnation);
         let origin = Origin::Pulsar(source.0, source.1);
         let check = Check { cluster: &self.cluster, origin, topic };
-        match self.has_admin() && Box::pin(check.run(progress, known, last)).await? {
+        match self.has_admin() && Box::pin(check.run(progress, known, last)).await?.is_some() {
+            true => Err(PulsarError::Unfit(describe_loss(topic))),
+            false => Ok(()),
+        }
+    }
+
+    /// Describes a topic that has the source's entries up to `last`, although no session has sent
+    /// them. `None` if the admin API is not available to the role.
+    #[doc(hidden)]
+    pub async fn describe_seed(
+        &self,
+        topic: &str,
+        last: Position,
+    ) -> Result<Option<String>, PulsarError> {
+        let known = match self.has_admin() {
+            true => permitted(Box::pin(identify(&self.cluster, topic, 0, None)).await)?.flatten(),
+            false => None,
+        };
+        Ok(known.map(|known| json!([last.to_string(), known]).to_string()))
+    }
+
+    /// Fails if an anchor at `place` has passed the entries of a [seed](Self::describe_seed) that
+    /// the topic has lost.
+    #[doc(hidden)]
+    pub async fn require_seed(
+        &self,
+        topic: &str,
+        source: (&PulsarSource, &str),
+        (seed, place): (&str, Place),
+    ) -> Result<(), PulsarError> {
+        let invalid = || PulsarError::Unfit(format!("the anchor's note {seed:?} is invalid"));
+        let (last, known): (String, Known) = serde_json::from_str(seed).map_err(|_| invalid())?;
+        let last: Position = last.parse().map_err(|_| invalid())?;
+        let origin = Origin::Pulsar(source.0, source.1);
+        let check = Check { cluster: &self.cluster, origin, topic };
+        let is_passed = place >= Place::after(last) && self.has_admin();
+        match is_passed && Box::pin(check.lost(known, Some(last))).await?.is_some() {
             true => Err(PulsarError::Unfit(describe_loss(topic))),
             false => Ok(()),
         }
@@ -239,8 +282,8 @@ impl RemoteProducer for Guard {
         };
         let check = Check { cluster: &self.cluster, origin, topic: &topic };
         let checked = Box::pin(check.run(&progress, known, last)).await;
-        let is_lost = match (&checked, known) {
-            (Ok(is_lost), _) => *is_lost,
+        let lost = match (&checked, known) {
+            (Ok(lost), _) => *lost,
             (Err(error), _) if self.is_last_chance => {
                 // If the brokers are down too, it is an outage.
                 self.cluster.broker(&self.cluster.service, &topic).await?;
@@ -249,14 +292,20 @@ impl RemoteProducer for Guard {
             // Entries need no admin API, and a later session checks again.
             (Err(_), Some(known)) => {
                 let entrance = self.cluster.entrance(&self.cluster.service).await?;
-                super::cluster::partitions(&entrance, root(&topic)).await?.is_none()
-                    && !check.may_have_expired(known)
+                let is_missing =
+                    super::cluster::partitions(&entrance, root(&topic)).await?.is_none();
+                let is_lost =
+                    progress.loss.is_some() || (is_missing && !check.may_have_expired(known));
+                is_lost.then_some(Lost::Replaced)
             }
-            (Err(_), None) => false,
+            (Err(_), None) => None,
         };
-        if is_lost {
+        if let Some(lost) = lost {
             if progress.loss.is_none() && progress.last_published.is_some() {
-                let lose = |progress: &mut Progress| progress.loss = Some(Loss { left: None });
+                let lose = |progress: &mut Progress| {
+                    progress.loss = Some(Loss { left: None });
+                    progress.others.insert(REPLACED.into(), (lost == Lost::Replaced).into());
+                };
                 self.cursor.store(&lose).await.map_err(unstored)?;
             }
             return Err(OpenError::NotWritable(describe_loss(&topic).into()));
@@ -297,24 +346,37 @@ impl Check<'_> {
         progress: &Progress,
         known: Option<Known>,
         last: Option<Position>,
-    ) -> Result<bool, PulsarError> {
+    ) -> Result<Option<Lost>, PulsarError> {
+        let has_sent = progress.last_published.is_some();
         match (known, last) {
+            (Some(known), _)
+                if progress.loss.is_some()
+                    && progress.others.get(REPLACED) == Some(&1)
+                    && self.is_still(known).await? =>
+            {
+                self.lost(known, last).await
+            }
             (Some(_), _) | (_, Some(_)) if progress.loss.is_some() => {
-                Ok(progress.last_published.is_some())
+                Ok(has_sent.then_some(Lost::Emptied))
             }
-            (Some(known), _) if progress.last_published.is_some() || known.was_seeded => {
-                self.is_lost(known, last).await
-            }
+            (Some(known), _) if has_sent => self.lost(known, last).await,
             // The earlier sessions had no admin API.
             (None, Some(last)) => {
                 let since_ms =
                     progress.others.get(FIRST_SESSION).map_or(0, |it| it.cast_unsigned());
                 let found = permitted(stats(self.cluster, self.topic).await)?;
                 let is_empty = found.is_some_and(|it| it.is_none_or(|it| it.is_empty));
-                Ok(is_empty && self.would_retain((last, since_ms), FOREVER).await?)
+                let is_lost = is_empty && self.would_retain((last, since_ms), FOREVER).await?;
+                Ok(is_lost.then_some(Lost::Emptied))
             }
-            _ => Ok(false),
+            _ => Ok(None),
         }
+    }
+
+    /// Whether the topic is certain to be the known one.
+    async fn is_still(&self, known: Known) -> Result<bool, PulsarError> {
+        let found = permitted(stats(self.cluster, self.topic).await)?.flatten();
+        Ok(found.is_some_and(|it| it.created_ms == known.created_ms && it.created_ms > 0))
     }
 
     /// For how long the topic's retention keeps a copy. `None` if the role may not read it.
@@ -335,14 +397,19 @@ impl Check<'_> {
         Ok(unix_time_ms().saturating_sub(since_ms.max(published_ms.unwrap_or(0))) < retention_ms)
     }
 
-    async fn is_lost(&self, known: Known, last: Option<Position>) -> Result<bool, PulsarError> {
+    async fn lost(
+        &self,
+        known: Known,
+        last: Option<Position>,
+    ) -> Result<Option<Lost>, PulsarError> {
         let created_ms = match permitted(stats(self.cluster, self.topic).await)? {
             // The topic was truncated.
-            Some(Some(Stats { is_empty: true, .. }))
+            Some(Some(Stats { is_empty: true, created_ms, .. }))
                 if let Some(last) = last.filter(|_| known.retention_ms > 0)
                     && self.would_retain((last, known.created_ms), known.retention_ms).await? =>
             {
-                return Ok(true);
+                let is_same = created_ms == known.created_ms;
+                return Ok(Some(if is_same { Lost::Emptied } else { Lost::Replaced }));
             }
             Some(stats) => stats.map(|it| it.created_ms),
             None => {
@@ -352,14 +419,15 @@ impl Check<'_> {
             }
         };
         if created_ms.is_some_and(|it| it == known.created_ms || known.created_ms == 0) {
-            return Ok(false);
+            return Ok(None);
         }
         if !self.may_have_expired(known) {
-            return Ok(true);
+            return Ok(Some(Lost::Replaced));
         }
         // The broker may have deleted it. That matters if today's retention may want the entries.
         let lifetime_ms = self.retention_ms().await?.unwrap_or(FOREVER);
-        Ok(!self.may_have_expired(Known { lifetime_ms, ..known }) && self.origin.has(last).await)
+        let is_wanted = !self.may_have_expired(Known { lifetime_ms, ..known });
+        Ok((is_wanted && self.origin.has(last).await).then_some(Lost::Replaced))
     }
 
     fn may_have_expired(&self, known: Known) -> bool {
@@ -395,8 +463,8 @@ impl Origin<'_> {
 
 fn describe_loss(topic: &str) -> String {
     format!(
-        "{topic} was deleted or truncated at the remote, with the entries that it had confirmed; resend \
-         those that the source still has with georepl seek --to earliest"
+        "{topic} was deleted or truncated at the remote, with the entries that it had confirmed; if the \
+         remote's address is right, resend those that the source still has with georepl seek --to earliest"
     )
 }
 
@@ -466,7 +534,7 @@ async fn identify(
     incarnation: u64,
     earlier: Option<Known>,
 ) -> Result<Option<Known>, PulsarError> {
-    let Some(Stats { created_ms, backlogs, is_empty, .. }) = stats(cluster, topic).await? else {
+    let Some(Stats { created_ms, backlogs, .. }) = stats(cluster, topic).await? else {
         return Ok(None);
     };
     let (admin, _turn) = (Admin::of(&cluster.config)?, cluster.openings.acquire().await);
@@ -485,7 +553,6 @@ async fn identify(
         lifetime_ms,
         is_pinned,
         retention_ms,
-        was_seeded: incarnation > FIRST.0 && !is_empty,
     }))
 }
 
@@ -522,7 +589,7 @@ impl Known {
     }
 
     fn read(progress: &Progress) -> Option<Self> {
-        let [incarnation, created_ms, active_ms, lifetime_ms, pinned, retention_ms, seeded] =
+        let [incarnation, created_ms, active_ms, lifetime_ms, pinned, retention_ms] =
             KEYS.map(|key| progress.others.get(key).map(|it| it.cast_unsigned()));
         Some(Self {
             incarnation: incarnation?,
@@ -531,29 +598,14 @@ impl Known {
             lifetime_ms: lifetime_ms?,
             is_pinned: pinned? != 0,
             retention_ms: retention_ms.unwrap_or(0),
-            was_seeded: seeded == Some(1),
         })
     }
 
     fn write(self, progress: &mut Progress) {
-        let Self {
-            incarnation,
-            created_ms,
-            active_ms,
-            lifetime_ms,
-            is_pinned,
-            retention_ms,
-            was_seeded,
-        } = self;
-        let values = [
-            incarnation,
-            created_ms,
-            active_ms,
-            lifetime_ms,
-            is_pinned.into(),
-            retention_ms,
-            was_seeded.into(),
-        ];
+        let Self { incarnation, created_ms, active_ms, lifetime_ms, is_pinned, retention_ms } =
+            self;
+        let values =
+            [incarnation, created_ms, active_ms, lifetime_ms, is_pinned.into(), retention_ms];
         progress
             .others
             .extend(KEYS.map(String::from).into_iter().zip(values.map(u64::cast_signed)));

@@ -18,6 +18,16 @@ impl Digest {
         facts.invariant_fields().for_each(|field| digest.update(field));
         Self(digest.finalize().into())
     }
+
+    /// Of the producer's name, the sequence ID and the publish time, which compaction does not change.
+    #[doc(hidden)]
+    pub fn of_send(facts: &Facts<'_>) -> Self {
+        let mut digest = Sha256::new();
+        // The first byte has the field's number.
+        let fields = facts.invariant_fields().filter(|field| (1..=3).contains(&(field[0] >> 3)));
+        fields.for_each(|field| digest.update(field));
+        Self(digest.finalize().into())
+    }
 }
 
 /// An entry of the source that is meant for the remote.

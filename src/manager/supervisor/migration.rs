@@ -13,9 +13,9 @@ use tokio::time::sleep;
 
 use super::Supervisor;
 use crate::error::{Error, ErrorKind};
-use crate::manager::remote::Copies;
+use crate::manager::Retries;
+use crate::manager::seeding::{Copies, Pair};
 use crate::manager::subscriptions::{Destination, Follower, SubscriptionPositions};
-use crate::manager::{Retries, repeats};
 use crate::source::cut;
 use crate::source::pulsar::{
     BACKED_UP, RESUME, SCHEMAS, forget_problems, note_unsynced, schema_problem, synced,
@@ -63,12 +63,14 @@ impl Supervisor {
         if !cursor.notes().await.contains_key(RESUME) {
             return Ok(());
         }
-        let of = |topic: &str| Source { cluster: source.name().clone(), topic: topic.into() };
+        let (link, there) = ((topic, self.remote.name()), &self.remote.topic_name(topic));
+        let of = Source { cluster: source.name().clone(), topic: there.as_str().into() };
         if let Some(Destination::Pulsar(client)) = &self.remote.destination
-            && self.remote.copies(of(topic)).await? == Copies::Direct
-            && let Some(last) = client.last_copy(&of(&self.remote.topic_name(topic))).await?
+            && let pair = (Pair { source, client, link, there })
+            && pair.copies().await? == Copies::Direct
+            && let Some(last) = client.last_copy(&of).await?
             && cursor.place() < Place::before(last.source)
-            && repeats::entry_of(source, topic, (last.source, last.digest)).await?.is_some()
+            && pair.entry((last.source, last.digest)).await?.is_some()
         {
             cursor.seek(StartAt::Position(last.source), &|_| {}).await.map_err(Error::other)?;
             let (remote, entry) = (self.remote.name(), last.source);
@@ -90,7 +92,7 @@ impl Supervisor {
                 store.store_indirect(&there, positions).await?;
                 if store.is_unused(&there).await? {
                     // The handshake creates the topic.
-                    remote.copies(Source { cluster, topic: topic.into() }).await?;
+                    remote.has_watermark(Source { cluster, topic: topic.into() }).await?;
                 }
             }
             Ok::<_, Error>(())

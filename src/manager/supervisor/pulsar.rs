@@ -19,8 +19,8 @@ use super::migration::Migration;
 use super::{Next, Outcome, RECONNECTS, Supervisor, drain};
 use crate::error::{Error, ErrorKind};
 use crate::manager::assess::{Reason, describe_pause};
-use crate::manager::remote::Copies;
 use crate::manager::replication::{Finish, Phase};
+use crate::manager::seeding::{Anchor, Found, Pair};
 use crate::manager::subscriptions::Destination;
 use crate::manager::{Cause, Snapshot, Start, monitor, repeats, stall};
 use crate::source::{RunOptions, cut, pulsar as source};
@@ -145,27 +145,38 @@ impl Supervisor {
         }
     }
 
-    /// The remote may have been restored or replaced since an earlier run that has sent nothing, or a seek.
-    async fn check_first_copy(
+    /// Fails if a Pulsar remote has a part of the backlog. For a new anchor, it returns whether the
+    /// source has sent copies before.
+    async fn check_remote(
         &self,
         source: &PulsarSource,
         cursor: &PulsarCursor,
         is_new: bool,
-    ) -> Result<(), Error> {
+    ) -> Result<bool, Error> {
         let (remote, topic) = (&self.remote, self.replication.topic());
-        let Some(Destination::Pulsar(client)) = &remote.destination else { return Ok(()) };
-        if remote.topic_name(topic) == topic {
-            client.refuse_source(topic, source).await?;
+        let Some(Destination::Pulsar(client)) = &remote.destination else {
+            let of = Source { cluster: source.name().clone(), topic: topic.into() };
+            return Ok(is_new && remote.has_watermark(of).await?);
+        };
+        let (progress, notes) = (&cursor.progress(), &cursor.notes().await);
+        let (has_backlog, forwards) = (cursor.backlog() > 0, self.options.forward);
+        let anchor =
+            Anchor { place: cursor.place(), has_backlog, is_new, forwards, progress, notes };
+        let (link, there) = ((topic, remote.name()), &remote.topic_name(topic));
+        match (Pair { source, client, link, there }).check(&anchor).await? {
+            Found::Clear { has_copies } => {
+                if repeats::has_sent(progress) {
+                    cursor.set_note(source::SEED, None).await?;
+                }
+                Ok(has_copies)
+            }
+            Found::Overlap { refusal, seed } => {
+                if seed.is_some() {
+                    cursor.set_note(source::SEED, seed).await?;
+                }
+                Err(refusal)
+            }
         }
-        let of = Source { cluster: source.name().clone(), topic: topic.into() };
-        if !is_new
-            && cursor.backlog() > 0
-            && let copies @ Copies::Relayed(_) = remote.copies(of).await?
-        {
-            repeats::check_migration((source, cursor.place()), &copies, (topic, remote.name()))
-                .await?;
-        }
-        Ok(())
     }
 
     /// It does not return while the replication waits for an operator.
@@ -199,21 +210,17 @@ impl Supervisor {
             return Err(Next::Retry);
         }
         let is_new = cursor.gap().is_none() && cursor.is_new().await;
-        if !cursor.gap().is_some_and(|it| it.blocks()) && !repeats::has_sent(&cursor.progress()) {
-            let checked =
-                Box::pin(self.in_turn(self.check_first_copy(source, cursor, is_new))).await;
-            checked.map_err(|it| self.remote_failed(&it))?;
-        }
+        let check = async {
+            let is_blocked = cursor.gap().is_some_and(|it| it.blocks());
+            let has_copies = !is_blocked && self.check_remote(source, cursor, is_new).await?;
+            if is_new {
+                self.note_new_remote(cursor).await?;
+            }
+            Ok(has_copies)
+        };
+        let has_copies =
+            Box::pin(self.in_turn(check)).await.map_err(|it| self.remote_failed(&it))?;
         if is_new {
-            let of = Source { cluster: source.name().clone(), topic: topic.into() };
-            let ask = async {
-                let copies = remote.copies(of).await?;
-                repeats::check_migration((source, cursor.place()), &copies, (topic, remote.name()))
-                    .await?;
-                self.note_new_remote(cursor).await.map(|()| copies == Copies::Direct)
-            };
-            let has_copies =
-                Box::pin(self.in_turn(ask)).await.map_err(|it| self.remote_failed(&it))?;
             if options.start != Start::Earliest {
                 let origin = Place { ledger: LedgerId(0), entries: 0 };
                 source::note_move(cursor, origin..cursor.place(), 1).await.map_err(failed)?;

@@ -1,5 +1,6 @@
 //! Finds the policies that would stop a replication from a Pulsar source, or lose its backlog.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -325,7 +326,12 @@ impl PulsarRemote {
 
     /// Checks whether the role may create the topic with so many partitions, or raise its count.
     #[doc(hidden)]
-    pub async fn check_creation(&self, topic: &str, partitions: u32) -> Checked {
+    pub async fn check_creation(
+        &self,
+        topic: &str,
+        partitions: u32,
+        planned: &BTreeMap<&str, u32>,
+    ) -> Checked {
         // Pulsar asks for a tenant administrator for both.
         let path = format!("{}/autoTopicCreation", namespace_path(topic));
         let reply = async {
@@ -346,14 +352,19 @@ impl PulsarRemote {
                 ),
             ),
             reply => match reply.and_then(Reply::ok) {
-                Ok(_) => self.judge_room(topic, partitions).await.unwrap_or_else(unknown),
+                Ok(_) => self.judge_room(topic, planned).await.unwrap_or_else(unknown),
                 Err(error) => (Grade::Failed, format!("cannot create the topic: {error}")),
             },
         };
         Checked::new(Some(topic), "partitions", outcome)
     }
 
-    async fn judge_room(&self, topic: &str, partitions: u32) -> Result<Outcome, PulsarError> {
+    /// `planned` has the partition count of each topic that is created or grown.
+    async fn judge_room(
+        &self,
+        topic: &str,
+        planned: &BTreeMap<&str, u32>,
+    ) -> Result<Outcome, PulsarError> {
         let (admin, namespace) = (Admin::of(&self.cluster.config)?, namespace_path(topic));
         let limit = admin.get(&format!("{namespace}/maxTopicsPerNamespace")).await?;
         let Some(limit @ 1..) = limit.as_u64() else {
@@ -361,18 +372,17 @@ impl PulsarRemote {
         };
         let listed = admin.get(&format!("{namespace}/topics")).await?;
         let listed = listed.as_array().into_iter().flatten().filter_map(Value::as_str);
-        let others =
-            listed.filter(|it| root(it) != root(topic) && !it.contains("/__")).count() as u64;
-        let grade = if others + u64::from(partitions.max(1)) > limit {
-            Grade::Failed
-        } else {
-            Grade::Warning
-        };
+        let others = listed
+            .filter(|it| !planned.contains_key(root(it)) && !it.contains("/__"))
+            .count() as u64;
+        let here = planned.iter().filter(|it| namespace_path(it.0) == namespace);
+        let needed: u64 = here.map(|it| u64::from(*it.1).max(1)).sum();
+        let grade = if others + needed > limit { Grade::Failed } else { Grade::Warning };
         Ok((
             grade,
             format!(
                 "the remote's namespace has {others} topics, and maxTopicsPerNamespace is {limit}; it \
-             needs room for each partition that is copied"
+             needs room for {needed} more, one for each partition that is copied"
             ),
         ))
     }

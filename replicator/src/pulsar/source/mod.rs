@@ -258,6 +258,27 @@ impl PulsarSource {
         Ok((scan.map_ok(move |batch| batch.into_iter().map(strip).collect()).boxed(), end))
     }
 
+    /// Scans what an anchor at `place` would read: the compacted history, and then the ledgers. It may
+    /// begin one entry early.
+    #[doc(hidden)]
+    pub async fn scan_backlog(
+        &self,
+        topic: &str,
+        place: Place,
+    ) -> Result<Scan<Stored>, CursorError> {
+        let Internals { ledgers, is_compacted, .. } = self.internals(topic).await?;
+        let (start, after) = (ledgers.start(), id_or_earliest(place));
+        if !is_compacted || start <= place {
+            return Ok(self.reader(topic, after).await?.into_scan());
+        }
+        let is_history = move |it: &Item<Stored>| matches!(it, Item::Entry((at, _)) if Place::before(*at) < start);
+        let history = self.history_reader(topic, place).await?.into_scan();
+        let history = history
+            .map_ok(move |batch| Vec::from_iter(batch.into_iter().filter(is_history)))
+            .try_take_while(|batch| std::future::ready(Ok(!batch.is_empty())));
+        Ok(history.chain(self.reader(topic, MessageId::NONE).await?.into_scan()).boxed())
+    }
+
     /// The time of the first entry after an anchor's `place`, also if an open transaction hides it.
     #[doc(hidden)]
     pub async fn oldest_ms(&self, topic: &str, anchor: &str, place: Place) -> Option<u64> {
@@ -304,11 +325,7 @@ impl PulsarSource {
         if !is_compacted || end <= range.start {
             return Ok(0);
         }
-        let connection = self.connection(topic).await?;
-        let mut subscriber = Subscriber::new(&self.cluster, &connection, topic).await?;
-        subscriber.read_compacted = true;
-        let after = if range.start == ORIGIN { MessageId::NONE } else { id_before(range.start) };
-        let mut reader = match Reader::open(&mut subscriber, after).await {
+        let mut reader = match self.history_reader(topic, range.start).await {
             Err(PulsarError::Unfit(why)) if why == UNREADABLE_HISTORY => return Ok(compacted),
             reader => reader?,
         };
@@ -320,6 +337,13 @@ impl PulsarSource {
                 return Ok(reader.close().await.map(|()| count)?);
             }
         }
+    }
+
+    async fn history_reader(&self, topic: &str, from: Place) -> Result<Reader, PulsarError> {
+        let connection = self.connection(topic).await?;
+        let mut subscriber = Subscriber::new(&self.cluster, &connection, topic).await?;
+        subscriber.read_compacted = true;
+        Reader::open(&mut subscriber, id_or_earliest(from)).await
     }
 
     async fn reader(&self, topic: &str, after: MessageId) -> Result<Reader, PulsarError> {
@@ -415,6 +439,10 @@ impl SchemaSource for PulsarSource {
     fn deletes_versions(&self) -> bool {
         true
     }
+}
+
+fn id_or_earliest(place: Place) -> MessageId {
+    if place == ORIGIN { MessageId::NONE } else { id_before(place) }
 }
 
 impl fmt::Debug for PulsarSource {

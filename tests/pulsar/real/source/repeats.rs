@@ -17,6 +17,16 @@ impl Route<'_> {
         topic
     }
 
+    fn restore_backup(&self) {
+        self.shell.run(&format!("replicate --from backup --to {} --all --restore", self.east), 0);
+    }
+
+    fn seek_as_advised(&self, refusal: &str) {
+        let (_, advice) = refusal.split_once("georepl seek ").expect("it has a remedy");
+        let (advice, _) = advice.split_once(',').expect("a sentence follows");
+        self.shell.run(&format!("seek {advice} --region {}", self.west), 0);
+    }
+
     /// The failure of a command on one topic.
     pub(super) fn failure(&self, line: &str) -> String {
         self.shell.run(line, 1).concat()
@@ -47,9 +57,7 @@ fn backup_needs_the_restore_flag_and_a_migration_continues_after_it() {
     let migrate = route.line("replicate", &format!("{topic} --subscriptions"));
     assert!(route.failure(&route.line("check", &topic)).contains("from a restore"));
     let refusal = route.failure(&migrate);
-    let (_, advice) = refusal.split_once("georepl seek ").expect("it has a remedy");
-    let (advice, _) = advice.split_once(',').expect("a sentence follows");
-    route.shell.run(&format!("seek {advice} --region {}", route.west), 0);
+    route.seek_as_advised(&refusal);
     route.consume(&topic, "app --count 2");
     route.shell.run(&migrate, 0);
     assert_eq!(route.backlog_in_east(&topic, "app"), [4, 5, 6]);
@@ -339,4 +347,77 @@ fn check_fails_for_what_a_rehearsal_has_left() {
     SHARED.topic(namespace, "other");
     route.post("east", &format!("namespaces/{namespace}/maxTopicsPerNamespace"), "1");
     check("", "maxTopicsPerNamespace is 1");
+    route.post("east", &format!("namespaces/{namespace}/maxTopicsPerNamespace"), "2");
+    check(&format!(" {}", route.topic("second")), "room for 2 more");
+}
+
+#[test]
+fn migration_finds_each_kind_of_restored_message_and_sends_none_again() {
+    let route = Route::new(&SHARED);
+    let Route { west, shell, namespace, .. } = &route;
+    let [table, forwarded, rehearsed] =
+        ["table", "forwarded", "rehearsed"].map(|it| route.topic(it));
+    route.replicate(&forwarded, 0);
+    shell.run(&format!("publish --region north {forwarded} --input lines"), 0);
+    shell.run(&format!("replicate --from north --to {west} {forwarded}"), 0);
+    route.produce(&rehearsed, 0..2);
+    route.replicate(&rehearsed, 0);
+    route.produce(&rehearsed, 2..4);
+    shell.run(&format!("replicate --from {west} --to backup {rehearsed} --start latest"), 0);
+    route.produce(&rehearsed, 4..6);
+    SHARED.java(format!("produce west {table} --count 9 --key k% --batch 4"));
+    shell.run(&format!("replicate --from {west} --to backup --match {namespace}/* --forward"), 0);
+    route.restore_backup();
+    // The last restored entry does not survive, and the one before it loses messages.
+    SHARED.java(format!("produce west {table} --from 11 --count 1 --key k%"));
+    route.admin(format!("compact {table}"));
+    shell.run(&format!("remote remove backup {table} --region {west} --yes"), 0);
+    route.trim(&table);
+
+    for topic in [&table, &forwarded] {
+        let migrate = route.line("replicate", &format!("{topic} --forward"));
+        route.seek_as_advised(&route.failure(&migrate));
+        assert_eq!(shell.json(&migrate, 0)["topics"][0]["published"], u64::from(*topic == table));
+    }
+    for command in ["check", "replicate"] {
+        let refusal = route.failure(&route.line(command, &rehearsed));
+        assert!(refusal.contains("lacks earlier ones") && !refusal.contains("--yes"), "{refusal}");
+    }
+    assert_eq!(SHARED.numbers("east", &rehearsed), [0, 1, 4, 5]);
+}
+
+#[test]
+fn restored_topic_that_is_deleted_right_after_the_advised_seek_is_sent_again() {
+    let route = Route::new(&SHARED);
+    let topic = route.backed_up("t");
+    route.admin(format!("retain {}", route.namespace));
+    route.restore_backup();
+    route.seek_as_advised(&route.failure(&route.line("replicate", &topic)));
+    SHARED.java(format!("admin east delete {topic}"));
+    for command in ["check", "replicate"] {
+        assert!(route.failure(&route.line(command, &topic)).contains("was deleted or truncated"));
+    }
+    route.operate(&format!("seek {topic} --to earliest --yes"), 0);
+    route.replicate(&topic, 0);
+    assert_eq!(SHARED.numbers("east", &topic), [0, 1, 2, 3, 4]);
+}
+
+#[test]
+fn run_with_the_address_of_another_cluster_leaves_no_loss() {
+    let route = Route::new(&SHARED);
+    let topic = route.topic("t");
+    route.produce(&topic, 0..2);
+    route.replicate(&topic, 0);
+    route.produce(&topic, 2..3);
+    let wrong = route.west.replace("#west", "#east");
+    let said = route.failure(&format!("replicate --from {} --to {wrong} {topic}", route.west));
+    assert!(said.contains("if the remote's address is right"), "{said}");
+    assert_eq!(route.replicate(&topic, 0)["published"], 1);
+    assert_eq!(route.why(&topic)["stuck"], false);
+
+    SHARED.java(format!("admin east delete {topic}"));
+    let unnamed = route.line("check", &topic).replace("#east", "");
+    assert!(route.shell.run(&unnamed, 0).concat().contains("add #NAME"));
+    SHARED.java(format!("admin east topic {topic}"));
+    assert!(route.failure(&unnamed).contains("was deleted or truncated"));
 }

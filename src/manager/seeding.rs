@@ -1,0 +1,242 @@
+//! Checks a Pulsar remote before a Pulsar source sends to it, for `replicate` and for `check`.
+//!
+//! The remote may have the anchor's backlog already: from a restore, or through another cluster. Such
+//! copies name other positions, or none of the source's, so they are compared by producer and sequence ID.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::{StreamExt, TryStreamExt};
+use georepl_cursor::{Place, Position, Progress};
+use georepl_replicator::filter::{self, Scope, Verdict};
+use georepl_replicator::message::{Facts, Frame};
+use georepl_replicator::pulsar::{PulsarRemote, PulsarSource};
+use georepl_replicator::verify::{Digest, Item, Scan, Stored};
+use tokio::time::Instant;
+
+use super::pulsar::scan_if_allowed;
+use super::repeats::{self, Digests, digests, refusal};
+use crate::error::{Error, ErrorKind};
+use crate::source::Link;
+use crate::source::pulsar::SEED;
+
+/// How long the start of a remote topic is searched for earlier copies.
+const COPY_SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// An anchor, or the one that a replication would create.
+pub(super) struct Anchor<'a> {
+    pub(super) place: Place,
+    pub(super) has_backlog: bool,
+    pub(super) is_new: bool,
+    pub(super) forwards: bool,
+    pub(super) progress: &'a Progress,
+    pub(super) notes: &'a BTreeMap<String, String>,
+}
+
+/// What a remote has of a source's topic.
+#[derive(PartialEq, Eq)]
+pub(super) enum Copies {
+    None,
+    /// The source has sent some.
+    Direct,
+    /// All came through a backup or another cluster.
+    Relayed,
+    /// None names the source. This is the last one from another cluster: its name, and the entry there.
+    Foreign(String, (Position, Digest)),
+}
+
+/// The result of [`Pair::check`].
+pub(super) enum Found {
+    /// The replication may start. Only a new anchor learns whether the source has sent copies before.
+    Clear { has_copies: bool },
+    /// The remote has a part of the backlog. If a seek can pass it, the anchor keeps `seed` as a note.
+    Overlap { refusal: Error, seed: Option<String> },
+}
+
+/// A topic at both clusters.
+pub(super) struct Pair<'a> {
+    pub(super) source: &'a PulsarSource,
+    pub(super) client: &'a PulsarRemote,
+    pub(super) link: Link<'a>,
+    /// The topic's name at the remote.
+    pub(super) there: &'a str,
+}
+
+impl Pair<'_> {
+    /// Fails if the remote is the source, or has lost the messages that a seek has passed.
+    pub(super) async fn check(&self, anchor: &Anchor<'_>) -> Result<Found, Error> {
+        let Self { source, client, link: (topic, _), there } = *self;
+        let mut copies = Copies::None;
+        if !repeats::has_sent(anchor.progress) {
+            if there == topic {
+                client.refuse_source(topic, source).await?;
+            }
+            if let Some(seed) = anchor.notes.get(SEED) {
+                client.require_seed(there, (source, topic), (seed, anchor.place)).await?;
+            }
+            if anchor.is_new || anchor.has_backlog {
+                copies = self.copies().await?;
+            }
+        }
+        // A cluster that was itself restored has a copy there, which it does not send.
+        let is_original = |it: Frame| it.facts().is_ok_and(|it| it.replicated_from().is_none());
+        let is_suspect = match &copies {
+            Copies::Foreign(name, entry)
+                if anchor.is_new && self.entry(*entry).await?.is_some_and(is_original) =>
+            {
+                return Err(source.other_sender(name).into());
+            }
+            _ if !anchor.has_backlog => false,
+            Copies::Relayed => true,
+            Copies::Direct => self.ends_with_restore().await,
+            _ => repeats::has_sent(anchor.progress) && self.ends_with_restore().await,
+        };
+        let ours = || self.backlog(anchor);
+        match is_suspect && repeats::overlaps(ours, self.indirect().await?).await? {
+            true => self.describe_overlap(anchor).await,
+            false => Ok(Found::Clear { has_copies: copies == Copies::Direct }),
+        }
+    }
+
+    pub(super) async fn copies(&self) -> Result<Copies, Error> {
+        self.client.log_in().await?;
+        let Some(mut scan) = self.scan().await? else { return Ok(Copies::None) };
+        let (name, start, mut found) = (&**self.source.name(), Instant::now(), Copies::None);
+        // Direct copies may follow the relayed ones.
+        while (found == Copies::Relayed || start.elapsed() < COPY_SEARCH_TIMEOUT)
+            && let Some(batch) =
+                scan.try_next().await.map_err(|it| Error::new(ErrorKind::Unreachable, it))?
+        {
+            let mut foreign = None;
+            for frame in batch.into_iter().filter_map(frame) {
+                let facts = frame.facts().ok().filter(|it| it.marker().is_none());
+                let Some(facts) = facts else { continue };
+                if is_direct(&facts, name) {
+                    return Ok(Copies::Direct);
+                } else if has_passed(&facts, name) {
+                    found = Copies::Relayed;
+                } else if facts.sender().is_some() {
+                    foreign = Some(frame);
+                }
+            }
+            if found != Copies::Relayed {
+                found = foreign.as_ref().and_then(as_foreign).unwrap_or(found);
+            }
+        }
+        Ok(found)
+    }
+
+    /// The source's entry that has this position and content.
+    pub(super) async fn entry(
+        &self,
+        (position, digest): (Position, Digest),
+    ) -> Result<Option<Frame>, Error> {
+        let found = self.source.first_entry(self.link.0, Place::before(position)).await?;
+        let frame = found.filter(|it| it.0 == position).and_then(|it| Frame::parse(it.1).ok());
+        Ok(frame.filter(|it| it.facts().is_ok_and(|facts| Digest::of(&facts) == digest)))
+    }
+
+    /// Whether a restore has followed the last direct copy. If the topic cannot be read, the
+    /// read-back reports that repeats are possible.
+    async fn ends_with_restore(&self) -> bool {
+        let (name, mut is_restored) = (&**self.source.name(), false);
+        let read = async {
+            let mut tail = self.client.tail(self.there).await.ok()?;
+            while let Some(batch) = tail.try_next().await.ok()? {
+                for frame in batch.into_iter().filter_map(frame) {
+                    if let Some(facts) = frame.facts().ok().filter(|it| has_passed(it, name)) {
+                        is_restored = facts.is_restored();
+                    }
+                }
+            }
+            Some(())
+        };
+        let _ = tokio::time::timeout(COPY_SEARCH_TIMEOUT, Box::pin(read)).await;
+        is_restored
+    }
+
+    /// It advises a seek only past entries of which the remote has every one.
+    async fn describe_overlap(&self, anchor: &Anchor<'_>) -> Result<Found, Error> {
+        let (mut ours, mut theirs) = (self.backlog(anchor).await?, self.indirect().await?);
+        let mut last = None;
+        'ours: while let Some((position, digest)) = ours.try_next().await? {
+            while let Some((_, other)) = theirs.try_next().await? {
+                if other == digest {
+                    last = Some(position);
+                    continue 'ours;
+                }
+            }
+            break;
+        }
+        let (topic, remote) = self.link;
+        let Some(last) = last else {
+            let refusal = refusal(format!(
+                "{remote} has some of the messages from a restore or through another cluster, and lacks \
+                 earlier ones; delete the topic there, and run this again"
+            ));
+            return Ok(Found::Overlap { refusal, seed: None });
+        };
+        let next = Place::after(last);
+        let refusal = refusal(format!(
+            "{remote} has the messages up to {last} from a restore or through another cluster, and would get \
+             them again; delete the topic there, or continue after them with georepl seek {topic} \
+             --remote {remote} --to {}:{} --yes, and run this again",
+            next.ledger, next.entries
+        ));
+        Ok(Found::Overlap { refusal, seed: self.client.describe_seed(self.there, last).await? })
+    }
+
+    /// The entries that the anchor would send.
+    async fn backlog(&self, anchor: &Anchor<'_>) -> Result<Digests, Error> {
+        let (topic, remote) = self.link;
+        let (scope, place) = (Scope::of(anchor.progress, anchor.forwards), anchor.place);
+        let (local, remote) = (self.source.name().clone(), Arc::<str>::from(remote));
+        let scan = self.source.scan_backlog(topic, place).await?;
+        Ok(digests(scan, move |position, facts| {
+            let is_sent = filter::decide(facts, &remote) == Verdict::Send
+                || scope.relay(facts, position, &local, &remote).is_some();
+            (is_sent && Place::before(position) >= place).then(|| Digest::of_send(facts))
+        }))
+    }
+
+    /// The remote's entries that have passed the source, but that it has not sent there.
+    async fn indirect(&self) -> Result<Digests, Error> {
+        let name = self.source.name().clone();
+        let scan = self.scan().await?.unwrap_or_else(|| futures::stream::empty().boxed());
+        Ok(digests(scan, move |_, facts| {
+            (has_passed(facts, &name) && !is_direct(facts, &name)).then(|| Digest::of_send(facts))
+        }))
+    }
+
+    async fn scan(&self) -> Result<Option<Scan<Stored>>, Error> {
+        scan_if_allowed(async {
+            match self.client.look_up(self.there).await? {
+                true => self.client.scan(self.there).await.map(Some),
+                false => Ok(None),
+            }
+        })
+        .await
+    }
+}
+
+fn frame(item: Item<Stored>) -> Option<Frame> {
+    let Item::Entry((_, entry)) = item else { return None };
+    Frame::parse(entry).ok()
+}
+
+/// A restored entry may have passed any cluster, because a restore does not keep the path.
+fn has_passed(facts: &Facts<'_>, cluster: &str) -> bool {
+    facts.is_restored()
+        || facts.replicated_from().into_iter().chain(facts.via()).any(|it| it == cluster)
+}
+
+fn is_direct(facts: &Facts<'_>, cluster: &str) -> bool {
+    facts.sender() == Some(cluster) && !facts.is_restored()
+}
+
+fn as_foreign(frame: &Frame) -> Option<Copies> {
+    let facts = frame.facts().ok()?;
+    let entry = (facts.source_position()?, Digest::of(&facts));
+    Some(Copies::Foreign(facts.sender()?.to_owned(), entry))
+}
