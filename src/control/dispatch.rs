@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use georepl::admin::{Admin, Mode, Quorums, RetentionChange};
+use georepl::admin::{Admin, BookieState, Mode, Quorums, RetentionChange};
 use georepl::cursor::Retention;
 use georepl::manager::SubscriptionStore;
 use georepl::replicator::Source;
@@ -42,7 +42,13 @@ pub(super) fn serve(owner: Arc<Owner>, stream: Box<dyn Duplex>) -> BoxFuture<'st
     async move {
         let accepted = request::accept(stream, || owner.in_place()).await;
         let Some(Accepted { command, mut inbox, mut outbox }) = accepted else { return };
-        let outcome = execute(&owner, command, &mut inbox, &mut outbox).await;
+        let is_change = command.changes_metadata();
+        let outcome = tokio::select! {
+            outcome = execute(&owner, command, &mut inbox, &mut outbox) => outcome,
+            failure = owner.metadata_fails(), if is_change => Err(Failure::failed(format!(
+                "{failure}; the command may take effect once that is fixed, so check with georepl status"
+            ))),
+        };
         request::respond(&mut outbox, outcome).await;
     }
     .boxed()
@@ -159,7 +165,11 @@ async fn execute(
             report(retention(admin, topic, seconds, bytes, run.mode(consent)).await?)
         }
         Command::TrimTopic { topic } => {
-            let what = format!("deleted {} ledgers", admin.trim(&topic).await?);
+            let mut what = format!("deleted {} ledgers", admin.trim(&topic).await?);
+            if admin.bookies().iter().any(|it| it.state == BookieState::ReadOnly) {
+                what += "; a bookie is still read-only; a trim never deletes the current ledger, so \
+                         restart the region's process to close that, and trim again";
+            }
             report(Changed { topic, what })
         }
         Command::TerminateTopic { topic, consent } => {

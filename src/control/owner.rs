@@ -22,6 +22,8 @@ use super::protocol::Purpose;
 use super::socket;
 use crate::config::{Location, Pulsar};
 
+/// A command fails after metadata writes have failed in two such periods in a row.
+const FAILURE_PERIOD: Duration = Duration::from_secs(8);
 /// How long a shutdown waits for commands in progress.
 pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(15);
 /// The delay before another attempt to reach an owner or to accept a connection.
@@ -181,6 +183,22 @@ impl Owner {
             "{file} was removed or replaced while process {process} owned region {region}, which is \
              now read-only; move the file back, or stop that process and restore the whole region"
         )))
+    }
+
+    /// Resolves if the metadata file keeps refusing writes, as on a full disk. The library retries those
+    /// without a limit.
+    pub(super) async fn metadata_fails(&self) -> Failure {
+        let mut periods = 0;
+        loop {
+            tokio::time::sleep(FAILURE_PERIOD).await;
+            let failure = self.region().ok().and_then(|it| it.store().last_disk_failure());
+            match failure.filter(|(time, _)| time.elapsed() < FAILURE_PERIOD) {
+                Some((_, cause)) if periods > 0 => {
+                    return Failure::failed(format!("cannot write the region's metadata: {cause}"));
+                }
+                failure => periods = u32::from(failure.is_some()),
+            }
+        }
     }
 
     /// Resolves when a command finds that the region's directory was renamed or removed.

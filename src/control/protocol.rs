@@ -178,6 +178,22 @@ pub(crate) enum Command {
     },
 }
 
+impl Command {
+    /// Whether it is an operator's change, which ends when the metadata store has it.
+    pub(crate) const fn changes_metadata(&self) -> bool {
+        matches!(
+            self,
+            Self::Move { .. }
+                | Self::Settle { .. }
+                | Self::RemoveRemote { .. }
+                | Self::Retention { .. }
+                | Self::TrimTopic { .. }
+                | Self::TerminateTopic { .. }
+                | Self::DeleteTopic { .. }
+        )
+    }
+}
+
 /// The entries come back as data frames.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ConsumeRequest {

@@ -25,10 +25,17 @@ pub(super) async fn run(
     inbox: &mut Inbox,
     outbox: &mut Outbox,
 ) -> Result<Published, Failure> {
-    // Created with the first message, so that invalid input leaves no topic behind.
-    let (mut topic, name) = (None, published.topic.clone());
-    let mut next = Batch::starting_at(published.messages);
     let mut progress = Progress { owner, outbox, published };
+    tokio::select! {
+        appended = append_all(&mut progress, inbox) => appended.map(|()| progress.published),
+        failure = owner.metadata_fails() => Err(progress.with_remedy(failure, Rest::InDoubt)),
+    }
+}
+
+async fn append_all(progress: &mut Progress<'_>, inbox: &mut Inbox) -> Result<(), Failure> {
+    // Created with the first message, so that invalid input leaves no topic behind.
+    let (mut topic, name, owner) = (None, progress.published.topic.clone(), progress.owner);
+    let mut next = Batch::starting_at(progress.published.messages);
     let mut in_flight: Option<(Append, usize)> = None;
     loop {
         if let Some((append, bytes)) = &mut in_flight {
@@ -77,10 +84,7 @@ pub(super) async fn run(
         match tokio::try_join!(previous, enqueue.map(Ok))?.1 {
             Ok(Some(Ok(append))) => in_flight = Some((Box::pin(append), bytes)),
             Ok(Some(Err(error))) => return Err(progress.append_failure(&error)),
-            Ok(None) => {
-                next.end.unwrap_or(Ok(())).map_err(Failure::failed)?;
-                return Ok(progress.published);
-            }
+            Ok(None) => return next.end.unwrap_or(Ok(())).map_err(Failure::failed),
             Err(failure) => return Err(progress.with_remedy(failure, Rest::NotWritten)),
         }
     }

@@ -60,6 +60,23 @@ fn files_that_may_not_grow_fail_publishers_and_nothing_else() {
     assert_eq!(consumed(&site.west), Ok([kept, published].concat()));
 }
 
+#[test]
+fn commands_end_while_the_metadata_file_refuses_writes() {
+    let (site, _) = begun();
+    let replicate = ["replicate", "--from", &site.west, "--to", &site.east, "orders"];
+    assert_ok(&georepl(&replicate).output().unwrap());
+    let script = r#"
+        "$0" serve --region "$1" >/dev/null 2>&1 & owner=$!
+        trap 'kill -9 $owner' EXIT
+        until [ -n "$(find "$1" -type s)" ]; do sleep 0.05; done
+        echo more | "$0" publish --region "$1" orders >/dev/null && prlimit --pid $owner --fsize=0: || exit 99
+        echo last | timeout 60 "$0" publish --region "$1" orders
+    "#;
+    let output = Command::new("sh").args(["-c", script, BINARY, &site.west]).output().unwrap();
+    let said = refusal(&output, 1);
+    assert!(said.contains("cannot write the region's metadata"), "{said}");
+}
+
 /// A test that cannot be made here has not passed. Whoever knows that says so.
 fn cannot_be_made(why: &str) {
     assert!(

@@ -18,9 +18,11 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::JoinHandle;
+use std::time::Instant;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use redb::WriteTransaction;
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
@@ -61,7 +63,10 @@ pub struct LocalMetadataStore {
     operations: Arc<WorkQueue<Box<dyn Operation>>>,
     thread: Option<JoinHandle<()>>,
     leases: WriterLeases,
+    last_failure: Arc<LastFailure>,
 }
+
+type LastFailure = Mutex<Option<(Instant, String)>>;
 
 /// What the thread is asked for. One that is dropped untold says with it that the outcome is unknown.
 trait Operation: Send {
@@ -172,9 +177,10 @@ impl LocalMetadataStore {
             Err(OpenFileError::Disk { file: located.clone(), reason: error.to_string() })
         })?;
         let operations = Arc::new(WorkQueue::new(QUEUE_OPERATIONS_MAX, QUEUE_BYTES_MAX));
-        let queue = operations.clone();
+        let last_failure = Arc::<LastFailure>::default();
+        let (queue, failure) = (operations.clone(), last_failure.clone());
         let thread = std::thread::Builder::new().name("metadata".into());
-        let thread = thread.spawn(move || serve(&file, &queue)).map_err(|error| {
+        let thread = thread.spawn(move || serve(&file, &queue, &failure)).map_err(|error| {
             OpenFileError::NoThread { file: located.clone(), reason: error.to_string() }
         })?;
         Ok(Self {
@@ -182,6 +188,7 @@ impl LocalMetadataStore {
             operations,
             thread: Some(thread),
             leases: WriterLeases::exclusive(),
+            last_failure,
         })
     }
 
@@ -217,6 +224,10 @@ impl LocalMetadataStore {
 impl MetadataStore for LocalMetadataStore {
     fn writer_leases(&self) -> WriterLeases {
         self.leases.clone()
+    }
+
+    fn last_disk_failure(&self) -> Option<(Instant, String)> {
+        self.last_failure.lock().clone()
     }
 
     async fn get(&self, key: &str) -> Result<Option<Versioned>, MetadataError> {
@@ -282,7 +293,7 @@ impl Drop for Serving<'_> {
 }
 
 /// Carries out operations until the queue is closed.
-fn serve(file: &DatabaseFile, queue: &WorkQueue<Box<dyn Operation>>) {
+fn serve(file: &DatabaseFile, queue: &WorkQueue<Box<dyn Operation>>, last_failure: &LastFailure) {
     let _serving = Serving(queue);
     let mut operations = Vec::new();
     let mut ephemeral = Ephemeral::new();
@@ -312,6 +323,7 @@ fn serve(file: &DatabaseFile, queue: &WorkQueue<Box<dyn Operation>>) {
         });
         if let Err(error) = committed.as_ref().and(in_place.as_ref()) {
             tracing::error!(%error, "metadata store operations failed");
+            *last_failure.lock() = Some((Instant::now(), error.to_string()));
         }
         let (committed, in_place) = (committed.as_ref().copied(), in_place.as_ref().copied());
         operations.drain(..).for_each(|operation| operation.tell(committed, in_place));

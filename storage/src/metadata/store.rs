@@ -97,6 +97,12 @@ pub trait MetadataStore: Send + Sync {
         WriterLeases::shared(WriterLeases::DURATION)
     }
 
+    /// When a write last failed on a local disk, and why. Such a failure can last, and writers retry it.
+    #[doc(hidden)]
+    fn last_disk_failure(&self) -> Option<(std::time::Instant, String)> {
+        None
+    }
+
     /// The size of the largest value that the store accepts, if it has a limit.
     fn value_bytes_max(&self) -> Option<usize> {
         None

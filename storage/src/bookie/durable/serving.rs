@@ -248,6 +248,10 @@ impl Bookie {
 
     /// Looks how the bookie stands with its disk; why it serves nobody.
     pub(super) fn fault(&self) -> Option<FileError> {
+        if self.room_bytes() == 0 {
+            let [writable, read_only] = [Mode::Writable, Mode::ReadOnly].map(Standing::Serving);
+            self.change_standing(writable, read_only);
+        }
         self.look(&mut self.standing.lock())
     }
 

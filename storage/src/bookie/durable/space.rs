@@ -96,7 +96,7 @@ impl Bookie {
         self.file.change(tables::free_space)
     }
 
-    fn room_bytes(&self) -> u64 {
+    pub(super) fn room_bytes(&self) -> u64 {
         self.file.free_bytes().unwrap_or(u64::MAX).saturating_sub(RESERVE_BYTES)
     }
 }

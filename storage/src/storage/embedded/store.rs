@@ -280,6 +280,10 @@ impl MetadataStore for EmbeddedStore {
         self.metadata.writer_leases()
     }
 
+    fn last_disk_failure(&self) -> Option<(std::time::Instant, String)> {
+        self.metadata.last_disk_failure()
+    }
+
     async fn get(&self, key: &str) -> Result<Option<Versioned>, MetadataError> {
         self.metadata.get(key).await
     }

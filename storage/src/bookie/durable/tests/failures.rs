@@ -152,3 +152,12 @@ async fn the_space_of_deleted_ledgers_is_used_again() {
         one.kind.keep_only(LedgerId(99)).await;
     }
 }
+
+#[tokio::test]
+async fn bookie_whose_disk_others_have_filled_is_read_only_before_any_write() {
+    let one = One::new(Durable::new().await);
+    let registered = one.kind.bookies().registry().bookies();
+    one.kind.disk.say_free(0);
+    assert_eq!(one.kind.bookies().failed(), []);
+    assert_eq!(modes(&registered), [Mode::ReadOnly]);
+}
