@@ -59,11 +59,11 @@ impl Host for DaemonHost {
         warnings.extend(unopened.first_key_value().map(|(topic, cause)| {
             format!("Topics that do not open: {}. {topic}: {cause}", unopened.len())
         }));
-        let ahead = self.admin.manager().subscriptions_ahead();
-        warnings.extend(ahead.first().map(|(topic, cause)| {
+        let doubtful = self.admin.manager().topic_warnings();
+        warnings.extend(doubtful.first().map(|(topic, cause)| {
             format!(
-                "Topics with a subscription that is ahead at the remote: {}. {topic}: {cause}",
-                ahead.len()
+                "Topics whose consumers may miss messages: {}. {topic}: {cause}",
+                doubtful.len()
             )
         }));
         let refusal = self.last_refusal.get().and_then(|it| it.borrow().clone());

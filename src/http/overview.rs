@@ -77,6 +77,7 @@ pub(super) async fn get(app: App, Query(selection): Query<Selection>) -> Result<
         "peers": peers,
         "received_matching": received.len(),
         "received": Vec::from_iter(received.iter().skip(selection.offset).take(limit)),
+        "has_storage": admin.manager().source_region().is_some(),
         "bookies": admin.bookies(),
         "repairs": *app.probe.repairs.lock(),
     })))

@@ -193,6 +193,10 @@ pub(crate) fn assess(
     };
     if !problems.is_empty() && is_replicating && reason.state() != State::Blocked {
         (reason, detail) = (Reason::SyncFailed, String::new());
+    } else if record.gap.is_some()
+        && matches!(reason.state(), State::Replicating | State::Idle | State::OwnedElsewhere)
+    {
+        reason = Reason::Gap;
     }
     let state = if is_blocked { State::Blocked } else { reason.state() };
     let gap = record.gap.as_ref().map(|gap| format!("{}{}", gap.text, subject.region_option()));

@@ -303,11 +303,13 @@ impl Manager {
         self.0.context.rule_errors.lock().clone()
     }
 
-    /// The topics with a subscription that is ahead at the remote, and the explanation. It does no I/O.
+    /// The topics with an accepted gap, or a subscription that is ahead at the remote, and the
+    /// explanation. It does no I/O.
     #[doc(hidden)]
-    pub fn subscriptions_ahead(&self) -> Vec<(String, String)> {
-        let warning = |it: &Replication| Some((it.topic().to_owned(), it.warning()?));
-        self.replications().iter().filter_map(warning).collect()
+    pub fn topic_warnings(&self) -> Vec<(String, String)> {
+        let of =
+            |it: Replication| it.warnings().into_iter().map(move |why| (it.topic().into(), why));
+        self.replications().into_iter().flat_map(of).collect()
     }
 
     /// A warning for each rule or exception that has selected no topic, and one if another process

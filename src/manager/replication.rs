@@ -78,6 +78,7 @@ struct Last {
     transaction: Option<String>,
     /// For a standby, the record of an owner that has stalled. That process may not be monitored.
     stalled_owner: Option<Box<ReplicationRecord>>,
+    accepted_gap: Option<String>,
     /// A subscription that is ahead at the remote.
     warning: Option<String>,
     notices: Vec<&'static str>,
@@ -242,7 +243,8 @@ impl Replication {
                 gap.is_some() || subscription_problem.is_some() || schema_problem.is_some();
             let found = (is_running && has_problem).then(|| state.assess(self.link()));
             metrics.set_trouble(found.map(|Assessment { state, reason, .. }| {
-                (state, (reason == Reason::SyncFailed).then(|| reason.name()))
+                let gap = gap.as_ref().map(|_| Reason::Gap);
+                (state, (reason == Reason::SyncFailed).then_some(reason).or(gap).map(Reason::name))
             }));
             if !is_running {
                 let Assessment { state: now, reason, backlog, .. } = state.assess(self.link());
@@ -340,7 +342,14 @@ impl Replication {
 
     #[cfg(feature = "pulsar")]
     pub(super) fn set_anchor(&self, gap: Option<Gap>, backlog: u64) {
-        self.change(|state| (state.last.gap, state.last.backlog) = (gap, Some(backlog)));
+        self.change(|State { last, .. }| {
+            if last.gap.is_some() && gap.is_none() {
+                let remote = self.remote();
+                last.accepted_gap =
+                    Some(format!("a gap was accepted, so {remote} may lack messages"));
+            }
+            (last.gap, last.backlog) = (gap, Some(backlog));
+        });
     }
 
     #[cfg(feature = "pulsar")]
@@ -365,8 +374,10 @@ impl Replication {
         self.0.state.send_modify(|state| state.last.transaction = cause);
     }
 
-    /// Takes what the source has stored. Only a standby knows less than that.
-    pub(super) fn set_stored(&self, record: ReplicationRecord) {
+    /// Takes what the source has stored. Only a standby knows less than that. Returns whether the
+    /// replication now reports it.
+    pub(super) fn set_stored(&self, record: ReplicationRecord) -> bool {
+        let mut is_stalled = false;
         if self.0.state.borrow().is_standby() {
             let subject = Subject {
                 topic: self.topic(),
@@ -374,16 +385,19 @@ impl Replication {
                 address: None,
                 has_rules: false,
             };
-            let is_stalled = record.owner.is_some()
+            is_stalled = record.owner.is_some()
                 && (record.stop.is_some()
+                    || record.paused_for.is_some()
                     || !record.sync_problems.is_empty()
                     || assess(subject, &record, None).needs_operator);
             self.change(|state| state.last.stalled_owner = is_stalled.then(|| Box::new(record)));
         }
+        is_stalled
     }
 
-    pub(super) fn warning(&self) -> Option<String> {
-        self.0.state.borrow().last.warning.clone()
+    pub(super) fn warnings(&self) -> Vec<String> {
+        let Last { warning, accepted_gap, .. } = &self.0.state.borrow().last;
+        warning.iter().chain(accepted_gap).cloned().collect()
     }
 
     /// What a replication that has succeeded has left out by design.

@@ -175,11 +175,11 @@ impl Survey {
         if is_ours && self.source.region().is_none() {
             self.count_dropped(&topic, &record).await;
         }
-        self.update(topic.clone(), record);
+        let standbys = self.update(topic.clone(), record);
         let metrics = |(remote, it): (&String, &Unattended)| (remote.clone(), it.metrics.clone());
         let listed =
             self.unattended.lock().get(&topic).map(|it| Vec::from_iter(it.iter().map(metrics)));
-        for (remote, metrics) in listed.into_iter().flatten() {
+        for (remote, metrics) in listed.into_iter().flatten().chain(standbys) {
             metrics.measure_age(self.source.oldest_ms((&topic, &remote))).await;
         }
         !is_outage
@@ -238,11 +238,13 @@ impl Survey {
         region.replicating_owner(topic).await.is_some()
     }
 
+    /// Returns the standbys that report their owner's backlog, by remote.
     fn update(
         &self,
         topic: Arc<str>,
         TopicRecord { replications, arrivals, ledger, .. }: TopicRecord,
-    ) {
+    ) -> Vec<(String, ReplicationMetrics)> {
+        let mut standbys = Vec::new();
         match arrivals.is_empty() {
             true => self.arrivals.lock().remove(&topic),
             false => self.arrivals.lock().insert(topic.clone(), arrivals),
@@ -250,7 +252,10 @@ impl Survey {
         let (mut all, mut remotes) = (self.unattended.lock(), BTreeMap::new());
         for (remote, record) in replications {
             if let Some(replication) = self.slots.replication(&topic, &remote) {
-                replication.set_stored(record);
+                if replication.set_stored(record) {
+                    let metrics = self.metrics.replication(self.source.name(), &remote, &topic);
+                    standbys.push((remote, metrics));
+                }
                 continue;
             }
             // Another process reports an anchor that it is connected to.
@@ -276,6 +281,7 @@ impl Survey {
         if !remotes.is_empty() {
             all.insert(topic, remotes);
         }
+        standbys
     }
 
     pub(super) fn snapshots(&self) -> Vec<Snapshot> {

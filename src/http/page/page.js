@@ -29,6 +29,7 @@
  * @property {number} received_matching
  * @property {{topic: string, peer: string, last_arrival: number | null}[]} received
  * @property {{bookie: string, state: string, reason: string | null}[]} bookies
+ * @property {boolean} has_storage
  * @property {Repairs | null} repairs
  */
 
@@ -256,7 +257,7 @@ function render(overview) {
     topicName(row.topic),
     cell(row.remote),
     badge(row.opening ? "opening" : row.state),
-    number(row.opening ? "unknown" : exact.format(row.backlog)),
+    number(row.opening || ["standby", "owned-elsewhere"].includes(row.reason) ? "unknown" : exact.format(row.backlog)),
     number(duration(row.lag_seconds)),
     number(exact.format(row.entries_per_second)),
     element("td", "text", element("b", "", row.reason), ...(row.state === "ok" ? [] : [" ", row.why])),
@@ -266,6 +267,7 @@ function render(overview) {
   find("#previous").toggleAttribute("disabled", offset === 0);
   find("#next").toggleAttribute("disabled", last >= matching);
 
+  find(".storage").toggleAttribute("hidden", !overview.has_storage);
   table("#bookies", overview.bookies.map((bookie) => [
     cell(bookie.bookie), badge(bookie.state), element("td", "text", bookie.reason ?? ""),
   ]), "No bookie is registered.");

@@ -42,6 +42,20 @@ fn second_daemon_stands_by_and_takes_over_without_a_repeat() {
         .then_some(())
     });
     assert_eq!(http.send("GET /v1/status").json()["healthy"], true);
+
+    route.operate(&format!("pause {topic}"), 0);
+    route.produce(&topic, 6..8);
+    let published = std::time::Instant::now();
+    route.until_reason(&topic, "paused");
+    until("the owner's backlog", || {
+        (http.send("GET /v1/overview").json()["replications"][0]["backlog"] == 2).then_some(())
+    });
+    let (age, third) = (published.elapsed().as_secs_f64(), start("third"));
+    until("the standby's report of it", || {
+        let row = &third.http().send("GET /v1/overview").json()["replications"][0];
+        (row["state"] == "paused" && row["backlog"] == 2 && row["lag_seconds"].as_f64()? > age)
+            .then_some(())
+    });
 }
 
 #[test]
