@@ -65,6 +65,14 @@ impl<'a> Outline<'a> {
     }
 }
 
+/// Whether a frame or its head has the sequence ID 0, as the first message of most producers has.
+#[cfg(feature = "io")]
+pub(crate) fn starts_sequence(head: &[u8]) -> bool {
+    let Ok((_, metadata)) = checksum_and_metadata(head) else { return false };
+    let id = Fields(metadata).map_while(Result::ok).find(|field| field.number == SEQUENCE_ID);
+    id.is_some_and(|field| matches!(field.value, Value::Varint(0)))
+}
+
 /// An entry that a broker wrote for brokers, and that no consumer is given.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Marker {
@@ -453,6 +461,8 @@ const TXN_COMMITTING: u64 = 20;
 const TXN_COMMIT: u64 = 21;
 const TXN_ABORT: u64 = 22;
 
+#[cfg(feature = "io")]
+const SEQUENCE_ID: u32 = 2;
 const PUBLISH_TIME: u32 = 3;
 pub(super) const PROPERTIES: u32 = 4;
 pub(super) const REPLICATED_FROM: u32 = 5;

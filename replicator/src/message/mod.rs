@@ -23,6 +23,8 @@ mod stamp;
 #[cfg(test)]
 mod tests;
 
+#[cfg(feature = "io")]
+pub(crate) use facts::starts_sequence;
 pub use facts::{Facts, Marker, Outcome, Outline, TransactionId};
 pub use frame::{Frame, FrameError, compose, verify};
 #[cfg(feature = "io")]

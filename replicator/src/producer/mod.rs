@@ -32,4 +32,6 @@ pub use remote::{
     SessionEvents,
 };
 #[cfg(feature = "io")]
+#[cfg(feature = "pulsar")]
+pub(crate) use schemas::Lookups;
 pub use schemas::WithSchemas;

@@ -6,17 +6,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
+use tokio::time::Instant;
 
 use super::remote::{
     OpenedSession, Opening, Prepared, RemoteProducer, RemoteSession, SessionEvents,
 };
 use crate::message::{
-    Frame, Outline, with_attached_schema, with_local_schema, without_schema_version,
+    Frame, Outline, starts_sequence, with_attached_schema, with_local_schema,
+    without_schema_version,
 };
 use crate::schema::{EmbeddedSchemas, Schema, SchemaError, SchemaSource, warn_of_deleted};
 use crate::session::{OpenError, Outgoing};
@@ -52,12 +55,40 @@ impl RemoteProducer for WithSchemas {
         let OpenedSession { watermark, session } =
             self.remote.open(opening, events.clone()).await?;
         let (known, deleted, waiting) = Default::default();
-        let sender = Sender { session, events, topic, schemas, known, deleted, waiting };
+        let lookups = Lookups::new(Some(&*schemas));
+        let sender = Sender { session, events, topic, schemas, known, lookups, deleted, waiting };
         Ok(OpenedSession { watermark, session: Box::new(Arc::new(Mutex::new(sender))) })
     }
 
     fn keeps_watermark(&self) -> bool {
         self.remote.keeps_watermark()
+    }
+}
+
+/// Says when a session has to look its schema versions up again. After a forced deletion, Pulsar gives
+/// the old numbers to the schemas of the next producers.
+pub(crate) struct Lookups {
+    may_change: bool,
+    since: Instant,
+}
+
+impl Lookups {
+    /// For a producer that continues its sequence IDs.
+    const LIFETIME: Duration = Duration::from_secs(60);
+
+    pub(crate) fn new(source: Option<&dyn SchemaSource>) -> Self {
+        Self { may_change: source.is_some_and(|it| it.deletes_versions()), since: Instant::now() }
+    }
+
+    /// Whether the lookups that were made so far may not hold for `batch`.
+    pub(crate) fn expire(&mut self, batch: &[Outgoing<Prepared>]) -> bool {
+        let is_expired = self.may_change
+            && (self.since.elapsed() > Self::LIFETIME
+                || batch.iter().any(|it| starts_sequence(&it.entry.head)));
+        if is_expired {
+            self.since = Instant::now();
+        }
+        is_expired
     }
 }
 
@@ -68,6 +99,7 @@ struct Sender {
     schemas: Arc<dyn SchemaSource>,
     /// The versions that this session has looked up.
     known: BTreeSet<Bytes>,
+    lookups: Lookups,
     /// The same numbers may name other schemas at the remote.
     deleted: BTreeSet<Bytes>,
     /// The entry whose schema is being looked up, and those after it.
@@ -77,6 +109,9 @@ struct Sender {
 impl RemoteSession for Arc<Mutex<Sender>> {
     fn submit(&mut self, batch: Vec<Outgoing<Prepared>>) {
         let mut sender = self.lock();
+        if !sender.known.is_empty() && sender.lookups.expire(&batch) {
+            sender.known.clear();
+        }
         match sender.waiting.is_empty() {
             true => sender.send(batch, self),
             false => sender.waiting.extend(batch),
@@ -120,9 +155,10 @@ impl Sender {
             Ok(schema) => schema,
             Err(error) => return sender.events.lost(error.to_string()),
         };
-        if schema.is_none() && sender.schemas.deletes_versions() {
+        if schema.is_some() {
+            sender.deleted.remove(&version);
+        } else if sender.schemas.deletes_versions() && sender.deleted.insert(version.clone()) {
             warn_of_deleted(&sender.topic, &version);
-            sender.deleted.insert(version.clone());
         }
         let mut batch = std::mem::take(&mut sender.waiting);
         let Prepared { head, payload, .. } = &mut batch[0].entry;

@@ -22,6 +22,7 @@ use super::progress::{INTERVAL, QueueMark, behind_entries};
 use super::read_back;
 use super::wire::{self, PADDING_BYTES, Packets};
 use crate::message::{Frame, FrameError, Outline, with_schema_version, without_schema_version};
+use crate::producer::Lookups;
 use crate::producer::{OpenedSession, Prepared, RemoteSession, SessionEvents};
 use crate::schema::warn_of_deleted;
 use crate::session::Outgoing;
@@ -37,6 +38,7 @@ pub(super) struct Session {
     schemas: Schemas,
     /// The remote's version of a schema, by the source's. `None` if the source has deleted it.
     versions: BTreeMap<Bytes, Option<Bytes>>,
+    lookups: Lookups,
     /// What is left of the batch at hand, and the batches behind it.
     waiting: VecDeque<Outgoing<Prepared>>,
     later: VecDeque<Vec<Outgoing<Prepared>>>,
@@ -96,6 +98,7 @@ impl Session {
         let (regular, schemas) = made?;
         let unverified = lane.check_name(&cluster, &producers.connection, remote, &events).await?;
         let mut session = Self {
+            lookups: Lookups::new(cluster.config.schemas.as_deref()),
             cluster,
             lane,
             events,
@@ -166,6 +169,9 @@ impl Session {
                 }
                 () = connection.send(&mut self.staged), if !self.staged.is_empty() => {}
                 _ = submitted.recv_into(&mut batches), if self.waiting.is_empty() => {}
+            }
+            if !self.versions.is_empty() && batches.iter().any(|it| self.lookups.expire(it)) {
+                self.versions.clear();
             }
             self.later.extend(batches.drain(..));
             tokio::task::coop::consume_budget().await;
