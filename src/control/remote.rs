@@ -61,8 +61,16 @@ impl Target {
         source: &Owner,
         request: &ReplicateRequest,
     ) -> Result<Self, NotReady> {
-        let check =
-            |name: &str| source.admin.manager().check_remote_name(name).map_err(Failure::from);
+        let check = |name: &str| {
+            source.admin.manager().check_remote_name(name).map_err(|error| {
+                let mut failure = Failure::from(error);
+                if request.settings.restore {
+                    failure.message +=
+                        "; restore the backup to a directory of another name, and from there";
+                }
+                failure
+            })
+        };
         let names = request.settings.map.parse().map_err(Failure::from)?;
         let (remote, region) = match &request.to {
             config::Remote::Region(location) => {

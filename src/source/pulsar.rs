@@ -12,6 +12,7 @@
 //! | `schemas` | why the remote has rejected a schema version |
 //! | `seed` | the last entry that the remote has from a restore or through another cluster, and its topic, as JSON |
 //! | `sender` | the source's name in the copies |
+//! | `unselected` | the last results of the subscriptions that the latest sync has not selected, as JSON |
 //! | `unsent` | two places around the entries that a late start or an operator has skipped, as JSON |
 //! | `unsynced` | the place from which no sync has compared, after a run without subscriptions or in an outage, as JSON |
 //! | `first` | the topic's creation time and its first ledger when subscriptions were first read, as JSON |
@@ -49,7 +50,8 @@ const SKIPPED: &str = "skipped";
 const OPERATIONS: &str = "operations";
 const UNSENT: &str = "unsent";
 pub(crate) const UNSYNCED: &str = "unsynced";
-const ORIGIN: Place = Place { ledger: LedgerId(0), entries: 0 };
+pub(crate) const UNSELECTED: &str = "unselected";
+pub(crate) const ORIGIN: Place = Place { ledger: LedgerId(0), entries: 0 };
 pub(crate) const RESUME: &str = "resume";
 pub(crate) const SEED: &str = "seed";
 pub(crate) const BACKED_UP: &str = "backed-up";

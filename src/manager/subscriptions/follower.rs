@@ -19,7 +19,8 @@ use super::backup::{SubscriptionPositions, SubscriptionStore};
 use super::destination::Destination;
 use crate::error::{Error, ErrorKind};
 use crate::source::pulsar::{
-    FIRST, UNREAD, UNSYNCED, first_problem, note_unsynced, store_synced, synced, unsent,
+    FIRST, ORIGIN, UNREAD, UNSELECTED, UNSYNCED, first_problem, note_unsynced, store_synced,
+    synced, unsent,
 };
 
 /// Gives the first session time to create the remote topic.
@@ -163,6 +164,13 @@ impl Follower {
         ahead.map_or(Ok(()), |cause| Err(Error::other(cause)))
     }
 
+    /// Whether the remote gives a subscription compacted history that it may have consumed.
+    pub(crate) async fn may_repeat_history(&self, cursor: &PulsarCursor) -> Result<bool, Error> {
+        let is_unknown =
+            synced(&cursor.notes().await).values().any(|it| it.through == Some(ORIGIN));
+        Ok(is_unknown && self.source.count_history(&self.topic, ORIGIN..cursor.place()).await? > 0)
+    }
+
     /// Describes a subscription whose consumer would skip entries at the remote.
     async fn ahead(&self, cursor: &PulsarCursor) -> Result<Option<String>, Error> {
         let synced = synced(&cursor.notes().await);
@@ -190,8 +198,20 @@ impl Follower {
             }
         })?;
         let notes = cursor.notes().await;
-        positions.keep_history(&synced(&notes));
+        let unselected = notes.get(UNSELECTED).and_then(|note| serde_json::from_str(note).ok());
+        let mut known: BTreeMap<String, Synced> = unselected.unwrap_or_default();
+        let mut synced = synced(&notes);
+        synced.retain(|_, it| it.through.is_some());
+        known.extend(synced.clone());
+        positions.keep_history(&known);
         positions.restrict(|name| self.patterns.iter().any(|it| it.matches(name)), cursor.place());
+        known.retain(|name, _| {
+            let awaits_sync =
+                positions.mark_deletes.contains_key(name) && !synced.contains_key(name);
+            awaits_sync || positions.unselected.contains(name)
+        });
+        let note = (!known.is_empty()).then(|| serde_json::json!(known).to_string());
+        cursor.set_note(UNSELECTED, note).await?;
         let first = notes.get(FIRST).and_then(|note| serde_json::from_str(note).ok());
         positions.start = positions.start.since(first.unwrap_or(positions.start));
         cursor.set_note(FIRST, Some(serde_json::json!(positions.start).to_string())).await?;

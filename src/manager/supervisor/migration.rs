@@ -23,6 +23,8 @@ use crate::source::pulsar::{
 
 /// The schemas that no message uses are copied after so many survey intervals.
 const SURVEYS_PER_SCHEMA_COPY: u32 = 6;
+const REPEATED_HISTORY: &str = "Pulsar does not show whether a subscription has consumed the \
+    compacted history, so the remote delivers it; a consumer that has had it gets it again";
 
 /// The state of one replicator from a Pulsar source.
 pub(super) struct Migration {
@@ -207,6 +209,9 @@ impl Supervisor {
                 let synced = async {
                     if let Some(follower) = &mut migration.follower {
                         follower.finish(cursor).await?;
+                        if Box::pin(follower.may_repeat_history(cursor)).await? {
+                            self.replication.add_notice(REPEATED_HISTORY);
+                        }
                     }
                     self.sync_schemas(cursor, &mut None).await?;
                     let synced = synced(&cursor.notes().await);

@@ -36,6 +36,11 @@ impl TopicStart {
         if earlier.created_ms == self.created_ms { earlier } else { self }
     }
 
+    /// For a remote topic that was created at this time. A newer one has no copies of an earlier topic.
+    pub(super) fn at_remote(self, created_ms: u64) -> Self {
+        Self { retained_from: self.retained_from.filter(|_| created_ms < self.created_ms), ..self }
+    }
+
     /// The position in this topic of a message that the cluster `sender` has replicated, or that was
     /// published to it.
     ///
@@ -54,5 +59,27 @@ impl TopicStart {
             && facts.via().next().is_none()
             && facts.publish_time() < self.created_ms;
         (!is_of_deleted_topic).then_some(position)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use georepl_storage::{EntryId, LedgerId};
+
+    use super::*;
+    use crate::message::{Frame, MessageMetadata, Splicer, compose};
+
+    #[test]
+    fn copy_that_seems_older_than_its_topic_belongs_to_it_unless_the_remotes_topic_is_older_too() {
+        let metadata = MessageMetadata { publish_time: 10, ..MessageMetadata::default() };
+        let original = Frame::parse(compose(&metadata, b"m")).unwrap();
+        let position = Position::new(LedgerId(3), EntryId(0));
+        let sent = Splicer::new("west").splice(&original.facts().unwrap(), position);
+        let copy = Frame::parse([sent.head, sent.payload].concat().into()).unwrap();
+        let retained_from = Some(Place { ledger: LedgerId(7), entries: 0 });
+        let start = TopicStart { created_ms: 50, retained_from };
+        for (remote_ms, expected) in [(0, None), (49, None), (50, Some(position))] {
+            assert_eq!(start.at_remote(remote_ms).origin(&copy.facts().unwrap(), "west"), expected);
+        }
     }
 }

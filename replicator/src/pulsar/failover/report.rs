@@ -79,7 +79,8 @@ impl Synced {
             would_lose: would_skip
                 + missing
                 + unacked_between(replicated.max(passed), ledgers.end()),
-            would_repeat: acked_between(self.through.unwrap_or(ORIGIN), replicated),
+            would_repeat: acked_between(self.through.unwrap_or(ORIGIN), replicated)
+                + u64::from(self.through == Some(ORIGIN) && !history),
             would_skip,
             problem: self.problem.clone(),
         }

@@ -44,6 +44,8 @@ pub struct SubscriptionSync {
     hidden: Option<Position>,
     /// The remote's end when everything was first examined. All copies are before it.
     copied_end: Option<Place>,
+    /// When the remote's topic was created, in Unix milliseconds. 0 if the broker does not report it.
+    created_ms: Option<u64>,
 }
 
 /// Per topic, subscription and side. A run takes about 64 bytes.
@@ -80,6 +82,7 @@ impl SubscriptionSync {
             last_copy: None,
             hidden: None,
             copied_end: None,
+            created_ms: None,
         }
     }
 
@@ -283,7 +286,11 @@ impl SubscriptionSync {
         let echoes = self.echoes.as_ref().map(|(topic, name)| {
             (Side::Source, topic, (&**name, TopicStart::default()), positions.ledgers.end())
         });
-        let copies = (Side::Remote, &self.remote, (&*self.sender, positions.start), ledgers.end());
+        if self.created_ms.is_none() && ledgers.last().is_some() {
+            self.created_ms = Some(self.remote.subscriptions().await?.1);
+        }
+        let start = positions.start.at_remote(self.created_ms.unwrap_or(0));
+        let copies = (Side::Remote, &self.remote, (&*self.sender, start), ledgers.end());
         for (side, topic, other, end) in [copies].into_iter().chain(echoes) {
             let from = self.machines.values().filter_map(|machine| machine.scan_from(side)).min();
             let is_new = |from: &Place| {

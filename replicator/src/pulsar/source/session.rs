@@ -392,6 +392,7 @@ impl Session {
             let step = self.machine.poll();
             match step {
                 Some(Step::Deliver(position, entry)) => {
+                    self.holes.last.take_if(|(inspected, _)| *inspected == position);
                     entries.push((position, entry));
                     continue;
                 }

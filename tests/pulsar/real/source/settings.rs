@@ -235,10 +235,58 @@ fn subscription_before_the_first_ledger_keeps_the_compacted_history() {
     route.trim(&topic);
     route.admin(format!("subscribe {topic} app"));
     // A sync runs while the history is being copied.
-    route.replicate(&format!("{topic} --subscriptions --rate 1"), 0);
+    let copy = route.line("replicate", &format!("{topic} --subscriptions --rate 1"));
+    assert!(route.shell.run(&copy, 0)[1].contains("has consumed the compacted history"));
     assert_eq!(SHARED.java(format!("backlog east {topic} app")), json!([1, 2, 3]));
     SHARED.java(format!("consume east {topic} app --count 2"));
     assert!(route.refusal(&format!("{topic} --subscriptions")).contains("has acknowledged"));
+}
+
+#[test]
+fn consumed_history_stays_known_while_its_subscription_is_not_selected() {
+    let route = Route::new(&SHARED);
+    let topic = route.topic("t");
+    route.admin(format!("subscribe {topic} app"));
+    SHARED.java(format!("produce west {topic} --count 4 --key k%"));
+    route.consume(&topic, "app --count 4");
+    route.replicate(&format!("{topic} --subscriptions"), 0);
+    route.admin(format!("compact {topic}"));
+    route.trim(&topic);
+    route.replicate(&format!("{topic} --subscription other"), 0);
+    let copy = route.line("replicate", &format!("{topic} --subscriptions"));
+    assert_eq!(route.shell.run(&copy, 0)[1], "");
+}
+
+#[test]
+fn reused_schema_version_is_looked_up_again_for_a_backup_and_for_pulsar() {
+    let route = Route::new(&SHARED);
+    let Route { west, east, shell, namespace, .. } = &route;
+    let topic = route.topic("t");
+    let strategy = format!("namespaces/{namespace}/schemaCompatibilityStrategy");
+    let url = format!("{}/admin/v2/{strategy}", SHARED.servers.variable("EAST_ADMIN"));
+    rest("PUT", &url, &json!("ALWAYS_COMPATIBLE")).unwrap();
+    SHARED.java(format!("produce west {topic} --schema avro"));
+    let following = [east, "backup"]
+        .map(|to| shell.spawn(&format!("replicate --from {west} --to {to} {topic} --follow")));
+    let caught_up = || {
+        until("both remotes", || {
+            let all = shell.report(&format!("why --region {west} {topic}"));
+            (all[0]["backlog"] == 0 && all[1]["backlog"] == 0).then_some(())
+        });
+    };
+    caught_up();
+    let admin = SHARED.servers.variable("WEST_ADMIN");
+    let schema = format!("{admin}/admin/v2/schemas/{namespace}/t/schema?force=true");
+    rest("DELETE", &schema, &Value::Null).unwrap();
+    SHARED.java(format!("produce west {topic} --from 1 --schema string"));
+    caught_up();
+    drop(following);
+    let map = format!("--map {namespace}/t={namespace}/restored");
+    shell.run(&format!("replicate --from backup --to {east} --all --restore {map}"), 0);
+    for topic in [topic.clone(), topic.replace("/t", "/restored")] {
+        let read = SHARED.java(format!("read east {topic}"));
+        assert!(read[1]["value"].as_str().unwrap().starts_with("m-1-"), "{read}");
+    }
 }
 
 #[test]
