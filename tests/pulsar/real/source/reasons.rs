@@ -186,7 +186,7 @@ fn daemon_warns_of_a_subscription_that_is_ahead_and_reports_the_stuck_owner_that
     // A sync follows each change at the source.
     route.produce(&ahead, 2..3);
     until("the warning", || {
-        daemon.http().send("GET /v1/overview").body.find("ahead at the remote")
+        daemon.http().send("GET /v1/overview").body.find("subscription app has acknowledged")
     });
     let is_stuck = |it: &serde_json::Value| it["topic"] == owned && it["state"] == "stuck";
     until("the owner's state", || daemon.replications().into_iter().find(is_stuck));
