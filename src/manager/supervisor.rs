@@ -264,7 +264,10 @@ impl Supervisor {
     async fn wait(&self, next: &Next, failures: u32) {
         match next {
             Next::Finish(_) | Next::Reload | Next::Restore => {}
-            Next::Idle(topic, acknowledged) => topic.wait_while_quiet(*acknowledged).await,
+            Next::Idle(topic, acknowledged) => tokio::select! {
+                () = topic.wait_while_quiet(*acknowledged) => {}
+                never = self.keep_forwarding(topic, None) => match never {},
+            },
             // No topic grows that far, so this waits until the topic is closed.
             Next::Paused(topic) => topic.wait_while_quiet(Offset::new(u64::MAX)).await,
             Next::OwnedElsewhere(region) => {
@@ -645,6 +648,7 @@ impl Supervisor {
             why = monitor::run(record, (replicator, replication), options.stop_when_blocked) => Outcome::of(&why),
             () = self.loss_outdated(replicator) => Outcome::Outdated,
             never = self.recheck_while_quiet(replicator) => match never {},
+            never = self.keep_forwarding(topic, Some(cursor)) => match never {},
             () = recreation(cursor, replicator), if !options.restore => Outcome::Outdated,
             turn = self.park(replicator) => Outcome::Parked { _turn: turn },
         }
@@ -665,6 +669,20 @@ impl Supervisor {
                 return;
             }
         }
+    }
+
+    /// Keeps a copy of a backup current. An idle replication has no cursor.
+    #[cfg_attr(not(feature = "pulsar"), expect(unused_variables))]
+    async fn keep_forwarding(
+        &self,
+        topic: &ManagedLedger,
+        cursor: Option<&ManagedCursor>,
+    ) -> Infallible {
+        #[cfg(feature = "pulsar")]
+        if self.options.forward && !self.options.until_drained {
+            Box::pin(self.follow_backup(topic, cursor)).await;
+        }
+        std::future::pending().await
     }
 
     /// A restore ends with the subscriptions in the backup.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use georepl_cursor::ManagedCursor;
+use georepl_cursor::{ManagedCursor, ManagedLedger};
 use georepl_replicator::filter::Scope;
 use georepl_replicator::source::LogSource;
 use georepl_replicator::{Reason, Replicator};
@@ -17,7 +17,8 @@ use crate::manager::subscriptions::{Destination, Restore, SubscriptionPositions}
 use crate::region::Region;
 use crate::source::{RESTORES, RunOptions};
 
-const QUOTA_POLL_INTERVAL: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const POSITIONS_INTERVAL: Duration = Duration::from_secs(2);
 
 impl Supervisor {
     /// A restore ends with the subscriptions in the backup.
@@ -46,7 +47,7 @@ impl Supervisor {
     async fn relieve_quota(&self, cursor: &ManagedCursor, replicator: &Replicator) -> Infallible {
         let mut restore = None;
         loop {
-            sleep(QUOTA_POLL_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
             if !matches!(replicator.why().reason, Reason::RemoteNotWritable { .. }) {
                 continue;
             }
@@ -127,6 +128,49 @@ impl Supervisor {
             self.warn(&error);
         }
         Ok(())
+    }
+
+    /// Passes changed positions on, once the remote has the entries that the backup had with them.
+    /// It returns if the remote takes none, or an idle topic has none.
+    pub(super) async fn follow_backup(
+        &self,
+        backup: &ManagedLedger,
+        cursor: Option<&ManagedCursor>,
+    ) {
+        let (Some(region), Some(Destination::Store(store))) =
+            (self.source.region(), &self.remote.destination)
+        else {
+            return;
+        };
+        let (topic, mut sent) = (self.replication.topic(), Vec::new());
+        let (there, mut has_failed) = (self.remote.topic_name(topic), false);
+        while cursor.is_some() || has_failed || !sent.is_empty() || {
+            SubscriptionPositions::load(region, topic).await.is_ok_and(|it| !it.is_empty())
+        } {
+            sleep(POSITIONS_INTERVAL).await;
+            let pass_on = async {
+                let (all, end) = (SubscriptionPositions::load(region, topic).await?, backup.end());
+                if all == sent {
+                    return Ok(());
+                }
+                while cursor.is_some_and(|it| it.mark_delete_offset() < end) {
+                    sleep(POLL_INTERVAL).await;
+                }
+                self.copy_schemas(&mut None).await?;
+                for positions in all.clone() {
+                    store
+                        .store_indirect(&there, positions.relayed(end.since(backup.start())))
+                        .await?;
+                }
+                sent = all;
+                Ok::<_, Error>(())
+            };
+            let failure = pass_on.await.err();
+            let had_failed = std::mem::replace(&mut has_failed, failure.is_some());
+            if let Some(error) = failure.filter(|_| !had_failed) {
+                self.warn(&format!("cannot copy the backup's subscription positions: {error}"));
+            }
+        }
     }
 
     /// Fails if a backup of Pulsar has sent nothing to a topic that cannot have had its messages.

@@ -421,3 +421,26 @@ fn run_with_the_address_of_another_cluster_leaves_no_loss() {
     SHARED.java(format!("admin east topic {topic}"));
     assert!(route.failure(&unnamed).contains("was deleted or truncated"));
 }
+
+#[test]
+fn following_copy_of_a_backup_gets_positions_that_change_without_a_message() {
+    let route = Route::new(&SHARED);
+    let Route { shell, east, namespace, .. } = &route;
+    let topic = route.backed_up("t");
+    let _owner = shell.spawn("serve --region offsite");
+    let _following = shell.spawn("replicate --from backup --to offsite --all --forward --follow");
+    until("the copy", || {
+        (shell.report("why --region backup")[0]["reason"] == "waiting-for-entries").then_some(())
+    });
+    route.admin(format!("subscribe {topic} late"));
+    route.back_up(&route.west, "backup", 0);
+    let attempt = std::cell::Cell::new(0);
+    until("a restore with the new subscription", || {
+        let there =
+            format!("persistent://{namespace}/restored{}", attempt.replace(attempt.get() + 1));
+        let restore = format!("--from offsite --to {east} --all --restore --map {topic}={there}");
+        shell.run(&format!("replicate {restore}"), 0);
+        shell.run("remote remove --region offsite east --yes", 0);
+        SHARED.java(format!("admin east internals {there}"))["cursors"].get("late").map(drop)
+    });
+}
