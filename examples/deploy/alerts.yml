@@ -129,7 +129,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} keeps refusing a peer ({{ $labels.reason }}). Its status page has the cause."
+          summary: "{{ $labels.instance }} keeps refusing a peer ({{ $labels.reason }}). Its log has the cause."
       - alert: GeoreplBookieUnhealthy
         expr: sum by (instance) (georepl_bookies{state!="writable"}) > 0
         for: 5m

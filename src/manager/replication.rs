@@ -79,6 +79,8 @@ struct Last {
     /// For a standby, the record of an owner that has stalled. That process may not be monitored.
     stalled_owner: Option<Box<ReplicationRecord>>,
     accepted_gap: Option<String>,
+    /// Describes the entries that only the running replicator still has.
+    evicted: Option<String>,
     /// A subscription that is ahead at the remote.
     warning: Option<String>,
     notices: Vec<&'static str>,
@@ -238,9 +240,11 @@ impl Replication {
             let Some(metrics) = &state.metrics else { return };
             // A running replicator reports to the metrics itself, but knows of no gap and no subscription.
             let is_running = matches!(state.phase, Phase::Running(..));
-            let Last { gap, subscription_problem, schema_problem, .. } = &state.last;
-            let has_problem =
-                gap.is_some() || subscription_problem.is_some() || schema_problem.is_some();
+            let Last { gap, subscription_problem, schema_problem, evicted, .. } = &state.last;
+            let has_problem = gap.is_some()
+                || evicted.is_some()
+                || subscription_problem.is_some()
+                || schema_problem.is_some();
             let found = (is_running && has_problem).then(|| state.assess(self.link()));
             metrics.set_trouble(found.map(|Assessment { state, reason, .. }| {
                 let gap = gap.as_ref().map(|_| Reason::Gap);
@@ -350,6 +354,11 @@ impl Replication {
             }
             (last.gap, last.backlog) = (gap, Some(backlog));
         });
+    }
+
+    #[cfg(feature = "pulsar")]
+    pub(super) fn set_evicted(&self, cause: Option<String>) {
+        self.change(|state| state.last.evicted = cause);
     }
 
     #[cfg(feature = "pulsar")]

@@ -9,6 +9,7 @@
 //! | `filtered` | empty; the replication has filtered entries, which a later backup or `--forward` lacks |
 //! | `resume` | empty; the anchor replaces a lost one, and has to move to the remote's last copy |
 //! | `backed-up` | empty; the last run was a backup that has succeeded and ended |
+//! | `evicted` | how many entries of the backlog only the connected process still has |
 //! | `schemas` | why the remote has rejected a schema version |
 //! | `seed` | the last entry that the remote has from a restore or through another cluster, and its topic, as JSON |
 //! | `sender` | the source's name in the copies |
@@ -52,6 +53,7 @@ const UNSENT: &str = "unsent";
 pub(crate) const UNSYNCED: &str = "unsynced";
 pub(crate) const UNSELECTED: &str = "unselected";
 pub(crate) const ORIGIN: Place = Place { ledger: LedgerId(0), entries: 0 };
+pub(crate) const EVICTED: &str = "evicted";
 pub(crate) const RESUME: &str = "resume";
 pub(crate) const SEED: &str = "seed";
 pub(crate) const BACKED_UP: &str = "backed-up";
@@ -123,8 +125,10 @@ impl TopicSource for ClusterSource {
         {
             let (name, synced) = (self.0.anchor_name(&remote), synced(&notes));
             let mark_delete = mark_delete(&ledgers, place);
+            let evicted = owner.as_ref().and_then(|_| notes.get(EVICTED)?.parse::<u64>().ok());
+            let backlog = Some(backlog + evicted.unwrap_or(0));
             let mut record = ReplicationRecord {
-                cursor: CursorRecord { name, mark_delete, backlog: Some(backlog), error: None },
+                cursor: CursorRecord { name, mark_delete, backlog, error: None },
                 lacks_position: !is_recorded,
                 has_unreported: notes.contains_key(OPERATIONS) || notes.contains_key(SKIPPED),
                 is_backed_up: notes.contains_key(BACKED_UP),
@@ -132,7 +136,7 @@ impl TopicSource for ClusterSource {
                 paused_for: paused_for(&notes),
                 stop: stall(&notes),
                 owner,
-                loss: super::remote_loss(&progress),
+                loss: super::remote_loss(&progress).or_else(|| evicted.map(describe_evicted)),
                 lost_entries: lost_before(&ledgers, &progress, place),
                 resent: resent(&ledgers, &progress, place),
                 gap: gap.map(|gap| describe_gap(gap, (topic, &remote))),
@@ -579,6 +583,13 @@ pub(crate) async fn take_unreported(
     }
     cursor.set_note(OPERATIONS, None).await?;
     cursor.set_note(SKIPPED, None).await.map(|()| skipped(&notes))
+}
+
+pub(crate) fn describe_evicted(entries: u64) -> String {
+    format!(
+        "the source has deleted {entries} unreplicated entries under a backlog quota or a TTL, and they \
+         are only in memory; let the remote take them before you stop georepl or unload the topic"
+    )
 }
 
 pub(crate) fn stall(notes: &BTreeMap<String, String>) -> Option<Stop> {

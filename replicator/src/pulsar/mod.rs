@@ -102,6 +102,7 @@ use crate::producer::{OpenedSession, Opening, RemoteProducer, SessionEvents};
 pub use crate::schema::{EmbeddedSchemas, SchemaError, SchemaSource};
 use crate::session::{OpenError, SessionId, Source};
 
+const OTHER_ADMIN: &str = "the admin API has the topic, and the brokers do not; check that admin=URL belongs to the same cluster";
 const CREATION: Backoff =
     Backoff { first: Duration::from_millis(20), longest: Duration::from_secs(1) };
 const CREATION_POLLS: usize = 8;
@@ -240,6 +241,9 @@ impl PulsarRemote {
         let refused = match refused {
             PulsarError::Unfit(why) if why.contains("artition") && topic.contains(PARTITION) => {
                 PulsarError::Unfit(format!("cannot create {topic} at the remote: {RESERVED_NAME}"))
+            }
+            PulsarError::Unfit(why) if why.contains("already exists") => {
+                PulsarError::Unfit(format!("cannot create {topic} at the remote: {OTHER_ADMIN}"))
             }
             PulsarError::Unfit(why) if why.contains("maximum number of topics") => {
                 PulsarError::Unfit(format!(

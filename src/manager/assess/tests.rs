@@ -109,7 +109,7 @@ fn each_reason_without_a_replicator_has_its_state() {
         (record(3), None, "not-running", Blocked),
         (ReplicationRecord::default(), None, "not-running", Blocked),
         (gap(true), None, "gap", Blocked),
-        (gap(false), waiting(Reason::Idle), "idle", Blocked),
+        (gap(false), waiting(Reason::Idle), "gap", Blocked),
         (paused.clone(), None, "paused", Paused),
         (ReplicationRecord { loss: Some("lost".into()), ..paused }, None, "paused", Blocked),
         (owned.clone(), None, "owned-elsewhere", OwnedElsewhere),

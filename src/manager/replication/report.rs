@@ -50,7 +50,9 @@ impl State {
         let loss = self.last.loss.clone().filter(|_| {
             matches!(self.phase, Phase::Paused(..) | Phase::Waiting(Reason::Paused, _))
         });
-        let Last { gap, subscription_problem, schema_problem, .. } = &self.last;
+        let Last { gap, subscription_problem, schema_problem, evicted, .. } = &self.last;
+        let loss =
+            loss.or_else(|| evicted.clone().filter(|_| matches!(self.phase, Phase::Running(..))));
         let (gap, sync_problems) =
             (gap.clone(), subscription_problem.iter().chain(schema_problem).cloned().collect());
         let record = ReplicationRecord { cursor, stop, loss, gap, sync_problems, ..<_>::default() };

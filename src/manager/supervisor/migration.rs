@@ -7,7 +7,7 @@ use georepl_cursor::{Place, StartAt};
 use georepl_replicator::Source;
 use georepl_replicator::filter::Scope;
 use georepl_replicator::pulsar::source::Omissions;
-use georepl_replicator::pulsar::{Doomed, PulsarCursor, PulsarSource};
+use georepl_replicator::pulsar::{Doomed, PulsarCursor, PulsarSource, partition_of};
 use georepl_replicator::source::LogSource;
 use tokio::time::sleep;
 
@@ -23,6 +23,8 @@ use crate::source::pulsar::{
 
 /// The schemas that no message uses are copied after so many survey intervals.
 const SURVEYS_PER_SCHEMA_COPY: u32 = 6;
+const MORE_PARTITIONS: &str = "the remote has more partitions than the source, so a key maps to \
+    another partition there; delete the topic at the remote, or add partitions at the source";
 const REPEATED_HISTORY: &str = "Pulsar does not show whether a subscription has consumed the \
     compacted history, so the remote delivers it; a consumer that has had it gets it again";
 
@@ -125,7 +127,7 @@ impl Supervisor {
         }
         let is_region = matches!(remote.destination, Some(Destination::Store(_)));
         // A backup has subscriptions. Any other copy in a region may become one.
-        let omissions = match (is_region, &follower) {
+        let omissions = match (is_region || remote.destination.is_none(), &follower) {
             (true, Some(_)) => Omissions::Reported,
             (true, None) => Omissions::Noted,
             (false, _) if self.options.forward => Omissions::Earlier,
@@ -133,6 +135,10 @@ impl Supervisor {
         };
         cursor.record_omissions(omissions).await?;
         cursor.set_note(BACKED_UP, None).await?;
+        if Box::pin(self.has_more_partitions(source)).await {
+            tracing::warn!(topic, remote = remote.name(), "{MORE_PARTITIONS}");
+            self.replication.add_notice(MORE_PARTITIONS);
+        }
         let mut migration = Migration { follower, schema: None };
         let prepared = match (&mut migration.follower, &remote.diagnostics) {
             // A region numbers schemas as they arrive. Pulsar gets each before its first message.
@@ -157,6 +163,19 @@ impl Supervisor {
             }
             _ => Ok(migration),
         }
+    }
+
+    /// Only a topic's first partition asks. The replicator reports a cluster that does not respond.
+    async fn has_more_partitions(&self, source: &PulsarSource) -> bool {
+        let (Some(Destination::Pulsar(client)), Some((root, 0))) =
+            (&self.remote.destination, partition_of(self.replication.topic()))
+        else {
+            return false;
+        };
+        let counts = tokio::try_join!(source.partitions(root), async {
+            client.partitions(&self.remote.topic_name(root)).await
+        });
+        matches!(counts, Ok((Some(ours), Some(theirs))) if theirs > ours)
     }
 
     pub(super) async fn follow(
@@ -226,11 +245,13 @@ impl Supervisor {
             let is_pulsar = matches!(self.remote.destination, Some(Destination::Pulsar(_)));
             // This records the entries that the replicator has left out.
             cursor.store(&|_| {}).await.map_err(Error::other)?;
-            if is_pulsar && cursor.notes().await.contains_key(Omissions::NOTE) {
-                self.replication.add_notice(
-                    "the entries that came from other clusters were not copied; only a copy with \
+            if cursor.notes().await.contains_key(Omissions::NOTE) {
+                self.replication.add_notice(match is_pulsar {
+                    true => "the entries that came from other clusters were not copied; only a copy with \
                      --forward has them",
-                );
+                    false => "some entries were filtered, so this copy is no complete backup; they came \
+                     from other clusters, or were published with replication disabled",
+                });
             }
             if migration.follower.is_none() && !synced(&cursor.notes().await).is_empty() {
                 self.replication.add_notice(

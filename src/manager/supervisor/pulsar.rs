@@ -190,6 +190,7 @@ impl Supervisor {
         let failed = |error| self.source_failed(source, error);
         let has_seen_gap = replication.progress().gap.is_some();
         self.note_anchor(cursor);
+        cursor.set_note(source::EVICTED, None).await.map_err(failed)?;
         // A command that ends soon leaves the count to a process that is monitored.
         if !options.until_drained {
             let skipped = source::take_unreported(cursor, (topic, remote.name()), has_seen_gap);
@@ -325,6 +326,10 @@ impl Supervisor {
                 Phase::Failed(Error::other(format!("cannot store the position: {error}"))),
                 STOPPED,
             ),
+            (Some(Outcome::Stopped), Ok(())) if cursor.evicted() > 0 => {
+                let cause = "stopped with entries that the source has deleted; the next start reports a gap";
+                (Phase::Failed(Error::other(cause)), STOPPED)
+            }
             (Some(Outcome::Stopped), Ok(())) => (Phase::Stopped, STOPPED),
             (_, Err(error)) => {
                 replication.detach(&why, Phase::Starting);
@@ -347,10 +352,17 @@ impl Supervisor {
 
     /// Runs for as long as this process owns the anchor and replicates the topic.
     async fn beside(&self, cursor: &PulsarCursor) -> Infallible {
-        let mut known = None;
+        let (mut known, mut evicted) = (None, 0);
         loop {
             tokio::select! {
                 gap = cursor.gap_other_than(known) => known = gap,
+                () = cursor.evicted_other_than(evicted) => {
+                    if std::mem::replace(&mut evicted, cursor.evicted()) == 0 {
+                        self.warn(&source::describe_evicted(evicted));
+                    }
+                    // A failure closes the cursor, which reports it.
+                    let _ = cursor.set_note(source::EVICTED, (evicted > 0).then(|| evicted.to_string())).await;
+                }
                 () = cursor.has_withheld() => {}
             }
             self.note_anchor(cursor);
@@ -458,6 +470,8 @@ impl Supervisor {
         let link = (self.replication.topic(), self.remote.name());
         let gap = cursor.gap().map(|gap| source::describe_gap(gap, link));
         self.replication.set_anchor(gap, cursor.backlog());
+        let evicted = Some(cursor.evicted()).filter(|it| *it > 0);
+        self.replication.set_evicted(evicted.map(source::describe_evicted));
         self.replication.report_dropped(Cause::Filter, cursor.take_withheld());
     }
 }

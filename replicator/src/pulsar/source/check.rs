@@ -12,6 +12,7 @@ use super::PulsarSource;
 use super::error::{CursorError, NEEDS_EXCLUSIVE};
 use super::rest::not_shown;
 use crate::partition::root;
+use crate::pulsar::OTHER_ADMIN;
 use crate::pulsar::admin::{Admin, Reply, permitted};
 use crate::pulsar::check::{ATTEMPTS_MAX, Finding, Grade, RETRY_DELAY};
 use crate::pulsar::cluster::Cluster;
@@ -341,6 +342,9 @@ impl PulsarRemote {
             _ if partitions > 0 && root(topic).contains(PARTITION) => {
                 (Grade::Failed, RESERVED_NAME.into())
             }
+            _ if self.is_known_only_to_admin(root(topic)).await => {
+                (Grade::Failed, OTHER_ADMIN.into())
+            }
             Ok(reply) if reply.is_denied() && partitions == 0 => warning(
                 "the role may not create the topic, so the broker must create it automatically"
                     .into(),
@@ -357,6 +361,13 @@ impl PulsarRemote {
             },
         };
         Checked::new(Some(topic), "partitions", outcome)
+    }
+
+    async fn is_known_only_to_admin(&self, topic: &str) -> bool {
+        let Ok(admin) = Admin::of(&self.cluster.config) else { return false };
+        // In this order, a topic that is being created is no difference.
+        matches!(admin.partitions(topic).await, Ok(Some(1..)))
+            && self.partitions(topic).await == Ok(None)
     }
 
     /// `planned` has the partition count of each topic that is created or grown.

@@ -81,6 +81,18 @@ impl PulsarCursor {
             .hidden
     }
 
+    /// The unacknowledged entries that only this process still has, as of the last survey.
+    #[doc(hidden)]
+    pub fn evicted(&self) -> u64 {
+        self.shared.status.borrow().evicted
+    }
+
+    /// Waits until [`evicted`](Self::evicted) differs from `known`. Cancel-safe.
+    #[doc(hidden)]
+    pub async fn evicted_other_than(&self, known: u64) {
+        let _ = self.shared.status.subscribe().wait_for(|status| status.evicted != known).await;
+    }
+
     /// Waits until [`take_withheld`](Self::take_withheld) has entries. Cancel-safe.
     #[doc(hidden)]
     pub async fn has_withheld(&self) {

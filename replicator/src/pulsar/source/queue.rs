@@ -88,6 +88,13 @@ impl Queue {
         (self.unacknowledged.len() + self.ready.len()) as u64 + self.unread
     }
 
+    /// The unacknowledged entries in `range` that were received.
+    pub(super) fn count(&self, range: Range<Place>) -> u64 {
+        let all = self.unacknowledged.iter().chain(self.ready.iter().map(|it| &it.0));
+        let places = all.map(|it| Place::before(*it)).take_while(|it| *it < range.end);
+        places.filter(|it| *it >= range.start).count() as u64
+    }
+
     pub(super) fn read(
         &mut self,
         limits: ReadLimits,

@@ -128,12 +128,19 @@ impl Subscription {
         internals: &Internals,
         anchor: Cursor,
     ) -> (Record, bool) {
-        let record = Record {
+        let mut record = Record {
             history_end: internals.is_compacted.then(|| internals.ledgers.start()),
             caught_up_ms: parent.caught_up_ms.max(self.created_ms),
             ttl: parent.ttl,
             ..Record::new(topic, ORIGIN)
         };
+        // The options of the earlier runs apply to it too. One ends with the partition's name.
+        let [theirs, ours] = [&*parent.topic, topic].map(|it| &it[root(it).len()..]);
+        for (name, value) in parent.progress.others.iter().filter(|it| it.0.starts_with("run.")) {
+            let name =
+                name.strip_suffix(theirs).map_or_else(|| name.clone(), |it| format!("{it}{ours}"));
+            record.progress.others.insert(name, *value);
+        }
         (record, anchor.mark_delete.entries == 0)
     }
 

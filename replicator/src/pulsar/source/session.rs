@@ -61,6 +61,8 @@ pub(super) struct Status {
     pub(super) closed: Option<CursorError>,
     /// The entries that a filter has withheld, until they are taken.
     pub(super) withheld: u64,
+    /// The unacknowledged entries that were received, and that the broker has deleted since.
+    pub(super) evicted: u64,
 }
 
 pub(super) struct Session {
@@ -534,6 +536,12 @@ impl Session {
         let mut queue = self.shared.queue.lock();
         queue.entry_bytes = internals.bytes / internals.entries().max(1);
         queue.unread = self.unread(&internals.ledgers);
+        let evicted =
+            queue.count(self.record.history_end.unwrap_or(ORIGIN)..internals.ledgers.start());
+        drop(queue);
+        self.shared
+            .status
+            .send_if_modified(|it| std::mem::replace(&mut it.evicted, evicted) != evicted);
         Ok(())
     }
 

@@ -1,5 +1,7 @@
 //! Pulsar moves or deletes georepl's subscription.
 
+use georepl_tests::daemon::until;
+
 use super::Route;
 use crate::real::{Clusters, SHARED};
 
@@ -102,6 +104,44 @@ fn recreated_topic_blocks_a_running_and_a_new_process() {
     route.operate(&format!("skip {topic} --gap --yes"), 0);
     route.replicate(&topic, 0);
     route.arrive(&topic, 0..6);
+}
+
+#[test]
+fn entries_that_only_the_replicator_has_are_reported_until_the_remote_has_them() {
+    let route = Route::new(&SHARED);
+    let topic = route.topic("t");
+    // One entry per second keeps the others in memory.
+    route.produce(&topic, 0..30);
+    route.admin(format!("unload {topic}"));
+    let _following =
+        route.shell.spawn(&route.line("replicate", &format!("{topic} --follow --rate 1")));
+    until("the first copies", || (route.why(&topic)["backlog"].as_u64()? < 29).then_some(()));
+    route.admin(format!("clear {topic} georepl.east"));
+    let why = until("the report", || {
+        route.admin(format!("trim {topic}"));
+        Some(route.why(&topic)).filter(|it| it["stuck"] == true)
+    });
+    assert!(
+        why["why"].as_str().unwrap().contains("only in memory") && why["backlog"] != 0,
+        "{why}"
+    );
+    route.arrive(&topic, 0..30);
+    until("the end of the report", || (route.why(&topic)["stuck"] == false).then_some(()));
+}
+
+#[test]
+fn added_partition_has_the_options_of_the_first_and_a_larger_remote_is_a_warning() {
+    let route = Route::new(&SHARED);
+    let [root, mapped] = ["t", "mapped"].map(|it| format!("persistent://{}/{it}", route.namespace));
+    route.admin(format!("partitioned {root} 1"));
+    SHARED.java(format!("admin east partitioned {mapped} 2"));
+    let copy = route.line("replicate", &format!("{root} --map {root}={mapped} --subscriptions"));
+    assert!(route.shell.run(&copy, 0)[1].contains("more partitions"));
+    route.admin(format!("grow {root} 2"));
+    let added = format!("{root}-partition-1");
+    route.produce(&added, 0..2);
+    let why = route.why(&added)["why"].to_string();
+    assert!(why.contains(&format!("{root}={mapped}' --subscriptions")), "{why}");
 }
 
 #[test]

@@ -300,12 +300,19 @@ fn admin_api_of_another_cluster_is_refused_and_verify_needs_a_local_backlog() {
     route.east = route.east.replace(&east, &west);
     assert!(route.shell.run(&route.line("check", &topic), 1).concat().contains("same cluster"));
     assert!(route.refusal(&format!("{topic} --subscriptions")).contains("same cluster"));
+    let missing = format!("{topic}2");
+    route.admin(format!("partitioned {missing} 1"));
+    for command in ["check", "replicate"] {
+        assert!(route.failure(&route.line(command, &missing)).contains("same cluster"));
+    }
     route.east = route.east.replace(&west, &east);
     route.replicate(&format!("{topic} --subscriptions"), 0);
 
     SHARED.java(format!("produce west {topic} --from 2 --replicate-to none"));
     route.refusal(&format!("{topic} --subscriptions"));
     assert_eq!(route.shell.json(&route.line("verify", &topic), 1)["topics"][0]["missing"], 1);
+    let copy = format!("replicate --from {} --to copy {topic}", route.west);
+    assert!(route.shell.run(&copy, 0)[1].contains("no complete backup"));
 }
 
 #[test]
