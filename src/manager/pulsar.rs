@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use georepl_replicator::pulsar::source::{AnchorState, Checked};
-use georepl_replicator::pulsar::wire::ServerError;
 use georepl_replicator::pulsar::{
     Grade, Needs, PulsarError, PulsarRemote, PulsarSource, Remedy, partition_of,
 };
@@ -15,7 +14,7 @@ use georepl_replicator::{OpenError, OpenedSession, Opening, RemoteProducer, Sess
 use super::assess::describe_pause;
 use super::names::NameMap;
 use super::remote::{Diagnostics, Remote};
-use super::seeding::{Anchor, Found, Pair};
+use super::seeding::{Anchor, Found, Pair, scan_if_allowed};
 use super::subscriptions::{Destination, SubscriptionPositions, partition_count};
 use super::{Retries, repeats};
 use crate::error::{Error, ErrorKind};
@@ -247,20 +246,6 @@ impl PulsarTarget {
             Found::Clear { .. } => Ok(None),
         }
     }
-}
-
-/// `None` if the topic is missing, or the role or a policy allows no reader.
-pub(super) async fn scan_if_allowed(
-    open: impl Future<Output = Result<Option<Scan<Stored>>, PulsarError>>,
-) -> Result<Option<Scan<Stored>>, Error> {
-    // Some failures say nothing of the topic's contents, as while a broker unloads it.
-    Box::pin(open).await.or_else(|error| match error {
-        PulsarError::Server { code: ServerError::MetadataError, .. } => Err(error.into()),
-        // The topic allows no further consumer.
-        PulsarError::Server { code: ServerError::ConsumerBusy, .. } => Ok(None),
-        _ if error.remedy() == Remedy::Reconnect => Err(error.into()),
-        _ => Ok(None),
-    })
 }
 
 #[async_trait]

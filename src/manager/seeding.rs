@@ -11,11 +11,11 @@ use futures::{StreamExt, TryStreamExt};
 use georepl_cursor::{Place, Position, Progress};
 use georepl_replicator::filter::{self, Scope, Verdict};
 use georepl_replicator::message::{Facts, Frame};
-use georepl_replicator::pulsar::{PulsarRemote, PulsarSource};
+use georepl_replicator::pulsar::wire::ServerError;
+use georepl_replicator::pulsar::{PulsarError, PulsarRemote, PulsarSource, Remedy};
 use georepl_replicator::verify::{Digest, Item, Scan, Stored};
 use tokio::time::Instant;
 
-use super::pulsar::scan_if_allowed;
 use super::repeats::{self, Digests, digests, refusal};
 use crate::error::{Error, ErrorKind};
 use crate::source::Link;
@@ -218,6 +218,20 @@ impl Pair<'_> {
         })
         .await
     }
+}
+
+/// `None` if the topic is missing, or the role or a policy allows no reader.
+pub(super) async fn scan_if_allowed(
+    open: impl Future<Output = Result<Option<Scan<Stored>>, PulsarError>>,
+) -> Result<Option<Scan<Stored>>, Error> {
+    // Some failures say nothing of the topic's contents, as while a broker unloads it.
+    Box::pin(open).await.or_else(|error| match error {
+        PulsarError::Server { code: ServerError::MetadataError, .. } => Err(error.into()),
+        // The topic allows no further consumer.
+        PulsarError::Server { code: ServerError::ConsumerBusy, .. } => Ok(None),
+        _ if error.remedy() == Remedy::Reconnect => Err(error.into()),
+        _ => Ok(None),
+    })
 }
 
 fn frame(item: Item<Stored>) -> Option<Frame> {
