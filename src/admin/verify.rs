@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use super::Admin;
 use crate::error::{Error, ErrorKind};
 use crate::manager::Retries;
+use crate::source::RunOptions;
 
 impl Admin {
     /// Compares a topic, by content, with what the cluster `remote` has received of it. That
@@ -51,7 +52,14 @@ impl Admin {
             let source = Source { cluster: self.manager.name().clone(), topic: topic.into() };
             // In this order, the remote's scan includes every acknowledged entry, and the source's
             // scan includes the original of every copy.
-            let state = self.source().replicated((topic, remote)).await?;
+            let mut state = self.source().replicated((topic, remote)).await?;
+            if RunOptions::of(&state.progress).forwards {
+                Passes::expect_forwarded(&mut state.progress);
+            }
+            #[cfg(feature = "pulsar")]
+            if state.mark_delete.is_none() {
+                self.expect_backup((topic, remote), &mut state.progress).await?;
+            }
             let names = (source.cluster.clone(), remote.into());
             let mut passes = Passes::new(names, state.log_id, &state.progress, state.mark_delete);
             #[cfg(feature = "pulsar")]
@@ -93,6 +101,25 @@ impl Admin {
             Ok(report)
         }
         .boxed()
+    }
+
+    /// All entries of a backup of Pulsar came from another cluster, and the remote needs them although
+    /// no run has sent this topic.
+    #[cfg(feature = "pulsar")]
+    async fn expect_backup(
+        &self,
+        (topic, remote): crate::source::Link<'_>,
+        progress: &mut georepl_cursor::Progress,
+    ) -> Result<(), Error> {
+        let Some(region) = self.source().region() else { return Ok(()) };
+        let stored = crate::manager::SubscriptionPositions::load(region, topic).await?;
+        if stored.iter().any(|it| it.cluster() == remote) {
+            let last = region.inspect(topic).await?.and_then(|it| it.last_confirmed());
+            georepl_replicator::filter::Scope::begin_restore(progress, last);
+        } else if !stored.is_empty() {
+            Passes::expect_forwarded(progress);
+        }
+        Ok(())
     }
 }
 

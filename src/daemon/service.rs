@@ -177,6 +177,7 @@ impl Service {
                 http.close(quarter).await;
             }
         };
+        let replications = manager.replications();
         tokio::join!(manager.shutdown_within(quarter), requests);
         self.remotes.close_unused(None).await;
         let closed = self.owner.close().await;
@@ -185,6 +186,14 @@ impl Service {
         {
             tracing::warn!("the other daemons take over when the session expires: {error}");
         }
-        closed.inspect(|()| tracing::info!(backlog, "stopped"))
+        closed?;
+        if let Some(lost) = replications.iter().find(|it| it.has_evicted_entries()) {
+            return Err(Failure::failed(format!(
+                "stopped with entries of {} that the source has deleted; the next start reports a gap",
+                lost.topic()
+            )));
+        }
+        tracing::info!(backlog, "stopped");
+        Ok(())
     }
 }

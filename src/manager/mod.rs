@@ -173,10 +173,36 @@ impl Manager {
     /// Validates rules without applying them.
     ///
     /// # Errors
-    /// As for [`Rules::validate`].
+    /// As for [`Rules::validate`]. [`Busy`](crate::ErrorKind::Busy) if they would stop a replication
+    /// that has the only copy of entries of a Pulsar source.
     pub fn check(&self, rules: &Rules) -> Result<(), Error> {
         rules.validate(self.name())?;
-        rules.options().try_for_each(|options| options.check(self.has_pulsar_source()))
+        rules.options().try_for_each(|options| options.check(self.has_pulsar_source()))?;
+        self.refuse_losing_evicted(rules)
+    }
+
+    /// A replicator that stops loses the entries that a Pulsar source has deleted.
+    fn refuse_losing_evicted(&self, rules: &Rules) -> Result<(), Error> {
+        if rules.policy.is_some() || self.0.reconciler.lock().is_none() {
+            return Ok(());
+        }
+        for replication in self.replications() {
+            let Some(evicted) = replication.evicted() else { continue };
+            let (topic, (remote, running)) = (replication.topic(), &evicted.settings);
+            let keeps = |(to, options): &(Remote, Options)| {
+                to.is_same(remote) && !options.needs_restart(running)
+            };
+            if !rules.targets(self.name(), topic, &[])?.iter().any(keeps) {
+                let cause = format!(
+                    "the change would stop the replication of {topic} to {}, which has the only copy of \
+                     entries that the source has deleted; wait until the remote has them, or give the \
+                     backlog up with georepl clear",
+                    remote.name()
+                );
+                return Err(Error::new(crate::ErrorKind::Busy, cause));
+            }
+        }
+        Ok(())
     }
 
     /// Applies the current rules again. Call it when the [`Policy`] has changed. It returns after

@@ -14,8 +14,9 @@ use tokio::time::Instant;
 
 use super::assess::{Assessment, Reason, Subject, assess, describe};
 use super::losses::{Cause, Losses};
+use super::options::Options;
 use super::progress::{Counters, Progress};
-use super::remote::Diagnostics;
+use super::remote::{Diagnostics, Remote};
 use super::stall;
 use crate::error::Error;
 use crate::source::{Gap, Link, ReplicationRecord};
@@ -79,13 +80,20 @@ struct Last {
     /// For a standby, the record of an owner that has stalled. That process may not be monitored.
     stalled_owner: Option<Box<ReplicationRecord>>,
     accepted_gap: Option<String>,
-    /// Describes the entries that only the running replicator still has.
-    evicted: Option<String>,
+    evicted: Option<Box<Evicted>>,
     /// A subscription that is ahead at the remote.
     warning: Option<String>,
     notices: Vec<&'static str>,
     /// When it found that the remote keeps a backlog only for some time.
     expiry_checked: Option<std::time::Instant>,
+}
+
+/// Entries that only the running replicator still has.
+#[derive(Clone)]
+pub(super) struct Evicted {
+    pub(super) description: String,
+    /// Rules with another remote or other options would stop the replicator.
+    pub(super) settings: (Remote, Options),
 }
 
 pub(super) enum Phase {
@@ -357,8 +365,18 @@ impl Replication {
     }
 
     #[cfg(feature = "pulsar")]
-    pub(super) fn set_evicted(&self, cause: Option<String>) {
-        self.change(|state| state.last.evicted = cause);
+    pub(super) fn set_evicted(&self, evicted: Option<Evicted>) {
+        self.change(|state| state.last.evicted = evicted.map(Box::new));
+    }
+
+    pub(super) fn evicted(&self) -> Option<Box<Evicted>> {
+        self.0.state.borrow().last.evicted.clone()
+    }
+
+    /// Whether it has entries that the source has deleted. After the finish they are lost.
+    #[doc(hidden)]
+    pub fn has_evicted_entries(&self) -> bool {
+        self.evicted().is_some()
     }
 
     #[cfg(feature = "pulsar")]
@@ -481,7 +499,7 @@ impl State {
         self.phase = phase;
         match self.is_standby() {
             // The owner may replicate it.
-            true => self.last.backlog = None,
+            true => (self.last.backlog, self.last.gap) = (None, None),
             false => self.last.stalled_owner = None,
         }
     }

@@ -266,7 +266,7 @@ impl Supervisor {
             Next::Finish(_) | Next::Reload | Next::Restore => {}
             Next::Idle(topic, acknowledged) => tokio::select! {
                 () = topic.wait_while_quiet(*acknowledged) => {}
-                never = self.keep_forwarding(topic, None) => match never {},
+                _ = self.keep_forwarding(topic, None) => {}
             },
             // No topic grows that far, so this waits until the topic is closed.
             Next::Paused(topic) => topic.wait_while_quiet(Offset::new(u64::MAX)).await,
@@ -648,7 +648,7 @@ impl Supervisor {
             why = monitor::run(record, (replicator, replication), options.stop_when_blocked) => Outcome::of(&why),
             () = self.loss_outdated(replicator) => Outcome::Outdated,
             never = self.recheck_while_quiet(replicator) => match never {},
-            never = self.keep_forwarding(topic, Some(cursor)) => match never {},
+            cause = self.keep_forwarding(topic, Some(cursor)) => Outcome::Blocked(cause.into()),
             () = recreation(cursor, replicator), if !options.restore => Outcome::Outdated,
             turn = self.park(replicator) => Outcome::Parked { _turn: turn },
         }
@@ -671,16 +671,20 @@ impl Supervisor {
         }
     }
 
-    /// Keeps a copy of a backup current. An idle replication has no cursor.
+    /// Keeps a copy of a backup current, or returns why it cannot. An idle replication has no cursor.
     #[cfg_attr(not(feature = "pulsar"), expect(unused_variables))]
     async fn keep_forwarding(
         &self,
         topic: &ManagedLedger,
         cursor: Option<&ManagedCursor>,
-    ) -> Infallible {
+    ) -> &'static str {
         #[cfg(feature = "pulsar")]
-        if self.options.forward && !self.options.until_drained {
-            Box::pin(self.follow_backup(topic, cursor)).await;
+        if !self.options.until_drained {
+            if self.options.forward {
+                Box::pin(self.follow_backup(topic, cursor)).await;
+            } else if cursor.is_some() && Box::pin(self.omits_backup(topic)).await {
+                return "this is a backup of Pulsar, and its messages were filtered; make a new copy with --forward";
+            }
         }
         std::future::pending().await
     }

@@ -118,14 +118,12 @@ impl TopicSource for ClusterSource {
     async fn inspect(&self, topic: &str, depth: Depth) -> Result<TopicRecord, Error> {
         let TopicState { ledgers, anchors, entries, bytes, .. } = self.0.inspect(topic).await?;
         let mut replications = BTreeMap::new();
-        for (
-            remote,
-            AnchorState { is_recorded, place, backlog, owner, gap, notes, progress, .. },
-        ) in anchors
-        {
+        for (remote, anchor) in anchors {
+            let evicted = Some(evicted(&anchor)).filter(|it| *it > 0);
+            let AnchorState { is_recorded, place, backlog, owner, gap, notes, progress, .. } =
+                anchor;
             let (name, synced) = (self.0.anchor_name(&remote), synced(&notes));
             let mark_delete = mark_delete(&ledgers, place);
-            let evicted = owner.as_ref().and_then(|_| notes.get(EVICTED)?.parse::<u64>().ok());
             let backlog = Some(backlog + evicted.unwrap_or(0));
             let mut record = ReplicationRecord {
                 cursor: CursorRecord { name, mark_delete, backlog, error: None },
@@ -190,6 +188,9 @@ impl TopicSource for ClusterSource {
         let source = &self.0;
         let (ledgers, anchor) = anchor_of(source, topic, remote).await?;
         let (from, end) = (anchor.place, ledgers.end());
+        if !matches!(how, Move::Clear | Move::Seek(StartAt::Latest)) {
+            refuse_evicted(&anchor)?;
+        }
         let in_history = is_in_history(&ledgers, &anchor);
         let history = |range| Box::pin(source.count_history(topic, range));
         let to = match how {
@@ -222,7 +223,7 @@ impl TopicSource for ClusterSource {
             _ => (ledgers.count(from, to), count(to, from).await?, count(to, end).await?),
         };
         let report = CursorMove {
-            skipped: forward,
+            skipped: forward + evicted(&anchor),
             sent_again: backward,
             // Only the owner knows what it has in flight.
             may_repeat: if is_seek && anchor.owner.is_some() {
@@ -243,7 +244,7 @@ impl TopicSource for ClusterSource {
         if !mode.applies() || (!is_seek && report.skipped == 0 && anchor.gap.is_none()) {
             return Ok(report);
         }
-        let cursor = evict(source, topic, remote).await?;
+        let mut cursor = evict(source, topic, remote).await?;
         // The move ends at the planned place, whatever was replicated or published since.
         let moved = match how {
             Move::Seek(wanted) => {
@@ -256,7 +257,18 @@ impl TopicSource for ClusterSource {
             Move::Clear if in_history => cursor.skip(u64::MAX).await,
             Move::Skip(_) | Move::Clear => cursor.skip(ledgers.count(cursor.place(), to)).await,
         };
-        moved.map_err(Error::other)?;
+        if let Err(error) = moved {
+            // A move disconnects from the anchor after it is stored, and a waiting process may take that.
+            cursor = evict(source, topic, remote).await?;
+            let is_stored = match is_seek {
+                true => cursor.progress().incarnation > anchor.progress.incarnation,
+                false => cursor.place() >= to && cursor.gap().is_none(),
+            };
+            if !is_stored {
+                cursor.close().await?;
+                return Err(Error::other(error));
+            }
+        }
         record_stall(&cursor, None).await;
         let dropped = report.skipped.saturating_sub(resent(&ledgers, &anchor.progress, from));
         let skipped = dropped + report.given_up + skipped(&cursor.notes().await);
@@ -293,6 +305,7 @@ impl TopicSource for ClusterSource {
         if paused_for(&anchor.notes).is_some() == paused {
             return Ok(false);
         }
+        refuse_evicted(&anchor)?;
         let cursor = evict(&self.0, topic, remote).await?;
         cursor.set_note(PAUSED, paused.then(|| now_ms().to_string())).await?;
         let verb = if paused { "paused" } else { "resumed" };
@@ -583,6 +596,25 @@ pub(crate) async fn take_unreported(
     }
     cursor.set_note(OPERATIONS, None).await?;
     cursor.set_note(SKIPPED, None).await.map(|()| skipped(&notes))
+}
+
+/// The entries of the backlog that only the connected process still has.
+fn evicted(anchor: &AnchorState) -> u64 {
+    anchor.owner.as_ref().and_then(|_| anchor.notes.get(EVICTED)?.parse().ok()).unwrap_or(0)
+}
+
+/// Every change of an anchor disconnects its process.
+fn refuse_evicted(anchor: &AnchorState) -> Result<(), Error> {
+    match evicted(anchor) {
+        0 => Ok(()),
+        entries => Err(Error::new(
+            ErrorKind::Busy,
+            format!(
+                "this would lose {entries} entries that the source has deleted and the replicator still \
+                 has; wait until the remote has them, or give the backlog up with georepl clear"
+            ),
+        )),
+    }
 }
 
 pub(crate) fn describe_evicted(entries: u64) -> String {

@@ -191,6 +191,10 @@ impl Record {
         if progress.incarnation < log.max(1) {
             (progress.incarnation, progress.revision) = (log.max(1), 0);
         }
+        Self::note_forwarding(progress, forwards);
+    }
+
+    pub(crate) fn note_forwarding(progress: &mut Progress, forwards: bool) {
         set(progress, FORWARDS, forwards.then_some(1));
     }
 

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use super::record::{Copied, Expectation, Item, Original, Series, VerifyError};
 use super::report::Report;
 use super::scan::{Scan, Stored, compare, expectation, select_originals};
-use crate::failback::Selection;
+use crate::failback::{Record, Selection};
 use crate::filter::{Verdict, decide};
 use crate::message::Facts;
 
@@ -60,6 +60,11 @@ impl Passes {
             (Selection::new(progress, log, None), Default::default());
         let source = Arc::new(Source { local, remote, log, selection, mark_delete, needed, found });
         Self { source, done: BTreeSet::new(), report: Report::default() }
+    }
+
+    /// Makes a cursor's progress expect the entries of other clusters at the remote.
+    pub fn expect_forwarded(progress: &mut Progress) {
+        Record::note_forwarding(progress, true);
     }
 
     /// For a Pulsar source, with the subscriptions whose backlog the remote must have.

@@ -51,8 +51,10 @@ impl State {
             matches!(self.phase, Phase::Paused(..) | Phase::Waiting(Reason::Paused, _))
         });
         let Last { gap, subscription_problem, schema_problem, evicted, .. } = &self.last;
-        let loss =
-            loss.or_else(|| evicted.clone().filter(|_| matches!(self.phase, Phase::Running(..))));
+        let loss = loss.or_else(|| {
+            let evicted = evicted.as_ref().filter(|_| matches!(self.phase, Phase::Running(..)));
+            evicted.map(|it| it.description.clone())
+        });
         let (gap, sync_problems) =
             (gap.clone(), subscription_problem.iter().chain(schema_problem).cloned().collect());
         let record = ReplicationRecord { cursor, stop, loss, gap, sync_problems, ..<_>::default() };

@@ -15,6 +15,9 @@ use crate::region::Region;
 const FORMAT: u64 = 1;
 /// A restore repeats the messages of the topics before so many deletions.
 const EARLIER_MAX: usize = 64;
+/// The refusal crosses a socket as text.
+pub(super) const IS_COPY: &str = "this is a copy of a backup, and would get its messages twice; back up \
+    into the original or a new directory, and drop this anchor with georepl remote remove";
 
 /// The mark-delete positions of one topic's subscriptions in one source cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -113,8 +116,16 @@ impl SubscriptionStore for Region {
             Some(before) if positions.is_unread() => {
                 positions = SubscriptionPositions { lacks: positions.lacks, ..before }
             }
-            Some(before) if positions.indirect && !before.indirect => return Ok(()),
+            // A cluster's ledger IDs only grow.
+            Some(before)
+                if positions.indirect
+                    && !before.indirect
+                    && positions.replicated <= before.replicated =>
+            {
+                return Ok(());
+            }
             _ if positions.indirect => {}
+            Some(before) if before.entries > Some(0) => return Err(Error::other(IS_COPY)),
             before => positions.succeed(before),
         }
         let value = serde_json::to_vec(&positions).map_err(Error::other)?;
@@ -187,6 +198,10 @@ impl SubscriptionPositions {
     /// For a copy of the backup, which has so many entries.
     pub(crate) fn relayed(self, entries: u64) -> Self {
         Self { indirect: true, entries: self.entries.max(Some(entries)), ..self }
+    }
+
+    pub(crate) fn cluster(&self) -> &str {
+        &self.cluster
     }
 
     pub(crate) fn has_subscriptions(&self) -> bool {

@@ -15,7 +15,7 @@ use georepl_storage::Advice;
 use tokio::time::sleep;
 use wildmatch::WildMatch;
 
-use super::backup::{SubscriptionPositions, SubscriptionStore};
+use super::backup::{IS_COPY, SubscriptionPositions, SubscriptionStore};
 use super::destination::Destination;
 use crate::error::{Error, ErrorKind};
 use crate::source::pulsar::{
@@ -109,9 +109,14 @@ impl Follower {
             Sink::Store(..) => {
                 self.awaited = positions.retained_end();
                 self.is_starting = true;
-                let _ = Box::pin(self.sync(Ok(positions), cursor)).await;
+                let synced = Box::pin(self.sync(Ok(positions), cursor)).await;
                 (self.is_starting, self.passed_on) = (false, None);
-                Ok(())
+                match synced {
+                    Err(error) if error.to_string().contains(IS_COPY) => {
+                        Err(Error::invalid(IS_COPY))
+                    }
+                    _ => Ok(()),
+                }
             }
         }
     }
@@ -270,6 +275,7 @@ impl Follower {
                 stored.unselected.clone_from(&positions.unselected);
                 match store.store_subscriptions(topic, stored).await {
                     Ok(()) => synced = new,
+                    Err(error) if new.is_empty() => return Err(error),
                     Err(error) => {
                         for name in new.into_keys() {
                             let it = synced.entry(name).or_default();

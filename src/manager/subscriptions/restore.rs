@@ -25,6 +25,8 @@ pub(crate) struct Restore {
     /// only a prefix if they are from several clusters, or from a topic that was deleted with a backlog.
     consumed: BTreeMap<String, Consumed>,
     translated: Option<Offset>,
+    /// One of those entries names no position in a cluster that was backed up.
+    has_unplaced: bool,
 }
 
 /// One subscription's acknowledgements, by the backup's positions.
@@ -79,6 +81,7 @@ impl Restore {
             stored,
             consumed: BTreeMap::new(),
             translated: None,
+            has_unplaced: false,
         }))
     }
 
@@ -230,8 +233,9 @@ impl Restore {
         synced.into_iter().find_map(failure).map_or(Ok(()), Err)
     }
 
-    /// Moves the subscriptions once the remote has the backup's messages.
-    pub(crate) async fn advance(mut self, cursor: &ManagedCursor) -> Result<(), Error> {
+    /// Moves the subscriptions once the remote has the backup's messages. Returns whether they may
+    /// deliver consumed ones, whose positions the backup lacks.
+    pub(crate) async fn advance(mut self, cursor: &ManagedCursor) -> Result<bool, Error> {
         self.catch_up(cursor).await?;
         for (name, &Consumed { mark_delete, backlog, .. }) in &self.consumed {
             let deliverable = self.sync.deliverable(name, mark_delete);
@@ -259,7 +263,7 @@ impl Restore {
                  because of a late start or a skip; it has the others"
             )));
         }
-        self.check_retained(cursor.ledger()).await
+        self.check_retained(cursor.ledger()).await.map(|()| self.has_unplaced)
     }
 
     /// Fails if the backup's own retention has deleted entries that a subscription needs.
@@ -322,6 +326,7 @@ impl Restore {
                     return Ok(());
                 }
                 let origin = origin(&self.stored, entry.payload);
+                self.has_unplaced |= origin.is_none();
                 for (name, consumed) in &mut self.consumed {
                     let is_consumed = origin.is_some_and(|(stored, position)| {
                         let through = stored.subscriptions.get(name).and_then(|it| it.through);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use georepl_cursor::{ManagedCursor, ManagedLedger};
+use georepl_cursor::{ManagedCursor, ManagedLedger, Offset};
 use georepl_replicator::filter::Scope;
 use georepl_replicator::source::LogSource;
 use georepl_replicator::{Reason, Replicator};
@@ -12,8 +12,8 @@ use tokio::time::sleep;
 
 use super::{Outcome, Supervisor, drain};
 use crate::error::Error;
-use crate::manager::Retries;
 use crate::manager::subscriptions::{Destination, Restore, SubscriptionPositions};
+use crate::manager::{Retries, Snapshot, State};
 use crate::region::Region;
 use crate::source::{RESTORES, RunOptions};
 
@@ -27,10 +27,23 @@ impl Supervisor {
         cursor: &ManagedCursor,
         replicator: &Replicator,
     ) -> Outcome {
+        let (backup, mut relayed) = (cursor.ledger(), Ok(Vec::new()));
+        if let (Some(region), Some(Destination::Store(_))) =
+            (self.source.region(), &self.remote.destination)
+            && (self.options.forward || self.options.restore)
+        {
+            relayed = SubscriptionPositions::load(region, self.replication.topic()).await;
+        }
+        let end = self.first_end.get().copied().unwrap_or_else(|| backup.end());
         let outcome = tokio::select! {
             outcome = drain(replicator) => outcome,
             never = self.relieve_quota(cursor, replicator) => match never {},
         };
+        if matches!(outcome, Outcome::Drained)
+            && let Err(error) = async { self.relay_positions(relayed?, (backup, end)).await }.await
+        {
+            return Outcome::Blocked(error.to_string());
+        }
         let mut retries = Retries::default();
         while matches!(outcome, Outcome::Drained)
             && let Err(error) = Box::pin(self.finish_restore(cursor)).await
@@ -94,7 +107,9 @@ impl Supervisor {
         let Self { remote, options, replication, .. } = self;
         let is_relay = options.restore || options.forward;
         let is_unfinished = !options.restore && RunOptions::of(&cursor.progress()).restores;
-        let may_omit = is_unfinished || (options.until_drained && cursor.backlog() > 0);
+        let is_store = matches!(remote.destination, Some(Destination::Store(_)));
+        let may_omit =
+            is_unfinished || (cursor.backlog() > 0 && (options.until_drained || is_store));
         let Some(destination) = remote.destination.as_ref().filter(|_| is_relay || may_omit) else {
             return Ok(());
         };
@@ -104,7 +119,11 @@ impl Supervisor {
         for positions in SubscriptionPositions::load(region, replication.topic()).await? {
             let remedy = match destination {
                 Destination::Store(store) if is_relay => {
-                    store.store_indirect(&there, positions.relayed(entries)).await?;
+                    // An existing copy keeps its positions until it has accepted the entries.
+                    if store.is_unused(&there).await? {
+                        store.store_indirect(&there, positions.relayed(entries)).await?;
+                        self.pass_loop_guard(cursor).await?;
+                    }
                     self.copy_schemas(&mut None).await?;
                     continue;
                 }
@@ -122,12 +141,55 @@ impl Supervisor {
                 Destination::Pulsar(_) => continue,
             };
             let error = Error::other(format!("this is a backup of Pulsar, and {remedy}"));
-            if options.until_drained {
+            if options.until_drained || is_store {
                 return Err(error);
             }
             self.warn(&error);
         }
         Ok(())
+    }
+
+    /// A backup's entries may have been restored from an earlier copy of the remote's name.
+    async fn pass_loop_guard(&self, cursor: &ManagedCursor) -> Result<(), Error> {
+        let Some(last) = cursor.last_position().await.map_err(Error::other)? else { return Ok(()) };
+        cursor.store(&|it| Scope::note_new_remote(it, last)).await.map_err(Error::other)
+    }
+
+    /// Gives a copy of the backup the positions that the backup had with its entries before `end`.
+    async fn relay_positions(
+        &self,
+        all: Vec<SubscriptionPositions>,
+        (backup, end): (&ManagedLedger, Offset),
+    ) -> Result<(), Error> {
+        let Some(Destination::Store(store)) = &self.remote.destination else { return Ok(()) };
+        let there = self.remote.topic_name(self.replication.topic());
+        for positions in all {
+            store.store_indirect(&there, positions.relayed(end.since(backup.start()))).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until a replication without `--forward` has filtered entries, and returns whether they are
+    /// a backup's. A restore from the remote then finds that it is incomplete.
+    pub(super) async fn omits_backup(&self, backup: &ManagedLedger) -> bool {
+        let (Some(region), Some(Destination::Store(_))) =
+            (self.source.region(), &self.remote.destination)
+        else {
+            return false;
+        };
+        let filtered = || self.replication.snapshot().counters.filtered;
+        let before = filtered();
+        while filtered() == before {
+            sleep(POSITIONS_INTERVAL).await;
+        }
+        // A backup stores its positions before its first entry.
+        let all =
+            SubscriptionPositions::load(region, self.replication.topic()).await.unwrap_or_default();
+        let is_backup = !all.is_empty();
+        if let Err(error) = self.relay_positions(all, (backup, backup.end())).await {
+            self.warn(&error);
+        }
+        is_backup
     }
 
     /// Passes changed positions on, once the remote has the entries that the backup had with them.
@@ -137,31 +199,34 @@ impl Supervisor {
         backup: &ManagedLedger,
         cursor: Option<&ManagedCursor>,
     ) {
-        let (Some(region), Some(Destination::Store(store))) =
+        let (Some(region), Some(Destination::Store(_))) =
             (self.source.region(), &self.remote.destination)
         else {
             return;
         };
         let (topic, mut sent) = (self.replication.topic(), Vec::new());
-        let (there, mut has_failed) = (self.remote.topic_name(topic), false);
+        let (mut schema, mut has_failed) = (None, false);
         while cursor.is_some() || has_failed || !sent.is_empty() || {
             SubscriptionPositions::load(region, topic).await.is_ok_and(|it| !it.is_empty())
         } {
             sleep(POSITIONS_INTERVAL).await;
             let pass_on = async {
                 let (all, end) = (SubscriptionPositions::load(region, topic).await?, backup.end());
+                if !all.is_empty() {
+                    self.copy_schemas(&mut schema).await?;
+                }
                 if all == sent {
                     return Ok(());
                 }
-                while cursor.is_some_and(|it| it.mark_delete_offset() < end) {
+                // Only a handshake shows that the remote is not ahead of the backup.
+                let is_behind = |it: &ManagedCursor| {
+                    let Snapshot { connected, state, .. } = self.replication.snapshot();
+                    it.mark_delete_offset() < end || !connected || state != State::Replicating
+                };
+                while cursor.is_some_and(is_behind) {
                     sleep(POLL_INTERVAL).await;
                 }
-                self.copy_schemas(&mut None).await?;
-                for positions in all.clone() {
-                    store
-                        .store_indirect(&there, positions.relayed(end.since(backup.start())))
-                        .await?;
-                }
+                self.relay_positions(all.clone(), (backup, end)).await?;
                 sent = all;
                 Ok::<_, Error>(())
             };
@@ -204,7 +269,14 @@ impl Supervisor {
         let (mut names, mut moved) = (Vec::new(), Ok(()));
         if let Some(restore) = self.subscription_restore().await? {
             names.extend(restore.names().cloned());
-            moved = restore.advance(cursor).await;
+            moved = restore.advance(cursor).await.map(|has_unplaced| {
+                if has_unplaced {
+                    self.replication.add_notice(
+                        "the backup does not show whether some messages were consumed, so all subscriptions \
+                         deliver them; a copy of a backup lacks that for messages of other clusters",
+                    );
+                }
+            });
         }
         if moved.is_ok() && RunOptions::of(&cursor.progress()).restores {
             cursor.store(&|it| _ = it.others.remove(RESTORES)).await.map_err(Error::other)?;

@@ -145,6 +145,11 @@ impl Supervisor {
             (Some(follower), _) if is_region => {
                 // For a backup, this stores the first positions.
                 let noted = follower.create_subscriptions(cursor).await;
+                if let Some(refusal) = noted.as_ref().err()
+                    && refusal.kind() == ErrorKind::InvalidInput
+                {
+                    return Err(refusal.clone());
+                }
                 self.copy_schemas(&mut migration.schema).await.and(noted)
             }
             _ if is_region => self.copy_schemas(&mut migration.schema).await,

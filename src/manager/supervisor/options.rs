@@ -24,6 +24,10 @@ impl Supervisor {
         if !options.restore {
             repeats::check_mapping(&progress, &there)?;
         }
+        if stored.topic.as_ref().is_some_and(|earlier| *earlier != there) && !options.restore {
+            replication
+                .add_notice("an earlier run had another name for it at the remote; check --map");
+        }
         let has_forgotten = stored.forwards && !options.forward;
         if has_forgotten && !options.until_drained {
             self.warn(&"the last run had --forward; this one skips the entries of other clusters");

@@ -19,7 +19,7 @@ use super::migration::Migration;
 use super::{Next, Outcome, RECONNECTS, Supervisor, drain};
 use crate::error::{Error, ErrorKind};
 use crate::manager::assess::{Reason, describe_pause};
-use crate::manager::replication::{Finish, Phase};
+use crate::manager::replication::{Evicted, Finish, Phase};
 use crate::manager::seeding::{Anchor, Found, Pair};
 use crate::manager::subscriptions::Destination;
 use crate::manager::{Cause, Snapshot, Start, monitor, repeats, stall};
@@ -471,7 +471,10 @@ impl Supervisor {
         let gap = cursor.gap().map(|gap| source::describe_gap(gap, link));
         self.replication.set_anchor(gap, cursor.backlog());
         let evicted = Some(cursor.evicted()).filter(|it| *it > 0);
-        self.replication.set_evicted(evicted.map(source::describe_evicted));
+        self.replication.set_evicted(evicted.map(|entries| Evicted {
+            description: source::describe_evicted(entries),
+            settings: (self.remote.clone(), self.options),
+        }));
         self.replication.report_dropped(Cause::Filter, cursor.take_withheld());
     }
 }

@@ -125,6 +125,12 @@ fn entries_that_only_the_replicator_has_are_reported_until_the_remote_has_them()
         why["why"].as_str().unwrap().contains("only in memory") && why["backlog"] != 0,
         "{why}"
     );
+    for (command, status) in [("pause TOPIC", 1), ("skip TOPIC 1 --yes", 4)] {
+        let line = format!("{command} --region {} --remote east", route.west);
+        assert!(
+            route.shell.run(&line.replace("TOPIC", &topic), status).concat().contains("would lose")
+        );
+    }
     route.arrive(&topic, 0..30);
     until("the end of the report", || (route.why(&topic)["stuck"] == false).then_some(()));
 }

@@ -193,6 +193,30 @@ fn daemon_warns_of_a_subscription_that_is_ahead_and_reports_the_stuck_owner_that
 }
 
 #[test]
+fn daemon_with_the_only_copy_of_entries_refuses_a_reload_that_loses_them_and_fails_its_stop() {
+    let route = Route::new(&SHARED);
+    let (Route { shell, west, east, .. }, topic) = (&route, route.topic("t"));
+    route.produce(&topic, 0..300);
+    route.admin(format!("unload {topic}"));
+    let config = format!(
+        "source = '{west}'\nshutdown_timeout = '4s'\n{HTTP}[remote.east]\nurl = '{east}'\n\
+         [[rule]]\nmatch = '{topic}'\nto = 'east'\nmessages_per_second = 1\n"
+    );
+    let mut daemon = Daemon::start(env!("CARGO_BIN_EXE_georepl"), shell.0.path(), &config);
+    until("the first copies", || {
+        (1..299).contains(&daemon.replications().first()?["backlog"].as_u64()?).then_some(())
+    });
+    route.admin(format!("clear {topic} georepl.east"));
+    until("the report", || {
+        route.admin(format!("trim {topic}"));
+        route.why(&topic)["why"].as_str()?.find("only in memory")
+    });
+    assert!(daemon.reload(&format!("{config}ttl = '1h'")).contains("has the only copy"));
+    assert!(daemon.reload(&config.replace("second = 1", "second = 2")).contains("reloaded"));
+    assert_eq!(daemon.stop("TERM").code(), Some(1));
+}
+
+#[test]
 fn daemon_reports_no_periodic_backup_as_stuck_and_forgets_a_subscription_that_it_does_not_select() {
     let route = Route::new(&SHARED);
     let Route { shell, west, east, namespace, .. } = &route;

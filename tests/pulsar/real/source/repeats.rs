@@ -275,6 +275,7 @@ fn entries_of_other_clusters_are_left_out_with_a_warning_and_never_after_forward
     }
     assert!(route.shell.run(&route.line("replicate", &plain), 0).concat().contains("--forward"));
     assert!(route.failure(&route.line("replicate", &forwarded)).contains("add --forward"));
+    assert!(route.failure(&route.line("verify", &forwarded)).contains("not replicated yet"));
     assert_ne!(route.replicate(&format!("{forwarded} --forward"), 0)["published"], 0);
 }
 
@@ -420,6 +421,47 @@ fn run_with_the_address_of_another_cluster_leaves_no_loss() {
     assert!(route.shell.run(&unnamed, 0).concat().contains("add #NAME"));
     SHARED.java(format!("admin east topic {topic}"));
     assert!(route.failure(&unnamed).contains("was deleted or truncated"));
+}
+
+#[test]
+fn copy_of_a_backup_needs_forward_and_keeps_its_positions_if_it_is_ahead() {
+    let route = Route::new(&SHARED);
+    let (Route { shell, east, .. }, topic) = (&route, route.backed_up("t"));
+    let refusal = format!("replicate --from backup --to offsite {topic} --follow");
+    let following = shell.spawn(&refusal);
+    until("the refusal", || {
+        shell.report("why --region backup").to_string().find("only with --forward")
+    });
+    drop(following);
+    let path = |name| shell.0.path().join(name);
+    let copied =
+        std::process::Command::new("cp").arg("-a").args(["backup", "old"].map(path)).status();
+    assert!(copied.unwrap().success());
+    route.produce(&topic, 5..7);
+    route.admin(format!("subscribe {topic} late"));
+    route.back_up(&route.west, "backup", 0);
+    shell.run("replicate --from backup --to offsite --all --forward", 0);
+    shell.run("replicate --from old --to offsite --all --forward", 1);
+    shell.run(&format!("replicate --from offsite --to {east} --all --restore"), 0);
+    assert!(SHARED.java(format!("admin east internals {topic}"))["cursors"]["late"].is_object());
+}
+
+#[test]
+fn copy_of_a_backup_takes_no_backup_and_verify_finds_the_topic_that_it_lacks() {
+    let route = Route::new(&SHARED);
+    let (Route { shell, west, east, .. }, copied) = (&route, route.backed_up("copied"));
+    route.backed_up("forgotten");
+    for (to, option) in [("offsite", "--forward"), (east, "--restore")] {
+        shell.run(&format!("replicate --from backup --to {to} {copied} {option}"), 0);
+        let found = shell.json(&format!("verify --from backup --to {to}"), 1);
+        assert_eq!([&found["topics"][0]["matched"], &found["topics"][1]["backlog"]], [5, 5]);
+    }
+    let direct = format!("replicate --from {west} --to offsite {copied} --subscriptions");
+    assert!(route.failure(&direct).contains("would get its messages twice"));
+    assert_eq!(
+        shell.report(&format!("verify --from backup --to offsite {copied}"))["topics"][0]["matched"],
+        5
+    );
 }
 
 #[test]
