@@ -39,11 +39,12 @@ pub(super) async fn run(
     request.topics.retain(|topic| seen.insert(topic.clone()));
     let manager = owner.admin.manager();
     let prepare = async {
-        request.settings.map.parse()?;
+        let names = request.settings.map.parse()?;
         if let Some(source) = manager.pulsar_source() {
             source.log_in().await.map_err(georepl::Error::from)?;
         }
         let selection = select(&owner.admin, &mut request, outbox).await?;
+        warn(outbox, names.unmatched(&request.topics)).await?;
         warn_of_unmatched_subscriptions(manager, &request, outbox).await?;
         Ok::<_, Failure>((selection, connect(owner, &request, outbox).await?))
     };
@@ -73,10 +74,8 @@ pub(super) async fn run(
     drop(overrides);
     let closed = target.close().await;
     outcome.and(closed)?;
-    let (report, warnings) = (group.report(), group.warnings());
-    if !warnings.is_empty() {
-        outbox.send(&Reply::Progress(json!({ "warnings": warnings }))).await?;
-    }
+    let report = group.report();
+    warn(outbox, group.warnings()).await?;
     match &report.topics[..] {
         [Progress { topic, failed: Some(reason), .. }] => {
             Err(Failure::failed(format!("{topic}: {reason}")))
@@ -110,7 +109,10 @@ async fn warn_of_unmatched_subscriptions(
             "--subscription {glob:?} matches no subscription; check its spelling, and repeat the option for each name"
         )
     };
-    let warnings = Vec::from_iter(globs.into_iter().map(describe));
+    warn(outbox, globs.into_iter().map(describe).collect()).await
+}
+
+async fn warn(outbox: &mut Outbox, warnings: Vec<String>) -> Result<(), Failure> {
     if !warnings.is_empty() {
         outbox.send(&Reply::Progress(json!({ "warnings": warnings }))).await?;
     }
@@ -155,10 +157,7 @@ async fn select(
         return Err(Failure::failed(format!("no topic matches {}; {hint}", patterns.join(" or "))));
     }
     let doubtful = unmatched.into_iter().filter(|it| it.to_string() != "*");
-    let warnings = Vec::from_iter(doubtful.map(Pattern::describe_unmatched));
-    if !warnings.is_empty() {
-        outbox.send(&Reply::Progress(json!({ "warnings": warnings }))).await?;
-    }
+    warn(outbox, doubtful.map(Pattern::describe_unmatched).collect()).await?;
     while request.topics.is_empty() {
         request.topics = selection.next().await.unwrap_or_default();
         if request.settings.start == InitialPosition::Latest {

@@ -3,6 +3,7 @@
 use georepl::Error;
 use georepl::admin::Admin;
 use georepl::manager::NameMap;
+use georepl::replicator::pulsar::Grade;
 use georepl::replicator::pulsar::source::Checked;
 
 use super::protocol::Command;
@@ -40,6 +41,8 @@ pub(super) async fn check(
     let topics =
         if topics.is_empty() { admin.topics().await? } else { admin.partitions_of(topics).await? };
     let mut findings = source.check_name(to.and_then(Pulsar::name)).await;
+    let unmatched = names.unmatched(&topics).into_iter();
+    findings.extend(unmatched.map(|it| Checked::new(None, "map", (Grade::Warning, it))));
     for topic in &topics {
         findings.extend(source.check(topic).await);
     }

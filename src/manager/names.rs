@@ -92,6 +92,17 @@ impl NameMap {
         Arc::new(Renamed(self.clone(), remote))
     }
 
+    /// A warning for each rename that applies to none of the topics.
+    #[doc(hidden)]
+    pub fn unmatched(&self, topics: &[String]) -> Vec<String> {
+        let is_unmatched = |it: &&Rename| {
+            let pair = [(&*it.from, "")];
+            topics.iter().all(|topic| rename(topic, pair.into_iter()) == *topic)
+        };
+        let describe = |it| format!("--map {it} matches no selected topic; check its spelling");
+        self.0.iter().filter(is_unmatched).map(describe).collect()
+    }
+
     /// Refuses a topic that would share its name at the remote with another one.
     pub(super) fn check(&self, topic: &str) -> Result<(), Error> {
         let (renamed, other) = (self.apply(topic), self.revert(&self.apply(topic)));

@@ -171,6 +171,11 @@ impl PulsarTarget {
             if !schema_versions.is_empty() {
                 findings.push(self.client.check_compatibility(topic, (source, at_source)).await);
             }
+            if self.client.lacks_first_schema(topic).await == Ok(true) {
+                let detail = "the remote has a newer schema version and lacks the first one, which \
+                              becomes its latest if a message uses it; delete the schema there before the copy";
+                findings.push(Checked::new(Some(topic), "schema", (Grade::Warning, detail.into())));
+            }
             findings.push(self.client.check_subscriptions(topic, (source, at_source)).await);
             findings.push(self.client.check_retention(topic).await);
             findings.push(self.client.check_ttl(topic).await);
@@ -190,6 +195,7 @@ impl PulsarTarget {
         name: Option<&str>,
         topic: &str,
     ) -> Result<Option<String>, Error> {
+        self.names.check(topic)?;
         let unchecked = |error: Error| Error::new(error.kind(), format!("cannot check: {error}"));
         let state = source.inspect(topic).await.map_err(|it| unchecked(it.into()))?;
         let (client, there) = (&*self.client, &self.names.apply(topic));

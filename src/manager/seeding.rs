@@ -3,7 +3,7 @@
 //! The remote may have the anchor's backlog already: from a restore, or through another cluster. Such
 //! copies name other positions, or none of the source's, so they are compared by producer and sequence ID.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use futures::{StreamExt, TryStreamExt};
 use georepl_cursor::{Place, Position, Progress};
 use georepl_replicator::filter::{self, Scope, Verdict};
 use georepl_replicator::message::{Facts, Frame};
+use georepl_replicator::pulsar::source::CursorError;
 use georepl_replicator::pulsar::wire::ServerError;
 use georepl_replicator::pulsar::{PulsarError, PulsarRemote, PulsarSource, Remedy};
 use georepl_replicator::verify::{Digest, Item, Scan, Stored};
@@ -18,8 +19,8 @@ use tokio::time::Instant;
 
 use super::repeats::{self, Digests, digests, refusal};
 use crate::error::{Error, ErrorKind};
-use crate::source::Link;
 use crate::source::pulsar::SEED;
+use crate::source::{Link, RunOptions};
 
 /// How long the start of a remote topic is searched for earlier copies.
 const COPY_SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -78,6 +79,9 @@ impl Pair<'_> {
             if anchor.is_new || anchor.has_backlog {
                 copies = self.copies().await?;
             }
+        }
+        if anchor.is_new && copies == Copies::Direct {
+            refuse_merge(source, self.link, there).await?;
         }
         // A cluster that was itself restored has a copy there, which it does not send.
         let is_original = |it: Frame| it.facts().is_ok_and(|it| it.replicated_from().is_none());
@@ -218,6 +222,42 @@ impl Pair<'_> {
         })
         .await
     }
+}
+
+/// Fails if a topic of the same name in another namespace has sent the copies that a new anchor has
+/// found in `there`. Their positions would pass for this topic's. It searches the two tenants, as far as
+/// the role may.
+pub(super) async fn refuse_merge(
+    source: &PulsarSource,
+    (topic, remote): Link<'_>,
+    there: &str,
+) -> Result<(), Error> {
+    fn visible<T>(found: Result<T, CursorError>) -> Result<Option<T>, Error> {
+        match found {
+            Err(CursorError::NotFound(_) | CursorError::Refused(_)) => Ok(None),
+            found => Ok(Some(found?)),
+        }
+    }
+    let mut others = BTreeSet::from([there.to_owned()]);
+    let name = topic.splitn(5, '/').last().unwrap_or_default();
+    for tenant in BTreeSet::from_iter([topic, there].iter().filter_map(|it| it.split('/').nth(2))) {
+        let namespaces = visible(source.namespaces(tenant).await)?.unwrap_or_default();
+        others
+            .extend(namespaces.iter().map(|namespace| format!("persistent://{namespace}/{name}")));
+    }
+    for other in others.into_iter().filter(|other| other != topic) {
+        let state = visible(Box::pin(source.inspect(&other)).await)?;
+        if let Some(anchor) = state.and_then(|mut it| it.anchors.remove(remote))
+            && anchor.progress.last_published.is_some()
+            && RunOptions::of(&anchor.progress).topic.as_ref().unwrap_or(&other) == there
+        {
+            return Err(refusal(format!(
+                "{there} in {remote} has the copies of {other}, and cannot take those of a second \
+                 topic; give this one its own name there"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// `None` if the topic is missing, or the role or a policy allows no reader.

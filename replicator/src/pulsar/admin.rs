@@ -146,10 +146,8 @@ impl<'a> Admin<'a> {
     /// the namespace's or the brokers'. Null if the role may not read the brokers' default.
     pub(super) async fn policy(&self, topic: &str, name: &str) -> Result<Value, PulsarError> {
         let [tenant, namespace, _] = topic_parts(topic)?;
-        match self
-            .get(&format!("persistent/{}/{name}?applied=true", topic_path(root(topic))?))
-            .await
-        {
+        let path = format!("persistent/{}/{name}", topic_path(root(topic))?);
+        match applied_policy(&path, |path| async move { self.get(&path).await }).await {
             Err(_) => match self.get(&format!("namespaces/{tenant}/{namespace}/{name}")).await? {
                 Value::Null => self.default_policy(name).await,
                 policy => Ok(policy),
@@ -321,6 +319,23 @@ impl<'a> Admin<'a> {
         }
         Ok(response)
     }
+}
+
+/// The topic policy at `path` that is in force: the local one, the global one, the namespace's or the
+/// brokers'. With `applied=true`, a broker considers only one of the first two.
+pub(super) async fn applied_policy<E, F: Future<Output = Result<Value, E>>>(
+    path: &str,
+    get: impl Fn(String) -> F,
+) -> Result<Value, E> {
+    let wider = get(format!("{path}?applied=true&isGlobal=true")).await?;
+    Ok(match (get(path.into()).await?, wider) {
+        (Value::Object(local), Value::Object(mut wider)) if path.ends_with("/backlogQuotaMap") => {
+            wider.extend(local);
+            wider.into()
+        }
+        (local, wider) if local.is_null() || local == "UNDEFINED" => wider,
+        (local, _) => local,
+    })
 }
 
 /// `tenant/namespace/topic`, as paths have it.

@@ -70,6 +70,7 @@ impl Name {
 
 fn mismatch(name: &str, given: &str) -> String {
     format!(
-        "the cluster name is {name}, not {given}; correct the name, or messages restricted to {name} would be skipped"
+        "the cluster name is {name}, not {given}; correct the name, or messages restricted to {name} would be skipped. \
+         If a run has created a cursor for {given}, it retains messages until georepl remote remove {given}"
     )
 }

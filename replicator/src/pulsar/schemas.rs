@@ -38,6 +38,18 @@ impl PulsarRemote {
         Ok(missing(&broker, topic, last).await?.into_iter().map(|(version, _)| version).collect())
     }
 
+    /// Whether the topic has a later version of the source, but not the first one.
+    #[doc(hidden)]
+    pub async fn lacks_first_schema(&self, topic: &str) -> Result<bool, PulsarError> {
+        let Some(last @ 1..) = source_version(&self.cluster.config, topic).await? else {
+            return Ok(false);
+        };
+        let broker = self.cluster.owner(&self.entrance().await?, topic).await?;
+        let is_first = |it: &(u64, Schema)| it.0 == 0;
+        Ok(!missing(&broker, topic, last).await?.iter().any(is_first)
+            && !missing(&broker, topic, 0).await?.is_empty())
+    }
+
     /// How the topic's schemas differ from the source's. Its copies name the versions in `used`.
     #[doc(hidden)]
     pub async fn schema_difference(

@@ -44,6 +44,9 @@ pub struct SubscriptionPositions {
     /// What the backup lacks of the topic, unless an operator has accepted that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) lacks: Option<String>,
+    /// The topic that has replaced the backed-up one, if `lacks` is only about that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) failed_in: Option<TopicStart>,
     /// The end of the entries that a late start or a skip has left out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) unsent: Option<(u64, u64)>,
@@ -114,7 +117,10 @@ impl SubscriptionStore for Region {
         let before = stored.as_ref().map(|it| SubscriptionPositions::decode(&it.value)).transpose();
         match before.map_err(|why| unreadable(topic, &why))? {
             Some(before) if positions.is_unread() => {
-                positions = SubscriptionPositions { lacks: positions.lacks, ..before }
+                let was_whole = before.lacks.is_none() || before.failed_in.is_some();
+                let failed_in =
+                    positions.failed_in.filter(|it| was_whole && it.is_later_than(&before.topic));
+                positions = SubscriptionPositions { lacks: positions.lacks, failed_in, ..before }
             }
             // A cluster's ledger IDs only grow.
             Some(before)
@@ -177,6 +183,7 @@ impl SubscriptionPositions {
             earlier,
             unselected,
             lacks: None,
+            failed_in: None,
             unsent: None,
             incarnation: None,
             entries: None,
@@ -271,7 +278,7 @@ mod tests {
 
     #[test]
     fn optional_fields_are_stable() {
-        let stored = r#"{"format":1,"cluster":"west","topic":{"created_ms":1},"subscriptions":{"a":{"through":"3:1","missing":2,"problem":"p"}},"replicated":[3,4],"awaited":[3,9],"partitions":2,"lacks":"l","unsent":[3,2],"incarnation":1,"entries":4,"indirect":true}"#;
+        let stored = r#"{"format":1,"cluster":"west","topic":{"created_ms":1},"subscriptions":{"a":{"through":"3:1","missing":2,"problem":"p"}},"replicated":[3,4],"awaited":[3,9],"partitions":2,"lacks":"l","failed_in":{"created_ms":2},"unsent":[3,2],"incarnation":1,"entries":4,"indirect":true}"#;
         let read = SubscriptionPositions::decode(stored.as_bytes()).unwrap();
         assert_eq!(
             (read.replicated, read.awaited, read.partitions),

@@ -147,15 +147,20 @@ impl Restore {
     }
 
     /// Fails if the restore has skipped messages that the backup had when the command started, up to `known`.
+    /// The remote's topic was created at `created_ms`, or that is 0.
     pub(crate) async fn check_whole(
         (region, topic): (&Region, &str),
         (cursor, known): (&ManagedCursor, Offset),
-        remote: &str,
+        (remote, created_ms): (&str, u64),
     ) -> Result<(), Error> {
         let (backup, scope) = (cursor.ledger(), Scope::of(&cursor.progress(), false));
         // In any other region, `replicate_to` may rightly keep a message from this remote.
         let mut stored = SubscriptionPositions::load(region, topic).await?;
         let is_of_pulsar = !stored.is_empty();
+        for it in &mut stored {
+            // A backup that is still running takes the restored topic for a gap.
+            it.lacks.take_if(|_| it.failed_in.is_some_and(|it| it.was_created_at(created_ms)));
+        }
         let entries = backup.end().since(backup.start()) + backup.trimmed_entries().await;
         let (mut at, mut restricted, mut newer) = (backup.start(), 0, 0);
         while at < cursor.mark_delete_offset() {

@@ -284,7 +284,13 @@ impl Supervisor {
         let (topic, there) =
             (self.replication.topic(), self.remote.topic_name(self.replication.topic()));
         let known = self.first_end.get().copied().unwrap_or_else(|| cursor.ledger().end());
-        Restore::check_whole((region, topic), (cursor, known), self.remote.name())
+        let created_ms = match &self.remote.destination {
+            Some(Destination::Pulsar(client)) if client.has_admin() => {
+                client.usage(&there).await?.0
+            }
+            _ => 0,
+        };
+        Restore::check_whole((region, topic), (cursor, known), (self.remote.name(), created_ms))
             .await
             .and(moved)?;
         if SubscriptionPositions::load(region, topic).await?.is_empty() {

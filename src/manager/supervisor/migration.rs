@@ -1,11 +1,13 @@
 //! What a supervisor carries to the remote beside the messages: subscription positions and schemas.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 
 use georepl_cursor::{Place, StartAt};
 use georepl_replicator::Source;
 use georepl_replicator::filter::Scope;
+use georepl_replicator::pulsar::failover::Subscriptions;
 use georepl_replicator::pulsar::source::Omissions;
 use georepl_replicator::pulsar::{Doomed, PulsarCursor, PulsarSource, partition_of};
 use georepl_replicator::source::LogSource;
@@ -85,6 +87,11 @@ impl Supervisor {
 
     /// Records a failure in the backup, so that a restore reports it.
     pub(super) async fn note_in_backup(&self, cause: &str) {
+        self.note_failure(cause, false).await;
+    }
+
+    /// For a topic that `is_open`, the record names the topic's creation time.
+    pub(super) async fn note_failure(&self, cause: &str, is_open: bool) {
         let Self { remote, source, replication, .. } = self;
         let (topic, cluster) = (replication.topic(), source.name().clone());
         let there = remote.topic_name(topic);
@@ -92,7 +99,11 @@ impl Supervisor {
             if let Some(Destination::Store(store)) = &remote.destination
                 && !remote.subscriptions.is_empty()
             {
-                let positions = SubscriptionPositions::unread(&cluster, &cause);
+                let mut positions = SubscriptionPositions::unread(&cluster, &cause);
+                if let Some(source) = source.pulsar().filter(|_| is_open) {
+                    let read = Box::pin(Subscriptions::of(source, topic).positions()).await;
+                    positions.failed_in = read.ok().map(|it| it.start);
+                }
                 store.store_indirect(&there, positions).await?;
                 if store.is_unused(&there).await? {
                     // The handshake creates the topic.
@@ -237,7 +248,19 @@ impl Supervisor {
                             self.replication.add_notice(REPEATED_HISTORY);
                         }
                     }
-                    self.sync_schemas(cursor, &mut None).await?;
+                    let mut latest = None;
+                    self.sync_schemas(cursor, &mut latest).await?;
+                    if let (Some(Destination::Pulsar(client)), Some(1..)) =
+                        (&self.remote.destination, latest)
+                        && let there = self.remote.topic_name(self.replication.topic())
+                        && Box::pin(client.schema_difference(&there, &BTreeMap::new()))
+                            .await?
+                            .is_some()
+                    {
+                        self.replication.add_notice(
+                            "the remote's latest schema is not the source's; see georepl verify",
+                        );
+                    }
                     let synced = synced(&cursor.notes().await);
                     let names = synced.keys().filter(|_| migration.follower.is_some());
                     self.check_kept(&Vec::from_iter(names.map(String::as_str))).await

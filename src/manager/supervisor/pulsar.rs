@@ -20,7 +20,7 @@ use super::{Next, Outcome, RECONNECTS, Supervisor, drain};
 use crate::error::{Error, ErrorKind};
 use crate::manager::assess::{Reason, describe_pause};
 use crate::manager::replication::{Evicted, Finish, Phase};
-use crate::manager::seeding::{Anchor, Found, Pair};
+use crate::manager::seeding::{Anchor, Found, Pair, refuse_merge};
 use crate::manager::subscriptions::Destination;
 use crate::manager::{Cause, Snapshot, Start, monitor, repeats, stall};
 use crate::source::{RunOptions, cut, pulsar as source};
@@ -156,7 +156,11 @@ impl Supervisor {
         let (remote, topic) = (&self.remote, self.replication.topic());
         let Some(Destination::Pulsar(client)) = &remote.destination else {
             let of = Source { cluster: source.name().clone(), topic: topic.into() };
-            return Ok(is_new && remote.has_watermark(of).await?);
+            let has_copies = is_new && remote.has_watermark(of).await?;
+            if has_copies {
+                refuse_merge(source, (topic, remote.name()), &remote.topic_name(topic)).await?;
+            }
+            return Ok(has_copies);
         };
         let (progress, notes) = (&cursor.progress(), &cursor.notes().await);
         let (has_backlog, forwards) = (cursor.backlog() > 0, self.options.forward);
@@ -409,7 +413,7 @@ impl Supervisor {
     async fn hold(&self, cursor: &PulsarCursor, reason: Reason, detail: String) -> Next {
         self.note_anchor(cursor);
         self.wait_for(reason, detail.clone());
-        self.note_in_backup(&detail).await;
+        self.note_failure(&detail, true).await;
         if self.options.until_drained || (reason == Reason::Gap && self.options.stop_when_blocked) {
             self.replication.started(Phase::Failed(Error::other(detail)));
             return STOPPED;

@@ -62,6 +62,9 @@ impl From<PulsarError> for CursorError {
             _ if let Some(role) = required_role(&message) => Self::Refused(format!(
                 "{message}; add subscription-prefix={role} to the source's address"
             )),
+            _ if message.contains("maximum number of subscriptions") => Self::Refused(format!(
+                "{message}; georepl needs two per topic and remote, so raise maxSubscriptionsPerTopic"
+            )),
             _ if error.is_consumer_limit() => Self::Refused(format!(
                 "{message}; georepl needs two consumers per topic and remote, so raise \
                  maxConsumersPerTopic or maxSameAddressConsumersPerTopic"

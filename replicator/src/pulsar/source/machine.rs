@@ -114,7 +114,8 @@ impl fmt::Display for Gap {
             GapKind::AnchorLost => write!(
                 f,
                 "gap: the topic was replicated before, but it was recreated, georepl's \
-                 subscription was deleted, or subscription-prefix has changed; entries before {ledger}:{entry} may be missing at the remote"
+                 subscription was deleted, or subscription-prefix has changed; entries before {ledger}:{entry} may be missing at the \
+                 remote. If the copies are of another topic, give this one its own name there instead"
             ),
             GapKind::Omitted => write!(
                 f,

@@ -309,6 +309,19 @@ fn restore_fails_if_the_remotes_latest_schema_is_an_older_version() {
 }
 
 #[test]
+fn check_and_replicate_warn_if_the_remote_has_the_newer_schema_first() {
+    let route = Route::new(&SHARED);
+    let topic = route.topic("t");
+    for schema in ["json", "json2"] {
+        SHARED.java(format!("produce west {topic} --schema {schema}"));
+    }
+    SHARED.java(format!("produce east {topic} --count 0 --schema json2"));
+    for (command, warning) in [("check", "lacks the first one"), ("replicate", "latest schema")] {
+        assert!(route.shell.run(&route.line(command, &topic), 0).concat().contains(warning));
+    }
+}
+
+#[test]
 fn restored_remote_is_noticed_by_an_old_anchor_and_its_deletion_after_the_advised_seek() {
     let route = Route::new(&SHARED);
     let topic = route.topic("t");
@@ -462,6 +475,55 @@ fn copy_of_a_backup_takes_no_backup_and_verify_finds_the_topic_that_it_lacks() {
         shell.report(&format!("verify --from backup --to offsite {copied}"))["topics"][0]["matched"],
         5
     );
+}
+
+#[test]
+fn second_topic_with_the_same_name_at_the_remote_is_refused_and_an_idle_map_is_reported() {
+    let [first, second] = [(); 2].map(|()| Route::new(&SHARED));
+    let [one, other] = [&first, &second].map(|route| route.topic("t"));
+    first.produce(&one, 0..2);
+    second.produce(&other, 2..4);
+    let merge = format!("--map {}={}", second.namespace, first.namespace);
+    for to in [&first.east, "backup"] {
+        let line = |arguments| format!("replicate --from {} --to {to} {arguments}", first.west);
+        assert!(first.shell.run(&line(format!("{one} --map a/b=c/d")), 0)[1].contains("a/b=c/d"));
+        assert!(first.failure(&line(format!("{other} {merge}"))).contains("a second topic"));
+    }
+    assert!(first.failure(&first.line("check", &format!("{one} {merge}"))).contains("would both"));
+}
+
+#[test]
+fn restore_in_place_succeeds_although_the_running_backup_reports_a_gap() {
+    let route = Route::new(&SHARED);
+    let (Route { shell, west, east, .. }, topic) = (&route, route.backed_up("t"));
+    route.admin(format!("delete {topic}"));
+    let restore = |to| format!("replicate --from backup --to {to} --all --restore");
+    shell.run(&restore(west), 0);
+    assert!(route.back_up(west, "backup", 1).contains("recreated"));
+    shell.run(&restore(west), 0);
+    assert!(route.failure(&restore(east)).contains("the last backup failed"));
+}
+
+#[test]
+fn global_topic_policies_count_unless_the_topic_has_its_own() {
+    let route = Route::new(&SHARED);
+    let (topic, path) = (route.topic("t"), format!("persistent/{}/t", route.namespace));
+    route.admin(format!("subscribe {topic} app"));
+    route.produce(&topic, 0..2);
+    let replicate = route.line("replicate", &format!("{topic} --subscriptions"));
+    route.shell.run(&replicate, 0);
+    for (query, has_ttl) in [("3600&isGlobal=true", true), ("0", false)] {
+        for side in ["west", "east"] {
+            route.post(side, &format!("{path}/messageTTL?messageTTL={query}"), "");
+        }
+        until("the policies", || {
+            let findings = route.shell.report(&route.line("check", &topic));
+            let warned = findings.as_array()?.iter().filter(|it| it["grade"] == "warning");
+            let ttls = warned.filter(|it| it["aspect"].to_string().contains("ttl"));
+            (ttls.count() == 2 * usize::from(has_ttl)).then_some(())
+        });
+        assert_eq!(route.shell.run(&replicate, 0).concat().contains("has a TTL"), has_ttl);
+    }
 }
 
 #[test]
