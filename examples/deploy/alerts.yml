@@ -26,7 +26,7 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "Replication from {{ $labels.local }} to {{ $labels.remote }} needs an operator. Run georepl why."
+          summary: "Replication from {{ $labels.local }} to {{ $labels.remote }} needs an operator. Run georepl why for the topics that the status page shows as stuck."
       # The backlog and the lag of a topic that has not opened are unknown, so the next two rules miss it.
       - alert: GeoreplReplicationNotRunning
         expr: sum by (local, remote) (georepl_replication_state{state=~"starting|retrying"}) > 0

@@ -1,14 +1,18 @@
 //! Explains why replications are stalled.
 
+use std::time::Duration;
+
 use georepl_cursor::Retention;
 use serde::{Deserialize, Serialize};
 
 use super::Admin;
 use super::quarantine::QuarantineSummary;
 use crate::TopicHeld;
-use crate::error::Error;
+use crate::error::{Error, ErrorKind};
 use crate::manager::assess::{Assessment, Reason, Subject, assess};
 use crate::source::{Depth, ReplicationRecord, TopicRecord, region};
+
+const INSPECT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The state of one topic's replication to one remote.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -115,7 +119,16 @@ impl Admin {
             }
             Ok::<_, Error>(record)
         };
-        let mut record = match Box::pin(inspect).await {
+        let stalled = |_| {
+            let seconds = INSPECT_TIMEOUT.as_secs();
+            let cause =
+                format!("the topic's storage has not responded in {seconds} s; check its disks");
+            Err(Error::new(ErrorKind::Unreachable, cause))
+        };
+        // A Pulsar source limits each request, and queues them.
+        let timeout = self.source().region().map_or(Duration::MAX, |_| INSPECT_TIMEOUT);
+        let inspected = tokio::time::timeout(timeout, Box::pin(inspect)).await;
+        let mut record = match inspected.unwrap_or_else(stalled) {
             Ok(record) => record,
             Err(error) => {
                 let owner = match self.source().region() {

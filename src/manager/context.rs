@@ -81,6 +81,8 @@ impl Context {
         Supervisor {
             restores: Mutex::default(),
             first_end: std::sync::OnceLock::new(),
+            #[cfg(feature = "pulsar")]
+            unloadable_since: <_>::default(),
             hold: source.region().map(|it| it.holds().hold(&topic, Some(remote.name.clone()))),
             quota: self.quota(remote.name()),
             remote: remote.clone(),

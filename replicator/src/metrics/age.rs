@@ -26,6 +26,8 @@ pub(super) struct Ages {
     head_since: Option<Time>,
     /// The entries that were read and are not acknowledged, in order.
     spans: VecDeque<Span>,
+    /// The entries just before `head`, if the backlog has not been empty since.
+    previous: Option<Span>,
 }
 
 /// Consecutive entries of about the same age.
@@ -40,10 +42,12 @@ struct Span {
 const RESOLUTION: Duration = Duration::from_millis(10);
 
 impl Ages {
-    /// The age of the oldest entry. Until it is read, this is the time for which it has been the oldest.
+    /// The age of the oldest entry. Until it is read, this is the age of the one before it, or else the
+    /// time for which it has been the oldest. With a slow source, it is hardly ever read.
     pub(super) fn oldest(&self, now: Time) -> Duration {
         let Some(since) = self.head_since else { return Duration::ZERO };
-        self.known().map_or(Duration::ZERO, |span| span.age(now)).max(now.saturating_since(since))
+        let span = self.known().or(self.previous.as_ref());
+        span.map_or(Duration::ZERO, |span| span.age(now)).max(now.saturating_since(since))
     }
 
     /// Whether the oldest entry was read, and became the oldest less than a second ago.
@@ -57,10 +61,12 @@ impl Ages {
         let first = self.spans.front().filter(|span| span.offsets.start < head);
         let acknowledged = first.filter(|_| head > self.head).map(|span| span.age(now));
         let since = self.head_since.filter(|_| head == self.head).unwrap_or(now);
+        self.previous.take_if(|_| head != self.head);
         (self.head, self.head_since) = (head, (backlog > 0).then_some(since));
         while self.spans.front().is_some_and(|span| span.offsets.end <= head) {
-            self.spans.pop_front();
+            self.previous = self.spans.pop_front().filter(|span| span.offsets.end == head);
         }
+        self.previous.take_if(|_| backlog == 0);
         if self.spans.is_empty() {
             self.spans.shrink_to(4);
         }
@@ -194,6 +200,18 @@ mod tests {
         }
         assert_eq!(oldest(&mut ages, 50, 50, 0), 0);
         assert!(ages.spans.is_empty());
+    }
+
+    #[test]
+    fn unread_entry_has_the_age_of_its_predecessor_until_the_backlog_is_empty() {
+        let mut ages = Ages::default();
+        for head in 1..4 {
+            ages.read(at(100), Offset::new(head - 1), &written_at(head - 1..head));
+            assert_eq!(oldest(&mut ages, 100, head, 9), 101 - head);
+        }
+        assert_eq!(oldest(&mut ages, 102, 3, 9), 100);
+        assert_eq!(oldest(&mut ages, 102, 3, 0), 0);
+        assert_eq!(oldest(&mut ages, 102, 3, 1), 0);
     }
 
     #[test]

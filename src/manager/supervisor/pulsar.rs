@@ -14,6 +14,7 @@ use georepl_replicator::pulsar::{PulsarCursor, PulsarSource};
 use georepl_replicator::source::LogSource;
 use georepl_replicator::{Replicator, Source};
 use georepl_storage::LedgerId;
+use tokio::time::Instant;
 
 use super::migration::Migration;
 use super::{Next, Outcome, RECONNECTS, Supervisor, drain};
@@ -28,6 +29,8 @@ use crate::source::{RunOptions, cut, pulsar as source};
 const STANDBY_DELAY: Duration = Duration::from_secs(2);
 const STANDBY_DELAY_PER_TOPIC: Duration = Duration::from_millis(8);
 const BACKLOG_INTERVAL: Duration = Duration::from_secs(5);
+/// A broker also fails to load topics while its bookies restart.
+const LOAD_TIME_MAX: Duration = Duration::from_secs(20);
 const UNLOADS_MAX: u64 = 4;
 const TRANSACTION_OPEN: &str = "transaction-open";
 const STOPPED: Next = Next::Finish(Finish::StoppedOrFailed);
@@ -63,8 +66,16 @@ impl Supervisor {
             opened = Box::pin(self.in_turn(open)) => opened,
             () = self.replication.stop_requested() => return self.stop_unread().await,
         };
+        let is_unloadable = opened.as_ref().is_err_and(CursorError::is_storage_failure);
+        let since = self.unloadable_since.lock().take().filter(|_| is_unloadable);
+        *self.unloadable_since.lock() = is_unloadable.then(|| since.unwrap_or_else(Instant::now));
         let cursor = match opened {
             Ok(cursor) => cursor,
+            Err(error) if since.is_some_and(|it| it.elapsed() > LOAD_TIME_MAX) => {
+                let detail = format!("the brokers respond, but cannot load the topic: {error}");
+                self.wait_for(Reason::recorded("not-opened"), detail);
+                return Next::Retry;
+            }
             Err(error) => return self.source_failed(source, error),
         };
         let started = tokio::select! {
@@ -296,6 +307,7 @@ impl Supervisor {
             why = monitor::run(record, (&replicator, replication), options.stop_when_blocked) => {
                 Some(Outcome::of(&why))
             }
+            () = self.loss_outdated_without_evicted(&replicator, cursor) => None,
             never = self.beside(cursor) => match never {},
             never = self.recheck_while_quiet(&replicator) => match never {},
             cause = self.watch_transactions(cursor) => Some(Outcome::Blocked(cause)),
@@ -339,7 +351,7 @@ impl Supervisor {
                 replication.detach(&why, Phase::Starting);
                 return self.source_failed(source, error);
             }
-            // The next attempt reports the gap.
+            // The next attempt reports the gap, or asks the remote again.
             (None, Ok(())) => (Phase::Starting, Next::Reload),
             (Some(Outcome::Drained), Ok(())) if cursor.gap().is_some_and(|gap| gap.blocks()) => {
                 (Phase::Starting, Next::Reload)
@@ -352,6 +364,14 @@ impl Supervisor {
         }
         replication.detach(&why, phase);
         next
+    }
+
+    /// A new replicator would not have the entries that the source has deleted.
+    async fn loss_outdated_without_evicted(&self, replicator: &Replicator, cursor: &PulsarCursor) {
+        self.loss_outdated(replicator).await;
+        while cursor.evicted() > 0 {
+            self.loss_outdated(replicator).await;
+        }
     }
 
     /// Runs for as long as this process owns the anchor and replicates the topic.

@@ -34,6 +34,13 @@ impl CursorError {
         matches!(self, Self::Refused(why) if why.contains("trust-name=true"))
     }
 
+    /// Whether a broker has responded that its bookies have failed.
+    #[doc(hidden)]
+    pub fn is_storage_failure(&self) -> bool {
+        let causes = ["(PersistenceError)", "non-faulty bookies"];
+        matches!(self, Self::Unavailable(why) if causes.iter().any(|it| why.contains(it)))
+    }
+
     /// For a request that the admin API has refused.
     pub(super) fn of_response(status: StatusCode, path: &str, error: &PulsarError) -> Self {
         let message = format!("source cluster: {error} (/admin/v2/{path})");

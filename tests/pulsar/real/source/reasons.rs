@@ -1,6 +1,7 @@
 //! Each reason of a Pulsar source's replication, on every output. Its topic and its remote have its name.
 
 use georepl_tests::daemon::{Daemon, HTTP, until};
+use georepl_tests::link::Link;
 use georepl_tests::outputs::{assert_agree, assert_alerts, metric};
 
 use super::Route;
@@ -122,6 +123,47 @@ fn backlog_that_never_reached_its_remote_has_a_cause_an_age_and_a_count_when_it_
     let dropped =
         || daemon.http().send("GET /v1/overview").json()["dropped"][0]["entries"].as_u64();
     assert_eq!(until("the count", dropped), 3);
+}
+
+#[test]
+fn topic_that_the_brokers_cannot_load_is_stuck_and_a_restored_remote_is_noticed() {
+    let route = Route::new(&SHARED);
+    let (Route { shell, west, namespace, .. }, topic) = (&route, route.topic("t"));
+    let path = |name| shell.0.path().join(name);
+    route.produce(&topic, 0..2);
+    shell.run(&format!("replicate --from {west} --to east {topic}"), 0);
+    std::fs::rename(path("east"), path("saved")).unwrap();
+    let start =
+        |name, config: &str| Daemon::start(env!("CARGO_BIN_EXE_georepl"), &path(name), config);
+    let link = Link::open();
+    let receive = || {
+        let east = start("receiver", "region = '../east'\n[listener]\nlisten = '127.0.0.1:0'\n");
+        link.lead_to(Some(east.listener()));
+        east
+    };
+    let (mut east, address) = (receive(), link.address);
+    let daemon = start(
+        ".",
+        &format!(
+            "source = '{west}'\n{HTTP}[remote.east]\nurl = 'georepl://{address}'\n\
+             [[rule]]\nmatch = '{topic}'\nto = 'east'\nidle_timeout = '1s'\n"
+        ),
+    );
+    let shows = |field: &str, value: &str| {
+        until(value, || daemon.replications().into_iter().find(|it| it[field] == value))
+    };
+    shows("reason", "remote-behind");
+    assert!(east.stop("TERM").success());
+    std::fs::remove_dir_all(path("east")).unwrap();
+    std::fs::rename(path("saved"), path("east")).unwrap();
+    let _east = receive();
+    route.produce(&topic, 2..3);
+    until("the new entry", || (route.why(&topic)["backlog"] == 0).then_some(()));
+
+    let ensemble = r#"{"bookkeeperEnsemble":5,"bookkeeperWriteQuorum":5,"bookkeeperAckQuorum":5}"#;
+    route.post("west", &format!("namespaces/{namespace}/persistence"), ensemble);
+    route.admin(format!("unload {topic}"));
+    assert_eq!(shows("reason", "not-opened")["state"], "stuck");
 }
 
 #[test]
