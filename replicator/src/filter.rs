@@ -101,10 +101,12 @@ impl Scope {
         Self { forward, restore_before: read(RESTORE_BEFORE), foreign_before }
     }
 
-    /// Records that the remote has none of the entries up to `last`, whichever clusters they name.
+    /// Records that the remote has none of the entries up to `last`, whichever clusters they name. It
+    /// also lacks those that a restore brings later.
     #[doc(hidden)]
-    pub fn note_new_remote(progress: &mut Progress, last: Position) {
-        let before = [last.ledger.get(), last.entry.get() + 1].map(u64::cast_signed);
+    pub fn note_new_remote(progress: &mut Progress, last: Option<Position>) {
+        let before = last.map_or([0, 0], |last| [last.ledger.get(), last.entry.get() + 1]);
+        let before = before.map(u64::cast_signed);
         progress.others.extend(FOREIGN_BEFORE.map(str::to_owned).into_iter().zip(before));
     }
 
@@ -147,7 +149,8 @@ impl Scope {
         let is_unvisited =
             facts.via().all(|name| name != local) && path().all(|name| name != remote);
         let is_onward = facts.replicated_from().is_some()
-            && (is_unvisited || self.foreign_before.is_some_and(|end| position < end));
+            && (is_unvisited
+                || self.foreign_before.is_some_and(|end| position < end || facts.is_restored()));
         (self.forward && is_onward && facts.is_meant_for(remote)).then_some(Relay::Forward)
     }
 }
@@ -229,7 +232,7 @@ mod tests {
     fn new_remote_gets_the_earlier_messages_of_its_namesake_and_does_not_return_them() {
         let forward = |last| {
             let mut progress = Progress::default();
-            Scope::note_new_remote(&mut progress, at(last));
+            Scope::note_new_remote(&mut progress, Some(at(last)));
             Scope::of(&Progress::from_properties(progress.to_properties()).unwrap(), true)
         };
         let of_old_west = message(Some("west"), &[]);

@@ -151,6 +151,13 @@ pub enum OpenError {
 }
 
 impl OpenError {
+    /// Whether a remote has responded that it lacks bookies, or that its disk has failed. Brokers and
+    /// older peers report both like an outage, although an operator has to act.
+    #[doc(hidden)]
+    pub fn names_storage_failure(message: &str) -> bool {
+        ["non-faulty bookies", "after a failed fsync"].iter().any(|it| message.contains(it))
+    }
+
     /// What to do about it. The replicator itself opens again as long as that may help.
     pub const fn advice(&self) -> Advice {
         match self {

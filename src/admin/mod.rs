@@ -186,6 +186,23 @@ impl Admin {
     }
 }
 
+impl Admin {
+    /// Limits a read of a region. A Pulsar source limits each request, and queues them.
+    async fn unless_stalled<T>(
+        &self,
+        read: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        const SECONDS: u64 = 60;
+        let timeout = self.source().region().map_or(u64::MAX, |_| SECONDS);
+        let read = tokio::time::timeout(std::time::Duration::from_secs(timeout), read);
+        read.await.unwrap_or_else(|_| {
+            let cause =
+                format!("the region's storage has not responded in {SECONDS} s; check its disks");
+            Err(Error::new(crate::ErrorKind::Unreachable, cause))
+        })
+    }
+}
+
 impl fmt::Debug for Admin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Admin").field("region", self.manager.name()).finish_non_exhaustive()

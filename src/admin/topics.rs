@@ -23,7 +23,7 @@ impl Admin {
     /// # Errors
     /// The metadata store fails.
     pub async fn topics(&self) -> Result<Vec<String>, Error> {
-        self.manager.topics().await
+        self.unless_stalled(self.manager.topics()).await
     }
 
     /// Deletes the ledgers that all cursors have acknowledged and that retention does not keep.

@@ -1,7 +1,5 @@
 //! Explains why replications are stalled.
 
-use std::time::Duration;
-
 use georepl_cursor::Retention;
 use serde::{Deserialize, Serialize};
 
@@ -9,10 +7,9 @@ use super::Admin;
 use super::quarantine::QuarantineSummary;
 use crate::TopicHeld;
 use crate::error::{Error, ErrorKind};
+use crate::manager::Replication;
 use crate::manager::assess::{Assessment, Reason, Subject, assess};
 use crate::source::{Depth, ReplicationRecord, TopicRecord, region};
-
-const INSPECT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The state of one topic's replication to one remote.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -88,6 +85,9 @@ impl Admin {
         };
         match self.assess(&topic, Depth::Replications, is_named).await {
             Ok(assessed) => assessed.replications.into_iter().map(explain).collect(),
+            Err(it) if let Some(waiting) = self.waiting_for_source(&topic, &it.error) => {
+                waiting.into_iter().map(explain).collect()
+            }
             Err(Unopened { error, is_owned_elsewhere }) => {
                 let reason =
                     if is_owned_elsewhere { Reason::OwnedElsewhere } else { Reason::NotOpened };
@@ -102,6 +102,22 @@ impl Admin {
                 }]
             }
         }
+    }
+
+    /// The topic's replications in this process, if they all wait for the source that has not responded.
+    fn waiting_for_source(
+        &self,
+        topic: &str,
+        error: &Error,
+    ) -> Option<Vec<(String, ReplicationRecord, Assessment)>> {
+        let running = self.manager.slots().replications_of(topic);
+        let assess = |it: &Replication| {
+            let found =
+                Some(it.assessment()).filter(|it| it.reason == Reason::SourceUnavailable)?;
+            Some((it.remote().to_owned(), ReplicationRecord::default(), found))
+        };
+        let waiting: Vec<_> = running.iter().map(assess).collect::<Option<_>>()?;
+        (error.kind() == ErrorKind::Unreachable && !waiting.is_empty()).then_some(waiting)
     }
 
     /// A topic that `is_named` is expected to be replicated, so the cause is sought if it is not.
@@ -119,16 +135,7 @@ impl Admin {
             }
             Ok::<_, Error>(record)
         };
-        let stalled = |_| {
-            let seconds = INSPECT_TIMEOUT.as_secs();
-            let cause =
-                format!("the topic's storage has not responded in {seconds} s; check its disks");
-            Err(Error::new(ErrorKind::Unreachable, cause))
-        };
-        // A Pulsar source limits each request, and queues them.
-        let timeout = self.source().region().map_or(Duration::MAX, |_| INSPECT_TIMEOUT);
-        let inspected = tokio::time::timeout(timeout, Box::pin(inspect)).await;
-        let mut record = match inspected.unwrap_or_else(stalled) {
+        let mut record = match self.unless_stalled(Box::pin(inspect)).await {
             Ok(record) => record,
             Err(error) => {
                 let owner = match self.source().region() {

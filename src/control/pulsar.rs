@@ -22,6 +22,7 @@ pub(super) async fn connect(
         && let Err(error) = client.log_in().await
     {
         let mut failure = Failure::from(Error::from(error));
+        failure.message.insert_str(0, "remote cluster: ");
         if to.name().is_none() {
             let url = to.url();
             failure.message += &format!("; --follow retries if the address has a name: {url}#east");

@@ -9,7 +9,7 @@ use georepl_replicator::metrics::ReplicationState as State;
 use georepl_replicator::{Diagnosis, Reason as Stall, Why};
 
 use crate::error::{Error, ErrorKind};
-use crate::source::{ReplicationRecord, Stop};
+use crate::source::{Link, ReplicationRecord, Stop};
 
 /// A start that has failed this often in a row will not succeed by itself. That takes about 7 s.
 const FAILURES_UNTIL_BLOCKED: u32 = 4;
@@ -255,7 +255,7 @@ impl Subject<'_> {
     }
 
     fn paused(&self) -> String {
-        format!("{}{} {}", describe_pause(self.remote), self.region_option(), self.topic)
+        describe_pause((self.topic, self.remote)) + &self.region_option()
     }
 
     fn not_running(&self, record: &ReplicationRecord) -> String {
@@ -297,8 +297,11 @@ pub(super) fn can_start(why: &Why) -> bool {
     matches!(&why.reason, Stall::Stopped(reason) if reason.may_restart())
 }
 
-pub(super) fn describe_pause(remote: &str) -> String {
-    format!("an operator paused the replication; resume it with georepl resume --remote {remote}")
+pub(super) fn describe_pause((topic, remote): Link<'_>) -> String {
+    let topic = shlex::try_quote(topic).unwrap_or_default();
+    format!(
+        "an operator paused the replication; resume it with georepl resume --remote {remote} {topic}"
+    )
 }
 
 /// A replicator's reason, with the command that helps.

@@ -230,7 +230,7 @@ impl PulsarTarget {
         if let Some(AnchorState { notes, progress, gap, place, backlog, .. }) = stored {
             source.check_sender(notes, progress)?;
             if paused_for(notes).is_some() {
-                return Err(Error::other(describe_pause(link.1)));
+                return Err(Error::other(describe_pause(link)));
             }
             repeats::check_mapping(progress, there)?;
             if let Some(gap) = gap {

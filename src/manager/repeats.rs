@@ -3,6 +3,8 @@
 //! Pulsar keeps no watermark, so only its topic's content can show that.
 
 use std::collections::HashSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
@@ -42,23 +44,33 @@ pub(super) async fn is_emptied(remote: &Remote, local: &str, topic: &str) -> Res
     })
 }
 
-/// Fails if the remote has a message of `backup`, as an original or as a copy.
+/// Fails if the remote has a message of `backup`, as an original or as a copy. It also fails for one that
+/// the region `local` has restored from another topic, because its position would pass for this topic's.
 pub(super) async fn check_restore(
     remote: &Remote,
-    topic: &str,
+    (local, topic): (&Arc<str>, &str),
     backup: &ManagedLedger,
 ) -> Result<(), Error> {
     let Some(there) = scan(remote, topic).await? else { return Ok(()) };
-    let all = |scan| digests(scan, |_, facts| Some(Digest::of(facts)));
-    let ours = || std::future::ready(Ok(all(verify::scan_topic(backup.clone()))));
-    match overlaps(ours, all(there)).await? {
-        true => Err(refusal(format!(
-            "{} has messages of this topic already, and a restore would repeat them; restore only the \
-             lost topics, by name, or delete this one there first",
-            remote.name()
-        ))),
-        false => Ok(()),
-    }
+    let all = || digests(verify::scan_topic(backup.clone()), |_, facts| Some(Digest::of(facts)));
+    let ours = || std::future::ready(Ok(all()));
+    let (local, has_restored) = (local.clone(), Arc::new(AtomicBool::new(false)));
+    let found = has_restored.clone();
+    let theirs = digests(there, move |_, facts| {
+        found.fetch_or(facts.is_restored() && facts.sender() == Some(&local), Ordering::Relaxed);
+        Some(Digest::of(facts))
+    });
+    let cause = match overlaps(ours, theirs).await? {
+        true => {
+            "messages of this topic already, and a restore would repeat them; restore only the lost \
+             topics, by name"
+        }
+        false if has_restored.load(Ordering::Relaxed) => {
+            "a restore of another topic or backup under this name; use --map for a name of its own"
+        }
+        false => return Ok(()),
+    };
+    Err(refusal(format!("{} has {cause}, or delete this one there first", remote.name())))
 }
 
 /// Whether the remote has confirmed an entry since the start or the last seek.

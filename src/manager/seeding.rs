@@ -13,7 +13,7 @@ use georepl_replicator::filter::{self, Scope, Verdict};
 use georepl_replicator::message::{Facts, Frame};
 use georepl_replicator::pulsar::source::CursorError;
 use georepl_replicator::pulsar::wire::ServerError;
-use georepl_replicator::pulsar::{PulsarError, PulsarRemote, PulsarSource, Remedy};
+use georepl_replicator::pulsar::{PulsarError, PulsarRemote, PulsarSource, Remedy, partition_of};
 use georepl_replicator::verify::{Digest, Item, Scan, Stored};
 use tokio::time::Instant;
 
@@ -80,7 +80,7 @@ impl Pair<'_> {
                 copies = self.copies().await?;
             }
         }
-        if anchor.is_new && copies == Copies::Direct {
+        if copies == Copies::Direct || (anchor.is_new && is_first_renamed(topic, there)) {
             refuse_merge(source, self.link, there).await?;
         }
         // A cluster that was itself restored has a copy there, which it does not send.
@@ -224,36 +224,44 @@ impl Pair<'_> {
     }
 }
 
-/// Fails if a topic of the same name in another namespace has sent the copies that a new anchor has
-/// found in `there`. Their positions would pass for this topic's. It searches the two tenants, as far as
-/// the role may.
+/// Whether this partition has to search for a second topic with its name at the remote, also without copies.
+pub(super) fn is_first_renamed(topic: &str, there: &str) -> bool {
+    topic != there && partition_of(topic).is_none_or(|(_, index)| index == 0)
+}
+
+/// Fails if a topic of the same name in another namespace is replicated to `there`. The positions in
+/// its copies would pass for this topic's. It searches the two tenants, as far as the role may.
 pub(super) async fn refuse_merge(
     source: &PulsarSource,
     (topic, remote): Link<'_>,
     there: &str,
 ) -> Result<(), Error> {
-    fn visible<T>(found: Result<T, CursorError>) -> Result<Option<T>, Error> {
-        match found {
-            Err(CursorError::NotFound(_) | CursorError::Refused(_)) => Ok(None),
-            found => Ok(Some(found?)),
-        }
-    }
     let mut others = BTreeSet::from([there.to_owned()]);
     let name = topic.splitn(5, '/').last().unwrap_or_default();
     for tenant in BTreeSet::from_iter([topic, there].iter().filter_map(|it| it.split('/').nth(2))) {
-        let namespaces = visible(source.namespaces(tenant).await)?.unwrap_or_default();
+        let namespaces = match source.namespaces(tenant).await {
+            Err(CursorError::NotFound(_) | CursorError::Refused(_)) => Vec::new(),
+            listed => listed?,
+        };
         others
             .extend(namespaces.iter().map(|namespace| format!("persistent://{namespace}/{name}")));
     }
     for other in others.into_iter().filter(|other| other != topic) {
-        let state = visible(Box::pin(source.inspect(&other)).await)?;
-        if let Some(anchor) = state.and_then(|mut it| it.anchors.remove(remote))
-            && anchor.progress.last_published.is_some()
+        let state = Box::pin(source.inspect(&other)).await;
+        // Another topic's trouble must not stop this one.
+        if let Err(CursorError::Unavailable(why)) = &state {
+            tracing::warn!(
+                topic,
+                "cannot check that {other} has another name at the remote: {why}"
+            );
+        }
+        if let Some(anchor) = state.ok().and_then(|mut it| it.anchors.remove(remote))
+            && anchor.progress.incarnation > 0
             && RunOptions::of(&anchor.progress).topic.as_ref().unwrap_or(&other) == there
         {
             return Err(refusal(format!(
-                "{there} in {remote} has the copies of {other}, and cannot take those of a second \
-                 topic; give this one its own name there"
+                "{there} in {remote} gets the copies of {other}, and cannot take those of a second \
+                 topic; give this one its own name there, or run georepl remote remove {remote} {other}"
             )));
         }
     }

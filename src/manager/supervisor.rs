@@ -422,7 +422,9 @@ impl Supervisor {
             replication.set_loss(loss::unresolved(&cursor, remote.name()).await);
             replication.started(Phase::Paused(topic.clone(), cursor.mark_delete_offset()));
             return match options.until_drained {
-                true => Err(Error::other(describe_pause(remote.name()))),
+                true => {
+                    Err(Error::other(describe_pause((self.replication.topic(), remote.name()))))
+                }
                 false => Ok(Started::Paused(topic)),
             };
         }
@@ -473,7 +475,9 @@ impl Supervisor {
     async fn begins_restore(&self, cursor: &ManagedCursor) -> Result<bool, Error> {
         let (remote, topic) = (&self.remote, self.replication.topic());
         match restore::must_begin(cursor) {
-            true => repeats::check_restore(remote, topic, cursor.ledger()).await.map(|()| true),
+            true => repeats::check_restore(remote, (self.source.name(), topic), cursor.ledger())
+                .await
+                .map(|()| true),
             false => repeats::is_emptied(remote, self.source.name(), topic).await,
         }
     }

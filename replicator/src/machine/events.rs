@@ -150,8 +150,10 @@ impl<E> Machine<E> {
             return;
         }
         match error {
-            OpenError::Unreachable(message) => flow.retry_open(now, message, &self.limits),
-            OpenError::NotWritable(message) => {
+            OpenError::Unreachable(message) if !OpenError::names_storage_failure(&message) => {
+                flow.retry_open(now, message, &self.limits);
+            }
+            OpenError::Unreachable(message) | OpenError::NotWritable(message) => {
                 flow.retry_open(now, message.clone(), &self.limits);
                 flow.not_writable(message);
             }

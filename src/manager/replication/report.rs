@@ -31,9 +31,13 @@ impl Replication {
         Snapshot { connected, quarantine, counters: state.counters(), ..snapshot }
     }
 
+    pub(crate) fn assessment(&self) -> Assessment {
+        self.0.state.borrow().assess(self.link())
+    }
+
     /// `None` once it has stopped.
     pub(crate) fn activity(&self) -> Option<Activity> {
-        self.0.state.borrow().activity(self.remote())
+        self.0.state.borrow().activity(self.link())
     }
 }
 
@@ -62,11 +66,11 @@ impl State {
         assess(
             subject,
             self.last.stalled_owner.as_deref().unwrap_or(&record),
-            self.activity(remote).as_ref(),
+            self.activity((topic, remote)).as_ref(),
         )
     }
 
-    fn activity(&self, remote: &str) -> Option<Activity> {
+    fn activity(&self, link: Link<'_>) -> Option<Activity> {
         let since = self.since.elapsed();
         let (reason, detail) = match &self.phase {
             _ if self.finish.is_some() => return None,
@@ -88,7 +92,7 @@ impl State {
             }
             Phase::Starting => (Reason::Starting, "opening the topic and its cursor".to_owned()),
             Phase::Idle(..) => (Reason::Idle, IDLE.to_owned()),
-            Phase::Paused(..) => (Reason::Paused, describe_pause(remote)),
+            Phase::Paused(..) => (Reason::Paused, describe_pause(link)),
             Phase::Waiting(reason, detail) => (*reason, detail.clone()),
         };
         Some(Activity::Waiting { reason, since, detail })

@@ -47,6 +47,9 @@ pub struct SubscriptionPositions {
     /// The topic that has replaced the backed-up one, if `lacks` is only about that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) failed_in: Option<TopicStart>,
+    /// That topic has no entries, so the backup lacks none.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_empty: bool,
     /// The end of the entries that a late start or a skip has left out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) unsent: Option<(u64, u64)>,
@@ -120,6 +123,9 @@ impl SubscriptionStore for Region {
                 let was_whole = before.lacks.is_none() || before.failed_in.is_some();
                 let failed_in =
                     positions.failed_in.filter(|it| was_whole && it.is_later_than(&before.topic));
+                if failed_in.is_some() && positions.is_empty {
+                    return Ok(());
+                }
                 positions = SubscriptionPositions { lacks: positions.lacks, failed_in, ..before }
             }
             // A cluster's ledger IDs only grow.
@@ -184,6 +190,7 @@ impl SubscriptionPositions {
             unselected,
             lacks: None,
             failed_in: None,
+            is_empty: false,
             unsent: None,
             incarnation: None,
             entries: None,

@@ -131,7 +131,14 @@ impl Restore {
             && exists(root).await?
             && exists(&first_name).await?
         {
-            format!("{root} both with and without partitions")
+            let mut entries = [0; 2];
+            for (count, topic) in entries.iter_mut().zip([root, &first_name]) {
+                *count = region.inspect(topic).await?.map_or(0, |it| it.end().since(it.start()));
+            }
+            let [plain, first] = entries;
+            format!(
+                "{root} both without partitions ({plain} entries) and with them ({first} in the first)"
+            )
         } else if load(beyond.clone()).await?.is_some_and(is_deleted) && exists(&beyond).await? {
             format!("the partitions from {beyond} on")
         } else {
@@ -141,7 +148,7 @@ impl Restore {
             Advice::GiveUp,
             format!(
                 "the source has replaced the topic, and the backup still has {left}; in a copy of the \
-             backup, remove the old ones with georepl topic delete, and restore that"
+             backup, remove what you do not need with georepl topic delete, and restore that"
             ),
         ))
     }
@@ -189,6 +196,12 @@ impl Restore {
             }
         }
         Err(Error::other(match (newer, restricted) {
+            (0, 0) if let Some(it) = stored.iter().find(|it| it.lacks.is_some() && it.failed_in.is_some()) => {
+                format!(
+                    "the remote has the whole topic that was backed up, but the last backup failed in {}, which \
+                     had replaced that topic; the backup has no messages of the newer one", it.cluster
+                )
+            }
             (0, 0) if let Some((cluster, lacks)) =
                 stored.iter().find_map(|it| Some((&it.cluster, it.lacks.as_ref()?))) =>
             {

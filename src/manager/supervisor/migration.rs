@@ -47,7 +47,10 @@ impl Supervisor {
             return Ok(());
         };
         let unavailable = |error| Error::new(ErrorKind::Unreachable, error);
-        let Some(last) = cursor.last_position().await.map_err(unavailable)? else { return Ok(()) };
+        let last = cursor.last_position().await.map_err(unavailable)?;
+        if last.is_none() && !matches!(destination, Destination::Store(_)) {
+            return Ok(());
+        }
         let first_ms = cursor.timestamp_ms(cursor.acknowledged()).await.unwrap_or(0);
         if destination.is_unused(&remote.topic_name(replication.topic()), first_ms).await? {
             cursor
@@ -102,7 +105,8 @@ impl Supervisor {
                 let mut positions = SubscriptionPositions::unread(&cluster, &cause);
                 if let Some(source) = source.pulsar().filter(|_| is_open) {
                     let read = Box::pin(Subscriptions::of(source, topic).positions()).await;
-                    positions.failed_in = read.ok().map(|it| it.start);
+                    positions.failed_in = read.as_ref().ok().map(|it| it.start);
+                    positions.is_empty = read.is_ok_and(|it| it.retained_end().is_none());
                 }
                 store.store_indirect(&there, positions).await?;
                 if store.is_unused(&there).await? {

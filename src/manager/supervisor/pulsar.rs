@@ -12,7 +12,7 @@ use georepl_replicator::metrics::ReplicationState;
 use georepl_replicator::pulsar::source::{Begin, CursorError, CursorOptions, Gap};
 use georepl_replicator::pulsar::{PulsarCursor, PulsarSource};
 use georepl_replicator::source::LogSource;
-use georepl_replicator::{Replicator, Source};
+use georepl_replicator::{OpenError, Replicator, Source};
 use georepl_storage::LedgerId;
 use tokio::time::Instant;
 
@@ -21,7 +21,7 @@ use super::{Next, Outcome, RECONNECTS, Supervisor, drain};
 use crate::error::{Error, ErrorKind};
 use crate::manager::assess::{Reason, describe_pause};
 use crate::manager::replication::{Evicted, Finish, Phase};
-use crate::manager::seeding::{Anchor, Found, Pair, refuse_merge};
+use crate::manager::seeding::{Anchor, Found, Pair, is_first_renamed, refuse_merge};
 use crate::manager::subscriptions::Destination;
 use crate::manager::{Cause, Snapshot, Start, monitor, repeats, stall};
 use crate::source::{RunOptions, cut, pulsar as source};
@@ -167,9 +167,10 @@ impl Supervisor {
         let (remote, topic) = (&self.remote, self.replication.topic());
         let Some(Destination::Pulsar(client)) = &remote.destination else {
             let of = Source { cluster: source.name().clone(), topic: topic.into() };
-            let has_copies = is_new && remote.has_watermark(of).await?;
-            if has_copies {
-                refuse_merge(source, (topic, remote.name()), &remote.topic_name(topic)).await?;
+            let (has_copies, there) =
+                (is_new && remote.has_watermark(of).await?, remote.topic_name(topic));
+            if has_copies || (is_new && is_first_renamed(topic, &there)) {
+                refuse_merge(source, (topic, remote.name()), &there).await?;
             }
             return Ok(has_copies);
         };
@@ -213,7 +214,9 @@ impl Supervisor {
         }
         if source::paused_for(&cursor.notes().await).is_some() {
             replication.set_loss(crate::source::remote_loss(&cursor.progress()));
-            return Err(self.hold(cursor, Reason::Paused, describe_pause(remote.name())).await);
+            return Err(self
+                .hold(cursor, Reason::Paused, describe_pause((topic, remote.name())))
+                .await);
         }
         if self.compare_options(&**cursor).await.map_err(|it| self.remote_failed(&it))? {
             cursor.refuse_forwardable(remote.name.clone()).await;
@@ -229,7 +232,9 @@ impl Supervisor {
         let check = async {
             let is_blocked = cursor.gap().is_some_and(|it| it.blocks());
             let has_copies = !is_blocked && self.check_remote(source, cursor, is_new).await?;
-            if is_new {
+            // A backup's directory may have been replaced since the anchor was created.
+            let is_store = matches!(remote.destination, Some(Destination::Store(_)));
+            if is_new || (is_store && !is_blocked && !repeats::has_sent(&cursor.progress())) {
                 self.note_new_remote(cursor).await?;
             }
             Ok(has_copies)
@@ -276,7 +281,8 @@ impl Supervisor {
     fn remote_failed(&self, error: &Error) -> Next {
         let lacks_admin = matches!(&self.remote.destination, Some(Destination::Pulsar(client))
             if self.options.until_drained && client.admin_has_only_failed());
-        if error.kind() == ErrorKind::Unreachable && !lacks_admin {
+        let needs_operator = lacks_admin || OpenError::names_storage_failure(&error.to_string());
+        if error.kind() == ErrorKind::Unreachable && !needs_operator {
             self.wait_for(
                 Reason::recorded("connecting"),
                 format!("connecting to the remote: {error}"),
@@ -351,7 +357,11 @@ impl Supervisor {
                 replication.detach(&why, Phase::Starting);
                 return self.source_failed(source, error);
             }
-            // The next attempt reports the gap, or asks the remote again.
+            // It stays stuck while the next attempt asks the remote again.
+            (None, Ok(())) if let Some(loss) = crate::source::remote_loss(&cursor.progress()) => {
+                (Phase::Waiting(Reason::recorded("remote-behind"), loss), Next::Reload)
+            }
+            // The next attempt reports the gap.
             (None, Ok(())) => (Phase::Starting, Next::Reload),
             (Some(Outcome::Drained), Ok(())) if cursor.gap().is_some_and(|gap| gap.blocks()) => {
                 (Phase::Starting, Next::Reload)
@@ -433,6 +443,7 @@ impl Supervisor {
     async fn hold(&self, cursor: &PulsarCursor, reason: Reason, detail: String) -> Next {
         self.note_anchor(cursor);
         self.wait_for(reason, detail.clone());
+        let mut was_empty = cursor.backlog() == 0;
         self.note_failure(&detail, true).await;
         if self.options.until_drained || (reason == Reason::Gap && self.options.stop_when_blocked) {
             self.replication.started(Phase::Failed(Error::other(detail)));
@@ -443,6 +454,10 @@ impl Supervisor {
             self.replication.metrics().measure_stored(cursor).await;
             tokio::time::sleep(BACKLOG_INTERVAL).await;
             self.note_anchor(cursor);
+            if was_empty && cursor.backlog() > 0 {
+                self.note_failure(&detail, true).await;
+                was_empty = false;
+            }
         }
     }
 

@@ -1,6 +1,6 @@
 //! Pulsar moves or deletes georepl's subscription.
 
-use georepl_tests::daemon::until;
+use georepl_tests::daemon::{Daemon, HTTP, until};
 
 use super::Route;
 use crate::real::{Clusters, SHARED};
@@ -110,29 +110,49 @@ fn recreated_topic_blocks_a_running_and_a_new_process() {
 fn entries_that_only_the_replicator_has_are_reported_until_the_remote_has_them() {
     let route = Route::new(&SHARED);
     let topic = route.topic("t");
-    // One entry per second keeps the others in memory.
-    route.produce(&topic, 0..30);
-    route.admin(format!("unload {topic}"));
-    let _following =
-        route.shell.spawn(&route.line("replicate", &format!("{topic} --follow --rate 1")));
-    until("the first copies", || (route.why(&topic)["backlog"].as_u64()? < 29).then_some(()));
-    route.admin(format!("clear {topic} georepl.east"));
-    let why = until("the report", || {
-        route.admin(format!("trim {topic}"));
-        Some(route.why(&topic)).filter(|it| it["stuck"] == true)
-    });
-    assert!(
-        why["why"].as_str().unwrap().contains("only in memory") && why["backlog"] != 0,
-        "{why}"
-    );
+    let (daemon, config) = route.evict_from_running_daemon(&topic);
+    let why = route.why(&topic);
+    assert!(why["stuck"] == true && why["backlog"] != 0, "{why}");
     for (command, status) in [("pause TOPIC", 1), ("skip TOPIC 1 --yes", 4)] {
         let line = format!("{command} --region {} --remote east", route.west);
         assert!(
             route.shell.run(&line.replace("TOPIC", &topic), status).concat().contains("would lose")
         );
     }
-    route.arrive(&topic, 0..30);
+    assert!(daemon.reload(&format!("{config}ttl = '1h'")).contains("has the only copy"));
+    assert!(daemon.reload(&config.replace("second = 1", "second = 1000")).contains("reloaded"));
+    route.arrive(&topic, 0..100);
     until("the end of the report", || (route.why(&topic)["stuck"] == false).then_some(()));
+}
+
+#[test]
+fn daemon_that_stops_with_the_only_copy_of_entries_fails() {
+    let route = Route::new(&SHARED);
+    let (mut daemon, _) = route.evict_from_running_daemon(&route.topic("t"));
+    assert_eq!(daemon.stop("TERM").code(), Some(1));
+}
+
+impl Route<'_> {
+    /// Pulsar deletes 100 entries, of which a daemon sends one per second. Returns its configuration too.
+    fn evict_from_running_daemon(&self, topic: &str) -> (Daemon, String) {
+        let Self { shell, west, east, .. } = self;
+        self.produce(topic, 0..100);
+        self.admin(format!("unload {topic}"));
+        let config = format!(
+            "source = '{west}'\nshutdown_timeout = '20s'\n{HTTP}[remote.east]\nurl = '{east}'\n\
+             [[rule]]\nmatch = '{topic}'\nto = 'east'\nmessages_per_second = 1\n"
+        );
+        let daemon = Daemon::start(env!("CARGO_BIN_EXE_georepl"), shell.0.path(), &config);
+        until("the first copies", || {
+            (1..99).contains(&daemon.replications().first()?["backlog"].as_u64()?).then_some(())
+        });
+        until("the report", || {
+            self.admin(format!("clear {topic} georepl.east"));
+            self.admin(format!("trim {topic}"));
+            self.why(topic)["why"].as_str()?.find("only in memory")
+        });
+        (daemon, config)
+    }
 }
 
 #[test]

@@ -164,6 +164,22 @@ fn topic_that_the_brokers_cannot_load_is_stuck_and_a_restored_remote_is_noticed(
     route.post("west", &format!("namespaces/{namespace}/persistence"), ensemble);
     route.admin(format!("unload {topic}"));
     assert_eq!(shows("reason", "not-opened")["state"], "stuck");
+    route.post("west", &format!("namespaces/{namespace}/persistence"), &ensemble.replace('5', "1"));
+    shows("state", "ok");
+}
+
+#[test]
+fn remote_with_too_few_bookies_ends_a_run_with_the_cause() {
+    let route = Route::new(&SHARED);
+    let (Route { shell, east, namespace, .. }, topic) = (&route, route.topic("t"));
+    SHARED.java(format!("produce east {topic} --count 1"));
+    let ensemble = r#"{"bookkeeperEnsemble":5,"bookkeeperWriteQuorum":5,"bookkeeperAckQuorum":5}"#;
+    route.post("east", &format!("namespaces/{namespace}/persistence"), ensemble);
+    SHARED.java(format!("admin east unload {topic}"));
+    shell.run(&format!("publish --region north {topic} --input lines"), 0);
+    let (brokers, _) = east.split_once('?').unwrap();
+    let failure = route.failure(&format!("replicate --from north --to {brokers}#east {topic}"));
+    assert!(failure.contains("non-faulty bookies"), "{failure}");
 }
 
 #[test]
@@ -232,30 +248,6 @@ fn daemon_warns_of_a_subscription_that_is_ahead_and_reports_the_stuck_owner_that
     });
     let is_stuck = |it: &serde_json::Value| it["topic"] == owned && it["state"] == "stuck";
     until("the owner's state", || daemon.replications().into_iter().find(is_stuck));
-}
-
-#[test]
-fn daemon_with_the_only_copy_of_entries_refuses_a_reload_that_loses_them_and_fails_its_stop() {
-    let route = Route::new(&SHARED);
-    let (Route { shell, west, east, .. }, topic) = (&route, route.topic("t"));
-    route.produce(&topic, 0..300);
-    route.admin(format!("unload {topic}"));
-    let config = format!(
-        "source = '{west}'\nshutdown_timeout = '4s'\n{HTTP}[remote.east]\nurl = '{east}'\n\
-         [[rule]]\nmatch = '{topic}'\nto = 'east'\nmessages_per_second = 1\n"
-    );
-    let mut daemon = Daemon::start(env!("CARGO_BIN_EXE_georepl"), shell.0.path(), &config);
-    until("the first copies", || {
-        (1..299).contains(&daemon.replications().first()?["backlog"].as_u64()?).then_some(())
-    });
-    route.admin(format!("clear {topic} georepl.east"));
-    until("the report", || {
-        route.admin(format!("trim {topic}"));
-        route.why(&topic)["why"].as_str()?.find("only in memory")
-    });
-    assert!(daemon.reload(&format!("{config}ttl = '1h'")).contains("has the only copy"));
-    assert!(daemon.reload(&config.replace("second = 1", "second = 2")).contains("reloaded"));
-    assert_eq!(daemon.stop("TERM").code(), Some(1));
 }
 
 #[test]

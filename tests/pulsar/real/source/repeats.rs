@@ -493,15 +493,59 @@ fn second_topic_with_the_same_name_at_the_remote_is_refused_and_an_idle_map_is_r
 }
 
 #[test]
+fn two_topics_get_no_common_name_while_they_are_empty_or_in_a_restore() {
+    let [first, second] = [(); 2].map(|()| Route::new(&SHARED));
+    let (Route { shell, west, east, .. }, both) = (&first, [&first, &second]);
+    let [one, other] = both.map(|route| route.topic("t"));
+    let merge = format!("{other} --map {}={}", second.namespace, first.namespace);
+    for to in [east, "quiet"] {
+        shell.run(&format!("replicate --from {west} --to {to} {one}"), 0);
+        let refusal = first.failure(&format!("replicate --from {west} --to {to} {merge}"));
+        assert!(refusal.contains("a second topic"), "{refusal}");
+    }
+    first.produce(&one, 0..2);
+    second.produce(&other, 2..4);
+    shell.run(&format!("replicate --from {west} --to backup {one} {other} --subscriptions"), 0);
+    let restore = |topic| format!("replicate --from backup --to {east} --restore {topic}");
+    shell.run(&restore(&one), 0);
+    assert!(first.failure(&restore(&merge)).contains("a restore of another topic"));
+}
+
+#[test]
+fn backup_gets_the_messages_that_are_restored_from_it_into_another_topic() {
+    let route = Route::new(&SHARED);
+    let (Route { shell, west, .. }, topic) = (&route, route.backed_up("t"));
+    let beside = route.topic("beside");
+    route.back_up(west, "backup", 0);
+    shell.run(
+        &format!("replicate --from backup --to {west} --restore {topic} --map {topic}={beside}"),
+        0,
+    );
+    route.back_up(west, "backup", 0);
+    let compared = shell.report(&format!("verify --from {west} --to backup {beside}"));
+    assert_eq!(compared["topics"][0]["matched"], 5);
+}
+
+#[test]
 fn restore_in_place_succeeds_although_the_running_backup_reports_a_gap() {
     let route = Route::new(&SHARED);
     let (Route { shell, west, east, .. }, topic) = (&route, route.backed_up("t"));
+    route.admin(format!("delete {topic}"));
+    // A consumer creates it again, and it stays empty.
+    route.admin(format!("subscribe {} app", route.topic("t")));
+    route.back_up(west, "backup", 1);
     route.admin(format!("delete {topic}"));
     let restore = |to| format!("replicate --from backup --to {to} --all --restore");
     shell.run(&restore(west), 0);
     assert!(route.back_up(west, "backup", 1).contains("recreated"));
     shell.run(&restore(west), 0);
     assert!(route.failure(&restore(east)).contains("the last backup failed"));
+
+    std::fs::rename(shell.0.path().join("backup"), shell.0.path().join("old")).unwrap();
+    shell.run(&format!("skip {topic} --region {west} --remote backup --gap --yes"), 0);
+    route.back_up(west, "backup", 0);
+    let compared = shell.report(&format!("verify --from {west} --to backup {topic}"));
+    assert_eq!(compared["topics"][0]["matched"], 5);
 }
 
 #[test]
