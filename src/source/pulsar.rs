@@ -337,10 +337,12 @@ impl TopicSource for ClusterSource {
         let Some(anchor) = anchor else { return Ok(found) };
         let history = is_in_history(&ledgers, &anchor)
             .then(|| "the compacted history is not replicated yet".into());
-        let AnchorState { progress, gap, .. } = anchor;
-        // Only the sync compares the compacted history.
-        let needs_history = |it: &Synced| it.through.is_some_and(|it| it < ledgers.start());
-        let lacking = selected.into_iter().filter(|(_, it)| it.missing > 0 && needs_history(it));
+        let AnchorState { progress, gap, notes, .. } = anchor;
+        // Only the sync compares the compacted history, and the entries that were not forwarded.
+        let has_filtered = notes.contains_key(anchor::Omissions::NOTE);
+        let needs_sync =
+            |it: &Synced| has_filtered || it.through.is_some_and(|it| it < ledgers.start());
+        let lacking = selected.into_iter().filter(|(_, it)| it.missing > 0 && needs_sync(it));
         let lacking =
             lacking.filter_map(|(name, it)| Some(format!("subscription {name}: {}", it.problem?)));
         let gap = gap.map(|gap| describe_gap(gap, (topic, remote)).text);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use georepl::manager::{Manager, Options, Progress, Remote, Replication};
 use georepl::{Error, ErrorKind};
 use serde_json::json;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::selection::Selection;
 use crate::control::failure::Failure;
@@ -19,6 +19,7 @@ use crate::control::request::{PROGRESS_INTERVAL, report};
 const PROGRESS_DELAY_PER_TOPIC: Duration = Duration::from_millis(1);
 /// The process may be killed, so it stores the counts of dropped entries so often.
 const HAND_OVER_INTERVAL: Duration = Duration::from_secs(1);
+const CLOSING_WAIT: Duration = Duration::from_secs(10);
 const RECHECK_AFTER: Duration = Duration::from_secs(5);
 /// How long the start waits for operations such as `seek` or `resume` on its topics.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(15);
@@ -110,6 +111,16 @@ impl<'a> Group<'a> {
                     continue;
                 }
                 () = finished(members), if !retries => {
+                    if let Some(topic) = stopped_by_another(&self.members).await {
+                        // An owner that shuts down stops its replications first.
+                        match timeout(CLOSING_WAIT, owner.closing()).await {
+                            Ok(()) => break Err(owner.shut_down("run the command again")),
+                            Err(_) if self.until == Until::Stopped => return Ok(()),
+                            Err(_) => break Err(Failure::failed(format!(
+                                "{topic} was stopped before its backlog was replicated; run the command again"
+                            ))),
+                        }
+                    }
                     if std::mem::replace(&mut has_rechecked, true) {
                         return Ok(());
                     }
@@ -216,6 +227,19 @@ async fn finished(members: &[Member]) {
             replication.finished().await;
         }
     }
+}
+
+/// A topic that has neither drained nor failed. Call it after all have finished.
+async fn stopped_by_another(members: &[Member]) -> Option<String> {
+    for member in members {
+        if let Ok(replication) = &member.started
+            && replication.drained().await.is_err()
+            && replication.progress().failed.is_none()
+        {
+            return Some(member.topic.clone());
+        }
+    }
+    None
 }
 
 impl Member {

@@ -1,6 +1,6 @@
 //! The subscription positions in a backup.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use async_trait::async_trait;
 use georepl_cursor::{Place, key_name};
@@ -219,7 +219,17 @@ impl SubscriptionPositions {
     }
 
     pub(crate) fn has_subscriptions(&self) -> bool {
-        !self.subscriptions.is_empty()
+        self.names().next().is_some()
+    }
+
+    /// The subscriptions, and those that were deleted with an earlier topic and had a backlog.
+    pub(super) fn names(&self) -> impl Iterator<Item = &String> {
+        let with_backlog = self.earlier.iter().flat_map(|topic| {
+            let end = topic.replicated.map(|(id, entries)| Place { ledger: LedgerId(id), entries });
+            topic.subscriptions.iter().filter(move |(_, it)| it.through < end)
+        });
+        BTreeSet::from_iter(self.subscriptions.iter().chain(with_backlog).map(|it| it.0))
+            .into_iter()
     }
 
     /// Takes over what still holds of the stored positions.
@@ -309,6 +319,13 @@ mod tests {
             assert_eq!(next.subscriptions["a"].missing, missing);
             stored = next;
         }
+    }
+
+    #[test]
+    fn subscription_of_a_deleted_topic_is_restored_if_it_had_a_backlog() {
+        let stored = r#"{"format":1,"cluster":"w","topic":{"created_ms":2},"subscriptions":{"a":{"through":"9:0"}},"earlier":[{"format":1,"cluster":"w","topic":{"created_ms":1},"replicated":[3,4],"subscriptions":{"a":{"through":"3:0"},"behind":{"through":"3:2"},"done":{"through":"3:3"}}}]}"#;
+        let positions = SubscriptionPositions::decode(stored.as_bytes()).unwrap();
+        assert_eq!(Vec::from_iter(positions.names()), ["a", "behind"]);
     }
 
     #[tokio::test]

@@ -323,7 +323,7 @@ impl Restore {
     }
 
     pub(crate) fn names(&self) -> impl Iterator<Item = &String> {
-        self.stored.iter().flat_map(|it| it.subscriptions.keys())
+        self.stored.iter().flat_map(SubscriptionPositions::names)
     }
 
     /// Extends `consumed` to the entries that the cursor has passed.

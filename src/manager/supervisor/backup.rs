@@ -151,8 +151,8 @@ impl Supervisor {
 
     /// A backup's entries may have been restored from an earlier copy of the remote's name.
     async fn pass_loop_guard(&self, cursor: &ManagedCursor) -> Result<(), Error> {
-        let Some(last) = cursor.last_position().await.map_err(Error::other)? else { return Ok(()) };
-        cursor.store(&|it| Scope::note_new_remote(it, Some(last))).await.map_err(Error::other)
+        let last = cursor.last_position().await.map_err(Error::other)?;
+        cursor.store(&|it| Scope::note_new_remote(it, last)).await.map_err(Error::other)
     }
 
     /// Gives a copy of the backup the positions that the backup had with its entries before `end`.

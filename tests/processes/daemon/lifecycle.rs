@@ -136,6 +136,22 @@ fn reload_replaces_tokens_and_the_listeners_access_list() {
 }
 
 #[test]
+fn replicate_outlasts_the_daemon_through_which_it_runs() {
+    let site = Site::new();
+    let (east, mut west) = (site.east(), site.daemon("west", "shutdown_timeout = '8s'"));
+    west.publish("orders", &lines(0..160));
+    let (from, to) = (site.region_of("west"), format!("georepl://{}#east", east.listener()));
+    std::thread::scope(|scope| {
+        let command = ["replicate", "--from", &from, "--to", &to, "orders", "--rate", "20"];
+        let copy = scope.spawn(move || crate::run(&command));
+        east.read("orders", 1);
+        west.stop("TERM");
+        crate::assert_ok(&copy.join().unwrap());
+    });
+    assert_eq!(east.read("orders", 0), lines(0..160));
+}
+
+#[test]
 fn sigterm_sends_the_backlog_and_every_log_line_is_json() {
     let site = Site::new();
     let east = site.east();

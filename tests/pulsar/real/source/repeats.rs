@@ -274,6 +274,9 @@ fn entries_of_other_clusters_are_left_out_with_a_warning_and_never_after_forward
         route.shell.run(&format!("replicate --from north --to {} {topic}", route.west), 0);
     }
     assert!(route.shell.run(&route.line("replicate", &plain), 0).concat().contains("--forward"));
+    route.admin(format!("subscribe {plain} app"));
+    route.failure(&route.line("replicate", &format!("{plain} --subscriptions")));
+    assert!(route.failure(&route.line("verify", &plain)).contains("subscription app"));
     assert!(route.failure(&route.line("replicate", &forwarded)).contains("add --forward"));
     assert!(route.failure(&route.line("verify", &forwarded)).contains("not replicated yet"));
     assert_ne!(route.replicate(&format!("{forwarded} --forward"), 0)["published"], 0);
