@@ -183,8 +183,13 @@ impl Supervisor {
             sleep(POSITIONS_INTERVAL).await;
         }
         // A backup stores its positions before its first entry.
-        let all =
-            SubscriptionPositions::load(region, self.replication.topic()).await.unwrap_or_default();
+        let all = loop {
+            match SubscriptionPositions::load(region, self.replication.topic()).await {
+                Ok(all) => break all,
+                Err(error) => self.warn(&error),
+            }
+            sleep(POSITIONS_INTERVAL).await;
+        };
         let is_backup = !all.is_empty();
         if let Err(error) = self.relay_positions(all, (backup, backup.end())).await {
             self.warn(&error);
