@@ -66,6 +66,14 @@ pub struct RemoteChange {
     pub lost: u64,
 }
 
+/// One topic's part of the counts in a [`RemoteChange`].
+#[derive(Default)]
+struct Share {
+    backlog: u64,
+    quarantined: usize,
+    lost: u64,
+}
+
 const fn is_zero(count: &u64) -> bool {
     *count == 0
 }
@@ -130,7 +138,7 @@ impl Admin {
         remote: &str,
         topics: &[String],
     ) -> Result<RemoteChange, Error> {
-        let plan = self.plan_change(remote, topics).await?;
+        let (plan, _) = self.plan_change(remote, topics).await?;
         self.carry_out(plan, async |topic| self.pause(&topic, remote).await).await
     }
 
@@ -143,7 +151,7 @@ impl Admin {
         remote: &str,
         topics: &[String],
     ) -> Result<RemoteChange, Error> {
-        let plan = self.plan_change(remote, topics).await?;
+        let (plan, _) = self.plan_change(remote, topics).await?;
         self.carry_out(plan, async |topic| self.resume(&topic, remote).await).await
     }
 
@@ -159,14 +167,16 @@ impl Admin {
         topics: &[String],
         mode: Mode,
     ) -> Result<RemoteChange, Error> {
-        let mut plan = self.plan_change(remote, topics).await?;
+        let (mut plan, mut shares) = self.plan_change(remote, topics).await?;
         let slots = plan.changed.iter().map(|topic| self.manager.slots().lock(topic, remote));
         let _slots: Vec<_> = slots.collect::<Result<_, _>>()?;
         for topic in &plan.changed {
             // The removal reports a topic that fails.
             let record =
                 self.source().inspect(topic, Depth::Replications).await.unwrap_or_default();
-            plan.lost += record.replications.get(remote).map_or(0, |it| it.lost_entries);
+            let lost = record.replications.get(remote).map_or(0, |it| it.lost_entries);
+            shares.entry(topic.clone()).or_default().lost = lost;
+            plan.lost += lost;
         }
         let lost = (plan.lost > 0).then(|| format!("; {remote} has lost {} more", plan.lost));
         mode.guard(format!(
@@ -188,7 +198,13 @@ impl Admin {
         if let Some(region) = region {
             region.return_space().await;
         }
-        removed
+        let mut removed = removed?;
+        for kept in removed.failed.keys().filter_map(|topic| shares.get(topic)) {
+            removed.backlog -= kept.backlog;
+            removed.quarantined -= kept.quarantined;
+            removed.lost -= kept.lost;
+        }
+        Ok(removed)
     }
 
     async fn set_paused(&self, topic: &str, remote: &str, paused: bool) -> Result<bool, Error> {
@@ -225,8 +241,13 @@ impl Admin {
         Ok(true)
     }
 
-    /// Lists the topics that have the remote as `changed`.
-    async fn plan_change(&self, remote: &str, topics: &[String]) -> Result<RemoteChange, Error> {
+    /// Lists the topics that have the remote as `changed`. It also returns each one's counts.
+    async fn plan_change(
+        &self,
+        remote: &str,
+        topics: &[String],
+    ) -> Result<(RemoteChange, BTreeMap<String, Share>), Error> {
+        let mut shares = BTreeMap::new();
         let mut plan = RemoteChange { remote: remote.to_owned(), ..RemoteChange::default() };
         let topics = &self.partitions_of(topics).await?;
         let unknown = |topic: &String| never_replicated(topic, remote).to_string();
@@ -237,8 +258,11 @@ impl Admin {
                 None => drop(plan.failed.insert(status.topic, status.why)),
                 Some(found) if found == remote => {
                     plan.failed.remove(&status.topic);
-                    plan.backlog += status.backlog.unwrap_or(0);
-                    plan.quarantined += status.quarantine.map_or(0, |it| it.entries);
+                    let backlog = status.backlog.unwrap_or(0);
+                    let quarantined = status.quarantine.map_or(0, |it| it.entries);
+                    plan.backlog += backlog;
+                    plan.quarantined += quarantined;
+                    shares.insert(status.topic.clone(), Share { backlog, quarantined, lost: 0 });
                     plan.changed.push(status.topic);
                 }
                 Some(_) => {}
@@ -249,7 +273,7 @@ impl Admin {
             let message = plan.failed.into_values().next().unwrap_or_else(none);
             return Err(Error::new(ErrorKind::NotFound, message));
         }
-        Ok(plan)
+        Ok((plan, shares))
     }
 
     async fn carry_out<F: Future<Output = Result<bool, Error>>>(

@@ -1,5 +1,7 @@
 //! Explains why replications are stalled.
 
+use std::time::Duration;
+
 use georepl_cursor::Retention;
 use serde::{Deserialize, Serialize};
 
@@ -104,7 +106,8 @@ impl Admin {
         }
     }
 
-    /// The topic's replications in this process, if they all wait for the source that has not responded.
+    /// The topic's replications in this process, if a Pulsar source has not responded. As on the page,
+    /// an outage needs no operator.
     fn waiting_for_source(
         &self,
         topic: &str,
@@ -112,12 +115,15 @@ impl Admin {
     ) -> Option<Vec<(String, ReplicationRecord, Assessment)>> {
         let running = self.manager.slots().replications_of(topic);
         let assess = |it: &Replication| {
-            let found =
-                Some(it.assessment()).filter(|it| it.reason == Reason::SourceUnavailable)?;
-            Some((it.remote().to_owned(), ReplicationRecord::default(), found))
+            let mut found = it.assessment();
+            if !found.needs_operator && found.reason != Reason::SourceUnavailable {
+                (found.reason, found.detail) = (Reason::SourceUnavailable, error.to_string());
+                (found.since, found.backlog) = (Duration::ZERO, None);
+            }
+            (it.remote().to_owned(), ReplicationRecord::default(), found)
         };
-        let waiting: Vec<_> = running.iter().map(assess).collect::<Option<_>>()?;
-        (error.kind() == ErrorKind::Unreachable && !waiting.is_empty()).then_some(waiting)
+        let is_outage = error.kind() == ErrorKind::Unreachable && self.source().region().is_none();
+        (is_outage && !running.is_empty()).then(|| running.iter().map(assess).collect())
     }
 
     /// A topic that `is_named` is expected to be replicated, so the cause is sought if it is not.

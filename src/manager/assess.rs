@@ -221,7 +221,7 @@ fn cause(
         _ if record.gap.as_ref().is_some_and(|gap| gap.blocks) => (Reason::Gap, now, String::new()),
         _ if let Some(since) = record.paused_for => (Reason::Paused, since, subject.paused()),
         // The supervisor starts it in a moment.
-        (Some(Activity::Running(it)), ..) if can_start(&it.why) => {
+        (Some(Activity::Running(it)), ..) if can_start(&it.why) && it.state() != State::Blocked => {
             (Reason::Starting, now, "starting the replicator".to_owned())
         }
         (Some(Activity::Running(it)), ..) => {

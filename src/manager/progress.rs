@@ -40,6 +40,9 @@ pub struct Progress {
     pub rewinds: u64,
     /// Entries that are not acknowledged.
     pub backlog: u64,
+    /// Whether the topic has not opened, so that `backlog` is 0 without having been counted.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub backlog_unknown: bool,
     /// What the replication is doing or waiting for.
     pub why: String,
     /// Whether it has been retrying for several seconds.

@@ -266,7 +266,8 @@ impl Diagnostics for PulsarTarget {
             Err(error) if self.client.admin_has_only_failed() => Err(Error::new(
                 ErrorKind::of_failure(error.is_transient()),
                 format!(
-                    "cannot reach the remote's admin API: {error}; check admin=URL, or raise timeout="
+                    "cannot reach the remote's admin API: {error}; check admin=URL, or raise timeout=; \
+                     a broker that lacks bookies also fails to respond, and logs that"
                 ),
             )),
             // The replicator retries transient errors.

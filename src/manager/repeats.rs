@@ -95,17 +95,25 @@ async fn scan(remote: &Remote, topic: &str) -> Result<Option<Scan<Stored>>, Erro
     diagnostics.scan(topic).await
 }
 
-/// `select` returns the digest of a message that counts.
+/// `digest` returns the digest of a message that counts.
 pub(super) fn digests(
     scan: Scan<Stored>,
-    select: impl Fn(Position, &Facts<'_>) -> Option<Digest> + Send + 'static,
+    digest: impl Fn(Position, &Facts<'_>) -> Option<Digest> + Send + 'static,
 ) -> Digests {
-    let digest = move |item| {
+    select(scan, move |position, facts| Some(digest(position, facts)?.0))
+}
+
+/// The messages for which `describe` returns a value, with that.
+pub(super) fn select<T: Send + 'static>(
+    scan: Scan<Stored>,
+    describe: impl Fn(Position, &Facts<'_>) -> Option<T> + Send + 'static,
+) -> BoxStream<'static, Result<(Position, T), Error>> {
+    let value = move |item| {
         let Item::Entry((position, entry)) = item else { return None };
         let frame = Frame::parse(entry).ok()?;
-        Some(Ok((position, select(position, &frame.facts().ok()?)?.0)))
+        Some(Ok((position, describe(position, &frame.facts().ok()?)?)))
     };
-    let batches = scan.map_ok(move |batch| Vec::from_iter(batch.into_iter().filter_map(&digest)));
+    let batches = scan.map_ok(move |batch| Vec::from_iter(batch.into_iter().filter_map(&value)));
     batches.map_ok(stream::iter).map_err(Error::from).try_flatten().boxed()
 }
 

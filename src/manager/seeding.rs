@@ -13,7 +13,7 @@ use georepl_replicator::filter::{self, Scope, Verdict};
 use georepl_replicator::message::{Facts, Frame};
 use georepl_replicator::pulsar::source::CursorError;
 use georepl_replicator::pulsar::wire::ServerError;
-use georepl_replicator::pulsar::{PulsarError, PulsarRemote, PulsarSource, Remedy, partition_of};
+use georepl_replicator::pulsar::{PulsarError, PulsarRemote, PulsarSource, Remedy};
 use georepl_replicator::verify::{Digest, Item, Scan, Stored};
 use tokio::time::Instant;
 
@@ -80,7 +80,7 @@ impl Pair<'_> {
                 copies = self.copies().await?;
             }
         }
-        if copies == Copies::Direct || (anchor.is_new && is_first_renamed(topic, there)) {
+        if copies == Copies::Direct || (anchor.is_new && topic != there) {
             refuse_merge(source, self.link, there).await?;
         }
         // A cluster that was itself restored has a copy there, which it does not send.
@@ -93,11 +93,13 @@ impl Pair<'_> {
             }
             _ if !anchor.has_backlog => false,
             Copies::Relayed => true,
-            Copies::Direct => self.ends_with_restore().await,
+            Copies::Direct => {
+                self.begins_with_restore(anchor).await? || self.ends_with_restore().await
+            }
             _ => repeats::has_sent(anchor.progress) && self.ends_with_restore().await,
         };
         let ours = || self.backlog(anchor);
-        match is_suspect && repeats::overlaps(ours, self.indirect().await?).await? {
+        match is_suspect && repeats::overlaps(ours, self.indirect(anchor).await?).await? {
             true => self.describe_overlap(anchor).await,
             false => Ok(Found::Clear { has_copies: copies == Copies::Direct }),
         }
@@ -141,6 +143,16 @@ impl Pair<'_> {
         Ok(frame.filter(|it| it.facts().is_ok_and(|facts| Digest::of(&facts) == digest)))
     }
 
+    /// Whether the anchor would first send a restored entry, whose original it may have sent before.
+    async fn begins_with_restore(&self, anchor: &Anchor<'_>) -> Result<bool, Error> {
+        if !anchor.forwards {
+            return Ok(false);
+        }
+        let first = self.source.first_entry(self.link.0, anchor.place).await?;
+        let frame = first.and_then(|it| Frame::parse(it.1).ok());
+        Ok(frame.is_some_and(|it| it.facts().is_ok_and(|facts| facts.is_restored())))
+    }
+
     /// Whether a restore has followed the last direct copy. If the topic cannot be read, the
     /// read-back reports that repeats are possible.
     async fn ends_with_restore(&self) -> bool {
@@ -162,7 +174,7 @@ impl Pair<'_> {
 
     /// It advises a seek only past entries of which the remote has every one.
     async fn describe_overlap(&self, anchor: &Anchor<'_>) -> Result<Found, Error> {
-        let (mut ours, mut theirs) = (self.backlog(anchor).await?, self.indirect().await?);
+        let (mut ours, mut theirs) = (self.backlog(anchor).await?, self.indirect(anchor).await?);
         let mut last = None;
         'ours: while let Some((position, digest)) = ours.try_next().await? {
             while let Some((_, other)) = theirs.try_next().await? {
@@ -183,8 +195,8 @@ impl Pair<'_> {
         };
         let next = Place::after(last);
         let refusal = refusal(format!(
-            "{remote} has the messages up to {last} from a restore or through another cluster, and would get \
-             them again; delete the topic there, or continue after them with georepl seek {topic} \
+            "{remote} has the messages up to {last} from a restore, from before one or through another cluster, \
+             and would get them again; delete the topic there, or continue after them with georepl seek {topic} \
              --remote {remote} --to {}:{} --yes, and run this again",
             next.ledger, next.entries
         ));
@@ -204,12 +216,15 @@ impl Pair<'_> {
         }))
     }
 
-    /// The remote's entries that have passed the source, but that it has not sent there.
-    async fn indirect(&self) -> Result<Digests, Error> {
+    /// The remote's entries that have passed the source, but that it has not sent from the backlog.
+    async fn indirect(&self, anchor: &Anchor<'_>) -> Result<Digests, Error> {
         let name = self.source.name().clone();
+        // The originals of a restored backlog were in a deleted topic, or in a lost cluster.
+        let is_restored = self.begins_with_restore(anchor).await?;
         let scan = self.scan().await?.unwrap_or_else(|| futures::stream::empty().boxed());
         Ok(digests(scan, move |_, facts| {
-            (has_passed(facts, &name) && !is_direct(facts, &name)).then(|| Digest::of_send(facts))
+            let is_sent = is_direct(facts, &name) && !(is_restored && facts.via().next().is_none());
+            (has_passed(facts, &name) && !is_sent).then(|| Digest::of_send(facts))
         }))
     }
 
@@ -224,11 +239,6 @@ impl Pair<'_> {
     }
 }
 
-/// Whether this partition has to search for a second topic with its name at the remote, also without copies.
-pub(super) fn is_first_renamed(topic: &str, there: &str) -> bool {
-    topic != there && partition_of(topic).is_none_or(|(_, index)| index == 0)
-}
-
 /// Fails if a topic of the same name in another namespace is replicated to `there`. The positions in
 /// its copies would pass for this topic's. It searches the two tenants, as far as the role may.
 pub(super) async fn refuse_merge(
@@ -239,29 +249,26 @@ pub(super) async fn refuse_merge(
     let mut others = BTreeSet::from([there.to_owned()]);
     let name = topic.splitn(5, '/').last().unwrap_or_default();
     for tenant in BTreeSet::from_iter([topic, there].iter().filter_map(|it| it.split('/').nth(2))) {
-        let namespaces = match source.namespaces(tenant).await {
-            Err(CursorError::NotFound(_) | CursorError::Refused(_)) => Vec::new(),
-            listed => listed?,
-        };
-        others
-            .extend(namespaces.iter().map(|namespace| format!("persistent://{namespace}/{name}")));
+        others.extend(Box::pin(source.namesakes(tenant, name)).await?);
     }
     for other in others.into_iter().filter(|other| other != topic) {
-        let state = Box::pin(source.inspect(&other)).await;
-        // Another topic's trouble must not stop this one.
-        if let Err(CursorError::Unavailable(why)) = &state {
-            tracing::warn!(
-                topic,
-                "cannot check that {other} has another name at the remote: {why}"
-            );
-        }
-        if let Some(anchor) = state.ok().and_then(|mut it| it.anchors.remove(remote))
+        let anchor = match Box::pin(source.inspect(&other)).await {
+            Err(CursorError::NotFound(_) | CursorError::Refused(_)) => continue,
+            Err(error) => {
+                let cause =
+                    format!("cannot check that {other} has another name in {remote}: {error}");
+                return Err(Error::new(ErrorKind::Unreachable, cause));
+            }
+            Ok(mut state) => state.anchors.remove(remote),
+        };
+        if let Some(anchor) = anchor
             && anchor.progress.incarnation > 0
             && RunOptions::of(&anchor.progress).topic.as_ref().unwrap_or(&other) == there
         {
             return Err(refusal(format!(
                 "{there} in {remote} gets the copies of {other}, and cannot take those of a second \
-                 topic; give this one its own name there, or run georepl remote remove {remote} {other}"
+                 topic; give this one its own name there, or run georepl remote remove {remote} {other} \
+                 --region SOURCE"
             )));
         }
     }

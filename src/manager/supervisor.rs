@@ -68,7 +68,7 @@ pub(super) struct Supervisor {
     pub(super) restores: Mutex<Option<watch::Receiver<(u64, bool, u64)>>>,
     /// Where a region's topic ended at the first attempt.
     pub(super) first_end: OnceLock<Offset>,
-    /// Since when a Pulsar source's storage has kept the topic from opening.
+    /// Since when failed storage has kept the topic from opening, at a Pulsar source or its remote.
     #[cfg(feature = "pulsar")]
     pub(super) unloadable_since: Mutex<Option<tokio::time::Instant>>,
 }

@@ -135,8 +135,10 @@ pub(super) fn replicated(out: &mut dyn Write, report: &Replicated) -> Shown {
     writeln!(out, "from {from} to {to}:")?;
     let mut table = table(&["topic", "published", "duplicates", "filtered", "rewinds", "backlog"]);
     for it in topics {
-        let numbers = [it.published, it.duplicate, it.filtered, it.rewinds, it.backlog];
-        table.add_row([it.topic.clone()].into_iter().chain(numbers.map(|n| n.to_string())));
+        let numbers = [it.published, it.duplicate, it.filtered, it.rewinds];
+        let backlog = if it.backlog_unknown { "unknown".into() } else { it.backlog.to_string() };
+        let numbers = numbers.map(|n| n.to_string()).into_iter().chain([backlog]);
+        table.add_row([it.topic.clone()].into_iter().chain(numbers));
     }
     writeln!(out, "{table}")?;
     let mut health = Health::Healthy;
@@ -307,7 +309,7 @@ pub(super) fn quorums(out: &mut dyn Write, Quorums { ensemble, write, ack }: &Qu
 
 pub(super) fn why(out: &mut dyn Write, statuses: &Vec<ReplicationStatus>) -> Shown {
     if statuses.is_empty() {
-        writeln!(out, "no topic is replicated; see georepl replicate --help")?;
+        writeln!(out, "no selected topic is replicated; see georepl replicate --help")?;
     }
     for ReplicationStatus { topic, remote, why, quarantine, .. } in statuses {
         let it = match remote {

@@ -115,7 +115,6 @@ impl<'a> Group<'a> {
                         // An owner that shuts down stops its replications first.
                         match timeout(CLOSING_WAIT, owner.closing()).await {
                             Ok(()) => break Err(owner.shut_down("run the command again")),
-                            Err(_) if self.until == Until::Stopped => return Ok(()),
                             Err(_) => break Err(Failure::failed(format!(
                                 "{topic} was stopped before its backlog was replicated; run the command again"
                             ))),
@@ -272,6 +271,7 @@ impl Drop for Group<'_> {
 pub(super) fn not_started(topic: &str, why: &str) -> Progress {
     let mut progress = Progress::default();
     (progress.topic, progress.why) = (topic.to_owned(), why.to_owned());
+    progress.backlog_unknown = true;
     progress
 }
 

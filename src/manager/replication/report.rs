@@ -102,6 +102,7 @@ impl State {
         let Assessment { state, backlog, detail, .. } = self.assess(link);
         let mut progress = Progress {
             backlog: backlog.unwrap_or(0),
+            backlog_unknown: backlog.is_none(),
             why: detail,
             read_back_problem: self.last.read_back_problem.clone(),
             gap: self.last.gap.as_ref().map(|gap| gap.text.clone()),

@@ -9,15 +9,16 @@ use georepl_replicator::pulsar::failover::{Synced, TopicStart};
 use georepl_storage::{Expected, LedgerId};
 use serde::{Deserialize, Serialize};
 
+use super::overlap::{self, Upcoming};
 use crate::error::Error;
 use crate::region::Region;
 
 const FORMAT: u64 = 1;
 /// A restore repeats the messages of the topics before so many deletions.
 const EARLIER_MAX: usize = 64;
-/// The refusal crosses a socket as text.
-pub(super) const IS_COPY: &str = "this is a copy of a backup, and would get its messages twice; back up \
-    into the original or a new directory, and drop this anchor with georepl remote remove";
+/// The end of each refusal of a run. They cross a socket as text.
+pub(super) const TWICE: &str = "would get its messages twice; back up into a new directory, and \
+    drop this anchor with georepl remote remove";
 
 /// The mark-delete positions of one topic's subscriptions in one source cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,6 +63,10 @@ pub struct SubscriptionPositions {
     /// They were not read from the source, and replace no positions that were.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     indirect: bool,
+    /// Set in the first positions of a run from the source, and never stored. A run that has sent
+    /// nothing yet lists its first messages.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) upcoming: Option<Vec<Upcoming>>,
 }
 
 /// A backup that stores subscription positions beside its messages. A [`Region`] is one.
@@ -118,7 +123,21 @@ impl SubscriptionStore for Region {
         let (key, store) = (format!("{}/{cluster}", folder(topic)?), self.store());
         let stored = store.get(&key).await.map_err(Error::other)?;
         let before = stored.as_ref().map(|it| SubscriptionPositions::decode(&it.value)).transpose();
-        match before.map_err(|why| unreadable(topic, &why))? {
+        let before = before.map_err(|why| unreadable(topic, &why))?;
+        if let Some(upcoming) = positions.upcoming.take() {
+            if before.as_ref().is_some_and(|it| it.entries > Some(0)) {
+                return Err(Error::other(format!("this is a copy of a backup, and {TWICE}")));
+            }
+            if !upcoming.is_empty()
+                && let Some(backup) = self.inspect(topic).await?
+                && overlap::has_any(&backup, &positions.cluster, &upcoming).await?
+            {
+                return Err(Error::other(format!(
+                    "the backup has this topic from another cluster or from before a restore, and {TWICE}"
+                )));
+            }
+        }
+        match before {
             Some(before) if positions.is_unread() => {
                 let was_whole = before.lacks.is_none() || before.failed_in.is_some();
                 let failed_in =
@@ -137,7 +156,6 @@ impl SubscriptionStore for Region {
                 return Ok(());
             }
             _ if positions.indirect => {}
-            Some(before) if before.entries > Some(0) => return Err(Error::other(IS_COPY)),
             before => positions.succeed(before),
         }
         let value = serde_json::to_vec(&positions).map_err(Error::other)?;
@@ -195,6 +213,7 @@ impl SubscriptionPositions {
             incarnation: None,
             entries: None,
             indirect: false,
+            upcoming: None,
         }
     }
 
@@ -295,7 +314,7 @@ mod tests {
 
     #[test]
     fn optional_fields_are_stable() {
-        let stored = r#"{"format":1,"cluster":"west","topic":{"created_ms":1},"subscriptions":{"a":{"through":"3:1","missing":2,"problem":"p"}},"replicated":[3,4],"awaited":[3,9],"partitions":2,"lacks":"l","failed_in":{"created_ms":2},"unsent":[3,2],"incarnation":1,"entries":4,"indirect":true}"#;
+        let stored = r#"{"format":1,"cluster":"west","topic":{"created_ms":1},"subscriptions":{"a":{"through":"3:1","missing":2,"problem":"p"}},"replicated":[3,4],"awaited":[3,9],"partitions":2,"lacks":"l","failed_in":{"created_ms":2},"is_empty":true,"unsent":[3,2],"incarnation":1,"entries":4,"indirect":true}"#;
         let read = SubscriptionPositions::decode(stored.as_bytes()).unwrap();
         assert_eq!(
             (read.replicated, read.awaited, read.partitions),

@@ -5,6 +5,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::{StreamExt, TryStreamExt};
 use georepl_cursor::Place;
 use georepl_replicator::pulsar::failover::{
     Failover, Positions, SubscriptionSync, Subscriptions, Synced,
@@ -15,9 +16,11 @@ use georepl_storage::Advice;
 use tokio::time::sleep;
 use wildmatch::WildMatch;
 
-use super::backup::{IS_COPY, SubscriptionPositions, SubscriptionStore};
+use super::backup::{SubscriptionPositions, SubscriptionStore, TWICE};
 use super::destination::Destination;
+use super::overlap::{SAMPLE, Upcoming};
 use crate::error::{Error, ErrorKind};
+use crate::manager::repeats::{has_sent, select};
 use crate::source::pulsar::{
     FIRST, ORIGIN, UNREAD, UNSELECTED, UNSYNCED, first_problem, note_unsynced, store_synced,
     synced, unsent,
@@ -40,6 +43,8 @@ pub(crate) struct Follower {
     awaited: Option<Place>,
     /// No handshake has shown yet that the backup has what the anchor has passed.
     is_starting: bool,
+    /// What the backup has yet to accept this run for.
+    upcoming: Option<Vec<Upcoming>>,
     /// What the latest complete sync passed on.
     passed_on: Option<Positions>,
     /// The anchor's place before the latest sync that has reached the remote.
@@ -77,6 +82,7 @@ impl Follower {
             partitions: None,
             awaited: None,
             is_starting: false,
+            upcoming: None,
             passed_on: None,
             compared: None,
         }
@@ -86,8 +92,10 @@ impl Follower {
     pub(crate) async fn create_subscriptions(
         &mut self,
         cursor: &PulsarCursor,
+        forwards: bool,
     ) -> Result<(), Error> {
         self.compared = Some(cursor.place());
+        self.upcoming = Box::pin(self.first_messages(cursor, forwards)).await?;
         let positions = self.subscriptions.positions().await;
         let positions = self.select(positions, cursor).await?;
         if let (Sink::Store(..), Some((root, _))) = (&self.sink, partition_of(&self.topic)) {
@@ -112,13 +120,31 @@ impl Follower {
                 let synced = Box::pin(self.sync(Ok(positions), cursor)).await;
                 (self.is_starting, self.passed_on) = (false, None);
                 match synced {
-                    Err(error) if error.to_string().contains(IS_COPY) => {
-                        Err(Error::invalid(IS_COPY))
-                    }
+                    Err(error) if error.kind() == ErrorKind::InvalidInput => Err(error),
                     _ => Ok(()),
                 }
             }
         }
+    }
+
+    /// What a backup compares with its entries before it accepts the run. `None` for a Pulsar remote.
+    async fn first_messages(
+        &self,
+        cursor: &PulsarCursor,
+        forwards: bool,
+    ) -> Result<Option<Vec<Upcoming>>, Error> {
+        let Sink::Store(store, there) = &self.sink else { return Ok(None) };
+        if has_sent(&cursor.progress()) || cursor.backlog() == 0 || store.is_unused(there).await? {
+            return Ok(Some(Vec::new()));
+        }
+        let place = cursor.place();
+        let backlog = self.source.scan_backlog(&self.topic, place).await?;
+        let sent = select(backlog, move |position, facts| {
+            let is_sent =
+                facts.marker().is_none() && (forwards || facts.replicated_from().is_none());
+            (is_sent && Place::before(position) >= place).then(|| Upcoming::new(position, facts))
+        });
+        sent.take(SAMPLE).map_ok(|it| it.1).try_collect().await.map(Some)
     }
 
     /// After each sync, `report` gets its failure and what [`ahead`](Self::ahead) has found. Cancel-safe.
@@ -273,8 +299,12 @@ impl Follower {
                 stored.incarnation = Some(cursor.progress().incarnation);
                 stored.partitions = self.partitions;
                 stored.unselected.clone_from(&positions.unselected);
+                stored.upcoming.clone_from(&self.upcoming);
                 match store.store_subscriptions(topic, stored).await {
-                    Ok(()) => synced = new,
+                    Ok(()) => (synced, self.upcoming) = (new, None),
+                    Err(error) if error.to_string().contains(TWICE) => {
+                        return Err(Error::invalid(error));
+                    }
                     Err(error) if new.is_empty() => return Err(error),
                     Err(error) => {
                         for name in new.into_keys() {

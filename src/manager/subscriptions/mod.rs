@@ -4,6 +4,7 @@
 mod backup;
 mod destination;
 mod follower;
+mod overlap;
 mod restore;
 
 pub use self::backup::{SchemaHistory, SubscriptionPositions, SubscriptionStore};

@@ -13,6 +13,7 @@ use georepl_storage::{Advice, LedgerId};
 
 use super::backup::SubscriptionPositions;
 use super::destination::Destination;
+use super::overlap;
 use crate::error::{Error, ErrorKind};
 use crate::region::Region;
 
@@ -216,6 +217,10 @@ impl Restore {
             (0, 0) if stored.iter().any(|it| it.awaited.is_some()) => {
                 "the last backup failed or was interrupted before it had all messages; the remote has those that \
                  the backup has".into()
+            }
+            (0, 0) if is_of_pulsar && overlap::has_repeats(backup).await? => {
+                "the remote has all messages, but some of them twice, because the backup got them from two \
+                 clusters, or again after a restore".into()
             }
             (0, 0) => return check_neighbours((region, topic), partition_count(&stored)).await,
             (0, _) => format!(

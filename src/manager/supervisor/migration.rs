@@ -159,7 +159,7 @@ impl Supervisor {
             // A region numbers schemas as they arrive. Pulsar gets each before its first message.
             (Some(follower), _) if is_region => {
                 // For a backup, this stores the first positions.
-                let noted = follower.create_subscriptions(cursor).await;
+                let noted = follower.create_subscriptions(cursor, self.options.forward).await;
                 if let Some(refusal) = noted.as_ref().err()
                     && refusal.kind() == ErrorKind::InvalidInput
                 {
@@ -169,7 +169,7 @@ impl Supervisor {
             }
             _ if is_region => self.copy_schemas(&mut migration.schema).await,
             (Some(follower), Some(remote)) => match remote.preflight(topic).await {
-                Ok(()) => follower.create_subscriptions(cursor).await,
+                Ok(()) => follower.create_subscriptions(cursor, self.options.forward).await,
                 refused => refused,
             },
             _ => Ok(()),

@@ -21,7 +21,7 @@ use super::{Next, Outcome, RECONNECTS, Supervisor, drain};
 use crate::error::{Error, ErrorKind};
 use crate::manager::assess::{Reason, describe_pause};
 use crate::manager::replication::{Evicted, Finish, Phase};
-use crate::manager::seeding::{Anchor, Found, Pair, is_first_renamed, refuse_merge};
+use crate::manager::seeding::{Anchor, Found, Pair, refuse_merge};
 use crate::manager::subscriptions::Destination;
 use crate::manager::{Cause, Snapshot, Start, monitor, repeats, stall};
 use crate::source::{RunOptions, cut, pulsar as source};
@@ -31,6 +31,7 @@ const STANDBY_DELAY_PER_TOPIC: Duration = Duration::from_millis(8);
 const BACKLOG_INTERVAL: Duration = Duration::from_secs(5);
 /// A broker also fails to load topics while its bookies restart.
 const LOAD_TIME_MAX: Duration = Duration::from_secs(20);
+const REMOTE_LOAD_TIME_MAX: Duration = Duration::from_secs(10);
 const UNLOADS_MAX: u64 = 4;
 const TRANSACTION_OPEN: &str = "transaction-open";
 const STOPPED: Next = Next::Finish(Finish::StoppedOrFailed);
@@ -169,7 +170,7 @@ impl Supervisor {
             let of = Source { cluster: source.name().clone(), topic: topic.into() };
             let (has_copies, there) =
                 (is_new && remote.has_watermark(of).await?, remote.topic_name(topic));
-            if has_copies || (is_new && is_first_renamed(topic, &there)) {
+            if has_copies || (is_new && topic != there) {
                 refuse_merge(source, (topic, remote.name()), &there).await?;
             }
             return Ok(has_copies);
@@ -232,9 +233,11 @@ impl Supervisor {
         let check = async {
             let is_blocked = cursor.gap().is_some_and(|it| it.blocks());
             let has_copies = !is_blocked && self.check_remote(source, cursor, is_new).await?;
-            // A backup's directory may have been replaced since the anchor was created.
-            let is_store = matches!(remote.destination, Some(Destination::Store(_)));
-            if is_new || (is_store && !is_blocked && !repeats::has_sent(&cursor.progress())) {
+            // Since the anchor was created, a backup's directory may have been replaced, or the
+            // topic restored.
+            let may_differ =
+                matches!(remote.destination, Some(Destination::Store(_))) || cursor.backlog() > 0;
+            if is_new || (may_differ && !is_blocked && !repeats::has_sent(&cursor.progress())) {
                 self.note_new_remote(cursor).await?;
             }
             Ok(has_copies)
@@ -281,8 +284,10 @@ impl Supervisor {
     fn remote_failed(&self, error: &Error) -> Next {
         let lacks_admin = matches!(&self.remote.destination, Some(Destination::Pulsar(client))
             if self.options.until_drained && client.admin_has_only_failed());
-        let needs_operator = lacks_admin || OpenError::names_storage_failure(&error.to_string());
-        if error.kind() == ErrorKind::Unreachable && !needs_operator {
+        let lacks_storage = OpenError::names_storage_failure(&error.to_string())
+            && self.unloadable_since.lock().get_or_insert_with(Instant::now).elapsed()
+                > REMOTE_LOAD_TIME_MAX;
+        if error.kind() == ErrorKind::Unreachable && !lacks_admin && !lacks_storage {
             self.wait_for(
                 Reason::recorded("connecting"),
                 format!("connecting to the remote: {error}"),

@@ -1,13 +1,22 @@
 //! Lists a source's tenants, namespaces and topics.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
+use tokio::time::Instant;
 
 use super::error::CursorError;
 use super::{CONCURRENT_REQUESTS, PulsarSource};
 use crate::partition::{partition_of, root};
 use crate::pulsar::error::PulsarError;
+
+/// The topics of one command, or of a daemon's start, share a listing of their tenant.
+const TENANT_LISTING_LIFETIME: Duration = Duration::from_secs(10);
+
+/// When a tenant was listed, and the topics of each namespace. A namespace that the role may not
+/// list has `None`.
+pub(super) type TenantListing = (Instant, Vec<(String, Option<BTreeSet<String>>)>);
 
 impl PulsarSource {
     /// The tenants. It needs a superuser.
@@ -57,6 +66,32 @@ impl PulsarSource {
         }
         self.partition_counts.lock().insert(namespace.to_owned(), counts);
         Ok(topics.into_iter().filter(|topic| !is_system_topic(topic)).collect())
+    }
+
+    /// The tenant's topics that may have this name within their namespace, as far as the role sees them.
+    #[doc(hidden)]
+    pub async fn namesakes(&self, tenant: &str, name: &str) -> Result<Vec<String>, CursorError> {
+        let if_allowed = |names: Result<Vec<String>, _>| match names {
+            Err(CursorError::NotFound(_) | CursorError::Refused(_)) => Ok(None),
+            names => names.map(Some),
+        };
+        let mut listings = self.tenant_listings.lock().await;
+        listings.retain(|_, (listed, _)| listed.elapsed() < TENANT_LISTING_LIFETIME);
+        if !listings.contains_key(tenant) {
+            let list = async |namespace: String| {
+                let names = self.names(&format!("persistent/{namespace}")).await;
+                Ok::<_, CursorError>((namespace, if_allowed(names)?.map(BTreeSet::from_iter)))
+            };
+            let namespaces = if_allowed(self.namespaces(tenant).await)?.unwrap_or_default();
+            let listing = stream::iter(namespaces).map(list).buffered(CONCURRENT_REQUESTS);
+            let listing = listing.try_collect().await?;
+            listings.insert(tenant.to_owned(), (Instant::now(), listing));
+        }
+        let namesakes = listings[tenant].1.iter().filter_map(|(namespace, topics)| {
+            let topic = format!("persistent://{namespace}/{name}");
+            topics.as_ref().is_none_or(|it| it.contains(&topic)).then_some(topic)
+        });
+        Ok(namesakes.collect())
     }
 
     /// Returns them under the names that patterns match.

@@ -95,6 +95,7 @@ pub struct PulsarSource {
     anchors: Mutex<HashMap<AnchorKey, Stamp>>,
     /// By namespace and topic, as of the last listing.
     partition_counts: Mutex<HashMap<String, BTreeMap<String, u32>>>,
+    tenant_listings: tokio::sync::Mutex<HashMap<String, listing::TenantListing>>,
     /// As of the last listings.
     scalable: Mutex<BTreeSet<String>>,
     /// The topics that had a ledger when an anchor was first opened.
@@ -158,6 +159,7 @@ impl PulsarSource {
             open_cursors: Arc::default(),
             anchors: Mutex::default(),
             partition_counts: Mutex::default(),
+            tenant_listings: <_>::default(),
             scalable: Mutex::default(),
             with_ledger: Mutex::default(),
             filtered: AtomicU64::new(0),
@@ -221,7 +223,14 @@ impl PulsarSource {
     /// [`CursorError`], also while a process is connected to it.
     pub async fn remove(&self, topic: &str, remote: &str) -> Result<(), CursorError> {
         let name = self.anchor_name(remote);
-        self.unsubscribe(topic, &name).await?;
+        self.unsubscribe(topic, &name).await.map_err(|error| match error {
+            CursorError::Unavailable(why) if why.contains("connected consumers") => {
+                CursorError::Standby(format!(
+                    "a process is replicating the topic to {remote}; stop it, or remove its rule, first"
+                ))
+            }
+            error => error,
+        })?;
         self.anchors.lock().remove(&(topic.to_owned(), name));
         Ok(())
     }

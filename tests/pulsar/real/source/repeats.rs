@@ -506,6 +506,14 @@ fn two_topics_get_no_common_name_while_they_are_empty_or_in_a_restore() {
         let refusal = first.failure(&format!("replicate --from {west} --to {to} {merge}"));
         assert!(refusal.contains("a second topic"), "{refusal}");
     }
+    let [kept, merged] = both.map(|route| {
+        route.admin(format!("partitioned persistent://{}/p 2", route.namespace));
+        format!("{}/p-partition-1", route.namespace)
+    });
+    shell.run(&first.line("replicate", &kept), 0);
+    let merged = format!("{merged} --map {}={}", second.namespace, first.namespace);
+    assert!(first.failure(&first.line("replicate", &merged)).contains("a second topic"));
+
     first.produce(&one, 0..2);
     second.produce(&other, 2..4);
     shell.run(&format!("replicate --from {west} --to backup {one} {other} --subscriptions"), 0);
@@ -527,6 +535,91 @@ fn backup_gets_the_messages_that_are_restored_from_it_into_another_topic() {
     route.back_up(west, "backup", 0);
     let compared = shell.report(&format!("verify --from {west} --to backup {beside}"));
     assert_eq!(compared["topics"][0]["matched"], 5);
+}
+
+#[test]
+fn backup_refuses_the_messages_that_it_has_from_another_cluster() {
+    let route = Route::new(&SHARED);
+    let (Route { shell, west, east, .. }, topic) = (&route, route.topic("t"));
+    route.admin(format!("subscribe {topic} app"));
+    let migrate = || shell.run(&route.line("replicate", &format!("{topic} --subscriptions")), 0);
+    migrate();
+    route.produce(&topic, 0..5);
+    route.back_up(west, "backup", 0);
+    migrate();
+    assert!(route.back_up(east, "backup", 1).contains("would get its messages twice"));
+    assert_eq!(shell.run(&format!("consume --region backup {topic}"), 0)[0].lines().count(), 5);
+    SHARED.java(format!("admin east delete {topic}"));
+    route.restore_backup();
+}
+
+#[test]
+fn restore_fails_if_the_backup_has_got_messages_from_two_clusters() {
+    let route = Route::new(&SHARED);
+    let (Route { shell, west, east, .. }, topic) = (&route, route.topic("t"));
+    route.admin(format!("subscribe {topic} app"));
+    let migrate = || shell.run(&route.line("replicate", &format!("{topic} --subscriptions")), 0);
+    migrate();
+    SHARED.java(format!("produce east {topic} --count 1"));
+    route.back_up(east, "backup", 0);
+    route.produce(&topic, 1..4);
+    route.back_up(west, "backup", 0);
+    migrate();
+    route.back_up(east, "backup", 0);
+    SHARED.java(format!("admin east delete {topic}"));
+    let failure = route.failure(&format!("replicate --from backup --to {east} --all --restore"));
+    assert!(failure.contains("some of them twice"), "{failure}");
+}
+
+#[test]
+fn restore_in_place_is_not_repeated_in_a_standby_or_in_the_backup() {
+    let route = Route::new(&SHARED);
+    let (Route { shell, west, .. }, topic) = (&route, route.backed_up("t"));
+    let migrate = route.line("replicate", &format!("{topic} --subscriptions --forward"));
+    shell.run(&migrate, 0);
+    route.admin(format!("delete {topic}"));
+    shell.run(&format!("replicate --from backup --to {west} --all --restore"), 0);
+    route.produce(&topic, 5..7);
+    shell.run(&migrate, 1);
+    route.back_up(west, "backup", 1);
+    for remote in ["east", "backup"] {
+        shell.run(&format!("skip {topic} --region {west} --remote {remote} --gap --yes"), 0);
+    }
+    assert!(route.back_up(west, "backup", 1).contains("would get its messages twice"));
+    route.seek_as_advised(&route.failure(&migrate));
+    shell.run(&migrate, 0);
+    assert_eq!(route.backlog_in_east(&topic, "app"), [2, 3, 4, 5, 6]);
+}
+
+#[test]
+fn earlier_run_on_an_empty_topic_does_not_filter_the_restored_messages_of_the_old_name() {
+    let route = Route::new(&SHARED);
+    let (Route { shell, west, east, .. }, topic) = (&route, route.backed_up("t"));
+    route.admin(format!("delete {topic}"));
+    SHARED.java(format!("admin east topic {topic}"));
+    let back = format!("replicate --from {east} --to {west} {topic} --forward");
+    shell.run(&back, 0);
+    route.restore_backup();
+    assert_eq!(shell.report(&back)["topics"][0]["published"], 5);
+}
+
+#[test]
+fn refused_removal_gives_nothing_up() {
+    let route = Route::new(&SHARED);
+    let (Route { shell, west, .. }, topic) = (&route, route.topic("t"));
+    shell.run(&route.line("replicate", &topic), 0);
+    shell.run(&format!("pause {topic} --region {west} --remote east"), 0);
+    route.produce(&topic, 0..3);
+    let _following = shell.spawn(&route.line("replicate", &format!("{topic} --follow")));
+    until("the owner", || {
+        let stats = route.admin(format!("stats {topic}"));
+        stats["subscriptions"]["georepl.east"]["consumers"].get(0).map(drop)
+    });
+    let failure = route.failure(&format!("remote remove east {topic} --region {west} --yes"));
+    assert!(
+        failure.contains("stop it") && failure.contains("0 entries in the backlog"),
+        "{failure}"
+    );
 }
 
 #[test]
