@@ -1,7 +1,5 @@
 //! Explains why replications are stalled.
 
-use std::time::Duration;
-
 use georepl_cursor::Retention;
 use serde::{Deserialize, Serialize};
 
@@ -116,9 +114,8 @@ impl Admin {
         let running = self.manager.slots().replications_of(topic);
         let assess = |it: &Replication| {
             let mut found = it.assessment();
-            if !found.needs_operator && found.reason != Reason::SourceUnavailable {
-                (found.reason, found.detail) = (Reason::SourceUnavailable, error.to_string());
-                (found.since, found.backlog) = (Duration::ZERO, None);
+            if found.reason != Reason::SourceUnavailable {
+                found.detail += &format!("; the topic's stored state is unknown: {error}");
             }
             (it.remote().to_owned(), ReplicationRecord::default(), found)
         };

@@ -104,7 +104,7 @@ pub(super) struct ReplicationRow {
     quarantine: usize,
     #[serde(flatten)]
     load: Load,
-    #[serde(skip)]
+    #[serde(rename = "backlog_unknown")]
     is_backlog_unknown: bool,
     #[serde(skip)]
     published: [u64; 2],

@@ -15,11 +15,12 @@ const BACKLOG_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Returns when the replicator has crashed, or when it is blocked and `until_blocked` is set.
 /// Records stalls as they happen, because the process may be killed. It needs no timer while the
-/// replicator waits for entries.
+/// replicator waits for entries. If an earlier replicator `may_have_record`, the first progress removes it.
 pub(super) async fn run<F: Future<Output = ()>>(
     write: impl Fn(Option<Reason>) -> F,
     (replicator, replication): (&Replicator, &Replication),
     until_blocked: bool,
+    mut may_have_record: bool,
 ) -> Diagnosis {
     let mut recorded: Option<Reason> = None;
     loop {
@@ -27,6 +28,7 @@ pub(super) async fn run<F: Future<Output = ()>>(
         let diagnosis = replicator.diagnose();
         let why = diagnosis.why.clone();
         replication.report_losses();
+        let mut is_outdated = false;
         let record = match &why.reason {
             // A seek clears the cause of a stop and leaves the replicator stopped.
             _ if can_start(&why) => {
@@ -46,10 +48,13 @@ pub(super) async fn run<F: Future<Output = ()>>(
             Reason::AwaitingReceipts { .. }
             | Reason::RateLimited
             | Reason::Reading
-            | Reason::WaitingForEntries => None,
+            | Reason::WaitingForEntries => {
+                is_outdated = std::mem::take(&mut may_have_record);
+                None
+            }
             _ => recorded.clone(),
         };
-        if record != recorded {
+        if record != recorded || is_outdated {
             write(record.clone()).await;
             recorded = record;
         }

@@ -6,16 +6,16 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use futures::stream::{self, BoxStream};
+use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use georepl_cursor::{ManagedLedger, Position, Progress};
-use georepl_replicator::message::{Facts, Frame};
-use georepl_replicator::verify::{self, Digest, Item, Scan, Stored};
+use georepl_replicator::message::Facts;
+use georepl_replicator::verify::{self, Digest, Scan, Stored};
 use georepl_storage::Advice;
 
 use super::remote::Remote;
 use crate::error::Error;
-use crate::source::RunOptions;
+use crate::source::{RunOptions, has_sent, select};
 
 /// The first messages of each side that are looked for in the whole other side. Two topics with
 /// the same order overlap at the start of one of them.
@@ -73,11 +73,6 @@ pub(super) async fn check_restore(
     Err(refusal(format!("{} has {cause}, or delete this one there first", remote.name())))
 }
 
-/// Whether the remote has confirmed an entry since the start or the last seek.
-pub(super) fn has_sent(progress: &Progress) -> bool {
-    progress.last_published.is_some_and(|it| it.incarnation == progress.incarnation)
-}
-
 /// Fails if earlier runs have sent the topic to another one than `there`.
 pub(super) fn check_mapping(progress: &Progress, there: &str) -> Result<(), Error> {
     match RunOptions::of(progress).topic.filter(|it| it != there && has_sent(progress)) {
@@ -101,20 +96,6 @@ pub(super) fn digests(
     digest: impl Fn(Position, &Facts<'_>) -> Option<Digest> + Send + 'static,
 ) -> Digests {
     select(scan, move |position, facts| Some(digest(position, facts)?.0))
-}
-
-/// The messages for which `describe` returns a value, with that.
-pub(super) fn select<T: Send + 'static>(
-    scan: Scan<Stored>,
-    describe: impl Fn(Position, &Facts<'_>) -> Option<T> + Send + 'static,
-) -> BoxStream<'static, Result<(Position, T), Error>> {
-    let value = move |item| {
-        let Item::Entry((position, entry)) = item else { return None };
-        let frame = Frame::parse(entry).ok()?;
-        Some(Ok((position, describe(position, &frame.facts().ok()?)?)))
-    };
-    let batches = scan.map_ok(move |batch| Vec::from_iter(batch.into_iter().filter_map(&value)));
-    batches.map_ok(stream::iter).map_err(Error::from).try_flatten().boxed()
 }
 
 /// Whether both sides have a message in common. `ours` is read at most twice.

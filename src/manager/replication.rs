@@ -250,13 +250,16 @@ impl Replication {
             let is_running = matches!(state.phase, Phase::Running(..));
             let Last { gap, subscription_problem, schema_problem, evicted, .. } = &state.last;
             let has_problem = gap.is_some()
+                || state.last.transaction.is_some()
                 || evicted.is_some()
                 || subscription_problem.is_some()
                 || schema_problem.is_some();
             let found = (is_running && has_problem).then(|| state.assess(self.link()));
             metrics.set_trouble(found.map(|Assessment { state, reason, .. }| {
                 let gap = gap.as_ref().map(|_| Reason::Gap);
-                (state, (reason == Reason::SyncFailed).then_some(reason).or(gap).map(Reason::name))
+                let is_own =
+                    [Reason::SyncFailed, Reason::recorded("transaction-open")].contains(&reason);
+                (state, is_own.then_some(reason).or(gap).map(Reason::name))
             }));
             if !is_running {
                 let Assessment { state: now, reason, backlog, .. } = state.assess(self.link());
@@ -398,7 +401,7 @@ impl Replication {
 
     #[cfg(feature = "pulsar")]
     pub(super) fn set_open_transaction(&self, cause: Option<String>) {
-        self.0.state.send_modify(|state| state.last.transaction = cause);
+        self.change(|state| state.last.transaction = cause);
     }
 
     /// Takes what the source has stored. Only a standby knows less than that. Returns whether the

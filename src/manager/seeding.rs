@@ -17,13 +17,18 @@ use georepl_replicator::pulsar::{PulsarError, PulsarRemote, PulsarSource, Remedy
 use georepl_replicator::verify::{Digest, Item, Scan, Stored};
 use tokio::time::Instant;
 
+use super::Retries;
 use super::repeats::{self, Digests, digests, refusal};
 use crate::error::{Error, ErrorKind};
-use crate::source::pulsar::SEED;
-use crate::source::{Link, RunOptions};
+use crate::source::pulsar::{SEED, has_restored};
+use crate::source::{Link, RunOptions, has_sent};
 
 /// How long the start of a remote topic is searched for earlier copies.
 const COPY_SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
+/// The start of the error for a second topic that cannot be inspected.
+pub(super) const NAMESAKE: &str = "the source's topic";
+const DELETE: &str = "delete the topic there (that loses the messages that only it has, so back it \
+    up or let its consumers finish first)";
 
 /// An anchor, or the one that a replication would create.
 pub(super) struct Anchor<'a> {
@@ -69,7 +74,7 @@ impl Pair<'_> {
     pub(super) async fn check(&self, anchor: &Anchor<'_>) -> Result<Found, Error> {
         let Self { source, client, link: (topic, _), there } = *self;
         let mut copies = Copies::None;
-        if !repeats::has_sent(anchor.progress) {
+        if !has_sent(anchor.progress) {
             if there == topic {
                 client.refuse_source(topic, source).await?;
             }
@@ -93,10 +98,9 @@ impl Pair<'_> {
             }
             _ if !anchor.has_backlog => false,
             Copies::Relayed => true,
-            Copies::Direct => {
-                self.begins_with_restore(anchor).await? || self.ends_with_restore().await
-            }
-            _ => repeats::has_sent(anchor.progress) && self.ends_with_restore().await,
+            _ if has_restored(anchor.notes) => true,
+            Copies::Direct => self.has_restored(anchor).await? || self.ends_with_restore().await,
+            _ => has_sent(anchor.progress) && self.ends_with_restore().await,
         };
         let ours = || self.backlog(anchor);
         match is_suspect && repeats::overlaps(ours, self.indirect(anchor).await?).await? {
@@ -143,10 +147,10 @@ impl Pair<'_> {
         Ok(frame.filter(|it| it.facts().is_ok_and(|facts| Digest::of(&facts) == digest)))
     }
 
-    /// Whether the anchor would first send a restored entry, whose original it may have sent before.
-    async fn begins_with_restore(&self, anchor: &Anchor<'_>) -> Result<bool, Error> {
-        if !anchor.forwards {
-            return Ok(false);
+    /// Whether the anchor is about to send a restored entry, whose original it may have sent before.
+    async fn has_restored(&self, anchor: &Anchor<'_>) -> Result<bool, Error> {
+        if !anchor.forwards || has_restored(anchor.notes) {
+            return Ok(anchor.forwards);
         }
         let first = self.source.first_entry(self.link.0, anchor.place).await?;
         let frame = first.and_then(|it| Frame::parse(it.1).ok());
@@ -189,15 +193,15 @@ impl Pair<'_> {
         let Some(last) = last else {
             let refusal = refusal(format!(
                 "{remote} has some of the messages from a restore or through another cluster, and lacks \
-                 earlier ones; delete the topic there, and run this again"
+                 earlier ones; {DELETE}, and run this again"
             ));
             return Ok(Found::Overlap { refusal, seed: None });
         };
         let next = Place::after(last);
         let refusal = refusal(format!(
             "{remote} has the messages up to {last} from a restore, from before one or through another cluster, \
-             and would get them again; delete the topic there, or continue after them with georepl seek {topic} \
-             --remote {remote} --to {}:{} --yes, and run this again",
+             and would get them again; continue after them with georepl seek {topic} --remote {remote} \
+             --to {}:{} --yes, or {DELETE}, and run this again",
             next.ledger, next.entries
         ));
         Ok(Found::Overlap { refusal, seed: self.client.describe_seed(self.there, last).await? })
@@ -220,7 +224,7 @@ impl Pair<'_> {
     async fn indirect(&self, anchor: &Anchor<'_>) -> Result<Digests, Error> {
         let name = self.source.name().clone();
         // The originals of a restored backlog were in a deleted topic, or in a lost cluster.
-        let is_restored = self.begins_with_restore(anchor).await?;
+        let is_restored = self.has_restored(anchor).await?;
         let scan = self.scan().await?.unwrap_or_else(|| futures::stream::empty().boxed());
         Ok(digests(scan, move |_, facts| {
             let is_sent = is_direct(facts, &name) && !(is_restored && facts.via().next().is_none());
@@ -252,14 +256,19 @@ pub(super) async fn refuse_merge(
         others.extend(Box::pin(source.namesakes(tenant, name)).await?);
     }
     for other in others.into_iter().filter(|other| other != topic) {
-        let anchor = match Box::pin(source.inspect(&other)).await {
-            Err(CursorError::NotFound(_) | CursorError::Refused(_)) => continue,
-            Err(error) => {
-                let cause =
-                    format!("cannot check that {other} has another name in {remote}: {error}");
-                return Err(Error::new(ErrorKind::Unreachable, cause));
+        let mut retries = Retries::default();
+        let anchor = loop {
+            let error = match Box::pin(source.inspect(&other)).await {
+                Ok(mut state) => break state.anchors.remove(remote),
+                Err(CursorError::NotFound(_) | CursorError::Refused(_)) => break None,
+                Err(error) => Error::from(error),
+            };
+            if !retries.follow(Some(&error)).await {
+                return Err(refusal(format!(
+                    "{NAMESAKE} {other} may have the same name in {remote}, and cannot be \
+                     inspected: {error}; repair or delete that topic"
+                )));
             }
-            Ok(mut state) => state.anchors.remove(remote),
         };
         if let Some(anchor) = anchor
             && anchor.progress.incarnation > 0

@@ -652,7 +652,9 @@ impl Supervisor {
             }
             outcome = self.drain_region(cursor, replicator), if options.until_drained => outcome,
             () = replication.stop_requested() => Outcome::at_stop(replicator),
-            why = monitor::run(record, (replicator, replication), options.stop_when_blocked) => Outcome::of(&why),
+            why = monitor::run(record, (replicator, replication), options.stop_when_blocked, !options.until_drained) => {
+                Outcome::of(&why)
+            }
             () = self.loss_outdated(replicator) => Outcome::Outdated,
             never = self.recheck_while_quiet(replicator) => match never {},
             cause = self.keep_forwarding(topic, Some(cursor)) => Outcome::Blocked(cause.into()),

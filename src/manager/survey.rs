@@ -264,7 +264,8 @@ impl Survey {
             }
             let metrics = self.metrics.replication(self.source.name(), &remote, &topic);
             if let Some(ledger) = ledger.as_ref().filter(|_| !record.lacks_position) {
-                metrics.watch_cursor(ledger, &lookup::cursor_name(&remote));
+                let reached = record.reached.unwrap_or_else(|| ledger.start());
+                metrics.watch_cursor_from(ledger, &lookup::cursor_name(&remote), reached);
             }
             metrics.set_stored(record.cursor.backlog, record.quarantine.len());
             let unattended = Unattended { record, metrics, ledger: ledger.clone() };

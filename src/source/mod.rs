@@ -2,6 +2,7 @@
 //!
 //! A source reports what it has stored, and changes cursors. It decides nothing about health.
 
+mod messages;
 mod mode;
 mod moves;
 #[cfg(feature = "pulsar")]
@@ -20,6 +21,7 @@ use georepl_replicator::pulsar::PulsarSource;
 use georepl_replicator::verify::{Scan, Stored};
 use georepl_replicator::{Replicator, SchemaSource};
 
+pub(crate) use self::messages::select;
 pub use self::mode::Mode;
 pub use self::moves::CursorMove;
 pub(crate) use self::moves::Move;
@@ -28,7 +30,7 @@ pub(crate) use self::record::{
     CursorRecord, Gap, ReplicationRecord, Stop, TopicRecord, age, cut, never_replicated, now_ms,
     remote_loss,
 };
-pub(crate) use self::runs::{RESTORES, RunOptions};
+pub(crate) use self::runs::{RESTORES, RunOptions, has_sent};
 use crate::error::Error;
 use crate::pattern::Pattern;
 use crate::region::Region;

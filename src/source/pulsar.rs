@@ -8,6 +8,7 @@
 //! | `operations` | what operators have done, one per line, until a replication has logged it |
 //! | `filtered` | empty; the replication has filtered entries, which a later backup or `--forward` lacks |
 //! | `resume` | empty; the anchor replaces a lost one, and has to move to the remote's last copy |
+//! | `restored` | empty if the anchor replaces a lost one; then the first restored entry, until the remote was searched for it |
 //! | `backed-up` | empty; the last run was a backup that has succeeded and ended |
 //! | `evicted` | how many entries of the backlog only the connected process still has |
 //! | `schemas` | why the remote has rejected a schema version |
@@ -276,8 +277,13 @@ impl TopicSource for ClusterSource {
         // Entries that look resent may never have been sent, so they count here.
         let start = if report.given_up > 0 { ledgers.start() } else { from };
         note_move(&cursor, start..to, report.skipped + report.given_up).await?;
-        if is_seek || anchor.gap.is_some_and(|gap| gap.kind == anchor::GapKind::AnchorLost) {
+        let was_lost = anchor.gap.is_some_and(|gap| gap.kind == anchor::GapKind::AnchorLost);
+        if is_seek || was_lost {
             cursor.set_note(RESUME, (!is_seek).then(String::new)).await?;
+        }
+        // The topic may be restored in place, and the remote has the originals.
+        if was_lost || has_restored(&anchor.notes) {
+            cursor.set_note(anchor::RESTORED, Some(String::new())).await?;
         }
         if matches!(how, Move::Seek(StartAt::Earliest)) {
             cursor.set_note(anchor::Omissions::NOTE, None).await?;
@@ -342,17 +348,29 @@ impl TopicSource for ClusterSource {
         let has_filtered = notes.contains_key(anchor::Omissions::NOTE);
         let needs_sync =
             |it: &Synced| has_filtered || it.through.is_some_and(|it| it < ledgers.start());
+        let was_reset = |(name, it): &(&String, &Synced)| {
+            let now = found.subscriptions.as_ref().and_then(|all| all.mark_deletes.get(*name));
+            has_filtered && now.is_some_and(|now| Some(*now) < it.through)
+        };
+        let reset = Vec::from_iter(selected.iter().filter(was_reset).map(|(name, _)| {
+            format!("subscription {name} was reset, and may need filtered entries; replicate again")
+        }));
         let lacking = selected.into_iter().filter(|(_, it)| it.missing > 0 && needs_sync(it));
         let lacking =
             lacking.filter_map(|(name, it)| Some(format!("subscription {name}: {}", it.problem?)));
         let gap = gap.map(|gap| describe_gap(gap, (topic, remote)).text);
-        let problems = gap.into_iter().chain(history).chain(lacking).collect();
+        let problems = gap.into_iter().chain(history).chain(reset).chain(lacking).collect();
         Ok(Replicated { mark_delete: mark_delete(&ledgers, place), progress, problems, ..found })
     }
 
     async fn originals(&self, topic: &str) -> Result<(Scan<Stored>, Option<Position>), Error> {
         Ok(self.0.scan(topic).await?)
     }
+}
+
+/// Whether the backlog has restored entries for which the remote has not been searched.
+pub(crate) fn has_restored(notes: &BTreeMap<String, String>) -> bool {
+    notes.get(anchor::RESTORED).is_some_and(|entry| !entry.is_empty())
 }
 
 /// The topics and partitions that match any of the patterns, sorted. It lists only the tenants and

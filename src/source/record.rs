@@ -43,6 +43,8 @@ pub(crate) struct CursorRecord {
 #[derive(Clone, Default)]
 pub(crate) struct ReplicationRecord {
     pub(crate) cursor: CursorRecord,
+    /// The cursor's mark-delete offset in a region.
+    pub(crate) reached: Option<georepl_cursor::Offset>,
     /// The remote was never reached, or an anchor has lost its record.
     pub(crate) lacks_position: bool,
     /// The last run was a complete backup, so the backlog waits for the next one and needs no rule.

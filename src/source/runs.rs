@@ -23,6 +23,11 @@ pub(crate) struct RunOptions {
     pub(crate) restores: bool,
 }
 
+/// Whether the remote has confirmed an entry since the start or the last seek.
+pub(crate) fn has_sent(progress: &Progress) -> bool {
+    progress.last_published.is_some_and(|it| it.incarnation == progress.incarnation)
+}
+
 impl RunOptions {
     pub(crate) fn of(progress: &Progress) -> Self {
         let after = |prefix| {

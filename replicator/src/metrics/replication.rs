@@ -51,6 +51,8 @@ struct State {
     replicator: Option<Weak<dyn Observed>>,
     /// Supplies the backlog while there is no replicator.
     cursor: Option<(WeakManagedLedger, Box<str>)>,
+    /// The cursor has reached this offset, although its topic may know only an earlier one.
+    reached: Offset,
     /// Its state and reason apply while there is no replicator.
     status: Status,
     trouble: Option<(ReplicationState, Option<&'static str>)>,
@@ -83,8 +85,14 @@ impl ReplicationMetrics {
     /// Takes the backlog from this cursor's persisted position whenever no replicator runs. The cursor need not be open,
     /// and the topic is not kept open. Call it again after reopening the topic.
     pub fn watch_cursor(&self, topic: &ManagedLedger, cursor: &str) {
+        self.watch_cursor_from(topic, cursor, Offset::ZERO);
+    }
+
+    /// The same for a cursor that has `reached` an offset. After a crash only its own ledger has that.
+    #[doc(hidden)]
+    pub fn watch_cursor_from(&self, topic: &ManagedLedger, cursor: &str, reached: Offset) {
         let mut state = self.tracker.state.lock();
-        state.cursor = Some((topic.downgrade(), cursor.into()));
+        (state.cursor, state.reached) = (Some((topic.downgrade(), cursor.into())), reached);
         state.change_source();
     }
 
@@ -207,6 +215,7 @@ impl Tracker {
         let state = State {
             replicator: None,
             cursor: None,
+            reached: Offset::ZERO,
             status: Status { state: ReplicationState::Starting, reason: "starting", ..STOPPED },
             trouble: None,
             entries: 0,
@@ -284,19 +293,21 @@ impl Tracker {
     }
 
     fn log(&self) -> Log {
-        let (replicator, cursor) = {
+        let (replicator, cursor, reached) = {
             let state = self.state.lock();
             if state.status.state == ReplicationState::OwnedElsewhere {
                 return Log::Gone;
             }
-            (state.replicator.as_ref().and_then(Weak::upgrade), state.cursor.clone())
+            (state.replicator.as_ref().and_then(Weak::upgrade), state.cursor.clone(), state.reached)
         };
         if let Some(replicator) = replicator {
             return Log::Source(replicator.source());
         }
         let Some((topic, cursor)) = cursor else { return Log::Unknown };
         let Some(topic) = topic.upgrade() else { return Log::Unknown };
-        topic.stored_mark_delete(&cursor).map_or(Log::Gone, |from| Log::Topic(topic, from))
+        topic
+            .stored_mark_delete(&cursor)
+            .map_or(Log::Gone, |from| Log::Topic(topic, from.max(reached)))
     }
 
     fn now(&self) -> Now {

@@ -9,7 +9,7 @@
  *
  * @typedef {Load & {time: number}} Point
  * @typedef {Load & {topic: string, remote: string, state: string, reason: string, why: string,
- *   opening: boolean}} Replication
+ *   opening: boolean, backlog_unknown: boolean}} Replication
  * @typedef {Load & {remote: string, state: string, topics: number, stuck: number, retrying: number,
  *   paused: number, opening: number, quarantine: number, history: Point[]}} Remote
  * @typedef {{enabled: boolean, auditor: string | null, marked: number, locked: number,
@@ -257,7 +257,7 @@ function render(overview) {
     topicName(row.topic),
     cell(row.remote),
     badge(row.opening ? "opening" : row.state),
-    number(row.opening || ["standby", "owned-elsewhere"].includes(row.reason) ? "unknown" : exact.format(row.backlog)),
+    number(row.backlog_unknown || ["standby", "owned-elsewhere"].includes(row.reason) ? "unknown" : exact.format(row.backlog)),
     number(duration(row.lag_seconds)),
     number(exact.format(row.entries_per_second)),
     element("td", "text", element("b", "", row.reason), ...(row.state === "ok" ? [] : [" ", row.why])),

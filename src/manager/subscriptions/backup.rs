@@ -233,6 +233,10 @@ impl SubscriptionPositions {
         Self { indirect: true, entries: self.entries.max(Some(entries)), ..self }
     }
 
+    pub(crate) fn is_of_copy(&self) -> bool {
+        self.entries.is_some()
+    }
+
     pub(crate) fn cluster(&self) -> &str {
         &self.cluster
     }

@@ -20,11 +20,11 @@ use super::backup::{SubscriptionPositions, SubscriptionStore, TWICE};
 use super::destination::Destination;
 use super::overlap::{SAMPLE, Upcoming};
 use crate::error::{Error, ErrorKind};
-use crate::manager::repeats::{has_sent, select};
 use crate::source::pulsar::{
-    FIRST, ORIGIN, UNREAD, UNSELECTED, UNSYNCED, first_problem, note_unsynced, store_synced,
-    synced, unsent,
+    FIRST, ORIGIN, UNREAD, UNSELECTED, UNSYNCED, first_problem, has_restored, note_unsynced,
+    store_synced, synced, unsent,
 };
+use crate::source::{has_sent, select};
 
 /// Gives the first session time to create the remote topic.
 const FIRST_DELAY: Duration = Duration::from_secs(1);
@@ -134,7 +134,9 @@ impl Follower {
         forwards: bool,
     ) -> Result<Option<Vec<Upcoming>>, Error> {
         let Sink::Store(store, there) = &self.sink else { return Ok(None) };
-        if has_sent(&cursor.progress()) || cursor.backlog() == 0 || store.is_unused(there).await? {
+        let only_restored = has_restored(&cursor.notes().await);
+        let is_known = has_sent(&cursor.progress()) && !only_restored;
+        if is_known || cursor.backlog() == 0 || store.is_unused(there).await? {
             return Ok(Some(Vec::new()));
         }
         let place = cursor.place();
@@ -142,7 +144,9 @@ impl Follower {
         let sent = select(backlog, move |position, facts| {
             let is_sent =
                 facts.marker().is_none() && (forwards || facts.replicated_from().is_none());
-            (is_sent && Place::before(position) >= place).then(|| Upcoming::new(position, facts))
+            let is_sampled =
+                Place::before(position) >= place && (facts.is_restored() || !only_restored);
+            (is_sent && is_sampled).then(|| Upcoming::new(position, facts))
         });
         sent.take(SAMPLE).map_ok(|it| it.1).try_collect().await.map(Some)
     }

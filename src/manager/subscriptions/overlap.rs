@@ -12,7 +12,7 @@ use georepl_replicator::verify::{Digest, scan_topic};
 use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
-use crate::manager::repeats::select;
+use crate::source::select;
 
 /// Two sequences with the same order overlap at the start of one, so the first messages suffice.
 pub(super) const SAMPLE: usize = 256;

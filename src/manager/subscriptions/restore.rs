@@ -98,8 +98,9 @@ impl Restore {
             return Ok(());
         }
         let (created_ms, consumed) = remote.usage(remote_topic).await?;
-        let is_stored =
-            |name: &&String| stored.iter().any(|it| it.subscriptions.contains_key(*name));
+        let is_stored = |name: &&String| {
+            stored.iter().flat_map(SubscriptionPositions::names).any(|it| it == *name)
+        };
         let cause = match consumed.iter().find(is_stored) {
             _ if stored.iter().any(|it| it.topic.was_created_at(created_ms)) => {
                 "the remote still has the topic that was backed up, and a restore would repeat its \
@@ -352,8 +353,11 @@ impl Restore {
                 self.has_unplaced |= origin.is_none();
                 for (name, consumed) in &mut self.consumed {
                     let is_consumed = origin.is_some_and(|(stored, position)| {
-                        let through = stored.subscriptions.get(name).and_then(|it| it.through);
-                        through > Some(Place::before(position))
+                        match stored.subscriptions.get(name) {
+                            Some(it) => it.through > Some(Place::before(position)),
+                            // A deleted topic's messages were never for a later subscription.
+                            None => self.stored.iter().all(|it| it.topic != stored.topic),
+                        }
                     });
                     consumed.add(entry.position, is_consumed);
                 }

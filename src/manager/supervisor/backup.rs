@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use georepl_cursor::{ManagedCursor, ManagedLedger, Offset};
+use georepl_cursor::{ManagedCursor, ManagedLedger, Offset, Position};
 use georepl_replicator::filter::Scope;
 use georepl_replicator::source::LogSource;
 use georepl_replicator::{Reason, Replicator};
+use georepl_storage::{EntryId, LedgerId};
 use tokio::time::sleep;
 
 use super::{Outcome, Supervisor, drain};
@@ -121,8 +122,9 @@ impl Supervisor {
                 Destination::Store(store) if is_relay => {
                     // An existing copy keeps its positions until it has accepted the entries.
                     if store.is_unused(&there).await? {
+                        let is_copy = positions.is_of_copy();
                         store.store_indirect(&there, positions.relayed(entries)).await?;
-                        self.pass_loop_guard(cursor).await?;
+                        self.pass_loop_guard(cursor, is_copy).await?;
                     }
                     self.copy_schemas(&mut None).await?;
                     continue;
@@ -149,9 +151,13 @@ impl Supervisor {
         Ok(())
     }
 
-    /// A backup's entries may have been restored from an earlier copy of the remote's name.
-    async fn pass_loop_guard(&self, cursor: &ManagedCursor) -> Result<(), Error> {
-        let last = cursor.last_position().await.map_err(Error::other)?;
+    /// A backup's entries may have been restored from the remote, or from an earlier copy of its name.
+    /// If the source `is_copy`, only its present entries pass, so that two directories form no loop.
+    async fn pass_loop_guard(&self, cursor: &ManagedCursor, is_copy: bool) -> Result<(), Error> {
+        let last = match is_copy {
+            true => cursor.last_position().await.map_err(Error::other)?,
+            false => Some(Position::new(LedgerId(i64::MAX.cast_unsigned()), EntryId(0))),
+        };
         cursor.store(&|it| Scope::note_new_remote(it, last)).await.map_err(Error::other)
     }
 
@@ -298,7 +304,14 @@ impl Supervisor {
         Restore::check_whole((region, topic), (cursor, known), (self.remote.name(), created_ms))
             .await
             .and(moved)?;
-        if SubscriptionPositions::load(region, topic).await?.is_empty() {
+        let stored = SubscriptionPositions::load(region, topic).await?;
+        if stored.len() > 1 {
+            self.replication.add_notice(
+                "the backup has this topic from several clusters, so a subscription gets its backlog in \
+                 each as of that one's last run; after a migration, it has consumed the old cluster's",
+            );
+        }
+        if stored.is_empty() {
             self.replication.add_notice(
                 "no subscriptions were restored; a backup has them only if it was made with --subscriptions",
             );

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use georepl_cursor::Place;
 use georepl_replicator::metrics::ReplicationState;
-use georepl_replicator::pulsar::source::{Begin, CursorError, CursorOptions, Gap};
+use georepl_replicator::pulsar::source::{Begin, CursorError, CursorOptions, Gap, RESTORED};
 use georepl_replicator::pulsar::{PulsarCursor, PulsarSource};
 use georepl_replicator::source::LogSource;
 use georepl_replicator::{OpenError, Replicator, Source};
@@ -21,10 +21,10 @@ use super::{Next, Outcome, RECONNECTS, Supervisor, drain};
 use crate::error::{Error, ErrorKind};
 use crate::manager::assess::{Reason, describe_pause};
 use crate::manager::replication::{Evicted, Finish, Phase};
-use crate::manager::seeding::{Anchor, Found, Pair, refuse_merge};
+use crate::manager::seeding::{Anchor, Found, NAMESAKE, Pair, refuse_merge};
 use crate::manager::subscriptions::Destination;
-use crate::manager::{Cause, Snapshot, Start, monitor, repeats, stall};
-use crate::source::{RunOptions, cut, pulsar as source};
+use crate::manager::{Cause, Snapshot, Start, monitor, stall};
+use crate::source::{RunOptions, cut, has_sent, pulsar as source};
 
 const STANDBY_DELAY: Duration = Duration::from_secs(2);
 const STANDBY_DELAY_PER_TOPIC: Duration = Duration::from_millis(8);
@@ -182,7 +182,7 @@ impl Supervisor {
         let (link, there) = ((topic, remote.name()), &remote.topic_name(topic));
         match (Pair { source, client, link, there }).check(&anchor).await? {
             Found::Clear { has_copies } => {
-                if repeats::has_sent(progress) {
+                if has_sent(progress) {
                     cursor.set_note(source::SEED, None).await?;
                 }
                 Ok(has_copies)
@@ -237,13 +237,17 @@ impl Supervisor {
             // topic restored.
             let may_differ =
                 matches!(remote.destination, Some(Destination::Store(_))) || cursor.backlog() > 0;
-            if is_new || (may_differ && !is_blocked && !repeats::has_sent(&cursor.progress())) {
+            if is_new || (may_differ && !is_blocked && !has_sent(&cursor.progress())) {
                 self.note_new_remote(cursor).await?;
             }
             Ok(has_copies)
         };
-        let has_copies =
-            Box::pin(self.in_turn(check)).await.map_err(|it| self.remote_failed(&it))?;
+        let has_copies = Box::pin(self.in_turn(check)).await.map_err(|error: Error| match error
+            .to_string()
+        {
+            cause if cause.starts_with(NAMESAKE) => failed(CursorError::Refused(cause)),
+            _ => self.remote_failed(&error),
+        })?;
         if is_new {
             if options.start != Start::Earliest {
                 let origin = Place { ledger: LedgerId(0), entries: 0 };
@@ -266,6 +270,9 @@ impl Supervisor {
             }
             _ => self.remote_failed(&error),
         })?;
+        if source::has_restored(&cursor.notes().await) {
+            cursor.set_note(RESTORED, None).await.map_err(failed)?;
+        }
         self.clear_stall(cursor).await;
         let built = self.run_replicator(cursor.clone(), None, remote.producer.clone()).await;
         Ok((built.map_err(|error| failed(CursorError::Unavailable(error.to_string())))?, migration))
@@ -284,10 +291,13 @@ impl Supervisor {
     fn remote_failed(&self, error: &Error) -> Next {
         let lacks_admin = matches!(&self.remote.destination, Some(Destination::Pulsar(client))
             if self.options.until_drained && client.admin_has_only_failed());
-        let lacks_storage = OpenError::names_storage_failure(&error.to_string())
-            && self.unloadable_since.lock().get_or_insert_with(Instant::now).elapsed()
-                > REMOTE_LOAD_TIME_MAX;
-        if error.kind() == ErrorKind::Unreachable && !lacks_admin && !lacks_storage {
+        let may_pass = if OpenError::names_storage_failure(&error.to_string()) {
+            let since = *self.unloadable_since.lock().get_or_insert_with(Instant::now);
+            since.elapsed() < REMOTE_LOAD_TIME_MAX
+        } else {
+            error.kind() == ErrorKind::Unreachable && !lacks_admin
+        };
+        if may_pass {
             self.wait_for(
                 Reason::recorded("connecting"),
                 format!("connecting to the remote: {error}"),
@@ -315,7 +325,7 @@ impl Supervisor {
             _ = cursor.blocked() => None,
             outcome = drain(&replicator), if options.until_drained => Some(outcome),
             () = replication.stop_requested() => Some(Outcome::at_stop(&replicator)),
-            why = monitor::run(record, (&replicator, replication), options.stop_when_blocked) => {
+            why = monitor::run(record, (&replicator, replication), options.stop_when_blocked, false) => {
                 Some(Outcome::of(&why))
             }
             () = self.loss_outdated_without_evicted(&replicator, cursor) => None,

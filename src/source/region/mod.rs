@@ -197,6 +197,7 @@ pub(crate) async fn replication(ledger: &ManagedLedger, remote: &str) -> Replica
     match cursor(ledger, name).await {
         (cursor, Some(open)) => ReplicationRecord {
             cursor,
+            reached: Some(open.mark_delete_offset()),
             loss: loss::unresolved(&open, remote).await,
             lost_entries: moves::lost_before(&open, open.mark_delete_offset())
                 + loss::unrecoverable(&open).await.map_or(0, |(_, entries)| entries),

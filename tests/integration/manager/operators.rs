@@ -185,3 +185,19 @@ async fn topic_that_is_created_again_continues_the_remote_topic() {
     world.publish(ORDERS, "two").await;
     world.east.receives(ORDERS, &["one", "two"]).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn progress_removes_an_earlier_stop_reason_before_a_kill_could_leave_it() {
+    let world = World::new();
+    world.publish(ORDERS, "one").await;
+    let topic = world.manager.region().topic(ORDERS).await.unwrap();
+    let record = ("georepl.stopped@east".to_owned(), Some("1 the peer is down".to_owned()));
+    topic.ledger().set_properties([record]).await.unwrap();
+    world.replicate_all(Options::new().idle_timeout(None)).await;
+    let removed = async {
+        while topic.ledger().properties().await.contains_key("georepl.stopped@east") {
+            sleep(Duration::from_secs(1)).await;
+        }
+    };
+    timeout(HOUR, removed).await.expect("the running replicator removes it");
+}

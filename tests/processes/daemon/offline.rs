@@ -204,3 +204,23 @@ fn pause_does_not_hide_a_restored_source() {
     assert_eq!(daemon.replications()[0]["state"], "stuck");
     assert_eq!(on(&west.region, &["why"]).status.code(), Some(1));
 }
+
+#[test]
+fn kill_brings_back_no_replicated_backlog() {
+    let west = West::new("");
+    let mut daemon = west.start("");
+    // The cursor's ledger gets a position about once per second, and the topic's metadata none.
+    for round in 1..30 {
+        daemon.publish("orders", &lines(round * 3..round * 3 + 3));
+        drained(&daemon, 1);
+    }
+    daemon.stop("KILL");
+
+    let daemon = west.site.daemon("west", &format!("[remote.east]\nurl = '{}'\n", west.east));
+    blocked(&daemon, "not-running");
+    let why = daemon.http().send("GET /v1/why").body;
+    let backlog = serde_json::from_str::<serde_json::Value>(&why).unwrap()[0]["backlog"].clone();
+    let gauge = metric(&daemon.http().send("GET /metrics").body, &["georepl_replication_backlog{"]);
+    assert_eq!(gauge, backlog.as_f64());
+    assert_eq!(daemon.replications()[0]["backlog"], backlog);
+}

@@ -8,6 +8,7 @@ use crate::pulsar::wire::ServerError;
 
 pub(super) const NEEDS_EXCLUSIVE: &str = "the topic allows no Exclusive subscription, which georepl \
     needs to elect one owner; add Exclusive to its subscriptionTypesEnabled";
+const OF_OTHER_CLUSTER: &str = "Namespace missing local cluster name";
 
 /// Why an operation on a [`PulsarSource`](super::PulsarSource) failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -41,11 +42,18 @@ impl CursorError {
         matches!(self, Self::Unavailable(why) if causes.iter().any(|it| why.contains(it)))
     }
 
+    fn of_other_cluster(message: &str) -> Self {
+        Self::Refused(format!(
+            "{message}; only other clusters serve this namespace, so do not select it"
+        ))
+    }
+
     /// For a request that the admin API has refused.
     pub(super) fn of_response(status: StatusCode, path: &str, error: &PulsarError) -> Self {
         let message = format!("source cluster: {error} (/admin/v2/{path})");
         match status {
             StatusCode::NOT_FOUND => Self::NotFound(message),
+            _ if message.contains(OF_OTHER_CLUSTER) => Self::of_other_cluster(&message),
             StatusCode::CONFLICT
             | StatusCode::PRECONDITION_FAILED
             | StatusCode::TOO_MANY_REQUESTS => Self::Unavailable(message),
@@ -76,6 +84,7 @@ impl From<PulsarError> for CursorError {
                 "{message}; georepl needs two consumers per topic and remote, so raise \
                  maxConsumersPerTopic or maxSameAddressConsumersPerTopic"
             )),
+            _ if message.contains(OF_OTHER_CLUSTER) => Self::of_other_cluster(&message),
             _ if error.is(ServerError::ConsumerBusy) => Self::Standby(message),
             _ if error.is(ServerError::MetadataError) => Self::Unavailable(message),
             Remedy::Reconnect => Self::Unavailable(message),

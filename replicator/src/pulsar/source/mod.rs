@@ -123,6 +123,11 @@ pub struct CursorOptions {
 #[doc(hidden)]
 pub const STALLED: &str = "stalled";
 
+/// The key of a note that makes a cursor close before a restored entry, while the note is empty. The
+/// cursor then sets it to that entry's position.
+#[doc(hidden)]
+pub const RESTORED: &str = "restored";
+
 /// The value of the note [`STALLED`].
 #[doc(hidden)]
 pub fn stall_note(reason: &str, why: &str) -> String {

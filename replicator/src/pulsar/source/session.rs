@@ -415,6 +415,13 @@ impl Session {
                 self.require_unfiltered_history().await?;
             }
             self.check_forwardable(&entries)?;
+            if let Some(restored) = self.first_restored(&entries) {
+                self.record.notes.insert(super::RESTORED.into(), restored.to_string());
+                self.write().await?;
+                return Err(CursorError::Unavailable(
+                    "the topic has restored messages; checking whether the remote has them".into(),
+                ));
+            }
             if !self.publish(&mut entries) {
                 continue;
             }
@@ -439,6 +446,15 @@ impl Session {
             Box::pin(source.filtering(topic, &reader.name)).await?;
         reader.may_be_filtered = applies;
         if has_withheld { Err(filtered("compacted messages")) } else { Ok(()) }
+    }
+
+    /// `None` unless the anchor watches for a restore.
+    fn first_restored(&self, entries: &[(Position, Bytes)]) -> Option<Position> {
+        self.record.notes.get(super::RESTORED).filter(|note| note.is_empty())?;
+        let is_restored = |entry: &Bytes| {
+            Frame::parse(entry.clone()).is_ok_and(|it| it.facts().is_ok_and(|it| it.is_restored()))
+        };
+        entries.iter().find(|it| is_restored(&it.1)).map(|it| it.0)
     }
 
     fn check_forwardable(&mut self, entries: &[(Position, Bytes)]) -> Result<(), CursorError> {

@@ -180,6 +180,15 @@ fn remote_with_too_few_bookies_ends_a_run_with_the_cause() {
     let (brokers, _) = east.split_once('?').unwrap();
     let failure = route.failure(&format!("replicate --from north --to {brokers}#east {topic}"));
     assert!(failure.contains("non-faulty bookies"), "{failure}");
+
+    // A shortage that has only just begun may be a restart.
+    route.produce(&topic, 0..1);
+    let _following = shell.spawn(&route.line("replicate", &format!("{topic} --follow")));
+    let first = until("the cause", || {
+        Some(route.why(&topic)).filter(|it| it["why"].to_string().contains("non-faulty"))
+    });
+    assert_eq!(first["reason"], "connecting");
+    until("the end of the grace", || (route.why(&topic)["stuck"] == true).then_some(()));
 }
 
 #[test]

@@ -592,6 +592,58 @@ fn restore_in_place_is_not_repeated_in_a_standby_or_in_the_backup() {
 }
 
 #[test]
+fn restore_in_place_is_noticed_while_following_and_after_another_message() {
+    let route = Route::new(&SHARED);
+    let (Route { shell, west, .. }, topic) = (&route, route.backed_up("t"));
+    let migrate = route.line("replicate", &format!("{topic} --forward"));
+    shell.run(&migrate, 0);
+    route.back_up(west, "old", 0);
+    route.admin(format!("delete {topic}"));
+    route.produce(&route.topic("t"), 5..6);
+    shell.run(&migrate, 1);
+    route.back_up(west, "backup", 1);
+    for remote in ["east", "backup"] {
+        shell.run(&format!("skip {topic} --region {west} --remote {remote} --gap --yes"), 0);
+    }
+    route.back_up(west, "backup", 0);
+    let _following = shell.spawn(&format!("{migrate} --follow"));
+    route.arrive(&topic, 0..6);
+    shell.run(&format!("replicate --from old --to {west} --all --restore"), 0);
+    let why = format!("why --region {west} {topic}");
+    until("the refusal", || shell.run(&why, 1)[0].find("would get them again"));
+    assert_eq!(SHARED.numbers("east", &topic), [0, 1, 2, 3, 4, 5]);
+    assert!(route.back_up(west, "backup", 1).contains("would get its messages twice"));
+}
+
+#[test]
+fn subscription_of_a_replaced_topic_gets_none_of_the_old_messages_in_a_restore() {
+    let route = Route::new(&SHARED);
+    let (Route { shell, west, .. }, topic) = (&route, route.backed_up("t"));
+    route.admin(format!("delete {topic}"));
+    route.admin(format!("subscribe {} later", route.topic("t")));
+    route.produce(&topic, 5..7);
+    route.back_up(west, "backup", 1);
+    shell.run(&format!("skip {topic} --region {west} --remote backup --gap --yes"), 0);
+    route.back_up(west, "backup", 0);
+    route.restore_backup();
+    assert_eq!(route.backlog_in_east(&topic, "later"), [5, 6]);
+}
+
+#[test]
+fn namespace_of_another_cluster_fails_its_own_topics_and_no_mapped_one() {
+    let [route, foreign] = [(); 2].map(|()| Route::new(&SHARED));
+    let (topic, other) = (route.topic("t"), &foreign.namespace);
+    route.produce(&topic, 0..2);
+    route.admin(format!("partitioned persistent://{other}/p 1"));
+    route.post("west", &format!("namespaces/{other}/replication"), r#"["east"]"#);
+    route
+        .shell
+        .run(&route.line("replicate", &format!("{topic} --map {}={other}", route.namespace)), 0);
+    let refusal = route.failure(&route.line("replicate", &format!("--match {other}/*")));
+    assert!(refusal.contains("only other clusters serve"), "{refusal}");
+}
+
+#[test]
 fn earlier_run_on_an_empty_topic_does_not_filter_the_restored_messages_of_the_old_name() {
     let route = Route::new(&SHARED);
     let (Route { shell, west, east, .. }, topic) = (&route, route.backed_up("t"));
