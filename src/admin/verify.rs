@@ -112,7 +112,8 @@ impl Admin {
         progress: &mut georepl_cursor::Progress,
     ) -> Result<(), Error> {
         let Some(region) = self.source().region() else { return Ok(()) };
-        let stored = crate::manager::SubscriptionPositions::load(region, topic).await?;
+        let mut stored = crate::manager::SubscriptionPositions::load(region, topic).await?;
+        stored.extend(crate::manager::SubscriptionPositions::load_runs(region, topic).await?);
         if stored.iter().any(|it| it.cluster() == remote) {
             let last = region.inspect(topic).await?.and_then(|it| it.last_confirmed());
             georepl_replicator::filter::Scope::begin_restore(progress, last);

@@ -1,6 +1,6 @@
 //! Gives a restored Pulsar topic the subscriptions in its backup.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 
 use georepl_cursor::{ManagedCursor, ManagedLedger, Offset, Place, Position};
@@ -28,6 +28,27 @@ pub(crate) struct Restore {
     translated: Option<Offset>,
     /// One of those entries names no position in a cluster that was backed up.
     has_unplaced: bool,
+    chunks: FirstChunks,
+}
+
+/// Which subscriptions have consumed the first chunk of each unfinished message, by its UUID.
+#[derive(Default)]
+struct FirstChunks(HashMap<String, Vec<bool>>);
+
+impl FirstChunks {
+    /// Which subscriptions have consumed an entry, given those whose position is past it. A consumer
+    /// acknowledges all chunks of a message together, and gets none whose first chunk is missing.
+    fn consumers(&mut self, entry: bytes::Bytes, passed: Vec<bool>) -> Vec<bool> {
+        let chunk = Frame::parse(entry).ok().filter(|it| it.facts().is_ok_and(|it| it.is_chunk()));
+        let Some(chunk) = chunk.and_then(|it| it.metadata().ok()) else { return passed };
+        let (uuid, index) = (chunk.uuid.unwrap_or_default(), chunk.chunk_id.unwrap_or(0));
+        let first = match index {
+            0 => Some(self.0.entry(uuid).insert_entry(passed.clone()).get().clone()),
+            _ if index.checked_add(1) == chunk.num_chunks_from_msg => self.0.remove(&uuid),
+            _ => self.0.get(&uuid).cloned(),
+        };
+        first.unwrap_or_else(|| vec![true; passed.len()])
+    }
 }
 
 /// One subscription's acknowledgements, by the backup's positions.
@@ -83,6 +104,7 @@ impl Restore {
             consumed: BTreeMap::new(),
             translated: None,
             has_unplaced: false,
+            chunks: FirstChunks::default(),
         }))
     }
 
@@ -166,6 +188,9 @@ impl Restore {
         // In any other region, `replicate_to` may rightly keep a message from this remote.
         let mut stored = SubscriptionPositions::load(region, topic).await?;
         let is_of_pulsar = !stored.is_empty();
+        if !is_of_pulsar {
+            stored = SubscriptionPositions::load_runs(region, topic).await?;
+        }
         for it in &mut stored {
             // A backup that is still running takes the restored topic for a gap.
             it.lacks.take_if(|_| it.failed_in.is_some_and(|it| it.was_created_at(created_ms)));
@@ -349,16 +374,18 @@ impl Restore {
                 if restored.is_some_and(|end| entry.position >= end) {
                     return Ok(());
                 }
-                let origin = origin(&self.stored, entry.payload);
+                let origin = origin(&self.stored, entry.payload.clone());
                 self.has_unplaced |= origin.is_none();
-                for (name, consumed) in &mut self.consumed {
-                    let is_consumed = origin.is_some_and(|(stored, position)| {
-                        match stored.subscriptions.get(name) {
-                            Some(it) => it.through > Some(Place::before(position)),
-                            // A deleted topic's messages were never for a later subscription.
-                            None => self.stored.iter().all(|it| it.topic != stored.topic),
-                        }
-                    });
+                let has_passed = |name: &String| {
+                    origin.is_some_and(|(stored, position)| match stored.subscriptions.get(name) {
+                        Some(it) => it.through > Some(Place::before(position)),
+                        // A deleted topic's messages were never for a later subscription.
+                        None => self.stored.iter().all(|it| it.topic != stored.topic),
+                    })
+                };
+                let passed = self.consumed.keys().map(has_passed).collect();
+                let consumers = self.chunks.consumers(entry.payload, passed);
+                for (consumed, is_consumed) in self.consumed.values_mut().zip(consumers) {
                     consumed.add(entry.position, is_consumed);
                 }
                 at = entry.offset.plus(1);

@@ -313,7 +313,8 @@ impl Supervisor {
         }
         if stored.is_empty() {
             self.replication.add_notice(
-                "no subscriptions were restored; a backup has them only if it was made with --subscriptions",
+                "no subscriptions were restored, and the backup may lack messages; only one that was made \
+                 with --subscriptions has the positions, and records a failed run",
             );
         } else if let Some(Destination::Pulsar(client)) = &self.remote.destination
             && let Some(difference) = client.schema_difference(&there, &BTreeMap::new()).await?

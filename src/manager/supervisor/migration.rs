@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use georepl_cursor::{Place, StartAt};
+use georepl_cursor::{Place, Position, StartAt};
 use georepl_replicator::Source;
 use georepl_replicator::filter::Scope;
 use georepl_replicator::pulsar::failover::Subscriptions;
@@ -150,6 +150,10 @@ impl Supervisor {
         };
         cursor.record_omissions(omissions).await?;
         cursor.set_note(BACKED_UP, None).await?;
+        if is_region && follower.is_none() && cursor.backlog() > 0 {
+            let last = cursor.last_position().await;
+            self.note_run(last.map_err(|it| Error::new(ErrorKind::Unreachable, it))?).await?;
+        }
         if Box::pin(self.has_more_partitions(source)).await {
             tracing::warn!(topic, remote = remote.name(), "{MORE_PARTITIONS}");
             self.replication.add_notice(MORE_PARTITIONS);
@@ -185,6 +189,24 @@ impl Supervisor {
         }
     }
 
+    /// Tells a region up to which entry a run without subscriptions has yet to send, so that a restore
+    /// from there notices an interruption. An owner that is too old for that only causes a warning.
+    async fn note_run(&self, last: Option<Position>) -> Result<(), Error> {
+        let Self { remote, source, replication, .. } = self;
+        let (Some(Destination::Store(store)), []) = (&remote.destination, &*remote.subscriptions)
+        else {
+            return Ok(());
+        };
+        let (topic, run) =
+            (replication.topic(), SubscriptionPositions::of_run(source.name(), last));
+        match Box::pin(store.store_indirect(&remote.topic_name(topic), run)).await {
+            Err(error) if error.kind() == ErrorKind::Unreachable => return Err(error),
+            Err(error) => tracing::warn!(topic, "cannot record the run in the region: {error}"),
+            Ok(()) => {}
+        }
+        Ok(())
+    }
+
     /// Only a topic's first partition asks. The replicator reports a cluster that does not respond.
     async fn has_more_partitions(&self, source: &PulsarSource) -> bool {
         let (Some(Destination::Pulsar(client)), Some((root, 0))) =
@@ -210,6 +232,7 @@ impl Supervisor {
         };
         let schemas = async {
             let (mut was_caught_up, mut end, mut logged, mut surveys) = (false, None, None, 1);
+            let mut is_noted = false;
             loop {
                 let stored = schema_problem(&cursor.notes().await);
                 self.replication.set_schema_problem(stored.or_else(|| logged.clone()));
@@ -223,6 +246,7 @@ impl Supervisor {
                 }
                 was_caught_up |= end.is_some_and(|end| cursor.place() >= end);
                 if was_caught_up {
+                    is_noted = is_noted || self.note_run(None).await.is_ok();
                     let failure = Box::pin(self.sync_schemas(cursor, schema)).await.err();
                     failure.iter().filter(|_| failure != logged).for_each(|it| self.warn(it));
                     surveys = if failure.is_some() { 1 } else { SURVEYS_PER_SCHEMA_COPY };
@@ -252,6 +276,7 @@ impl Supervisor {
                             self.replication.add_notice(REPEATED_HISTORY);
                         }
                     }
+                    self.note_run(None).await?;
                     let mut latest = None;
                     self.sync_schemas(cursor, &mut latest).await?;
                     if let (Some(Destination::Pulsar(client)), Some(1..)) =

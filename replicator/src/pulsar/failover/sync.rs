@@ -35,6 +35,8 @@ pub struct SubscriptionSync {
     audits: BTreeMap<String, Audit>,
     /// The audits get at most a tenth of the time.
     next_audit: Option<Instant>,
+    /// Also set by the first chunk. Pulsar's Shared dispatcher stops at a chunk whose first chunk is
+    /// acknowledged, so a mark-delete position inside a message needs the rest of its acknowledgements.
     carries_individual: bool,
     /// The last batch that a scan of the remote has read.
     last_batch: Option<Position>,
@@ -259,9 +261,10 @@ impl SubscriptionSync {
     ) -> Result<Ledgers, PulsarError> {
         Box::pin(self.remote.cluster.require_admin(&self.remote.name)).await?;
         let Cursors { ledgers, mut acked, .. } = self.remote.cursors().await?;
+        let ranges = |name: &str| positions.acked.get(name).map(|it| it.ranges.clone());
+        let carried = self.carries_individual;
         for &name in pending.keys() {
-            let individual =
-                positions.acked.get(name).map(|it| it.ranges.clone()).unwrap_or_default();
+            let individual = ranges(name).unwrap_or_default();
             match (acked.remove(name), self.machines.get_mut(name)) {
                 (Some(acked), Some(machine)) => {
                     machine.on_individual(individual, self.carries_individual);
@@ -298,6 +301,7 @@ impl SubscriptionSync {
             };
             let Some(from) = from.filter(is_new) else { continue };
             let visit = |entry: Scanned, facts: &Facts<'_>| {
+                self.carries_individual |= facts.is_chunk();
                 let is_batch = side == Side::Remote && facts.messages() > 1;
                 self.last_batch = self.last_batch.max(is_batch.then_some(entry.at));
                 let original = entry.origin.filter(|_| side == Side::Remote);
@@ -309,6 +313,11 @@ impl SubscriptionSync {
                 }
             };
             Box::pin(topic.scan((from, end), other, visit)).await?;
+        }
+        if self.carries_individual != carried {
+            for (name, machine) in &mut self.machines {
+                machine.on_individual(ranges(name).unwrap_or_default(), true);
+            }
         }
         Box::pin(self.find_hidden(&ledgers)).await.map(|()| ledgers)
     }

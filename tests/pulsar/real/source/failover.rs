@@ -461,3 +461,46 @@ fn restore_under_an_open_transaction_at_the_remote_is_not_sent_twice() {
     route.shell.run(&restore, 0);
     assert_eq!(TRANSACTIONAL.numbers("east", &topic), [0, 1, 2]);
 }
+
+#[tokio::test]
+async fn consumed_message_with_interleaved_chunks_leaves_none_at_the_remote_or_in_a_restore() {
+    use georepl::replicator::EmbeddedTopics;
+    use georepl::replicator::message::{MessageMetadata, compose};
+
+    let route = Route::new(&SHARED);
+    let (Route { shell, west, east, .. }, topic) = (&route, route.topic("t"));
+    route.admin(format!("subscribe {topic} app"));
+    let north = georepl::Region::open(shell.0.path().join("north")).await.unwrap();
+    for (message, index, payload) in
+        [(0, 0, "m-0-"), (1, 0, "m-1-"), (0, 1, "rest"), (1, 1, "rest")]
+    {
+        let metadata = MessageMetadata {
+            producer_name: format!("p{message}"),
+            publish_time: 1,
+            uuid: Some(format!("p{message}-0")),
+            chunk_id: Some(index),
+            num_chunks_from_msg: Some(2),
+            total_chunk_msg_size: Some(8),
+            uncompressed_size: Some(8),
+            ..MessageMetadata::default()
+        };
+        let chunk = compose(&metadata, payload.as_bytes());
+        north.topic(&topic).await.unwrap().publish(chunk).await.unwrap();
+    }
+    north.close().await.unwrap();
+    drop(north);
+    shell.run(&format!("replicate --from north --to {west} {topic}"), 0);
+    route.consume(&topic, "app --count 1");
+
+    let delivers_only_the_second = || {
+        let stats = SHARED.java(format!("admin east stats {topic}"));
+        assert_eq!(stats["subscriptions"]["app"]["msgBacklog"], 2);
+        assert_eq!(SHARED.java(format!("consume east {topic} app --no-ack --count 1"))[0], 1);
+    };
+    route.replicate(&format!("{topic} --subscriptions --forward"), 0);
+    delivers_only_the_second();
+    route.back_up(west, "backup", 0);
+    SHARED.java(format!("admin east delete {topic}"));
+    shell.run(&format!("replicate --from backup --to {east} --all --restore"), 0);
+    delivers_only_the_second();
+}

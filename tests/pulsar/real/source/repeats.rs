@@ -644,6 +644,24 @@ fn namespace_of_another_cluster_fails_its_own_topics_and_no_mapped_one() {
 }
 
 #[test]
+fn copy_without_subscriptions_is_verified_and_its_interruption_fails_a_restore() {
+    let route = Route::new(&SHARED);
+    let (Route { shell, west, east, .. }, topic) = (&route, route.topic("t"));
+    route.produce(&topic, 0..300);
+    let copy = format!("replicate --from {west} --to copy {topic}");
+    let mut slow = shell.spawn(&format!("{copy} --rate 1"));
+    let consume = format!("consume --region copy {topic}");
+    slow.until(|| !shell.command(&consume).output().unwrap().stdout.is_empty());
+    drop(slow);
+    assert!(route.failure(&format!("verify --from copy --to {east}")).contains("failed"));
+    let restore = format!("replicate --from copy --to {east} --all --restore");
+    assert!(route.failure(&restore).contains("was interrupted"));
+    SHARED.java(format!("admin east delete {topic}"));
+    shell.run(&copy, 0);
+    shell.run(&restore, 0);
+}
+
+#[test]
 fn earlier_run_on_an_empty_topic_does_not_filter_the_restored_messages_of_the_old_name() {
     let route = Route::new(&SHARED);
     let (Route { shell, west, east, .. }, topic) = (&route, route.backed_up("t"));
