@@ -654,6 +654,7 @@ fn copy_without_subscriptions_is_verified_and_its_interruption_fails_a_restore()
     slow.until(|| !shell.command(&consume).output().unwrap().stdout.is_empty());
     drop(slow);
     assert!(route.failure(&format!("verify --from copy --to {east}")).contains("failed"));
+    shell.run(&format!("verify --from copy --to {west}"), 0);
     let restore = format!("replicate --from copy --to {east} --all --restore");
     assert!(route.failure(&restore).contains("was interrupted"));
     SHARED.java(format!("admin east delete {topic}"));
