@@ -125,6 +125,8 @@ impl SubscriptionStore for Region {
         mut positions: SubscriptionPositions,
     ) -> Result<(), Error> {
         let cluster = key_name(&positions.cluster).map_err(Error::invalid)?;
+        let (run, begins) =
+            (format!("{}/{cluster}", folder(RUNS, topic)?), positions.upcoming.is_some());
         let folder = folder(if positions.is_run { RUNS } else { POSITIONS }, topic)?;
         let (key, store) = (format!("{folder}/{cluster}"), self.store());
         let stored = store.get(&key).await.map_err(Error::other)?;
@@ -165,11 +167,15 @@ impl SubscriptionStore for Region {
             before => positions.succeed(before),
         }
         let value = serde_json::to_vec(&positions).map_err(Error::other)?;
-        if stored.as_ref().is_some_and(|stored| stored.value == value) {
-            return Ok(());
+        if stored.as_ref().is_none_or(|stored| stored.value != value) {
+            let expected = stored.map_or(Expected::Absent, |it| Expected::Version(it.version));
+            store.put(&key, value.into(), expected).await.map_err(Error::other)?;
         }
-        let expected = stored.map_or(Expected::Absent, |stored| Expected::Version(stored.version));
-        store.put(&key, value.into(), expected).await.map(drop).map_err(Error::other)
+        // These positions await whatever an earlier run without subscriptions has left.
+        if begins && let Some(earlier) = store.get(&run).await.map_err(Error::other)? {
+            store.delete(&run, earlier.version).await.map_err(Error::other)?;
+        }
+        Ok(())
     }
 
     async fn store_indirect(

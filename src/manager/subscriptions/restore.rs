@@ -188,9 +188,7 @@ impl Restore {
         // In any other region, `replicate_to` may rightly keep a message from this remote.
         let mut stored = SubscriptionPositions::load(region, topic).await?;
         let is_of_pulsar = !stored.is_empty();
-        if !is_of_pulsar {
-            stored = SubscriptionPositions::load_runs(region, topic).await?;
-        }
+        stored.extend(SubscriptionPositions::load_runs(region, topic).await?);
         for it in &mut stored {
             // A backup that is still running takes the restored topic for a gap.
             it.lacks.take_if(|_| it.failed_in.is_some_and(|it| it.was_created_at(created_ms)));

@@ -660,6 +660,16 @@ fn copy_without_subscriptions_is_verified_and_its_interruption_fails_a_restore()
     SHARED.java(format!("admin east delete {topic}"));
     shell.run(&copy, 0);
     shell.run(&restore, 0);
+
+    route.back_up(west, "copy", 0);
+    route.produce(&topic, 300..600);
+    let mut slow = shell.spawn(&format!("{copy} --rate 1"));
+    slow.until(|| {
+        shell.command(&consume).output().unwrap().stdout.split(|it| *it == b'\n').count() > 301
+    });
+    drop(slow);
+    SHARED.java(format!("admin east delete {topic}"));
+    assert!(route.failure(&restore).contains("was interrupted"));
 }
 
 #[test]
