@@ -106,10 +106,15 @@ signal() { local pid; pid=$(pid_of "$1") || die "$1 does not run"; kill -"$2" "$
 end() { # name, patience in tenths of a second
   local pid i
   pid=$(pid_of "$1") || { rm -f "$dir/pids/$1"; return 0; }
-  kill -CONT "$pid" 2>/dev/null || true
-  [ "$2" = 0 ] || kill -TERM "$pid" 2>/dev/null || true
+  [ "$2" = 0 ] || { kill -CONT "$pid"; kill -TERM "$pid"; } 2>/dev/null || true
   for ((i = 0; i < $2; i++)); do pid_of "$1" >/dev/null || break; sleep 0.1; done
-  if pid=$(pid_of "$1"); then kill -KILL "$pid" 2>/dev/null || true; fi
+  if pid=$(pid_of "$1"); then
+    # SIGKILL cuts a write short, and SIGSTOP waits for it. A Java bookie replays a torn journal record with the
+    # preallocated zeros as its end, and then serves an entry with a wrong digest.
+    kill -STOP "$pid" 2>/dev/null || true
+    for ((i = 0; i < 100; i++)); do grep -qs '^State:.[RSD]' /proc/"$pid"/task/*/status || break; sleep 0.05; done
+    kill -KILL "$pid" 2>/dev/null || true
+  fi
   while pid_of "$1" >/dev/null; do sleep 0.05; done
   rm -f "$dir/pids/$1"
 }
