@@ -74,7 +74,9 @@ fn commands_end_while_the_metadata_file_refuses_writes() {
     "#;
     let output = Command::new("sh").args(["-c", script, BINARY, &site.west]).output().unwrap();
     let said = refusal(&output, 1);
-    assert!(said.contains("cannot write the region's metadata"), "{said}");
+    // The append fails first if its recovery reads the file while that cannot be reopened.
+    assert!(said.contains("metadata") && said.contains("File too large"), "{said}");
+    assert!(said.contains("check with georepl consume"), "{said}");
 }
 
 /// A test that cannot be made here has not passed. Whoever knows that says so.
