@@ -135,7 +135,8 @@ impl Model {
         let ledgers = Ledgers::new(ends.map(place).collect());
         let machine =
             self.machine.get_or_insert_with(|| Machine::new(acked.clone(), None, self.runs_max));
-        machine.on_individual(self.single[1].iter().map(range).collect(), true);
+        let individual = Vec::from_iter(self.single[1].iter().map(range));
+        machine.on_individual(individual.clone(), individual);
         machine.on_cursor(acked);
         let source = &self.source[..self.polled.1];
         for (side, log, other) in

@@ -34,7 +34,8 @@ pub struct Machine {
     acked_through: Option<Place>,
     /// What the source subscription has acknowledged after its mark-delete position.
     individual: Acked,
-    carries_individual: bool,
+    /// The part of it that the machine acknowledges.
+    carried: Vec<Range<Place>>,
 }
 
 /// The topic that a scan reads.
@@ -83,23 +84,21 @@ impl Machine {
             oldest_local_ms: None,
             acked_through: None,
             individual: Acked::new(ORIGIN, Vec::new()),
-            carries_individual: false,
+            carried: Vec::new(),
         }
     }
 
     /// Takes the source subscription's individual acknowledgements, before each cursor. A remote
-    /// that has them is not ahead. Only if they are `carried` does the machine acknowledge them.
-    pub fn on_individual(&mut self, ranges: Vec<Range<Place>>, carried: bool) {
-        (self.individual, self.carries_individual) = (Acked::new(ORIGIN, ranges), carried);
+    /// that has them is not ahead. The machine acknowledges only the part that is `carried`.
+    pub fn on_individual(&mut self, ranges: Vec<Range<Place>>, carried: Vec<Range<Place>>) {
+        (self.individual, self.carried) = (Acked::new(ORIGIN, ranges), carried);
     }
 
     /// Takes the remote subscription's current cursor. Returns whether it has moved back.
     pub fn on_cursor(&mut self, acked: Acked) -> bool {
         if !acked.includes(&self.acked) {
-            let (individual, carries_individual) =
-                (self.individual.clone(), self.carries_individual);
-            *self =
-                Self { individual, carries_individual, ..Self::new(acked, None, self.runs_max) };
+            let (individual, carried) = (self.individual.clone(), self.carried.clone());
+            *self = Self { individual, carried, ..Self::new(acked, None, self.runs_max) };
             return true;
         }
         self.acked_through = self.acked_through.max(self.copies.remove(&acked, &self.individual));
@@ -156,8 +155,7 @@ impl Machine {
         if self.oldest_local_ms.is_none() && self.scan_from(Side::Remote).is_some() {
             self.echoes.scanned = self.echoes.scanned.max(consumed);
         }
-        let individual = self.individual.ranges.iter().filter(|_| self.carries_individual);
-        let consumed = Acked::new(consumed, individual.cloned().collect());
+        let consumed = Acked::new(consumed, self.carried.clone());
         let mut ranges: Vec<_> =
             self.copies.consumed(&consumed).chain(self.echoes.consumed(&consumed)).collect();
         ranges.sort_by_key(|range| range.start);

@@ -1,6 +1,6 @@
 //! Drives one [`Machine`] per subscription of a partition. The machines share each scan.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -35,9 +35,10 @@ pub struct SubscriptionSync {
     audits: BTreeMap<String, Audit>,
     /// The audits get at most a tenth of the time.
     next_audit: Option<Instant>,
-    /// Also set by the first chunk. Pulsar's Shared dispatcher stops at a chunk whose first chunk is
-    /// acknowledged, so a mark-delete position inside a message needs the rest of its acknowledgements.
     carries_individual: bool,
+    /// The source's entries that a scan has found to be chunks. Their acknowledgements are always carried,
+    /// because Pulsar's Shared dispatcher stops at a chunk whose first chunk is acknowledged.
+    chunks: BTreeSet<Position>,
     /// The last batch that a scan of the remote has read.
     last_batch: Option<Position>,
     /// The source place after the latest copy that a scan has read.
@@ -80,6 +81,7 @@ impl SubscriptionSync {
             audits,
             next_audit,
             carries_individual: false,
+            chunks: BTreeSet::new(),
             last_batch: None,
             last_copy: None,
             hidden: None,
@@ -262,12 +264,11 @@ impl SubscriptionSync {
         Box::pin(self.remote.cluster.require_admin(&self.remote.name)).await?;
         let Cursors { ledgers, mut acked, .. } = self.remote.cursors().await?;
         let ranges = |name: &str| positions.acked.get(name).map(|it| it.ranges.clone());
-        let carried = self.carries_individual;
         for &name in pending.keys() {
             let individual = ranges(name).unwrap_or_default();
             match (acked.remove(name), self.machines.get_mut(name)) {
                 (Some(acked), Some(machine)) => {
-                    machine.on_individual(individual, self.carries_individual);
+                    machine.on_individual(individual, Vec::new());
                     if machine.on_cursor(acked) {
                         self.audits.remove(name);
                         tracing::warn!(
@@ -279,7 +280,7 @@ impl SubscriptionSync {
                 }
                 (Some(acked), None) => {
                     let mut machine = Machine::new(acked, synced[name].through, self.runs_max);
-                    machine.on_individual(individual, self.carries_individual);
+                    machine.on_individual(individual, Vec::new());
                     (_, self.next_audit) = (self.audits.remove(name), None);
                     self.machines.insert(name.into(), machine);
                 }
@@ -301,7 +302,8 @@ impl SubscriptionSync {
             };
             let Some(from) = from.filter(is_new) else { continue };
             let visit = |entry: Scanned, facts: &Facts<'_>| {
-                self.carries_individual |= facts.is_chunk();
+                let at_source = if side == Side::Remote { entry.origin } else { Some(entry.at) };
+                self.chunks.extend(at_source.filter(|_| facts.is_chunk()));
                 let is_batch = side == Side::Remote && facts.messages() > 1;
                 self.last_batch = self.last_batch.max(is_batch.then_some(entry.at));
                 let original = entry.origin.filter(|_| side == Side::Remote);
@@ -314,10 +316,17 @@ impl SubscriptionSync {
             };
             Box::pin(topic.scan((from, end), other, visit)).await?;
         }
-        if self.carries_individual != carried {
-            for (name, machine) in &mut self.machines {
-                machine.on_individual(ranges(name).unwrap_or_default(), true);
-            }
+        let consumed = positions.mark_deletes.values().min();
+        self.chunks.retain(|it| consumed.is_some_and(|end| Place::after(*it) > *end));
+        for (name, machine) in &mut self.machines {
+            let Some(acked) = positions.acked.get(name) else { continue };
+            let later = self.chunks.iter().filter(|it| Place::before(**it) >= acked.mark_delete);
+            let chunks = later.filter(|it| acked.contains(**it));
+            let carried = match self.carries_individual {
+                true => acked.ranges.clone(),
+                false => chunks.map(|it| Place::before(*it)..Place::after(*it)).collect(),
+            };
+            machine.on_individual(acked.ranges.clone(), carried);
         }
         Box::pin(self.find_hidden(&ledgers)).await.map(|()| ledgers)
     }

@@ -490,11 +490,13 @@ async fn consumed_message_with_interleaved_chunks_leaves_none_at_the_remote_or_i
     north.close().await.unwrap();
     drop(north);
     shell.run(&format!("replicate --from north --to {west} {topic}"), 0);
-    route.consume(&topic, "app --count 1");
+    route.produce(&topic, 5..7);
+    route.consume(&topic, "app --count 4 --leave 1,5");
 
     let delivers_only_the_second = || {
         let stats = SHARED.java(format!("admin east stats {topic}"));
-        assert_eq!(stats["subscriptions"]["app"]["msgBacklog"], 2);
+        // The acknowledgement of 6 is no chunk's, and stays in west.
+        assert_eq!(stats["subscriptions"]["app"]["msgBacklog"], 4);
         assert_eq!(SHARED.java(format!("consume east {topic} app --no-ack --count 1"))[0], 1);
     };
     route.replicate(&format!("{topic} --subscriptions --forward"), 0);
