@@ -18,6 +18,22 @@ pub struct RetentionChange {
 }
 
 impl Admin {
+    /// Creates the topics that an incomplete backup of Pulsar was to have, so that a restore of all
+    /// its topics reports them.
+    ///
+    /// # Errors
+    /// The metadata store fails.
+    #[cfg(feature = "pulsar")]
+    #[doc(hidden)]
+    pub async fn create_missing_topics(&self) -> Result<(), Error> {
+        use georepl_replicator::EmbeddedTopics;
+        let Some(region) = self.source().region() else { return Ok(()) };
+        for topic in crate::manager::Run::missing_topics(region).await? {
+            region.topic(&topic).await.map_err(Error::other)?;
+        }
+        Ok(())
+    }
+
     /// The full names of all topics, sorted.
     ///
     /// # Errors
@@ -131,6 +147,8 @@ impl Admin {
             } else {
                 region.delete_unopened_topic(topic).await.map_err(Error::other)?;
             }
+            #[cfg(feature = "pulsar")]
+            crate::manager::Run::forget(region, topic).await?;
             tracing::warn!(topic, entries, "an operator deleted the topic");
             for (remote, entries) in undelivered {
                 self.manager.report_dropped((topic, &remote), Cause::Removal, entries).await;

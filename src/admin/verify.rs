@@ -112,14 +112,13 @@ impl Admin {
         progress: &mut georepl_cursor::Progress,
     ) -> Result<(), Error> {
         let Some(region) = self.source().region() else { return Ok(()) };
-        let mut stored = crate::manager::SubscriptionPositions::load(region, topic).await?;
+        let stored = crate::manager::SubscriptionPositions::load(region, topic).await?;
         // Without subscriptions, the region may be a plain remote of a cluster that has the originals.
-        let runs = crate::manager::SubscriptionPositions::load_runs(region, topic).await?;
-        stored.extend(runs.into_iter().filter(|it| it.cluster() != remote));
+        let runs = crate::manager::Run::load(region, topic).await?;
         if stored.iter().any(|it| it.cluster() == remote) {
             let last = region.inspect(topic).await?.and_then(|it| it.last_confirmed());
             georepl_replicator::filter::Scope::begin_restore(progress, last);
-        } else if !stored.is_empty() {
+        } else if !stored.is_empty() || runs.iter().any(|it| it.cluster != remote) {
             Passes::expect_forwarded(progress);
         }
         Ok(())

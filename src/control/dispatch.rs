@@ -91,6 +91,9 @@ async fn execute(
         Command::StoreSchemas { topic, history } => {
             report(owner.region()?.store_schemas(&topic, history).await.map(|()| topic)?)
         }
+        Command::UpdateRuns(update) => {
+            report(owner.region()?.update_runs(update).await.map(|()| true)?)
+        }
         Command::IsUnused { topic } => report(owner.region()?.is_unused(&topic).await?),
         Command::Ledger(command) => {
             LedgerServer::of(admin)?.execute(command, inbox, outbox).await?

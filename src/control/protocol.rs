@@ -38,6 +38,7 @@ impl Request {
             | Command::StoreSubscriptions { .. }
             | Command::StoreIndirect { .. }
             | Command::StoreSchemas { .. }
+            | Command::UpdateRuns(_)
             | Command::IsUnused { .. }
             | Command::Remotes
             | Command::RemoveRemote { .. }
@@ -105,6 +106,7 @@ pub(crate) enum Command {
         topic: String,
         history: manager::SchemaHistory,
     },
+    UpdateRuns(manager::RunUpdate),
     IsUnused {
         topic: String,
     },

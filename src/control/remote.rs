@@ -8,13 +8,15 @@ use std::path::Path;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use georepl::manager::{NameMap, Remote, SchemaHistory, SubscriptionPositions, SubscriptionStore};
+use georepl::manager::{
+    NameMap, Remote, RunUpdate, SchemaHistory, SubscriptionPositions, SubscriptionStore,
+};
 use georepl::replicator::verify::{Copied, CopyReader, Scan, VerifyError};
 use georepl::replicator::{
     EmbeddedRemote, Limits, OpenError, OpenedSession, Opening, RemoteProducer, SessionEvents,
     Source,
 };
-use georepl::{Absent, Error, Region};
+use georepl::{Absent, Error, ErrorKind, Region};
 use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
 use tokio::sync::Mutex;
@@ -232,7 +234,8 @@ impl RemoteRegion {
         command: Command,
     ) -> Result<T, Error> {
         let response = ask(&self.location, stream, command).await.map_err(other)?;
-        response.ok_or_else(|| Error::other(format!("the owner of {} is exiting", self.location)))
+        let exiting = || format!("the owner of {} is exiting", self.location);
+        response.ok_or_else(|| Error::new(ErrorKind::Unreachable, exiting()))
     }
 
     async fn route(&self) -> Result<Route, Failure> {
@@ -333,6 +336,26 @@ impl SubscriptionStore for RemoteRegion {
             Route::Socket(stream) => {
                 let command = Command::StoreSchemas { topic: topic.into(), history };
                 self.ask::<String>(stream, command).await.map(drop)
+            }
+        }
+    }
+
+    async fn update_runs(&self, update: RunUpdate) -> Result<(), Error> {
+        match self.verified_route().await.map_err(other)? {
+            Route::InProcess(region) => region.update_runs(update).await,
+            Route::Socket(stream) => {
+                match self.ask::<bool>(stream, Command::UpdateRuns(update)).await {
+                    // The response of a release without this command.
+                    Err(error) if error.to_string().starts_with("invalid request") => {
+                        tracing::warn!(
+                            "the owner of {} is too old to record a run, so a restore may not notice an \
+                         interruption; restart it with this program",
+                            self.location
+                        );
+                        Ok(())
+                    }
+                    updated => updated.map(drop),
+                }
             }
         }
     }

@@ -43,6 +43,9 @@ pub(super) async fn run(
         if let Some(source) = manager.pulsar_source() {
             source.log_in().await.map_err(georepl::Error::from)?;
         }
+        if request.settings.restore || request.settings.forward {
+            owner.admin.create_missing_topics().await?;
+        }
         let selection = select(&owner.admin, &mut request, outbox).await?;
         warn(outbox, names.unmatched(&request.topics)).await?;
         warn_of_unmatched_subscriptions(manager, &request, outbox).await?;

@@ -65,7 +65,9 @@ pub use self::rules::{Policy, Route, Rule, Rules};
 use self::slots::Slots;
 pub use self::start::Start;
 #[cfg(feature = "pulsar")]
-pub use self::subscriptions::{SchemaHistory, SubscriptionPositions, SubscriptionStore};
+pub(crate) use self::subscriptions::Run;
+#[cfg(feature = "pulsar")]
+pub use self::subscriptions::{RunUpdate, SchemaHistory, SubscriptionPositions, SubscriptionStore};
 use crate::error::Error;
 pub use crate::pattern::Pattern;
 use crate::region::Region;

@@ -13,7 +13,7 @@ use tokio::sync::Semaphore;
 use super::names::NameMap;
 use super::options::Options;
 #[cfg(feature = "pulsar")]
-use super::subscriptions::{Destination, SubscriptionStore};
+use super::subscriptions::{Destination, Selection, SubscriptionStore};
 use crate::error::Error;
 use crate::region::Region;
 
@@ -34,6 +34,8 @@ pub struct Remote {
     pub(super) subscriptions: Vec<String>,
     #[cfg(feature = "pulsar")]
     pub(super) destination: Option<Destination>,
+    #[cfg(feature = "pulsar")]
+    pub(super) selection: Arc<Selection>,
 }
 
 /// What all replications to one remote share.
@@ -79,6 +81,8 @@ impl Remote {
             subscriptions: Vec::new(),
             #[cfg(feature = "pulsar")]
             destination: None,
+            #[cfg(feature = "pulsar")]
+            selection: Arc::default(),
         }
     }
 

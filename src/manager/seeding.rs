@@ -86,7 +86,7 @@ impl Pair<'_> {
             }
         }
         if copies == Copies::Direct || (anchor.is_new && topic != there) {
-            refuse_merge(source, self.link, there).await?;
+            refuse_merge(source, self.link, there, anchor.is_new).await?;
         }
         // A cluster that was itself restored has a copy there, which it does not send.
         let is_original = |it: Frame| it.facts().is_ok_and(|it| it.replicated_from().is_none());
@@ -249,6 +249,7 @@ pub(super) async fn refuse_merge(
     source: &PulsarSource,
     (topic, remote): Link<'_>,
     there: &str,
+    is_new: bool,
 ) -> Result<(), Error> {
     let mut others = BTreeSet::from([there.to_owned()]);
     let name = topic.splitn(5, '/').last().unwrap_or_default();
@@ -270,10 +271,14 @@ pub(super) async fn refuse_merge(
                 )));
             }
         };
-        if let Some(anchor) = anchor
-            && anchor.progress.incarnation > 0
-            && RunOptions::of(&anchor.progress).topic.as_ref().unwrap_or(&other) == there
-        {
+        let Some(anchor) = anchor else { continue };
+        let name = RunOptions::of(&anchor.progress).topic;
+        let is_taken = match anchor.progress.incarnation {
+            // Each of two first runs stores its name before this check, so at least one finds the other.
+            0 => is_new && anchor.owner.is_some() && name.as_deref() == Some(there),
+            _ => name.as_ref().unwrap_or(&other) == there,
+        };
+        if is_taken {
             return Err(refusal(format!(
                 "{there} in {remote} gets the copies of {other}, and cannot take those of a second \
                  topic; give this one its own name there, or run georepl remote remove {remote} {other} \

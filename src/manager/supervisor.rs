@@ -10,6 +10,8 @@ mod migration;
 mod options;
 #[cfg(feature = "pulsar")]
 mod pulsar;
+#[cfg(feature = "pulsar")]
+mod runs;
 
 use std::convert::Infallible;
 use std::pin::pin;
@@ -155,10 +157,14 @@ impl Supervisor {
     pub(super) fn spawn(self, slot: Slot) {
         let replication = self.replication.clone();
         let guard = FinishOnDrop { replication, slot: Some(slot), finish: None };
+        #[cfg(feature = "pulsar")]
+        self.select();
         let mut supervisor = Box::new(self);
         tokio::spawn(async move {
             let mut guard = guard;
             let finish = supervisor.run().await;
+            #[cfg(feature = "pulsar")]
+            supervisor.remote.selection.forget(supervisor.replication.topic());
             // An operation on the cursor relies on the slot.
             let _turn = timeout(STOP_TIMEOUT, supervisor.replication.turn()).await;
             guard.finish = Some(finish);
@@ -292,6 +298,8 @@ impl Supervisor {
     async fn attempt(&self, was_parked: bool, remote_is_empty: bool) -> Next {
         if let Err(collision) = self.remote.names.check(self.replication.topic()) {
             self.fail(collision);
+            #[cfg(feature = "pulsar")]
+            self.deselect().await;
             return Next::Retry;
         }
         #[cfg(feature = "pulsar")]

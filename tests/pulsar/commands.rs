@@ -31,6 +31,12 @@ impl Background {
         assert!(sent.unwrap().success());
     }
 
+    #[cfg(feature = "interop")]
+    pub(crate) fn stop(mut self) {
+        self.signal("TERM");
+        self.0.wait().unwrap();
+    }
+
     pub(crate) fn until(&mut self, condition: impl Fn() -> bool) {
         let begun = std::time::Instant::now();
         while !condition() {

@@ -3,19 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use async_trait::async_trait;
-use georepl_cursor::{Place, Position, key_name};
+use georepl_cursor::{Place, key_name};
 use georepl_replicator::pulsar::Schema;
 use georepl_replicator::pulsar::failover::{Synced, TopicStart};
 use georepl_storage::{Expected, LedgerId};
 use serde::{Deserialize, Serialize};
 
 use super::overlap::{self, Upcoming};
+use super::runs::{self, Run, RunUpdate, Step};
 use crate::error::Error;
 use crate::region::Region;
 
 const FORMAT: u64 = 1;
 const POSITIONS: &str = "subscriptions";
-const RUNS: &str = "runs";
 /// A restore repeats the messages of the topics before so many deletions.
 const EARLIER_MAX: usize = 64;
 /// The end of each refusal of a run. They cross a socket as text.
@@ -65,9 +65,6 @@ pub struct SubscriptionPositions {
     /// They were not read from the source, and replace no positions that were.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     indirect: bool,
-    /// It has only the `awaited` end of a run without subscriptions, and makes the region no backup.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    is_run: bool,
     /// Set in the first positions of a run from the source, and never stored. A run that has sent
     /// nothing yet lists its first messages.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -92,7 +89,7 @@ pub trait SubscriptionStore: Send + Sync {
         topic: &str,
         positions: SubscriptionPositions,
     ) -> Result<(), Error> {
-        if positions.is_unread() || positions.is_run {
+        if positions.is_unread() {
             return Ok(());
         }
         self.store_subscriptions(topic, positions).await
@@ -102,6 +99,12 @@ pub trait SubscriptionStore: Send + Sync {
     /// its messages use.
     #[doc(hidden)]
     async fn store_schemas(&self, _topic: &str, _history: SchemaHistory) -> Result<(), Error> {
+        Ok(())
+    }
+
+    /// Records how far a run has got. Without it, a restore does not notice every interruption.
+    #[doc(hidden)]
+    async fn update_runs(&self, _update: RunUpdate) -> Result<(), Error> {
         Ok(())
     }
 
@@ -125,10 +128,8 @@ impl SubscriptionStore for Region {
         mut positions: SubscriptionPositions,
     ) -> Result<(), Error> {
         let cluster = key_name(&positions.cluster).map_err(Error::invalid)?;
-        let (run, begins) =
-            (format!("{}/{cluster}", folder(RUNS, topic)?), positions.upcoming.is_some());
-        let folder = folder(if positions.is_run { RUNS } else { POSITIONS }, topic)?;
-        let (key, store) = (format!("{folder}/{cluster}"), self.store());
+        let begins = positions.upcoming.is_some();
+        let (key, store) = (format!("{}/{cluster}", folder(topic)?), self.store());
         let stored = store.get(&key).await.map_err(Error::other)?;
         let before = stored.as_ref().map(|it| SubscriptionPositions::decode(&it.value)).transpose();
         let before = before.map_err(|why| unreadable(topic, &why))?;
@@ -171,11 +172,13 @@ impl SubscriptionStore for Region {
             let expected = stored.map_or(Expected::Absent, |it| Expected::Version(it.version));
             store.put(&key, value.into(), expected).await.map_err(Error::other)?;
         }
-        // These positions await whatever an earlier run without subscriptions has left.
-        if begins && let Some(earlier) = store.get(&run).await.map_err(Error::other)? {
-            store.delete(&run, earlier.version).await.map_err(Error::other)?;
-        }
-        Ok(())
+        // These positions await whatever an earlier run has left.
+        let topics = Vec::from_iter(begins.then(|| topic.to_owned()));
+        RunUpdate { cluster: positions.cluster, topics, step: Step::Replaced }.apply(self).await
+    }
+
+    async fn update_runs(&self, update: RunUpdate) -> Result<(), Error> {
+        update.apply(self).await
     }
 
     async fn store_indirect(
@@ -225,7 +228,6 @@ impl SubscriptionPositions {
             incarnation: None,
             entries: None,
             indirect: false,
-            is_run: false,
             upcoming: None,
         }
     }
@@ -234,13 +236,6 @@ impl SubscriptionPositions {
     pub(crate) fn unread(cluster: &str, cause: &dyn std::fmt::Display) -> Self {
         let lacks = Some(format!("it could not read the topic: {cause}"));
         Self { lacks, indirect: true, ..Self::new(cluster, TopicStart::default(), BTreeMap::new()) }
-    }
-
-    /// For a run without subscriptions that has yet to send the entries up to `last`, or has ended.
-    pub(crate) fn of_run(cluster: &str, last: Option<Position>) -> Self {
-        let awaited = last.map(Place::after).map(|it| (it.ledger.get(), it.entries));
-        let empty = Self::new(cluster, TopicStart::default(), BTreeMap::new());
-        Self { awaited, indirect: true, is_run: true, ..empty }
     }
 
     /// Whether no run has read the topic under this cluster name.
@@ -300,16 +295,7 @@ impl SubscriptionPositions {
 
     /// The positions of each cluster that was backed up into the topic.
     pub(crate) async fn load(region: &Region, topic: &str) -> Result<Vec<Self>, Error> {
-        Self::load_from(region, POSITIONS, topic).await
-    }
-
-    /// The record of each cluster's last run without subscriptions.
-    pub(crate) async fn load_runs(region: &Region, topic: &str) -> Result<Vec<Self>, Error> {
-        Self::load_from(region, RUNS, topic).await
-    }
-
-    async fn load_from(region: &Region, kind: &str, topic: &str) -> Result<Vec<Self>, Error> {
-        let (folder, store, mut all) = (folder(kind, topic)?, region.store(), Vec::new());
+        let (folder, store, mut all) = (folder(topic)?, region.store(), Vec::new());
         for cluster in store.children(&folder).await.map_err(Error::other)? {
             let stored = store.get(&format!("{folder}/{cluster}")).await.map_err(Error::other)?;
             let positions = stored.map(|stored| Self::decode(&stored.value)).transpose();
@@ -319,12 +305,26 @@ impl SubscriptionPositions {
     }
 
     fn decode(stored: &[u8]) -> Result<Self, String> {
-        let value: serde_json::Value =
-            serde_json::from_slice(stored).map_err(|it| it.to_string())?;
-        if value["format"] != FORMAT {
-            return Err(format!("they have format {}; use a newer georepl", value["format"]));
-        }
-        Self::deserialize(value).map_err(|error| error.to_string())
+        runs::decode(stored, FORMAT)
+    }
+}
+
+/// What a backup of Pulsar has of a topic beside its messages and schemas.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub(crate) struct Records {
+    pub(crate) positions: Vec<SubscriptionPositions>,
+    pub(crate) runs: Vec<Run>,
+}
+
+impl Records {
+    pub(crate) async fn load(region: &Region, topic: &str) -> Result<Self, Error> {
+        // A run stores its positions before it removes its record.
+        let runs = Run::load(region, topic).await?;
+        Ok(Self { runs, positions: SubscriptionPositions::load(region, topic).await? })
+    }
+
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.positions.is_empty() && self.runs.is_empty()
     }
 }
 
@@ -332,8 +332,8 @@ fn unreadable(topic: &str, why: &str) -> Error {
     Error::other(format!("cannot read the subscription positions of {topic}: {why}"))
 }
 
-fn folder(kind: &str, topic: &str) -> Result<String, Error> {
-    Ok(format!("{kind}/{}", key_name(topic).map_err(Error::invalid)?))
+fn folder(topic: &str) -> Result<String, Error> {
+    Ok(format!("{POSITIONS}/{}", key_name(topic).map_err(Error::invalid)?))
 }
 
 #[cfg(test)]
@@ -347,7 +347,7 @@ mod tests {
 
     #[test]
     fn optional_fields_are_stable() {
-        let stored = r#"{"format":1,"cluster":"west","topic":{"created_ms":1},"subscriptions":{"a":{"through":"3:1","missing":2,"problem":"p"}},"replicated":[3,4],"awaited":[3,9],"partitions":2,"lacks":"l","failed_in":{"created_ms":2},"is_empty":true,"unsent":[3,2],"incarnation":1,"entries":4,"indirect":true,"is_run":true}"#;
+        let stored = r#"{"format":1,"cluster":"west","topic":{"created_ms":1},"subscriptions":{"a":{"through":"3:1","missing":2,"problem":"p"}},"replicated":[3,4],"awaited":[3,9],"partitions":2,"lacks":"l","failed_in":{"created_ms":2},"is_empty":true,"unsent":[3,2],"incarnation":1,"entries":4,"indirect":true}"#;
         let read = SubscriptionPositions::decode(stored.as_bytes()).unwrap();
         assert_eq!(
             (read.replicated, read.awaited, read.partitions),

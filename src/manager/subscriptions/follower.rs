@@ -92,10 +92,8 @@ impl Follower {
     pub(crate) async fn create_subscriptions(
         &mut self,
         cursor: &PulsarCursor,
-        forwards: bool,
     ) -> Result<(), Error> {
         self.compared = Some(cursor.place());
-        self.upcoming = Box::pin(self.first_messages(cursor, forwards)).await?;
         let positions = self.subscriptions.positions().await;
         let positions = self.select(positions, cursor).await?;
         if let (Sink::Store(..), Some((root, _))) = (&self.sink, partition_of(&self.topic)) {
@@ -127,17 +125,18 @@ impl Follower {
         }
     }
 
-    /// What a backup compares with its entries before it accepts the run. `None` for a Pulsar remote.
-    async fn first_messages(
-        &self,
+    /// Reads the messages that a backup compares with its entries before it accepts the run.
+    pub(crate) async fn sample(
+        &mut self,
         cursor: &PulsarCursor,
         forwards: bool,
-    ) -> Result<Option<Vec<Upcoming>>, Error> {
-        let Sink::Store(store, there) = &self.sink else { return Ok(None) };
+    ) -> Result<(), Error> {
+        let Sink::Store(store, there) = &self.sink else { return Ok(()) };
         let only_restored = has_restored(&cursor.notes().await);
         let is_known = has_sent(&cursor.progress()) && !only_restored;
         if is_known || cursor.backlog() == 0 || store.is_unused(there).await? {
-            return Ok(Some(Vec::new()));
+            self.upcoming = Some(Vec::new());
+            return Ok(());
         }
         let place = cursor.place();
         let backlog = self.source.scan_backlog(&self.topic, place).await?;
@@ -148,7 +147,8 @@ impl Follower {
                 Place::before(position) >= place && (facts.is_restored() || !only_restored);
             (is_sent && is_sampled).then(|| Upcoming::new(position, facts))
         });
-        sent.take(SAMPLE).map_ok(|it| it.1).try_collect().await.map(Some)
+        self.upcoming = Some(sent.take(SAMPLE).map_ok(|it| it.1).try_collect().await?);
+        Ok(())
     }
 
     /// After each sync, `report` gets its failure and what [`ahead`](Self::ahead) has found. Cancel-safe.

@@ -6,8 +6,15 @@ mod destination;
 mod follower;
 mod overlap;
 mod restore;
+mod runs;
+mod selection;
 
+pub(super) use self::backup::Records;
 pub use self::backup::{SchemaHistory, SubscriptionPositions, SubscriptionStore};
 pub(super) use self::destination::Destination;
 pub(super) use self::follower::Follower;
 pub(super) use self::restore::{Restore, partition_count};
+pub(crate) use self::runs::Run;
+pub use self::runs::RunUpdate;
+pub(super) use self::runs::Step;
+pub(super) use self::selection::Selection;

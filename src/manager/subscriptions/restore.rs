@@ -11,9 +11,10 @@ use georepl_replicator::pulsar::failover::{Positions, SubscriptionSync, Synced};
 use georepl_replicator::pulsar::{PulsarRemote, partition_of};
 use georepl_storage::{Advice, LedgerId};
 
-use super::backup::SubscriptionPositions;
+use super::backup::{Records, SubscriptionPositions};
 use super::destination::Destination;
 use super::overlap;
+use super::runs::Run;
 use crate::error::{Error, ErrorKind};
 use crate::region::Region;
 
@@ -186,9 +187,8 @@ impl Restore {
     ) -> Result<(), Error> {
         let (backup, scope) = (cursor.ledger(), Scope::of(&cursor.progress(), false));
         // In any other region, `replicate_to` may rightly keep a message from this remote.
-        let mut stored = SubscriptionPositions::load(region, topic).await?;
+        let Records { positions: mut stored, mut runs } = Records::load(region, topic).await?;
         let is_of_pulsar = !stored.is_empty();
-        stored.extend(SubscriptionPositions::load_runs(region, topic).await?);
         for it in &mut stored {
             // A backup that is still running takes the restored topic for a gap.
             it.lacks.take_if(|_| it.failed_in.is_some_and(|it| it.was_created_at(created_ms)));
@@ -211,6 +211,7 @@ impl Restore {
                     it.awaited
                         .take_if(|end| Some(*end) <= after.map(|it| (it.ledger.get(), it.entries)));
                 }
+                runs.iter_mut().for_each(|it| it.on_entry(&facts));
                 if scope.restore_before.is_some_and(|end| entry.position < end) {
                     let is_sent =
                         scope.relay(&facts, entry.position, region.name(), remote).is_some();
@@ -220,6 +221,12 @@ impl Restore {
                 }
             }
         }
+        let failures = stored.iter().map(|it| (&it.cluster, it.lacks.as_deref()));
+        let mut failures =
+            failures.chain(runs.iter().map(|it| (&it.cluster, it.failure(created_ms))));
+        let failure = failures.find_map(|(cluster, cause)| Some((cluster, cause?)));
+        let is_unfinished =
+            stored.iter().any(|it| it.awaited.is_some()) || runs.iter().any(Run::is_unfinished);
         Err(Error::other(match (newer, restricted) {
             (0, 0) if let Some(it) = stored.iter().find(|it| it.lacks.is_some() && it.failed_in.is_some()) => {
                 format!(
@@ -227,9 +234,7 @@ impl Restore {
                      had replaced that topic; the backup has no messages of the newer one", it.cluster
                 )
             }
-            (0, 0) if let Some((cluster, lacks)) =
-                stored.iter().find_map(|it| Some((&it.cluster, it.lacks.as_ref()?))) =>
-            {
+            (0, 0) if let Some((cluster, lacks)) = failure => {
                 format!("the remote has what the backup has, but the last backup failed in {cluster}: {lacks}")
             }
             (0, 0) if let Some(all) = stored.iter().find_map(|it| it.entries.filter(|it| *it > entries)) => {
@@ -238,7 +243,7 @@ impl Restore {
                      or lacked --forward; the remote has those"
                 )
             }
-            (0, 0) if stored.iter().any(|it| it.awaited.is_some()) => {
+            (0, 0) if is_unfinished => {
                 "the last backup failed or was interrupted before it had all messages; the remote has those that \
                  the backup has".into()
             }

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use super::{Outcome, Supervisor, drain};
 use crate::error::Error;
-use crate::manager::subscriptions::{Destination, Restore, SubscriptionPositions};
+use crate::manager::subscriptions::{Destination, Records, Restore, Step, SubscriptionPositions};
 use crate::manager::{Retries, Snapshot, State};
 use crate::region::Region;
 use crate::source::{RESTORES, RunOptions};
@@ -28,12 +28,12 @@ impl Supervisor {
         cursor: &ManagedCursor,
         replicator: &Replicator,
     ) -> Outcome {
-        let (backup, mut relayed) = (cursor.ledger(), Ok(Vec::new()));
+        let (backup, mut relayed) = (cursor.ledger(), Ok(Records::default()));
         if let (Some(region), Some(Destination::Store(_))) =
             (self.source.region(), &self.remote.destination)
             && (self.options.forward || self.options.restore)
         {
-            relayed = SubscriptionPositions::load(region, self.replication.topic()).await;
+            relayed = Records::load(region, self.replication.topic()).await;
         }
         let end = self.first_end.get().copied().unwrap_or_else(|| backup.end());
         let outcome = tokio::select! {
@@ -41,7 +41,7 @@ impl Supervisor {
             never = self.relieve_quota(cursor, replicator) => match never {},
         };
         if matches!(outcome, Outcome::Drained)
-            && let Err(error) = async { self.relay_positions(relayed?, (backup, end)).await }.await
+            && let Err(error) = async { self.relay(relayed?, (backup, end)).await }.await
         {
             return Outcome::Blocked(error.to_string());
         }
@@ -114,6 +114,7 @@ impl Supervisor {
         let Some(destination) = remote.destination.as_ref().filter(|_| is_relay || may_omit) else {
             return Ok(());
         };
+        self.announce().await?;
         let (there, backup) = (remote.topic_name(replication.topic()), cursor.ledger());
         let (progress, entries) = (cursor.progress(), backup.end().since(backup.start()));
         let is_restored = options.restore || Scope::of(&progress, false).restore_before.is_some();
@@ -159,6 +160,15 @@ impl Supervisor {
             false => Some(Position::new(LedgerId(i64::MAX.cast_unsigned()), EntryId(0))),
         };
         cursor.store(&|it| Scope::note_new_remote(it, last)).await.map_err(Error::other)
+    }
+
+    /// Call it once a copy of the backup has the entries before `end`, which came with these records.
+    async fn relay(&self, records: Records, copied: (&ManagedLedger, Offset)) -> Result<(), Error> {
+        if records.is_empty() {
+            return Ok(());
+        }
+        self.relay_positions(records.positions, copied).await?;
+        self.note_run(Step::Relayed(records.runs)).await
     }
 
     /// Gives a copy of the backup the positions that the backup had with its entries before `end`.
@@ -215,15 +225,15 @@ impl Supervisor {
         else {
             return;
         };
-        let (topic, mut sent) = (self.replication.topic(), Vec::new());
+        let (topic, mut sent) = (self.replication.topic(), Records::default());
         let (mut schema, mut has_failed) = (None, false);
         while cursor.is_some() || has_failed || !sent.is_empty() || {
-            SubscriptionPositions::load(region, topic).await.is_ok_and(|it| !it.is_empty())
+            !Records::load(region, topic).await.is_ok_and(|it| it.is_empty())
         } {
             sleep(POSITIONS_INTERVAL).await;
             let pass_on = async {
-                let (all, end) = (SubscriptionPositions::load(region, topic).await?, backup.end());
-                if !all.is_empty() {
+                let (all, end) = (Records::load(region, topic).await?, backup.end());
+                if !all.positions.is_empty() {
                     self.copy_schemas(&mut schema).await?;
                 }
                 if all == sent {
@@ -237,7 +247,7 @@ impl Supervisor {
                 while cursor.is_some_and(is_behind) {
                     sleep(POLL_INTERVAL).await;
                 }
-                self.relay_positions(all.clone(), (backup, end)).await?;
+                self.relay(all.clone(), (backup, end)).await?;
                 sent = all;
                 Ok::<_, Error>(())
             };
@@ -314,7 +324,7 @@ impl Supervisor {
         if stored.is_empty() {
             self.replication.add_notice(
                 "no subscriptions were restored, and the backup may lack messages; only one that was made \
-                 with --subscriptions has the positions, and records a failed run",
+                 with --subscriptions has the positions, and fails if it filters a message",
             );
         } else if let Some(Destination::Pulsar(client)) = &self.remote.destination
             && let Some(difference) = client.schema_difference(&there, &BTreeMap::new()).await?

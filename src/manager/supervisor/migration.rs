@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use georepl_cursor::{Place, Position, StartAt};
+use georepl_cursor::{Place, StartAt};
 use georepl_replicator::Source;
 use georepl_replicator::filter::Scope;
-use georepl_replicator::pulsar::failover::Subscriptions;
 use georepl_replicator::pulsar::source::Omissions;
 use georepl_replicator::pulsar::{Doomed, PulsarCursor, PulsarSource, partition_of};
 use georepl_replicator::source::LogSource;
@@ -17,7 +16,7 @@ use super::Supervisor;
 use crate::error::{Error, ErrorKind};
 use crate::manager::Retries;
 use crate::manager::seeding::{Copies, Pair};
-use crate::manager::subscriptions::{Destination, Follower, SubscriptionPositions};
+use crate::manager::subscriptions::{Destination, Follower};
 use crate::source::cut;
 use crate::source::pulsar::{
     BACKED_UP, RESUME, SCHEMAS, forget_problems, note_unsynced, schema_problem, synced,
@@ -36,6 +35,8 @@ pub(super) struct Migration {
     follower: Option<Box<Follower>>,
     /// The source's latest schema version when they were last copied.
     schema: Option<u64>,
+    /// The end that a region expects of a run without subscriptions.
+    pub(super) awaited: Option<Place>,
 }
 
 impl Supervisor {
@@ -88,39 +89,6 @@ impl Supervisor {
         Ok(cursor.set_note(RESUME, None).await?)
     }
 
-    /// Records a failure in the backup, so that a restore reports it.
-    pub(super) async fn note_in_backup(&self, cause: &str) {
-        self.note_failure(cause, false).await;
-    }
-
-    /// For a topic that `is_open`, the record names the topic's creation time.
-    pub(super) async fn note_failure(&self, cause: &str, is_open: bool) {
-        let Self { remote, source, replication, .. } = self;
-        let (topic, cluster) = (replication.topic(), source.name().clone());
-        let there = remote.topic_name(topic);
-        let note = async {
-            if let Some(Destination::Store(store)) = &remote.destination
-                && !remote.subscriptions.is_empty()
-            {
-                let mut positions = SubscriptionPositions::unread(&cluster, &cause);
-                if let Some(source) = source.pulsar().filter(|_| is_open) {
-                    let read = Box::pin(Subscriptions::of(source, topic).positions()).await;
-                    positions.failed_in = read.as_ref().ok().map(|it| it.start);
-                    positions.is_empty = read.is_ok_and(|it| it.retained_end().is_none());
-                }
-                store.store_indirect(&there, positions).await?;
-                if store.is_unused(&there).await? {
-                    // The handshake creates the topic.
-                    remote.has_watermark(Source { cluster, topic: topic.into() }).await?;
-                }
-            }
-            Ok::<_, Error>(())
-        };
-        if let Err(error) = Box::pin(note).await {
-            tracing::warn!(topic, "cannot record the failure in the backup: {error}");
-        }
-    }
-
     /// Prepares the remote for the first copy. A replication that follows its topic fails only if a
     /// cluster is unreachable, and reports the other problems later.
     pub(super) async fn begin_migration(
@@ -150,36 +118,42 @@ impl Supervisor {
         };
         cursor.record_omissions(omissions).await?;
         cursor.set_note(BACKED_UP, None).await?;
-        if is_region && follower.is_none() && cursor.backlog() > 0 {
-            let last = cursor.last_position().await;
-            self.note_run(last.map_err(|it| Error::new(ErrorKind::Unreachable, it))?).await?;
-        }
+        let awaited = self.note_start(cursor).await?;
         if Box::pin(self.has_more_partitions(source)).await {
             tracing::warn!(topic, remote = remote.name(), "{MORE_PARTITIONS}");
             self.replication.add_notice(MORE_PARTITIONS);
         }
-        let mut migration = Migration { follower, schema: None };
+        let mut migration = Migration { follower, schema: None, awaited };
         let prepared = match (&mut migration.follower, &remote.diagnostics) {
             // A region numbers schemas as they arrive. Pulsar gets each before its first message.
             (Some(follower), _) if is_region => {
+                if let Err(error) = Box::pin(follower.sample(cursor, self.options.forward)).await {
+                    let cause = format!("cannot compare the backlog with the backup: {error}");
+                    self.note_failure(&cause, None).await;
+                    return Err(Error::new(error.kind(), cause));
+                }
                 // For a backup, this stores the first positions.
-                let noted = follower.create_subscriptions(cursor, self.options.forward).await;
+                let noted = follower.create_subscriptions(cursor).await;
                 if let Some(refusal) = noted.as_ref().err()
                     && refusal.kind() == ErrorKind::InvalidInput
                 {
+                    self.deselect().await;
                     return Err(refusal.clone());
                 }
                 self.copy_schemas(&mut migration.schema).await.and(noted)
             }
             _ if is_region => self.copy_schemas(&mut migration.schema).await,
             (Some(follower), Some(remote)) => match remote.preflight(topic).await {
-                Ok(()) => follower.create_subscriptions(cursor, self.options.forward).await,
+                Ok(()) => follower.create_subscriptions(cursor).await,
                 refused => refused,
             },
             _ => Ok(()),
         };
-        if let Err(error) = &prepared {
-            self.note_in_backup(&error.to_string()).await;
+        match &prepared {
+            Ok(()) => drop(self.remote.selection.forget(topic)),
+            // The replicator repeats this request.
+            Err(_) if migration.follower.is_none() && !self.options.until_drained => {}
+            Err(error) => self.note_failure(&error.to_string(), None).await,
         }
         match prepared {
             Err(error) if self.options.until_drained || error.kind() == ErrorKind::Unreachable => {
@@ -187,24 +161,6 @@ impl Supervisor {
             }
             _ => Ok(migration),
         }
-    }
-
-    /// Tells a region up to which entry a run without subscriptions has yet to send, so that a restore
-    /// from there notices an interruption. An owner that is too old for that only causes a warning.
-    async fn note_run(&self, last: Option<Position>) -> Result<(), Error> {
-        let Self { remote, source, replication, .. } = self;
-        let (Some(Destination::Store(store)), []) = (&remote.destination, &*remote.subscriptions)
-        else {
-            return Ok(());
-        };
-        let (topic, run) =
-            (replication.topic(), SubscriptionPositions::of_run(source.name(), last));
-        match Box::pin(store.store_indirect(&remote.topic_name(topic), run)).await {
-            Err(error) if error.kind() == ErrorKind::Unreachable => return Err(error),
-            Err(error) => tracing::warn!(topic, "cannot record the run in the region: {error}"),
-            Ok(()) => {}
-        }
-        Ok(())
     }
 
     /// Only a topic's first partition asks. The replicator reports a cluster that does not respond.
@@ -222,7 +178,7 @@ impl Supervisor {
 
     pub(super) async fn follow(
         &self,
-        Migration { follower, schema }: &mut Migration,
+        Migration { follower, schema, awaited }: &mut Migration,
         (source, cursor): (&PulsarSource, &PulsarCursor),
     ) -> Infallible {
         let subscriptions = async {
@@ -232,7 +188,6 @@ impl Supervisor {
         };
         let schemas = async {
             let (mut was_caught_up, mut end, mut logged, mut surveys) = (false, None, None, 1);
-            let mut is_noted = false;
             loop {
                 let stored = schema_problem(&cursor.notes().await);
                 self.replication.set_schema_problem(stored.or_else(|| logged.clone()));
@@ -246,8 +201,9 @@ impl Supervisor {
                 }
                 was_caught_up |= end.is_some_and(|end| cursor.place() >= end);
                 if was_caught_up {
-                    is_noted = is_noted || self.note_run(None).await.is_ok();
-                    let failure = Box::pin(self.sync_schemas(cursor, schema)).await.err();
+                    let noted = self.note_progress(awaited, cursor).await;
+                    let failure =
+                        Box::pin(self.sync_schemas(cursor, schema)).await.and(noted).err();
                     failure.iter().filter(|_| failure != logged).for_each(|it| self.warn(it));
                     surveys = if failure.is_some() { 1 } else { SURVEYS_PER_SCHEMA_COPY };
                     logged = failure;
@@ -276,7 +232,7 @@ impl Supervisor {
                             self.replication.add_notice(REPEATED_HISTORY);
                         }
                     }
-                    self.note_run(None).await?;
+                    self.note_progress(&mut migration.awaited, cursor).await?;
                     let mut latest = None;
                     self.sync_schemas(cursor, &mut latest).await?;
                     if let (Some(Destination::Pulsar(client)), Some(1..)) =

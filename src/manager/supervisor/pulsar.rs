@@ -53,19 +53,19 @@ impl Supervisor {
             // No later run would replace a record under a mistyped name.
             match &opened {
                 Err(error @ CursorError::Refused(_)) if !error.is_wrong_name() => {
-                    self.note_in_backup(&error.to_string()).await;
+                    self.note_failure(&error.to_string(), None).await;
                 }
-                // The run may have copied other topics, and may be killed before this one opens.
                 Err(error @ CursorError::Unavailable(_)) if self.options.until_drained => {
-                    self.note_in_backup(&error.to_string()).await;
+                    self.note_failure(&error.to_string(), None).await;
                 }
-                _ => {}
+                Ok(_) | Err(CursorError::Unavailable(_)) => {}
+                Err(_) => self.deselect().await,
             }
             opened
         };
         let opened = tokio::select! {
             opened = Box::pin(self.in_turn(open)) => opened,
-            () = self.replication.stop_requested() => return self.stop_unread().await,
+            () = self.replication.stop_requested() => return STOPPED,
         };
         let is_unloadable = opened.as_ref().is_err_and(CursorError::is_storage_failure);
         let since = self.unloadable_since.lock().take().filter(|_| is_unloadable);
@@ -81,7 +81,7 @@ impl Supervisor {
         };
         let started = tokio::select! {
             biased;
-            () = self.replication.stop_requested() => Err(self.stop_unread().await),
+            () = self.replication.stop_requested() => Err(STOPPED),
             error = cursor.closed() => Err(self.source_failed(source, error)),
             started = Box::pin(self.keep_starting(source, &cursor)) => started,
         };
@@ -103,14 +103,6 @@ impl Supervisor {
     /// A refusal can also make the broker close the topic, and that recurs with every attempt.
     fn may_blame_unload(&self) -> bool {
         self.replication.snapshot().counters.restarts < UNLOADS_MAX
-    }
-
-    /// A backup that ends before it has read this topic has the other topics of a later time.
-    async fn stop_unread(&self) -> Next {
-        if self.options.until_drained {
-            Box::pin(self.note_in_backup("the run was interrupted")).await;
-        }
-        STOPPED
     }
 
     /// The admin API may respond although the anchor does not open.
@@ -171,7 +163,7 @@ impl Supervisor {
             let (has_copies, there) =
                 (is_new && remote.has_watermark(of).await?, remote.topic_name(topic));
             if has_copies || (is_new && topic != there) {
-                refuse_merge(source, (topic, remote.name()), &there).await?;
+                refuse_merge(source, (topic, remote.name()), &there, is_new).await?;
             }
             return Ok(has_copies);
         };
@@ -207,6 +199,7 @@ impl Supervisor {
         let failed = |error| self.source_failed(source, error);
         let has_seen_gap = replication.progress().gap.is_some();
         self.note_anchor(cursor);
+        self.announce().await.map_err(|it| self.remote_failed(&it))?;
         cursor.set_note(source::EVICTED, None).await.map_err(failed)?;
         // A command that ends soon leaves the count to a process that is monitored.
         if !options.until_drained {
@@ -219,8 +212,10 @@ impl Supervisor {
                 .hold(cursor, Reason::Paused, describe_pause((topic, remote.name())))
                 .await);
         }
-        if self.compare_options(&**cursor).await.map_err(|it| self.remote_failed(&it))? {
-            cursor.refuse_forwardable(remote.name.clone()).await;
+        match self.compare_options(&**cursor).await {
+            Ok(true) => cursor.refuse_forwardable(remote.name.clone()).await,
+            Ok(false) => {}
+            Err(error) => return Err(self.remote_refused(&error).await),
         }
         if options.until_drained
             && let Some(diagnostics) = &remote.diagnostics
@@ -242,12 +237,13 @@ impl Supervisor {
             }
             Ok(has_copies)
         };
-        let has_copies = Box::pin(self.in_turn(check)).await.map_err(|error: Error| match error
-            .to_string()
-        {
-            cause if cause.starts_with(NAMESAKE) => failed(CursorError::Refused(cause)),
-            _ => self.remote_failed(&error),
-        })?;
+        let has_copies = match Box::pin(self.in_turn(check)).await {
+            Ok::<_, Error>(has_copies) => has_copies,
+            Err(error) if error.to_string().starts_with(NAMESAKE) => {
+                return Err(failed(CursorError::Refused(error.to_string())));
+            }
+            Err(error) => return Err(self.remote_refused(&error).await),
+        };
         if is_new {
             if options.start != Start::Earliest {
                 let origin = Place { ledger: LedgerId(0), entries: 0 };
@@ -286,6 +282,14 @@ impl Supervisor {
         if !omits_sync || reason.as_deref() != Some(Reason::SyncFailed.name()) {
             source::record_stall(cursor, None).await;
         }
+    }
+
+    /// A backup that refuses this run is as whole as before.
+    async fn remote_refused(&self, error: &Error) -> Next {
+        if error.is_permanent() {
+            self.deselect().await;
+        }
+        self.remote_failed(error)
     }
 
     fn remote_failed(&self, error: &Error) -> Next {
@@ -342,6 +346,10 @@ impl Supervisor {
         }
         let mut why = replicator.diagnose();
         replicator.shutdown(replication.stop_timeout()).await;
+        // The last entries may be markers, which the region does not get.
+        if let Err(error) = self.note_progress(&mut migration.awaited, cursor).await {
+            self.warn(&error);
+        }
         match &outcome {
             Some(Outcome::Drained) => self.clear_stall(cursor).await,
             Some(_) if stall::is_blocked(&why.why) => record(Some(why.why.reason.clone())).await,
@@ -459,7 +467,7 @@ impl Supervisor {
         self.note_anchor(cursor);
         self.wait_for(reason, detail.clone());
         let mut was_empty = cursor.backlog() == 0;
-        self.note_failure(&detail, true).await;
+        self.note_failure(&detail, Some(cursor)).await;
         if self.options.until_drained || (reason == Reason::Gap && self.options.stop_when_blocked) {
             self.replication.started(Phase::Failed(Error::other(detail)));
             return STOPPED;
@@ -470,7 +478,7 @@ impl Supervisor {
             tokio::time::sleep(BACKLOG_INTERVAL).await;
             self.note_anchor(cursor);
             if was_empty && cursor.backlog() > 0 {
-                self.note_failure(&detail, true).await;
+                self.note_failure(&detail, Some(cursor)).await;
                 was_empty = false;
             }
         }
