@@ -334,6 +334,7 @@ impl TopicSource for ClusterSource {
             false => Subscriptions::of(&self.0, topic).positions().await?,
         };
         subscriptions.restrict(|name| selected.contains_key(name), place);
+        subscriptions.skipped = anchor.as_ref().and_then(|anchor| unsent(&anchor.notes));
         let found = Replicated {
             ledgers: ledgers.clone(),
             may_be_deleted: anchor.is_some() && selected.is_empty(),

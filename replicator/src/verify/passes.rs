@@ -5,16 +5,17 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
 use futures::{StreamExt, TryStreamExt};
-use georepl_cursor::{Position, Progress};
+use georepl_cursor::{Place, Position, Progress};
 use parking_lot::Mutex;
 
 use super::record::{Copied, Expectation, Item, Original, Series, VerifyError};
 use super::report::Report;
 use super::scan::{Scan, Stored, compare, expectation, select_originals};
-use crate::failback::{Record, Selection};
+use crate::failback::{Id, Record, Selection};
 use crate::filter::{Verdict, decide};
 use crate::message::Facts;
 
@@ -35,6 +36,8 @@ struct Source {
     mark_delete: Option<Position>,
     /// Set for a source that delivers only committed messages.
     needed: OnceLock<Needed>,
+    /// What the cursor has skipped. The remote has a restored entry there only as a copy of its original.
+    skipped: OnceLock<Range<Place>>,
     /// The series of which either side has an entry that must be compared.
     found: Mutex<BTreeSet<Series>>,
 }
@@ -56,9 +59,10 @@ impl Passes {
         progress: &Progress,
         mark_delete: Option<Position>,
     ) -> Self {
-        let (selection, (needed, found)) =
+        let (selection, (needed, skipped, found)) =
             (Selection::new(progress, log, None), Default::default());
-        let source = Arc::new(Source { local, remote, log, selection, mark_delete, needed, found });
+        let source =
+            Arc::new(Source { local, remote, log, selection, mark_delete, needed, skipped, found });
         Self { source, done: BTreeSet::new(), report: Report::default() }
     }
 
@@ -70,6 +74,7 @@ impl Passes {
     /// For a Pulsar source, with the subscriptions whose backlog the remote must have.
     #[cfg(feature = "pulsar")]
     pub fn require(&mut self, positions: crate::pulsar::failover::Positions) {
+        let _ = positions.skipped.clone().map(|it| self.source.skipped.set(it));
         let _ = self.source.needed.set(Needed(Box::new(move |entry| positions.need(entry))));
     }
 
@@ -153,7 +158,12 @@ impl Source {
             let is_due = is_sent || expected(true) == Expectation::Needed;
             return is_due.then(|| (Series::Own(*log), at, expected(true)));
         };
-        match (origin == &**local).then(|| selection.id_of(facts, local)).flatten() {
+        let is_skipped = self.skipped.get().is_some_and(|it| it.contains(&Place::before(at)));
+        let id = || match is_skipped && facts.is_restored() {
+            true => Id::of(facts),
+            false => selection.id_of(facts, local),
+        };
+        match (origin == &**local).then(id).flatten() {
             Some(id) => {
                 Some((Series::Own(id.log), id.position, expected(facts.is_meant_for(remote))))
             }

@@ -247,6 +247,7 @@ impl Follower {
         });
         let note = (!known.is_empty()).then(|| serde_json::json!(known).to_string());
         cursor.set_note(UNSELECTED, note).await?;
+        positions.skipped = unsent(&notes);
         let first = notes.get(FIRST).and_then(|note| serde_json::from_str(note).ok());
         positions.start = positions.start.since(first.unwrap_or(positions.start));
         cursor.set_note(FIRST, Some(serde_json::json!(positions.start).to_string())).await?;

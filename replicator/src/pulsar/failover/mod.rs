@@ -7,6 +7,7 @@ mod runs;
 pub mod machine;
 
 mod report;
+mod restored;
 
 mod origin;
 

@@ -40,6 +40,9 @@ pub struct Positions {
     /// The subscriptions that `restrict` has removed.
     #[doc(hidden)]
     pub unselected: Vec<String>,
+    /// Around the entries that a late start or an operator has skipped.
+    #[doc(hidden)]
+    pub skipped: Option<Range<Place>>,
     is_compacted: bool,
 }
 
@@ -115,6 +118,7 @@ impl From<BTreeMap<String, Place>> for Positions {
             acked,
             replicated: ORIGIN,
             unselected,
+            skipped: None,
             is_compacted: false,
         }
     }

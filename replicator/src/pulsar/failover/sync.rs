@@ -14,6 +14,7 @@ use super::audit::{self, Audit, Sides};
 use super::machine::{Acks, Machine, Scanned, Side};
 use super::origin::TopicStart;
 use super::report::Synced;
+use super::restored::Restored;
 use super::subscriptions::Positions;
 use super::topic::{Cursors, Topic};
 use crate::message::Facts;
@@ -39,6 +40,7 @@ pub struct SubscriptionSync {
     /// The source's entries that a scan has found to be chunks. Their acknowledgements are always carried,
     /// because Pulsar's Shared dispatcher stops at a chunk whose first chunk is acknowledged.
     chunks: BTreeSet<Position>,
+    restored: Restored,
     /// The last batch that a scan of the remote has read.
     last_batch: Option<Position>,
     /// The source place after the latest copy that a scan has read.
@@ -82,6 +84,7 @@ impl SubscriptionSync {
             next_audit,
             carries_individual: false,
             chunks: BTreeSet::new(),
+            restored: Restored::default(),
             last_batch: None,
             last_copy: None,
             hidden: None,
@@ -293,6 +296,9 @@ impl SubscriptionSync {
         if self.created_ms.is_none() && ledgers.last().is_some() {
             self.created_ms = Some(self.remote.subscriptions().await?.1);
         }
+        if let Some((source, _)) = self.echoes.as_ref().filter(|_| ledgers.last().is_some()) {
+            self.restored.update(source, positions).await?;
+        }
         let start = positions.start.at_remote(self.created_ms.unwrap_or(0));
         let copies = (Side::Remote, &self.remote, (&*self.sender, start), ledgers.end());
         for (side, topic, other, end) in [copies].into_iter().chain(echoes) {
@@ -301,7 +307,10 @@ impl SubscriptionSync {
                 *from < end && (side == Side::Source || ledgers.next(*from).is_some())
             };
             let Some(from) = from.filter(is_new) else { continue };
-            let visit = |entry: Scanned, facts: &Facts<'_>| {
+            let visit = |mut entry: Scanned, facts: &Facts<'_>| {
+                if side == Side::Remote {
+                    entry.origin = self.restored.find(facts).or(entry.origin);
+                }
                 let at_source = if side == Side::Remote { entry.origin } else { Some(entry.at) };
                 self.chunks.extend(at_source.filter(|_| facts.is_chunk()));
                 let is_batch = side == Side::Remote && facts.messages() > 1;

@@ -587,8 +587,11 @@ fn restore_in_place_is_not_repeated_in_a_standby_or_in_the_backup() {
     }
     assert!(route.back_up(west, "backup", 1).contains("would get its messages twice"));
     route.seek_as_advised(&route.failure(&migrate));
+    route.consume(&topic, "app --count 1");
     shell.run(&migrate, 0);
-    assert_eq!(route.backlog_in_east(&topic, "app"), [2, 3, 4, 5, 6]);
+    let compared = shell.report(&route.line("verify", &topic));
+    assert_eq!(compared["topics"][0]["matched"], 7);
+    assert_eq!(route.backlog_in_east(&topic, "app"), [3, 4, 5, 6]);
 }
 
 #[test]
