@@ -85,7 +85,7 @@ impl Pair<'_> {
                 copies = self.copies().await?;
             }
         }
-        if copies == Copies::Direct || (anchor.is_new && topic != there) {
+        if copies == Copies::Direct || (topic != there && !has_sent(anchor.progress)) {
             refuse_merge(source, self.link, there, anchor.is_new).await?;
         }
         // A cluster that was itself restored has a copy there, which it does not send.

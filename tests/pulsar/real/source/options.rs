@@ -104,3 +104,18 @@ fn wrong_admin_port_of_the_remote_ends_the_command() {
     let said = route.shell.run(&route.line("replicate", &topic), 1).concat();
     assert!(said.contains("127.0.0.1:1") && said.contains("check admin=URL"), "{said}");
 }
+
+#[test]
+fn empty_topic_is_not_mapped_to_the_copies_of_another() {
+    let (route, old) = (Route::new(&SHARED), Route::new(&SHARED));
+    let (topic, empty) = (route.topic("t"), old.topic("t"));
+    route.admin(format!("subscribe {topic} app"));
+    route.produce(&topic, 0..3);
+    old.admin(format!("unload {empty}"));
+    old.admin(format!("subscribe {empty} app"));
+    let merge = format!("{empty} --subscriptions --map {}={}", old.namespace, route.namespace);
+    old.replicate(&merge, 0);
+    route.replicate(&format!("{topic} --subscriptions"), 0);
+    assert!(old.failure(&old.line("replicate", &merge)).contains("a second topic"));
+    assert_eq!(route.backlog_in_east(&topic, "app"), [0, 1, 2]);
+}
