@@ -112,6 +112,10 @@ impl Admin {
     /// is being replicated. The replications of rules are stopped instead.
     pub async fn delete(&self, topic: &str, mode: Mode) -> Result<Option<u64>, Error> {
         let region = self.try_region()?;
+        #[cfg(feature = "pulsar")]
+        if mode.applies() {
+            self.create_missing_topics().await?;
+        }
         let entries = match self.topic_for(topic, mode).await {
             Ok(ledger) => {
                 let entries = ledger.end().since(ledger.start());

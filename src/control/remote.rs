@@ -32,6 +32,8 @@ use crate::config::{self, Location};
 
 /// Three commits of a bookie. A directory has no round trip to cover, so more would only use memory.
 const DIRECTORY_WINDOW_BYTES: u64 = 24 << 20;
+/// How the released owners refuse a command that they do not have.
+const UNKNOWN: [&str; 2] = ["invalid request", "the request has version"];
 
 /// A remote, and the region that this process may have opened for it.
 pub(crate) struct Target<T = Remote> {
@@ -345,8 +347,7 @@ impl SubscriptionStore for RemoteRegion {
             Route::InProcess(region) => region.update_runs(update).await,
             Route::Socket(stream) => {
                 match self.ask::<bool>(stream, Command::UpdateRuns(update)).await {
-                    // The response of a release without this command.
-                    Err(error) if error.to_string().starts_with("invalid request") => {
+                    Err(error) if UNKNOWN.iter().any(|it| error.to_string().starts_with(it)) => {
                         tracing::warn!(
                             "the owner of {} is too old to record a run, so a restore may not notice an \
                          interruption; restart it with this program",

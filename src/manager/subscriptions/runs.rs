@@ -66,14 +66,16 @@ pub(crate) enum Step {
     Selected,
     /// It will not, and the backup lacks nothing because of that.
     Deselected,
-    /// A run without subscriptions has yet to send the entries before this end, or has sent all.
-    Reading(Option<(u64, u64)>),
+    /// A run without subscriptions has yet to send the entries before this end, and lacks these.
+    Reading(Option<(u64, u64)>, Option<String>),
     /// Such a run has failed, in this topic if that is known.
     Failed(String, Option<TopicStart>),
     /// The subscription positions have taken over.
     Replaced,
     /// The source is a backup with these records, and the region has caught up with it.
     Relayed(Vec<Run>),
+    /// This step, for the topics that the region does not have.
+    IfMissing(Box<Step>),
 }
 
 impl State {
@@ -81,7 +83,13 @@ impl State {
         match step {
             Step::Selected => Self { selected: self.selected.saturating_add(1), ..self },
             Step::Deselected => Self { selected: self.selected.saturating_sub(1), ..self },
-            Step::Reading(awaited) => Self { is_read: true, awaited: *awaited, ..Self::default() },
+            Step::Reading(awaited, failure) => Self {
+                is_read: true,
+                awaited: *awaited,
+                failure: failure.clone(),
+                ..Self::default()
+            },
+            Step::IfMissing(step) => self.after(step),
             Step::Failed(cause, failed_in) => {
                 // An earlier failure in another topic still counts.
                 let failed_in =
@@ -97,6 +105,9 @@ impl RunUpdate {
     pub(super) async fn apply(self, region: &Region) -> Result<(), Error> {
         let Self { cluster, topics, step } = &self;
         let apply = |topic: String| async move {
+            if matches!(step, Step::IfMissing(_)) && region.inspect(&topic).await?.is_some() {
+                return Ok(());
+            }
             if let Step::Relayed(runs) = step {
                 let earlier = Run::load(region, &topic).await?.into_iter();
                 let (relayed, own): (Vec<_>, Vec<_>) = earlier.partition(|it| it.is_relayed);
@@ -248,7 +259,7 @@ mod tests {
         let steps = [Step::Selected, Step::Selected, Step::Deselected];
         assert!(after(&region, "west", &steps).await[0].is_unfinished());
         assert_eq!(Run::missing_topics(&region).await.unwrap(), [TOPIC.to_owned()].into());
-        assert!(!after(&region, "west", &[Step::Reading(None)]).await[0].is_unfinished());
+        assert!(!after(&region, "west", &[Step::Reading(None, None)]).await[0].is_unfinished());
         assert_eq!(Run::missing_topics(&region).await.unwrap(), [].into());
     }
 

@@ -230,7 +230,6 @@ impl Supervisor {
         while cursor.is_some() || has_failed || !sent.is_empty() || {
             !Records::load(region, topic).await.is_ok_and(|it| it.is_empty())
         } {
-            sleep(POSITIONS_INTERVAL).await;
             let pass_on = async {
                 let (all, end) = (Records::load(region, topic).await?, backup.end());
                 if !all.positions.is_empty() {
@@ -256,6 +255,7 @@ impl Supervisor {
             if let Some(error) = failure.filter(|_| !had_failed) {
                 self.warn(&format!("cannot copy the backup's subscription positions: {error}"));
             }
+            sleep(POSITIONS_INTERVAL).await;
         }
     }
 

@@ -13,6 +13,7 @@ use georepl_replicator::source::LogSource;
 use tokio::time::sleep;
 
 use super::Supervisor;
+use super::runs::Reading;
 use crate::error::{Error, ErrorKind};
 use crate::manager::Retries;
 use crate::manager::seeding::{Copies, Pair};
@@ -35,8 +36,7 @@ pub(super) struct Migration {
     follower: Option<Box<Follower>>,
     /// The source's latest schema version when they were last copied.
     schema: Option<u64>,
-    /// The end that a region expects of a run without subscriptions.
-    pub(super) awaited: Option<Place>,
+    pub(super) reading: Option<Reading>,
 }
 
 impl Supervisor {
@@ -118,12 +118,12 @@ impl Supervisor {
         };
         cursor.record_omissions(omissions).await?;
         cursor.set_note(BACKED_UP, None).await?;
-        let awaited = self.note_start(cursor).await?;
+        let reading = self.note_start(cursor).await?;
         if Box::pin(self.has_more_partitions(source)).await {
             tracing::warn!(topic, remote = remote.name(), "{MORE_PARTITIONS}");
             self.replication.add_notice(MORE_PARTITIONS);
         }
-        let mut migration = Migration { follower, schema: None, awaited };
+        let mut migration = Migration { follower, schema: None, reading };
         let prepared = match (&mut migration.follower, &remote.diagnostics) {
             // A region numbers schemas as they arrive. Pulsar gets each before its first message.
             (Some(follower), _) if is_region => {
@@ -178,7 +178,7 @@ impl Supervisor {
 
     pub(super) async fn follow(
         &self,
-        Migration { follower, schema, awaited }: &mut Migration,
+        Migration { follower, schema, reading }: &mut Migration,
         (source, cursor): (&PulsarSource, &PulsarCursor),
     ) -> Infallible {
         let subscriptions = async {
@@ -201,16 +201,23 @@ impl Supervisor {
                 }
                 was_caught_up |= end.is_some_and(|end| cursor.place() >= end);
                 if was_caught_up {
-                    let noted = self.note_progress(awaited, cursor).await;
-                    let failure =
-                        Box::pin(self.sync_schemas(cursor, schema)).await.and(noted).err();
+                    let failure = Box::pin(self.sync_schemas(cursor, schema)).await.err();
                     failure.iter().filter(|_| failure != logged).for_each(|it| self.warn(it));
                     surveys = if failure.is_some() { 1 } else { SURVEYS_PER_SCHEMA_COPY };
                     logged = failure;
                 }
             }
         };
+        let progress = async {
+            loop {
+                sleep(source.survey_interval()).await;
+                if let Err(error) = Box::pin(self.note_progress(reading, cursor)).await {
+                    self.warn(&error);
+                }
+            }
+        };
         tokio::select! {
+            never = progress => never,
             never = subscriptions => never,
             never = schemas => never,
         }
@@ -232,7 +239,7 @@ impl Supervisor {
                             self.replication.add_notice(REPEATED_HISTORY);
                         }
                     }
-                    self.note_progress(&mut migration.awaited, cursor).await?;
+                    self.note_progress(&mut migration.reading, cursor).await?;
                     let mut latest = None;
                     self.sync_schemas(cursor, &mut latest).await?;
                     if let (Some(Destination::Pulsar(client)), Some(1..)) =

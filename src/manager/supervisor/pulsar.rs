@@ -58,6 +58,9 @@ impl Supervisor {
                 Err(error @ CursorError::Unavailable(_)) if self.options.until_drained => {
                     self.note_failure(&error.to_string(), None).await;
                 }
+                Err(error @ CursorError::Standby(_)) if self.options.until_drained => {
+                    self.note_standby(error.to_string()).await;
+                }
                 Ok(_) | Err(CursorError::Unavailable(_)) => {}
                 Err(_) => self.deselect().await,
             }
@@ -162,7 +165,7 @@ impl Supervisor {
             let of = Source { cluster: source.name().clone(), topic: topic.into() };
             let (has_copies, there) =
                 (is_new && remote.has_watermark(of).await?, remote.topic_name(topic));
-            if has_copies || (is_new && topic != there) {
+            if has_copies || (topic != there && !has_sent(&cursor.progress())) {
                 refuse_merge(source, (topic, remote.name()), &there, is_new).await?;
             }
             return Ok(has_copies);
@@ -344,12 +347,11 @@ impl Supervisor {
         {
             (outcome, is_unfinished) = (Some(Outcome::Blocked(error.to_string())), true);
         }
-        let mut why = replicator.diagnose();
-        replicator.shutdown(replication.stop_timeout()).await;
-        // The last entries may be markers, which the region does not get.
-        if let Err(error) = self.note_progress(&mut migration.awaited, cursor).await {
+        if let Err(error) = Box::pin(self.note_progress(&mut migration.reading, cursor)).await {
             self.warn(&error);
         }
+        let mut why = replicator.diagnose();
+        replicator.shutdown(replication.stop_timeout()).await;
         match &outcome {
             Some(Outcome::Drained) => self.clear_stall(cursor).await,
             Some(_) if stall::is_blocked(&why.why) => record(Some(why.why.reason.clone())).await,

@@ -15,6 +15,24 @@ use crate::manager::subscriptions::{
     Destination, Records, RunUpdate, Step, SubscriptionPositions, SubscriptionStore,
 };
 
+/// What a region knows of a run without subscriptions.
+#[derive(PartialEq, Eq)]
+pub(super) struct Reading {
+    awaited: Option<Place>,
+    lacks: Option<String>,
+}
+
+impl Reading {
+    fn step(&self) -> Step {
+        Step::Reading(self.awaited.map(|it| (it.ledger.get(), it.entries)), self.lacks.clone())
+    }
+}
+
+fn lacks(cursor: &PulsarCursor) -> Option<String> {
+    let loss = || crate::source::remote_loss(&cursor.progress());
+    cursor.gap().map(|it| it.to_string()).or_else(loss)
+}
+
 impl Supervisor {
     fn store(&self) -> Option<&dyn SubscriptionStore> {
         match &self.remote.destination {
@@ -35,20 +53,22 @@ impl Supervisor {
 
     /// Records the selected topics in the remote. Call it before the first write there.
     pub(super) async fn announce(&self) -> Result<(), Error> {
-        let Some(store) = self.store() else { return Ok(()) };
         let record = |batch: Vec<(Arc<str>, String)>| async move {
             let mut topics = Vec::new();
             for (topic, there) in batch {
-                // An existing copy of a backup stays whole as of its last run.
                 if let Some(region) = self.source.region()
-                    && (Records::load(region, &topic).await?.is_empty()
-                        || !store.is_unused(&there).await?)
+                    && Records::load(region, &topic).await?.is_empty()
                 {
                     continue;
                 }
                 topics.push(there);
             }
-            self.update(topics, Step::Selected).await
+            let step = match self.source.region() {
+                // An existing copy of a backup stays whole as of its last run.
+                Some(_) => Step::IfMissing(Step::Selected.into()),
+                None => Step::Selected,
+            };
+            self.update(topics, step).await
         };
         Box::pin(self.remote.selection.announce(record)).await
     }
@@ -75,31 +95,46 @@ impl Supervisor {
         })
     }
 
-    /// Records the end that a run without subscriptions has yet to reach, and returns it.
-    pub(super) async fn note_start(&self, cursor: &PulsarCursor) -> Result<Option<Place>, Error> {
+    /// Records the end that a run without subscriptions has yet to reach. `None` for any other run.
+    pub(super) async fn note_start(&self, cursor: &PulsarCursor) -> Result<Option<Reading>, Error> {
         if self.store().is_none() || !self.remote.subscriptions.is_empty() {
             return Ok(None);
         }
-        let last = match cursor.backlog() {
-            0 => Ok(None),
-            _ => cursor.last_position().await,
-        };
-        let end = last.map_err(|it| Error::new(ErrorKind::Unreachable, it))?.map(Place::after);
-        self.note_run(Step::Reading(end.map(|it| (it.ledger.get(), it.entries)))).await?;
-        Ok(end)
+        let last = cursor.last_position().await;
+        let awaited = last.map_err(|it| Error::new(ErrorKind::Unreachable, it))?.map(Place::after);
+        let reading = Reading { awaited, lacks: lacks(cursor) };
+        self.note_run(reading.step()).await.map(|()| Some(reading))
     }
 
-    /// Records that the run has reached the `awaited` end, if it has.
+    /// Records what has changed since `noted`.
     pub(super) async fn note_progress(
         &self,
-        awaited: &mut Option<Place>,
+        noted: &mut Option<Reading>,
         cursor: &PulsarCursor,
     ) -> Result<(), Error> {
-        if awaited.is_some_and(|end| cursor.backlog() == 0 || cursor.place() >= end) {
-            self.note_run(Step::Reading(None)).await?;
-            *awaited = None;
+        let Some(noted) = noted else { return Ok(()) };
+        // Only a handshake shows that the region has what the anchor has passed. The last entries
+        // may be markers, which it does not get.
+        let is_reached = |end: &Place| {
+            self.replication.snapshot().connected
+                && (cursor.backlog() == 0 || cursor.place() >= *end)
+        };
+        let now =
+            Reading { awaited: noted.awaited.filter(|it| !is_reached(it)), lacks: lacks(cursor) };
+        if now != *noted {
+            self.note_run(now.step()).await?;
+            *noted = now;
         }
         Ok(())
+    }
+
+    /// Another process has the anchor. It may be writing to this backup, or to another of its name.
+    pub(super) async fn note_standby(&self, cause: String) {
+        let step = Step::IfMissing(Step::Failed(cause, None).into());
+        match self.note_run(step).await {
+            Ok(()) => self.deselect().await,
+            Err(error) => self.warn(&error),
+        }
     }
 
     /// Records a failure. With the topic's `cursor`, the record names the topic's creation time.
@@ -115,18 +150,16 @@ impl Supervisor {
             };
             let failed_in = read.as_ref().map(|it| it.start);
             let is_empty = read.is_some_and(|it| it.retained_end().is_none());
-            if remote.subscriptions.is_empty() {
-                let gap = cursor.and_then(PulsarCursor::gap);
-                let is_replaced = gap.is_some_and(|it| it.kind == GapKind::AnchorLost);
-                if is_replaced && is_empty {
-                    return Ok(());
-                }
-                let failed_in = failed_in.filter(|_| is_replaced);
-                return self.note_run(Step::Failed(cause.into(), failed_in)).await;
+            let gap = cursor.and_then(PulsarCursor::gap);
+            let is_replaced = gap.is_some_and(|it| it.kind == GapKind::AnchorLost);
+            if !remote.subscriptions.is_empty() {
+                let mut positions = SubscriptionPositions::unread(&cluster, &cause);
+                (positions.failed_in, positions.is_empty) = (failed_in, is_empty);
+                store.store_indirect(&there, positions).await?;
+            } else if !(is_replaced && is_empty) {
+                self.note_run(Step::Failed(cause.into(), failed_in.filter(|_| is_replaced)))
+                    .await?;
             }
-            let mut positions = SubscriptionPositions::unread(&cluster, &cause);
-            (positions.failed_in, positions.is_empty) = (failed_in, is_empty);
-            store.store_indirect(&there, positions).await?;
             if store.is_unused(&there).await? {
                 // The handshake creates the topic.
                 remote.has_watermark(Source { cluster, topic: topic.into() }).await?;

@@ -78,3 +78,31 @@ fn followed_copy_that_ends_with_a_filtered_entry_is_complete_once_it_has_caught_
     running.stop();
     shell.run(&route.restore_of("copy"), 0);
 }
+
+#[test]
+fn restore_fails_for_a_directory_that_has_lost_its_copies() {
+    let route = Route::new(&SHARED);
+    let (Route { shell, west, .. }, topic) = (&route, route.topic("t"));
+    let copy = format!("replicate --from {west} --to copy {topic}");
+    route.produce(&topic, 0..3);
+    shell.run(&copy, 0);
+    std::fs::remove_dir_all(shell.0.path().join("copy")).unwrap();
+    shell.run(&copy, 1);
+    assert!(route.failure(&route.restore_of("copy")).contains("the last backup failed"));
+}
+
+#[test]
+fn topic_whose_anchor_another_directory_has_fails_a_restore_until_it_is_deleted() {
+    let route = Route::new(&SHARED);
+    let (Route { shell, west, .. }, [taken, free]) = (&route, ["t", "u"].map(|it| route.topic(it)));
+    route.produce(&taken, 0..3);
+    let to =
+        |directory| format!("replicate --from {west} --to {directory} --subscriptions {taken}");
+    let mut running = shell.spawn(&format!("{} --follow", to("a/backup")));
+    running.until(|| route.has_text(&format!("consume --region a/backup {taken}")));
+    shell.run(&format!("{} {free}", to("backup")), 1);
+    let restore = route.restore_of("backup");
+    assert!(route.failure(&restore).contains("standing by"));
+    shell.run(&format!("topic delete --region backup {taken} --yes"), 0);
+    shell.run(&restore, 0);
+}
