@@ -75,7 +75,7 @@ pub(crate) enum Step {
     /// The source is a backup with these records, and the region has caught up with it.
     Relayed(Vec<Run>),
     /// This step, for the topics that the region does not have.
-    IfMissing(Box<Step>),
+    IfMissing(Box<Self>),
 }
 
 impl State {

@@ -1,58 +1,50 @@
-//! Matches the entries of a topic that was restored in place with the remote's copies of their originals.
+//! Matches the entries of a topic that was restored with the remote's copies of their originals.
 
 use std::collections::HashMap;
-use std::ops::{ControlFlow, Range};
+use std::ops::ControlFlow;
 
-use georepl_cursor::{Place, Position};
+use georepl_cursor::Position;
 
 use super::machine::Scanned;
 use super::origin::TopicStart;
-use super::subscriptions::Positions;
 use super::topic::Topic;
-use crate::failback::Id;
 use crate::message::Facts;
 use crate::pulsar::PulsarError;
+use crate::pulsar::source::Ledgers;
 use crate::verify::Digest;
 
 /// At about 70 bytes each. The copies of further ones stay unacknowledged.
 const ENTRIES_MAX: usize = 1 << 20;
+/// Applications may have published before or during the restore.
+const OTHERS_MAX: usize = 1_000;
 
-/// The restored entries that a seek has passed because the remote has them.
-#[derive(Default)]
-pub(super) struct Restored {
-    scanned: Option<Range<Place>>,
-    /// By the original's position and content. A rebuilt cluster reuses positions.
-    entries: HashMap<(Position, [u8; 32]), Position>,
-}
+/// The restored entries at the start of a topic, by content. Of equal ones it has the last.
+pub(super) struct Restored(HashMap<[u8; 32], Position>);
 
 impl Restored {
-    /// Reads the skipped entries, up to the first that is not restored.
-    pub(super) async fn update(
-        &mut self,
-        source: &Topic,
-        positions: &Positions,
-    ) -> Result<(), PulsarError> {
-        let new = positions.skipped.clone().filter(|_| positions.skipped != self.scanned);
-        let Some(Range { start, end }) = new else { return Ok(()) };
+    pub(super) async fn read(source: &Topic, ledgers: &Ledgers) -> Result<Self, PulsarError> {
+        let (mut entries, mut others) = (HashMap::new(), 0);
         let visit = |entry: Scanned, facts: &Facts<'_>| {
-            match Id::of(facts).filter(|_| facts.is_restored() && self.entries.len() < ENTRIES_MAX)
-            {
-                Some(id) => self.entries.insert((id.position, Digest::of(facts).0), entry.at),
-                None => return ControlFlow::Break(()),
-            };
-            ControlFlow::Continue(())
+            match facts.is_restored() {
+                true => drop(entries.insert(Digest::of(facts).0, entry.at)),
+                false => others += 1,
+            }
+            match entries.len() < ENTRIES_MAX && others < OTHERS_MAX {
+                true => ControlFlow::Continue(()),
+                false => ControlFlow::Break(()),
+            }
         };
-        if positions.ledgers.count(start, end) > 0 {
-            let span = (start.max(positions.ledgers.start()), end);
-            Box::pin(source.scan(span, ("", TopicStart::default()), visit)).await?;
+        let span = (ledgers.start(), ledgers.end());
+        match Box::pin(source.scan(span, ("", TopicStart::default()), visit)).await {
+            // The anchor and its reader may be all that the topic allows.
+            Err(error) if !error.is_consumer_limit() => Err(error),
+            _ => Ok(Self(entries)),
         }
-        self.scanned = Some(start..end);
-        Ok(())
     }
 
     /// The restored entry that has the same original as this copy.
     pub(super) fn find(&self, copy: &Facts<'_>) -> Option<Position> {
-        let id = Id::of(copy).filter(|_| !self.entries.is_empty())?;
-        self.entries.get(&(id.position, Digest::of(copy).0)).copied()
+        copy.replicated_from().filter(|_| !self.0.is_empty())?;
+        self.0.get(&Digest::of(copy).0).copied()
     }
 }

@@ -40,7 +40,8 @@ pub struct SubscriptionSync {
     /// The source's entries that a scan has found to be chunks. Their acknowledgements are always carried,
     /// because Pulsar's Shared dispatcher stops at a chunk whose first chunk is acknowledged.
     chunks: BTreeSet<Position>,
-    restored: Restored,
+    /// Read once, if the remote's topic is older than the source's.
+    restored: Option<Restored>,
     /// The last batch that a scan of the remote has read.
     last_batch: Option<Position>,
     /// The source place after the latest copy that a scan has read.
@@ -84,7 +85,7 @@ impl SubscriptionSync {
             next_audit,
             carries_individual: false,
             chunks: BTreeSet::new(),
-            restored: Restored::default(),
+            restored: None,
             last_batch: None,
             last_copy: None,
             hidden: None,
@@ -296,10 +297,13 @@ impl SubscriptionSync {
         if self.created_ms.is_none() && ledgers.last().is_some() {
             self.created_ms = Some(self.remote.subscriptions().await?.1);
         }
-        if let Some((source, _)) = self.echoes.as_ref().filter(|_| ledgers.last().is_some()) {
-            self.restored.update(source, positions).await?;
-        }
         let start = positions.start.at_remote(self.created_ms.unwrap_or(0));
+        if let (Some((source, _)), None) = (&self.echoes, &self.restored)
+            && (1..start.created_ms).contains(&self.created_ms.unwrap_or(0))
+            && positions.ledgers.last().is_some()
+        {
+            self.restored = Some(Restored::read(source, &positions.ledgers).await?);
+        }
         let copies = (Side::Remote, &self.remote, (&*self.sender, start), ledgers.end());
         for (side, topic, other, end) in [copies].into_iter().chain(echoes) {
             let from = self.machines.values().filter_map(|machine| machine.scan_from(side)).min();
@@ -308,8 +312,10 @@ impl SubscriptionSync {
             };
             let Some(from) = from.filter(is_new) else { continue };
             let visit = |mut entry: Scanned, facts: &Facts<'_>| {
-                if side == Side::Remote {
-                    entry.origin = self.restored.find(facts).or(entry.origin);
+                if let (Side::Remote, Some(restored)) = (side, &self.restored)
+                    && entry.origin.is_none_or(|at| Place::before(at) < positions.ledgers.start())
+                {
+                    entry.origin = restored.find(facts).or(entry.origin);
                 }
                 let at_source = if side == Side::Remote { entry.origin } else { Some(entry.at) };
                 self.chunks.extend(at_source.filter(|_| facts.is_chunk()));

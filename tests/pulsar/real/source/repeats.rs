@@ -595,6 +595,21 @@ fn restore_in_place_is_not_repeated_in_a_standby_or_in_the_backup() {
 }
 
 #[test]
+fn standby_without_forwarding_follows_the_consumers_of_a_restored_topic() {
+    let route = Route::new(&SHARED);
+    let (Route { shell, west, .. }, topic) = (&route, route.backed_up("t"));
+    let migrate = route.line("replicate", &format!("{topic} --subscriptions"));
+    shell.run(&migrate, 0);
+    route.admin(format!("delete {topic}"));
+    shell.run(&format!("replicate --from backup --to {west} --all --restore"), 0);
+    shell.run(&migrate, 1);
+    route.operate(&format!("skip {topic} --gap --yes"), 0);
+    route.consume(&topic, "app --count 2");
+    shell.run(&migrate, 0);
+    assert_eq!(route.backlog_in_east(&topic, "app"), [4]);
+}
+
+#[test]
 fn restore_in_place_is_noticed_while_following_and_after_another_message() {
     let route = Route::new(&SHARED);
     let (Route { shell, west, .. }, topic) = (&route, route.backed_up("t"));
