@@ -81,9 +81,8 @@ impl Pair<'_> {
             if let Some(seed) = anchor.notes.get(SEED) {
                 client.require_seed(there, (source, topic), (seed, anchor.place)).await?;
             }
-            if anchor.is_new || anchor.has_backlog {
-                copies = self.copies().await?;
-            }
+            // Also without a backlog, because a sync would take another topic's copies for this one's.
+            copies = self.copies().await?;
         }
         if copies == Copies::Direct || (topic != there && !has_sent(anchor.progress)) {
             refuse_merge(source, self.link, there, anchor.is_new).await?;
@@ -226,8 +225,11 @@ impl Pair<'_> {
         // The originals of a restored backlog were in a deleted topic, or in a lost cluster.
         let is_restored = self.has_restored(anchor).await?;
         let scan = self.scan().await?.unwrap_or_else(|| futures::stream::empty().boxed());
+        let ledger = anchor.place.ledger;
         Ok(digests(scan, move |_, facts| {
-            let is_sent = is_direct(facts, &name) && !(is_restored && facts.via().next().is_none());
+            let is_earlier = facts.source_position().is_some_and(|it| it.ledger < ledger);
+            let may_be_original = is_earlier || facts.via().next().is_none();
+            let is_sent = is_direct(facts, &name) && !(is_restored && may_be_original);
             (has_passed(facts, &name) && !is_sent).then(|| Digest::of_send(facts))
         }))
     }

@@ -19,7 +19,7 @@ use wildmatch::WildMatch;
 use super::backup::{SubscriptionPositions, SubscriptionStore, TWICE};
 use super::destination::Destination;
 use super::overlap::{SAMPLE, Upcoming};
-use crate::error::{Error, ErrorKind};
+use crate::error::{Error, ErrorKind, NOTICES};
 use crate::source::pulsar::{
     FIRST, ORIGIN, UNREAD, UNSELECTED, UNSYNCED, first_problem, has_restored, note_unsynced,
     store_synced, synced, unsent,
@@ -163,13 +163,13 @@ impl Follower {
         loop {
             let failure = Box::pin(self.sync(positions, cursor)).await.err();
             if let Some(failure) = failure.as_ref().filter(|_| failure != logged) {
-                tracing::warn!(topic = self.topic, "{failure}");
+                tracing::warn!(target: NOTICES, topic = self.topic, "{failure}");
             }
             if failure.is_none()
                 && let Ok(found) = Box::pin(self.ahead(cursor)).await
             {
                 if let (Some(warning), None) = (&found, &ahead) {
-                    tracing::warn!(topic = self.topic, "{warning}");
+                    tracing::warn!(target: NOTICES, topic = self.topic, "{warning}");
                 }
                 ahead = found;
             }
@@ -247,7 +247,6 @@ impl Follower {
         });
         let note = (!known.is_empty()).then(|| serde_json::json!(known).to_string());
         cursor.set_note(UNSELECTED, note).await?;
-        positions.skipped = unsent(&notes);
         let first = notes.get(FIRST).and_then(|note| serde_json::from_str(note).ok());
         positions.start = positions.start.since(first.unwrap_or(positions.start));
         cursor.set_note(FIRST, Some(serde_json::json!(positions.start).to_string())).await?;

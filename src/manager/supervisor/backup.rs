@@ -12,7 +12,7 @@ use georepl_storage::{EntryId, LedgerId};
 use tokio::time::sleep;
 
 use super::{Outcome, Supervisor, drain};
-use crate::error::Error;
+use crate::error::{Error, NOTICES};
 use crate::manager::subscriptions::{Destination, Records, Restore, Step, SubscriptionPositions};
 use crate::manager::{Retries, Snapshot, State};
 use crate::region::Region;
@@ -147,7 +147,7 @@ impl Supervisor {
             if options.until_drained || is_store {
                 return Err(error);
             }
-            self.warn(&error);
+            tracing::warn!(target: NOTICES, topic = replication.topic(), remote = remote.name(), "{error}");
         }
         Ok(())
     }

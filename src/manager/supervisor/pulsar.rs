@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use super::migration::Migration;
 use super::{Next, Outcome, RECONNECTS, Supervisor, drain};
-use crate::error::{Error, ErrorKind};
+use crate::error::{Error, ErrorKind, NOTICES};
 use crate::manager::assess::{Reason, describe_pause};
 use crate::manager::replication::{Evicted, Finish, Phase};
 use crate::manager::seeding::{Anchor, Found, NAMESAKE, Pair, refuse_merge};
@@ -165,7 +165,12 @@ impl Supervisor {
             let of = Source { cluster: source.name().clone(), topic: topic.into() };
             let (has_copies, there) =
                 (is_new && remote.has_watermark(of).await?, remote.topic_name(topic));
-            if has_copies || (topic != there && !has_sent(&cursor.progress())) {
+            let may_merge = match &remote.destination {
+                _ if has_sent(&cursor.progress()) => false,
+                Some(store) if !is_new && topic == there => !store.is_unused(&there, 0).await?,
+                _ => topic != there,
+            };
+            if has_copies || may_merge {
                 refuse_merge(source, (topic, remote.name()), &there, is_new).await?;
             }
             return Ok(has_copies);
@@ -459,7 +464,7 @@ impl Supervisor {
             }
             if is_new {
                 let (topic, remote) = (self.replication.topic(), self.remote.name());
-                tracing::warn!(topic, remote, "{cause}");
+                tracing::warn!(target: NOTICES, topic, remote, "{cause}");
             }
         }
     }

@@ -119,3 +119,18 @@ fn empty_topic_is_not_mapped_to_the_copies_of_another() {
     assert!(old.failure(&old.line("replicate", &merge)).contains("a second topic"));
     assert_eq!(route.backlog_in_east(&topic, "app"), [0, 1, 2]);
 }
+
+#[test]
+fn empty_topic_whose_mapping_is_forgotten_does_not_take_the_copies_of_another() {
+    let [route, other, third] = [(); 3].map(|()| Route::new(&SHARED));
+    let (topic, empty) = (route.topic("t"), other.topic("t"));
+    route.admin(format!("subscribe {topic} app"));
+    route.produce(&topic, 0..3);
+    other.replicate(&format!("{empty} --map {}={}", other.namespace, third.namespace), 0);
+    route.replicate(
+        &format!("{topic} --subscriptions --map {}={}", route.namespace, other.namespace),
+        0,
+    );
+    let forgotten = other.line("replicate", &format!("{empty} --subscriptions"));
+    assert!(other.failure(&forgotten).contains("a second topic"));
+}
