@@ -109,6 +109,12 @@ impl Supervisor {
         let is_relay = options.restore || options.forward;
         let is_unfinished = !options.restore && RunOptions::of(&cursor.progress()).restores;
         let is_store = matches!(remote.destination, Some(Destination::Store(_)));
+        // A run that drains the backlog fails for this at its end.
+        if !(is_relay || is_store || options.until_drained)
+            && let Err(error) = self.require_restore(region, cursor).await
+        {
+            tracing::warn!(target: NOTICES, topic = replication.topic(), remote = remote.name(), "{error}");
+        }
         let may_omit =
             is_unfinished || (cursor.backlog() > 0 && (options.until_drained || is_store));
         let Some(destination) = remote.destination.as_ref().filter(|_| is_relay || may_omit) else {

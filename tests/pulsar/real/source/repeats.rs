@@ -51,6 +51,7 @@ fn backup_needs_the_restore_flag_and_a_migration_continues_after_it() {
     let route = Route::new(&SHARED);
     let topic = route.backed_up("seeded");
     let send = format!("replicate --from backup --to {} --all", route.east);
+    route.shell.spawn(&format!("{send} --create-topics --follow")).says("add --restore");
     assert!(route.failure(&format!("{send} --create-topics")).contains("add --restore"));
     route.shell.run(&format!("{send} --restore"), 0);
     route.produce(&topic, 5..7);
