@@ -29,7 +29,8 @@ pub(crate) async fn run() -> ExitCode {
         let default = match &command {
             Command::OnRegion(RegionCommand::Serve { .. }) => "georepl=warn",
             Command::OnRegion(RegionCommand::Replicate(args)) if args.follow => {
-                "georepl::manager::losses=warn,georepl::manager::notices=warn"
+                "georepl::manager::losses=warn,georepl::manager::notices=warn,\
+                 georepl_replicator::pulsar::failover=warn"
             }
             _ => "off",
         };

@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 use super::Retries;
 use super::repeats::{self, Digests, digests, refusal};
-use crate::error::{Error, ErrorKind};
+use crate::error::Error;
 use crate::source::pulsar::{SEED, has_restored};
 use crate::source::{Link, RunOptions, has_sent};
 
@@ -114,8 +114,7 @@ impl Pair<'_> {
         let (name, start, mut found) = (&**self.source.name(), Instant::now(), Copies::None);
         // Direct copies may follow the relayed ones.
         while (found == Copies::Relayed || start.elapsed() < COPY_SEARCH_TIMEOUT)
-            && let Some(batch) =
-                scan.try_next().await.map_err(|it| Error::new(ErrorKind::Unreachable, it))?
+            && let Some(batch) = scan.try_next().await?
         {
             let mut foreign = None;
             for frame in batch.into_iter().filter_map(frame) {

@@ -16,7 +16,7 @@ use crate::verify::Digest;
 /// At about 70 bytes each. The copies of further ones stay unacknowledged.
 const ENTRIES_MAX: usize = 1 << 20;
 /// Applications may have published before or during the restore.
-const OTHERS_MAX: usize = 1_000;
+const OTHERS_MAX: usize = 100_000;
 
 /// The restored entries at the start of a topic, by content. Of equal ones it has the last.
 pub(super) struct Restored(HashMap<[u8; 32], Position>);
@@ -42,9 +42,8 @@ impl Restored {
         }
     }
 
-    /// The restored entry that has the same original as this copy.
+    /// The restored entry that is the same message as this entry of the remote.
     pub(super) fn find(&self, copy: &Facts<'_>) -> Option<Position> {
-        copy.replicated_from().filter(|_| !self.0.is_empty())?;
-        self.0.get(&Digest::of(copy).0).copied()
+        (!self.0.is_empty()).then(|| self.0.get(&Digest::of(copy).0).copied()).flatten()
     }
 }

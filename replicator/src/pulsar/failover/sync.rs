@@ -40,7 +40,7 @@ pub struct SubscriptionSync {
     /// The source's entries that a scan has found to be chunks. Their acknowledgements are always carried,
     /// because Pulsar's Shared dispatcher stops at a chunk whose first chunk is acknowledged.
     chunks: BTreeSet<Position>,
-    /// Read once, if the remote's topic is older than the source's.
+    /// Read once, if the remote would deliver a message that is older than the source's topic.
     restored: Option<Restored>,
     /// The last batch that a scan of the remote has read.
     last_batch: Option<Position>,
@@ -298,24 +298,28 @@ impl SubscriptionSync {
             self.created_ms = Some(self.remote.subscriptions().await?.1);
         }
         let start = positions.start.at_remote(self.created_ms.unwrap_or(0));
-        if let (Some((source, _)), None) = (&self.echoes, &self.restored)
-            && (1..start.created_ms).contains(&self.created_ms.unwrap_or(0))
-            && positions.ledgers.last().is_some()
-        {
-            self.restored = Some(Restored::read(source, &positions.ledgers).await?);
-        }
         let copies = (Side::Remote, &self.remote, (&*self.sender, start), ledgers.end());
-        for (side, topic, other, end) in [copies].into_iter().chain(echoes) {
+        let mut scans = Vec::from_iter(echoes.into_iter().chain([copies]));
+        while let Some((side, topic, other, end)) = scans.pop() {
             let from = self.machines.values().filter_map(|machine| machine.scan_from(side)).min();
             let is_new = |from: &Place| {
                 *from < end && (side == Side::Source || ledgers.next(*from).is_some())
             };
             let Some(from) = from.filter(is_new) else { continue };
+            let mut needs_restored = false;
             let visit = |mut entry: Scanned, facts: &Facts<'_>| {
-                if let (Side::Remote, Some(restored)) = (side, &self.restored)
-                    && entry.origin.is_none_or(|at| Place::before(at) < positions.ledgers.start())
-                {
+                let is_unplaced = side == Side::Remote
+                    && entry.origin.is_none_or(|at| Place::before(at) < positions.ledgers.start());
+                if let Some(restored) = self.restored.as_ref().filter(|_| is_unplaced) {
                     entry.origin = restored.find(facts).or(entry.origin);
+                } else if is_unplaced
+                    && echoes.is_some()
+                    && entry.publish_time_ms < start.created_ms
+                    && positions.ledgers.last().is_some()
+                    && self.machines.values().any(|it| !it.acked().contains(entry.at))
+                {
+                    needs_restored = true;
+                    return ControlFlow::Break(());
                 }
                 let at_source = if side == Side::Remote { entry.origin } else { Some(entry.at) };
                 self.chunks.extend(at_source.filter(|_| facts.is_chunk()));
@@ -330,6 +334,10 @@ impl SubscriptionSync {
                 }
             };
             Box::pin(topic.scan((from, end), other, visit)).await?;
+            if let Some((_, source, ..)) = echoes.filter(|_| needs_restored) {
+                self.restored = Some(Restored::read(source, &positions.ledgers).await?);
+                scans.push(copies);
+            }
         }
         let consumed = positions.mark_deletes.values().min();
         self.chunks.retain(|it| consumed.is_some_and(|end| Place::after(*it) > *end));

@@ -611,6 +611,20 @@ fn standby_without_forwarding_follows_the_consumers_of_a_restored_topic() {
 }
 
 #[test]
+fn standby_that_is_restored_after_its_source_follows_the_consumers() {
+    let route = Route::new(&SHARED);
+    let (Route { shell, west, .. }, topic) = (&route, route.backed_up("t"));
+    route.admin(format!("delete {topic}"));
+    shell.run(&format!("replicate --from backup --to {west} --all --restore"), 0);
+    route.restore_backup();
+    let migrate = route.line("replicate", &format!("{topic} --subscriptions --forward"));
+    route.seek_as_advised(&route.failure(&migrate));
+    route.consume(&topic, "app --count 2");
+    shell.run(&migrate, 0);
+    assert_eq!(route.backlog_in_east(&topic, "app"), [4]);
+}
+
+#[test]
 fn restore_in_place_is_noticed_while_following_and_after_another_message() {
     let route = Route::new(&SHARED);
     let (Route { shell, west, .. }, topic) = (&route, route.backed_up("t"));
