@@ -11,7 +11,6 @@ use futures::{StreamExt, TryStreamExt};
 use georepl_cursor::{Place, Position, Progress};
 use georepl_replicator::filter::{self, Scope, Verdict};
 use georepl_replicator::message::{Facts, Frame};
-use georepl_replicator::pulsar::source::CursorError;
 use georepl_replicator::pulsar::wire::ServerError;
 use georepl_replicator::pulsar::{PulsarError, PulsarRemote, PulsarSource, Remedy};
 use georepl_replicator::verify::{Digest, Item, Scan, Stored};
@@ -260,9 +259,8 @@ pub(super) async fn refuse_merge(
     for other in others.into_iter().filter(|other| other != topic) {
         let mut retries = Retries::default();
         let anchor = loop {
-            let error = match Box::pin(source.inspect(&other)).await {
-                Ok(mut state) => break state.anchors.remove(remote),
-                Err(CursorError::NotFound(_) | CursorError::Refused(_)) => break None,
+            let error = match Box::pin(source.namesake_anchor(&other, remote)).await {
+                Ok(anchor) => break anchor,
                 Err(error) => Error::from(error),
             };
             if !retries.follow(Some(&error)).await {
@@ -275,7 +273,7 @@ pub(super) async fn refuse_merge(
         let Some(anchor) = anchor else { continue };
         let name = RunOptions::of(&anchor.progress).topic;
         let is_taken = match anchor.progress.incarnation {
-            // Each of two first runs stores its name before this check, so at least one finds the other.
+            // Each of two first runs stores its name before this check.
             0 => is_new && anchor.owner.is_some() && name.as_deref() == Some(there),
             _ => name.as_ref().unwrap_or(&other) == there,
         };

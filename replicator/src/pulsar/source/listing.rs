@@ -1,12 +1,15 @@
 //! Lists a source's tenants, namespaces and topics.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
+use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
 use super::error::CursorError;
+use super::inspect::AnchorState;
 use super::{CONCURRENT_REQUESTS, PulsarSource};
 use crate::partition::{partition_of, root};
 use crate::pulsar::error::PulsarError;
@@ -17,6 +20,9 @@ const TENANT_LISTING_LIFETIME: Duration = Duration::from_secs(10);
 /// When a tenant was listed, and the topics of each namespace. A namespace that the role may not
 /// list has `None`.
 pub(super) type TenantListing = (Instant, Vec<(String, Option<BTreeSet<String>>)>);
+
+/// When a namesake was first asked for, and its anchors by remote.
+pub(super) type Namesake = (Instant, Arc<OnceCell<BTreeMap<String, AnchorState>>>);
 
 impl PulsarSource {
     /// The tenants. It needs a superuser.
@@ -92,6 +98,29 @@ impl PulsarSource {
             topics.as_ref().is_none_or(|it| it.contains(&topic)).then_some(topic)
         });
         Ok(namesakes.collect())
+    }
+
+    /// A namesake's anchor, if the role sees one. All topics of that name share one recent inspection.
+    #[doc(hidden)]
+    pub async fn namesake_anchor(
+        &self,
+        topic: &str,
+        remote: &str,
+    ) -> Result<Option<AnchorState>, CursorError> {
+        let anchors = {
+            let mut known = self.namesake_anchors.lock();
+            if known.get(topic).is_none_or(|it| it.0.elapsed() >= TENANT_LISTING_LIFETIME) {
+                known.retain(|_, it| it.0.elapsed() < TENANT_LISTING_LIFETIME);
+            }
+            known.entry(topic.into()).or_insert_with(|| (Instant::now(), Arc::default())).1.clone()
+        };
+        let inspect = || async {
+            match Box::pin(self.inspect(topic)).await {
+                Err(CursorError::NotFound(_) | CursorError::Refused(_)) => Ok(BTreeMap::new()),
+                state => state.map(|it| it.anchors),
+            }
+        };
+        Ok(anchors.get_or_try_init(inspect).await?.get(remote).cloned())
     }
 
     /// Returns them under the names that patterns match.
