@@ -2,10 +2,6 @@
 
 use georepl_storage::Advice;
 
-/// The log target of the warnings that no progress report shows. `replicate --follow` prints them.
-#[cfg(feature = "pulsar")]
-pub(crate) const NOTICES: &str = "georepl::manager::notices";
-
 /// Why an operation failed. The message names the cause and, where there is one, the remedy.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]

@@ -19,7 +19,8 @@ use wildmatch::WildMatch;
 use super::backup::{SubscriptionPositions, SubscriptionStore, TWICE};
 use super::destination::Destination;
 use super::overlap::{SAMPLE, Upcoming};
-use crate::error::{Error, ErrorKind, NOTICES};
+use crate::error::{Error, ErrorKind};
+use crate::manager::NOTICES;
 use crate::source::pulsar::{
     FIRST, ORIGIN, UNREAD, UNSELECTED, UNSYNCED, first_problem, has_restored, note_unsynced,
     store_synced, synced, unsent,

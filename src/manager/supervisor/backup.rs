@@ -12,7 +12,8 @@ use georepl_storage::{EntryId, LedgerId};
 use tokio::time::sleep;
 
 use super::{Outcome, Supervisor, drain};
-use crate::error::{Error, NOTICES};
+use crate::error::Error;
+use crate::manager::NOTICES;
 use crate::manager::subscriptions::{Destination, Records, Restore, Step, SubscriptionPositions};
 use crate::manager::{Retries, Snapshot, State};
 use crate::region::Region;

@@ -18,7 +18,8 @@ use tokio::time::Instant;
 
 use super::migration::Migration;
 use super::{Next, Outcome, RECONNECTS, Supervisor, drain};
-use crate::error::{Error, ErrorKind, NOTICES};
+use crate::error::{Error, ErrorKind};
+use crate::manager::NOTICES;
 use crate::manager::assess::{Reason, describe_pause};
 use crate::manager::replication::{Evicted, Finish, Phase};
 use crate::manager::seeding::{Anchor, Found, NAMESAKE, Pair, refuse_merge};
