@@ -6,6 +6,7 @@ mod failover;
 mod faults;
 mod gaps;
 mod guide;
+mod in_place;
 mod interrupted;
 mod operating;
 mod options;
