@@ -152,7 +152,7 @@ impl Admin {
                 region.delete_unopened_topic(topic).await.map_err(Error::other)?;
             }
             #[cfg(feature = "pulsar")]
-            crate::manager::Run::forget(region, topic).await?;
+            crate::manager::Records::forget(region, topic).await?;
             tracing::warn!(topic, entries, "an operator deleted the topic");
             for (remote, entries) in undelivered {
                 self.manager.report_dropped((topic, &remote), Cause::Removal, entries).await;

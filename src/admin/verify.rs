@@ -16,7 +16,7 @@ use crate::source::RunOptions;
 impl Admin {
     /// Compares a topic, by content, with what the cluster `remote` has received of it. That
     /// includes restored and forwarded entries. It changes nothing,
-    /// uses constant memory, and may run during replication. `on_entry` is called for each
+    /// uses bounded memory, and may run during replication. `on_entry` is called for each
     /// entry that both sides have.
     ///
     /// # Errors
@@ -64,6 +64,11 @@ impl Admin {
             let mut passes = Passes::new(names, state.log_id, &state.progress, state.mark_delete);
             #[cfg(feature = "pulsar")]
             state.subscriptions.into_iter().for_each(|positions| passes.require(positions));
+            if passes.has_skipped() {
+                let (entries, _) = self.source().originals(topic).await?;
+                let matched = passes.match_restored(entries, (reader, &source.topic)).await?;
+                (0..matched).for_each(|_| on_entry());
+            }
             let reached = Arc::new(Mutex::new(state.mark_delete));
             while let Some(series) = passes.pending() {
                 let copies = reader.copies(&source).await?;

@@ -348,12 +348,7 @@ impl SubscriptionStore for RemoteRegion {
             Route::Socket(stream) => {
                 match self.ask::<bool>(stream, Command::UpdateRuns(update)).await {
                     Err(error) if UNKNOWN.iter().any(|it| error.to_string().starts_with(it)) => {
-                        tracing::warn!(
-                            "the owner of {} is too old to record a run, so a restore may not notice an \
-                         interruption; restart it with this program",
-                            self.location
-                        );
-                        Ok(())
+                        Err(Error::other(RunUpdate::UNSUPPORTED))
                     }
                     updated => updated.map(drop),
                 }

@@ -179,6 +179,7 @@ impl PulsarTarget {
             findings.push(self.client.check_subscriptions(topic, (source, at_source)).await);
             findings.push(self.client.check_retention(topic).await);
             findings.push(self.client.check_ttl(topic).await);
+            findings.extend(self.client.check_delivery_delay(topic).await);
             findings.push(self.client.check_quota(topic).await);
             findings.push(self.client.check_inactivity(topic).await);
         }

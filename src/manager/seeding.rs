@@ -98,6 +98,8 @@ impl Pair<'_> {
             Copies::Relayed => true,
             _ if has_restored(anchor.notes) => true,
             Copies::Direct => self.has_restored(anchor).await? || self.ends_with_restore().await,
+            // They may name the lost cluster whose backup this one has.
+            Copies::Foreign(..) => self.has_restored(anchor).await?,
             _ => has_sent(anchor.progress) && self.ends_with_restore().await,
         };
         let ours = || self.backlog(anchor);
@@ -228,7 +230,7 @@ impl Pair<'_> {
             let is_earlier = facts.source_position().is_some_and(|it| it.ledger < ledger);
             let may_be_original = is_earlier || facts.via().next().is_none();
             let is_sent = is_direct(facts, &name) && !(is_restored && may_be_original);
-            (has_passed(facts, &name) && !is_sent).then(|| Digest::of_send(facts))
+            ((is_restored || has_passed(facts, &name)) && !is_sent).then(|| Digest::of_send(facts))
         }))
     }
 

@@ -18,6 +18,7 @@
 //! | `unsent` | two places around the entries that a late start or an operator has skipped, as JSON |
 //! | `unsynced` | the place from which no sync has compared, after a run without subscriptions or in an outage, as JSON |
 //! | `first` | the topic's creation time and its first ledger when subscriptions were first read, as JSON |
+//! | `first-sync` | the remote's end and the source's first ledger at the first sync, as JSON |
 //! | `subscriptions` | each subscription's [`Synced`], as JSON |
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -59,6 +60,7 @@ pub(crate) const RESUME: &str = "resume";
 pub(crate) const SEED: &str = "seed";
 pub(crate) const BACKED_UP: &str = "backed-up";
 pub(crate) const FIRST: &str = "first";
+pub(crate) const FIRST_SYNC: &str = "first-sync";
 pub(crate) const SCHEMAS: &str = "schemas";
 /// Stands for the subscriptions that could not be read, until the next sync.
 pub(crate) const UNREAD: &str = "*";

@@ -12,6 +12,7 @@ mod encoding;
 mod passes;
 mod record;
 mod report;
+mod restored;
 mod scan;
 
 pub use self::comparison::Comparison;
@@ -22,4 +23,6 @@ pub use self::passes::Passes;
 pub use self::record::Series;
 pub use self::record::{Copied, Digest, Expectation, Item, Original, VerifyError};
 pub use self::report::{Finding, FindingKind, Report};
+#[cfg(feature = "pulsar")]
+pub(crate) use self::restored::{OTHERS_MAX, RESTORED_MAX};
 pub use self::scan::{CopyReader, Scan, Stored, compare, copies, originals, scan_topic};

@@ -3,7 +3,7 @@
 //! The first pass compares the source's own entries and finds the other series. A topic without
 //! them is read once.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::fmt;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
@@ -12,9 +12,10 @@ use futures::{StreamExt, TryStreamExt};
 use georepl_cursor::{Place, Position, Progress};
 use parking_lot::Mutex;
 
-use super::record::{Copied, Expectation, Item, Original, Series, VerifyError};
+use super::record::{Copied, Digest, Expectation, Item, Original, Series, VerifyError};
 use super::report::Report;
-use super::scan::{Scan, Stored, compare, expectation, select_originals};
+use super::restored;
+use super::scan::{CopyReader, Scan, Stored, compare, expectation, select_originals};
 use crate::failback::{Id, Record, Selection};
 use crate::filter::{Verdict, decide};
 use crate::message::Facts;
@@ -38,6 +39,8 @@ struct Source {
     needed: OnceLock<Needed>,
     /// What the cursor has skipped. The remote has a restored entry there only as a copy of its original.
     skipped: OnceLock<Range<Place>>,
+    /// Those of its entries that the remote has, by content. No pass compares them.
+    matched: OnceLock<HashSet<[u8; 32]>>,
     /// The series of which either side has an entry that must be compared.
     found: Mutex<BTreeSet<Series>>,
 }
@@ -59,11 +62,11 @@ impl Passes {
         progress: &Progress,
         mark_delete: Option<Position>,
     ) -> Self {
-        let (selection, (needed, skipped, found)) =
+        let (selection, (needed, skipped, matched, found)) =
             (Selection::new(progress, log, None), Default::default());
         let source =
-            Arc::new(Source { local, remote, log, selection, mark_delete, needed, skipped, found });
-        Self { source, done: BTreeSet::new(), report: Report::default() }
+            Source { local, remote, log, selection, mark_delete, needed, skipped, matched, found };
+        Self { source: Arc::new(source), done: BTreeSet::new(), report: Report::default() }
     }
 
     /// Makes a cursor's progress expect the entries of other clusters at the remote.
@@ -76,6 +79,27 @@ impl Passes {
     pub fn require(&mut self, positions: crate::pulsar::failover::Positions) {
         let _ = positions.skipped.clone().map(|it| self.source.skipped.set(it));
         let _ = self.source.needed.set(Needed(Box::new(move |entry| positions.need(entry))));
+    }
+
+    /// Whether [`match_restored`](Self::match_restored) has to precede the passes.
+    pub fn has_skipped(&self) -> bool {
+        self.source.skipped.get().is_some()
+    }
+
+    /// Looks for the skipped, restored entries of `topic` at the remote. Returns how many it has.
+    ///
+    /// # Errors
+    /// The first error of a scan.
+    pub async fn match_restored(
+        &mut self,
+        entries: Scan<Stored>,
+        remote: (&dyn CopyReader, &Arc<str>),
+    ) -> Result<usize, VerifyError> {
+        let Some(skipped) = self.source.skipped.get().cloned() else { return Ok(0) };
+        let matched = restored::find((entries, skipped), remote).await?;
+        let count = self.source.matched.get_or_init(|| matched).len();
+        self.report.matched += count as u64;
+        Ok(count)
     }
 
     /// The series of the next pass.
@@ -112,13 +136,16 @@ impl Passes {
         };
         let originals = originals.map_ok(move |batch| batch.into_iter().map(original).collect());
         let source = self.source.clone();
-        let copy = move |item| {
+        let copy = move |item: Item<Copied>| {
             let (found, copy) = match item {
                 Item::Entry(copy) => (Series::Own(0), copy),
                 Item::Other(found, copy) => (found, copy),
                 Item::Unreadable { .. } if !is_first => return None,
                 item => return Some(item),
             };
+            if source.is_matched(copy.digest) {
+                return None;
+            }
             // The positions of a lost log name nothing here. The origin can verify these entries.
             let is_comparable = !matches!(found, Series::Relayed(log) if log != source.log);
             if found != series && is_comparable {
@@ -142,6 +169,10 @@ impl Passes {
 }
 
 impl Source {
+    fn is_matched(&self, digest: Digest) -> bool {
+        self.matched.get().is_some_and(|it| it.contains(&digest.0))
+    }
+
     /// An entry's series and its position in it, if the remote may have it from this cluster.
     fn original(&self, at: Position, facts: &Facts<'_>) -> Option<(Series, Position, Expectation)> {
         let Self { local, remote, log, selection, mark_delete, .. } = self;
@@ -159,6 +190,9 @@ impl Source {
             return is_due.then(|| (Series::Own(*log), at, expected(true)));
         };
         let is_skipped = self.skipped.get().is_some_and(|it| it.contains(&Place::before(at)));
+        if is_skipped && facts.is_restored() && self.is_matched(Digest::of(facts)) {
+            return None;
+        }
         let id = || match is_skipped && facts.is_restored() {
             true => Id::of(facts),
             false => selection.id_of(facts, local),

@@ -162,7 +162,7 @@ fn stored_ms(facts: &Facts<'_>) -> Option<u64> {
 }
 
 /// Checks each entry and applies `summary`. Skips markers, which Pulsar hides from its readers.
-fn summarize<T: Send + 'static>(
+pub(super) fn summarize<T: Send + 'static>(
     scan: Scan<Stored>,
     summary: impl Fn(Position, &Facts<'_>) -> Option<Item<T>> + Send + 'static,
 ) -> Scan<T> {

@@ -18,15 +18,39 @@ const FORMAT: u64 = 1;
 const POSITIONS: &str = "subscriptions";
 /// A restore repeats the messages of the topics before so many deletions.
 const EARLIER_MAX: usize = 64;
-/// The end of each refusal of a run. They cross a socket as text.
-pub(super) const TWICE: &str = "would get its messages twice; back up into a new directory, and \
+/// The ends of the refusals of a run. They cross a socket as text.
+const TWICE: &str = "would get its messages twice; back up into a new directory, and \
     drop this anchor with georepl remote remove";
+const TAKEN: &str = "and cannot take those of a second topic; give this one its own name with \
+    --map, or remove the other one with georepl topic delete";
+
+pub(crate) fn is_refusal(error: &Error) -> bool {
+    [TWICE, TAKEN].iter().any(|it| error.to_string().contains(it))
+}
+
+/// Fails if `topic` gets the copies of another topic of the cluster than `source_topic`.
+pub(super) async fn require_own(
+    region: &Region,
+    (topic, cluster): (&str, &str),
+    source_topic: &str,
+) -> Result<(), Error> {
+    let Records { positions, runs } = Records::load(region, topic).await?;
+    let positions = positions.iter().map(|it| (&it.cluster, it.source_topic.as_deref()));
+    let names = positions.chain(runs.iter().map(|it| (&it.cluster, it.source_topic())));
+    match names.filter(|it| it.0 == cluster).filter_map(|it| it.1).find(|it| *it != source_topic) {
+        Some(other) => Err(Error::other(format!("{topic} gets the copies of {other}, {TAKEN}"))),
+        None => Ok(()),
+    }
+}
 
 /// The mark-delete positions of one topic's subscriptions in one source cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SubscriptionPositions {
     format: u64,
     pub(super) cluster: String,
+    /// The topic's name in that cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) source_topic: Option<String>,
     pub(super) topic: TopicStart,
     pub(super) subscriptions: BTreeMap<String, Synced>,
     /// The ledger, and the entries in it, up to which the topic is backed up.
@@ -133,6 +157,9 @@ impl SubscriptionStore for Region {
         let stored = store.get(&key).await.map_err(Error::other)?;
         let before = stored.as_ref().map(|it| SubscriptionPositions::decode(&it.value)).transpose();
         let before = before.map_err(|why| unreadable(topic, &why))?;
+        if let Some(name) = positions.source_topic.as_ref().filter(|_| !positions.indirect) {
+            require_own(self, (topic, &positions.cluster), name).await?;
+        }
         if let Some(upcoming) = positions.upcoming.take() {
             if before.as_ref().is_some_and(|it| it.entries > Some(0)) {
                 return Err(Error::other(format!("this is a copy of a backup, and {TWICE}")));
@@ -214,6 +241,7 @@ impl SubscriptionPositions {
         Self {
             format: FORMAT,
             cluster: cluster.into(),
+            source_topic: None,
             topic,
             subscriptions,
             replicated,
@@ -323,6 +351,18 @@ impl Records {
         Ok(Self { runs, positions: SubscriptionPositions::load(region, topic).await? })
     }
 
+    /// Removes those of a topic that an operator has deleted.
+    pub(crate) async fn forget(region: &Region, topic: &str) -> Result<(), Error> {
+        let (folder, store) = (folder(topic)?, region.store());
+        for cluster in store.children(&folder).await.map_err(Error::other)? {
+            let key = format!("{folder}/{cluster}");
+            if let Some(stored) = store.get(&key).await.map_err(Error::other)? {
+                store.delete(&key, stored.version).await.map_err(Error::other)?;
+            }
+        }
+        Run::forget(region, topic).await
+    }
+
     pub(crate) const fn is_empty(&self) -> bool {
         self.positions.is_empty() && self.runs.is_empty()
     }
@@ -347,7 +387,7 @@ mod tests {
 
     #[test]
     fn optional_fields_are_stable() {
-        let stored = r#"{"format":1,"cluster":"west","topic":{"created_ms":1},"subscriptions":{"a":{"through":"3:1","missing":2,"problem":"p"}},"replicated":[3,4],"awaited":[3,9],"partitions":2,"lacks":"l","failed_in":{"created_ms":2},"is_empty":true,"unsent":[3,2],"incarnation":1,"entries":4,"indirect":true}"#;
+        let stored = r#"{"format":1,"cluster":"west","source_topic":"t","topic":{"created_ms":1},"subscriptions":{"a":{"through":"3:1","missing":2,"problem":"p"}},"replicated":[3,4],"awaited":[3,9],"partitions":2,"lacks":"l","failed_in":{"created_ms":2},"is_empty":true,"unsent":[3,2],"incarnation":1,"entries":4,"indirect":true}"#;
         let read = SubscriptionPositions::decode(stored.as_bytes()).unwrap();
         assert_eq!(
             (read.replicated, read.awaited, read.partitions),

@@ -16,14 +16,14 @@ use georepl_storage::Advice;
 use tokio::time::sleep;
 use wildmatch::WildMatch;
 
-use super::backup::{SubscriptionPositions, SubscriptionStore, TWICE};
+use super::backup::{SubscriptionPositions, SubscriptionStore, is_refusal};
 use super::destination::Destination;
 use super::overlap::{SAMPLE, Upcoming};
 use crate::error::{Error, ErrorKind};
 use crate::manager::NOTICES;
 use crate::source::pulsar::{
-    FIRST, ORIGIN, UNREAD, UNSELECTED, UNSYNCED, first_problem, has_restored, note_unsynced,
-    store_synced, synced, unsent,
+    FIRST, FIRST_SYNC, ORIGIN, UNREAD, UNSELECTED, UNSYNCED, first_problem, has_restored,
+    note_unsynced, store_synced, synced, unsent,
 };
 use crate::source::{has_sent, select};
 
@@ -241,6 +241,8 @@ impl Follower {
         known.extend(synced.clone());
         positions.keep_history(&known);
         positions.restrict(|name| self.patterns.iter().any(|it| it.matches(name)), cursor.place());
+        positions.skipped = unsent(&notes);
+        positions.published = cursor.progress().last_published.map(|it| it.position);
         known.retain(|name, _| {
             let awaits_sync =
                 positions.mark_deletes.contains_key(name) && !synced.contains_key(name);
@@ -277,10 +279,16 @@ impl Follower {
         self.passed_on = None;
         let mut synced = synced(&cursor.notes().await);
         match &mut self.sink {
-            Sink::Pulsar(sync) => sync.advance(&positions, &mut synced).await,
+            Sink::Pulsar(sync) => {
+                let stored = cursor.notes().await.remove(FIRST_SYNC);
+                *sync.first_sync() = stored.and_then(|note| serde_json::from_str(&note).ok());
+                sync.advance(&positions, &mut synced).await;
+                let first = sync.first_sync().map(|it| serde_json::json!(it).to_string());
+                cursor.set_note(FIRST_SYNC, first).await?;
+            }
             Sink::Store(store, topic) => {
                 synced.remove(UNREAD);
-                let unsent = unsent(&cursor.notes().await);
+                let unsent = positions.skipped.clone();
                 let stored = |(name, place): (&String, &_)| {
                     let mut it = Synced::through(*place);
                     it.missing =
@@ -303,11 +311,12 @@ impl Follower {
                 stored.unsent = unsent.map(|range| pair(range.end));
                 stored.incarnation = Some(cursor.progress().incarnation);
                 stored.partitions = self.partitions;
+                stored.source_topic = Some(self.topic.clone());
                 stored.unselected.clone_from(&positions.unselected);
                 stored.upcoming.clone_from(&self.upcoming);
                 match store.store_subscriptions(topic, stored).await {
                     Ok(()) => (synced, self.upcoming) = (new, None),
-                    Err(error) if error.to_string().contains(TWICE) => {
+                    Err(error) if is_refusal(&error) => {
                         return Err(Error::invalid(error));
                     }
                     Err(error) if new.is_empty() => return Err(error),

@@ -9,7 +9,8 @@ mod restore;
 mod runs;
 mod selection;
 
-pub(super) use self::backup::Records;
+pub(crate) use self::backup::Records;
+pub(super) use self::backup::is_refusal;
 pub use self::backup::{SchemaHistory, SubscriptionPositions, SubscriptionStore};
 pub(super) use self::destination::Destination;
 pub(super) use self::follower::Follower;

@@ -12,6 +12,7 @@ use georepl_replicator::pulsar::failover::TopicStart;
 use georepl_storage::{Expected, MetadataError};
 use serde::{Deserialize, Serialize};
 
+use super::backup::require_own;
 use crate::error::Error;
 use crate::region::Region;
 
@@ -37,8 +38,9 @@ pub(crate) struct Run {
 struct State {
     /// The runs that have selected the topic since one has last read it.
     selected: u32,
-    /// A run without subscriptions has read the topic.
-    is_read: bool,
+    /// The name under which a run without subscriptions has read the topic.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    source_topic: Option<String>,
     /// The ledger, and the entries in it, that this run has yet to send.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     awaited: Option<(u64, u64)>,
@@ -66,8 +68,8 @@ pub(crate) enum Step {
     Selected,
     /// It will not, and the backup lacks nothing because of that.
     Deselected,
-    /// A run without subscriptions has yet to send the entries before this end, and lacks these.
-    Reading(Option<(u64, u64)>, Option<String>),
+    /// A run without subscriptions has yet to send the entries before `awaited`.
+    Reading { source_topic: String, awaited: Option<(u64, u64)>, lacks: Option<String> },
     /// Such a run has failed, in this topic if that is known.
     Failed(String, Option<TopicStart>),
     /// The subscription positions have taken over.
@@ -83,10 +85,10 @@ impl State {
         match step {
             Step::Selected => Self { selected: self.selected.saturating_add(1), ..self },
             Step::Deselected => Self { selected: self.selected.saturating_sub(1), ..self },
-            Step::Reading(awaited, failure) => Self {
-                is_read: true,
+            Step::Reading { source_topic, awaited, lacks } => Self {
+                source_topic: Some(source_topic.clone()),
                 awaited: *awaited,
-                failure: failure.clone(),
+                failure: lacks.clone(),
                 ..Self::default()
             },
             Step::IfMissing(step) => self.after(step),
@@ -102,11 +104,18 @@ impl State {
 }
 
 impl RunUpdate {
+    /// The error of a store that cannot record runs. The run continues, and warns.
+    pub const UNSUPPORTED: &str = "the process that owns the remote's directory is too old \
+        to record a run, so a restore may not notice an interruption; restart it with this program";
+
     pub(super) async fn apply(self, region: &Region) -> Result<(), Error> {
         let Self { cluster, topics, step } = &self;
         let apply = |topic: String| async move {
             if matches!(step, Step::IfMissing(_)) && region.inspect(&topic).await?.is_some() {
                 return Ok(());
+            }
+            if let Step::Reading { source_topic, .. } = step {
+                require_own(region, (&topic, cluster), source_topic).await?;
             }
             if let Step::Relayed(runs) = step {
                 let earlier = Run::load(region, &topic).await?.into_iter();
@@ -141,6 +150,10 @@ impl Run {
         self.state.failure.as_deref().filter(|_| !is_restored)
     }
 
+    pub(super) fn source_topic(&self) -> Option<&str> {
+        self.state.source_topic.as_deref()
+    }
+
     pub(super) const fn is_unfinished(&self) -> bool {
         self.state.selected > 0 || self.state.awaited.is_some()
     }
@@ -167,8 +180,7 @@ impl Run {
         Ok(missing)
     }
 
-    /// Removes the records of a topic that an operator has deleted.
-    pub(crate) async fn forget(region: &Region, topic: &str) -> Result<(), Error> {
+    pub(super) async fn forget(region: &Region, topic: &str) -> Result<(), Error> {
         for run in Self::load(region, topic).await? {
             Self::change(region, (topic, &run.cluster), false, |_| State::default()).await?;
         }
@@ -259,7 +271,8 @@ mod tests {
         let steps = [Step::Selected, Step::Selected, Step::Deselected];
         assert!(after(&region, "west", &steps).await[0].is_unfinished());
         assert_eq!(Run::missing_topics(&region).await.unwrap(), [TOPIC.to_owned()].into());
-        assert!(!after(&region, "west", &[Step::Reading(None, None)]).await[0].is_unfinished());
+        let read = Step::Reading { source_topic: TOPIC.into(), awaited: None, lacks: None };
+        assert!(!after(&region, "west", &[read]).await[0].is_unfinished());
         assert_eq!(Run::missing_topics(&region).await.unwrap(), [].into());
     }
 
@@ -277,7 +290,7 @@ mod tests {
     /// Format 1. Every later release must read it.
     #[test]
     fn stored_record_is_stable() {
-        let stored = r#"{"format":1,"topic":"persistent://acme/eu/orders","cluster":"west","selected":2,"is_read":true,"awaited":[3,9],"failure":"f","failed_in":{"created_ms":7},"is_relayed":true}"#;
+        let stored = r#"{"format":1,"topic":"persistent://acme/eu/orders","cluster":"west","selected":2,"source_topic":"t","awaited":[3,9],"failure":"f","failed_in":{"created_ms":7},"is_relayed":true}"#;
         let run = Run::decode("key", stored.as_bytes()).unwrap();
         assert_eq!((run.failure(6), run.failure(7)), (Some("f"), None));
         assert_eq!(serde_json::to_string(&run).unwrap(), stored);

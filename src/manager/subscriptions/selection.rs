@@ -1,6 +1,6 @@
 //! The topics that have started to replicate into a backup, and have no record of this run there yet.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -17,11 +17,11 @@ pub(crate) struct Selection {
     announcing: tokio::sync::Mutex<()>,
 }
 
-/// The names at the remote, by the source's.
 #[derive(Default)]
 struct Topics {
+    /// With their names at the remote.
     waiting: BTreeMap<Arc<str>, String>,
-    announced: BTreeMap<Arc<str>, String>,
+    announced: BTreeSet<Arc<str>>,
 }
 
 impl Selection {
@@ -46,9 +46,9 @@ impl Selection {
             }
             record(batch.clone()).await?;
             let mut topics = self.topics.lock();
-            for (topic, there) in batch {
+            for (topic, _) in batch {
                 if topics.waiting.remove(&topic).is_some() {
-                    topics.announced.insert(topic, there);
+                    topics.announced.insert(topic);
                 }
             }
         }
@@ -64,6 +64,6 @@ impl Selection {
     pub(crate) fn forget(&self, topic: &str) -> bool {
         let mut topics = self.topics.lock();
         topics.waiting.remove(topic);
-        topics.announced.remove(topic).is_some()
+        topics.announced.remove(topic)
     }
 }

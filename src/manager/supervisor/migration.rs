@@ -17,7 +17,7 @@ use super::runs::Reading;
 use crate::error::{Error, ErrorKind};
 use crate::manager::Retries;
 use crate::manager::seeding::{Copies, Pair};
-use crate::manager::subscriptions::{Destination, Follower};
+use crate::manager::subscriptions::{Destination, Follower, is_refusal};
 use crate::source::cut;
 use crate::source::pulsar::{
     BACKED_UP, RESUME, SCHEMAS, forget_problems, note_unsynced, schema_problem, synced,
@@ -29,6 +29,9 @@ const MORE_PARTITIONS: &str = "the remote has more partitions than the source, s
     another partition there; delete the topic at the remote, or add partitions at the source";
 const REPEATED_HISTORY: &str = "Pulsar does not show whether a subscription has consumed the \
     compacted history, so the remote delivers it; a consumer that has had it gets it again";
+const UNMATCHED: &str = "the remote has earlier messages of the source that match no entry of the \
+    topic, as after its deletion or a restore; a consumer there gets them although it may have had \
+    them, so see would_repeat in georepl status, and skip them at the remote if it has";
 
 /// The state of one replicator from a Pulsar source.
 pub(super) struct Migration {
@@ -118,7 +121,11 @@ impl Supervisor {
         };
         cursor.record_omissions(omissions).await?;
         cursor.set_note(BACKED_UP, None).await?;
-        let reading = self.note_start(cursor).await?;
+        let reading = self.note_start(cursor).await;
+        if reading.as_ref().is_err_and(is_refusal) {
+            self.deselect().await;
+        }
+        let reading = reading?;
         if Box::pin(self.has_more_partitions(source)).await {
             tracing::warn!(topic, remote = remote.name(), "{MORE_PARTITIONS}");
             self.replication.add_notice(MORE_PARTITIONS);
@@ -237,6 +244,9 @@ impl Supervisor {
                         follower.finish(cursor).await?;
                         if Box::pin(follower.may_repeat_history(cursor)).await? {
                             self.replication.add_notice(REPEATED_HISTORY);
+                        }
+                        if synced(&cursor.notes().await).values().any(|it| it.unmatched > 0) {
+                            self.replication.add_notice(UNMATCHED);
                         }
                     }
                     self.note_progress(&mut migration.reading, cursor).await?;

@@ -12,7 +12,7 @@ use georepl_replicator::source::LogSource;
 use super::Supervisor;
 use crate::error::{Error, ErrorKind};
 use crate::manager::subscriptions::{
-    Destination, Records, RunUpdate, Step, SubscriptionPositions, SubscriptionStore,
+    Destination, Records, RunUpdate, Step, SubscriptionPositions, SubscriptionStore, is_refusal,
 };
 
 /// What a region knows of a run without subscriptions.
@@ -23,8 +23,9 @@ pub(super) struct Reading {
 }
 
 impl Reading {
-    fn step(&self) -> Step {
-        Step::Reading(self.awaited.map(|it| (it.ledger.get(), it.entries)), self.lacks.clone())
+    fn step(&self, topic: &str) -> Step {
+        let awaited = self.awaited.map(|it| (it.ledger.get(), it.entries));
+        Step::Reading { source_topic: topic.into(), awaited, lacks: self.lacks.clone() }
     }
 }
 
@@ -90,9 +91,16 @@ impl Supervisor {
     async fn update(&self, topics: Vec<String>, step: Step) -> Result<(), Error> {
         let Some(store) = self.store().filter(|_| !topics.is_empty()) else { return Ok(()) };
         let update = RunUpdate { cluster: self.source.name().to_string(), topics, step };
-        Box::pin(store.update_runs(update)).await.map_err(|error| {
-            Error::new(error.kind(), format!("cannot record the run in the region: {error}"))
-        })
+        match Box::pin(store.update_runs(update)).await {
+            Err(error) if error.to_string() == RunUpdate::UNSUPPORTED => {
+                self.replication.add_notice(RunUpdate::UNSUPPORTED);
+                Ok(())
+            }
+            Err(error) if is_refusal(&error) => Err(Error::invalid(error)),
+            updated => updated.map_err(|error| {
+                Error::new(error.kind(), format!("cannot record the run in the region: {error}"))
+            }),
+        }
     }
 
     /// Records the end that a run without subscriptions has yet to reach. `None` for any other run.
@@ -103,7 +111,7 @@ impl Supervisor {
         let last = cursor.last_position().await;
         let awaited = last.map_err(|it| Error::new(ErrorKind::Unreachable, it))?.map(Place::after);
         let reading = Reading { awaited, lacks: lacks(cursor) };
-        self.note_run(reading.step()).await.map(|()| Some(reading))
+        self.note_run(reading.step(self.replication.topic())).await.map(|()| Some(reading))
     }
 
     /// Records what has changed since `noted`.
@@ -122,7 +130,7 @@ impl Supervisor {
         let now =
             Reading { awaited: noted.awaited.filter(|it| !is_reached(it)), lacks: lacks(cursor) };
         if now != *noted {
-            self.note_run(now.step()).await?;
+            self.note_run(now.step(self.replication.topic())).await?;
             *noted = now;
         }
         Ok(())

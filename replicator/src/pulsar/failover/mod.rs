@@ -16,9 +16,12 @@ mod topic;
 mod subscriptions;
 
 mod audit;
+mod foreign;
 
 mod sync;
 
+#[doc(hidden)]
+pub use self::foreign::FirstSync;
 pub use self::origin::TopicStart;
 pub use self::report::{Failover, Synced};
 pub use self::subscriptions::{Positions, Subscriptions};

@@ -20,6 +20,10 @@ pub struct Synced {
     /// subscription would not deliver. Those before `ahead` are not among them.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub missing: u64,
+    /// The source cluster's messages that the remote subscription would deliver, and that match no
+    /// entry of the topic. They may have been consumed.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub unmatched: u64,
     /// Why the latest sync failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
@@ -42,7 +46,7 @@ pub struct Failover {
     /// Entries of its backlog that the remote would not deliver, for any reason. It includes those
     /// that are not replicated yet, and `would_skip`.
     pub would_lose: u64,
-    /// Entries that it has acknowledged, and that the remote would deliver.
+    /// Entries that it has or may have acknowledged, and that the remote would deliver.
     pub would_repeat: u64,
     /// Entries of its backlog that the remote subscription has acknowledged, because a consumer is
     /// there or the source subscription was moved back.
@@ -80,6 +84,7 @@ impl Synced {
                 + missing
                 + unacked_between(replicated.max(passed), ledgers.end()),
             would_repeat: acked_between(self.through.unwrap_or(ORIGIN), replicated)
+                + self.unmatched
                 + u64::from(self.through == Some(ORIGIN) && !history),
             would_skip,
             problem: self.problem.clone(),
@@ -132,5 +137,6 @@ mod tests {
         assert_eq!(counts(r#"{"through":"3:4"}"#), [4, 6, 0]);
         assert_eq!(counts(r#"{"through":"3:7","ahead":"7:1","problem":"p"}"#), [7, 3, 3]);
         assert_eq!(counts(r#"{"through":"3:7","missing":2}"#), [6, 3, 0]);
+        assert_eq!(counts(r#"{"through":"3:7","unmatched":2}"#), [4, 5, 0]);
     }
 }

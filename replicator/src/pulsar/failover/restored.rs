@@ -11,14 +11,10 @@ use super::topic::Topic;
 use crate::message::Facts;
 use crate::pulsar::PulsarError;
 use crate::pulsar::source::Ledgers;
-use crate::verify::Digest;
-
-/// At about 70 bytes each. The copies of further ones stay unacknowledged.
-const ENTRIES_MAX: usize = 1 << 20;
-/// Applications may have published before or during the restore.
-const OTHERS_MAX: usize = 100_000;
+use crate::verify::{Digest, OTHERS_MAX, RESTORED_MAX};
 
 /// The restored entries at the start of a topic, by content. Of equal ones it has the last.
+/// [`Synced::unmatched`](super::Synced::unmatched) counts the copies of those that it lacks.
 pub(super) struct Restored(HashMap<[u8; 32], Position>);
 
 impl Restored {
@@ -29,7 +25,7 @@ impl Restored {
                 true => drop(entries.insert(Digest::of(facts).0, entry.at)),
                 false => others += 1,
             }
-            match entries.len() < ENTRIES_MAX && others < OTHERS_MAX {
+            match entries.len() < RESTORED_MAX && others < OTHERS_MAX {
                 true => ControlFlow::Continue(()),
                 false => ControlFlow::Break(()),
             }

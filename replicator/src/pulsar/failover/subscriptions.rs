@@ -43,7 +43,10 @@ pub struct Positions {
     /// Around the entries that a late start or an operator has skipped.
     #[doc(hidden)]
     pub skipped: Option<Range<Place>>,
-    is_compacted: bool,
+    /// The last entry that the anchor has sent.
+    #[doc(hidden)]
+    pub published: Option<Position>,
+    pub(super) is_compacted: bool,
 }
 
 impl Positions {
@@ -119,6 +122,7 @@ impl From<BTreeMap<String, Place>> for Positions {
             replicated: ORIGIN,
             unselected,
             skipped: None,
+            published: None,
             is_compacted: false,
         }
     }

@@ -11,10 +11,12 @@ use georepl_storage::Backoff;
 use tokio::time::Instant;
 
 use super::audit::{self, Audit, Sides};
+use super::foreign::{FirstSync, Foreign};
 use super::machine::{Acks, Machine, Scanned, Side};
 use super::origin::TopicStart;
 use super::report::Synced;
 use super::restored::Restored;
+use super::runs::Runs;
 use super::subscriptions::Positions;
 use super::topic::{Cursors, Topic};
 use crate::message::Facts;
@@ -42,6 +44,9 @@ pub struct SubscriptionSync {
     chunks: BTreeSet<Position>,
     /// Read once, if the remote would deliver a message that is older than the source's topic.
     restored: Option<Restored>,
+    /// The remote's entries that may have come from the source cluster, and match no entry of its topic.
+    unmatched: Runs,
+    foreign: Foreign,
     /// The last batch that a scan of the remote has read.
     last_batch: Option<Position>,
     /// The source place after the latest copy that a scan has read.
@@ -86,6 +91,8 @@ impl SubscriptionSync {
             carries_individual: false,
             chunks: BTreeSet::new(),
             restored: None,
+            unmatched: Runs::new(ORIGIN),
+            foreign: Foreign::default(),
             last_batch: None,
             last_copy: None,
             hidden: None,
@@ -135,6 +142,12 @@ impl SubscriptionSync {
         self.carries_individual = true;
     }
 
+    /// The topics at the first sync. Store it with the anchor, and give it to the next process.
+    #[doc(hidden)]
+    pub fn first_sync(&mut self) -> &mut Option<FirstSync> {
+        &mut self.foreign.first
+    }
+
     /// Creates missing subscriptions, and acknowledges the messages before their `positions`.
     ///
     /// A position must not be after the replicated entries. `synced` has the results of the
@@ -172,7 +185,13 @@ impl SubscriptionSync {
                         let seen = self.last_copy.max(result.through).unwrap_or(ORIGIN);
                         let through =
                             self.hidden.map_or(state.consumed, |_| seen.min(state.consumed));
-                        *result = Synced { ahead, ..Synced::through(through) };
+                        let acked = self.machines[name].acked();
+                        let unmatched = self.unmatched.sources().flat_map(|run| {
+                            acked.divide(run.start, run.end.entries - run.start.entries)
+                        });
+                        let unmatched =
+                            unmatched.filter(|it| !it.1).map(|(it, _)| it.end - it.start).sum();
+                        *result = Synced { ahead, unmatched, ..Synced::through(through) };
                     }
                     Err(error) if error.is(ServerError::ConsumerBusy) => {
                         result.problem = Some("a consumer is using it at the remote".into());
@@ -299,6 +318,7 @@ impl SubscriptionSync {
         }
         let start = positions.start.at_remote(self.created_ms.unwrap_or(0));
         let copies = (Side::Remote, &self.remote, (&*self.sender, start), ledgers.end());
+        self.foreign.begin(positions, ledgers.end());
         let mut scans = Vec::from_iter(echoes.into_iter().chain([copies]));
         while let Some((side, topic, other, end)) = scans.pop() {
             let from = self.machines.values().filter_map(|machine| machine.scan_from(side)).min();
@@ -321,6 +341,22 @@ impl SubscriptionSync {
                     needs_restored = true;
                     return ControlFlow::Break(());
                 }
+                if side == Side::Remote && echoes.is_some() {
+                    let is_direct = facts.sender() == Some(&self.sender);
+                    if let Some(original) = facts.source_position()
+                        && is_direct
+                        && !facts.is_restored()
+                    {
+                        let time_ms = entry.publish_time_ms;
+                        self.foreign.on_copy((entry.at, original), time_ms, positions);
+                    }
+                    // The source may have had another name before a restore.
+                    let is_older = entry.publish_time_ms < start.created_ms;
+                    let may_be_own = |name: &str| is_direct || is_older || name == &*self.sender;
+                    if entry.origin.is_none() && facts.replicated_from().is_some_and(may_be_own) {
+                        self.unmatched.insert(entry.at, entry.at);
+                    }
+                }
                 let at_source = if side == Side::Remote { entry.origin } else { Some(entry.at) };
                 self.chunks.extend(at_source.filter(|_| facts.is_chunk()));
                 let is_batch = side == Side::Remote && facts.messages() > 1;
@@ -338,6 +374,14 @@ impl SubscriptionSync {
                 self.restored = Some(Restored::read(source, &positions.ledgers).await?);
                 scans.push(copies);
             }
+        }
+        if let Some(ledger) = self.foreign.find(positions) {
+            return Err(PulsarError::Unfit(format!(
+                "the remote's topic has copies from the ledger {} of another topic of {}, which \
+                 would pass for this one's; give each topic its own name there with --map",
+                ledger.get(),
+                self.sender
+            )));
         }
         let consumed = positions.mark_deletes.values().min();
         self.chunks.retain(|it| consumed.is_some_and(|end| Place::after(*it) > *end));

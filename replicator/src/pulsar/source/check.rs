@@ -270,6 +270,18 @@ impl PulsarRemote {
         Checked::new(Some(topic), "ttl", outcome)
     }
 
+    /// Warns if the remote rejects messages with a long delivery delay.
+    #[doc(hidden)]
+    pub async fn check_delivery_delay(&self, topic: &str) -> Option<Checked> {
+        let policy = Admin::of(&self.cluster.config).ok()?.policy(topic, "delayedDelivery").await;
+        let limit_ms = policy.ok()?["maxDeliveryDelayInMillis"].as_u64().filter(|it| *it > 0)?;
+        let detail = format!(
+            "the remote rejects a message that is delayed by more than {limit_ms} ms, which blocks \
+             the topic; set maxDeliveryDelayInMillis there only after the migration"
+        );
+        Some(Checked::new(Some(topic), "delivery-delay", warning(detail)))
+    }
+
     /// Checks whether the remote limits the backlog that the copies make.
     #[doc(hidden)]
     pub async fn check_quota(&self, topic: &str) -> Checked {

@@ -23,7 +23,7 @@ impl Route<'_> {
     }
 
     /// What the first subscription would lose, repeat and skip.
-    fn failover(&self, topic: &str) -> [Option<u64>; 3] {
+    pub(super) fn failover(&self, topic: &str) -> [Option<u64>; 3] {
         let status = self.shell.report(&format!("status --region {} {topic}", self.west));
         let first = &status["topics"][0]["cursors"][0]["subscriptions"][0];
         ["would_lose", "would_repeat", "would_skip"].map(|name| first[name].as_u64())

@@ -76,3 +76,41 @@ fn restore_in_place_succeeds_although_the_running_backup_reports_a_gap() {
     let compared = shell.report(&format!("verify --from {west} --to backup {topic}"));
     assert_eq!(compared["topics"][0]["matched"], 5);
 }
+
+#[test]
+fn restored_messages_that_the_source_has_trimmed_count_as_repeats() {
+    let route = Route::new(&SHARED);
+    let (Route { shell, west, .. }, topic) = (&route, route.backed_up("t"));
+    let migrate = route.line("replicate", &format!("{topic} --subscriptions"));
+    shell.run(&migrate, 0);
+    route.admin(format!("delete {topic}"));
+    shell.run(&format!("replicate --from backup --to {west} --all --restore"), 0);
+    shell.run(&migrate, 1);
+    route.operate(&format!("skip {topic} --gap --yes"), 0);
+    route.replicate(&topic, 0);
+    route.consume(&topic, "app --count 3");
+    route.trim(&topic);
+    let [_, warnings] = shell.run(&migrate, 0);
+    assert!(warnings.contains("match no entry"), "{warnings}");
+    assert_eq!(route.failover(&topic), [0, 3, 0].map(Some));
+    assert_eq!(route.backlog_in_east(&topic, "app"), [2, 3, 4]);
+}
+
+#[test]
+fn standby_of_a_source_that_was_restored_under_another_name_is_verified() {
+    let route = Route::new(&SHARED);
+    let (Route { shell, west, east, .. }, topic) = (&route, route.topic("t"));
+    route.admin(format!("subscribe {topic} app"));
+    route.produce(&topic, 0..5);
+    let lost = west.replace("#west", "&trust-name=true#lost");
+    route.back_up(&lost, "backup", 0);
+    shell.run(&format!("replicate --from {lost} --to {east} {topic} --subscriptions"), 0);
+    route.admin(format!("delete {topic}"));
+    shell.run(&format!("replicate --from backup --to {west} --all --restore"), 0);
+    route.produce(&topic, 5..7);
+    let migrate = route.line("replicate", &format!("{topic} --subscriptions --forward"));
+    route.seek_as_advised(&route.failure(&migrate));
+    shell.run(&migrate, 0);
+    assert_eq!(shell.report(&route.line("verify", &topic))["topics"][0]["matched"], 7);
+    assert_eq!(route.backlog_in_east(&topic, "app"), [0, 1, 2, 3, 4, 5, 6]);
+}

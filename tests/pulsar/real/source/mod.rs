@@ -8,6 +8,7 @@ mod gaps;
 mod guide;
 mod in_place;
 mod interrupted;
+mod merges;
 mod operating;
 mod options;
 mod reasons;

@@ -101,11 +101,14 @@ fn check_warns_of_policies_and_what_needs_a_region_is_refused() {
     route.post("west", &format!("namespaces/{namespace}/subscriptionExpirationTime"), "60");
     let inactive = r#"{"inactiveTopicDeleteMode":"delete_when_no_subscriptions","maxInactiveDurationSeconds":600,"deleteWhileInactive":true}"#;
     route.post("east", &format!("namespaces/{namespace}/inactiveTopicPolicies"), inactive);
+    let delay = r#"{"active":true,"tickTime":1000,"maxDeliveryDelayInMillis":5000}"#;
+    route.post("east", &format!("namespaces/{namespace}/delayedDelivery"), delay);
     let expected = [
         "seek-by-time",
         "source-ttl",
         "source-backlog-quota",
         "source-subscription-expiry",
+        "delivery-delay",
         "inactive-topics",
     ];
     until("the policies", || (shell.check(&both, 0, "warning") == expected).then_some(()));
