@@ -13,7 +13,7 @@ use georepl_replicator::filter::{self, Scope, Verdict};
 use georepl_replicator::message::{Facts, Frame};
 use georepl_replicator::pulsar::wire::ServerError;
 use georepl_replicator::pulsar::{PulsarError, PulsarRemote, PulsarSource, Remedy};
-use georepl_replicator::verify::{Digest, Item, Scan, Stored};
+use georepl_replicator::verify::{self, Digest, Item, Scan, Stored};
 use tokio::time::Instant;
 
 use super::Retries;
@@ -83,8 +83,10 @@ impl Pair<'_> {
             // Also without a backlog, because a sync would take another topic's copies for this one's.
             copies = self.copies().await?;
         }
-        if copies == Copies::Direct || (topic != there && !has_sent(anchor.progress)) {
-            refuse_merge(source, self.link, there, anchor.is_new).await?;
+        let has_copies = matches!(copies, Copies::Direct | Copies::Relayed);
+        if has_copies || (topic != there && !has_sent(anchor.progress)) {
+            let last = if has_copies { self.last_copy().await? } else { None };
+            refuse_merge(source, self.link, (there, last), anchor.is_new).await?;
         }
         // A cluster that was itself restored has a copy there, which it does not send.
         let is_original = |it: Frame| it.facts().is_ok_and(|it| it.replicated_from().is_none());
@@ -136,14 +138,20 @@ impl Pair<'_> {
         Ok(found)
     }
 
+    /// The original of the last message of the source among the remote's last entries.
+    async fn last_copy(&self) -> Result<Option<(Position, Digest)>, Error> {
+        let tail = scan_if_allowed(async { self.client.tail(self.there).await.map(Some) }).await?;
+        let Some(tail) = tail else { return Ok(None) };
+        let copies: Vec<_> = verify::copies(tail, self.source.name().clone()).try_concat().await?;
+        Ok(copies.into_iter().rev().find_map(|item| match item {
+            Item::Entry(copy) | Item::Other(_, copy) => Some((copy.source, copy.digest)),
+            _ => None,
+        }))
+    }
+
     /// The source's entry that has this position and content.
-    pub(super) async fn entry(
-        &self,
-        (position, digest): (Position, Digest),
-    ) -> Result<Option<Frame>, Error> {
-        let found = self.source.first_entry(self.link.0, Place::before(position)).await?;
-        let frame = found.filter(|it| it.0 == position).and_then(|it| Frame::parse(it.1).ok());
-        Ok(frame.filter(|it| it.facts().is_ok_and(|facts| Digest::of(&facts) == digest)))
+    pub(super) async fn entry(&self, wanted: (Position, Digest)) -> Result<Option<Frame>, Error> {
+        entry((self.source, self.link.0), wanted).await
     }
 
     /// Whether the anchor is about to send a restored entry, whose original it may have sent before.
@@ -245,12 +253,13 @@ impl Pair<'_> {
     }
 }
 
-/// Fails if a topic of the same name in another namespace is replicated to `there`. The positions in
-/// its copies would pass for this topic's. It searches the two tenants, as far as the role may.
+/// Fails if a topic of the same name in another namespace is replicated to `there`, or has the
+/// original of the `last` copy there. The positions in its copies would pass for this topic's. It searches
+/// the two tenants, as far as the role may.
 pub(super) async fn refuse_merge(
     source: &PulsarSource,
     (topic, remote): Link<'_>,
-    there: &str,
+    (there, last): (&str, Option<(Position, Digest)>),
     is_new: bool,
 ) -> Result<(), Error> {
     let mut others = BTreeSet::from([there.to_owned()]);
@@ -260,9 +269,9 @@ pub(super) async fn refuse_merge(
     }
     for other in others.into_iter().filter(|other| other != topic) {
         let mut retries = Retries::default();
-        let anchor = loop {
-            let error = match Box::pin(source.namesake_anchor(&other, remote)).await {
-                Ok(anchor) => break anchor,
+        let state = loop {
+            let error = match Box::pin(source.inspect_namesake(&other)).await {
+                Ok(state) => break state,
                 Err(error) => Error::from(error),
             };
             if !retries.follow(Some(&error)).await {
@@ -272,7 +281,17 @@ pub(super) async fn refuse_merge(
                 )));
             }
         };
-        let Some(anchor) = anchor else { continue };
+        let Some(state) = state else { continue };
+        // A rebuilt cluster reuses positions.
+        if let Some(last) = last.filter(|it| state.ledgers.has(Place::after(it.0)))
+            && entry((source, &other), last).await?.is_some()
+        {
+            return Err(refusal(format!(
+                "{there} in {remote} has the copies of {other}, and cannot take those of a second \
+                 topic; give this one its own name there, or {DELETE}"
+            )));
+        }
+        let Some(anchor) = state.anchors.get(remote) else { continue };
         let name = RunOptions::of(&anchor.progress).topic;
         let is_taken = match anchor.progress.incarnation {
             // Each of two first runs stores its name before this check.
@@ -288,6 +307,15 @@ pub(super) async fn refuse_merge(
         }
     }
     Ok(())
+}
+
+async fn entry(
+    (source, topic): (&PulsarSource, &str),
+    (position, digest): (Position, Digest),
+) -> Result<Option<Frame>, Error> {
+    let found = Box::pin(source.first_entry(topic, Place::before(position))).await?;
+    let frame = found.filter(|it| it.0 == position).and_then(|it| Frame::parse(it.1).ok());
+    Ok(frame.filter(|it| it.facts().is_ok_and(|facts| Digest::of(&facts) == digest)))
 }
 
 /// `None` if the topic is missing, or the role or a policy allows no reader.

@@ -247,6 +247,7 @@ impl TopicSource for ClusterSource {
         if !mode.applies() || (!is_seek && report.skipped == 0 && anchor.gap.is_none()) {
             return Ok(report);
         }
+        let resends_all = is_seek && to <= ledgers.start() && history(ORIGIN..to).await? == 0;
         let mut cursor = evict(source, topic, remote).await?;
         // The move ends at the planned place, whatever was replicated or published since.
         let moved = match how {
@@ -287,7 +288,11 @@ impl TopicSource for ClusterSource {
         if was_lost || has_restored(&anchor.notes) {
             cursor.set_note(anchor::RESTORED, Some(String::new())).await?;
         }
-        if matches!(how, Move::Seek(StartAt::Earliest)) {
+        // The anchor's state no longer shows which entries it may have sent.
+        if is_seek || anchor.gap.is_some() {
+            cursor.set_note(FIRST_SYNC, None).await?;
+        }
+        if resends_all {
             cursor.set_note(anchor::Omissions::NOTE, None).await?;
             cursor.set_note(SEED, None).await?;
         }

@@ -23,9 +23,11 @@ const TWICE: &str = "would get its messages twice; back up into a new directory,
     drop this anchor with georepl remote remove";
 const TAKEN: &str = "and cannot take those of a second topic; give this one its own name with \
     --map, or remove the other one with georepl topic delete";
+pub(super) const COPIED: &str = "and a second backup of that cluster would repeat or hide \
+    messages; copy this one into a new directory";
 
 pub(crate) fn is_refusal(error: &Error) -> bool {
-    [TWICE, TAKEN].iter().any(|it| error.to_string().contains(it))
+    [TWICE, TAKEN, COPIED].iter().any(|it| error.to_string().contains(it))
 }
 
 /// Fails if `topic` gets the copies of another topic of the cluster than `source_topic`.
@@ -361,6 +363,12 @@ impl Records {
             }
         }
         Run::forget(region, topic).await
+    }
+
+    /// The Pulsar clusters that were backed up.
+    pub(crate) fn origins(&self) -> BTreeSet<String> {
+        let runs = self.runs.iter().filter(|it| it.source_topic().is_some()).map(|it| &it.cluster);
+        self.positions.iter().map(|it| &it.cluster).chain(runs).cloned().collect()
     }
 
     pub(crate) const fn is_empty(&self) -> bool {

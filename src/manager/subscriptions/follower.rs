@@ -280,7 +280,9 @@ impl Follower {
         let mut synced = synced(&cursor.notes().await);
         match &mut self.sink {
             Sink::Pulsar(sync) => {
-                let stored = cursor.notes().await.remove(FIRST_SYNC);
+                // Pulsar's replicator may have sent the entries of a gap.
+                let stored =
+                    cursor.notes().await.remove(FIRST_SYNC).filter(|_| cursor.gap().is_none());
                 *sync.first_sync() = stored.and_then(|note| serde_json::from_str(&note).ok());
                 sync.advance(&positions, &mut synced).await;
                 let first = sync.first_sync().map(|it| serde_json::json!(it).to_string());

@@ -12,7 +12,7 @@ use georepl_replicator::pulsar::failover::TopicStart;
 use georepl_storage::{Expected, MetadataError};
 use serde::{Deserialize, Serialize};
 
-use super::backup::require_own;
+use super::backup::{COPIED, require_own};
 use crate::error::Error;
 use crate::region::Region;
 
@@ -41,6 +41,9 @@ struct State {
     /// The name under which a run without subscriptions has read the topic.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     source_topic: Option<String>,
+    /// The source is a backup of these clusters.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    origins: BTreeSet<String>,
     /// The ledger, and the entries in it, that this run has yet to send.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     awaited: Option<(u64, u64)>,
@@ -68,12 +71,16 @@ pub(crate) enum Step {
     Selected,
     /// It will not, and the backup lacks nothing because of that.
     Deselected,
+    /// It is refused if the topic has another name than this one in the source.
+    Checked(String),
     /// A run without subscriptions has yet to send the entries before `awaited`.
     Reading { source_topic: String, awaited: Option<(u64, u64)>, lacks: Option<String> },
     /// Such a run has failed, in this topic if that is known.
     Failed(String, Option<TopicStart>),
     /// The subscription positions have taken over.
     Replaced,
+    /// The source is a backup of these clusters. It is refused if another one has sent the topic.
+    Relaying(BTreeSet<String>),
     /// The source is a backup with these records, and the region has caught up with it.
     Relayed(Vec<Run>),
     /// This step, for the topics that the region does not have.
@@ -98,7 +105,10 @@ impl State {
                     failed_in.filter(|it| self.failure.is_none() || self.failed_in == Some(*it));
                 Self { failure: Some(cause.clone()), failed_in, ..self }
             }
-            Step::Replaced | Step::Relayed(_) => Self::default(),
+            Step::Checked(_) => self,
+            Step::Relaying(origins) => Self { origins: origins.clone(), ..self },
+            Step::Relayed(_) => Self { origins: self.origins, ..Self::default() },
+            Step::Replaced => Self::default(),
         }
     }
 }
@@ -114,8 +124,18 @@ impl RunUpdate {
             if matches!(step, Step::IfMissing(_)) && region.inspect(&topic).await?.is_some() {
                 return Ok(());
             }
-            if let Step::Reading { source_topic, .. } = step {
+            if let Step::Checked(source_topic) | Step::Reading { source_topic, .. } = step {
                 require_own(region, (&topic, cluster), source_topic).await?;
+            }
+            if let Step::Relaying(origins) = step {
+                let runs = Run::load(region, &topic).await?;
+                let mut others = runs.iter().filter(|it| !it.is_relayed && it.cluster != *cluster);
+                if let Some(other) = others.find(|it| !it.state.origins.is_disjoint(origins)) {
+                    let other = &other.cluster;
+                    return Err(Error::other(format!(
+                        "{topic} is a copy of the backup {other}, {COPIED}"
+                    )));
+                }
             }
             if let Step::Relayed(runs) = step {
                 let earlier = Run::load(region, &topic).await?.into_iter();
@@ -290,7 +310,7 @@ mod tests {
     /// Format 1. Every later release must read it.
     #[test]
     fn stored_record_is_stable() {
-        let stored = r#"{"format":1,"topic":"persistent://acme/eu/orders","cluster":"west","selected":2,"source_topic":"t","awaited":[3,9],"failure":"f","failed_in":{"created_ms":7},"is_relayed":true}"#;
+        let stored = r#"{"format":1,"topic":"persistent://acme/eu/orders","cluster":"west","selected":2,"source_topic":"t","origins":["east"],"awaited":[3,9],"failure":"f","failed_in":{"created_ms":7},"is_relayed":true}"#;
         let run = Run::decode("key", stored.as_bytes()).unwrap();
         assert_eq!((run.failure(6), run.failure(7)), (Some("f"), None));
         assert_eq!(serde_json::to_string(&run).unwrap(), stored);

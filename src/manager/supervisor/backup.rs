@@ -125,7 +125,11 @@ impl Supervisor {
         let (there, backup) = (remote.topic_name(replication.topic()), cursor.ledger());
         let (progress, entries) = (cursor.progress(), backup.end().since(backup.start()));
         let is_restored = options.restore || Scope::of(&progress, false).restore_before.is_some();
-        for positions in SubscriptionPositions::load(region, replication.topic()).await? {
+        let records = Records::load(region, replication.topic()).await?;
+        if is_relay && !records.is_empty() {
+            self.note_run(Step::Relaying(records.origins())).await?;
+        }
+        for positions in records.positions {
             let remedy = match destination {
                 Destination::Store(store) if is_relay => {
                     // An existing copy keeps its positions until it has accepted the entries.

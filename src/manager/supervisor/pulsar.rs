@@ -23,7 +23,7 @@ use crate::manager::NOTICES;
 use crate::manager::assess::{Reason, describe_pause};
 use crate::manager::replication::{Evicted, Finish, Phase};
 use crate::manager::seeding::{Anchor, Found, NAMESAKE, Pair, refuse_merge};
-use crate::manager::subscriptions::Destination;
+use crate::manager::subscriptions::{Destination, Step, is_refusal};
 use crate::manager::{Cause, Snapshot, Start, monitor, stall};
 use crate::source::{RunOptions, cut, has_sent, pulsar as source};
 
@@ -163,6 +163,9 @@ impl Supervisor {
     ) -> Result<bool, Error> {
         let (remote, topic) = (&self.remote, self.replication.topic());
         let Some(Destination::Pulsar(client)) = &remote.destination else {
+            if is_new {
+                self.note_run(Step::Checked(topic.into())).await?;
+            }
             let of = Source { cluster: source.name().clone(), topic: topic.into() };
             let (has_copies, there) =
                 (is_new && remote.has_watermark(of).await?, remote.topic_name(topic));
@@ -172,7 +175,7 @@ impl Supervisor {
                 _ => topic != there,
             };
             if has_copies || may_merge {
-                refuse_merge(source, (topic, remote.name()), &there, is_new).await?;
+                refuse_merge(source, (topic, remote.name()), (&there, None), is_new).await?;
             }
             return Ok(has_copies);
         };
@@ -295,7 +298,7 @@ impl Supervisor {
 
     /// A backup that refuses this run is as whole as before.
     async fn remote_refused(&self, error: &Error) -> Next {
-        if error.is_permanent() {
+        if error.is_permanent() || is_refusal(error) {
             self.deselect().await;
         }
         self.remote_failed(error)

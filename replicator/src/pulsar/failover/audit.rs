@@ -49,6 +49,8 @@ struct Subject<'a> {
     machine: &'a Machine,
     uncovered: Vec<Range<Place>>,
     audit: Audit,
+    /// The content of the first missing entry, if that is restored. Its copy names another position.
+    restored: Option<Digest>,
 }
 
 impl Subject<'_> {
@@ -80,16 +82,18 @@ pub(super) async fn run(
         let covered = machine.deliverable().chain(acked.ranges.iter().cloned());
         let uncovered = uncovered(from..to, covered, (history_end, &positions.ledgers));
         let audit = Audit { complete: start..to, missing: 0, first: None, is_acked: false };
-        subjects.insert(name, Subject { machine, uncovered, audit });
+        subjects.insert(name, Subject { machine, uncovered, audit, restored: None });
     }
     let ranges = || subjects.values().flat_map(|it| &it.uncovered);
     if let Some(span) = ranges().map(|it| it.start).min().zip(ranges().map(|it| it.end).max()) {
         search(&sides, span, positions, &mut Vec::from_iter(subjects.values_mut())).await?;
     }
-    for Subject { machine, audit, .. } in subjects.values_mut().filter(|it| it.audit.missing > 0) {
-        let visit = |copy: Scanned, _: &Facts<'_>| {
-            audit.is_acked = copy.origin == audit.first;
-            if copy.origin < audit.first {
+    for subject in subjects.values_mut().filter(|it| it.audit.missing > 0) {
+        let Subject { machine, audit, restored, .. } = subject;
+        let visit = |copy: Scanned, facts: &Facts<'_>| {
+            audit.is_acked =
+                copy.origin == audit.first || restored.is_some_and(|it| it == Digest::of(facts));
+            if copy.origin < audit.first && !audit.is_acked {
                 ControlFlow::Continue(())
             } else {
                 ControlFlow::Break(())
@@ -124,7 +128,9 @@ async fn search(
         for it in subjects.iter_mut() {
             if it.needs(entry.at) && !it.machine.delivers_original(entry, ledgers) {
                 (it.audit.missing, is_missing) = (it.audit.missing + 1, true);
-                it.audit.first.get_or_insert(entry.at);
+                if *it.audit.first.get_or_insert(entry.at) == entry.at && facts.is_restored() {
+                    it.restored = Some(Digest::of(facts));
+                }
             }
         }
         if is_missing && has_others && sought.len() < SOUGHT_MAX {

@@ -38,8 +38,12 @@ impl Restored {
         }
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// The restored entry that is the same message as this entry of the remote.
     pub(super) fn find(&self, copy: &Facts<'_>) -> Option<Position> {
-        (!self.0.is_empty()).then(|| self.0.get(&Digest::of(copy).0).copied()).flatten()
+        (!self.is_empty()).then(|| self.0.get(&Digest::of(copy).0).copied()).flatten()
     }
 }

@@ -351,7 +351,8 @@ impl SubscriptionSync {
                         self.foreign.on_copy((entry.at, original), time_ms, positions);
                     }
                     // The source may have had another name before a restore.
-                    let is_older = entry.publish_time_ms < start.created_ms;
+                    let is_older = entry.publish_time_ms < start.created_ms
+                        && self.restored.as_ref().is_some_and(|it| !it.is_empty());
                     let may_be_own = |name: &str| is_direct || is_older || name == &*self.sender;
                     if entry.origin.is_none() && facts.replicated_from().is_some_and(may_be_own) {
                         self.unmatched.insert(entry.at, entry.at);

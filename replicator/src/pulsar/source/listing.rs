@@ -9,7 +9,7 @@ use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
 use super::error::CursorError;
-use super::inspect::AnchorState;
+use super::inspect::TopicState;
 use super::{CONCURRENT_REQUESTS, PulsarSource};
 use crate::partition::{partition_of, root};
 use crate::pulsar::error::PulsarError;
@@ -21,8 +21,8 @@ const TENANT_LISTING_LIFETIME: Duration = Duration::from_secs(10);
 /// list has `None`.
 pub(super) type TenantListing = (Instant, Vec<(String, Option<BTreeSet<String>>)>);
 
-/// When a namesake was first asked for, and its anchors by remote.
-pub(super) type Namesake = (Instant, Arc<OnceCell<BTreeMap<String, AnchorState>>>);
+/// When a namesake was first asked for, and its state.
+pub(super) type Namesake = (Instant, Arc<OnceCell<Option<TopicState>>>);
 
 impl PulsarSource {
     /// The tenants. It needs a superuser.
@@ -100,15 +100,11 @@ impl PulsarSource {
         Ok(namesakes.collect())
     }
 
-    /// A namesake's anchor, if the role sees one. All topics of that name share one recent inspection.
+    /// A namesake's state, if the role sees it. All topics of that name share one recent inspection.
     #[doc(hidden)]
-    pub async fn namesake_anchor(
-        &self,
-        topic: &str,
-        remote: &str,
-    ) -> Result<Option<AnchorState>, CursorError> {
-        let anchors = {
-            let mut known = self.namesake_anchors.lock();
+    pub async fn inspect_namesake(&self, topic: &str) -> Result<Option<TopicState>, CursorError> {
+        let state = {
+            let mut known = self.namesakes.lock();
             if known.get(topic).is_none_or(|it| it.0.elapsed() >= TENANT_LISTING_LIFETIME) {
                 known.retain(|_, it| it.0.elapsed() < TENANT_LISTING_LIFETIME);
             }
@@ -116,11 +112,11 @@ impl PulsarSource {
         };
         let inspect = || async {
             match Box::pin(self.inspect(topic)).await {
-                Err(CursorError::NotFound(_) | CursorError::Refused(_)) => Ok(BTreeMap::new()),
-                state => state.map(|it| it.anchors),
+                Err(CursorError::NotFound(_) | CursorError::Refused(_)) => Ok(None),
+                state => state.map(Some),
             }
         };
-        Ok(anchors.get_or_try_init(inspect).await?.get(remote).cloned())
+        state.get_or_try_init(inspect).await.cloned()
     }
 
     /// Returns them under the names that patterns match.

@@ -96,7 +96,7 @@ pub struct PulsarSource {
     /// By namespace and topic, as of the last listing.
     partition_counts: Mutex<HashMap<String, BTreeMap<String, u32>>>,
     tenant_listings: tokio::sync::Mutex<HashMap<String, listing::TenantListing>>,
-    namesake_anchors: Mutex<HashMap<String, listing::Namesake>>,
+    namesakes: Mutex<HashMap<String, listing::Namesake>>,
     /// As of the last listings.
     scalable: Mutex<BTreeSet<String>>,
     /// The topics that had a ledger when an anchor was first opened.
@@ -166,7 +166,7 @@ impl PulsarSource {
             anchors: Mutex::default(),
             partition_counts: Mutex::default(),
             tenant_listings: <_>::default(),
-            namesake_anchors: Mutex::default(),
+            namesakes: Mutex::default(),
             scalable: Mutex::default(),
             with_ledger: Mutex::default(),
             filtered: AtomicU64::new(0),

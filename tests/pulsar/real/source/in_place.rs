@@ -114,3 +114,19 @@ fn standby_of_a_source_that_was_restored_under_another_name_is_verified() {
     assert_eq!(shell.report(&route.line("verify", &topic))["topics"][0]["matched"], 7);
     assert_eq!(route.backlog_in_east(&topic, "app"), [0, 1, 2, 3, 4, 5, 6]);
 }
+
+#[test]
+fn standby_that_is_ahead_of_the_restored_source_has_to_be_reset() {
+    let route = Route::new(&SHARED);
+    let (Route { shell, west, .. }, topic) = (&route, route.backed_up("t"));
+    route.consume(&topic, "app --count 3");
+    let migrate = route.line("replicate", &format!("{topic} --subscriptions --forward"));
+    shell.run(&migrate, 0);
+    route.admin(format!("delete {topic}"));
+    shell.run(&format!("replicate --from backup --to {west} --all --restore"), 0);
+    shell.run(&migrate, 1);
+    route.operate(&format!("skip {topic} --gap --yes"), 0);
+    route.seek_as_advised(&route.failure(&migrate));
+    let failure = route.failure(&migrate);
+    assert!(failure.contains("reset it at the remote"), "{failure}");
+}

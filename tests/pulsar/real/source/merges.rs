@@ -45,3 +45,37 @@ fn backup_takes_a_name_for_one_topic_until_that_is_deleted() {
         route.arrive(&there, 0..3);
     }
 }
+
+#[test]
+fn topic_whose_anchor_was_removed_keeps_its_name_at_the_remote_and_in_the_backup() {
+    let [first, second] = [(); 2].map(|()| Route::new(&SHARED));
+    let (Route { shell, west, .. }, topic) = (&first, first.backed_up("t"));
+    let other = second.topic("t");
+    second.produce(&other, 7..8);
+    first.replicate(&format!("{topic} --subscriptions"), 0);
+    for (name, to) in [("east", &*first.east), ("backup", "backup")] {
+        shell.run(&format!("remote remove --region {west} {name} {topic} --yes"), 0);
+        let merge = format!("replicate --from {west} --to {to} {other} --map {other}={topic}");
+        let refusal = first.failure(&format!("{merge} --subscriptions"));
+        assert!(refusal.contains("a second topic"), "{refusal}");
+    }
+    SHARED.java(format!("admin east delete {topic}"));
+    first.restore_backup();
+    let merge = first.line("replicate", &format!("{other} --map {other}={topic} --subscriptions"));
+    assert!(first.failure(&merge).contains("a second topic"));
+    assert_eq!(first.backlog_in_east(&topic, "app"), [2, 3, 4]);
+}
+
+#[test]
+fn copy_of_a_backup_takes_no_second_backup_of_the_cluster() {
+    let route = Route::new(&SHARED);
+    let (Route { shell, west, east, .. }, topic) = (&route, route.topic("t"));
+    route.admin(format!("subscribe {topic} app"));
+    route.produce(&topic, 0..3);
+    for (name, status) in [("old", 0), ("new", 1), ("old", 0)] {
+        route.back_up(west, name, 0);
+        shell.run(&format!("replicate --from {name} --to offsite --all --forward"), status);
+    }
+    shell.run(&format!("replicate --from offsite --to {east} --all --restore"), 0);
+    assert_eq!(route.backlog_in_east(&topic, "app"), [0, 1, 2]);
+}
