@@ -147,6 +147,7 @@ impl PulsarTarget {
         let mut findings =
             Vec::from_iter(self.client.check(&needs).await.into_iter().map(Checked::from));
         findings.extend(self.client.check_seek_by_time().await);
+        findings.extend(self.client.check_message_size(source).await);
         let mut plans = Vec::new();
         for Needs { topic, .. } in &needs {
             plans.push(self.plan(topic).await);

@@ -150,6 +150,13 @@ impl<'a> Admin<'a> {
         match applied_policy(&path, |path| async move { self.get(&path).await }).await {
             Err(_) => match self.get(&format!("namespaces/{tenant}/{namespace}/{name}")).await? {
                 Value::Null => self.default_policy(name).await,
+                Value::Object(mut quotas) if name == "backlogQuotaMap" => {
+                    let defaults = self.default_policy(name).await?;
+                    for (kind, quota) in defaults.as_object().into_iter().flatten() {
+                        quotas.entry(kind).or_insert_with(|| quota.clone());
+                    }
+                    Ok(quotas.into())
+                }
                 policy => Ok(policy),
             },
             policy => policy,
@@ -167,7 +174,17 @@ impl<'a> Admin<'a> {
         let retention = number("defaultRetentionTimeInMinutes").map(|minutes| {
             json!({"retentionTimeInMinutes": minutes, "retentionSizeInMB": number("defaultRetentionSizeInMB")})
         });
+        let quotas = all["backlogQuotaDefaultRetentionPolicy"].as_str().map(|policy| {
+            let gib = all["backlogQuotaDefaultLimitGB"].as_str().and_then(|it| it.parse().ok());
+            let bytes = gib.filter(|it: &f64| *it > 0.0).map(|it| (it * f64::from(1 << 30)) as i64);
+            let bytes = bytes.or_else(|| number("backlogQuotaDefaultLimitBytes"));
+            json!({
+                "destination_storage": {"policy": policy, "limitSize": bytes},
+                "message_age": {"policy": policy, "limitTime": number("backlogQuotaDefaultLimitSecond")},
+            })
+        });
         let defaults = json!({
+            "backlogQuotaMap": quotas,
             "messageTTL": number("ttlDurationDefaultInSeconds"),
             "subscriptionExpirationTime": number("subscriptionExpirationTimeMinutes"),
             "retention": retention,

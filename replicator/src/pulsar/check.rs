@@ -144,7 +144,16 @@ impl Check<'_> {
     ) -> Result<(), (Aspect, PulsarError)> {
         let topic = &needs.topic;
         topic_parts(topic).map_err(|error| (Aspect::Name, error))?;
-        let there = shape(entrance, topic).await.map_err(|error| (Aspect::Partitions, error))?;
+        let there = shape(entrance, topic).await;
+        // The replication may create a partitioned topic.
+        if there.is_err() && super::cluster::partitions(entrance, root(topic)).await == Ok(None) {
+            for version in &needs.schema_versions {
+                let Ok(broker) = self.cluster.owner(entrance, topic).await else { break };
+                let outcome = self.schema(&broker, topic, version, Schemas::Optional).await;
+                self.note(Aspect::Schema, outcome);
+            }
+        }
+        let there = there.map_err(|error| (Aspect::Partitions, error))?;
         let broker =
             self.cluster.owner(entrance, topic).await.map_err(|error| (Aspect::Name, error))?;
         self.note(Aspect::Partitions, partitions(needs.partitions, there));

@@ -173,8 +173,8 @@ async fn missing(
     Ok(missing)
 }
 
-/// A broker ignores the formatting of a definition in JSON, Avro's `doc` and `aliases`, and whether
-/// a name includes its namespace.
+/// A broker ignores the formatting of a definition in JSON, Avro's `doc` and `aliases`, whether
+/// a name includes its namespace, and whether a type is written as a name or as an object.
 pub(super) fn is_same(a: &Schema, b: &Schema) -> bool {
     const BUILT_IN: &str =
         "null boolean int long float double bytes string record enum fixed array map";
@@ -183,6 +183,11 @@ pub(super) fn is_same(a: &Schema, b: &Schema) -> bool {
         if is_full || namespace.is_empty() { name.into() } else { format!("{namespace}.{name}") }
     }
     fn normalize(value: &mut Value, mut namespace: String) {
+        if let Some(fields) = value.as_object().filter(|it| it.len() == 1)
+            && let Some(name) = fields.get("type").filter(|it| it.is_string())
+        {
+            *value = name.clone();
+        }
         match value {
             Value::String(name) => *name = qualified(name, &namespace),
             Value::Array(items) => items.iter_mut().for_each(|it| normalize(it, namespace.clone())),
@@ -312,6 +317,8 @@ mod tests {
         };
         let short = record(r#""name":"R","namespace":"shop""#, "R");
         assert!(is_same(&short, &record(r#""name":"shop.R","doc":"d""#, "shop.R")));
+        let long = String::from_utf8_lossy(&short.data).replace(r#""null""#, r#"{"type":"null"}"#);
+        assert!(is_same(&short, &Schema { data: long.into(), ..Schema::default() }));
         assert!(!is_same(&short, &record(r#""name":"bank.R""#, "R")));
         assert!(!is_same(&short, &record(r#""name":"shop.R""#, "bank.R")));
     }

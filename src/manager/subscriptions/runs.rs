@@ -44,6 +44,9 @@ struct State {
     /// The source is a backup of these clusters.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     origins: BTreeSet<String>,
+    /// The instance ID of that backup's region.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    instance: Option<u64>,
     /// The ledger, and the entries in it, that this run has yet to send.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     awaited: Option<(u64, u64)>,
@@ -80,7 +83,7 @@ pub(crate) enum Step {
     /// The subscription positions have taken over.
     Replaced,
     /// The source is a backup of these clusters. It is refused if another one has sent the topic.
-    Relaying(BTreeSet<String>),
+    Relaying { origins: BTreeSet<String>, instance: u64 },
     /// The source is a backup with these records, and the region has caught up with it.
     Relayed(Vec<Run>),
     /// This step, for the topics that the region does not have.
@@ -106,8 +109,12 @@ impl State {
                 Self { failure: Some(cause.clone()), failed_in, ..self }
             }
             Step::Checked(_) => self,
-            Step::Relaying(origins) => Self { origins: origins.clone(), ..self },
-            Step::Relayed(_) => Self { origins: self.origins, ..Self::default() },
+            Step::Relaying { origins, instance } => {
+                Self { origins: origins.clone(), instance: Some(*instance), ..self }
+            }
+            Step::Relayed(_) => {
+                Self { origins: self.origins, instance: self.instance, ..Self::default() }
+            }
             Step::Replaced => Self::default(),
         }
     }
@@ -127,13 +134,14 @@ impl RunUpdate {
             if let Step::Checked(source_topic) | Step::Reading { source_topic, .. } = step {
                 require_own(region, (&topic, cluster), source_topic).await?;
             }
-            if let Step::Relaying(origins) = step {
+            if let Step::Relaying { origins, instance } = step {
                 let runs = Run::load(region, &topic).await?;
-                let mut others = runs.iter().filter(|it| !it.is_relayed && it.cluster != *cluster);
+                let mut others =
+                    runs.iter().filter(|it| !it.is_relayed && it.state.instance != Some(*instance));
                 if let Some(other) = others.find(|it| !it.state.origins.is_disjoint(origins)) {
                     let other = &other.cluster;
                     return Err(Error::other(format!(
-                        "{topic} is a copy of the backup {other}, {COPIED}"
+                        "{topic} is a copy of an earlier backup named {other}, {COPIED}"
                     )));
                 }
             }
@@ -310,7 +318,7 @@ mod tests {
     /// Format 1. Every later release must read it.
     #[test]
     fn stored_record_is_stable() {
-        let stored = r#"{"format":1,"topic":"persistent://acme/eu/orders","cluster":"west","selected":2,"source_topic":"t","origins":["east"],"awaited":[3,9],"failure":"f","failed_in":{"created_ms":7},"is_relayed":true}"#;
+        let stored = r#"{"format":1,"topic":"persistent://acme/eu/orders","cluster":"west","selected":2,"source_topic":"t","origins":["east"],"instance":5,"awaited":[3,9],"failure":"f","failed_in":{"created_ms":7},"is_relayed":true}"#;
         let run = Run::decode("key", stored.as_bytes()).unwrap();
         assert_eq!((run.failure(6), run.failure(7)), (Some("f"), None));
         assert_eq!(serde_json::to_string(&run).unwrap(), stored);

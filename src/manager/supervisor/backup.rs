@@ -127,7 +127,8 @@ impl Supervisor {
         let is_restored = options.restore || Scope::of(&progress, false).restore_before.is_some();
         let records = Records::load(region, replication.topic()).await?;
         if is_relay && !records.is_empty() {
-            self.note_run(Step::Relaying(records.origins())).await?;
+            let instance = region.instance().await.map_err(Error::other)?;
+            self.note_run(Step::Relaying { origins: records.origins(), instance }).await?;
         }
         for positions in records.positions {
             let remedy = match destination {

@@ -270,6 +270,18 @@ impl PulsarRemote {
         Checked::new(Some(topic), "ttl", outcome)
     }
 
+    /// Warns if the source accepts larger messages than the remote.
+    #[doc(hidden)]
+    pub async fn check_message_size(&self, source: &PulsarSource) -> Option<Checked> {
+        let entrances = tokio::try_join!(source.entrance(), self.entrance()).ok()?;
+        let (ours, theirs) = (entrances.0.message_bytes_max, entrances.1.message_bytes_max);
+        let detail = format!(
+            "maxMessageSize is {ours} bytes at the source and {theirs} at the remote, so a larger \
+             message or chunk blocks its topic; raise it at the remote"
+        );
+        (theirs < ours).then(|| Checked::new(None, "message-size", warning(detail)))
+    }
+
     /// Warns if the remote rejects messages with a long delivery delay.
     #[doc(hidden)]
     pub async fn check_delivery_delay(&self, topic: &str) -> Option<Checked> {

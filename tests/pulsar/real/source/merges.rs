@@ -76,6 +76,11 @@ fn copy_of_a_backup_takes_no_second_backup_of_the_cluster() {
         route.back_up(west, name, 0);
         shell.run(&format!("replicate --from {name} --to offsite --all --forward"), status);
     }
+    std::fs::remove_dir_all(shell.0.path().join("old")).unwrap();
+    shell.run(&format!("remote remove --region {west} old {topic} --yes"), 0);
+    route.back_up(west, "old", 0);
+    let refusal = route.failure("replicate --from old --to offsite --all --forward");
+    assert!(refusal.contains("a second backup"), "{refusal}");
     shell.run(&format!("replicate --from offsite --to {east} --all --restore"), 0);
     assert_eq!(route.backlog_in_east(&topic, "app"), [0, 1, 2]);
 }

@@ -95,7 +95,7 @@ fn check_warns_of_policies_and_what_needs_a_region_is_refused() {
     let (topic, Route { shell, west, east, namespace, .. }) = (route.topic("t"), &route);
     route.replicate(&topic, 0);
     let both = format!("--from {west} --to {east} {topic}");
-    assert_eq!(shell.check(&both, 0, "warning"), ["seek-by-time"]);
+    assert_eq!(shell.check(&both, 0, "warning"), ["seek-by-time", "message-size"]);
     route.admin(format!("ttl {namespace} 600"));
     route.admin(format!("quota {namespace} 1000000"));
     route.post("west", &format!("namespaces/{namespace}/subscriptionExpirationTime"), "60");
@@ -105,6 +105,7 @@ fn check_warns_of_policies_and_what_needs_a_region_is_refused() {
     route.post("east", &format!("namespaces/{namespace}/delayedDelivery"), delay);
     let expected = [
         "seek-by-time",
+        "message-size",
         "source-ttl",
         "source-backlog-quota",
         "source-subscription-expiry",
