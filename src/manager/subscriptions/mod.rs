@@ -17,5 +17,5 @@ pub(super) use self::follower::Follower;
 pub(super) use self::restore::{Restore, partition_count};
 pub(crate) use self::runs::Run;
 pub use self::runs::RunUpdate;
-pub(super) use self::runs::Step;
+pub(super) use self::runs::{Backup, Step};
 pub(super) use self::selection::Selection;

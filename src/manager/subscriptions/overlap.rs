@@ -59,27 +59,31 @@ pub(super) async fn has_any(
     Ok(repeats.try_next().await?.is_some())
 }
 
-/// Whether the backup has a message twice, by different paths.
+/// Whether the backup has a message twice: by different paths, or from one position of its origin.
 pub(super) async fn has_repeats(backup: &ManagedLedger) -> Result<bool, Error> {
     let messages = || {
         select(scan_topic(backup.clone()), |_, facts| {
             let path = facts.replicated_from().into_iter().chain(facts.via());
-            facts.marker().is_none().then(|| (id(facts), Vec::from_iter(path).join(",")))
+            let origin = facts.origin_position();
+            facts.marker().is_none().then(|| (id(facts), Vec::from_iter(path).join(","), origin))
         })
     };
     let (mut all, mut counts, mut first) = (messages(), HashMap::new(), HashMap::new());
-    while let Some((_, (id, path))) = all.try_next().await? {
+    while let Some((_, (id, path, origin))) = all.try_next().await? {
+        if origin.is_some() && first.get(&id).is_some_and(|(_, earlier)| *earlier == origin) {
+            return Ok(true);
+        }
         let count = counts.entry(path.clone()).or_insert(0);
         *count += 1;
         if *count <= SAMPLE {
-            first.insert(id, path);
+            first.insert(id, (path, origin));
         }
     }
     if counts.len() < 2 {
         return Ok(false);
     }
     let is_repeat =
-        |(_, (id, path))| std::future::ready(first.get(&id).is_some_and(|it| *it != path));
+        |(_, (id, path, _))| std::future::ready(first.get(&id).is_some_and(|it| it.0 != path));
     messages().try_any(is_repeat).await
 }
 

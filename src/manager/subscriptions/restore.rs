@@ -249,7 +249,7 @@ impl Restore {
             }
             (0, 0) if is_of_pulsar && overlap::has_repeats(backup).await? => {
                 "the remote has all messages, but some of them twice, because the backup got them from two \
-                 clusters, or again after a restore".into()
+                 clusters, or again after a restore or a seek".into()
             }
             (0, 0) => return check_neighbours((region, topic), partition_count(&stored)).await,
             (0, _) => format!(

@@ -41,12 +41,9 @@ struct State {
     /// The name under which a run without subscriptions has read the topic.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     source_topic: Option<String>,
-    /// The source is a backup of these clusters.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    origins: BTreeSet<String>,
-    /// The instance ID of that backup's region.
+    /// Set if the source is a backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    instance: Option<u64>,
+    backup: Option<Backup>,
     /// The ledger, and the entries in it, that this run has yet to send.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     awaited: Option<(u64, u64)>,
@@ -56,6 +53,26 @@ struct State {
     /// The topic in which it has failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     failed_in: Option<TopicStart>,
+}
+
+/// A topic of a backup, as its copies know it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Backup {
+    /// The Pulsar clusters that it has backed up.
+    pub(crate) origins: BTreeSet<String>,
+    /// That of its region.
+    pub(crate) instance: u64,
+    /// The ledger of its first entry, unless it has none or has trimmed that.
+    pub(crate) first_ledger: Option<u64>,
+}
+
+impl Backup {
+    /// Whether the two may have the same messages under different positions.
+    fn overlaps(&self, other: &Self) -> bool {
+        let is_recreated = self.first_ledger.zip(other.first_ledger).is_some_and(|(a, b)| a != b);
+        (self.instance != other.instance || is_recreated)
+            && !self.origins.is_disjoint(&other.origins)
+    }
 }
 
 /// A change of the records of one source's runs.
@@ -82,8 +99,8 @@ pub(crate) enum Step {
     Failed(String, Option<TopicStart>),
     /// The subscription positions have taken over.
     Replaced,
-    /// The source is a backup of these clusters. It is refused if another one has sent the topic.
-    Relaying { origins: BTreeSet<String>, instance: u64 },
+    /// The source is this backup. It is refused if another one has sent the topic.
+    Relaying(Backup),
     /// The source is a backup with these records, and the region has caught up with it.
     Relayed(Vec<Run>),
     /// This step, for the topics that the region does not have.
@@ -109,12 +126,8 @@ impl State {
                 Self { failure: Some(cause.clone()), failed_in, ..self }
             }
             Step::Checked(_) => self,
-            Step::Relaying { origins, instance } => {
-                Self { origins: origins.clone(), instance: Some(*instance), ..self }
-            }
-            Step::Relayed(_) => {
-                Self { origins: self.origins, instance: self.instance, ..Self::default() }
-            }
+            Step::Relaying(backup) => Self { backup: Some(backup.clone()), ..self },
+            Step::Relayed(_) => Self { backup: self.backup, ..Self::default() },
             Step::Replaced => Self::default(),
         }
     }
@@ -134,15 +147,15 @@ impl RunUpdate {
             if let Step::Checked(source_topic) | Step::Reading { source_topic, .. } = step {
                 require_own(region, (&topic, cluster), source_topic).await?;
             }
-            if let Step::Relaying { origins, instance } = step {
-                let runs = Run::load(region, &topic).await?;
-                let mut others =
-                    runs.iter().filter(|it| !it.is_relayed && it.state.instance != Some(*instance));
-                if let Some(other) = others.find(|it| !it.state.origins.is_disjoint(origins)) {
-                    let other = &other.cluster;
-                    return Err(Error::other(format!(
-                        "{topic} is a copy of an earlier backup named {other}, {COPIED}"
-                    )));
+            if let Step::Relaying(backup) = step {
+                let mut own =
+                    Run::load(region, &topic).await?.into_iter().filter(|it| !it.is_relayed);
+                let overlaps =
+                    |it: &Run| it.state.backup.as_ref().is_some_and(|it| it.overlaps(backup));
+                if let Some(Run { cluster, .. }) = own.find(overlaps) {
+                    let cause =
+                        format!("{topic} is a copy of an earlier backup named {cluster}, {COPIED}");
+                    return Err(Error::other(cause));
                 }
             }
             if let Step::Relayed(runs) = step {
@@ -318,7 +331,7 @@ mod tests {
     /// Format 1. Every later release must read it.
     #[test]
     fn stored_record_is_stable() {
-        let stored = r#"{"format":1,"topic":"persistent://acme/eu/orders","cluster":"west","selected":2,"source_topic":"t","origins":["east"],"instance":5,"awaited":[3,9],"failure":"f","failed_in":{"created_ms":7},"is_relayed":true}"#;
+        let stored = r#"{"format":1,"topic":"persistent://acme/eu/orders","cluster":"west","selected":2,"source_topic":"t","backup":{"origins":["east"],"instance":5,"first_ledger":2},"awaited":[3,9],"failure":"f","failed_in":{"created_ms":7},"is_relayed":true}"#;
         let run = Run::decode("key", stored.as_bytes()).unwrap();
         assert_eq!((run.failure(6), run.failure(7)), (Some("f"), None));
         assert_eq!(serde_json::to_string(&run).unwrap(), stored);

@@ -14,7 +14,9 @@ use tokio::time::sleep;
 use super::{Outcome, Supervisor, drain};
 use crate::error::Error;
 use crate::manager::NOTICES;
-use crate::manager::subscriptions::{Destination, Records, Restore, Step, SubscriptionPositions};
+use crate::manager::subscriptions::{
+    Backup, Destination, Records, Restore, Step, SubscriptionPositions,
+};
 use crate::manager::{Retries, Snapshot, State};
 use crate::region::Region;
 use crate::source::{RESTORES, RunOptions};
@@ -128,7 +130,10 @@ impl Supervisor {
         let records = Records::load(region, replication.topic()).await?;
         if is_relay && !records.is_empty() {
             let instance = region.instance().await.map_err(Error::other)?;
-            self.note_run(Step::Relaying { origins: records.origins(), instance }).await?;
+            let is_whole = entries > 0 && backup.trimmed_entries().await == 0;
+            let first = backup.position_of(backup.start()).filter(|_| is_whole);
+            let (origins, first_ledger) = (records.origins(), first.map(|it| it.ledger.get()));
+            self.note_run(Step::Relaying(Backup { origins, instance, first_ledger })).await?;
         }
         for positions in records.positions {
             let remedy = match destination {

@@ -76,11 +76,25 @@ fn copy_of_a_backup_takes_no_second_backup_of_the_cluster() {
         route.back_up(west, name, 0);
         shell.run(&format!("replicate --from {name} --to offsite --all --forward"), status);
     }
-    std::fs::remove_dir_all(shell.0.path().join("old")).unwrap();
-    shell.run(&format!("remote remove --region {west} old {topic} --yes"), 0);
-    route.back_up(west, "old", 0);
-    let refusal = route.failure("replicate --from old --to offsite --all --forward");
-    assert!(refusal.contains("a second backup"), "{refusal}");
+    let delete_topic = || drop(shell.run(&format!("topic delete --region old {topic} --yes"), 0));
+    let delete_all = || std::fs::remove_dir_all(shell.0.path().join("old")).unwrap();
+    for delete in [&delete_topic as &dyn Fn(), &delete_all] {
+        delete();
+        shell.run(&format!("remote remove --region {west} old {topic} --yes"), 0);
+        route.back_up(west, "old", 0);
+        let refusal = route.failure("replicate --from old --to offsite --all --forward");
+        assert!(refusal.contains("a second backup"), "{refusal}");
+    }
     shell.run(&format!("replicate --from offsite --to {east} --all --restore"), 0);
     assert_eq!(route.backlog_in_east(&topic, "app"), [0, 1, 2]);
+}
+
+#[test]
+fn restore_fails_if_a_seek_has_sent_the_messages_to_the_backup_again() {
+    let route = Route::new(&SHARED);
+    let (Route { shell, west, east, .. }, topic) = (&route, route.backed_up("t"));
+    shell.run(&format!("seek --region {west} {topic} --remote backup --to earliest --yes"), 0);
+    route.back_up(west, "backup", 0);
+    let failure = route.failure(&format!("replicate --from backup --to {east} --all --restore"));
+    assert!(failure.contains("some of them twice"), "{failure}");
 }
