@@ -59,32 +59,58 @@ pub(super) async fn has_any(
     Ok(repeats.try_next().await?.is_some())
 }
 
-/// Whether the backup has a message twice: by different paths, or from one position of its origin.
-pub(super) async fn has_repeats(backup: &ManagedLedger) -> Result<bool, Error> {
+/// Whether the backup of these `clusters` has a message twice: by different paths, or because a seek
+/// has sent it again. A repeat within a source's topic does not count.
+pub(super) async fn has_repeats(
+    backup: &ManagedLedger,
+    clusters: Vec<String>,
+) -> Result<bool, Error> {
     let messages = || {
-        select(scan_topic(backup.clone()), |_, facts| {
+        let (clusters, mut runs) = (clusters.clone(), Runs::default());
+        let is_source = move |name: Option<&str>| clusters.iter().any(|it| Some(&**it) == name);
+        let all = select(scan_topic(backup.clone()), move |_, facts| {
             let path = facts.replicated_from().into_iter().chain(facts.via());
-            let origin = facts.origin_position();
-            facts.marker().is_none().then(|| (id(facts), Vec::from_iter(path).join(","), origin))
-        })
+            let position = match is_source(facts.sender()) {
+                true => facts.source_position(),
+                false => facts.origin_position().filter(|_| is_source(facts.replicated_from())),
+            };
+            facts.marker().is_none().then(|| (id(facts), Vec::from_iter(path).join(","), position))
+        });
+        all.map_ok(move |(_, (id, path, position))| (id, runs.next(path, position)))
     };
     let (mut all, mut counts, mut first) = (messages(), HashMap::new(), HashMap::new());
-    while let Some((_, (id, path, origin))) = all.try_next().await? {
-        if origin.is_some() && first.get(&id).is_some_and(|(_, earlier)| *earlier == origin) {
-            return Ok(true);
-        }
-        let count = counts.entry(path.clone()).or_insert(0);
+    while let Some((id, run)) = all.try_next().await? {
+        let count = counts.entry(run).or_insert(0);
         *count += 1;
-        if *count <= SAMPLE {
-            first.insert(id, (path, origin));
+        if *count <= SAMPLE && *first.entry(id).or_insert(run) != run {
+            return Ok(true);
         }
     }
     if counts.len() < 2 {
         return Ok(false);
     }
-    let is_repeat =
-        |(_, (id, path, _))| std::future::ready(first.get(&id).is_some_and(|it| it.0 != path));
+    let is_repeat = |(id, run)| std::future::ready(first.get(&id).is_some_and(|it| *it != run));
     messages().try_any(is_repeat).await
+}
+
+/// Numbers the sequences of messages that have one path, and rising positions at the source.
+#[derive(Default)]
+struct Runs {
+    count: u64,
+    /// By path, the current sequence and its last position.
+    current: HashMap<String, (u64, Option<Position>)>,
+}
+
+impl Runs {
+    fn next(&mut self, path: String, position: Option<Position>) -> u64 {
+        let (run, last) = self.current.entry(path).or_default();
+        if *run == 0 || (position.is_some() && position <= *last) {
+            self.count += 1;
+            *run = self.count;
+        }
+        *last = position;
+        *run
+    }
 }
 
 fn id(facts: &Facts<'_>) -> u64 {

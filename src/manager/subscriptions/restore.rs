@@ -187,7 +187,9 @@ impl Restore {
     ) -> Result<(), Error> {
         let (backup, scope) = (cursor.ledger(), Scope::of(&cursor.progress(), false));
         // In any other region, `replicate_to` may rightly keep a message from this remote.
-        let Records { positions: mut stored, mut runs } = Records::load(region, topic).await?;
+        let records = Records::load(region, topic).await?;
+        let clusters = Vec::from_iter(records.origins());
+        let Records { positions: mut stored, mut runs } = records;
         let is_of_pulsar = !stored.is_empty();
         for it in &mut stored {
             // A backup that is still running takes the restored topic for a gap.
@@ -247,7 +249,7 @@ impl Restore {
                 "the last backup failed or was interrupted before it had all messages; the remote has those that \
                  the backup has".into()
             }
-            (0, 0) if is_of_pulsar && overlap::has_repeats(backup).await? => {
+            (0, 0) if !clusters.is_empty() && overlap::has_repeats(backup, clusters.clone()).await? => {
                 "the remote has all messages, but some of them twice, because the backup got them from two \
                  clusters, or again after a restore or a seek".into()
             }

@@ -93,7 +93,11 @@ fn copy_of_a_backup_takes_no_second_backup_of_the_cluster() {
 fn restore_fails_if_a_seek_has_sent_the_messages_to_the_backup_again() {
     let route = Route::new(&SHARED);
     let (Route { shell, west, east, .. }, topic) = (&route, route.backed_up("t"));
-    shell.run(&format!("seek --region {west} {topic} --remote backup --to earliest --yes"), 0);
+    route.produce(&topic, 5..400);
+    let last = route.admin(format!("internals {topic}"))["lastConfirmedEntry"].take();
+    route.back_up(west, "backup", 0);
+    let to = last.as_str().unwrap();
+    shell.run(&format!("seek --region {west} {topic} --remote backup --to {to} --yes"), 0);
     route.back_up(west, "backup", 0);
     let failure = route.failure(&format!("replicate --from backup --to {east} --all --restore"));
     assert!(failure.contains("some of them twice"), "{failure}");
