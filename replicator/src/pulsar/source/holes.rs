@@ -21,6 +21,8 @@ use crate::pulsar::subscription::READER;
 const BATCH: usize = 16;
 /// For some entries the broker never responds.
 const INSPECTION_TIMEOUT: Duration = Duration::from_secs(5);
+/// The machine asks several times about an undecided entry, and each inspection may time out.
+const UNDECIDED_INSPECTIONS: u8 = 2;
 
 /// What is stored at a position.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -73,6 +75,8 @@ impl Content {
 pub(super) struct Holes {
     /// The entries that were inspected before the machine asked.
     ahead: BTreeMap<Position, Content>,
+    /// How often the inspections of an entry were undecided.
+    undecided: BTreeMap<Position, u8>,
     /// The entry that the machine has asked about last.
     pub(super) last: Option<(Position, Content)>,
 }
@@ -86,6 +90,9 @@ impl Holes {
     ) -> Result<Inspection, CursorError> {
         let content = match self.ahead.remove(&entry) {
             Some(content) => content,
+            None if self.undecided.get(&entry) >= Some(&UNDECIDED_INSPECTIONS) => {
+                source.undecided(topic).await?
+            }
             None => {
                 let later = machine.holes().filter(|it| *it > entry).take(BATCH - 1);
                 let mut entries = Vec::from_iter([entry].into_iter().chain(later));
@@ -93,12 +100,19 @@ impl Holes {
                 let continues = |(last, content): &(Position, Content)| {
                     Place::after(*last) == Place::before(entry) && *content != Content::Message
                 };
-                if entries.len() == 1 && self.last.as_ref().is_some_and(continues) {
+                if self.undecided.contains_key(&entry) {
+                    entries = self.undecided.range(entry..).map(|it| *it.0).collect();
+                } else if entries.len() == 1 && self.last.as_ref().is_some_and(continues) {
                     let next = |at: &Position| machine.ledgers().next(Place::after(*at));
                     entries = std::iter::successors(Some(entry), next).take(BATCH).collect();
                 }
                 let contents = entries.iter().map(|at| source.content(topic, *at));
                 self.ahead = entries.iter().copied().zip(try_join_all(contents).await?).collect();
+                self.undecided.retain(|at, _| self.ahead.get(at) == Some(&Content::Undecided));
+                for (at, _) in self.ahead.iter().filter(|it| *it.1 == Content::Undecided) {
+                    let count = self.undecided.entry(*at).or_default();
+                    *count = count.saturating_add(1);
+                }
                 self.ahead.remove(&entry).expect("it was the first")
             }
         };
@@ -157,11 +171,14 @@ impl PulsarSource {
                     .map_err(|error| CursorError::of_response(status, &path, &error))?
             }
         };
-        // The request also fails if the admin API is down.
-        match content == Content::Undecided && self.filtering(topic, READER).await?.has_withheld {
-            true => Ok(Content::Message),
-            false => Ok(content),
-        }
+        if content == Content::Undecided { self.undecided(topic).await } else { Ok(content) }
+    }
+
+    /// An undecided entry counts as a message if an entry filter has withheld any. The request
+    /// also fails if the admin API is down.
+    async fn undecided(&self, topic: &str) -> Result<Content, CursorError> {
+        let has_withheld = self.filtering(topic, READER).await?.has_withheld;
+        Ok(if has_withheld { Content::Message } else { Content::Undecided })
     }
 
     /// What the entry filters have done for the subscriptions whose names contain `reader`.
