@@ -147,7 +147,7 @@ impl PulsarTarget {
         let mut findings =
             Vec::from_iter(self.client.check(&needs).await.into_iter().map(Checked::from));
         findings.extend(self.client.check_seek_by_time().await);
-        findings.extend(self.client.check_message_size(source).await);
+        findings.extend(self.client.check_message_size(source, None).await);
         let mut plans = Vec::new();
         for Needs { topic, .. } in &needs {
             plans.push(self.plan(topic).await);
@@ -180,6 +180,7 @@ impl PulsarTarget {
             findings.push(self.client.check_subscriptions(topic, (source, at_source)).await);
             findings.push(self.client.check_retention(topic).await);
             findings.push(self.client.check_ttl(topic).await);
+            findings.extend(self.client.check_message_size(source, Some((at_source, topic))).await);
             findings.extend(self.client.check_delivery_delay(topic).await);
             findings.push(self.client.check_quota(topic).await);
             findings.push(self.client.check_inactivity(topic).await);

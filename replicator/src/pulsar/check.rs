@@ -114,6 +114,9 @@ pub(super) async fn run(cluster: &Cluster, topics: &[Needs]) -> Vec<Finding> {
     check.findings
 }
 
+/// Parts of the errors with which a broker reports an incompatible schema.
+const REFUSALS: [&str; 2] = ["compatib", "root message change"];
+
 struct Check<'a> {
     cluster: &'a Cluster,
     topic: Option<&'a str>,
@@ -294,7 +297,9 @@ impl Check<'_> {
         match admin.call(Method::POST, &path, body.to_string()).await {
             Ok(said) => Ok((said["compatibility"] == false).then(|| "it is not compatible".into())),
             // A broker says no by failing.
-            Err(PulsarError::Unfit(why)) if why.to_lowercase().contains("compatib") => {
+            Err(PulsarError::Unfit(why))
+                if REFUSALS.iter().any(|it| why.to_lowercase().contains(it)) =>
+            {
                 Ok(Some(why))
             }
             Err(error) => Err(error),

@@ -2,6 +2,8 @@
 
 use std::io::{self, Write};
 
+use georepl::replicator::verify::FindingKind;
+
 use super::connection::print_response;
 use super::show::{Format, table};
 use crate::cli::args::VerifyArgs;
@@ -58,6 +60,14 @@ fn show(out: &mut dyn Write, report: &Verified, ignore_backlog: bool) -> io::Res
         it.findings.iter().for_each(|finding| note(&finding.describe(from, to)));
         if it.findings_truncated {
             note("further findings are counted but not listed");
+        }
+        let listed = it.findings.iter().filter(|it| it.kind == FindingKind::Backlog);
+        let hidden = it.backlog.saturating_sub(listed.map(|it| it.entries).sum());
+        if hidden > 0 && !it.findings_truncated {
+            note(&format!(
+                "{hidden} entries are missing in {to}: an open transaction or an entry filter in {from} \
+                 holds them back"
+            ));
         }
         if it.transactional > 0 {
             let count = it.transactional;

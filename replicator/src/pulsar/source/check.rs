@@ -270,16 +270,30 @@ impl PulsarRemote {
         Checked::new(Some(topic), "ttl", outcome)
     }
 
-    /// Warns if the source accepts larger messages than the remote.
+    /// Warns if the source accepts larger messages than the remote's brokers, or than a topic's own
+    /// limit there. `topics` has its names at the source and at the remote.
     #[doc(hidden)]
-    pub async fn check_message_size(&self, source: &PulsarSource) -> Option<Checked> {
+    pub async fn check_message_size(
+        &self,
+        source: &PulsarSource,
+        topics: Option<(&str, &str)>,
+    ) -> Option<Checked> {
         let entrances = tokio::try_join!(source.entrance(), self.entrance()).ok()?;
-        let (ours, theirs) = (entrances.0.message_bytes_max, entrances.1.message_bytes_max);
+        let (mut ours, mut theirs) = (entrances.0.message_bytes_max, entrances.1.message_bytes_max);
+        if let Some((here, there)) = topics {
+            let own = async |cluster: &Cluster, topic| {
+                let limit = Admin::of(&cluster.config).ok()?.policy(topic, "maxMessageSize").await;
+                usize::try_from(limit.ok()?.as_u64()?).ok().filter(|it| *it > 0)
+            };
+            theirs = own(&self.cluster, there).await.filter(|it| *it < theirs)?;
+            ours = own(&source.cluster, here).await.unwrap_or(ours);
+        }
         let detail = format!(
             "maxMessageSize is {ours} bytes at the source and {theirs} at the remote, so a larger \
              message or chunk blocks its topic; raise it at the remote"
         );
-        (theirs < ours).then(|| Checked::new(None, "message-size", warning(detail)))
+        (theirs < ours)
+            .then(|| Checked::new(topics.map(|it| it.1), "message-size", warning(detail)))
     }
 
     /// Warns if the remote rejects messages with a long delivery delay.

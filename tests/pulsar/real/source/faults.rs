@@ -24,6 +24,8 @@ fn only_committed_transactions_arrive(clusters: &Clusters) {
     begin(4);
     route.arrive(&topic, 0..4);
     assert_eq!(route.until_reason(&topic, "transaction-open")["stuck"], false);
+    let report = route.failure(&route.line("verify", &topic));
+    assert!(report.contains("an open transaction or an entry filter"), "{report}");
     clusters.java(format!("commit west {topic}"));
     route.arrive(&topic, 0..6);
     until("the marker to be acknowledged", || (route.why(&topic)["backlog"] == 0).then_some(()));

@@ -103,12 +103,14 @@ fn check_warns_of_policies_and_what_needs_a_region_is_refused() {
     route.post("east", &format!("namespaces/{namespace}/inactiveTopicPolicies"), inactive);
     let delay = r#"{"active":true,"tickTime":1000,"maxDeliveryDelayInMillis":5000}"#;
     route.post("east", &format!("namespaces/{namespace}/delayedDelivery"), delay);
+    SHARED.java(format!("admin east message-bytes {topic} 1000"));
     let expected = [
         "seek-by-time",
         "message-size",
         "source-ttl",
         "source-backlog-quota",
         "source-subscription-expiry",
+        "message-size",
         "delivery-delay",
         "inactive-topics",
     ];
