@@ -10,7 +10,7 @@ use georepl_storage::{Expected, LedgerId};
 use serde::{Deserialize, Serialize};
 
 use super::overlap::{self, Upcoming};
-use super::runs::{self, Run, RunUpdate, Step};
+use super::runs::{self, COPIED, Run, RunUpdate, Step};
 use crate::error::Error;
 use crate::region::Region;
 
@@ -23,15 +23,13 @@ const TWICE: &str = "would get its messages twice; back up into a new directory,
     drop this anchor with georepl remote remove";
 const TAKEN: &str = "and cannot take those of a second topic; give this one its own name with \
     --map, or remove the other one with georepl topic delete";
-pub(super) const COPIED: &str = "and a second backup of that cluster would repeat or hide \
-    messages; copy this one into a new directory";
 
 pub(crate) fn is_refusal(error: &Error) -> bool {
     [TWICE, TAKEN, COPIED].iter().any(|it| error.to_string().contains(it))
 }
 
 /// Fails if `topic` gets the copies of another topic of the cluster than `source_topic`.
-pub(super) async fn require_own(
+async fn require_own(
     region: &Region,
     (topic, cluster): (&str, &str),
     source_topic: &str,
@@ -207,6 +205,11 @@ impl SubscriptionStore for Region {
     }
 
     async fn update_runs(&self, update: RunUpdate) -> Result<(), Error> {
+        if let Step::Checked(name) | Step::Reading { source_topic: name, .. } = &update.step {
+            for topic in &update.topics {
+                require_own(self, (topic, &update.cluster), name).await?;
+            }
+        }
         update.apply(self).await
     }
 

@@ -12,7 +12,6 @@ use georepl_replicator::pulsar::failover::TopicStart;
 use georepl_storage::{Expected, MetadataError};
 use serde::{Deserialize, Serialize};
 
-use super::backup::{COPIED, require_own};
 use crate::error::Error;
 use crate::region::Region;
 
@@ -20,6 +19,9 @@ const FORMAT: u64 = 1;
 const RUNS: &str = "runs";
 /// The region's metadata store commits concurrent writes together.
 const CONCURRENT_WRITES: usize = 64;
+/// The end of the refusal of a second backup.
+pub(super) const COPIED: &str = "and a second backup of that cluster would repeat or hide \
+    messages; copy this one into a new directory";
 
 /// The record of one topic and one source.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -143,9 +145,6 @@ impl RunUpdate {
         let apply = |topic: String| async move {
             if matches!(step, Step::IfMissing(_)) && region.inspect(&topic).await?.is_some() {
                 return Ok(());
-            }
-            if let Step::Checked(source_topic) | Step::Reading { source_topic, .. } = step {
-                require_own(region, (&topic, cluster), source_topic).await?;
             }
             if let Step::Relaying(backup) = step {
                 let mut own =
