@@ -22,7 +22,7 @@ const EARLIER_MAX: usize = 64;
 const TWICE: &str = "would get its messages twice; back up into a new directory, and \
     drop this anchor with georepl remote remove";
 const TAKEN: &str = "and cannot take those of a second topic; give this one its own name with \
-    --map, or remove the other one with georepl topic delete";
+    --map, or give up the other one's backup with georepl topic delete";
 
 pub(crate) fn is_refusal(error: &Error) -> bool {
     [TWICE, TAKEN, COPIED].iter().any(|it| error.to_string().contains(it))
