@@ -121,6 +121,12 @@ impl<'a> Admin<'a> {
         self.request(Method::GET, &path, String::new()).await
     }
 
+    /// False only if the broker responds that its transaction coordinator is disabled.
+    pub(super) async fn may_have_transactions(&self, topic: &str) -> Result<bool, PulsarError> {
+        let path = format!("{TRANSACTIONS}/transactionBufferStats/{}", topic_path(topic)?);
+        Ok(!self.request(Method::GET, &path, String::new()).await?.lacks_transactions())
+    }
+
     /// Whether an open transaction has acknowledged entries of a subscription. The broker withholds
     /// them, and no cursor shows that.
     pub(super) async fn has_pending_acks(

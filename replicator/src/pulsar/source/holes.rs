@@ -174,11 +174,12 @@ impl PulsarSource {
         if content == Content::Undecided { self.undecided(topic).await } else { Ok(content) }
     }
 
-    /// An undecided entry counts as a message if an entry filter has withheld any. The request
-    /// also fails if the admin API is down.
+    /// An undecided entry counts as a message if an entry filter has withheld any, or if the broker
+    /// has no transactions to abort. The requests also fail if the admin API is down.
     async fn undecided(&self, topic: &str) -> Result<Content, CursorError> {
-        let has_withheld = self.filtering(topic, READER).await?.has_withheld;
-        Ok(if has_withheld { Content::Message } else { Content::Undecided })
+        let may_be_aborted = !self.filtering(topic, READER).await?.has_withheld
+            && Admin::of(&self.cluster.config)?.may_have_transactions(topic).await?;
+        Ok(if may_be_aborted { Content::Undecided } else { Content::Message })
     }
 
     /// What the entry filters have done for the subscriptions whose names contain `reader`.
