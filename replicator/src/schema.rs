@@ -116,6 +116,19 @@ impl EmbeddedSchemas {
         Ok(Bytes::copy_from_slice(&version.to_be_bytes()))
     }
 
+    /// Removes the versions that this store has registered, newest first.
+    #[doc(hidden)]
+    pub async fn forget(&self, topic: &str) -> Result<(), SchemaError> {
+        let Some(latest) = self.latest_version(topic).await? else { return Ok(()) };
+        for version in (0..=latest).rev() {
+            let key = key(topic, version)?;
+            if let Some(stored) = self.store.get(&key).await.map_err(|it| failed(topic, it))? {
+                self.store.delete(&key, stored.version).await.map_err(|it| failed(topic, it))?;
+            }
+        }
+        Ok(())
+    }
+
     async fn get(&self, topic: &str, version: u64) -> Result<Option<Schema>, SchemaError> {
         let stored = self.store.get(&key(topic, version)?).await;
         match (stored.map_err(|error| failed(topic, error))?, &self.pulsar_ledgers) {

@@ -32,6 +32,9 @@ pub(crate) async fn run() -> ExitCode {
                 "georepl::manager::losses=warn,georepl::manager::notices=warn,\
                  georepl_replicator::pulsar::failover=warn"
             }
+            Command::OnRegion(RegionCommand::Replicate(_)) => {
+                "georepl::manager::notices::backup=warn"
+            }
             _ => "off",
         };
         let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(default));

@@ -191,6 +191,7 @@ impl<'a> Admin<'a> {
         });
         let defaults = json!({
             "backlogQuotaMap": quotas,
+            "delayedDelivery": {"maxDeliveryDelayInMillis": number("delayedDeliveryMaxDelayInMillis")},
             "messageTTL": number("ttlDurationDefaultInSeconds"),
             "subscriptionExpirationTime": number("subscriptionExpirationTimeMinutes"),
             "retention": retention,

@@ -2,15 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use async_trait::async_trait;
-use georepl_cursor::{Place, key_name};
-use georepl_replicator::pulsar::Schema;
+use georepl_cursor::{ManagedLedger, Offset, Place, Position, key_name};
+use georepl_replicator::message::Frame;
 use georepl_replicator::pulsar::failover::{Synced, TopicStart};
-use georepl_storage::{Expected, LedgerId};
+use georepl_replicator::pulsar::partition_of;
+use georepl_storage::LedgerId;
 use serde::{Deserialize, Serialize};
 
-use super::overlap::{self, Upcoming};
-use super::runs::{self, COPIED, Run, RunUpdate, Step};
+use super::overlap::Upcoming;
+use super::runs::{self, Run};
 use crate::error::Error;
 use crate::region::Region;
 
@@ -18,35 +18,11 @@ const FORMAT: u64 = 1;
 const POSITIONS: &str = "subscriptions";
 /// A restore repeats the messages of the topics before so many deletions.
 const EARLIER_MAX: usize = 64;
-/// The ends of the refusals of a run. They cross a socket as text.
-const TWICE: &str = "would get its messages twice; back up into a new directory, and \
-    drop this anchor with georepl remote remove";
-const TAKEN: &str = "and cannot take those of a second topic; give this one its own name with \
-    --map, or give up the other one's backup with georepl topic delete";
-
-pub(crate) fn is_refusal(error: &Error) -> bool {
-    [TWICE, TAKEN, COPIED].iter().any(|it| error.to_string().contains(it))
-}
-
-/// Fails if `topic` gets the copies of another topic of the cluster than `source_topic`.
-async fn require_own(
-    region: &Region,
-    (topic, cluster): (&str, &str),
-    source_topic: &str,
-) -> Result<(), Error> {
-    let Records { positions, runs } = Records::load(region, topic).await?;
-    let positions = positions.iter().map(|it| (&it.cluster, it.source_topic.as_deref()));
-    let names = positions.chain(runs.iter().map(|it| (&it.cluster, it.source_topic())));
-    match names.filter(|it| it.0 == cluster).filter_map(|it| it.1).find(|it| *it != source_topic) {
-        Some(other) => Err(Error::other(format!("{topic} gets the copies of {other}, {TAKEN}"))),
-        None => Ok(()),
-    }
-}
 
 /// The mark-delete positions of one topic's subscriptions in one source cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SubscriptionPositions {
-    format: u64,
+    pub(super) format: u64,
     pub(super) cluster: String,
     /// The topic's name in that cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -86,154 +62,19 @@ pub struct SubscriptionPositions {
     /// In a copy of a backup, the entries that the backup had.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) entries: Option<u64>,
+    /// In a copy of a backup whose retention has deleted entries, the entries that it has ever had.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) total: Option<u64>,
+    /// The source's topic keeps each key's latest value.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_compacted: bool,
     /// They were not read from the source, and replace no positions that were.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    indirect: bool,
+    pub(super) indirect: bool,
     /// Set in the first positions of a run from the source, and never stored. A run that has sent
     /// nothing yet lists its first messages.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) upcoming: Option<Vec<Upcoming>>,
-}
-
-/// A backup that stores subscription positions beside its messages. A [`Region`] is one.
-#[async_trait]
-pub trait SubscriptionStore: Send + Sync {
-    /// Durably replaces the positions that the topic has from the same cluster.
-    async fn store_subscriptions(
-        &self,
-        topic: &str,
-        positions: SubscriptionPositions,
-    ) -> Result<(), Error>;
-
-    /// Stores a failed run's record, or another backup's positions. By default the record is left out,
-    /// because it would replace the stored positions.
-    #[doc(hidden)]
-    async fn store_indirect(
-        &self,
-        topic: &str,
-        positions: SubscriptionPositions,
-    ) -> Result<(), Error> {
-        if positions.is_unread() {
-            return Ok(());
-        }
-        self.store_subscriptions(topic, positions).await
-    }
-
-    /// Stores the schemas that the topic lacks, in order. Without it, a backup has only those that
-    /// its messages use.
-    #[doc(hidden)]
-    async fn store_schemas(&self, _topic: &str, _history: SchemaHistory) -> Result<(), Error> {
-        Ok(())
-    }
-
-    /// Records how far a run has got. Without it, a restore does not notice every interruption.
-    #[doc(hidden)]
-    async fn update_runs(&self, _update: RunUpdate) -> Result<(), Error> {
-        Ok(())
-    }
-
-    /// Whether the topic is known never to have had an entry.
-    #[doc(hidden)]
-    async fn is_unused(&self, _topic: &str) -> Result<bool, Error> {
-        Ok(false)
-    }
-}
-
-/// A topic's schemas in Pulsar's encoding, oldest first.
-#[doc(hidden)]
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct SchemaHistory(pub(crate) Vec<Vec<u8>>);
-
-#[async_trait]
-impl SubscriptionStore for Region {
-    async fn store_subscriptions(
-        &self,
-        topic: &str,
-        mut positions: SubscriptionPositions,
-    ) -> Result<(), Error> {
-        let cluster = key_name(&positions.cluster).map_err(Error::invalid)?;
-        let begins = positions.upcoming.is_some();
-        let (key, store) = (format!("{}/{cluster}", folder(topic)?), self.store());
-        let stored = store.get(&key).await.map_err(Error::other)?;
-        let before = stored.as_ref().map(|it| SubscriptionPositions::decode(&it.value)).transpose();
-        let before = before.map_err(|why| unreadable(topic, &why))?;
-        if let Some(name) = positions.source_topic.as_ref().filter(|_| !positions.indirect) {
-            require_own(self, (topic, &positions.cluster), name).await?;
-        }
-        if let Some(upcoming) = positions.upcoming.take() {
-            if before.as_ref().is_some_and(|it| it.entries > Some(0)) {
-                return Err(Error::other(format!("this is a copy of a backup, and {TWICE}")));
-            }
-            if !upcoming.is_empty()
-                && let Some(backup) = self.inspect(topic).await?
-                && overlap::has_any(&backup, &positions.cluster, &upcoming).await?
-            {
-                return Err(Error::other(format!(
-                    "the backup has this topic from another cluster or from before a restore, and {TWICE}"
-                )));
-            }
-        }
-        match before {
-            Some(before) if positions.is_unread() => {
-                let was_whole = before.lacks.is_none() || before.failed_in.is_some();
-                let failed_in =
-                    positions.failed_in.filter(|it| was_whole && it.is_later_than(&before.topic));
-                if failed_in.is_some() && positions.is_empty {
-                    return Ok(());
-                }
-                positions = SubscriptionPositions { lacks: positions.lacks, failed_in, ..before }
-            }
-            // A cluster's ledger IDs only grow.
-            Some(before)
-                if positions.indirect
-                    && !before.indirect
-                    && positions.replicated <= before.replicated =>
-            {
-                return Ok(());
-            }
-            _ if positions.indirect => {}
-            before => positions.succeed(before),
-        }
-        let value = serde_json::to_vec(&positions).map_err(Error::other)?;
-        if stored.as_ref().is_none_or(|stored| stored.value != value) {
-            let expected = stored.map_or(Expected::Absent, |it| Expected::Version(it.version));
-            store.put(&key, value.into(), expected).await.map_err(Error::other)?;
-        }
-        // These positions await whatever an earlier run has left.
-        let topics = Vec::from_iter(begins.then(|| topic.to_owned()));
-        RunUpdate { cluster: positions.cluster, topics, step: Step::Replaced }.apply(self).await
-    }
-
-    async fn update_runs(&self, update: RunUpdate) -> Result<(), Error> {
-        if let Step::Checked(name) | Step::Reading { source_topic: name, .. } = &update.step {
-            for topic in &update.topics {
-                require_own(self, (topic, &update.cluster), name).await?;
-            }
-        }
-        update.apply(self).await
-    }
-
-    async fn store_indirect(
-        &self,
-        topic: &str,
-        positions: SubscriptionPositions,
-    ) -> Result<(), Error> {
-        self.store_subscriptions(topic, positions).await
-    }
-
-    async fn store_schemas(&self, topic: &str, history: SchemaHistory) -> Result<(), Error> {
-        for encoded in history.0 {
-            let schema =
-                Schema::from_bytes(&encoded).ok_or_else(|| Error::invalid("invalid schema"))?;
-            self.schema_store().register(topic, &schema).await.map_err(Error::other)?;
-        }
-        Ok(())
-    }
-
-    async fn is_unused(&self, topic: &str) -> Result<bool, Error> {
-        let Some(ledger) = self.inspect(topic).await? else { return Ok(true) };
-        Ok(ledger.end() == ledger.start() && ledger.trimmed_entries().await == 0)
-    }
 }
 
 impl SubscriptionPositions {
@@ -260,6 +101,8 @@ impl SubscriptionPositions {
             unsent: None,
             incarnation: None,
             entries: None,
+            total: None,
+            is_compacted: false,
             indirect: false,
             upcoming: None,
         }
@@ -272,13 +115,15 @@ impl SubscriptionPositions {
     }
 
     /// Whether no run has read the topic under this cluster name.
-    fn is_unread(&self) -> bool {
+    pub(super) fn is_unread(&self) -> bool {
         self.lacks.is_some() && self.replicated.is_none()
     }
 
-    /// For a copy of the backup, which has so many entries.
-    pub(crate) fn relayed(self, entries: u64) -> Self {
-        Self { indirect: true, entries: self.entries.max(Some(entries)), ..self }
+    /// For a copy of the backup, which gets the entries before `end`.
+    pub(crate) async fn relayed(self, backup: &ManagedLedger, end: Offset) -> Self {
+        let (entries, trimmed) = (end.since(backup.start()), backup.trimmed_entries().await);
+        let total = self.total.max((trimmed > 0).then_some(entries + trimmed));
+        Self { indirect: true, entries: self.entries.max(Some(entries)), total, ..self }
     }
 
     pub(crate) fn is_of_copy(&self) -> bool {
@@ -304,7 +149,7 @@ impl SubscriptionPositions {
     }
 
     /// Takes over what still holds of the stored positions.
-    fn succeed(&mut self, stored: Option<Self>) {
+    pub(super) fn succeed(&mut self, stored: Option<Self>) {
         let unselected = std::mem::take(&mut self.unselected);
         let Some(mut stored) = stored else { return };
         let kept = unselected.iter().filter_map(|name| stored.subscriptions.get_key_value(name));
@@ -337,7 +182,7 @@ impl SubscriptionPositions {
         Ok(all)
     }
 
-    fn decode(stored: &[u8]) -> Result<Self, String> {
+    pub(super) fn decode(stored: &[u8]) -> Result<Self, String> {
         runs::decode(stored, FORMAT)
     }
 }
@@ -356,8 +201,16 @@ impl Records {
         Ok(Self { runs, positions: SubscriptionPositions::load(region, topic).await? })
     }
 
-    /// Removes those of a topic that an operator has deleted.
+    /// Removes those of a topic that an operator has deleted, and its schemas with its last partition.
     pub(crate) async fn forget(region: &Region, topic: &str) -> Result<(), Error> {
+        // A damaged record must not keep its topic from being deleted.
+        if Self::load(region, topic).await.is_ok_and(|it| !it.is_empty()) {
+            let others = region.topics().await.map_err(Error::other)?;
+            let root = |name| partition_of(name).map_or(name, |(root, _)| root);
+            if others.iter().all(|it| root(it) != root(topic)) {
+                region.schema_store().forget(topic).await.map_err(Error::other)?;
+            }
+        }
         let (folder, store) = (folder(topic)?, region.store());
         for cluster in store.children(&folder).await.map_err(Error::other)? {
             let key = format!("{folder}/{cluster}");
@@ -379,16 +232,30 @@ impl Records {
     }
 }
 
-fn unreadable(topic: &str, why: &str) -> Error {
+/// The positions of the cluster that sent an entry, and the entry's position there.
+pub(super) fn origin(
+    stored: &[SubscriptionPositions],
+    entry: bytes::Bytes,
+) -> Option<(&SubscriptionPositions, Position)> {
+    let frame = Frame::parse(entry).ok()?;
+    let facts = frame.facts().ok()?;
+    let mut topics = stored.iter().flat_map(|it| [it].into_iter().chain(&it.earlier));
+    topics.find_map(|it| Some((it, it.topic.origin(&facts, &it.cluster)?)))
+}
+
+pub(super) fn unreadable(topic: &str, why: &str) -> Error {
     Error::other(format!("cannot read the subscription positions of {topic}: {why}"))
 }
 
-fn folder(topic: &str) -> Result<String, Error> {
+pub(super) fn folder(topic: &str) -> Result<String, Error> {
     Ok(format!("{POSITIONS}/{}", key_name(topic).map_err(Error::invalid)?))
 }
 
 #[cfg(test)]
 mod tests {
+    use georepl_storage::Expected;
+
+    use super::super::SubscriptionStore;
     use super::*;
 
     /// Format 1. Every later release must read it.
@@ -398,7 +265,7 @@ mod tests {
 
     #[test]
     fn optional_fields_are_stable() {
-        let stored = r#"{"format":1,"cluster":"west","source_topic":"t","topic":{"created_ms":1},"subscriptions":{"a":{"through":"3:1","missing":2,"problem":"p"}},"replicated":[3,4],"awaited":[3,9],"partitions":2,"lacks":"l","failed_in":{"created_ms":2},"is_empty":true,"unsent":[3,2],"incarnation":1,"entries":4,"indirect":true}"#;
+        let stored = r#"{"format":1,"cluster":"west","source_topic":"t","topic":{"created_ms":1},"subscriptions":{"a":{"through":"3:1","missing":2,"problem":"p"}},"replicated":[3,4],"awaited":[3,9],"partitions":2,"lacks":"l","failed_in":{"created_ms":2},"is_empty":true,"unsent":[3,2],"incarnation":1,"entries":4,"total":6,"is_compacted":true,"indirect":true}"#;
         let read = SubscriptionPositions::decode(stored.as_bytes()).unwrap();
         assert_eq!(
             (read.replicated, read.awaited, read.partitions),

@@ -16,9 +16,11 @@ use georepl_storage::Advice;
 use tokio::time::sleep;
 use wildmatch::WildMatch;
 
-use super::backup::{SubscriptionPositions, SubscriptionStore, is_refusal};
+use super::backup::SubscriptionPositions;
 use super::destination::Destination;
 use super::overlap::{SAMPLE, Upcoming};
+use super::retention::DELETED;
+use super::store::{SubscriptionStore, is_refusal};
 use crate::error::{Error, ErrorKind};
 use crate::manager::NOTICES;
 use crate::source::pulsar::{
@@ -312,7 +314,8 @@ impl Follower {
                 stored.lacks = cursor.gap().map(|gap| gap.to_string());
                 stored.unsent = unsent.map(|range| pair(range.end));
                 stored.incarnation = Some(cursor.progress().incarnation);
-                stored.partitions = self.partitions;
+                (stored.partitions, stored.is_compacted) =
+                    (self.partitions, positions.is_compacted);
                 stored.source_topic = Some(self.topic.clone());
                 stored.unselected.clone_from(&positions.unselected);
                 stored.upcoming.clone_from(&self.upcoming);
@@ -324,7 +327,11 @@ impl Follower {
                     Err(error) if new.is_empty() => return Err(error),
                     Err(error) => {
                         for name in new.into_keys() {
+                            let backlog = positions.backlog_in(&name, &(ORIGIN..place));
                             let it = synced.entry(name).or_default();
+                            if error.to_string().contains(DELETED) {
+                                it.missing = backlog;
+                            }
                             it.problem = Some(error.to_string());
                             it.is_transient = error.kind() == ErrorKind::Unreachable;
                         }

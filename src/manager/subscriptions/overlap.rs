@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 
 use futures::TryStreamExt;
-use georepl_cursor::{ManagedLedger, Position};
+use georepl_cursor::{ManagedLedger, Place, Position};
 use georepl_replicator::message::Facts;
 use georepl_replicator::verify::{Digest, scan_topic};
 use serde::{Deserialize, Serialize};
@@ -78,18 +78,19 @@ pub(super) async fn has_repeats(
         });
         all.map_ok(move |(_, (id, path, position))| (id, runs.next(path, position)))
     };
+    if !messages().try_any(|(_, (run, _))| std::future::ready(run > 1)).await? {
+        return Ok(false);
+    }
     let (mut all, mut counts, mut first) = (messages(), HashMap::new(), HashMap::new());
-    while let Some((id, run)) = all.try_next().await? {
+    while let Some((id, (run, follows_hole))) = all.try_next().await? {
         let count = counts.entry(run).or_insert(0);
         *count += 1;
-        if *count <= SAMPLE && *first.entry(id).or_insert(run) != run {
+        if (*count <= SAMPLE || follows_hole) && *first.entry(id).or_insert(run) != run {
             return Ok(true);
         }
     }
-    if counts.len() < 2 {
-        return Ok(false);
-    }
-    let is_repeat = |(id, run)| std::future::ready(first.get(&id).is_some_and(|it| *it != run));
+    let is_repeat =
+        |(id, (run, _))| std::future::ready(first.get(&id).is_some_and(|it| *it != run));
     messages().try_any(is_repeat).await
 }
 
@@ -102,14 +103,16 @@ struct Runs {
 }
 
 impl Runs {
-    fn next(&mut self, path: String, position: Option<Position>) -> u64 {
+    /// Also returns whether the sequence has skipped entries here, so that an overlap can start.
+    fn next(&mut self, path: String, position: Option<Position>) -> (u64, bool) {
         let (run, last) = self.current.entry(path).or_default();
         if *run == 0 || (position.is_some() && position <= *last) {
             self.count += 1;
             *run = self.count;
         }
+        let follows_hole = last.map(Place::after) != position.map(Place::before);
         *last = position;
-        *run
+        (*run, follows_hole)
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 
-use georepl_cursor::{ManagedCursor, ManagedLedger, Offset, Place, Position};
+use georepl_cursor::{ManagedCursor, Offset, Place, Position};
 use georepl_replicator::filter::Scope;
 use georepl_replicator::message::Frame;
 use georepl_replicator::pulsar::failover::machine::Acked;
@@ -11,10 +11,10 @@ use georepl_replicator::pulsar::failover::{Positions, SubscriptionSync, Synced};
 use georepl_replicator::pulsar::{PulsarRemote, partition_of};
 use georepl_storage::{Advice, LedgerId};
 
-use super::backup::{Records, SubscriptionPositions};
+use super::backup::{Records, SubscriptionPositions, origin};
 use super::destination::Destination;
-use super::overlap;
 use super::runs::Run;
+use super::{overlap, retention};
 use crate::error::{Error, ErrorKind};
 use crate::region::Region;
 
@@ -317,45 +317,7 @@ impl Restore {
                  because of a late start or a skip; it has the others"
             )));
         }
-        self.check_retained(cursor.ledger()).await.map(|()| self.has_unplaced)
-    }
-
-    /// Fails if the backup's own retention has deleted entries that a subscription needs.
-    async fn check_retained(&self, backup: &ManagedLedger) -> Result<(), Error> {
-        if backup.trimmed_entries().await == 0 {
-            return Ok(());
-        }
-        let first = match backup.start() < backup.end() {
-            true => backup.read(backup.start(), backup.end(), 1).await.map_err(Error::other)?,
-            false => Vec::new(),
-        };
-        let starts = match first.into_iter().next() {
-            Some(entry) => Vec::from_iter(
-                origin(&self.stored, entry.payload).map(|(it, at)| (it, Place::before(at))),
-            ),
-            None => Vec::from_iter(self.stored.iter().filter_map(|it| {
-                it.replicated
-                    .map(|(ledger, entries)| (it, Place { ledger: LedgerId(ledger), entries }))
-            })),
-        };
-        if starts.is_empty() {
-            return Err(Error::other(
-                "the backup's retention has deleted entries, and the backup does not show whether its \
-                 subscriptions had consumed them; they have the later ones",
-            ));
-        }
-        for (stored, start) in starts {
-            if let Some((name, _)) =
-                stored.subscriptions.iter().find(|it| it.1.through < Some(start))
-            {
-                return Err(Error::other(format!(
-                    "the backup's retention has deleted the entries up to {start} of {}, and the \
-                     subscription {name} had not consumed them all; it has the later ones",
-                    stored.cluster
-                )));
-            }
-        }
-        Ok(())
+        retention::check(cursor.ledger(), &self.stored).await.map(|()| self.has_unplaced)
     }
 
     pub(crate) fn names(&self) -> impl Iterator<Item = &String> {
@@ -399,17 +361,6 @@ impl Restore {
         }
         Ok(())
     }
-}
-
-/// The positions of the cluster that sent an entry, and the entry's position there.
-fn origin(
-    stored: &[SubscriptionPositions],
-    entry: bytes::Bytes,
-) -> Option<(&SubscriptionPositions, Position)> {
-    let frame = Frame::parse(entry).ok()?;
-    let facts = frame.facts().ok()?;
-    let mut topics = stored.iter().flat_map(|it| [it].into_iter().chain(&it.earlier));
-    topics.find_map(|it| Some((it, it.topic.origin(&facts, &it.cluster)?)))
 }
 
 /// The partition count that the source had, or 0.

@@ -15,7 +15,7 @@ use super::{Outcome, Supervisor, drain};
 use crate::error::Error;
 use crate::manager::NOTICES;
 use crate::manager::subscriptions::{
-    Backup, Destination, Records, Restore, Step, SubscriptionPositions,
+    Backup, Destination, LACKS_KEYS, Records, Restore, Step, SubscriptionPositions, may_lack_keys,
 };
 use crate::manager::{Retries, Snapshot, State};
 use crate::region::Region;
@@ -141,7 +141,9 @@ impl Supervisor {
                     // An existing copy keeps its positions until it has accepted the entries.
                     if store.is_unused(&there).await? {
                         let is_copy = positions.is_of_copy();
-                        store.store_indirect(&there, positions.relayed(entries)).await?;
+                        store
+                            .store_indirect(&there, positions.relayed(backup, backup.end()).await)
+                            .await?;
                         self.pass_loop_guard(cursor, is_copy).await?;
                     }
                     self.copy_schemas(&mut None).await?;
@@ -197,7 +199,7 @@ impl Supervisor {
         let Some(Destination::Store(store)) = &self.remote.destination else { return Ok(()) };
         let there = self.remote.topic_name(self.replication.topic());
         for positions in all {
-            store.store_indirect(&there, positions.relayed(end.since(backup.start()))).await?;
+            store.store_indirect(&there, positions.relayed(backup, end).await).await?;
         }
         Ok(())
     }
@@ -332,6 +334,9 @@ impl Supervisor {
             .await
             .and(moved)?;
         let stored = SubscriptionPositions::load(region, topic).await?;
+        if may_lack_keys(cursor.ledger(), &stored).await {
+            self.replication.add_notice(LACKS_KEYS);
+        }
         if stored.len() > 1 {
             self.replication.add_notice(
                 "the backup has this topic from several clusters, so a subscription gets its backlog in \

@@ -46,7 +46,8 @@ pub struct Positions {
     /// The last entry that the anchor has sent.
     #[doc(hidden)]
     pub published: Option<Position>,
-    pub(super) is_compacted: bool,
+    #[doc(hidden)]
+    pub is_compacted: bool,
 }
 
 impl Positions {

@@ -23,6 +23,9 @@ use crate::pulsar::subscription::{READER, Subscriber};
 use crate::pulsar::wire::{MessageId, ServerError};
 use crate::pulsar::{PARTITION, PulsarError, PulsarRemote, RESERVED_NAME, Reader};
 
+/// What a copy adds to its original's metadata, with cluster names of a usual length.
+const COPY_METADATA_BYTES: usize = 1024;
+
 /// The result of one check. It serializes like a [`Finding`], and has more aspects.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -288,11 +291,13 @@ impl PulsarRemote {
             theirs = own(&self.cluster, there).await.filter(|it| *it < theirs)?;
             ours = own(&source.cluster, here).await.unwrap_or(ours);
         }
+        // A topic's limit includes the metadata, of which a copy has more.
+        let needed = ours + topics.map_or(0, |_| COPY_METADATA_BYTES);
         let detail = format!(
-            "maxMessageSize is {ours} bytes at the source and {theirs} at the remote, so a larger \
-             message or chunk blocks its topic; raise it at the remote"
+            "maxMessageSize is {ours} bytes at the source and {theirs} at the remote, so a large \
+             message or chunk can block its topic; raise it to {needed} at the remote"
         );
-        (theirs < ours)
+        (theirs < needed)
             .then(|| Checked::new(topics.map(|it| it.1), "message-size", warning(detail)))
     }
 
@@ -313,11 +318,15 @@ impl PulsarRemote {
     pub async fn check_quota(&self, topic: &str) -> Checked {
         let policy =
             async { Admin::of(&self.cluster.config)?.policy(topic, "backlogQuotaMap").await };
-        Checked::new(
-            Some(topic),
-            "backlog-quota",
-            policy.await.map_or_else(unknown, |it| quota(&it)),
-        )
+        let outcome = policy.await.map_or_else(unknown, |quotas| match quota(&quotas) {
+            (Grade::Ok, _) if quotas["destination_storage"].is_null() => warning(
+                "the namespace has no quota by size, and the brokers' default is unknown; check \
+                 backlogQuotaDefaultLimitBytes"
+                    .into(),
+            ),
+            outcome => outcome,
+        });
+        Checked::new(Some(topic), "backlog-quota", outcome)
     }
 
     /// Checks whether the remote takes the source's subscriptions, beside georepl's reader.

@@ -102,3 +102,22 @@ fn restore_fails_if_a_seek_has_sent_the_messages_to_the_backup_again() {
     let failure = route.failure(&format!("replicate --from backup --to {east} --all --restore"));
     assert!(failure.contains("some of them twice"), "{failure}");
 }
+
+#[test]
+fn restore_fails_if_a_seek_into_skipped_entries_has_repeated_the_later_ones() {
+    let route = Route::new(&SHARED);
+    let (Route { shell, west, east, .. }, topic) = (&route, route.backed_up("t"));
+    route.produce(&topic, 5..300);
+    route.back_up(west, "backup", 0);
+    route.produce(&topic, 300..301);
+    let first = route.admin(format!("internals {topic}"))["lastConfirmedEntry"].take();
+    route.produce(&topic, 301..600);
+    let replication = format!("--region {west} {topic} --remote backup --yes");
+    shell.run(&format!("clear {replication}"), 0);
+    route.produce(&topic, 600..610);
+    route.back_up(west, "backup", 1);
+    shell.run(&format!("seek {replication} --to {}", first.as_str().unwrap()), 0);
+    route.back_up(west, "backup", 0);
+    let failure = route.failure(&format!("replicate --from backup --to {east} --all --restore"));
+    assert!(failure.contains("some of them twice"), "{failure}");
+}

@@ -214,16 +214,59 @@ fn backup_that_loses_a_backlog_to_its_ttl_or_its_retention_fails() {
     let route = Route::new(&SHARED);
     let (Route { west, east, shell, .. }, topic) = (&route, route.topic("t"));
     route.admin(format!("subscribe {topic} app"));
-    for numbers in [0..3, 3..6, 6..9] {
+    for numbers in [0..3, 3..6] {
         route.produce(&topic, numbers);
         route.back_up(west, "backup", 0);
-        shell.run(&format!("topic retention --region backup {topic} --time 0s --yes"), 0);
     }
+    shell.run(&format!("topic retention --region backup {topic} --time 0s --yes"), 0);
+    assert!(route.back_up(west, "backup", 1).contains("the backup's retention has deleted"));
+    assert_eq!(route.failover(&topic)[0], Some(6));
     assert!(route.back_up(west, "recent --ttl 1ms", 1).contains("older than its TTL"));
-    shell.run(&format!("topic trim --region backup {topic}"), 0);
-    let said =
-        shell.run(&format!("replicate --from backup --to {east} --all --restore"), 1).concat();
-    assert!(said.contains("the backup's retention has deleted"), "{said}");
+    shell.run("replicate --from backup --to offsite --all --forward", 0);
+    for from in ["backup", "offsite"] {
+        let map = format!("--map {topic}={topic}-{from}");
+        let said =
+            route.failure(&format!("replicate --from {from} --to {east} --all --restore {map}"));
+        assert!(said.contains("the backup's retention has deleted"), "{said}");
+    }
+    route.consume(&topic, "app --count 6");
+    route.back_up(west, "backup", 0);
+}
+
+#[test]
+fn retention_on_the_backup_of_a_compacted_topic_is_warned_of() {
+    let route = Route::new(&SHARED);
+    let (Route { west, east, shell, .. }, topic) = (&route, route.topic("t"));
+    SHARED.java(format!("produce west {topic} --count 4 --key k%"));
+    route.admin(format!("compact {topic}"));
+    route.back_up(west, "backup", 0);
+    route.produce(&topic, 4..5);
+    assert!(!route.back_up(west, "backup", 0).contains("latest value"));
+    shell.run(&format!("topic retention --region backup {topic} --time 0s --yes"), 0);
+    route.produce(&topic, 5..6);
+    route.back_up(west, "backup", 0);
+    assert!(route.back_up(west, "backup", 0).contains("latest value"));
+    let restore = format!("replicate --from backup --to {east} --all --restore");
+    assert!(shell.run(&restore, 0).concat().contains("latest value"));
+}
+
+#[test]
+fn topic_that_is_deleted_in_a_backup_leaves_no_schema_to_its_successor() {
+    let route = Route::new(&SHARED);
+    let (Route { west, shell, .. }, topic) = (&route, route.topic("t"));
+    SHARED.java(format!("produce west {topic} --schema json"));
+    route.back_up(west, "backup", 0);
+    let url = format!(
+        "{}/admin/v2/{}",
+        SHARED.servers.variable("WEST_ADMIN"),
+        topic.replacen("://", "/", 1)
+    );
+    super::rest("DELETE", &format!("{url}?force=true"), &json!(null)).unwrap();
+    shell.run(&format!("topic delete --region backup {topic} --yes"), 0);
+    route.produce(&route.topic("t"), 0..2);
+    route.back_up(west, "backup", 0);
+    route.restore_backup();
+    assert_eq!(SHARED.java(format!("admin east schemas-of {topic}")), json!([]));
 }
 
 #[test]

@@ -1,0 +1,188 @@
+//! How a backup takes what a topic has beside its messages.
+
+use async_trait::async_trait;
+use georepl_cursor::key_name;
+use georepl_replicator::pulsar::Schema;
+use georepl_storage::Expected;
+use serde::{Deserialize, Serialize};
+
+use super::backup::{Records, SubscriptionPositions, folder, unreadable};
+use super::runs::{COPIED, RunUpdate, Step};
+use super::{overlap, retention};
+use crate::error::Error;
+use crate::region::Region;
+
+/// `replicate` prints the warnings of this log target, also without `--follow`.
+const NOTICES: &str = "georepl::manager::notices::backup";
+/// The ends of the refusals of a run. They cross a socket as text.
+const TWICE: &str = "would get its messages twice; back up into a new directory, and \
+    drop this anchor with georepl remote remove";
+const TAKEN: &str = "and cannot take those of a second topic; give this one its own name with \
+    --map, or give up the other one's backup with georepl topic delete";
+
+pub(crate) fn is_refusal(error: &Error) -> bool {
+    [TWICE, TAKEN, COPIED].iter().any(|it| error.to_string().contains(it))
+}
+
+/// Fails if `topic` gets the copies of another topic of the cluster than `source_topic`.
+async fn require_own(
+    region: &Region,
+    (topic, cluster): (&str, &str),
+    source_topic: &str,
+) -> Result<(), Error> {
+    let Records { positions, runs } = Records::load(region, topic).await?;
+    let positions = positions.iter().map(|it| (&it.cluster, it.source_topic.as_deref()));
+    let names = positions.chain(runs.iter().map(|it| (&it.cluster, it.source_topic())));
+    match names.filter(|it| it.0 == cluster).filter_map(|it| it.1).find(|it| *it != source_topic) {
+        Some(other) => Err(Error::other(format!("{topic} gets the copies of {other}, {TAKEN}"))),
+        None => Ok(()),
+    }
+}
+
+/// A backup that stores subscription positions beside its messages. A [`Region`] is one.
+#[async_trait]
+pub trait SubscriptionStore: Send + Sync {
+    /// Durably replaces the positions that the topic has from the same cluster.
+    async fn store_subscriptions(
+        &self,
+        topic: &str,
+        positions: SubscriptionPositions,
+    ) -> Result<(), Error>;
+
+    /// Stores a failed run's record, or another backup's positions. By default the record is left out,
+    /// because it would replace the stored positions.
+    #[doc(hidden)]
+    async fn store_indirect(
+        &self,
+        topic: &str,
+        positions: SubscriptionPositions,
+    ) -> Result<(), Error> {
+        if positions.is_unread() {
+            return Ok(());
+        }
+        self.store_subscriptions(topic, positions).await
+    }
+
+    /// Stores the schemas that the topic lacks, in order. Without it, a backup has only those that
+    /// its messages use.
+    #[doc(hidden)]
+    async fn store_schemas(&self, _topic: &str, _history: SchemaHistory) -> Result<(), Error> {
+        Ok(())
+    }
+
+    /// Records how far a run has got. Without it, a restore does not notice every interruption.
+    #[doc(hidden)]
+    async fn update_runs(&self, _update: RunUpdate) -> Result<(), Error> {
+        Ok(())
+    }
+
+    /// Whether the topic is known never to have had an entry.
+    #[doc(hidden)]
+    async fn is_unused(&self, _topic: &str) -> Result<bool, Error> {
+        Ok(false)
+    }
+}
+
+/// A topic's schemas in Pulsar's encoding, oldest first.
+#[doc(hidden)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SchemaHistory(pub(crate) Vec<Vec<u8>>);
+
+#[async_trait]
+impl SubscriptionStore for Region {
+    async fn store_subscriptions(
+        &self,
+        topic: &str,
+        mut positions: SubscriptionPositions,
+    ) -> Result<(), Error> {
+        let cluster = key_name(&positions.cluster).map_err(Error::invalid)?;
+        let (begins, is_direct) = (positions.upcoming.is_some(), !positions.indirect);
+        let (key, store) = (format!("{}/{cluster}", folder(topic)?), self.store());
+        let stored = store.get(&key).await.map_err(Error::other)?;
+        let before = stored.as_ref().map(|it| SubscriptionPositions::decode(&it.value)).transpose();
+        let before = before.map_err(|why| unreadable(topic, &why))?;
+        if let Some(name) = positions.source_topic.as_ref().filter(|_| !positions.indirect) {
+            require_own(self, (topic, &positions.cluster), name).await?;
+        }
+        if let Some(upcoming) = positions.upcoming.take() {
+            if before.as_ref().is_some_and(|it| it.entries > Some(0)) {
+                return Err(Error::other(format!("this is a copy of a backup, and {TWICE}")));
+            }
+            if !upcoming.is_empty()
+                && let Some(backup) = self.inspect(topic).await?
+                && overlap::has_any(&backup, &positions.cluster, &upcoming).await?
+            {
+                return Err(Error::other(format!(
+                    "the backup has this topic from another cluster or from before a restore, and {TWICE}"
+                )));
+            }
+        }
+        match before {
+            Some(before) if positions.is_unread() => {
+                let was_whole = before.lacks.is_none() || before.failed_in.is_some();
+                let failed_in =
+                    positions.failed_in.filter(|it| was_whole && it.is_later_than(&before.topic));
+                if failed_in.is_some() && positions.is_empty {
+                    return Ok(());
+                }
+                positions = SubscriptionPositions { lacks: positions.lacks, failed_in, ..before }
+            }
+            // A cluster's ledger IDs only grow.
+            Some(before)
+                if positions.indirect
+                    && !before.indirect
+                    && positions.replicated <= before.replicated =>
+            {
+                return Ok(());
+            }
+            _ if positions.indirect => {}
+            before => positions.succeed(before),
+        }
+        let value = serde_json::to_vec(&positions).map_err(Error::other)?;
+        if stored.as_ref().is_none_or(|stored| stored.value != value) {
+            let expected = stored.map_or(Expected::Absent, |it| Expected::Version(it.version));
+            store.put(&key, value.into(), expected).await.map_err(Error::other)?;
+        }
+        // These positions await whatever an earlier run has left.
+        let topics = Vec::from_iter(begins.then(|| topic.to_owned()));
+        let cluster = positions.cluster.clone();
+        RunUpdate { cluster, topics, step: Step::Replaced }.apply(self).await?;
+        let Some(backup) = self.inspect(topic).await?.filter(|_| is_direct) else { return Ok(()) };
+        let stored = [positions];
+        if begins && retention::may_lack_keys(&backup, &stored).await {
+            tracing::warn!(target: NOTICES, topic, "{}", retention::LACKS_KEYS);
+        }
+        retention::check_current(&backup, &stored).await
+    }
+
+    async fn update_runs(&self, update: RunUpdate) -> Result<(), Error> {
+        if let Step::Checked(name) | Step::Reading { source_topic: name, .. } = &update.step {
+            for topic in &update.topics {
+                require_own(self, (topic, &update.cluster), name).await?;
+            }
+        }
+        update.apply(self).await
+    }
+
+    async fn store_indirect(
+        &self,
+        topic: &str,
+        positions: SubscriptionPositions,
+    ) -> Result<(), Error> {
+        self.store_subscriptions(topic, positions).await
+    }
+
+    async fn store_schemas(&self, topic: &str, history: SchemaHistory) -> Result<(), Error> {
+        for encoded in history.0 {
+            let schema =
+                Schema::from_bytes(&encoded).ok_or_else(|| Error::invalid("invalid schema"))?;
+            self.schema_store().register(topic, &schema).await.map_err(Error::other)?;
+        }
+        Ok(())
+    }
+
+    async fn is_unused(&self, topic: &str) -> Result<bool, Error> {
+        let Some(ledger) = self.inspect(topic).await? else { return Ok(true) };
+        Ok(ledger.end() == ledger.start() && ledger.trimmed_entries().await == 0)
+    }
+}
