@@ -5,13 +5,13 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use georepl_replicator::Source;
-use georepl_replicator::verify::{CopyReader, Item, Passes, Report, VerifyError};
+use georepl_replicator::verify::{CopyReader, Digest, Item, Passes, Report, VerifyError};
 use parking_lot::Mutex;
 
 use super::Admin;
 use crate::error::{Error, ErrorKind};
 use crate::manager::Retries;
-use crate::source::RunOptions;
+use crate::source::{Link, RunOptions};
 
 impl Admin {
     /// Compares a topic, by content, with what the cluster `remote` has received of it. That
@@ -32,7 +32,19 @@ impl Admin {
             self.manager().check_remote_name(remote)?;
             let mut retries = Retries::default();
             loop {
-                let result = self.compare(topic, remote, reader, &mut on_entry).await;
+                let result = async {
+                    let report =
+                        self.compare((topic, remote), (reader, &[]), &mut on_entry).await?;
+                    if report.missing == 0 || !self.manager.has_pulsar_source() {
+                        return Ok(report);
+                    }
+                    let cluster = self.manager.name().clone();
+                    match &reader.unplaced(&Source { cluster, topic: topic.into() }).await?[..] {
+                        [] => Ok(report),
+                        old => self.compare((topic, remote), (reader, old), &mut || {}).await,
+                    }
+                };
+                let result = result.await;
                 if !retries.follow(result.as_ref().err()).await {
                     return result;
                 }
@@ -43,9 +55,8 @@ impl Admin {
 
     fn compare<'a>(
         &'a self,
-        topic: &'a str,
-        remote: &'a str,
-        reader: &'a dyn CopyReader,
+        (topic, remote): Link<'a>,
+        (reader, unplaced): (&'a dyn CopyReader, &'a [Digest]),
         on_entry: &'a mut (impl FnMut() + Send),
     ) -> BoxFuture<'a, Result<Report, Error>> {
         async move {
@@ -64,6 +75,7 @@ impl Admin {
             let mut passes = Passes::new(names, state.log_id, &state.progress, state.mark_delete);
             #[cfg(feature = "pulsar")]
             state.subscriptions.into_iter().for_each(|positions| passes.require(positions));
+            passes.allow_unplaced(unplaced);
             if passes.has_skipped() {
                 let (entries, _) = self.source().originals(topic).await?;
                 let matched = passes.match_restored(entries, (reader, &source.topic)).await?;
@@ -113,7 +125,7 @@ impl Admin {
     #[cfg(feature = "pulsar")]
     async fn expect_backup(
         &self,
-        (topic, remote): crate::source::Link<'_>,
+        (topic, remote): Link<'_>,
         progress: &mut georepl_cursor::Progress,
     ) -> Result<(), Error> {
         let Some(region) = self.source().region() else { return Ok(()) };

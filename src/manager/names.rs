@@ -4,7 +4,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use georepl_replicator::verify::{Copied, CopyReader, Scan, VerifyError};
+use georepl_replicator::verify::{Copied, CopyReader, Digest, Scan, VerifyError};
 use georepl_replicator::{Schema, SchemaError, SchemaSource, Source};
 
 use crate::error::Error;
@@ -162,6 +162,11 @@ impl CopyReader for Renamed<Arc<dyn CopyReader>> {
     async fn copies(&self, source: &Source) -> Result<Scan<Copied>, VerifyError> {
         let topic = self.0.apply(&source.topic).into();
         self.1.copies(&Source { cluster: source.cluster.clone(), topic }).await
+    }
+
+    async fn unplaced(&self, source: &Source) -> Result<Vec<Digest>, VerifyError> {
+        let topic = self.0.apply(&source.topic).into();
+        self.1.unplaced(&Source { cluster: source.cluster.clone(), topic }).await
     }
 
     async fn differences(&self, topic: &str, partitions: u32) -> Result<Vec<String>, VerifyError> {

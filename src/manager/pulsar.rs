@@ -6,7 +6,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use georepl_replicator::pulsar::source::{AnchorState, Checked};
 use georepl_replicator::pulsar::{
-    Grade, Needs, PulsarError, PulsarRemote, PulsarSource, Remedy, partition_of,
+    Grade, NOT_LOGGED_IN, Needs, PulsarError, PulsarRemote, PulsarSource, Remedy, partition_of,
 };
 use georepl_replicator::verify::{Scan, Stored};
 use georepl_replicator::{OpenError, OpenedSession, Opening, RemoteProducer, SessionEvents};
@@ -185,9 +185,12 @@ impl PulsarTarget {
             findings.push(self.client.check_quota(topic).await);
             findings.push(self.client.check_inactivity(topic).await);
         }
-        findings
-            .iter_mut()
-            .for_each(|it| it.topic = it.topic.as_deref().map(|it| self.names.revert(it)));
+        for finding in &mut findings {
+            finding.topic = finding.topic.as_deref().map(|it| self.names.revert(it));
+            if finding.detail.contains(NOT_LOGGED_IN) {
+                finding.grade = Grade::Failed;
+            }
+        }
         findings
     }
 

@@ -74,6 +74,10 @@ impl Pair<'_> {
         let Self { source, client, link: (topic, _), there } = *self;
         let mut copies = Copies::None;
         if !has_sent(anchor.progress) {
+            // The end of a run reports an admin API that fails.
+            if let Ok(Some(cause)) = client.hiding(there).await {
+                return Err(Error::other(cause));
+            }
             if there == topic {
                 client.refuse_source(topic, source).await?;
             }

@@ -32,6 +32,10 @@ pub(super) fn topic_parts(topic: &str) -> Result<[&str; 3], PulsarError> {
         [tenant, namespace, own] if is_name(tenant) && is_name(namespace) && !own.is_empty() => {
             Ok([tenant, namespace, own])
         }
+        [_, _, _, _] => Err(PulsarError::Config(format!(
+            "invalid Pulsar topic name {topic}; georepl supports only persistent://tenant/namespace/topic, \
+             and not the old form with a cluster, so select only the other topics"
+        ))),
         _ => Err(PulsarError::Config(format!(
             "invalid Pulsar topic name {topic}; use persistent://tenant/namespace/topic"
         ))),

@@ -288,8 +288,12 @@ impl<'a> Admin<'a> {
         path: &str,
         body: &str,
     ) -> Result<Reply, PulsarError> {
-        let version = if path.starts_with(TRANSACTIONS) { 3 } else { 2 };
-        let mut target = format!("{}/admin/v{version}/{path}", self.prefix);
+        let version = match path {
+            _ if path.starts_with('/') => "",
+            _ if path.starts_with(TRANSACTIONS) => "/v3/",
+            _ => "/v2/",
+        };
+        let mut target = format!("{}/admin{version}{path}", self.prefix);
         let mut address = host.clone();
         for _ in 0..REDIRECTS_MAX {
             let exchange = self.exchange(&address, method.clone(), &target, body.to_owned());
@@ -371,7 +375,8 @@ pub(super) fn topic_path(topic: &str) -> Result<String, PulsarError> {
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_');
 /// What a 401 without a reason means. A broker gives one for a missing permission.
 #[doc(hidden)]
-pub const NOT_LOGGED_IN: &str = "the token is missing, invalid or expired";
+pub const NOT_LOGGED_IN: &str =
+    "the token is missing, invalid or expired, or a client certificate needs an https URL";
 /// The only resource that is below `/admin/v3/`.
 const TRANSACTIONS: &str = "transactions";
 const DEFAULTS_TIME: Duration = Duration::from_secs(60);

@@ -14,6 +14,7 @@ use super::connection::{Connection, Route};
 use super::error::PulsarError;
 use super::options::PulsarOptions;
 use super::pool::Pool;
+use super::scalable::Scalable;
 use super::settings::Settings;
 use super::wire::{self, LookupKind, Packets, ServerError};
 use crate::partition::{partition_of, root};
@@ -25,6 +26,7 @@ pub(super) struct Cluster {
     pub(super) read_back_problems: Mutex<HashMap<Arc<str>, String>>,
     pub(super) last_sessions: Mutex<HashMap<Arc<str>, super::replaced::LastSession>>,
     pub(super) service: Vec<Address>,
+    pub(super) scalable: Scalable,
     /// What the cluster has said that it is called.
     pub(super) own_name: OnceLock<Arc<str>>,
     /// Set once the admin API has shown one of our readers, or cannot be asked about one.
@@ -66,6 +68,7 @@ impl Cluster {
             last_sessions: Mutex::default(),
             pools: Mutex::default(),
             service,
+            scalable: Scalable::default(),
             own_name,
             admin_verified: OnceCell::new(),
             openings,

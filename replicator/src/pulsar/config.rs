@@ -130,7 +130,14 @@ pub(super) async fn dial(
     let client = tls.ok_or_else(|| no_authorities(address))?.client().await?;
     client.connect(address.host.clone(), Box::new(stream)).await.map_err(|error| PulsarError::Tls {
         address: address.to_string(),
-        reason: error.to_string(),
+        reason: match error.to_string() {
+            reason if reason.contains("CaUsedAsEndEntity") => {
+                "the server uses a CA's certificate, \
+                as a self-signed one usually is; give it one with basicConstraints=CA:FALSE"
+                    .into()
+            }
+            reason => reason,
+        },
     })
 }
 

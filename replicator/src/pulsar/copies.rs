@@ -13,10 +13,10 @@ use super::admin::{Admin, permitted};
 use super::subscription::Subscriber;
 use super::wire::{MessageId, ServerError};
 use super::{PulsarError, PulsarRemote, Reader};
-use crate::message::Frame;
+use crate::message::{Facts, Frame};
 use crate::partition::{partition_of, root};
 use crate::session::Source;
-use crate::verify::{self, Copied, CopyReader, Item, Scan, Stored, VerifyError};
+use crate::verify::{self, Copied, CopyReader, Digest, Item, Scan, Stored, VerifyError};
 
 /// The length of a [tail](PulsarRemote::tail).
 const TAIL_ENTRIES: i64 = 16;
@@ -135,8 +135,32 @@ impl CopyReader for PulsarRemote {
         Ok(verify::copies(entries.boxed(), source.cluster.clone()))
     }
 
-    async fn differences(&self, topic: &str, partitions: u32) -> Result<Vec<String>, VerifyError> {
+    async fn unplaced(&self, source: &Source) -> Result<Vec<Digest>, VerifyError> {
         let mut found = Vec::new();
+        let mut scan = match self.look_up(&source.topic).await {
+            Ok(true) => self.scan(&source.topic).await?,
+            // The comparison reports a topic that is missing.
+            Ok(false) | Err(PulsarError::Unfit(_)) => return Ok(found),
+            Err(error) => return Err(error.into()),
+        };
+        while let Some(batch) = scan.try_next().await? {
+            for item in batch {
+                let Item::Entry((_, entry)) = item else { continue };
+                let Ok(frame) = Frame::parse(entry) else { continue };
+                let is_copy = |it: &Facts<'_>| it.replicated_from() == Some(&*source.cluster);
+                let Some(facts) = frame.facts().ok().filter(is_copy) else { continue };
+                if facts.source_position().is_some() || found.len() == verify::RESTORED_MAX {
+                    return Ok(found);
+                }
+                found.push(Digest::of(&facts));
+            }
+        }
+        Ok(found)
+    }
+
+    async fn differences(&self, topic: &str, partitions: u32) -> Result<Vec<String>, VerifyError> {
+        // Reading needs no admin API.
+        let mut found = Vec::from_iter(self.hiding(topic).await.ok().flatten());
         match self.partitions(root(topic)).await? {
             None => found.push(Self::NO_TOPIC.to_owned()),
             Some(there) if there != partitions => found.push(format!(

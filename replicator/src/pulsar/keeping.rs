@@ -34,6 +34,9 @@ impl PulsarRemote {
                  keeps the copies",
             )]);
         };
+        if let Some(cause) = self.hiding(topic).await? {
+            return Ok(vec![Doomed::Backlog(cause)]);
+        }
         let _turn = self.cluster.openings.acquire().await;
         let stats = admin.get(&format!("persistent/{}/{STATS}", topic_path(topic)?)).await?;
         // Null if the role may not read it, or if only the brokers' hidden default applies.

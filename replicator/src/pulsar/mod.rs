@@ -44,6 +44,7 @@ mod admin;
 mod connection;
 mod consumer;
 mod copies;
+mod scalable;
 
 mod cluster;
 mod name;
@@ -183,6 +184,18 @@ impl PulsarRemote {
         let entrance = self.entrance().await?;
         let exists = shape(&entrance, topic).await?.is_some();
         self.cluster.owner(&entrance, topic).await.map(|_| exists)
+    }
+
+    /// Why the clients of Pulsar 5 would not find the copies in this topic.
+    #[doc(hidden)]
+    pub async fn hiding(&self, topic: &str) -> Result<Option<String>, PulsarError> {
+        let name = self.cluster.scalable.find(&self.cluster.config, topic).await?;
+        Ok(name.map(|name| {
+            format!(
+                "the remote has the scalable topic {name}, whose consumers would not get the copies; \
+                 delete it there, or choose another name with --map"
+            )
+        }))
     }
 
     /// The cause of the topic's latest incomplete read-back, if there was one. Entries may then have arrived twice.

@@ -41,6 +41,8 @@ struct Source {
     skipped: OnceLock<Range<Place>>,
     /// Those of its entries that the remote has, by content. No pass compares them.
     matched: OnceLock<HashSet<[u8; 32]>>,
+    /// The contents of the remote's copies that name no position.
+    unplaced: OnceLock<HashSet<[u8; 32]>>,
     /// The series of which either side has an entry that must be compared.
     found: Mutex<BTreeSet<Series>>,
 }
@@ -62,10 +64,20 @@ impl Passes {
         progress: &Progress,
         mark_delete: Option<Position>,
     ) -> Self {
-        let (selection, (needed, skipped, matched, found)) =
+        let (selection, (needed, skipped, matched, unplaced, found)) =
             (Selection::new(progress, log, None), Default::default());
-        let source =
-            Source { local, remote, log, selection, mark_delete, needed, skipped, matched, found };
+        let source = Source {
+            local,
+            remote,
+            log,
+            selection,
+            mark_delete,
+            needed,
+            skipped,
+            matched,
+            unplaced,
+            found,
+        };
         Self { source: Arc::new(source), done: BTreeSet::new(), report: Report::default() }
     }
 
@@ -79,6 +91,11 @@ impl Passes {
     pub fn require(&mut self, positions: crate::pulsar::failover::Positions) {
         let _ = positions.skipped.clone().map(|it| self.source.skipped.set(it));
         let _ = self.source.needed.set(Needed(Box::new(move |entry| positions.need(entry))));
+    }
+
+    /// The remote has these [without a position](CopyReader::unplaced), so they are not missing.
+    pub fn allow_unplaced(&mut self, copies: &[Digest]) {
+        let _ = self.source.unplaced.set(copies.iter().map(|it| it.0).collect());
     }
 
     /// Whether [`match_restored`](Self::match_restored) has to precede the passes.
@@ -187,7 +204,9 @@ impl Source {
         let Some(origin) = facts.replicated_from() else {
             let is_sent = decide(facts, remote) == Verdict::Send;
             let is_due = is_sent || expected(true) == Expectation::Needed;
-            return is_due.then(|| (Series::Own(*log), at, expected(true)));
+            let unplaced = self.unplaced.get().filter(|it| !it.is_empty());
+            let is_there = unplaced.is_some_and(|it| it.contains(&Digest::of(facts).0));
+            return is_due.then(|| (Series::Own(*log), at, expected(!is_there)));
         };
         let is_skipped = self.skipped.get().is_some_and(|it| it.contains(&Place::before(at)));
         if is_skipped && facts.is_restored() && self.is_matched(Digest::of(facts)) {

@@ -47,6 +47,13 @@ pub trait CopyReader: Send + Sync {
     ) -> Result<Vec<String>, VerifyError> {
         Ok(Vec::new())
     }
+
+    /// The contents of the first copies from `source`, as long as they name no position. The
+    /// replicator of a broker before 4.0.4 sends such copies.
+    #[doc(hidden)]
+    async fn unplaced(&self, _source: &Source) -> Result<Vec<Digest>, VerifyError> {
+        Ok(Vec::new())
+    }
 }
 
 /// Scans a topic up to its current end. It uses no cursor, so it does not delay trimming.

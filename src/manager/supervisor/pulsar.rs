@@ -345,6 +345,7 @@ impl Supervisor {
                 Some(Outcome::of(&why))
             }
             () = self.loss_outdated_without_evicted(&replicator, cursor) => None,
+            () = self.until_scalable(source) => None,
             never = self.beside(cursor) => match never {},
             never = self.recheck_while_quiet(&replicator) => match never {},
             cause = self.watch_transactions(cursor) => Some(Outcome::Blocked(cause)),
@@ -415,6 +416,14 @@ impl Supervisor {
         self.loss_outdated(replicator).await;
         while cursor.evicted() > 0 {
             self.loss_outdated(replicator).await;
+        }
+    }
+
+    /// Returns once the topic has been migrated to a scalable one. The next attempt refuses it.
+    async fn until_scalable(&self, source: &PulsarSource) {
+        let topic = self.replication.topic();
+        while !matches!(source.refuse_scalable(topic).await, Err(CursorError::Refused(_))) {
+            tokio::time::sleep(source.survey_interval()).await;
         }
     }
 

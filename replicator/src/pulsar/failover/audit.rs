@@ -49,8 +49,8 @@ struct Subject<'a> {
     machine: &'a Machine,
     uncovered: Vec<Range<Place>>,
     audit: Audit,
-    /// The content of the first missing entry, if that is restored. Its copy names another position.
-    restored: Option<Digest>,
+    /// The content of the first missing entry. Its copy may name another position, or none.
+    digest: Option<Digest>,
 }
 
 impl Subject<'_> {
@@ -82,17 +82,17 @@ pub(super) async fn run(
         let covered = machine.deliverable().chain(acked.ranges.iter().cloned());
         let uncovered = uncovered(from..to, covered, (history_end, &positions.ledgers));
         let audit = Audit { complete: start..to, missing: 0, first: None, is_acked: false };
-        subjects.insert(name, Subject { machine, uncovered, audit, restored: None });
+        subjects.insert(name, Subject { machine, uncovered, audit, digest: None });
     }
     let ranges = || subjects.values().flat_map(|it| &it.uncovered);
     if let Some(span) = ranges().map(|it| it.start).min().zip(ranges().map(|it| it.end).max()) {
         search(&sides, span, positions, &mut Vec::from_iter(subjects.values_mut())).await?;
     }
     for subject in subjects.values_mut().filter(|it| it.audit.missing > 0) {
-        let Subject { machine, audit, restored, .. } = subject;
+        let Subject { machine, audit, digest, .. } = subject;
         let visit = |copy: Scanned, facts: &Facts<'_>| {
             audit.is_acked =
-                copy.origin == audit.first || restored.is_some_and(|it| it == Digest::of(facts));
+                copy.origin == audit.first || digest.is_some_and(|it| it == Digest::of(facts));
             if copy.origin < audit.first && !audit.is_acked {
                 ControlFlow::Continue(())
             } else {
@@ -128,8 +128,8 @@ async fn search(
         for it in subjects.iter_mut() {
             if it.needs(entry.at) && !it.machine.delivers_original(entry, ledgers) {
                 (it.audit.missing, is_missing) = (it.audit.missing + 1, true);
-                if *it.audit.first.get_or_insert(entry.at) == entry.at && facts.is_restored() {
-                    it.restored = Some(Digest::of(facts));
+                if *it.audit.first.get_or_insert(entry.at) == entry.at {
+                    it.digest = Some(Digest::of(facts));
                 }
             }
         }

@@ -62,7 +62,7 @@ impl PulsarSource {
     /// # Errors
     /// [`CursorError`].
     pub async fn inspect(&self, topic: &str) -> Result<TopicState, CursorError> {
-        self.refuse_scalable(topic)?;
+        self.refuse_scalable(topic).await?;
         let mut subscriptions = match self.subscriptions(topic).await {
             Err(CursorError::NotFound(_)) if self.is_partition(topic).await? => {
                 let (ledgers, anchors) = Default::default();

@@ -49,6 +49,11 @@ impl PulsarSource {
     /// # Errors
     /// [`CursorError`].
     pub async fn topics(&self, namespace: &str) -> Result<Vec<String>, CursorError> {
+        // Only the first version of the admin API knows `tenant/cluster/namespace`.
+        if namespace.matches('/').count() > 1 {
+            let topics = self.names(&format!("/persistent/{namespace}")).await?;
+            return Ok(topics.into_iter().filter(|topic| !is_system_topic(topic)).collect());
+        }
         let listed = self.names(&format!("namespaces/{namespace}/topics?mode=PERSISTENT")).await?;
         let partitioned = self.names(&format!("persistent/{namespace}/partitioned")).await?;
         let mut used = BTreeMap::from_iter(partitioned.into_iter().map(|root| (root, 0)));
@@ -66,7 +71,7 @@ impl PulsarSource {
             .try_collect()
             .await?;
         let mut topics = BTreeSet::from_iter(listed);
-        topics.extend(self.list_scalable(namespace).await?);
+        topics.extend(self.cluster.scalable.list(&self.cluster.config, namespace).await?);
         for (root, count) in &counts {
             topics.extend((0..*count).map(|index| format!("{root}-partition-{index}")));
         }
@@ -119,29 +124,15 @@ impl PulsarSource {
         state.get_or_try_init(inspect).await.cloned()
     }
 
-    /// Returns them under the names that patterns match.
-    async fn list_scalable(&self, namespace: &str) -> Result<BTreeSet<String>, CursorError> {
-        let names = match self.names(&format!("scalable/{namespace}")).await {
-            // Earlier versions have no such resource.
-            Err(CursorError::NotFound(_)) => Vec::new(),
-            names => names?,
-        };
-        let names =
-            BTreeSet::from_iter(names.iter().map(|it| it.replacen("topic://", "persistent://", 1)));
-        let (mut known, prefix) = (self.scalable.lock(), format!("persistent://{namespace}/"));
-        known.retain(|topic| !topic.starts_with(&prefix));
-        known.extend(names.iter().cloned());
-        Ok(names)
-    }
-
-    pub(super) fn refuse_scalable(&self, topic: &str) -> Result<(), CursorError> {
-        if !self.scalable.lock().contains(topic) {
-            return Ok(());
+    /// Fails if the topic is a scalable one, or has been migrated to one.
+    #[doc(hidden)]
+    pub async fn refuse_scalable(&self, topic: &str) -> Result<(), CursorError> {
+        match self.cluster.scalable.find(&self.cluster.config, topic).await? {
+            None => Ok(()),
+            Some(name) => Err(CursorError::Refused(format!(
+                "{name} is a scalable topic, which georepl cannot replicate; select only the other topics"
+            ))),
         }
-        Err(CursorError::Refused(format!(
-            "{} is a scalable topic, which georepl cannot replicate; select only the other topics",
-            topic.replacen("persistent://", "topic://", 1)
-        )))
     }
 
     /// Whether the topic is a partition of a partitioned topic. A broker creates it on first use.

@@ -97,8 +97,6 @@ pub struct PulsarSource {
     partition_counts: Mutex<HashMap<String, BTreeMap<String, u32>>>,
     tenant_listings: tokio::sync::Mutex<HashMap<String, listing::TenantListing>>,
     namesakes: Mutex<HashMap<String, listing::Namesake>>,
-    /// As of the last listings.
-    scalable: Mutex<BTreeSet<String>>,
     /// The topics that had a ledger when an anchor was first opened.
     with_ledger: Mutex<BTreeSet<String>>,
     /// The messages that entry filters have withheld.
@@ -167,7 +165,6 @@ impl PulsarSource {
             partition_counts: Mutex::default(),
             tenant_listings: <_>::default(),
             namesakes: Mutex::default(),
-            scalable: Mutex::default(),
             with_ledger: Mutex::default(),
             filtered: AtomicU64::new(0),
             own_name: OnceCell::new(),
@@ -214,7 +211,7 @@ impl PulsarSource {
         let key = (topic.to_owned(), self.anchor_name(remote));
         let remembered = self.anchors.lock().get(&key).copied();
         let open = async {
-            self.refuse_scalable(topic)?;
+            self.refuse_scalable(topic).await?;
             self.verify_name(Some(remote)).await?;
             let (anchor, erased) =
                 Anchor::connect(self.clone(), topic, remote, options.evict).await?;

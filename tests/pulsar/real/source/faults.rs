@@ -1,6 +1,7 @@
 //! Transactions, faults under load, and an older source.
 
 use georepl_tests::daemon::until;
+use serde_json::json;
 
 use super::{Route, copying, gaps};
 use crate::real::Clusters;
@@ -132,4 +133,37 @@ fn pulsar_3_0_is_a_source() {
     copying::every_kind_arrives(&clusters);
     copying::compacted_history_arrives(&clusters);
     gaps::moved_anchor_loses_nothing(&clusters);
+
+    // The copies of its own replicator name no position.
+    let route = Route { namespace: clusters.namespace("west,east"), ..Route::new(&clusters) };
+    clusters.java(format!("admin east retain {}", route.namespace));
+    let topic = route.topic("taken-over");
+    route.admin(format!("subscribe {topic} app"));
+    route.produce(&topic, 0..6);
+    route.arrive(&topic, 0..6);
+    let copy = format!("{topic} --subscriptions");
+    let following =
+        route.shell.spawn(&route.line("replicate", &format!("{copy} --start replicator --follow")));
+    clusters.java_until(format!("admin east stats {topic}"), |it| {
+        it["subscriptions"]["app"].is_object()
+    });
+    route.post("west", &format!("namespaces/{}/replication", route.namespace), r#"["west"]"#);
+    route.produce(&topic, 6..7);
+    route.arrive(&topic, 0..7);
+    following.stop();
+    route.replicate(&copy, 0);
+    route.shell.run(&route.line("verify", &topic), 0);
+    clusters.java(format!("consume east {topic} app --count 3"));
+    assert!(route.refusal(&copy).contains("has acknowledged their copies"));
+
+    let admin = format!("{}/admin", clusters.servers.variable("WEST_ADMIN"));
+    for (path, body) in [
+        ("v2/tenants/old", json!({"allowedClusters": ["west"]})),
+        ("namespaces/old/west/n", json!({"numBundles": 1})),
+        ("persistent/old/west/n/t", json!(null)),
+    ] {
+        super::rest("PUT", &format!("{admin}/{path}"), &body).unwrap();
+    }
+    let said = route.refusal("--match old/*");
+    assert!(said.contains("old/west/n/t") && said.contains("the old form"), "{said}");
 }

@@ -14,7 +14,7 @@ const SHORT_LEDGERS: &str =
 
 impl Route<'_> {
     /// Everything that a failed `replicate` has said.
-    fn refusal(&self, arguments: &str) -> String {
+    pub(super) fn refusal(&self, arguments: &str) -> String {
         self.shell.run(&self.line("replicate", arguments), 1).concat()
     }
 
@@ -545,6 +545,22 @@ fn pulsar_5_names_its_scalable_topics_and_takes_a_replicators_schemas() {
     rest("PUT", &format!("{admin}/admin/v2/scalable/{namespace}/s"), &Value::Null).unwrap();
     let said = route.refusal(&format!("--match {namespace}/*"));
     assert!(said.contains(&format!("topic://{namespace}/s is a scalable topic")), "{said}");
+    assert!(route.refusal(&format!("persistent://{namespace}/s")).contains("is a scalable topic"));
+
+    let hidden = format!("persistent://{namespace}/s");
+    clusters.java(format!("produce east {hidden}"));
+    for command in ["check", "replicate"] {
+        let said = route.failure(&format!("{command} --from {east} --to {west} {hidden}"));
+        assert!(said.contains("the remote has the scalable topic"), "{said}");
+    }
+
+    let migrated = route.topic("migrated");
+    route.produce(&migrated, 0..2);
+    let mut following =
+        route.shell.spawn(&route.line("replicate", &format!("{migrated} --follow")));
+    route.arrive(&migrated, 0..2);
+    route.post("west", &format!("scalable/{namespace}/migrated/migrate?force=true"), "");
+    following.says("is a scalable topic");
 }
 
 #[test]
