@@ -35,13 +35,21 @@ impl Admin {
                 let result = async {
                     let report =
                         self.compare((topic, remote), (reader, &[]), &mut on_entry).await?;
-                    if report.missing == 0 || !self.manager.has_pulsar_source() {
+                    if report.missing + report.trimmed_at_remote == 0
+                        || !self.manager.has_pulsar_source()
+                    {
                         return Ok(report);
                     }
                     let cluster = self.manager.name().clone();
                     match &reader.unplaced(&Source { cluster, topic: topic.into() }).await?[..] {
                         [] => Ok(report),
-                        old => self.compare((topic, remote), (reader, old), &mut || {}).await,
+                        old => {
+                            let mut next =
+                                self.compare((topic, remote), (reader, old), &mut || {}).await?;
+                            let absent = |it: &Report| it.missing + it.trimmed_at_remote;
+                            next.matched += absent(&report).saturating_sub(absent(&next));
+                            Ok(next)
+                        }
                     }
                 };
                 let result = result.await;

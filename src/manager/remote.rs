@@ -179,7 +179,8 @@ impl Remote {
     pub(super) fn check_name(region: &str, remote: &str) -> Result<(), Error> {
         if remote == region {
             return Err(Error::invalid(format!(
-                "the source and the remote are both named {remote}; cluster names must differ"
+                "the source and the remote are both named {remote}; cluster names must differ, and a new \
+                 directory takes its name from the last part of its path"
             )));
         }
         Ok(())

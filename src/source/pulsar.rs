@@ -120,6 +120,7 @@ impl TopicSource for ClusterSource {
 
     async fn inspect(&self, topic: &str, depth: Depth) -> Result<TopicRecord, Error> {
         let TopicState { ledgers, anchors, entries, bytes, .. } = self.0.inspect(topic).await?;
+        let replaced = self.0.refuse_scalable(topic).await.err().map(Error::from);
         let mut replications = BTreeMap::new();
         for (remote, anchor) in anchors {
             let evicted = Some(evicted(&anchor)).filter(|it| *it > 0);
@@ -144,6 +145,7 @@ impl TopicSource for ClusterSource {
                 sync_problems: first_problem(&synced)
                     .into_iter()
                     .chain(schema_problem(&notes))
+                    .chain(replaced.clone())
                     .collect(),
                 ..ReplicationRecord::default()
             };
@@ -332,6 +334,7 @@ impl TopicSource for ClusterSource {
     }
 
     async fn replicated(&self, (topic, remote): Link<'_>) -> Result<Replicated, Error> {
+        self.0.refuse_scalable(topic).await?;
         let TopicState { ledgers, mut anchors, .. } = self.0.inspect(topic).await?;
         let anchor = anchors.remove(remote);
         let place = anchor.as_ref().map_or_else(|| ledgers.start(), |anchor| anchor.place);

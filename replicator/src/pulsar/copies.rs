@@ -1,6 +1,6 @@
 //! Reads a Pulsar topic for a comparison with its source.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -136,11 +136,11 @@ impl CopyReader for PulsarRemote {
     }
 
     async fn unplaced(&self, source: &Source) -> Result<Vec<Digest>, VerifyError> {
-        let mut found = Vec::new();
+        let mut found = VecDeque::new();
         let mut scan = match self.look_up(&source.topic).await {
             Ok(true) => self.scan(&source.topic).await?,
             // The comparison reports a topic that is missing.
-            Ok(false) | Err(PulsarError::Unfit(_)) => return Ok(found),
+            Ok(false) | Err(PulsarError::Unfit(_)) => return Ok(Vec::new()),
             Err(error) => return Err(error.into()),
         };
         while let Some(batch) = scan.try_next().await? {
@@ -149,13 +149,17 @@ impl CopyReader for PulsarRemote {
                 let Ok(frame) = Frame::parse(entry) else { continue };
                 let is_copy = |it: &Facts<'_>| it.replicated_from() == Some(&*source.cluster);
                 let Some(facts) = frame.facts().ok().filter(is_copy) else { continue };
-                if facts.source_position().is_some() || found.len() == verify::RESTORED_MAX {
-                    return Ok(found);
+                if facts.source_position().is_some() {
+                    return Ok(found.into());
                 }
-                found.push(Digest::of(&facts));
+                // A backlog is at the end.
+                if found.len() == verify::RESTORED_MAX {
+                    found.pop_front();
+                }
+                found.push_back(Digest::of(&facts));
             }
         }
-        Ok(found)
+        Ok(found.into())
     }
 
     async fn differences(&self, topic: &str, partitions: u32) -> Result<Vec<String>, VerifyError> {

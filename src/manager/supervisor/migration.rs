@@ -30,8 +30,8 @@ const MORE_PARTITIONS: &str = "the remote has more partitions than the source, s
 const REPEATED_HISTORY: &str = "Pulsar does not show whether a subscription has consumed the \
     compacted history, so the remote delivers it; a consumer that has had it gets it again";
 const UNMATCHED: &str = "the remote has earlier messages of the source that match no entry of the \
-    topic, as after its deletion or a restore; a consumer there gets them although it may have had \
-    them, so see would_repeat in georepl status, and skip them at the remote if it has";
+    topic by position, as those of a broker before 4.0.4, a deleted topic or a restore; a consumer \
+    there gets all of them, and may have had some; would_repeat in georepl status is an upper bound";
 
 /// The state of one replicator from a Pulsar source.
 pub(super) struct Migration {

@@ -62,7 +62,6 @@ impl PulsarSource {
     /// # Errors
     /// [`CursorError`].
     pub async fn inspect(&self, topic: &str) -> Result<TopicState, CursorError> {
-        self.refuse_scalable(topic).await?;
         let mut subscriptions = match self.subscriptions(topic).await {
             Err(CursorError::NotFound(_)) if self.is_partition(topic).await? => {
                 let (ledgers, anchors) = Default::default();
@@ -74,7 +73,10 @@ impl PulsarSource {
                     has_replicator: false,
                 });
             }
-            Err(CursorError::NotFound(_)) => return Err(self.no_such_topic(topic)),
+            Err(CursorError::NotFound(_)) => {
+                self.refuse_scalable(topic).await?;
+                return Err(self.no_such_topic(topic));
+            }
             subscriptions => subscriptions?,
         };
         let (internals, prefix) = (self.internals(topic).await?, self.anchor_name(""));

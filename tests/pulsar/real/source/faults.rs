@@ -152,7 +152,7 @@ fn pulsar_3_0_is_a_source() {
     route.arrive(&topic, 0..7);
     following.stop();
     route.replicate(&copy, 0);
-    route.shell.run(&route.line("verify", &topic), 0);
+    assert_eq!(route.shell.json(&route.line("verify", &topic), 0)["topics"][0]["matched"], 7);
     clusters.java(format!("consume east {topic} app --count 3"));
     assert!(route.refusal(&copy).contains("has acknowledged their copies"));
 

@@ -561,6 +561,11 @@ fn pulsar_5_names_its_scalable_topics_and_takes_a_replicators_schemas() {
     route.arrive(&migrated, 0..2);
     route.post("west", &format!("scalable/{namespace}/migrated/migrate?force=true"), "");
     following.says("is a scalable topic");
+    following.stop();
+    for line in [format!("why --region {west} {migrated}"), route.line("verify", &migrated)] {
+        assert!(route.failure(&line).contains("is a scalable topic"));
+    }
+    route.shell.run(&format!("remote remove --region {west} east {migrated} --yes"), 0);
 }
 
 #[test]
