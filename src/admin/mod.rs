@@ -4,6 +4,8 @@
 //! the `georepl` command prints. Topics are given by their full names.
 
 mod cursors;
+#[cfg(feature = "pulsar")]
+mod cutover;
 mod ledgers;
 #[cfg(feature = "pulsar")]
 mod pulsar;
@@ -21,6 +23,10 @@ use futures::{FutureExt, StreamExt, stream};
 use georepl_cursor::{ManagedCursor, ManagedLedger};
 use georepl_replicator::{EmbeddedTopic, position_text as text};
 
+#[cfg(feature = "pulsar")]
+pub use self::cutover::{
+    Blocker, BlockerReason, Cutover, CutoverOptions, PartitionEvidence, SubscriptionEvidence,
+};
 pub use self::ledgers::{
     Ensemble, FragmentCheck, LedgerCheck, LedgerInfo, Ledgers, Quorums, Replicas,
 };
@@ -34,6 +40,7 @@ pub use self::why::ReplicationStatus;
 use crate::error::Error;
 use crate::manager::Manager;
 use crate::manager::slots::Access;
+use crate::pattern::Pattern;
 use crate::region::Region;
 use crate::source::TopicSource;
 use crate::source::region::lookup;
@@ -51,19 +58,28 @@ const CONCURRENT_TOPICS: usize = 32;
 pub struct Admin {
     manager: Manager,
     address: Arc<str>,
+    /// What stands for all topics, unless it is empty.
+    patterns: Arc<[Pattern]>,
     on_progress: Option<Arc<dyn Fn(usize, usize) + Send + Sync>>,
 }
 
 impl Admin {
     /// The administration of the manager's region.
     pub fn new(manager: Manager) -> Self {
-        Self { manager, address: "<region>".into(), on_progress: None }
+        Self { manager, address: "<region>".into(), patterns: Arc::default(), on_progress: None }
     }
 
     /// Sets the region's address for the `georepl` commands that reports suggest.
     #[must_use]
     pub fn address(self, address: impl ToString) -> Self {
         Self { address: address.to_string().into(), ..self }
+    }
+
+    /// Restricts [`topics`](Self::topics), and each operation on all topics, to those that match. They
+    /// then fail if a pattern matches none. A Pulsar source lists only the patterns' namespaces.
+    #[must_use]
+    pub fn matching(self, patterns: impl IntoIterator<Item = Pattern>) -> Self {
+        Self { patterns: patterns.into_iter().collect(), ..self }
     }
 
     /// Calls `report(done, total)` whenever an operation on several topics completes one.
@@ -97,7 +113,7 @@ impl Admin {
     pub fn try_region(&self) -> Result<&Arc<Region>, Error> {
         self.source().region().ok_or_else(|| {
             Error::invalid(
-                "a Pulsar cluster is not a region; it supports replicate, verify, check, status, why, \
+                "a Pulsar cluster is not a region; it supports replicate, cutover, verify, check, status, why, \
                  seek, skip, clear, pause, resume, remote and topic list, and has no quarantine",
             )
         })

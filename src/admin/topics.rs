@@ -37,9 +37,18 @@ impl Admin {
     /// The full names of all topics, sorted.
     ///
     /// # Errors
-    /// The metadata store fails.
+    /// The metadata store fails, or [`ErrorKind::NotFound`] if a [pattern](Self::matching) matches none.
     pub async fn topics(&self) -> Result<Vec<String>, Error> {
-        self.unless_stalled(self.manager.topics()).await
+        if self.patterns.is_empty() {
+            return self.unless_stalled(self.manager.topics()).await;
+        }
+        let mut topics =
+            self.unless_stalled(self.source().topics(&self.patterns, &|_| false)).await?;
+        topics.retain(|topic| self.patterns.iter().any(|it| it.matches(topic)));
+        match self.patterns.iter().find(|it| !topics.iter().any(|topic| it.matches(topic))) {
+            Some(pattern) => Err(Error::new(ErrorKind::NotFound, pattern.describe_unmatched())),
+            None => Ok(topics),
+        }
     }
 
     /// Deletes the ledgers that all cursors have acknowledged and that retention does not keep.

@@ -8,7 +8,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use georepl::admin::{Admin, BookieState, Mode, Quorums, RetentionChange};
 use georepl::cursor::Retention;
-use georepl::manager::SubscriptionStore;
+use georepl::manager::{Pattern, SubscriptionStore};
 use georepl::replicator::Source;
 use georepl::storage::QuorumSizes;
 use georepl::{Absent, Error, Region};
@@ -62,7 +62,12 @@ async fn execute(
 ) -> Result<Value, Failure> {
     let progress = ProgressSender::default();
     let sender = progress.clone();
-    let admin = &owner.admin.clone().on_progress(move |done, total| {
+    let (patterns, command) = match command {
+        Command::Matching { patterns, command } => (patterns, *command),
+        command => (Vec::new(), command),
+    };
+    let patterns = patterns.iter().map(|it| Pattern::new(it)).collect::<Result<Vec<_>, _>>()?;
+    let admin = &owner.admin.clone().matching(patterns).on_progress(move |done, total| {
         sender.send_replace(json!({ "looked_at": done, "of": total }));
     });
     source::admit(admin, &command)?;
@@ -72,6 +77,13 @@ async fn execute(
             process: std::process::id(),
             purpose: owner.purpose,
         }),
+        Command::Matching { .. } => {
+            return Err(Failure::failed("invalid request: nested patterns"));
+        }
+        Command::Cutover(request) => {
+            let cutover = Box::pin(source::cut_over(admin, request));
+            cancellable(inbox, outbox, &progress, cutover).await?
+        }
         Command::Publish { so_far } => report(publish::run(owner, so_far, inbox, outbox).await?),
         Command::Consume(request) => report(consume::run(owner, request, inbox, outbox).await?),
         Command::Replicate(request) => report(replicate::run(owner, request, inbox, outbox).await?),

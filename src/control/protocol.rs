@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::num::{NonZeroU32, NonZeroU64, NonZeroUsize};
 use std::time::{Duration, SystemTime};
 
-use georepl::admin::{InternalStats, Mode, Quorums};
+use georepl::admin::{BlockerReason, InternalStats, Mode, Quorums};
 use georepl::cursor::{ParsePositionError, Position, StartAt};
 use georepl::manager::{self, NameMap, Progress};
 use georepl::replicator::failback::Properties;
@@ -33,6 +33,7 @@ impl Request {
         let is_new = match &command {
             Command::Replicate(request) => request.settings != ReplicateSettings::default(),
             Command::Move { how: Move::SeekTime(_), .. }
+            | Command::Matching { .. }
             | Command::Verify { .. }
             | Command::Copies { .. }
             | Command::StoreSubscriptions { .. }
@@ -79,6 +80,13 @@ pub(crate) enum Command {
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         patterns: Vec<String>,
     },
+    /// Runs a command with the matching topics in place of all topics.
+    Matching {
+        patterns: Vec<String>,
+        command: Box<Self>,
+    },
+    /// Only for a Pulsar source, which has no socket.
+    Cutover(CutoverRequest),
     Receive(SessionRequest),
     Verify {
         to: Remote,
@@ -181,8 +189,15 @@ pub(crate) enum Command {
 }
 
 impl Command {
+    pub(crate) fn matching(self, patterns: Vec<String>) -> Self {
+        if patterns.is_empty() { self } else { Self::Matching { patterns, command: self.into() } }
+    }
+
     /// Whether it is an operator's change, which ends when the metadata store has it.
-    pub(crate) const fn changes_metadata(&self) -> bool {
+    pub(crate) fn changes_metadata(&self) -> bool {
+        if let Self::Matching { command, .. } = self {
+            return command.changes_metadata();
+        }
         matches!(
             self,
             Self::Move { .. }
@@ -219,6 +234,19 @@ pub(crate) struct ReplicateRequest {
     /// Since version 5.
     #[serde(default)]
     pub(crate) settings: ReplicateSettings,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct CutoverRequest {
+    pub(crate) to: Pulsar,
+    pub(crate) map: Renames,
+    pub(crate) topics: Vec<String>,
+    pub(crate) subscriptions: Vec<String>,
+    pub(crate) accept: Vec<BlockerReason>,
+    pub(crate) run: Run,
+    pub(crate) forward: bool,
+    pub(crate) full: bool,
+    pub(crate) terminate: bool,
 }
 
 /// `None` stands for the default. Rates are per second.

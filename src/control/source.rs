@@ -1,12 +1,12 @@
 //! What commands do differently if their source is a Pulsar cluster.
 
 use georepl::Error;
-use georepl::admin::Admin;
+use georepl::admin::{Admin, Cutover, CutoverOptions};
 use georepl::manager::NameMap;
 use georepl::replicator::pulsar::Grade;
 use georepl::replicator::pulsar::source::Checked;
 
-use super::protocol::Command;
+use super::protocol::{Command, CutoverRequest, Run};
 use super::pulsar;
 use crate::config::Pulsar;
 
@@ -17,6 +17,7 @@ pub(super) fn admit(admin: &Admin, command: &Command) -> Result<(), Error> {
         | Command::Replicate(_)
         | Command::Verify { .. }
         | Command::CheckSource { .. }
+        | Command::Cutover(_)
         | Command::Status { .. }
         | Command::Why { .. }
         | Command::Move { .. }
@@ -54,4 +55,16 @@ pub(super) async fn check(
     }
     findings.sort_by(|a, b| a.topic.cmp(&b.topic));
     Ok(findings)
+}
+
+pub(super) async fn cut_over(admin: &Admin, request: CutoverRequest) -> Result<Cutover, Error> {
+    let CutoverRequest { to, map, topics, subscriptions, accept, run, forward, full, terminate } =
+        request;
+    let unnamed =
+        || Error::invalid("cutover needs the remote's cluster name; end its address with #NAME");
+    let remote = pulsar::named(admin, &to, to.name().ok_or_else(unnamed)?, &map.parse()?, true)?;
+    let mut options = CutoverOptions::default();
+    (options.dry_run, options.accept) = (run == Run::Dry, accept);
+    (options.forward, options.full, options.terminate) = (forward, full, terminate);
+    admin.cutover(&remote.subscriptions(subscriptions), &topics, &options).await
 }

@@ -65,7 +65,7 @@ pub use self::rules::{Policy, Route, Rule, Rules};
 use self::slots::Slots;
 pub use self::start::Start;
 #[cfg(feature = "pulsar")]
-pub(crate) use self::subscriptions::{Records, Run};
+pub(crate) use self::subscriptions::{Handover, Records, Run};
 #[cfg(feature = "pulsar")]
 pub use self::subscriptions::{RunUpdate, SchemaHistory, SubscriptionPositions, SubscriptionStore};
 use crate::error::Error;

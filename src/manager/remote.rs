@@ -28,10 +28,10 @@ pub struct Remote {
     pub(super) producer: Arc<dyn RemoteProducer>,
     limits: Arc<Limits>,
     pub(super) rate: Option<Rate>,
-    pub(super) names: NameMap,
+    pub(crate) names: NameMap,
     pub(super) diagnostics: Option<Arc<dyn Diagnostics>>,
     /// Patterns for subscription names.
-    pub(super) subscriptions: Vec<String>,
+    pub(crate) subscriptions: Vec<String>,
     #[cfg(feature = "pulsar")]
     pub(super) destination: Option<Destination>,
     #[cfg(feature = "pulsar")]
@@ -189,6 +189,13 @@ impl Remote {
 
 #[cfg(feature = "pulsar")]
 impl Remote {
+    pub(crate) const fn pulsar(&self) -> Option<&Arc<georepl_replicator::pulsar::PulsarRemote>> {
+        match &self.destination {
+            Some(Destination::Pulsar(client)) => Some(client),
+            _ => None,
+        }
+    }
+
     /// Whether a region has copies of a topic from this cluster, which a new anchor must know.
     pub(super) async fn has_watermark(
         &self,

@@ -2,6 +2,7 @@
 
 mod autorecovery;
 mod common;
+mod cutover;
 mod demo;
 mod ledger;
 mod peer;
@@ -17,6 +18,7 @@ use clap::{Parser, Subcommand};
 
 pub(crate) use self::autorecovery::{DecommissionArgs, RecoveryCommand, Target};
 pub(crate) use self::common::{Confirmation, Output, ReplicationArgs, consent, until};
+pub(crate) use self::cutover::CutoverArgs;
 pub(crate) use self::demo::{Damage, DemoArgs, FarSide, Side};
 pub(crate) use self::ledger::{EntryForm, LedgerCommand};
 pub(crate) use self::peer::ListenArgs;

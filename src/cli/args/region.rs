@@ -11,11 +11,12 @@ use super::autorecovery::{DecommissionArgs, RecoveryCommand, Target};
 use super::common::{
     Confirmation, MapArg, Output, RegionArg, ReplicationArgs, location, quorums, topic,
 };
+use super::cutover::{self, CutoverArgs};
 use super::ledger::LedgerCommand;
 use super::peer::{self, ListenArgs};
 use super::quarantine::QuarantineCommand;
 use super::remote::{PauseArgs, RemoteCommand};
-use super::settings::{SettingsArgs, seek_target};
+use super::settings::{MatchArg, SettingsArgs, seek_target};
 use super::topic::TopicCommand;
 use super::verify::{self, VerifyArgs};
 use crate::config::{Location, Pulsar, Remote, directory};
@@ -115,6 +116,14 @@ Pulsar address.")]
     /// replication, not restored or forwarded entries.
     #[command(after_help = verify::EXAMPLES)]
     Verify(VerifyArgs),
+    /// Finish a Pulsar migration, and answer GO (exit 0) or NO-GO (exit 1).
+    ///
+    /// Run it after the applications have stopped at the source, with or without a running
+    /// replicate --follow. It copies the rest, carries the subscriptions over with their individual
+    /// acknowledgements, and compares both sides. What it could not check is NO-GO. It can be
+    /// interrupted and run again.
+    #[command(after_help = cutover::EXAMPLES)]
+    Cutover(CutoverArgs),
     /// Check whether a Pulsar cluster is ready for replication.
     ///
     /// With a Pulsar source it also checks that cluster's permissions, TTL, backlog quota and
@@ -175,6 +184,8 @@ Examples:
         #[arg(value_name = "TOPIC", value_parser = topic)]
         topics: Vec<String>,
         #[command(flatten)]
+        matching: MatchArg,
+        #[command(flatten)]
         output: Output,
     },
     /// Explain why replication is stalled. Exits with 1 if operator action is needed.
@@ -190,6 +201,8 @@ Examples:
         /// Topics to explain [default: all]
         #[arg(value_name = "TOPIC", value_parser = topic)]
         topics: Vec<String>,
+        #[command(flatten)]
+        matching: MatchArg,
         #[command(flatten)]
         output: Output,
     },

@@ -3,6 +3,7 @@
 use clap::{Args, Subcommand};
 
 use super::common::{Confirmation, Output, RegionArg, topic};
+use super::settings::MatchArg;
 
 #[derive(Subcommand)]
 pub(crate) enum RemoteCommand {
@@ -32,6 +33,8 @@ Examples:
         #[arg(value_name = "TOPIC", value_parser = topic)]
         topics: Vec<String>,
         #[command(flatten)]
+        matching: MatchArg,
+        #[command(flatten)]
         confirm: Confirmation,
         #[command(flatten)]
         output: Output,
@@ -45,6 +48,8 @@ pub(crate) struct PauseArgs {
     /// Topics [default: all that are replicated to the remote now]
     #[arg(value_name = "TOPIC", value_parser = topic)]
     pub(crate) topics: Vec<String>,
+    #[command(flatten)]
+    pub(crate) matching: MatchArg,
     /// Name of the remote cluster
     #[arg(long, value_name = "NAME")]
     pub(crate) remote: String,

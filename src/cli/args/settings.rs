@@ -89,6 +89,14 @@ impl From<SettingsArgs> for ReplicateSettings {
     }
 }
 
+/// `--match` beside a list of topics.
+#[derive(Args)]
+pub(crate) struct MatchArg {
+    /// Only the topics that match a glob with * and ?, such as 'shop/eu/*'. May be repeated
+    #[arg(long = "match", value_name = "GLOB", value_parser = glob, conflicts_with = "topics")]
+    pub(crate) patterns: Vec<String>,
+}
+
 pub(super) fn seek_target(text: &str) -> Result<Move, String> {
     match (text.parse(), text.parse()) {
         (Ok(position), _) => Ok(Move::Seek(position)),

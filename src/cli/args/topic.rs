@@ -12,6 +12,9 @@ pub(crate) enum TopicCommand {
     List {
         #[command(flatten)]
         at: RegionArg,
+        /// Only the topics that match a glob with * and ?, such as 'shop/eu/*'. May be repeated
+        #[arg(long = "match", value_name = "GLOB", value_parser = super::settings::glob)]
+        patterns: Vec<String>,
         #[command(flatten)]
         output: Output,
     },

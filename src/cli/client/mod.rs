@@ -4,6 +4,7 @@ mod autorecovery;
 mod check;
 mod connection;
 mod consume;
+mod cutover;
 mod input;
 mod ledger;
 mod monitored;
@@ -45,14 +46,18 @@ pub(crate) async fn run(command: RegionCommand, interrupt: Interrupt) -> Result<
         On::Verify(args) => verify::run(args, interrupt).await,
         On::Replicate(args) => replicate::run(args, interrupt).await,
         On::Check(args) => check::run(args, interrupt).await,
-        On::Status { at, topics, output } => status(&at.region, topics, &output, interrupt).await,
+        On::Cutover(args) => cutover::run(args, interrupt).await,
+        On::Status { at, topics, matching, output } => {
+            let command = Command::Status { topics }.matching(matching.patterns);
+            status(&at.region, command, &output, interrupt).await
+        }
         On::Quorums { at, set, output } => {
             let absent = if set.is_some() { Absent::Create } else { Absent::Refuse };
             let report = call(&at.region, absent, Command::Quorums { set }, interrupt).await?;
             show::print(&report, &output, show::quorums)
         }
-        On::Why { at, topics, output } => {
-            let command = Command::Why { topics };
+        On::Why { at, topics, matching, output } => {
+            let command = Command::Why { topics }.matching(matching.patterns);
             print_response(&at.region, command, &output, interrupt, show::why).await
         }
         On::StatsInternal { at, topic: Some(topic), .. } => {
@@ -90,11 +95,11 @@ pub(crate) async fn run(command: RegionCommand, interrupt: Interrupt) -> Result<
 
 async fn status(
     location: &Location,
-    topics: Vec<String>,
+    command: Command,
     output: &Output,
     interrupt: Interrupt,
 ) -> Result<Health, Failure> {
-    let mut report = call(location, Absent::Refuse, Command::Status { topics }, interrupt).await?;
+    let mut report = call(location, Absent::Refuse, command, interrupt).await?;
     // This process owned the region only for this command.
     if report["process"] == std::process::id() {
         report["process"] = Value::Null;
@@ -115,8 +120,8 @@ async fn move_cursor(
 
 async fn topic(command: TopicCommand, interrupt: Interrupt) -> Result<Health, Failure> {
     let (at, output, command) = match command {
-        TopicCommand::List { at, output } => {
-            let command = Command::Topics;
+        TopicCommand::List { at, patterns, output } => {
+            let command = Command::Topics.matching(patterns);
             return print_response(&at.region, command, &output, interrupt, show::topics).await;
         }
         TopicCommand::Retention { one: OneTopic { at, topic, output }, time, size, confirm } => {

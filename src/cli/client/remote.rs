@@ -17,16 +17,17 @@ pub(super) async fn run(command: RemoteCommand, interrupt: Interrupt) -> Result<
         RemoteCommand::List { at, output } => {
             print_response(&at.region, Command::Remotes, &output, interrupt, remotes).await
         }
-        RemoteCommand::Remove { at, remote, topics, confirm, output } => {
+        RemoteCommand::Remove { at, remote, topics, matching, confirm, output } => {
             let (run, consent) = (confirm.run(), confirm.consent());
-            let command = Command::RemoveRemote { remote, topics, run, consent };
+            let command =
+                Command::RemoveRemote { remote, topics, run, consent }.matching(matching.patterns);
             print_response(&at.region, command, &output, interrupt, removed).await
         }
     }
 }
 
 pub(super) async fn set_paused(
-    PauseArgs { at, topics, remote, output }: PauseArgs,
+    PauseArgs { at, topics, matching, remote, output }: PauseArgs,
     paused: bool,
     interrupt: Interrupt,
 ) -> Result<Health, Failure> {
@@ -34,7 +35,7 @@ pub(super) async fn set_paused(
         true => |out, report| changes(out, report, "paused", "was already paused"),
         false => |out, report| changes(out, report, "resumed", "was not paused"),
     };
-    let command = Command::Pause { remote, topics, paused };
+    let command = Command::Pause { remote, topics, paused }.matching(matching.patterns);
     print_response(&at.region, command, &output, interrupt, format).await
 }
 

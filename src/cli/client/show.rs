@@ -175,13 +175,33 @@ pub(super) fn replicated(out: &mut dyn Write, report: &Replicated) -> Shown {
     Ok(health)
 }
 
+/// Names the first few.
+pub(super) fn some_of(names: &[&str]) -> String {
+    match names.split_at_checked(3) {
+        Some((first, rest @ [_, _, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
+        _ => names.join(", "),
+    }
+}
+
 pub(super) fn findings(out: &mut dyn Write, findings: &Vec<Checked>) -> Shown {
-    for about in findings.chunk_by(|a, b| a.topic == b.topic) {
-        let mut table = table(&["check", "result", "detail"]);
-        for Checked { aspect, grade, detail, .. } in about {
-            table.add_row([aspect.clone(), name(grade), detail.clone()]);
+    // Each distinct finding gets its topics, and those with the same topics share a table.
+    let mut distinct = Vec::<(Vec<Option<&str>>, [String; 3])>::new();
+    let mut indexes = std::collections::HashMap::new();
+    for Checked { topic, aspect, grade, detail, .. } in findings {
+        let row = [aspect.clone(), name(grade), detail.clone()];
+        let index = *indexes.entry((topic.is_some(), row.clone())).or_insert(distinct.len());
+        if index == distinct.len() {
+            distinct.push((Vec::new(), row));
         }
-        writeln!(out, "{}\n{table}", about[0].topic.as_deref().unwrap_or("the cluster"))?;
+        distinct[index].0.push(topic.as_deref());
+    }
+    distinct
+        .sort_by(|(a, _), (b, _)| (a[0].is_some(), b.len(), a).cmp(&(b[0].is_some(), a.len(), b)));
+    for about in distinct.chunk_by(|a, b| a.0 == b.0) {
+        let mut table = table(&["check", "result", "detail"]);
+        table.add_rows(about.iter().map(|it| it.1.clone()));
+        let topics = Vec::from_iter(about[0].0.iter().map(|it| it.unwrap_or("the cluster")));
+        writeln!(out, "{}\n{table}", some_of(&topics))?;
     }
     let fails = findings.iter().any(|finding| finding.grade == Grade::Failed);
     Ok(if fails { Health::Unhealthy } else { Health::Healthy })

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
-use georepl_cursor::Place;
+use georepl_cursor::{Place, Progress};
 use georepl_replicator::pulsar::failover::{
     Failover, Positions, SubscriptionSync, Subscriptions, Synced,
 };
@@ -236,24 +236,10 @@ impl Follower {
             }
         })?;
         let notes = cursor.notes().await;
-        let unselected = notes.get(UNSELECTED).and_then(|note| serde_json::from_str(note).ok());
-        let mut known: BTreeMap<String, Synced> = unselected.unwrap_or_default();
-        let mut synced = synced(&notes);
-        synced.retain(|_, it| it.through.is_some());
-        known.extend(synced.clone());
-        positions.keep_history(&known);
-        positions.restrict(|name| self.patterns.iter().any(|it| it.matches(name)), cursor.place());
-        positions.skipped = unsent(&notes);
-        positions.published = cursor.progress().last_published.map(|it| it.position);
-        known.retain(|name, _| {
-            let awaits_sync =
-                positions.mark_deletes.contains_key(name) && !synced.contains_key(name);
-            awaits_sync || positions.unselected.contains(name)
-        });
+        let anchor = (cursor.place(), &cursor.progress(), &notes);
+        let known = restrict(&mut positions, &self.patterns, anchor);
         let note = (!known.is_empty()).then(|| serde_json::json!(known).to_string());
         cursor.set_note(UNSELECTED, note).await?;
-        let first = notes.get(FIRST).and_then(|note| serde_json::from_str(note).ok());
-        positions.start = positions.start.since(first.unwrap_or(positions.start));
         cursor.set_note(FIRST, Some(serde_json::json!(positions.start).to_string())).await?;
         Ok(positions)
     }
@@ -355,4 +341,29 @@ impl Follower {
         self.passed_on = Some(positions);
         Ok(())
     }
+}
+
+/// Reduces the positions to the selected subscriptions and to what the anchor has passed. Returns the
+/// earlier results that the next sync does not replace.
+pub(super) fn restrict(
+    positions: &mut Positions,
+    patterns: &[WildMatch],
+    (place, progress, notes): (Place, &Progress, &BTreeMap<String, String>),
+) -> BTreeMap<String, Synced> {
+    let unselected = notes.get(UNSELECTED).and_then(|note| serde_json::from_str(note).ok());
+    let mut known: BTreeMap<String, Synced> = unselected.unwrap_or_default();
+    let mut synced = synced(notes);
+    synced.retain(|_, it| it.through.is_some());
+    known.extend(synced.clone());
+    positions.keep_history(&known);
+    positions.restrict(|name| patterns.iter().any(|it| it.matches(name)), place);
+    positions.skipped = unsent(notes);
+    positions.published = progress.last_published.map(|it| it.position);
+    let first = notes.get(FIRST).and_then(|note| serde_json::from_str(note).ok());
+    positions.start = positions.start.since(first.unwrap_or(positions.start));
+    known.retain(|name, _| {
+        let awaits_sync = positions.mark_deletes.contains_key(name) && !synced.contains_key(name);
+        awaits_sync || positions.unselected.contains(name)
+    });
+    known
 }

@@ -4,6 +4,7 @@
 mod backup;
 mod destination;
 mod follower;
+mod handover;
 mod overlap;
 mod restore;
 mod retention;
@@ -15,6 +16,7 @@ pub(crate) use self::backup::Records;
 pub use self::backup::SubscriptionPositions;
 pub(super) use self::destination::Destination;
 pub(super) use self::follower::Follower;
+pub(crate) use self::handover::Handover;
 pub(super) use self::restore::{Restore, partition_count};
 pub(super) use self::retention::{LACKS_KEYS, may_lack_keys};
 pub(crate) use self::runs::Run;

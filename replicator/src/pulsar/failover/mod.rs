@@ -11,6 +11,7 @@ mod restored;
 
 mod origin;
 
+mod clients;
 mod topic;
 
 mod subscriptions;
@@ -20,6 +21,8 @@ mod foreign;
 
 mod sync;
 
+#[doc(hidden)]
+pub use self::clients::Clients;
 #[doc(hidden)]
 pub use self::foreign::FirstSync;
 pub use self::origin::TopicStart;

@@ -7,6 +7,7 @@ use std::ops::Range;
 use georepl_cursor::{Place, Position};
 
 use super::acked::Acked;
+use super::clients::Clients;
 use super::origin::TopicStart;
 use super::report::{Failover, Synced};
 use super::topic::{Cursors, Topic};
@@ -99,6 +100,12 @@ impl Positions {
         })
     }
 
+    /// The entries that a subscription has not acknowledged, as for [`backlog_in`](Self::backlog_in).
+    #[doc(hidden)]
+    pub fn backlog(&self, subscription: &str) -> u64 {
+        self.backlog_in(subscription, &(ORIGIN..self.ledgers.end()))
+    }
+
     /// The place after the topic's last retained entry, or else after its compacted history.
     #[doc(hidden)]
     pub fn retained_end(&self) -> Option<Place> {
@@ -143,6 +150,24 @@ impl Subscriptions {
     /// The admin API is unreachable or rejects the request.
     pub async fn positions(&mut self) -> Result<Positions, PulsarError> {
         self.select(self.topic.cursors().await?).await
+    }
+
+    /// `None` for a partition that no client has used.
+    #[doc(hidden)]
+    pub async fn clients(&self) -> Result<Option<Clients>, PulsarError> {
+        self.topic.clients().await
+    }
+
+    /// Whether an open transaction has acknowledged entries of a subscription.
+    #[doc(hidden)]
+    pub async fn has_pending_acks(&self, name: &str) -> Result<bool, PulsarError> {
+        self.topic.has_pending_acks(name).await
+    }
+
+    /// Makes the partition refuse all further messages.
+    #[doc(hidden)]
+    pub async fn terminate(&self) -> Result<(), PulsarError> {
+        self.topic.terminate().await
     }
 
     /// The names of the [`positions`](Self::positions). A partition that no client has used has none.

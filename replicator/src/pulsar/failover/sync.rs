@@ -11,10 +11,11 @@ use georepl_storage::Backoff;
 use tokio::time::Instant;
 
 use super::audit::{self, Audit, Sides};
+use super::clients::Clients;
 use super::foreign::{FirstSync, Foreign};
 use super::machine::{Acks, Machine, Scanned, Side};
 use super::origin::TopicStart;
-use super::report::Synced;
+use super::report::{Failover, Synced};
 use super::restored::Restored;
 use super::runs::Runs;
 use super::subscriptions::Positions;
@@ -39,6 +40,8 @@ pub struct SubscriptionSync {
     /// The audits get at most a tenth of the time.
     next_audit: Option<Instant>,
     carries_individual: bool,
+    /// It creates and acknowledges nothing.
+    is_read_only: bool,
     /// The source's entries that a scan has found to be chunks. Their acknowledgements are always carried,
     /// because Pulsar's Shared dispatcher stops at a chunk whose first chunk is acknowledged.
     chunks: BTreeSet<Position>,
@@ -89,6 +92,7 @@ impl SubscriptionSync {
             audits,
             next_audit,
             carries_individual: false,
+            is_read_only: false,
             chunks: BTreeSet::new(),
             restored: None,
             unmatched: Runs::new(ORIGIN),
@@ -140,6 +144,38 @@ impl SubscriptionSync {
     #[doc(hidden)]
     pub fn carry_individual_acks(&mut self) {
         self.carries_individual = true;
+    }
+
+    /// Makes the following calls compare the subscriptions without changing them.
+    #[doc(hidden)]
+    pub fn only_observe(&mut self) {
+        self.is_read_only = true;
+    }
+
+    /// The applications that use the remote's topic.
+    #[doc(hidden)]
+    pub async fn clients(&self) -> Result<Clients, PulsarError> {
+        Ok(self.remote.clients().await?.unwrap_or_default())
+    }
+
+    /// What a failover would cost after [`advance`](Self::advance) has examined everything. Its
+    /// `would_repeat` leaves out the individual acknowledgements that the remote has.
+    #[doc(hidden)]
+    pub fn cost(&self, name: &str, positions: &Positions, synced: &Synced) -> Failover {
+        let (Some(machine), Some(acked)) = (self.machines.get(name), positions.acked.get(name))
+        else {
+            let (subscription, problem) = (name.into(), synced.problem.clone());
+            let would_lose = positions.backlog(name);
+            return Failover { subscription, would_lose, would_repeat: 0, would_skip: 0, problem };
+        };
+        let parts = |run: std::ops::Range<Place>| {
+            acked.divide(run.start, run.end.entries - run.start.entries)
+        };
+        let consumed = machine.deliverable().flat_map(parts).filter(|it| it.1);
+        let would_repeat =
+            synced.unmatched + consumed.map(|(it, _)| it.end - it.start).sum::<u64>();
+        let cost = synced.failover(name, acked, &positions.ledgers, positions.replicated);
+        Failover { would_repeat, ..cost }
     }
 
     /// The topics at the first sync. Store it with the anchor, and give it to the next process.
@@ -427,6 +463,10 @@ impl SubscriptionSync {
         state: &mut Pending,
         ledgers: &Ledgers,
     ) -> Result<bool, PulsarError> {
+        if self.is_read_only {
+            let missing = || PulsarError::Unfit("the remote does not have it yet".into());
+            return self.machines.get(name).map(|_| true).ok_or_else(missing);
+        }
         if let Some(machine) = self.machines.get_mut(name).filter(|_| state.consumed > ORIGIN) {
             let mut from = ORIGIN;
             while let Some(entry) = machine.blocker(from, state.consumed, ledgers) {

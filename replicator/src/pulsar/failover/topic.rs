@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
 
 use super::acked::Acked;
+use super::clients::Clients;
 use super::machine::Scanned;
 use super::origin::TopicStart;
 use crate::message::{Facts, Frame};
@@ -79,6 +80,19 @@ impl Topic {
             (name.clone(), !is_anchor && (it["isDurable"] == true || it["durable"] == true))
         });
         Ok((all.collect(), stats["topicCreationTimeStamp"].as_u64().unwrap_or(0)))
+    }
+
+    /// `None` if the topic does not exist, or is a partition that no client has used.
+    pub(super) async fn clients(&self) -> Result<Option<Clients>, PulsarError> {
+        match self.exchange(Method::GET, "stats?subscriptionBacklogSize=false", Value::Null).await?
+        {
+            Reply { status: StatusCode::NOT_FOUND, .. } => Ok(None),
+            reply => Ok(Some(Clients::of(&reply.ok()?))),
+        }
+    }
+
+    pub(super) async fn terminate(&self) -> Result<(), PulsarError> {
+        self.exchange(Method::POST, "terminate", Value::Null).await?.ok().map(drop)
     }
 
     /// The cursors in the metadata store, which are the durable ones.

@@ -2,6 +2,7 @@
 
 mod conformance;
 mod copying;
+mod cutover;
 mod failover;
 mod faults;
 mod gaps;

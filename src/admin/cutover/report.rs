@@ -1,0 +1,205 @@
+//! The options and the answer of a cut-over.
+
+use georepl_replicator::verify::Report;
+use serde::{Deserialize, Serialize};
+
+/// How [`Admin::cutover`](crate::Admin::cutover) runs. Start from the default and assign fields.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct CutoverOptions {
+    /// Changes nothing, and reports what a switch now would lose and repeat.
+    pub dry_run: bool,
+    /// Also compares the topics of which no subscription needs an entry.
+    pub full: bool,
+    /// Also sends the messages of other clusters. An earlier run with that option implies it.
+    pub forward: bool,
+    /// Terminates the source's topics once nothing blocks. This cannot be undone.
+    pub terminate: bool,
+    /// The reasons that do not prevent GO.
+    pub accept: Vec<BlockerReason>,
+}
+
+/// Whether the applications can move to the remote, with the evidence.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Cutover {
+    /// True if each blocker is accepted.
+    pub go: bool,
+    /// Whether nothing was changed.
+    pub dry_run: bool,
+    /// The source's name.
+    pub from: String,
+    /// The remote's name.
+    pub to: String,
+    /// The reasons that the operator has accepted.
+    pub accepted: Vec<BlockerReason>,
+    /// What speaks against the switch.
+    pub blockers: Vec<Blocker>,
+    /// Each topic or partition.
+    pub partitions: Vec<PartitionEvidence>,
+    /// What the applications must not expect at the remote.
+    pub not_carried: Vec<String>,
+}
+
+/// One finding that speaks against the switch.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Blocker {
+    /// Its kind.
+    pub reason: BlockerReason,
+    /// The topic or partition, unless it concerns all.
+    pub topic: Option<String>,
+    /// The subscription, if it concerns one.
+    pub subscription: Option<String>,
+    /// What was found.
+    pub detail: String,
+    /// What the operator can do.
+    pub remedy: String,
+    /// Whether its reason is accepted.
+    pub accepted: bool,
+}
+
+/// What was found for one topic or partition.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct PartitionEvidence {
+    /// Its name at the source.
+    pub topic: String,
+    /// Its name at the remote.
+    pub remote_topic: String,
+    /// The position of the source's last retained entry.
+    pub last_entry: Option<String>,
+    /// The position up to which the replication has acknowledged it.
+    pub replicated: Option<String>,
+    /// The carried subscriptions.
+    pub subscriptions: Vec<SubscriptionEvidence>,
+    /// The comparison by content, unless no subscription needs an entry.
+    pub comparison: Option<Report>,
+    /// Whether this run has terminated it at the source.
+    pub terminated: bool,
+    /// Risks that do not prevent GO.
+    pub warnings: Vec<String>,
+}
+
+/// One subscription of one partition. The counts are entries, and may include markers.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct SubscriptionEvidence {
+    /// Its name.
+    pub subscription: String,
+    /// What it has not acknowledged at the source.
+    pub backlog: u64,
+    /// The part of that which the remote would not deliver.
+    pub would_lose: u64,
+    /// What the remote would deliver although it was, or may have been, acknowledged.
+    pub would_repeat: u64,
+}
+
+/// The kinds of [`Blocker`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum BlockerReason {
+    /// A pattern matches no topic, or a named topic does not exist.
+    NoMatch,
+    /// georepl cannot copy a selected topic.
+    UnsupportedTopic,
+    /// An application can still publish at the source.
+    ProducerConnected,
+    /// An application consumes at the source, or from a carried subscription at the remote.
+    ConsumerConnected,
+    /// A transaction at the source has not ended.
+    OpenTransaction,
+    /// The source may have dropped entries before they were copied.
+    Gap,
+    /// The replication has not reached the end of the topic.
+    NotCopied,
+    /// The source got messages, acknowledgements, subscriptions or topics during the run.
+    SourceMoved,
+    /// The remote would not deliver a part of a backlog.
+    WouldLose,
+    /// The remote would deliver entries that were, or may have been, acknowledged.
+    WouldRepeat,
+    /// The entries, the partition counts or the schemas differ.
+    Differs,
+    /// In a full comparison, the remote has trimmed history that the source retains.
+    Trimmed,
+    /// A check could not be completed.
+    Unchecked,
+}
+
+impl BlockerReason {
+    /// Every reason.
+    pub const ALL: &[Self] = &[
+        Self::NoMatch,
+        Self::UnsupportedTopic,
+        Self::ProducerConnected,
+        Self::ConsumerConnected,
+        Self::OpenTransaction,
+        Self::Gap,
+        Self::NotCopied,
+        Self::SourceMoved,
+        Self::WouldLose,
+        Self::WouldRepeat,
+        Self::Differs,
+        Self::Trimmed,
+        Self::Unchecked,
+    ];
+
+    /// Its name in JSON and on the command line.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::NoMatch => "no-match",
+            Self::UnsupportedTopic => "unsupported-topic",
+            Self::ProducerConnected => "producer-connected",
+            Self::ConsumerConnected => "consumer-connected",
+            Self::OpenTransaction => "open-transaction",
+            Self::Gap => "gap",
+            Self::NotCopied => "not-copied",
+            Self::SourceMoved => "source-moved",
+            Self::WouldLose => "would-lose",
+            Self::WouldRepeat => "would-repeat",
+            Self::Differs => "differs",
+            Self::Trimmed => "trimmed",
+            Self::Unchecked => "unchecked",
+        }
+    }
+
+    const fn remedy(self) -> &'static str {
+        match self {
+            Self::NoMatch => "check the name with georepl topic list",
+            Self::UnsupportedTopic => "migrate it another way, and select only the other topics",
+            Self::ProducerConnected => "stop the producer, and run cutover again",
+            Self::ConsumerConnected => "stop the consumer, and run cutover again",
+            Self::OpenTransaction => {
+                "wait until it is committed, is aborted or has timed out, and run cutover again"
+            }
+            Self::Gap => "decide whether the applications can do without these entries",
+            Self::NotCopied => {
+                "remove the cause, which georepl why also shows, and run cutover again"
+            }
+            Self::SourceMoved => "stop what still uses the source, and run cutover again",
+            Self::WouldLose => {
+                "remove the cause, or consume these entries at the source, and run cutover again"
+            }
+            Self::WouldRepeat => {
+                "run cutover without --dry-run; if they remain, accept this for consumers that tolerate repeats"
+            }
+            Self::Differs => {
+                "see georepl verify, repair the topic at the remote, and run cutover again"
+            }
+            Self::Trimmed => {
+                "raise the remote's retention and copy the topic again, or accept this if nothing reads the history"
+            }
+            Self::Unchecked => "remove the cause, and run cutover again",
+        }
+    }
+}
+
+impl Blocker {
+    pub(super) fn new(reason: BlockerReason, topic: Option<&str>, detail: impl ToString) -> Self {
+        let (topic, detail, remedy) =
+            (topic.map(Into::into), detail.to_string(), reason.remedy().into());
+        Self { reason, topic, subscription: None, detail, remedy, accepted: false }
+    }
+}

@@ -1,0 +1,62 @@
+//! The arguments of `cutover`.
+
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+use clap::{ArgGroup, Args};
+use georepl::admin::BlockerReason;
+
+use super::common::{MapArg, Output, location, topic};
+use super::settings::glob;
+use crate::config::{Location, Pulsar};
+
+pub(super) const EXAMPLES: &str = "\
+Examples:
+  georepl cutover --from \"$WEST\" --to \"$EAST\" --match 'shop/*' --dry-run
+  georepl cutover --from \"$WEST\" --to \"$EAST\" --match 'shop/*'
+  georepl cutover --from \"$WEST\" --to \"$EAST\" --match 'shop/*' --terminate --yes --json";
+
+#[derive(Args)]
+#[command(group = ArgGroup::new("selection").required(true))]
+pub(crate) struct CutoverArgs {
+    /// Source, such as 'pulsar://west:6650?admin=http://west:8080#west'
+    #[arg(long, value_name = "ADDRESS", value_parser = location())]
+    pub(crate) from: Location,
+    /// Remote, such as 'pulsar://east:6650?admin=http://east:8080#east'
+    #[arg(long, value_name = "ADDRESS")]
+    pub(crate) to: Pulsar,
+    /// Topics to switch
+    #[arg(value_name = "TOPIC", value_parser = topic, group = "selection")]
+    pub(crate) topics: Vec<String>,
+    /// Switch the topics that match a glob with * and ?, such as 'shop/eu/*'. May be repeated
+    #[arg(long = "match", value_name = "GLOB", value_parser = glob, group = "selection")]
+    pub(crate) patterns: Vec<String>,
+    /// Carry only the subscriptions that match a glob. May be repeated [default: all]
+    #[arg(long = "subscription", value_name = "GLOB")]
+    pub(crate) subscriptions: Vec<String>,
+    /// Also send messages that arrived from other clusters [default: as the last replicate]
+    #[arg(long)]
+    pub(crate) forward: bool,
+    /// Compare all retained history, also where no subscription needs it
+    #[arg(long)]
+    pub(crate) full: bool,
+    /// Do not let this reason prevent GO. The report records it. May be repeated
+    #[arg(long, value_name = "REASON", value_parser = reason())]
+    pub(crate) accept: Vec<BlockerReason>,
+    /// Change nothing, and show what a switch now would lose and repeat
+    #[arg(long, conflicts_with = "terminate")]
+    pub(crate) dry_run: bool,
+    /// Terminate the source's topics if nothing else blocks, so that no message can arrive later
+    #[arg(long)]
+    pub(crate) terminate: bool,
+    /// Confirm --terminate, which cannot be undone
+    #[arg(long, requires = "terminate")]
+    pub(crate) yes: bool,
+    #[command(flatten)]
+    pub(crate) map: MapArg,
+    #[command(flatten)]
+    pub(crate) output: Output,
+}
+
+fn reason() -> impl TypedValueParser<Value = BlockerReason> {
+    PossibleValuesParser::new(BlockerReason::ALL.iter().map(|it| it.name()))
+        .try_map(|name| serde_json::from_value(name.into()))
+}

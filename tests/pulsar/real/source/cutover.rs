@@ -1,0 +1,158 @@
+//! `cutover`, and the commands that take `--match`.
+
+use serde_json::{Value, json};
+
+use super::Route;
+use crate::real::{SHARED, TRANSACTIONAL};
+
+impl Route<'_> {
+    fn cutover(&self, options: &str, status: i32) -> Value {
+        let selection = format!("--match {}/*{options}", self.namespace);
+        self.shell.json(&self.line("cutover", &selection), status)
+    }
+
+    /// The distinct reasons of a NO-GO.
+    fn blocked(&self, options: &str) -> Vec<String> {
+        let report = self.cutover(options, 1);
+        println!("{report}");
+        let all =
+            report["blockers"].as_array().unwrap().iter().filter(|it| it["accepted"] == false);
+        let names = all.map(|it| it["reason"].as_str().unwrap().to_owned());
+        std::collections::BTreeSet::from_iter(names).into_iter().collect()
+    }
+
+    /// A topic of six messages, of which `app` has acknowledged 0, 2 and 3.
+    fn with_holes(&self) -> String {
+        let topic = self.topic("t");
+        self.admin(format!("subscribe {topic} app"));
+        self.produce(&topic, 0..6);
+        self.consume(&topic, "app --count 4 --leave 1");
+        topic
+    }
+
+    fn create_partitions(&self, name: &str, count: u32) {
+        let admin = self.clusters.servers.variable("WEST_ADMIN");
+        let url = format!("{admin}/admin/v2/persistent/{}/{name}/partitions", self.namespace);
+        super::rest("PUT", &url, &json!(count)).unwrap();
+    }
+}
+
+#[test]
+fn go_loses_nothing_and_repeats_no_acknowledged_entry() {
+    let route = Route::new(&SHARED);
+    let topic = route.with_holes();
+    route.create_partitions("unused", 2);
+    assert_eq!(route.blocked(" --dry-run"), ["not-copied", "would-lose"]);
+    assert!(route.admin(format!("stats {topic}"))["subscriptions"]["georepl.east"].is_null());
+
+    route.replicate(&format!("--match {}/* --subscriptions", route.namespace), 0);
+    let evidence = &route.cutover(" --dry-run", 1)["partitions"][0]["subscriptions"][0];
+    assert_eq!(
+        *evidence,
+        json!({"subscription": "app", "backlog": 3, "would_lose": 0, "would_repeat": 2})
+    );
+
+    route.produce(&topic, 6..8);
+    let report = route.cutover("", 0);
+    assert_eq!(report["partitions"].as_array().unwrap().len(), 3);
+    assert_eq!(report["partitions"][0]["comparison"]["matched"], 8);
+    let [said, _] = route.shell.run(&route.line("cutover", &topic), 0);
+    assert!(said.ends_with("\nGO\n") && said.contains("message IDs"), "{said}");
+    assert_eq!(route.backlog_in_east(&topic, "app"), [1, 4, 5, 6, 7]);
+}
+
+#[test]
+fn go_beside_a_running_replication_terminates_the_source_only_if_confirmed() {
+    let route = Route::new(&SHARED);
+    let topic = route.with_holes();
+    let following =
+        route.shell.spawn(&route.line("replicate", &format!("{topic} --subscriptions --follow")));
+    route.arrive(&topic, 0..6);
+    route.shell.run(&route.line("cutover", &format!("{topic} --terminate")), 4);
+    route.produce(&topic, 6..7);
+    for _ in 0..2 {
+        assert_eq!(route.cutover(" --terminate --yes", 0)["partitions"][0]["terminated"], true);
+    }
+    assert_eq!(route.admin(format!("internals {topic}"))["state"], "Terminated");
+    following.stop();
+    assert_eq!(route.backlog_in_east(&topic, "app"), [1, 4, 5, 6]);
+}
+
+#[test]
+fn connected_producer_blocks_the_switch_and_the_termination() {
+    let route = Route::new(&SHARED);
+    let topic = route.with_holes();
+    SHARED.java(format!("load west {topic} --from 6 --rate 50"));
+    let reasons = route.blocked(" --terminate --yes");
+    let end = SHARED.java(format!("finish west {topic}")).as_u64().unwrap();
+    assert!(
+        ["producer-connected", "source-moved"].iter().all(|it| reasons.contains(&(*it).into())),
+        "{reasons:?}"
+    );
+    route.produce(&topic, end..end + 2);
+    route.cutover("", 0);
+}
+
+#[test]
+fn backlog_that_the_remote_has_consumed_is_no_go_until_that_is_accepted() {
+    let route = Route::new(&SHARED);
+    let topic = route.with_holes();
+    route.cutover("", 0);
+    SHARED.java(format!("consume east {topic} app --count 1"));
+    assert_eq!(route.blocked(""), ["would-lose"]);
+    let report = route.cutover(" --accept would-lose", 0);
+    assert_eq!(
+        (&report["accepted"], &report["blockers"][0]["accepted"]),
+        (&json!(["would-lose"]), &json!(true))
+    );
+}
+
+#[test]
+fn open_transaction_is_no_go() {
+    let route = Route::new(&TRANSACTIONAL);
+    let topic = route.with_holes();
+    TRANSACTIONAL.java(format!("begin west {topic} --from 6"));
+    assert!(route.blocked("").contains(&"open-transaction".into()));
+    TRANSACTIONAL.java(format!("commit west {topic}"));
+    route.cutover("", 0);
+    assert_eq!(route.backlog_in_east(&topic, "app"), [1, 4, 5, 6]);
+}
+
+#[test]
+fn what_cannot_be_checked_is_no_go() {
+    let mut route = Route::new(&SHARED);
+    assert_eq!(route.blocked(" --accept no-match"), ["no-match"]);
+    route.with_holes();
+    route.east = "pulsar://127.0.0.1:1?admin=http://127.0.0.1:1#east".into();
+    assert_eq!(route.blocked(" --accept unchecked"), ["unchecked"]);
+}
+
+#[test]
+fn operations_take_a_pattern_and_check_groups_equal_findings() {
+    let route = Route::new(&SHARED);
+    let Route { shell, west, namespace, .. } = &route;
+    let other = route.topic("other");
+    route.create_partitions("p", 8);
+    let [said, _] = shell.run(&route.line("check", &format!("--match {namespace}/p")), 0);
+    assert!(said.lines().count() < 40 && said.contains("and 5 more"), "{said}");
+    route.replicate(&format!("--match {namespace}/*"), 0);
+
+    let selection = format!("--region {west} --match {namespace}/p*");
+    for (command, list) in [
+        ("topic list", ""),
+        ("status", "/topics"),
+        ("why", ""),
+        ("pause --remote east", "/changed"),
+        ("resume --remote east", "/changed"),
+        ("remote remove east --yes", "/changed"),
+    ] {
+        let report = shell.report(&format!("{command} {selection}"));
+        assert_eq!(
+            report.pointer(list).and_then(Value::as_array).map(Vec::len),
+            Some(8),
+            "{report}"
+        );
+        assert!(route.failure(&format!("{command} {selection}x")).contains("matches no topic"));
+    }
+    assert_eq!(route.why(&other)["remote"], "east");
+}
