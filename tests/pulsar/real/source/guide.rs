@@ -65,11 +65,11 @@ fn namespace_is_migrated() {
     let following = route.follow(blocks::<1>("Copy and follow")[0]);
     route.arrive(&topic, 0..5);
     route.until_synced();
-    drop(following);
     route.produce(&topic, 5..8);
     route.consume(&topic, "app --count 6");
-    until("the anchor to be free", || (route.why(&topic)["reason"] == "not-running").then_some(()));
     route.run(blocks::<1>("Switch the applications")[0]);
+    drop(following);
+    until("the anchor to be free", || (route.why(&topic)["reason"] == "not-running").then_some(()));
     assert_eq!(SHARED.numbers("east", &topic), Vec::from_iter(0..8));
     assert_eq!(route.backlog_in_east(&topic, "app"), [6, 7]);
 
@@ -96,9 +96,7 @@ fn pulsars_replicator_is_replaced_under_load() {
     let [start, look, remove, restart] = blocks("Take over");
     SHARED.java(format!("load west {topic} --from 5 --rate 50"));
     let following = route.follow(start);
-    for look in [look, &look.replace("orders", "mixed")] {
-        until("the anchor", || route.bash(look).output().unwrap().status.success().then_some(()));
-    }
+    until("both anchors", || (route.bash(look).output().unwrap().stdout == b"2\n").then_some(()));
     // Pulsar copies these after georepl's start position.
     let kinds = [
         "--count 4 --batch 2 --compression zstd --key k% --properties a=b --event-time 5",

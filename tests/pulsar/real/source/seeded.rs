@@ -3,11 +3,13 @@
 //! The official client is the only judge. If the commands exit with 0, each subscription receives in
 //! east whatever it would receive in west. If nothing harmful was picked, they exit with 0.
 //!
+//! A direct migration ends with `cutover`. After GO, no subscription receives an acknowledged entry in east.
+//! Two seeds in ten leave the last copy to it.
+//!
 //! Two seeds in ten go through a backup directory and a restore, and some of those through a copy of it.
 //!
 //! `GEOREPL_SEED` is the first seed, and `GEOREPL_SEEDS` their number.
 
-use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use fastrand::Rng;
@@ -49,6 +51,7 @@ struct Site {
     addresses: [String; 2],
 }
 
+#[derive(Clone)]
 struct Topic {
     name: String,
     partitions: u32,
@@ -67,6 +70,8 @@ struct Run<'a> {
     topics: Vec<Topic>,
     /// The numbers that a reader of the compacted topic `table` must find.
     table: Vec<u64>,
+    /// The numbers of each call that has published batches.
+    batched: Vec<std::ops::Range<u64>>,
     next_number: u64,
     east_retains: bool,
     options: &'static str,
@@ -272,6 +277,7 @@ impl Run<'_> {
 
     fn produce(&mut self, partition: &str, count: u64, kind: &str) {
         let from = self.numbers(count);
+        self.batched.extend(kind.contains("--batch").then_some(from..from + count));
         self.java(format!("produce west {partition} --from {from} --count {count} {kind}"));
     }
 
@@ -447,8 +453,7 @@ impl Run<'_> {
         }
     }
 
-    /// Returns whether the guide's commands have exited with 0.
-    fn migrate(&mut self) -> bool {
+    fn prepare(&mut self) {
         self.configure();
         (0..self.rng.u32(1..4)).for_each(|index| self.create_topic(index));
         if self.one_in(5) {
@@ -476,24 +481,41 @@ impl Run<'_> {
             self.harm.push("a transaction is open");
             self.open_transaction = Some(partition);
         }
+    }
+
+    /// Returns whether the copy has exited with 0.
+    fn copy(&mut self) -> bool {
         // Each command has to find the fault by itself.
         let is_copied = self.georepl(&format!("replicate --subscriptions{}", self.options));
         let is_equal = self.georepl("verify");
         // The restore is judged by its own exit status, also after a failed backup.
         let is_restored = self.remote != "east" && self.restore();
-        if let Some(partition) = self.open_transaction.take() {
-            self.java(format!("commit west {partition}"));
-        }
+        self.commit();
         let is_done = if self.remote == "east" { is_copied } else { is_restored };
         let is_whole = is_copied && is_equal && is_done;
         assert!(is_whole || !self.harm.is_empty(), "a harmless migration failed");
         is_done
     }
 
-    fn judge(&mut self) {
+    fn commit(&mut self) {
+        if let Some(partition) = self.open_transaction.take() {
+            self.java(format!("commit west {partition}"));
+        }
+    }
+
+    /// Returns whether the answer is GO.
+    fn cut_over(&mut self) -> bool {
+        let is_go = self.georepl("cutover");
+        self.commit();
+        assert!(is_go || !self.harm.is_empty(), "a harmless cut-over is NO-GO");
+        is_go
+    }
+
+    /// With `is_exact`, east must also deliver nothing but the backlog.
+    fn judge(&mut self, is_exact: bool) {
         let allowed = json!({ "allowAutoSubscriptionCreation": true });
         self.policy(EAST, "autoSubscriptionCreation", &allowed);
-        for topic in std::mem::take(&mut self.topics) {
+        for topic in self.topics.clone() {
             let [west, east] =
                 NAMES.map(|side| self.java(format!("admin {side} partitions-of {}", topic.name)));
             assert_eq!(west, east, "the partition count");
@@ -502,12 +524,23 @@ impl Run<'_> {
             assert!(east.as_array().unwrap().ends_with(west.as_array().unwrap()), "{west} {east}");
             for partition in topic.partitions() {
                 for subscription in &topic.subscriptions {
-                    let [west, east]: [BTreeSet<u64>; 2] = NAMES.map(|side| {
+                    let [west, east]: [Vec<u64>; 2] = NAMES.map(|side| {
                         let numbers =
                             self.java(format!("backlog {side} {partition} {subscription}"));
                         serde_json::from_value(numbers).unwrap()
                     });
-                    assert!(west.is_subset(&east), "west delivers {west:?}, and east {east:?}");
+                    // A partly acknowledged batch is an entry of the backlog.
+                    let is_due = |number: &u64| {
+                        let mut calls = self.batched.iter().filter(|it| it.contains(number));
+                        west.contains(number)
+                            || calls.any(|call| west.iter().any(|it| call.contains(it)))
+                    };
+                    let is_once = east.iter().enumerate().all(|(at, it)| !east[..at].contains(it));
+                    let is_whole = west.iter().all(|it| east.contains(it));
+                    assert!(
+                        is_whole && (!is_exact || (is_once && east.iter().all(is_due))),
+                        "west delivers {west:?}, and east {east:?}"
+                    );
                 }
             }
         }
@@ -531,6 +564,7 @@ fn play(site: &Site, seed: u64) -> Option<bool> {
         remote: if matches!(seed % 10, 0 | 9) { "backup" } else { "east" },
         topics: Vec::new(),
         table: Vec::new(),
+        batched: Vec::new(),
         next_number: 1,
         east_retains: false,
         options: "",
@@ -539,8 +573,13 @@ fn play(site: &Site, seed: u64) -> Option<bool> {
         story: Vec::new(),
     };
     let played = catch_unwind(AssertUnwindSafe(|| {
-        let has_succeeded = run.migrate();
-        has_succeeded.then(|| run.judge()).is_some()
+        run.prepare();
+        let is_copied = seed % 5 != 3 && run.copy();
+        is_copied.then(|| run.judge(false));
+        match run.remote {
+            "east" => run.cut_over().then(|| run.judge(true)).is_some(),
+            _ => is_copied,
+        }
     }));
     if played.is_err() {
         eprintln!(
