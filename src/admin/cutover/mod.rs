@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::sync::Semaphore;
+use wildmatch::WildMatch;
 
 use self::partition::{Partition, Run};
 pub use self::report::{
@@ -98,9 +99,22 @@ impl Admin {
         run.client.log_in().await.map_err(unreachable)?;
         let all = Vec::from_iter(names.iter().cloned());
         *partitions = self.for_topics(&all, |topic| run.examine(topic).boxed()).await?;
+        let carried = || partitions.iter().flat_map(|it| &it.evidence.subscriptions);
+        let is_unmatched = |glob: &&String| {
+            let pattern = WildMatch::new(glob);
+            *glob != "*" && !carried().any(|it| pattern.matches(&it.subscription))
+        };
+        if let Some(glob) = run.remote.subscriptions.iter().find(is_unmatched) {
+            let detail = format!("--subscription {glob:?} matches no examined subscription");
+            partitions[0].blockers.push(Blocker::new(BlockerReason::NoMatch, None, detail));
+        }
         let mut blockers = partitions.iter().flat_map(|it| &it.blockers);
         let CutoverOptions { terminate, dry_run, accept, .. } = run.options;
         let terminates = *terminate && !dry_run && blockers.all(|it| accept.contains(&it.reason));
+        // A termination cannot be undone, so a new topic has to be noticed before it.
+        let terminates = terminates
+            && (accept.contains(&BlockerReason::SourceMoved)
+                || self.selected(topics).await?.is_subset(&names));
         let confirm = |topic: String| {
             let index = all.binary_search(&topic).expect("it is one of them");
             run.confirm(partitions[index].clone(), terminates).boxed()

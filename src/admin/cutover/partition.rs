@@ -223,8 +223,10 @@ impl Run<'_> {
         if is_copied {
             Box::pin(self.compare(topic, found)).await?;
         }
-        // The checks above name most causes of a failed run more precisely.
-        if let Some(failure) = failure.filter(|_| found.blockers.is_empty()) {
+        // These name the cause of a failed run more precisely. Accepting any other must not hide it.
+        let causes = [Reason::Gap, Reason::NotCopied, Reason::WouldLose];
+        let is_named = found.blockers.iter().any(|it| causes.contains(&it.reason));
+        if let Some(failure) = failure.filter(|_| !is_named) {
             found.block(Reason::NotCopied, None, failure);
         }
         Ok(())

@@ -71,7 +71,9 @@ impl PulsarSource {
             .try_collect()
             .await?;
         let mut topics = BTreeSet::from_iter(listed);
-        topics.extend(self.cluster.scalable.list(&self.cluster.config, namespace).await?);
+        let scalable = self.cluster.scalable.list(&self.cluster.config, namespace).await?;
+        let unlisted = || format!("the admin API does not list the scalable topics of {namespace}");
+        topics.extend(scalable.ok_or_else(|| CursorError::Refused(unlisted()))?);
         for (root, count) in &counts {
             topics.extend((0..*count).map(|index| format!("{root}-partition-{index}")));
         }

@@ -122,7 +122,9 @@ fn open_transaction_is_no_go() {
 fn what_cannot_be_checked_is_no_go() {
     let mut route = Route::new(&SHARED);
     assert_eq!(route.blocked(" --accept no-match"), ["no-match"]);
-    route.with_holes();
+    let topic = route.with_holes();
+    assert_eq!(route.blocked(" --subscription typo --terminate --yes"), ["no-match"]);
+    assert_ne!(route.admin(format!("internals {topic}"))["state"], "Terminated");
     route.east = "pulsar://127.0.0.1:1?admin=http://127.0.0.1:1#east".into();
     assert_eq!(route.blocked(" --accept unchecked"), ["unchecked"]);
 }
