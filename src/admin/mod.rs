@@ -8,6 +8,8 @@ mod cursors;
 mod cutover;
 mod ledgers;
 #[cfg(feature = "pulsar")]
+mod policies;
+#[cfg(feature = "pulsar")]
 mod pulsar;
 mod quarantine;
 mod remotes;
@@ -25,11 +27,14 @@ use georepl_replicator::{EmbeddedTopic, position_text as text};
 
 #[cfg(feature = "pulsar")]
 pub use self::cutover::{
-    Blocker, BlockerReason, Cutover, CutoverOptions, PartitionEvidence, SubscriptionEvidence,
+    Blocker, BlockerReason, Cutover, CutoverOptions, CutoverProgress, PartitionEvidence,
+    SubscriptionEvidence,
 };
 pub use self::ledgers::{
     Ensemble, FragmentCheck, LedgerCheck, LedgerInfo, Ledgers, Quorums, Replicas,
 };
+#[cfg(feature = "pulsar")]
+pub use self::policies::{PolicyFinding, PolicyOutcome};
 pub use self::quarantine::{QuarantineState, QuarantineSummary, QuarantinedEntry};
 pub use self::remotes::{RemoteChange, RemoteSummary, Remotes};
 pub use self::status::{

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use georepl_replicator::Source;
-use georepl_replicator::verify::{CopyReader, Digest, Item, Passes, Report, VerifyError};
+use georepl_replicator::verify::{
+    CopyReader, Digest, Item, Passes, Report, Scan, Stored, VerifyError,
+};
 use parking_lot::Mutex;
 
 use super::Admin;
@@ -34,7 +36,7 @@ impl Admin {
             loop {
                 let result = async {
                     let report =
-                        self.compare((topic, remote), (reader, &[]), &mut on_entry).await?;
+                        self.compare((topic, remote), (reader, &[]), None, &mut on_entry).await?;
                     if report.missing + report.trimmed_at_remote == 0
                         || !self.manager.has_pulsar_source()
                     {
@@ -44,8 +46,9 @@ impl Admin {
                     match &reader.unplaced(&Source { cluster, topic: topic.into() }).await?[..] {
                         [] => Ok(report),
                         old => {
-                            let mut next =
-                                self.compare((topic, remote), (reader, old), &mut || {}).await?;
+                            let mut next = self
+                                .compare((topic, remote), (reader, old), None, &mut || {})
+                                .await?;
                             let absent = |it: &Report| it.missing + it.trimmed_at_remote;
                             next.matched += absent(&report).saturating_sub(absent(&next));
                             Ok(next)
@@ -61,10 +64,12 @@ impl Admin {
         .boxed()
     }
 
-    fn compare<'a>(
+    /// With `from`, a Pulsar source's earlier entries count as trimmed.
+    pub(super) fn compare<'a>(
         &'a self,
         (topic, remote): Link<'a>,
         (reader, unplaced): (&'a dyn CopyReader, &'a [Digest]),
+        from: Option<georepl_cursor::Place>,
         on_entry: &'a mut (impl FnMut() + Send),
     ) -> BoxFuture<'a, Result<Report, Error>> {
         async move {
@@ -92,7 +97,7 @@ impl Admin {
             let reached = Arc::new(Mutex::new(state.mark_delete));
             while let Some(series) = passes.pending() {
                 let copies = reader.copies(&source).await?;
-                let (originals, end) = self.source().originals(topic).await?;
+                let (originals, end) = self.originals(topic, from).await?;
                 let last = reached.clone();
                 let originals = originals.inspect_ok(move |batch| {
                     if let Some(Item::Entry((position, _))) = batch.last() {
@@ -126,6 +131,21 @@ impl Admin {
             Ok(report)
         }
         .boxed()
+    }
+
+    async fn originals(
+        &self,
+        topic: &str,
+        from: Option<georepl_cursor::Place>,
+    ) -> Result<(Scan<Stored>, Option<georepl_cursor::Position>), Error> {
+        match from {
+            #[cfg(feature = "pulsar")]
+            Some(from) if let Some(source) = self.source().pulsar() => {
+                let (rest, end) = source.scan_from(topic, from).await?;
+                Ok((futures::stream::iter([Ok(vec![Item::Trimmed])]).chain(rest).boxed(), end))
+            }
+            _ => self.source().originals(topic).await,
+        }
     }
 
     /// All entries of a backup of Pulsar came from another cluster, and the remote needs them although

@@ -86,6 +86,20 @@ impl Remote {
         }
     }
 
+    /// Checks that this remote can take policies. `has_any` if the source is Pulsar, or passes a backup on.
+    pub(crate) fn check_policies(&self, has_any: bool) -> Result<(), &'static str> {
+        match self {
+            _ if !has_any => Err("policies need a Pulsar source, or --restore from its backup"),
+            Self::Pulsar(to) if !to.has_admin() || to.name().is_none() => Err(
+                "policies need the remote's admin API and its cluster name, as in pulsar://host:6650?admin=http://host:8080#east",
+            ),
+            Self::Peer(_) => {
+                Err("a peer takes no policies; use Pulsar or a directory as the remote")
+            }
+            Self::Pulsar(_) | Self::Region(_) => Ok(()),
+        }
+    }
+
     /// Makes file paths absolute, for a process with another working directory.
     pub(crate) fn absolute(self) -> Self {
         match self {

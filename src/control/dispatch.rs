@@ -8,7 +8,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use georepl::admin::{Admin, BookieState, Mode, Quorums, RetentionChange};
 use georepl::cursor::Retention;
-use georepl::manager::{Pattern, SubscriptionStore};
+use georepl::manager::SubscriptionStore;
 use georepl::replicator::Source;
 use georepl::storage::QuorumSizes;
 use georepl::{Absent, Error, Region};
@@ -66,7 +66,7 @@ async fn execute(
         Command::Matching { patterns, command } => (patterns, *command),
         command => (Vec::new(), command),
     };
-    let patterns = patterns.iter().map(|it| Pattern::new(it)).collect::<Result<Vec<_>, _>>()?;
+    let patterns = replicate::patterns(&patterns)?;
     let admin = &owner.admin.clone().matching(patterns).on_progress(move |done, total| {
         sender.send_replace(json!({ "looked_at": done, "of": total }));
     });
@@ -81,7 +81,7 @@ async fn execute(
             return Err(Failure::failed("invalid request: nested patterns"));
         }
         Command::Cutover(request) => {
-            let cutover = Box::pin(source::cut_over(admin, request));
+            let cutover = Box::pin(source::cut_over(admin, request, &progress));
             cancellable(inbox, outbox, &progress, cutover).await?
         }
         Command::Publish { so_far } => report(publish::run(owner, so_far, inbox, outbox).await?),
@@ -103,6 +103,9 @@ async fn execute(
         Command::StoreSchemas { topic, history } => {
             report(owner.region()?.store_schemas(&topic, history).await.map(|()| topic)?)
         }
+        Command::StorePolicies(record) => {
+            report(owner.region()?.store_policies(record).await.map(|()| true)?)
+        }
         Command::UpdateRuns(update) => {
             report(owner.region()?.update_runs(update).await.map(|()| true)?)
         }
@@ -119,10 +122,11 @@ async fn execute(
             let check = Box::pin(pulsar::check(admin, &to, &topics));
             cancellable(inbox, outbox, &progress, check).await?
         }
-        Command::CheckSource { to, map, topics, patterns } => {
+        Command::CheckSource { to, policies, map, topics, patterns } => {
             let topics = replicate::named_or_matching(admin, topics, &patterns).await?;
-            let names = map.parse()?;
-            let check = Box::pin(source::check(admin, to.as_ref(), &names, &topics));
+            let (names, admin) =
+                (map.parse()?, &admin.clone().matching(replicate::patterns(&patterns)?));
+            let check = Box::pin(source::check(admin, to.as_ref(), (&names, policies), &topics));
             cancellable(inbox, outbox, &progress, check).await?
         }
         Command::Status { topics } => {

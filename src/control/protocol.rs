@@ -18,7 +18,7 @@ use crate::config::{Pulsar, Remote, Secret};
 
 /// The newest protocol version. An owner refuses newer requests, so raise it with every new field
 /// that an older owner must not ignore.
-pub(crate) const VERSION: u64 = 5;
+pub(crate) const VERSION: u64 = 6;
 
 /// The first line of a connection.
 #[derive(Debug, Serialize, Deserialize)]
@@ -28,10 +28,14 @@ pub(crate) struct Request {
 }
 
 impl Request {
-    /// A request that needs nothing of version 5 has version 4, so that an older owner serves it.
+    /// A request has the oldest version that can express it, so that an older owner serves it.
     pub(crate) fn new(command: Command) -> Self {
-        let is_new = match &command {
-            Command::Replicate(request) => request.settings != ReplicateSettings::default(),
+        let georepl = match &command {
+            Command::StorePolicies(_) => VERSION,
+            Command::Replicate(request) if request.settings.policies != PolicyFlags::default() => {
+                VERSION
+            }
+            Command::Replicate(request) if request.settings != ReplicateSettings::default() => 5,
             Command::Move { how: Move::SeekTime(_), .. }
             | Command::Matching { .. }
             | Command::Verify { .. }
@@ -43,10 +47,10 @@ impl Request {
             | Command::IsUnused { .. }
             | Command::Remotes
             | Command::RemoveRemote { .. }
-            | Command::Pause { .. } => true,
-            _ => false,
+            | Command::Pause { .. } => 5,
+            _ => 4,
         };
-        Self { georepl: if is_new { VERSION } else { 4 }, command }
+        Self { georepl, command }
     }
 }
 
@@ -75,6 +79,8 @@ pub(crate) enum Command {
     /// Only for a Pulsar source, which has no socket.
     CheckSource {
         to: Option<Pulsar>,
+        #[serde(flatten)]
+        policies: PolicyFlags,
         map: Renames,
         topics: Vec<String>,
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -115,6 +121,7 @@ pub(crate) enum Command {
         history: manager::SchemaHistory,
     },
     UpdateRuns(manager::RunUpdate),
+    StorePolicies(manager::PolicyRecord),
     IsUnused {
         topic: String,
     },
@@ -247,6 +254,23 @@ pub(crate) struct CutoverRequest {
     pub(crate) forward: bool,
     pub(crate) full: bool,
     pub(crate) terminate: bool,
+    pub(crate) policies: PolicyFlags,
+}
+
+/// The values of `--policies` and `--permissions`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct PolicyFlags {
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) policies: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) permissions: bool,
+}
+
+impl PolicyFlags {
+    pub(crate) fn apply(self, remote: manager::Remote) -> manager::Remote {
+        remote.policies(self.policies).permissions(self.permissions)
+    }
 }
 
 /// `None` stands for the default. Rates are per second.
@@ -267,6 +291,8 @@ pub(crate) struct ReplicateSettings {
     pub(crate) map: Renames,
     /// Globs for subscription names.
     pub(crate) subscriptions: Vec<String>,
+    #[serde(flatten)]
+    pub(crate) policies: PolicyFlags,
 }
 
 /// The values of `--map`.
@@ -507,6 +533,9 @@ pub(crate) struct Replicated {
     pub(crate) from: String,
     pub(crate) to: String,
     pub(crate) topics: Vec<Progress>,
+    /// Only the last report has them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) policies: Vec<georepl::admin::PolicyFinding>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -9,7 +9,8 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use georepl::manager::{
-    NameMap, Remote, RunUpdate, SchemaHistory, SubscriptionPositions, SubscriptionStore,
+    NameMap, PolicyRecord, Remote, RunUpdate, SchemaHistory, SubscriptionPositions,
+    SubscriptionStore,
 };
 use georepl::replicator::verify::{Copied, CopyReader, Scan, VerifyError};
 use georepl::replicator::{
@@ -95,7 +96,10 @@ impl Target {
                 (pulsar::connect(&source.admin, to, &names, request).await?, None)
             }
         };
-        let remote = remote.subscriptions(request.settings.subscriptions.clone());
+        let remote = request
+            .settings
+            .policies
+            .apply(remote.subscriptions(request.settings.subscriptions.clone()));
         let remote = remote.map(names).provisional_name(&request.to.label());
         let target = Self { remote, region };
         if let Err(same_name) = check(target.remote.name()) {
@@ -338,6 +342,15 @@ impl SubscriptionStore for RemoteRegion {
             Route::Socket(stream) => {
                 let command = Command::StoreSchemas { topic: topic.into(), history };
                 self.ask::<String>(stream, command).await.map(drop)
+            }
+        }
+    }
+
+    async fn store_policies(&self, record: PolicyRecord) -> Result<(), Error> {
+        match self.verified_route().await.map_err(other)? {
+            Route::InProcess(region) => region.store_policies(record).await,
+            Route::Socket(stream) => {
+                self.ask::<bool>(stream, Command::StorePolicies(record)).await.map(drop)
             }
         }
     }

@@ -5,10 +5,11 @@ mod group;
 mod selection;
 
 use std::collections::HashSet;
+use std::convert::Infallible;
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
-use georepl::Admin;
+use georepl::admin::{Admin, PolicyFinding, PolicyOutcome};
 use georepl::manager::{Manager, Options, Pattern, Progress, Rate, Remote};
 use georepl::replicator::Poison;
 use georepl::replicator::pulsar::failover::Subscriptions;
@@ -27,6 +28,7 @@ use super::request::report;
 use super::startup::{CONCURRENT_TOPICS, NotReady, first_success};
 
 const CONNECT_RETRY_DELAY: Duration = Duration::from_secs(1);
+const NAMESPACE_INTERVAL: Duration = Duration::from_secs(60);
 const NOT_STARTED: &str = "interrupted before anything was replicated; run the command again";
 
 pub(super) async fn run(
@@ -72,12 +74,23 @@ pub(super) async fn run(
             group.stop().await;
             Err(failure)
         }
-        None => group.follow(owner, inbox, outbox).await,
+        None => tokio::select! {
+            outcome = group.follow(owner, inbox, outbox) => outcome,
+            never = Box::pin(follow_namespaces(&owner.admin, &remote, &request)) => match never {},
+        },
     };
     drop(overrides);
+    let (mut report, is_done) = (group.report(), group.is_done());
+    let finish = async {
+        outcome?;
+        tokio::select! {
+            finished = Box::pin(finish_policies(&owner.admin, &remote, &request, is_done)) => finished,
+            () = inbox.end(), if is_done => Err(Failure::failed("interrupted before the policies were complete; run the command again")),
+        }
+    };
+    let policies = finish.await;
     let closed = target.close().await;
-    outcome.and(closed)?;
-    let report = group.report();
+    report.policies = policies.and_then(|it| closed.map(|()| it))?;
     warn(outbox, group.warnings()).await?;
     match &report.topics[..] {
         [Progress { topic, failed: Some(reason), .. }] => {
@@ -85,6 +98,47 @@ pub(super) async fn run(
         }
         _ => Ok(report),
     }
+}
+
+/// Copies the namespaces that have no topic, and so no replication.
+async fn follow_namespaces(
+    admin: &Admin,
+    remote: &Remote,
+    request: &ReplicateRequest,
+) -> Infallible {
+    let admin = admin.clone().matching(patterns(&request.settings.patterns).unwrap_or_default());
+    while request.settings.policies.policies && request.until == Until::Stopped {
+        // The listing of the topics reports the same failures.
+        let _ = admin.copy_namespaces(remote).await;
+        tokio::time::sleep(NAMESPACE_INTERVAL).await;
+    }
+    std::future::pending().await
+}
+
+/// After the last topic, a run copies the namespaces without one, and a restore the waiting policies.
+async fn finish_policies(
+    admin: &Admin,
+    remote: &Remote,
+    request: &ReplicateRequest,
+    is_done: bool,
+) -> Result<Vec<PolicyFinding>, Failure> {
+    let ReplicateRequest { to, topics, settings, .. } = request;
+    if !settings.policies.policies || !is_done {
+        return Ok(remote.policy_findings());
+    }
+    let admin = admin.clone().matching(patterns(&settings.patterns)?);
+    if !(settings.restore && to.has_admin()) {
+        admin.copy_namespaces(remote).await?;
+        return Ok(remote.policy_findings());
+    }
+    let mut findings = remote.policy_findings();
+    findings.retain(|it| it.outcome == PolicyOutcome::Copied);
+    findings.extend(admin.release_policies(remote, topics).await?);
+    Ok(findings)
+}
+
+pub(super) fn patterns(globs: &[String]) -> Result<Vec<Pattern>, georepl::Error> {
+    globs.iter().map(|glob| Pattern::new(glob)).collect()
 }
 
 async fn warn_of_unmatched_subscriptions(
@@ -200,7 +254,14 @@ async fn connect(
             progress
         });
         let (from, topics) = (owner.name().to_owned(), retrying.collect());
-        outbox.send(&Reply::Progress(report(Replicated { from, to: to.clone(), topics }))).await?;
+        outbox
+            .send(&Reply::Progress(report(Replicated {
+                from,
+                to: to.clone(),
+                topics,
+                policies: Vec::new(),
+            })))
+            .await?;
         tokio::time::sleep(CONNECT_RETRY_DELAY).await;
     }
 }

@@ -1,13 +1,14 @@
 //! What commands do differently if their source is a Pulsar cluster.
 
 use georepl::Error;
-use georepl::admin::{Admin, Cutover, CutoverOptions};
+use georepl::admin::{Admin, Cutover, CutoverOptions, PolicyFinding, PolicyOutcome};
 use georepl::manager::NameMap;
 use georepl::replicator::pulsar::Grade;
 use georepl::replicator::pulsar::source::Checked;
 
-use super::protocol::{Command, CutoverRequest, Run};
+use super::protocol::{Command, CutoverRequest, PolicyFlags, Run};
 use super::pulsar;
+use super::request::{PROGRESS_INTERVAL, ProgressSender, report};
 use crate::config::Pulsar;
 
 /// Refuses a command that needs a region.
@@ -33,14 +34,14 @@ pub(super) fn admit(admin: &Admin, command: &Command) -> Result<(), Error> {
 pub(super) async fn check(
     admin: &Admin,
     to: Option<&Pulsar>,
-    names: &NameMap,
-    topics: &[String],
+    (names, policies): (&NameMap, PolicyFlags),
+    named: &[String],
 ) -> Result<Vec<Checked>, Error> {
     let not_pulsar = || Error::invalid("this check needs a Pulsar cluster as its source");
     let source = admin.manager().pulsar_source().ok_or_else(not_pulsar)?;
     source.log_in().await?;
     let topics =
-        if topics.is_empty() { admin.topics().await? } else { admin.partitions_of(topics).await? };
+        if named.is_empty() { admin.topics().await? } else { admin.partitions_of(named).await? };
     let mut findings = source.check_name(to.and_then(Pulsar::name)).await;
     let unmatched = names.unmatched(&topics).into_iter();
     findings.extend(unmatched.map(|it| Checked::new(None, "map", (Grade::Warning, it))));
@@ -49,22 +50,78 @@ pub(super) async fn check(
     }
     if let Some(to) = to {
         to.name().map(|name| admin.manager().check_remote_name(name)).transpose()?;
+        let mut differences = Vec::new();
+        if let Some(name) = to.name().filter(|_| policies.policies) {
+            let remote = policies.apply(pulsar::named(admin, to, name, names, false)?);
+            differences = admin.compare_policies(&remote, named).await?;
+            let equal = (Grade::Ok, "the remote has the source's policies".into());
+            findings.extend(differences.is_empty().then(|| Checked::new(None, "policies", equal)));
+        }
+        // A namespace that `replicate --policies` creates has nothing to check yet.
+        let is_missing = |topic: &String| {
+            let mut missing = differences.iter().filter(|it| it.setting == "namespace");
+            missing.any(|it| topic.starts_with(&format!("persistent://{}/", it.resource)))
+        };
+        let existing = Vec::from_iter(topics.iter().filter(|it| !is_missing(it)).cloned());
         findings.extend(
-            pulsar::target(admin, to, names, None)?.check(source, to.name(), &topics).await,
+            pulsar::target(admin, to, names, None)?.check(source, to.name(), &existing).await,
         );
+        findings.extend(differences.iter().map(difference));
     }
     findings.sort_by(|a, b| a.topic.cmp(&b.topic));
     Ok(findings)
 }
 
-pub(super) async fn cut_over(admin: &Admin, request: CutoverRequest) -> Result<Cutover, Error> {
-    let CutoverRequest { to, map, topics, subscriptions, accept, run, forward, full, terminate } =
-        request;
+fn difference(finding: &PolicyFinding) -> Checked {
+    let PolicyFinding { resource, setting, outcome, source, remote, detail, .. } = finding;
+    let grade = match outcome {
+        PolicyOutcome::Failed => Grade::Failed,
+        PolicyOutcome::Waiting => Grade::Ok,
+        _ => Grade::Warning,
+    };
+    let [here, there] = [source, remote]
+        .map(|it| it.as_ref().map_or_else(|| "not set".into(), ToString::to_string));
+    let values = if source == remote {
+        String::new()
+    } else {
+        format!(" (source: {here}, remote: {there})")
+    };
+    Checked::new(
+        Some(resource),
+        "policies",
+        (grade, format!("{}{values}: {detail}", setting.escape_debug())),
+    )
+}
+
+pub(super) async fn cut_over(
+    admin: &Admin,
+    request: CutoverRequest,
+    progress: &ProgressSender,
+) -> Result<Cutover, Error> {
+    let CutoverRequest {
+        to,
+        map,
+        topics,
+        subscriptions,
+        accept,
+        run,
+        forward,
+        full,
+        terminate,
+        policies,
+    } = request;
     let unnamed =
         || Error::invalid("cutover needs the remote's cluster name; end its address with #NAME");
     let remote = pulsar::named(admin, &to, to.name().ok_or_else(unnamed)?, &map.parse()?, true)?;
     let mut options = CutoverOptions::default();
     (options.dry_run, options.accept) = (run == Run::Dry, accept);
     (options.forward, options.full, options.terminate) = (forward, full, terminate);
-    admin.cutover(&remote.subscriptions(subscriptions), &topics, &options).await
+    let remote = policies.apply(remote.subscriptions(subscriptions));
+    let mut cutover = admin.cutover(&remote, &topics, &options);
+    loop {
+        match tokio::time::timeout(PROGRESS_INTERVAL, &mut cutover).await {
+            Ok(result) => return result,
+            Err(_) => drop(progress.send_replace(report(&*options.progress.borrow()))),
+        }
+    }
 }

@@ -81,6 +81,7 @@ fn tuned(remote: Remote, table: &RemoteTable) -> Remote {
         }
     }
     let remote = remote.subscriptions(table.subscriptions.0.clone());
+    let remote = remote.policies(table.policies).permissions(table.permissions);
     remote.limits(limits).rate(rate(table.messages_per_second, table.bytes_per_second))
 }
 
@@ -182,6 +183,16 @@ fn check_remote(config: &Config, name: &str, table: &RemoteTable) -> Result<(), 
             .0
             .check_subscriptions(&config.region.0)
             .map_err(|why| error(".subscriptions", &why))?;
+    }
+    if table.policies {
+        let is_pulsar = matches!(config.region.0, config::Location::Pulsar(_));
+        let named = match &table.url.0 {
+            config::Remote::Pulsar(to) => config::Remote::Pulsar(to.with_name(name)),
+            other => other.clone(),
+        };
+        named.check_policies(is_pulsar).map_err(|why| error(".policies", &why))?;
+    } else if table.permissions {
+        return Err(error(".permissions", &"it needs policies = true"));
     }
     if table.create_topics && !table.url.0.has_admin() {
         return Err(error(".create_topics", &"it needs a Pulsar address with ?admin=URL"));

@@ -46,7 +46,7 @@ pub(crate) enum Reason {
     Gap,
     SourceUnavailable,
     SourceRefused,
-    /// The entries flow, but the subscriptions or the schemas do not.
+    /// The entries flow, but the subscriptions, the schemas or the policies do not.
     SyncFailed,
     /// With its name and its state.
     OfReplicator(&'static str, State),

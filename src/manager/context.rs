@@ -83,6 +83,8 @@ impl Context {
             first_end: std::sync::OnceLock::new(),
             #[cfg(feature = "pulsar")]
             unloadable_since: <_>::default(),
+            #[cfg(feature = "pulsar")]
+            attempt_start: tokio::time::Instant::now().into(),
             hold: source.region().map(|it| it.holds().hold(&topic, Some(remote.name.clone()))),
             quota: self.quota(remote.name()),
             remote: remote.clone(),

@@ -12,6 +12,10 @@ mod losses;
 mod monitor;
 mod names;
 mod options;
+#[cfg(feature = "pulsar")]
+mod policies;
+#[cfg(feature = "pulsar")]
+mod policy_log;
 mod progress;
 #[cfg(feature = "pulsar")]
 pub(crate) mod pulsar;
@@ -52,6 +56,8 @@ pub use self::losses::Dropped;
 use self::losses::Losses;
 pub use self::names::{NameMap, Rename};
 pub use self::options::Options;
+#[cfg(feature = "pulsar")]
+pub(crate) use self::policies::PolicySync;
 pub use self::progress::{Counters, Progress, Snapshot};
 #[cfg(feature = "pulsar")]
 pub use self::pulsar::PulsarTarget;
@@ -67,7 +73,9 @@ pub use self::start::Start;
 #[cfg(feature = "pulsar")]
 pub(crate) use self::subscriptions::{Handover, Records, Run};
 #[cfg(feature = "pulsar")]
-pub use self::subscriptions::{RunUpdate, SchemaHistory, SubscriptionPositions, SubscriptionStore};
+pub use self::subscriptions::{
+    PolicyRecord, RunUpdate, SchemaHistory, SubscriptionPositions, SubscriptionStore,
+};
 use crate::error::Error;
 pub use crate::pattern::Pattern;
 use crate::region::Region;

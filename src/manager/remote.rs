@@ -13,6 +13,8 @@ use tokio::sync::Semaphore;
 use super::names::NameMap;
 use super::options::Options;
 #[cfg(feature = "pulsar")]
+use super::policy_log::PolicyLog;
+#[cfg(feature = "pulsar")]
 use super::subscriptions::{Destination, Selection, SubscriptionStore};
 use crate::error::Error;
 use crate::region::Region;
@@ -32,6 +34,10 @@ pub struct Remote {
     pub(super) diagnostics: Option<Arc<dyn Diagnostics>>,
     /// Patterns for subscription names.
     pub(crate) subscriptions: Vec<String>,
+    pub(crate) policies: bool,
+    pub(crate) permissions: bool,
+    #[cfg(feature = "pulsar")]
+    pub(super) policy_log: Arc<PolicyLog>,
     #[cfg(feature = "pulsar")]
     pub(super) destination: Option<Destination>,
     #[cfg(feature = "pulsar")]
@@ -79,6 +85,10 @@ impl Remote {
             names: NameMap::default(),
             diagnostics: None,
             subscriptions: Vec::new(),
+            policies: false,
+            permissions: false,
+            #[cfg(feature = "pulsar")]
+            policy_log: Arc::default(),
             #[cfg(feature = "pulsar")]
             destination: None,
             #[cfg(feature = "pulsar")]
@@ -102,6 +112,28 @@ impl Remote {
     #[must_use]
     pub fn subscriptions(self, globs: Vec<String>) -> Self {
         Self { subscriptions: globs, ..self }
+    }
+
+    /// Creates missing tenants and namespaces, and copies policies, properties and a topic's termination,
+    /// from a Pulsar source or in a restore. Those that could delete or refuse the copies wait for
+    /// [`Admin::cutover`](crate::Admin::cutover). The roles must administer the tenant in both clusters.
+    #[cfg(feature = "pulsar")]
+    #[must_use]
+    pub fn policies(self, enabled: bool) -> Self {
+        Self { policies: enabled, ..self }
+    }
+
+    /// Lets [`policies`](Self::policies) include the grants and the tenants' admin roles.
+    #[cfg(feature = "pulsar")]
+    #[must_use]
+    pub fn permissions(self, enabled: bool) -> Self {
+        Self { permissions: enabled, ..self }
+    }
+
+    /// The policies that the replications to this remote have copied, and those that still differ.
+    #[cfg(feature = "pulsar")]
+    pub fn policy_findings(&self) -> Vec<georepl_replicator::pulsar::policies::PolicyFinding> {
+        self.policy_log.all()
     }
 
     /// Sets where a remote that is not Pulsar stores the positions of [`subscriptions`](Self::subscriptions).
@@ -158,6 +190,7 @@ impl Remote {
             && self.limits == other.limits
             && self.names == other.names
             && self.subscriptions == other.subscriptions
+            && (self.policies, self.permissions) == (other.policies, other.permissions)
     }
 
     pub(super) fn config(&self, region: &str, topic: &str, options: &Options) -> ReplicatorConfig {
@@ -172,6 +205,10 @@ impl Remote {
         #[cfg(feature = "pulsar")]
         if !self.subscriptions.is_empty() && self.destination.is_none() {
             return Err(Error::invalid("subscriptions need Pulsar or a region as the remote"));
+        }
+        #[cfg(feature = "pulsar")]
+        if self.policies && self.destination.is_none() {
+            return Err(Error::invalid("policies need Pulsar or a region as the remote"));
         }
         self.config(region, "any topic", options).validate().map_err(Error::invalid)
     }

@@ -75,6 +75,7 @@ struct Last {
     subscription_problem: Option<Error>,
     /// Why the remote has rejected a schema version.
     schema_problem: Option<Error>,
+    policy_problem: Option<Error>,
     /// What an open transaction at a Pulsar source keeps from the running replicator.
     transaction: Option<String>,
     /// For a standby, the record of an owner that has stalled. That process may not be monitored.
@@ -253,7 +254,8 @@ impl Replication {
                 || state.last.transaction.is_some()
                 || evicted.is_some()
                 || subscription_problem.is_some()
-                || schema_problem.is_some();
+                || schema_problem.is_some()
+                || state.last.policy_problem.is_some();
             let found = (is_running && has_problem).then(|| state.assess(self.link()));
             metrics.set_trouble(found.map(|Assessment { state, reason, .. }| {
                 let gap = gap.as_ref().map(|_| Reason::Gap);
@@ -342,6 +344,7 @@ impl Replication {
             let Last { subscription_problem, schema_problem, transaction, warning, .. } =
                 &mut state.last;
             (*subscription_problem, *schema_problem, *transaction, *warning) = Default::default();
+            state.last.policy_problem = None;
             (state.last.why, state.last.backlog) = (describe(why), Some(why.why.backlog));
         });
         self.report_losses();
@@ -389,6 +392,13 @@ impl Replication {
             self.change(|state| {
                 (state.last.subscription_problem, state.last.warning) = (problem, warning)
             });
+        }
+    }
+
+    #[cfg(feature = "pulsar")]
+    pub(super) fn set_policy_problem(&self, problem: Option<Error>) {
+        if problem.is_some() || self.0.state.borrow().last.policy_problem.is_some() {
+            self.change(|state| state.last.policy_problem = problem);
         }
     }
 

@@ -9,6 +9,8 @@ mod backup;
 mod migration;
 mod options;
 #[cfg(feature = "pulsar")]
+mod policies;
+#[cfg(feature = "pulsar")]
 mod pulsar;
 #[cfg(feature = "pulsar")]
 mod runs;
@@ -73,6 +75,9 @@ pub(super) struct Supervisor {
     /// Since when failed storage has kept the topic from opening, at a Pulsar source or its remote.
     #[cfg(feature = "pulsar")]
     pub(super) unloadable_since: Mutex<Option<tokio::time::Instant>>,
+    /// When the wait before this attempt began. Policies that were synced since then are current.
+    #[cfg(feature = "pulsar")]
+    pub(super) attempt_start: Mutex<Instant>,
 }
 
 /// What follows an attempt to replicate.
@@ -271,6 +276,8 @@ impl Supervisor {
     }
 
     async fn wait(&self, next: &Next, failures: u32) {
+        #[cfg(feature = "pulsar")]
+        self.attempt_start.lock().clone_from(&Instant::now());
         match next {
             Next::Finish(_) | Next::Reload | Next::Restore => {}
             Next::Idle(topic, acknowledged) => tokio::select! {
@@ -407,11 +414,7 @@ impl Supervisor {
             Box::pin(super::subscriptions::Restore::check_shape(region, replication.topic()))
                 .await?;
         }
-        if options.until_drained
-            && !paused
-            && let Some(diagnostics) = &remote.diagnostics
-            && let Err(error) = diagnostics.preflight(replication.topic()).await
-        {
+        if !paused && let Err(error) = self.prepare_remote().await {
             stops::record(&topic, remote.name(), Some(&error.to_string())).await;
             return Err(error);
         }
@@ -477,6 +480,16 @@ impl Supervisor {
         let knew_loss = cursor.progress().loss.is_some();
         let replicator = self.run_replicator(cursor.clone(), Some(own), producer).await?;
         Ok(Started::Running(cursor, replicator, probe, knew_loss))
+    }
+
+    /// A replication that follows its topic leaves the creation to the replicator, which retries.
+    async fn prepare_remote(&self) -> Result<(), Error> {
+        #[cfg(feature = "pulsar")]
+        self.prepare_policies().await?;
+        match self.remote.diagnostics.as_ref().filter(|_| self.options.until_drained) {
+            Some(remote) => remote.preflight(self.replication.topic()).await,
+            None => Ok(()),
+        }
     }
 
     /// Fails if the restore would repeat messages at a Pulsar remote.

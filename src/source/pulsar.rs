@@ -12,6 +12,7 @@
 //! | `backed-up` | empty; the last run was a backup that has succeeded and ended |
 //! | `evicted` | how many entries of the backlog only the connected process still has |
 //! | `schemas` | why the remote has rejected a schema version |
+//! | `policies` | why a policy was not copied |
 //! | `seed` | the last entry that the remote has from a restore or through another cluster, and its topic, as JSON |
 //! | `sender` | the source's name in the copies |
 //! | `unselected` | the last results of the subscriptions that the latest sync has not selected, as JSON |
@@ -62,6 +63,7 @@ pub(crate) const BACKED_UP: &str = "backed-up";
 pub(crate) const FIRST: &str = "first";
 pub(crate) const FIRST_SYNC: &str = "first-sync";
 pub(crate) const SCHEMAS: &str = "schemas";
+pub(crate) const POLICIES: &str = "policies";
 /// Stands for the subscriptions that could not be read, until the next sync.
 pub(crate) const UNREAD: &str = "*";
 const SUBSCRIPTIONS: &str = "subscriptions";
@@ -145,6 +147,7 @@ impl TopicSource for ClusterSource {
                 sync_problems: first_problem(&synced)
                     .into_iter()
                     .chain(schema_problem(&notes))
+                    .chain(policy_problem(&notes))
                     .chain(replaced.clone())
                     .collect(),
                 ..ReplicationRecord::default()
@@ -379,6 +382,17 @@ impl TopicSource for ClusterSource {
     }
 }
 
+/// Whether a run has replicated everything, and has left nothing for the next one to do or to check.
+pub(crate) fn is_settled(anchor: &AnchorState) -> bool {
+    let AnchorState { is_recorded, backlog, gap, progress, notes, .. } = anchor;
+    let is_result =
+        |key: &String| [FIRST, FIRST_SYNC, SUBSCRIPTIONS, UNSELECTED, "sender"].contains(&&**key);
+    *is_recorded
+        && (*backlog, gap, &progress.loss) == (0, &None, &None)
+        && progress.incarnation > 0
+        && notes.keys().all(is_result)
+}
+
 /// Whether the backlog has restored entries for which the remote has not been searched.
 pub(crate) fn has_restored(notes: &BTreeMap<String, String>) -> bool {
     notes.get(anchor::RESTORED).is_some_and(|entry| !entry.is_empty())
@@ -387,6 +401,20 @@ pub(crate) fn has_restored(notes: &BTreeMap<String, String>) -> bool {
 /// The topics and partitions that match any of the patterns, sorted. It lists only the tenants and
 /// namespaces that the patterns leave open, because that needs more permissions.
 async fn list(source: &PulsarSource, patterns: &[Pattern]) -> Result<Vec<String>, Error> {
+    let listings = stream::iter(namespaces(source, patterns).await?)
+        .map(|it| async move { existing(source.topics(&it).await) });
+    let mut topics: Vec<String> =
+        listings.buffer_unordered(CONCURRENT_LISTINGS).try_concat().await?;
+    topics.retain(|topic| patterns.iter().any(|pattern| pattern.matches(topic)));
+    topics.sort();
+    Ok(topics)
+}
+
+/// The namespaces whose topics the patterns can match. One that they name may not exist.
+pub(crate) async fn namespaces(
+    source: &PulsarSource,
+    patterns: &[Pattern],
+) -> Result<BTreeSet<String>, Error> {
     let (mut tenants, mut namespaces, mut lists_tenants) =
         (BTreeSet::new(), BTreeSet::new(), false);
     for glob in patterns.iter().map(Pattern::to_string) {
@@ -404,13 +432,7 @@ async fn list(source: &PulsarSource, patterns: &[Pattern]) -> Result<Vec<String>
     for tenant in tenants {
         namespaces.extend(existing(source.namespaces(&tenant).await)?);
     }
-    let listings =
-        stream::iter(namespaces).map(|it| async move { existing(source.topics(&it).await) });
-    let mut topics: Vec<String> =
-        listings.buffer_unordered(CONCURRENT_LISTINGS).try_concat().await?;
-    topics.retain(|topic| patterns.iter().any(|pattern| pattern.matches(topic)));
-    topics.sort();
-    Ok(topics)
+    Ok(namespaces)
 }
 
 /// What no sync has compared counts as lost: the entries from `unchecked` on, and the backlog of a
@@ -539,6 +561,10 @@ pub(crate) fn first_problem(synced: &BTreeMap<String, Synced>) -> Option<Error> 
 
 pub(crate) fn schema_problem(notes: &BTreeMap<String, String>) -> Option<Error> {
     notes.get(SCHEMAS).map(Error::other)
+}
+
+pub(crate) fn policy_problem(notes: &BTreeMap<String, String>) -> Option<Error> {
+    notes.get(POLICIES).map(Error::other)
 }
 
 /// For a replication that no longer syncs subscriptions. Their positions stay for a later one.

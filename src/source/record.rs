@@ -59,7 +59,7 @@ pub(crate) struct ReplicationRecord {
     /// The address of the process that is connected to a Pulsar source's anchor.
     pub(crate) owner: Option<String>,
     pub(crate) gap: Option<Gap>,
-    /// Why the subscriptions or the schemas were not copied. Those of kind `Unreachable` may pass.
+    /// Why the subscriptions, the schemas or the policies were not copied. Those of kind `Unreachable` may pass.
     pub(crate) sync_problems: Vec<Error>,
     /// The entries that the remote or the source has lost, until an operator resolves that.
     pub(crate) loss: Option<String>,

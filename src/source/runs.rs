@@ -9,6 +9,8 @@ const PREFIX: &str = "run.";
 const TOPIC: &str = "run.topic/";
 const SUBSCRIPTION: &str = "run.subscription/";
 const FORWARDS: &str = "run.forward";
+const POLICIES: &str = "run.policies";
+const PERMISSIONS: &str = "run.permissions";
 /// A seek removes it, like every property of a restore.
 pub(crate) const RESTORES: &str = "restore.unfinished";
 
@@ -17,6 +19,8 @@ pub(crate) struct RunOptions {
     /// The topic's name at the remote, if that is Pulsar or the name differs.
     pub(crate) topic: Option<String>,
     pub(crate) forwards: bool,
+    pub(crate) policies: bool,
+    pub(crate) permissions: bool,
     /// Patterns for subscription names, sorted.
     pub(crate) subscriptions: Vec<String>,
     /// A restore into Pulsar has not moved its subscriptions yet.
@@ -36,6 +40,8 @@ impl RunOptions {
         Self {
             topic: after(TOPIC).next(),
             forwards: progress.others.contains_key(FORWARDS),
+            policies: progress.others.contains_key(POLICIES),
+            permissions: progress.others.contains_key(PERMISSIONS),
             subscriptions: after(SUBSCRIPTION).collect(),
             restores: progress.others.contains_key(RESTORES),
         }
@@ -56,7 +62,10 @@ impl RunOptions {
         progress.others.retain(|name, _| !name.starts_with(PREFIX));
         let topic = self.topic.iter().map(|name| format!("{TOPIC}{name}"));
         let globs = self.subscriptions.iter().map(|glob| format!("{SUBSCRIPTION}{glob}"));
-        let names = topic.chain(globs).chain(self.forwards.then(|| FORWARDS.to_owned()));
+        let flags =
+            [(self.forwards, FORWARDS), (self.policies, POLICIES), (self.permissions, PERMISSIONS)];
+        let names =
+            topic.chain(globs).chain(flags.into_iter().filter(|it| it.0).map(|it| it.1.to_owned()));
         progress.others.extend(names.map(|name| (name, 1)));
     }
 
@@ -76,7 +85,12 @@ impl RunOptions {
                 _ => words.extend(["--subscription".to_owned(), glob.clone()]),
             }
         }
-        let flags = [(self.forwards, "--forward"), (self.restores, "--restore")];
+        let flags = [
+            (self.policies, "--policies"),
+            (self.permissions, "--permissions"),
+            (self.forwards, "--forward"),
+            (self.restores, "--restore"),
+        ];
         words.extend(flags.into_iter().filter(|it| it.0).map(|it| it.1.to_owned()));
         let quote = |word: &String| format!(" {}", shlex::try_quote(word).unwrap_or_default());
         words.iter().map(quote).collect()

@@ -134,7 +134,7 @@ impl<'a> Admin<'a> {
         topic: &str,
         subscription: &str,
     ) -> Result<bool, PulsarError> {
-        let name = utf8_percent_encode(subscription, ESCAPED);
+        let name = escaped(subscription);
         let path = format!("{TRANSACTIONS}/pendingAckStats/{}/{name}", topic_path(topic)?);
         let reply = self.request(Method::GET, &path, String::new()).await?;
         if reply.lacks_transactions() {
@@ -152,11 +152,11 @@ impl<'a> Admin<'a> {
     /// the namespace's or the brokers'. Null if the role may not read the brokers' default.
     pub(super) async fn policy(&self, topic: &str, name: &str) -> Result<Value, PulsarError> {
         let [tenant, namespace, _] = topic_parts(topic)?;
-        let path = format!("persistent/{}/{name}", topic_path(root(topic))?);
-        match applied_policy(&path, |path| async move { self.get(&path).await }).await {
+        match self.applied_policy((topic, name), |path| async move { self.get(&path).await }).await
+        {
             Err(_) => match self.get(&format!("namespaces/{tenant}/{namespace}/{name}")).await? {
                 Value::Null => self.default_policy(name).await,
-                Value::Object(mut quotas) if name == "backlogQuotaMap" => {
+                Value::Object(mut quotas) if name == QUOTAS => {
                     let defaults = self.default_policy(name).await?;
                     for (kind, quota) in defaults.as_object().into_iter().flatten() {
                         quotas.entry(kind).or_insert_with(|| quota.clone());
@@ -190,7 +190,7 @@ impl<'a> Admin<'a> {
             })
         });
         let defaults = json!({
-            "backlogQuotaMap": quotas,
+            QUOTAS: quotas,
             "delayedDelivery": {"maxDeliveryDelayInMillis": number("delayedDeliveryMaxDelayInMillis")},
             "messageTTL": number("ttlDurationDefaultInSeconds"),
             "subscriptionExpirationTime": number("subscriptionExpirationTimeMinutes"),
@@ -349,27 +349,52 @@ impl<'a> Admin<'a> {
     }
 }
 
-/// The topic policy at `path` that is in force: the local one, the global one, the namespace's or the
-/// brokers'. With `applied=true`, a broker considers only one of the first two.
-pub(super) async fn applied_policy<E, F: Future<Output = Result<Value, E>>>(
-    path: &str,
-    get: impl Fn(String) -> F,
-) -> Result<Value, E> {
-    let wider = get(format!("{path}?applied=true&isGlobal=true")).await?;
-    Ok(match (get(path.into()).await?, wider) {
-        (Value::Object(local), Value::Object(mut wider)) if path.ends_with("/backlogQuotaMap") => {
-            wider.extend(local);
-            wider.into()
+impl Admin<'_> {
+    /// The policy that is in force for a topic: the local one, the global one, the namespace's or the
+    /// brokers'. With `applied=true`, a broker considers only one of the first two.
+    pub(super) async fn applied_policy<
+        E: From<PulsarError>,
+        F: Future<Output = Result<Value, E>>,
+    >(
+        &self,
+        (topic, name): (&str, &str),
+        get: impl Fn(String) -> F,
+    ) -> Result<Value, E> {
+        let path = format!("persistent/{}/{name}", topic_path(root(topic))?);
+        let (applied, local) =
+            (format!("{path}?applied=true&isGlobal=true"), get(path.clone()).await?);
+        let Value::Object(local) = local else {
+            return if local.is_null() || local == "UNDEFINED" {
+                get(applied).await
+            } else {
+                Ok(local)
+            };
+        };
+        if name != QUOTAS {
+            return Ok(local.into());
         }
-        (local, wider) if local.is_null() || local == "UNDEFINED" => wider,
-        (local, _) => local,
-    })
+        // Asking for the applied quotas makes a broker add its defaults to the namespace's policies.
+        let levels = match self.default_policy(name).await? {
+            Value::Null => vec![get(applied).await?],
+            defaults => {
+                let [tenant, namespace, _] = topic_parts(topic)?;
+                let wider = get(format!("namespaces/{tenant}/{namespace}/{name}")).await?;
+                vec![defaults, wider, get(format!("{path}?isGlobal=true")).await?]
+            }
+        };
+        Ok(levels.iter().filter_map(Value::as_object).flat_map(Clone::clone).chain(local).collect())
+    }
 }
 
 /// `tenant/namespace/topic`, as paths have it.
 pub(super) fn topic_path(topic: &str) -> Result<String, PulsarError> {
     let [tenant, namespace, own] = topic_parts(topic)?;
-    Ok(format!("{tenant}/{namespace}/{}", utf8_percent_encode(own, ESCAPED)))
+    Ok(format!("{tenant}/{namespace}/{}", escaped(own)))
+}
+
+/// A name as one segment of a path, or as the value of a query parameter.
+pub(super) fn escaped(name: &str) -> String {
+    utf8_percent_encode(name, ESCAPED).to_string()
 }
 
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_');
@@ -379,6 +404,7 @@ pub const NOT_LOGGED_IN: &str =
     "the token is missing, invalid or expired, or a client certificate needs an https URL";
 /// The only resource that is below `/admin/v3/`.
 const TRANSACTIONS: &str = "transactions";
+pub(super) const QUOTAS: &str = "backlogQuotaMap";
 const DEFAULTS_TIME: Duration = Duration::from_secs(60);
 const RETURNED: &str = "the admin API returned";
 const UNLOAD_TIME: Duration = Duration::from_secs(2);

@@ -27,6 +27,7 @@ pub(super) struct Cluster {
     pub(super) last_sessions: Mutex<HashMap<Arc<str>, super::replaced::LastSession>>,
     pub(super) service: Vec<Address>,
     pub(super) scalable: Scalable,
+    pub(super) policies: super::policies::Shared,
     /// What the cluster has said that it is called.
     pub(super) own_name: OnceLock<Arc<str>>,
     /// Set once the admin API has shown one of our readers, or cannot be asked about one.
@@ -69,6 +70,7 @@ impl Cluster {
             pools: Mutex::default(),
             service,
             scalable: Scalable::default(),
+            policies: <_>::default(),
             own_name,
             admin_verified: OnceCell::new(),
             openings,

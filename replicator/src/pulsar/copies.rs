@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt, stream};
-use georepl_cursor::Position;
+use georepl_cursor::{Place, Position};
 use georepl_storage::{EntryId, LedgerId};
 use parking_lot::Mutex;
 
 use super::admin::{Admin, permitted};
+use super::source::{ORIGIN, id_or_earliest};
 use super::subscription::Subscriber;
 use super::wire::{MessageId, ServerError};
 use super::{PulsarError, PulsarRemote, Reader};
@@ -31,7 +32,13 @@ impl PulsarRemote {
     /// # Errors
     /// [`PulsarError`].
     pub async fn scan(&self, topic: &str) -> Result<Scan<Stored>, PulsarError> {
-        let mut reader = self.reader(topic).await?;
+        self.scan_from(topic, ORIGIN).await
+    }
+
+    async fn scan_from(&self, topic: &str, from: Place) -> Result<Scan<Stored>, PulsarError> {
+        let broker = self.broker(topic).await?;
+        let mut subscriber = Subscriber::new(&self.cluster, &broker, topic).await?;
+        let mut reader = Reader::open(&mut subscriber, id_or_earliest(from)).await?;
         let is_hidden = async {
             Ok::<_, PulsarError>(
                 reader.correct_end(topic).await? && {
@@ -108,9 +115,14 @@ impl Reader {
     }
 }
 
-#[async_trait]
-impl CopyReader for PulsarRemote {
-    async fn copies(&self, source: &Source) -> Result<Scan<Copied>, VerifyError> {
+impl PulsarRemote {
+    /// The [copies](CopyReader::copies) after a place in this cluster's topic.
+    #[doc(hidden)]
+    pub async fn copies_from(
+        &self,
+        source: &Source,
+        from: Place,
+    ) -> Result<Scan<Copied>, VerifyError> {
         let index = partition_of(&source.topic).map(|(_, index)| index);
         let count = self.partitions(root(&source.topic)).await?;
         if !count.is_some_and(|count| index.map_or(count == 0, |index| index < count)) {
@@ -118,7 +130,7 @@ impl CopyReader for PulsarRemote {
             self.cluster.owner(&self.entrance().await?, &source.topic).await?;
             return Ok(stream::empty().boxed());
         }
-        let scan = match self.scan(&source.topic).await {
+        let scan = match self.scan_from(&source.topic, from).await {
             // A partition is created on first use.
             Err(error) if error.is(ServerError::TopicNotFound) => {
                 return Ok(stream::empty().boxed());
@@ -133,6 +145,13 @@ impl CopyReader for PulsarRemote {
         // A broker does not tell its readers whether it has trimmed the topic.
         let entries = stream::iter([Ok(vec![Item::Trimmed])]).chain(scan);
         Ok(verify::copies(entries.boxed(), source.cluster.clone()))
+    }
+}
+
+#[async_trait]
+impl CopyReader for PulsarRemote {
+    async fn copies(&self, source: &Source) -> Result<Scan<Copied>, VerifyError> {
+        self.copies_from(source, ORIGIN).await
     }
 
     async fn unplaced(&self, source: &Source) -> Result<Vec<Digest>, VerifyError> {

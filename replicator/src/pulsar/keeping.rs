@@ -6,7 +6,7 @@ use super::admin::{Admin, permitted, topic_path};
 use super::{PulsarError, PulsarRemote};
 use crate::message::unix_time_ms;
 
-const STATS: &str = "stats?subscriptionBacklogSize=true&getEarliestTimeInBacklog=true";
+pub(super) const STATS: &str = "stats?subscriptionBacklogSize=true&getEarliestTimeInBacklog=true";
 
 /// What a policy of the remote does to the copies.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -103,7 +103,7 @@ fn unretained(bytes: u64, retention: &Value) -> Option<&'static str> {
     }
 }
 
-fn threats(
+pub(super) fn threats(
     stats: &Value,
     (name, backlog): (&str, &Value),
     (ttl, quotas): (&Value, &Value),

@@ -66,6 +66,8 @@ mod session;
 pub mod source;
 
 pub mod failover;
+#[doc(hidden)]
+pub mod policies;
 
 use std::collections::HashMap;
 use std::fmt;

@@ -1,5 +1,6 @@
 //! Finishes a migration between Pulsar clusters, and decides whether the applications can move.
 
+mod comparison;
 mod partition;
 mod report;
 
@@ -7,32 +8,73 @@ use std::collections::BTreeSet;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use georepl_replicator::pulsar::policies::{PolicyFinding, PolicyOutcome};
 use tokio::sync::Semaphore;
 use wildmatch::WildMatch;
 
 use self::partition::{Partition, Run};
 pub use self::report::{
-    Blocker, BlockerReason, Cutover, CutoverOptions, PartitionEvidence, SubscriptionEvidence,
+    Blocker, BlockerReason, Cutover, CutoverOptions, CutoverProgress, PartitionEvidence,
+    SubscriptionEvidence,
 };
 use super::Admin;
 use crate::error::{Error, ErrorKind};
-use crate::manager::Remote;
+use crate::manager::{PolicySync, Remote};
 
 /// Each comparison has its own window of entries in memory.
 const CONCURRENT_COMPARISONS: usize = 4;
-const NOT_CARRIED: [&str; 6] = [
+const NOT_CARRIED: [&str; 5] = [
     "message IDs",
     "producers' sequence IDs",
     "acknowledgements of a part of a batch",
     "redelivery counts",
     "non-persistent topics, functions and connectors",
-    "policies and permissions",
 ];
+
+/// What a cut-over has found so far.
+#[derive(Default)]
+struct Found<'a> {
+    partitions: Vec<Partition>,
+    /// Those that concern no single partition.
+    blockers: Vec<Blocker>,
+    /// Set if policies are carried, with whether they include permissions.
+    policies: Option<(PolicySync<'a>, bool)>,
+}
+
+impl Found<'_> {
+    fn policies(&self) -> Vec<PolicyFinding> {
+        self.policies.iter().flat_map(|it| it.0.findings()).collect()
+    }
+
+    /// Accepting a reason excuses the topics that have it, and never an empty run.
+    fn blockers(&self, accepted: &[BlockerReason]) -> Vec<Blocker> {
+        use PolicyOutcome::{Failed, Held, Pending, Unsupported};
+        let missing = self
+            .policies()
+            .into_iter()
+            .filter(|it| [Pending, Held, Unsupported, Failed].contains(&it.outcome));
+        let missing = missing.map(|it| {
+            let detail = format!("{}: {}", it.setting.escape_debug(), it.detail);
+            Blocker::new(BlockerReason::Policies, Some(&it.resource), detail)
+        });
+        let found = self.blockers.iter().chain(self.partitions.iter().flat_map(|it| &it.blockers));
+        let judge = |it: Blocker| Blocker {
+            accepted: !self.partitions.is_empty() && accepted.contains(&it.reason),
+            ..it
+        };
+        found.cloned().chain(missing).map(judge).collect()
+    }
+
+    fn is_go(&self, accepted: &[BlockerReason]) -> bool {
+        self.blockers(accepted).iter().all(|it| it.accepted)
+    }
+}
 
 impl Admin {
     /// Copies the rest of these topics, or of [all](Self::matching) if none is given, from a Pulsar
     /// source to a Pulsar remote. It carries the remote's [subscriptions](Remote::subscriptions), or
-    /// all of them, with their individual acknowledgements, and compares both sides.
+    /// all of them, with their individual acknowledgements, and compares both sides. If the remote or
+    /// an earlier replication has [policies](Remote::policies), GO also applies those that have waited.
     ///
     /// Another process may be replicating the topics. If the future is dropped, call it again.
     ///
@@ -59,67 +101,80 @@ impl Admin {
             };
             let comparisons = Semaphore::new(CONCURRENT_COMPARISONS);
             let run = Run { admin: self, source, client, remote, options, comparisons };
-            let (mut partitions, mut blockers) = (Vec::new(), Vec::new());
-            if let Err(error) = self.switch(&run, topics, &mut partitions).await {
+            let mut found = Found::default();
+            if let Err(error) = self.switch(&run, topics, &mut found).await {
                 let reason = match error.kind() {
                     ErrorKind::NotFound => BlockerReason::NoMatch,
                     ErrorKind::Busy => BlockerReason::SourceMoved,
                     _ => BlockerReason::Unchecked,
                 };
-                blockers.push(Blocker::new(reason, None, error));
+                found.blockers.push(Blocker::new(reason, None, error));
             }
-            blockers.extend(partitions.iter_mut().flat_map(|it| it.blockers.drain(..)));
-            // Accepting a reason excuses the topics that have it, and never an empty run.
-            for blocker in blockers.iter_mut().filter(|_| !partitions.is_empty()) {
-                blocker.accepted = options.accept.contains(&blocker.reason);
+            let omitted = match &found.policies {
+                None => Some("policies, properties and permissions"),
+                Some((_, has_permissions)) => (!has_permissions).then_some("permissions"),
+            };
+            if let Some((sync, _)) = &found.policies
+                && !options.dry_run
+                && found.is_go(&options.accept)
+            {
+                options.progress.send_modify(|it| it.step = "applying the waiting policies");
+                sync.release().await;
             }
             Ok(Cutover {
-                go: blockers.iter().all(|it| it.accepted),
+                go: found.is_go(&options.accept),
                 dry_run: options.dry_run,
                 from: source.name().to_string(),
                 to: remote.name().to_owned(),
                 accepted: options.accept.clone(),
-                blockers,
-                partitions: partitions.into_iter().map(|it| it.evidence).collect(),
-                not_carried: NOT_CARRIED.map(String::from).into(),
+                blockers: found.blockers(&options.accept),
+                policies: found.policies(),
+                partitions: found.partitions.into_iter().map(|it| it.evidence).collect(),
+                not_carried: NOT_CARRIED.into_iter().chain(omitted).map(String::from).collect(),
             })
         }
         .boxed()
     }
 
     /// Fails with [`ErrorKind::Busy`] if the source has gained a partition meanwhile.
-    async fn switch(
-        &self,
+    async fn switch<'a>(
+        &'a self,
         run: &Run<'_>,
         topics: &[String],
-        partitions: &mut Vec<Partition>,
+        found: &mut Found<'a>,
     ) -> Result<(), Error> {
+        run.options.progress.send_modify(|it| it.step = "listing the topics");
         let names = self.selected(topics).await?;
         let unreachable = |it| Error::other(format!("remote cluster: {it}"));
         run.client.log_in().await.map_err(unreachable)?;
         let all = Vec::from_iter(names.iter().cloned());
-        *partitions = self.for_topics(&all, |topic| run.examine(topic).boxed()).await?;
-        let carried = || partitions.iter().flat_map(|it| &it.evidence.subscriptions);
+        run.options.progress.send_modify(|it| it.of = all.len());
+        found.partitions = self
+            .step("copying and comparing", run.options)
+            .for_topics(&all, |topic| run.examine(topic).boxed())
+            .await?;
+        let carried = || found.partitions.iter().flat_map(|it| &it.evidence.subscriptions);
         let is_unmatched = |glob: &&String| {
             let pattern = WildMatch::new(glob);
             *glob != "*" && !carried().any(|it| pattern.matches(&it.subscription))
         };
         if let Some(glob) = run.remote.subscriptions.iter().find(is_unmatched) {
             let detail = format!("--subscription {glob:?} matches no examined subscription");
-            partitions[0].blockers.push(Blocker::new(BlockerReason::NoMatch, None, detail));
+            found.blockers.push(Blocker::new(BlockerReason::NoMatch, None, detail));
         }
-        let mut blockers = partitions.iter().flat_map(|it| &it.blockers);
+        self.carry_policies(run, topics, found).await;
         let CutoverOptions { terminate, dry_run, accept, .. } = run.options;
-        let terminates = *terminate && !dry_run && blockers.all(|it| accept.contains(&it.reason));
+        let terminates = *terminate && !dry_run && found.is_go(accept);
         // A termination cannot be undone, so a new topic has to be noticed before it.
         let terminates = terminates
             && (accept.contains(&BlockerReason::SourceMoved)
                 || self.selected(topics).await?.is_subset(&names));
         let confirm = |topic: String| {
             let index = all.binary_search(&topic).expect("it is one of them");
-            run.confirm(partitions[index].clone(), terminates).boxed()
+            run.confirm(found.partitions[index].clone(), terminates).boxed()
         };
-        *partitions = self.for_topics(&all, confirm).await?;
+        found.partitions =
+            self.step("checking the source again", run.options).for_topics(&all, confirm).await?;
         match self.selected(topics).await?.difference(&names).next() {
             Some(new) => {
                 Err(Error::new(ErrorKind::Busy, format!("{new} was created during the run")))
@@ -128,12 +183,45 @@ impl Admin {
         }
     }
 
+    /// Copies the policies that need not wait, and holds back those that would do harm.
+    async fn carry_policies<'a>(&'a self, run: &Run<'_>, topics: &[String], found: &mut Found<'a>) {
+        let earlier = || found.partitions.iter().map(|it| &it.earlier);
+        if !run.remote.policies && !earlier().any(|it| it.policies) {
+            return;
+        }
+        let permissions = run.remote.permissions || earlier().any(|it| it.permissions);
+        let remote = run.remote.clone().permissions(permissions);
+        let sync = PolicySync::new(self.source(), remote, !run.options.dry_run);
+        let names = found
+            .partitions
+            .iter()
+            .filter(|it| !it.is_excluded)
+            .map(|it| it.evidence.topic.clone());
+        let names = Vec::from_iter(names);
+        // With another mapping, the remote would get namespaces that nobody wants.
+        if names.is_empty() {
+            return;
+        }
+        if let Err(error) = self
+            .step("comparing policies", run.options)
+            .examine_policies(&sync, &names, topics.is_empty())
+            .await
+        {
+            found.blockers.push(Blocker::new(BlockerReason::Policies, None, error));
+        }
+        sync.hold(&names).await;
+        found.policies = Some((sync, permissions));
+    }
+
+    /// Starts a step, and returns an admin that reports the step's progress.
+    fn step(&self, step: &'static str, options: &CutoverOptions) -> Self {
+        let progress = options.progress.clone();
+        progress.send_modify(|it| (it.step, it.done) = (step, 0));
+        self.clone().on_progress(move |done, _| progress.send_modify(|it| it.done = done))
+    }
+
     async fn selected(&self, topics: &[String]) -> Result<BTreeSet<String>, Error> {
-        match if topics.is_empty() {
-            self.topics().await?
-        } else {
-            self.partitions_of(topics).await?
-        } {
+        match self.selection(topics).await? {
             names if names.is_empty() => {
                 Err(Error::new(ErrorKind::NotFound, "the source has no topic"))
             }

@@ -6,11 +6,13 @@ use std::time::Duration;
 
 use georepl_cursor::Place;
 use georepl_replicator::pulsar::failover::{Failover, Positions, SubscriptionSync, Subscriptions};
+use georepl_replicator::pulsar::policies::Policies;
 use georepl_replicator::pulsar::source::{AnchorState, CursorError};
 use georepl_replicator::pulsar::{Doomed, PulsarRemote, PulsarSource, partition_of};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::comparison;
 use super::report::{
     Blocker, BlockerReason as Reason, CutoverOptions, PartitionEvidence, SubscriptionEvidence,
 };
@@ -18,7 +20,7 @@ use crate::admin::Admin;
 use crate::error::{Error, ErrorKind};
 use crate::manager::{Handover, Options, Remote, Replication, Retries};
 use crate::source::RunOptions;
-use crate::source::pulsar::{describe_gap, paused_for, stall};
+use crate::source::pulsar::{describe_gap, is_settled, paused_for, stall};
 
 /// A replication that has made no progress for so long does not get to the end.
 const STALL_TIME: Duration = Duration::from_secs(30);
@@ -38,6 +40,10 @@ pub(super) struct Run<'a> {
 pub(super) struct Partition {
     pub(super) evidence: PartitionEvidence,
     pub(super) blockers: Vec<Blocker>,
+    /// The remote gets nothing of it.
+    pub(super) is_excluded: bool,
+    /// The options of the runs before this one.
+    pub(super) earlier: RunOptions,
     /// The state that the evidence is for. `None` if it could not be read.
     examined: Option<State>,
 }
@@ -147,6 +153,7 @@ impl Run<'_> {
         let now = loop {
             let now = async {
                 if terminates {
+                    Policies::of_source(self.source).note_cut_over(&topic).await?;
                     Subscriptions::of(self.source, &topic).terminate().await?;
                     found.evidence.terminated = true;
                 }
@@ -176,21 +183,27 @@ impl Run<'_> {
         match self.source.refuse_scalable(topic).await {
             Err(CursorError::Refused(why)) => {
                 found.block(Reason::UnsupportedTopic, None, why);
+                found.is_excluded = true;
                 return Ok(());
             }
             checked => checked?,
         }
-        let mut anchor = self.anchor(topic).await?;
         let state = State::of(self.survey(topic, found).await?.as_ref());
+        // Its backlog has to include each entry of that state.
+        let mut anchor = self.anchor(topic).await?;
         found.evidence.last_entry =
             state.end.and_then(Place::entry_before).map(|it| it.to_string());
         let end = found.examined.insert(state).end;
-        let earlier = anchor.as_ref().and_then(|it| RunOptions::of(&it.progress).topic);
-        if let Some(name) = earlier.filter(|it| it != there) {
+        found.earlier = anchor.as_ref().map(|it| RunOptions::of(&it.progress)).unwrap_or_default();
+        if let Some(name) = found.earlier.topic.take().filter(|it| it != there) {
+            found.is_excluded = true;
             let detail =
                 format!("it was replicated to {name}, not to {there}; give cutover the same --map");
             found.block(Reason::NotCopied, None, detail);
             return Ok(());
+        }
+        if let Some(it) = &anchor {
+            self.source.check_sender(&it.notes, &it.progress)?;
         }
         let mut failure = None;
         if !is_dry {
@@ -219,9 +232,9 @@ impl Run<'_> {
                 checked => checked?,
             }
         }
-        Box::pin(self.hand_over(topic, anchor.as_ref(), found)).await?;
+        let oldest = Box::pin(self.hand_over(topic, anchor.as_ref(), found)).await?;
         if is_copied {
-            Box::pin(self.compare(topic, found)).await?;
+            Box::pin(self.compare(topic, oldest, found)).await?;
         }
         // These name the cause of a failed run more precisely. Accepting any other must not hide it.
         let causes = [Reason::Gap, Reason::NotCopied, Reason::WouldLose];
@@ -279,7 +292,10 @@ impl Run<'_> {
         end: Option<Place>,
     ) -> Result<(Option<AnchorState>, Option<String>), Error> {
         let mut moved = (None, Instant::now());
-        while let Some(it) = anchor.as_ref().filter(|it| it.owner.is_some()) {
+        // A replication would only open a producer, which a released policy may refuse.
+        let is_finished = anchor.as_ref().is_some_and(|it| it.owner.is_none() && is_settled(it))
+            && self.client.usage(&self.remote.topic_name(topic)).await?.0 > 0;
+        while let Some(it) = anchor.as_ref().filter(|it| it.owner.is_some() || is_finished) {
             if it.backlog == 0 || (end.is_some() && Some(it.place) >= end) {
                 let copied = self.client.copy_schemas(&self.remote.topic_name(topic)).await;
                 let failure =
@@ -301,31 +317,33 @@ impl Run<'_> {
             sleep(POLL_INTERVAL).await;
             anchor = self.anchor(topic).await?;
         }
+        // A topic's retention comes before its first message. All other policies follow the entries.
+        let remote = &self.remote.clone().policies(self.remote.policies && anchor.is_none());
         let forwards =
             self.options.forward || anchor.is_some_and(|it| RunOptions::of(&it.progress).forwards);
         let options = if forwards { Options::new().forward() } else { Options::new() };
-        let started =
-            Started(self.admin.manager.start(topic, self.remote, options.until_drained())?);
-        let failure = drain(&started.0).await;
+        let started = Started(self.admin.manager.start(topic, remote, options.until_drained())?);
+        let failure = drain(&started.0, self.options).await;
         Ok((self.anchor(topic).await?, failure))
     }
 
+    /// Returns where the oldest backlog starts on both sides.
     async fn hand_over(
         &self,
         topic: &str,
         anchor: Option<&AnchorState>,
         found: &mut Partition,
-    ) -> Result<(), Error> {
+    ) -> Result<Option<(Place, Place)>, Error> {
         let mut subscriptions = Subscriptions::of(self.source, topic);
         // Only a replication creates an unused partition.
         if anchor.is_none() && subscriptions.clients().await?.is_none() {
-            return Ok(());
+            return Ok(None);
         }
         let selected = (subscriptions.positions().await?, &*self.remote.subscriptions);
         let sync =
             SubscriptionSync::new(self.client, &found.evidence.remote_topic, self.source.name());
         let sync = sync.two_way(self.source, topic, self.remote.name());
-        let Handover { costs, unselected, clients } =
+        let Handover { costs, unselected, oldest, clients } =
             Handover::run(sync, selected, anchor, self.options.dry_run).await?;
         for (name, consumer) in clients.consumers {
             if costs.iter().any(|it| it.1.subscription == name) {
@@ -341,15 +359,23 @@ impl Run<'_> {
             .for_each(|(backlog, cost)| found.judge(backlog, cost, self.options.dry_run));
         let left = unselected.iter().map(|it| format!("the subscription {it} is not selected"));
         found.evidence.warnings.extend(left);
-        Ok(())
+        Ok(oldest)
     }
 
-    async fn compare(&self, topic: &str, found: &mut Partition) -> Result<(), Error> {
+    async fn compare(
+        &self,
+        topic: &str,
+        oldest: Option<(Place, Place)>,
+        found: &mut Partition,
+    ) -> Result<(), Error> {
         let (reader, remote) = (self.remote.names.copies(self.client.clone()), self.remote.name());
         let subscriptions = found.evidence.subscriptions.clone();
-        let problems = if self.options.full || subscriptions.iter().any(|it| it.backlog > 0) {
+        let problems = if self.options.full || oldest.is_some() {
             let _turn = self.comparisons.acquire().await;
-            let report = self.admin.verify(topic, remote, &*reader, || {}).await?;
+            let (ends, starts) =
+                ((self.admin, self.remote, self.client), oldest.filter(|_| !self.options.full));
+            let on_entry = || self.options.progress.send_modify(|it| it.compared += 1);
+            let report = comparison::compare(ends, topic, starts, on_entry).await?;
             if let faults @ 1.. = report.faults() {
                 let first =
                     report.findings.first().map(|it| it.describe(self.source.name(), remote));
@@ -395,17 +421,21 @@ impl Run<'_> {
 }
 
 /// Waits for a replication's end, and returns why it has failed. It stops one that has stalled.
-async fn drain(replication: &Replication) -> Option<String> {
-    let mut moved = (None, Instant::now());
+async fn drain(replication: &Replication, options: &CutoverOptions) -> Option<String> {
+    let (mut moved, mut reported) = ((None, Instant::now()), 0);
     loop {
-        if let Ok(drained) = timeout(POLL_INTERVAL, replication.drained()).await {
+        let drained = timeout(POLL_INTERVAL, replication.drained()).await;
+        let progress = replication.progress();
+        let new =
+            progress.published.saturating_sub(std::mem::replace(&mut reported, progress.published));
+        options.progress.send_modify(|it| it.copied += new);
+        if let Ok(drained) = drained {
             return replication
                 .finished()
                 .await
                 .failed
                 .or_else(|| drained.err().map(|it| it.to_string()));
         }
-        let progress = replication.progress();
         // The last sync of a long backlog sends nothing, and is no stall.
         let counts = Some((progress.published, progress.duplicate, progress.filtered));
         if counts != moved.0

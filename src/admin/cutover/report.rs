@@ -1,5 +1,6 @@
 //! The options and the answer of a cut-over.
 
+use georepl_replicator::pulsar::policies::PolicyFinding;
 use georepl_replicator::verify::Report;
 use serde::{Deserialize, Serialize};
 
@@ -9,7 +10,7 @@ use serde::{Deserialize, Serialize};
 pub struct CutoverOptions {
     /// Changes nothing, and reports what a switch now would lose and repeat.
     pub dry_run: bool,
-    /// Also compares the topics of which no subscription needs an entry.
+    /// Also compares the entries that no subscription needs.
     pub full: bool,
     /// Also sends the messages of other clusters. An earlier run with that option implies it.
     pub forward: bool,
@@ -17,6 +18,24 @@ pub struct CutoverOptions {
     pub terminate: bool,
     /// The reasons that do not prevent GO.
     pub accept: Vec<BlockerReason>,
+    /// Subscribe to it before the run.
+    pub progress: tokio::sync::watch::Sender<CutoverProgress>,
+}
+
+/// How far a cut-over has got.
+#[derive(Clone, Debug, Default, Serialize)]
+#[non_exhaustive]
+pub struct CutoverProgress {
+    /// What it is doing, in words.
+    pub step: &'static str,
+    /// The partitions that have finished this step.
+    pub done: usize,
+    /// All partitions.
+    pub of: usize,
+    /// The entries that it has replicated itself.
+    pub copied: u64,
+    /// The entries that it has found on both sides.
+    pub compared: u64,
 }
 
 /// Whether the applications can move to the remote, with the evidence.
@@ -37,6 +56,8 @@ pub struct Cutover {
     pub blockers: Vec<Blocker>,
     /// Each topic or partition.
     pub partitions: Vec<PartitionEvidence>,
+    /// The policies that this run has copied, and those that differ.
+    pub policies: Vec<PolicyFinding>,
     /// What the applications must not expect at the remote.
     pub not_carried: Vec<String>,
 }
@@ -47,7 +68,7 @@ pub struct Cutover {
 pub struct Blocker {
     /// Its kind.
     pub reason: BlockerReason,
-    /// The topic or partition, unless it concerns all.
+    /// The topic, partition or namespace, unless it concerns all.
     pub topic: Option<String>,
     /// The subscription, if it concerns one.
     pub subscription: Option<String>,
@@ -124,6 +145,8 @@ pub enum BlockerReason {
     Differs,
     /// In a full comparison, the remote has trimmed history that the source retains.
     Trimmed,
+    /// The remote lacks a policy, a property or a grant of the source.
+    Policies,
     /// A check could not be completed.
     Unchecked,
 }
@@ -143,6 +166,7 @@ impl BlockerReason {
         Self::WouldRepeat,
         Self::Differs,
         Self::Trimmed,
+        Self::Policies,
         Self::Unchecked,
     ];
 
@@ -161,6 +185,7 @@ impl BlockerReason {
             Self::WouldRepeat => "would-repeat",
             Self::Differs => "differs",
             Self::Trimmed => "trimmed",
+            Self::Policies => "policies",
             Self::Unchecked => "unchecked",
         }
     }
@@ -190,6 +215,9 @@ impl BlockerReason {
             }
             Self::Trimmed => {
                 "raise the remote's retention and copy the topic again, or accept this if nothing reads the history"
+            }
+            Self::Policies => {
+                "remove the cause, or set it at the remote yourself, and run cutover again"
             }
             Self::Unchecked => "remove the cause, and run cutover again",
         }

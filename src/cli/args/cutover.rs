@@ -5,7 +5,7 @@ use clap::{ArgGroup, Args};
 use georepl::admin::BlockerReason;
 
 use super::common::{MapArg, Output, location, topic};
-use super::settings::glob;
+use super::settings::{PolicyArgs, glob};
 use crate::config::{Location, Pulsar};
 
 pub(super) const EXAMPLES: &str = "\
@@ -35,6 +35,8 @@ pub(crate) struct CutoverArgs {
     /// Also send messages that arrived from other clusters [default: as the last replicate]
     #[arg(long)]
     pub(crate) forward: bool,
+    #[command(flatten)]
+    pub(crate) policies: PolicyArgs,
     /// Compare all retained history, also where no subscription needs it
     #[arg(long)]
     pub(crate) full: bool,

@@ -352,6 +352,8 @@ pub(crate) struct CheckArgs {
     #[arg(long = "match", value_name = "GLOB", value_parser = super::settings::glob, conflicts_with = "topics")]
     pub(crate) patterns: Vec<String>,
     #[command(flatten)]
+    pub(crate) policies: super::settings::PolicyArgs,
+    #[command(flatten)]
     pub(crate) map: MapArg,
     #[command(flatten)]
     pub(crate) output: Output,

@@ -7,7 +7,7 @@ use clap::Args;
 use georepl::manager::{self, Pattern};
 
 use super::common::MapArg;
-use crate::control::protocol::{InitialPosition, Move, ReplicateSettings};
+use crate::control::protocol::{InitialPosition, Move, PolicyFlags, ReplicateSettings};
 
 #[derive(Args)]
 pub(crate) struct SettingsArgs {
@@ -37,6 +37,8 @@ pub(crate) struct SettingsArgs {
     /// Like --subscriptions, but only for the subscriptions that match a glob. May be repeated
     #[arg(long = "subscription", value_name = "GLOB", conflicts_with = "subscriptions")]
     subscription_globs: Vec<String>,
+    #[command(flatten)]
+    policies: PolicyArgs,
     /// Skip messages that are older than this, such as 7d [default: never]
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     ttl: Option<Duration>,
@@ -78,6 +80,7 @@ impl From<SettingsArgs> for ReplicateSettings {
             } else {
                 args.subscription_globs
             },
+            policies: args.policies.into(),
             ttl: args.ttl,
             byte_rate: args.byte_rate,
             remote_rate: args.remote_rate,
@@ -86,6 +89,23 @@ impl From<SettingsArgs> for ReplicateSettings {
             memory_budget: args.memory_budget,
             map: args.map.into(),
         }
+    }
+}
+
+#[derive(Args)]
+pub(crate) struct PolicyArgs {
+    /// Include tenants, namespaces, policies, properties and a topic's termination. Those that could
+    /// delete or refuse the copies, such as a TTL, wait for cutover
+    #[arg(long)]
+    policies: bool,
+    /// With --policies, also include grants and the tenants' admin roles
+    #[arg(long, requires = "policies")]
+    permissions: bool,
+}
+
+impl From<PolicyArgs> for PolicyFlags {
+    fn from(PolicyArgs { policies, permissions }: PolicyArgs) -> Self {
+        Self { policies, permissions }
     }
 }
 

@@ -9,15 +9,22 @@ use super::show;
 use crate::cli::args::CheckArgs;
 use crate::cli::exit::Health;
 use crate::cli::interrupt::Interrupt;
-use crate::config::Location;
-use crate::control::protocol::{Command, Renames};
+use crate::config::{Location, Remote};
+use crate::control::protocol::{Command, PolicyFlags, Renames};
 use crate::control::{Exit, Failure};
 
 pub(super) async fn run(args: CheckArgs, mut interrupt: Interrupt) -> Result<Health, Failure> {
-    let CheckArgs { from, to, topics, patterns, map, output } = args;
-    let map = Renames::from(map);
+    let CheckArgs { from, to, topics, patterns, policies, map, output } = args;
+    let (map, policies) = (Renames::from(map), PolicyFlags::from(policies));
+    if policies.policies {
+        let usage = |why| Failure::new(Exit::Usage, why);
+        let to = to.clone().filter(|_| matches!(from, Some(Location::Pulsar(_))));
+        let to =
+            to.ok_or_else(|| usage("check --policies needs Pulsar clusters as --from and --to"))?;
+        Remote::Pulsar(to).check_policies(true).map_err(usage)?;
+    }
     if let Some(from @ Location::Pulsar(_)) = &from {
-        let command = Command::CheckSource { to, map, topics, patterns };
+        let command = Command::CheckSource { to, policies, map, topics, patterns };
         return print_response(from, command, &output, interrupt, show::findings).await;
     }
     let Some(to) = to.filter(|_| map.0.is_empty() && patterns.is_empty()) else {

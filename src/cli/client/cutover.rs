@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 
-use georepl::admin::{Blocker, Cutover};
+use georepl::admin::{Blocker, Cutover, PolicyOutcome};
 
 use super::connection::print_response;
-use super::show::{some_of, table};
+use super::show::{policies, some_of, table};
 use crate::cli::args::CutoverArgs;
 use crate::cli::exit::Health;
 use crate::cli::interrupt::Interrupt;
@@ -25,8 +25,18 @@ pub(super) async fn run(args: CutoverArgs, interrupt: Interrupt) -> Result<Healt
         return Err(Failure::new(Exit::Usage, "cutover needs a Pulsar cluster as its source"));
     }
     let (map, run) = (args.map.into(), if args.dry_run { Run::Dry } else { Run::Real });
-    let request =
-        CutoverRequest { to, map, topics, subscriptions, accept, run, forward, full, terminate };
+    let request = CutoverRequest {
+        to,
+        map,
+        topics,
+        subscriptions,
+        accept,
+        run,
+        forward,
+        full,
+        terminate,
+        policies: args.policies.into(),
+    };
     let command = Command::Cutover(request).matching(args.patterns);
     print_response(&from, command, &args.output, interrupt, show).await
 }
@@ -60,6 +70,12 @@ fn show(out: &mut dyn Write, report: &Cutover) -> io::Result<Health> {
     for (text, topics) in warnings {
         writeln!(out, "warning: {}: {text}", some_of(&topics))?;
     }
+    // The others are blockers.
+    let passed = report.policies.iter().filter(|it| {
+        use PolicyOutcome::{ClusterSpecific, Copied, Kept, Waiting};
+        matches!(it.outcome, Copied | Waiting | Kept | ClusterSpecific)
+    });
+    policies(out, passed)?;
     writeln!(out, "not carried over: {}", report.not_carried.join("; "))?;
     for Blocker { reason, topic, subscription, detail, remedy, accepted, .. } in &report.blockers {
         let topic = topic.as_ref().map(|it| format!(" {it}")).unwrap_or_default();

@@ -13,7 +13,7 @@ use super::show;
 use crate::cli::args::{ReplicateArgs, until};
 use crate::cli::exit::Health;
 use crate::cli::interrupt::Interrupt;
-use crate::config::Location;
+use crate::config::{Location, Remote};
 use crate::control::protocol::{Command, ReplicateRequest, ReplicateSettings, Replicated};
 use crate::control::{ATTACH_TIMEOUT, Exit, Failure, HANDOVER_TIMEOUT, say};
 
@@ -38,6 +38,11 @@ pub(super) async fn run(args: ReplicateArgs, interrupt: Interrupt) -> Result<Hea
     let (to, until, settings) = (to.absolute(), until(follow), ReplicateSettings::from(*settings));
     if !settings.subscriptions.is_empty() {
         to.check_subscriptions(&from).map_err(|why| Failure::new(Exit::Usage, why))?;
+    }
+    if settings.policies.policies {
+        let is_relay = settings.restore || (settings.forward && matches!(to, Remote::Region(_)));
+        let has_any = matches!(from, Location::Pulsar(_)) || is_relay;
+        to.check_policies(has_any).map_err(|why| Failure::new(Exit::Usage, why))?;
     }
     let create_topics = create_topics || (settings.restore && has_admin);
     let request =

@@ -87,6 +87,13 @@ pub(super) fn progress(progress: &Value) -> String {
     if let Some(looked_at) = progress["looked_at"].as_u64() {
         return format!("{looked_at} of {} topics inspected", progress["of"]);
     }
+    if let Some(step) = progress["step"].as_str() {
+        let [done, of, copied, compared] =
+            ["done", "of", "copied", "compared"].map(|it| &progress[it]);
+        return format!(
+            "{step}: {done} of {of} partitions; {copied} entries copied, {compared} compared"
+        );
+    }
     if let Some(compared) = progress["compared"].as_u64() {
         let (verified, topics) = (&progress["verified"], &progress["of"]);
         return format!("{compared} entries compared; {verified} of {topics} topics done");
@@ -131,7 +138,7 @@ pub(super) fn published(out: &mut dyn Write, report: &Published) -> Shown {
 }
 
 pub(super) fn replicated(out: &mut dyn Write, report: &Replicated) -> Shown {
-    let Replicated { from, to, topics } = report;
+    let Replicated { from, to, topics, .. } = report;
     writeln!(out, "from {from} to {to}:")?;
     let mut table = table(&["topic", "published", "duplicates", "filtered", "rewinds", "backlog"]);
     for it in topics {
@@ -141,7 +148,7 @@ pub(super) fn replicated(out: &mut dyn Write, report: &Replicated) -> Shown {
         table.add_row([it.topic.clone()].into_iter().chain(numbers));
     }
     writeln!(out, "{table}")?;
-    let mut health = Health::Healthy;
+    let mut health = policies(out, report.policies.iter())?;
     for it in topics {
         if it.repeats_possible || it.unresolved_doubts > 0 {
             let text = "repeats are possible: entries may have arrived twice, because read-back was incomplete";
@@ -173,6 +180,35 @@ pub(super) fn replicated(out: &mut dyn Write, report: &Replicated) -> Shown {
         }
     }
     Ok(health)
+}
+
+/// One line for the settings of each set of resources that have the same outcome.
+pub(super) fn policies<'a>(
+    out: &mut dyn Write,
+    findings: impl Iterator<Item = &'a georepl::admin::PolicyFinding>,
+) -> Shown {
+    use std::collections::BTreeMap;
+
+    use georepl::admin::PolicyOutcome::{Copied, Failed, Waiting};
+    let (mut by_setting, mut lines) = (BTreeMap::<_, Vec<_>>::new(), BTreeMap::<_, Vec<_>>::new());
+    for it in findings {
+        by_setting.entry((it.outcome, &it.detail, &it.setting)).or_default().push(&*it.resource);
+    }
+    for ((outcome, detail, setting), resources) in by_setting {
+        lines
+            .entry((outcome, detail, resources))
+            .or_default()
+            .push(setting.escape_debug().to_string());
+    }
+    for ((outcome, detail, resources), settings) in &lines {
+        let label = match outcome {
+            Copied | Waiting => "policies",
+            Failed => "failed",
+            _ => "warning",
+        };
+        writeln!(out, "{label}: {}: {}: {detail}", some_of(resources), settings.join(", "))?;
+    }
+    Ok(if lines.keys().any(|it| it.0 == Failed) { Health::Unhealthy } else { Health::Healthy })
 }
 
 /// Names the first few.
@@ -569,6 +605,10 @@ mod tests {
             (entries, "1 of 2 ledgers checked, and 640 entries of ledger 7"),
             (json!({ "found": 5, "written_back": 4 }), "5 entries found, 4 written back"),
             (json!({ "looked_at": 32, "of": 10_000 }), "32 of 10000 topics inspected"),
+            (
+                json!({ "step": "copying", "done": 1, "of": 2, "copied": 3, "compared": 4 }),
+                "copying: 1 of 2 partitions; 3 entries copied, 4 compared",
+            ),
             (json!({ "topics": [{ "topic": "a", "why": "b" }] }), "a: b"),
             (
                 json!({ "topics": [{ "published": 2 }, { "backlog": 3 }, { "failed": "c" }, {}] }),

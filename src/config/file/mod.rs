@@ -95,6 +95,10 @@ pub(crate) struct RemoteTable {
     pub(crate) map: List,
     #[serde(default)]
     pub(crate) subscriptions: List,
+    #[serde(default)]
+    pub(crate) policies: bool,
+    #[serde(default)]
+    pub(crate) permissions: bool,
     pub(crate) messages_per_second: Option<NonZeroU64>,
     pub(crate) bytes_per_second: Option<Text<Size>>,
     pub(crate) window_entries: Option<NonZeroU32>,

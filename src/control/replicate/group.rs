@@ -35,6 +35,8 @@ pub(super) struct Group<'a> {
     members: Vec<Member>,
     /// The index of each topic in `members`.
     index: HashMap<String, usize>,
+    /// All replications have finished by themselves.
+    has_ended: bool,
 }
 
 struct Member {
@@ -56,7 +58,7 @@ impl<'a> Group<'a> {
         let (options, until) = (request.options(manager.has_pulsar_source()), request.until);
         let selection = selection.filter(|_| until == Until::Stopped);
         let (members, index) = Default::default();
-        Self { manager, remote, options, until, selection, members, index }
+        Self { manager, remote, options, until, selection, members, index, has_ended: false }
     }
 
     /// Starts the topics, and waits for an operation that has locked one. Cancel-safe.
@@ -121,6 +123,7 @@ impl<'a> Group<'a> {
                         }
                     }
                     if std::mem::replace(&mut has_rechecked, true) {
+                        self.has_ended = true;
                         return Ok(());
                     }
                     self.recheck();
@@ -153,7 +156,17 @@ impl<'a> Group<'a> {
 
     pub(super) fn report(&self) -> Replicated {
         let (from, to) = (self.manager.name().to_string(), self.remote.name().to_owned());
-        Replicated { from, to, topics: self.members.iter().map(Member::progress).collect() }
+        Replicated {
+            from,
+            to,
+            topics: self.members.iter().map(Member::progress).collect(),
+            policies: Vec::new(),
+        }
+    }
+
+    /// Whether each topic's backlog is replicated.
+    pub(super) fn is_done(&self) -> bool {
+        self.has_ended && self.members.iter().all(|it| it.progress().failed.is_none())
     }
 
     /// One warning for each notice.

@@ -59,8 +59,9 @@ impl State {
             let evicted = evicted.as_ref().filter(|_| matches!(self.phase, Phase::Running(..)));
             evicted.map(|it| it.description.clone())
         });
-        let (gap, sync_problems) =
-            (gap.clone(), subscription_problem.iter().chain(schema_problem).cloned().collect());
+        let problems =
+            subscription_problem.iter().chain(schema_problem).chain(&self.last.policy_problem);
+        let (gap, sync_problems) = (gap.clone(), problems.cloned().collect());
         let record = ReplicationRecord { cursor, stop, loss, gap, sync_problems, ..<_>::default() };
         let subject = Subject { topic, remote, address: None, has_rules: false };
         assess(

@@ -10,6 +10,7 @@ use georepl_storage::LedgerId;
 use serde::{Deserialize, Serialize};
 
 use super::overlap::Upcoming;
+use super::policy_record::PolicyRecord;
 use super::runs::{self, Run};
 use crate::error::Error;
 use crate::region::Region;
@@ -192,13 +193,15 @@ impl SubscriptionPositions {
 pub(crate) struct Records {
     pub(crate) positions: Vec<SubscriptionPositions>,
     pub(crate) runs: Vec<Run>,
+    pub(crate) policies: Vec<PolicyRecord>,
 }
 
 impl Records {
     pub(crate) async fn load(region: &Region, topic: &str) -> Result<Self, Error> {
         // A run stores its positions before it removes its record.
         let runs = Run::load(region, topic).await?;
-        Ok(Self { runs, positions: SubscriptionPositions::load(region, topic).await? })
+        let positions = SubscriptionPositions::load(region, topic).await?;
+        Ok(Self { runs, positions, policies: PolicyRecord::load_all(region, topic).await? })
     }
 
     /// Removes those of a topic that an operator has deleted, and its schemas with its last partition.
@@ -218,6 +221,7 @@ impl Records {
                 store.delete(&key, stored.version).await.map_err(Error::other)?;
             }
         }
+        PolicyRecord::forget(region, topic).await?;
         Run::forget(region, topic).await
     }
 
@@ -228,7 +232,7 @@ impl Records {
     }
 
     pub(crate) const fn is_empty(&self) -> bool {
-        self.positions.is_empty() && self.runs.is_empty()
+        self.positions.is_empty() && self.runs.is_empty() && self.policies.is_empty()
     }
 }
 

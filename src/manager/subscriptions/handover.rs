@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use georepl_cursor::Progress;
+use georepl_cursor::{Place, Progress};
 use georepl_replicator::pulsar::failover::{Clients, Failover, Positions, SubscriptionSync};
 use georepl_replicator::pulsar::source::AnchorState;
 use wildmatch::WildMatch;
@@ -16,6 +16,8 @@ pub(crate) struct Handover {
     /// Each with its backlog at the source.
     pub(crate) costs: Vec<(u64, Failover)>,
     pub(crate) unselected: Vec<String>,
+    /// Where the oldest backlog starts, at the source and at the remote.
+    pub(crate) oldest: Option<(Place, Place)>,
     /// The applications at the remote.
     pub(crate) clients: Clients,
 }
@@ -57,6 +59,9 @@ impl Handover {
         let cost =
             |(name, it): (&String, _)| (positions.backlog(name), sync.cost(name, &positions, it));
         let costs = synced.iter().map(cost).collect();
-        Ok(Self { costs, unselected: positions.unselected, clients })
+        let behind = || positions.mark_deletes.iter().filter(|it| positions.backlog(it.0) > 0);
+        let there = behind().map(|it| sync.mark_delete(it.0).unwrap_or(ORIGIN)).min();
+        let oldest = behind().map(|it| *it.1).min().zip(there);
+        Ok(Self { costs, unselected: positions.unselected, oldest, clients })
     }
 }

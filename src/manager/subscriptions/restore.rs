@@ -189,7 +189,7 @@ impl Restore {
         // In any other region, `replicate_to` may rightly keep a message from this remote.
         let records = Records::load(region, topic).await?;
         let clusters = Vec::from_iter(records.origins());
-        let Records { positions: mut stored, mut runs } = records;
+        let Records { positions: mut stored, mut runs, .. } = records;
         let is_of_pulsar = !stored.is_empty();
         for it in &mut stored {
             // A backup that is still running takes the restored topic for a gap.

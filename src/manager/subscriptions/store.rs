@@ -7,6 +7,7 @@ use georepl_storage::Expected;
 use serde::{Deserialize, Serialize};
 
 use super::backup::{Records, SubscriptionPositions, folder, unreadable};
+use super::policy_record::PolicyRecord;
 use super::runs::{COPIED, RunUpdate, Step};
 use super::{overlap, retention};
 use crate::error::Error;
@@ -30,7 +31,7 @@ async fn require_own(
     (topic, cluster): (&str, &str),
     source_topic: &str,
 ) -> Result<(), Error> {
-    let Records { positions, runs } = Records::load(region, topic).await?;
+    let Records { positions, runs, .. } = Records::load(region, topic).await?;
     let positions = positions.iter().map(|it| (&it.cluster, it.source_topic.as_deref()));
     let names = positions.chain(runs.iter().map(|it| (&it.cluster, it.source_topic())));
     match names.filter(|it| it.0 == cluster).filter_map(|it| it.1).find(|it| *it != source_topic) {
@@ -68,6 +69,12 @@ pub trait SubscriptionStore: Send + Sync {
     #[doc(hidden)]
     async fn store_schemas(&self, _topic: &str, _history: SchemaHistory) -> Result<(), Error> {
         Ok(())
+    }
+
+    /// Replaces the policies of one namespace, topic or partition.
+    #[doc(hidden)]
+    async fn store_policies(&self, _record: PolicyRecord) -> Result<(), Error> {
+        Err(Error::invalid("this kind of backup takes no policies"))
     }
 
     /// Records how far a run has got. Without it, a restore does not notice every interruption.
@@ -153,6 +160,10 @@ impl SubscriptionStore for Region {
             tracing::warn!(target: NOTICES, topic, "{}", retention::LACKS_KEYS);
         }
         retention::check_current(&backup, &stored).await
+    }
+
+    async fn store_policies(&self, record: PolicyRecord) -> Result<(), Error> {
+        record.store(self).await
     }
 
     async fn update_runs(&self, update: RunUpdate) -> Result<(), Error> {

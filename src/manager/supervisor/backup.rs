@@ -16,6 +16,7 @@ use crate::error::Error;
 use crate::manager::NOTICES;
 use crate::manager::subscriptions::{
     Backup, Destination, LACKS_KEYS, Records, Restore, Step, SubscriptionPositions, may_lack_keys,
+    resources,
 };
 use crate::manager::{Retries, Snapshot, State};
 use crate::region::Region;
@@ -186,6 +187,17 @@ impl Supervisor {
         if records.is_empty() {
             return Ok(());
         }
+        if let Some(Destination::Store(store)) = &self.remote.destination
+            && !records.policies.is_empty()
+        {
+            let names = resources(&self.remote.topic_name(self.replication.topic()))?;
+            for (mut record, name) in
+                records.policies.into_iter().rev().zip(names.into_iter().rev())
+            {
+                record.resource = name;
+                store.store_policies(record).await?;
+            }
+        }
         self.relay_positions(records.positions, copied).await?;
         self.note_run(Step::Relayed(records.runs)).await
     }
@@ -353,6 +365,7 @@ impl Supervisor {
         {
             return Err(Error::other(difference));
         }
+        self.restore_policies(region).await?;
         self.check_kept(&Vec::from_iter(names.iter().map(String::as_str))).await
     }
 }

@@ -227,6 +227,7 @@ impl Supervisor {
             never = progress => never,
             never = subscriptions => never,
             never = schemas => never,
+            never = Box::pin(self.follow_policies(source, cursor)) => never,
         }
     }
 
@@ -275,6 +276,7 @@ impl Supervisor {
             let is_pulsar = matches!(self.remote.destination, Some(Destination::Pulsar(_)));
             // This records the entries that the replicator has left out.
             cursor.store(&|_| {}).await.map_err(Error::other)?;
+            self.finish_policies(cursor).await?;
             if cursor.notes().await.contains_key(Omissions::NOTE) {
                 self.replication.add_notice(match is_pulsar {
                     true => "the entries that came from other clusters were not copied; only a copy with \

@@ -39,6 +39,12 @@ impl Supervisor {
         {
             stored.subscriptions.clone_from(&remote.subscriptions);
         }
+        if self.source.region().is_none() {
+            let keeps = options.until_drained;
+            stored.policies = remote.policies || (keeps && stored.policies);
+            stored.permissions =
+                (remote.policies && remote.permissions) || (keeps && stored.permissions);
+        }
         stored.store(cursor).await.map_err(|it| Error::new(ErrorKind::Unreachable, it))?;
         Ok(has_forgotten && options.until_drained)
     }

@@ -229,10 +229,10 @@ impl Supervisor {
             Ok(false) => {}
             Err(error) => return Err(self.remote_refused(&error).await),
         }
-        if options.until_drained
-            && let Some(diagnostics) = &remote.diagnostics
-            && let Err(error) = diagnostics.preflight(topic).await
-        {
+        if let Err(error) = self.prepare_remote().await {
+            if !options.until_drained {
+                return Err(self.remote_failed(&error));
+            }
             self.fail(error);
             return Err(Next::Retry);
         }

@@ -15,7 +15,7 @@ use crate::commands::Shell;
 use crate::west::{West, drained, names, until};
 
 /// A new authority, and its certificates for the broker and for the role `replicator`.
-fn issue(directory: &Path, authority: &str) {
+pub(super) fn issue(directory: &Path, authority: &str) {
     let named = |name: &str| {
         let mut params = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
         params.distinguished_name.push(DnType::CommonName, name);

@@ -45,7 +45,7 @@ enum Replicator<'a> {
 type Link<'a> = (&'a str, &'a str);
 
 /// A process that is killed when this is dropped.
-struct Process(Child);
+pub(crate) struct Process(pub(crate) Child);
 
 impl Drop for Process {
     fn drop(&mut self) {
@@ -191,7 +191,7 @@ impl Clusters {
     }
 }
 
-fn namespace(topic: &str) -> &str {
+pub(crate) fn namespace(topic: &str) -> &str {
     topic
         .trim_start_matches("persistent://")
         .rsplit_once('/')

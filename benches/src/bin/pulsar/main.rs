@@ -1,5 +1,6 @@
 //! Replication to Apache Pulsar, beside Pulsar's own replicator on the same clusters.
 
+mod cutover;
 mod like_for_like;
 mod long_link;
 mod null_broker;
@@ -50,6 +51,9 @@ struct Arguments {
     null_only: bool,
     #[command(flatten)]
     like_for_like: like_for_like::Arguments,
+    /// With --georepl: measure only cutover, on so many partitions
+    #[arg(long, value_name = "PARTITIONS", requires = "georepl", value_parser = at_least_one)]
+    cutover: Option<usize>,
     /// Print the report as JSON
     #[arg(long)]
     json: bool,
@@ -80,7 +84,7 @@ const NULL_CASES: [(usize, u64); 4] =
 
 #[tokio::main]
 async fn main() -> Result<(), Failed> {
-    let Arguments { rounds, null_only, like_for_like, json, serve } = Arguments::parse();
+    let Arguments { rounds, null_only, like_for_like, cutover, json, serve } = Arguments::parse();
     if let Some(to) = serve {
         let url = if to == NULL { null_broker::start().await } else { long_link::start(to).await };
         println!("{}", url?);
@@ -91,7 +95,10 @@ async fn main() -> Result<(), Failed> {
     let mut report =
         Report { bench: "pulsar", rounds, limits, rows: Vec::new(), figures: Vec::new() };
     if let Some(binary) = &like_for_like.georepl {
-        like_for_like.measure(binary, &mut report).await?;
+        match cutover {
+            Some(partitions) => cutover::measure(binary, partitions as u64, &mut report)?,
+            None => like_for_like.measure(binary, &mut report).await?,
+        }
         return Ok(report.print(json)?);
     }
     let (_null, url) = start_server(NULL)?;

@@ -178,6 +178,12 @@ impl SubscriptionSync {
         Failover { would_repeat, ..cost }
     }
 
+    /// A subscription's mark-delete position at the remote, as of the last sync.
+    #[doc(hidden)]
+    pub fn mark_delete(&self, name: &str) -> Option<Place> {
+        self.machines.get(name).map(|it| it.acked().mark_delete)
+    }
+
     /// The topics at the first sync. Store it with the anchor, and give it to the next process.
     #[doc(hidden)]
     pub fn first_sync(&mut self) -> &mut Option<FirstSync> {

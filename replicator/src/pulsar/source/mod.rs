@@ -252,7 +252,17 @@ impl PulsarSource {
     /// # Errors
     /// [`PulsarError`].
     pub async fn scan(&self, topic: &str) -> Result<(Scan<Stored>, Option<Position>), PulsarError> {
-        let reader = match self.reader(topic, MessageId::NONE).await {
+        self.scan_from(topic, ORIGIN).await
+    }
+
+    /// As [`scan`](Self::scan), of the entries after a place.
+    #[doc(hidden)]
+    pub async fn scan_from(
+        &self,
+        topic: &str,
+        from: Place,
+    ) -> Result<(Scan<Stored>, Option<Position>), PulsarError> {
+        let reader = match self.reader(topic, id_or_earliest(from)).await {
             Err(error)
                 if error.is(ServerError::TopicNotFound) && self.is_partition(topic).await? =>
             {
@@ -454,7 +464,7 @@ impl SchemaSource for PulsarSource {
     }
 }
 
-fn id_or_earliest(place: Place) -> MessageId {
+pub(super) fn id_or_earliest(place: Place) -> MessageId {
     if place == ORIGIN { MessageId::NONE } else { id_before(place) }
 }
 

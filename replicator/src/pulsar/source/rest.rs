@@ -17,7 +17,7 @@ use super::machine::Survey;
 use super::record::{PROPERTY, Record, Stamp};
 use crate::message::{Frame, unix_time_ms};
 use crate::partition::root;
-use crate::pulsar::admin::{Admin, Reply, applied_policy, topic_path};
+use crate::pulsar::admin::{Admin, Reply, topic_path};
 use crate::pulsar::wire::MessageId;
 
 /// Applies if the role may not read the TTL.
@@ -308,8 +308,8 @@ impl PulsarSource {
 
     /// A topic policy, or the namespace's or the broker's if the topic has none.
     pub(super) async fn policy(&self, topic: &str, name: &str) -> Result<Value, CursorError> {
-        let path = topic_resource(root(topic), name)?;
-        applied_policy(&path, |path| async move { self.get(&path).await }).await
+        let get = |path: String| async move { self.get(&path).await };
+        Admin::of(&self.cluster.config)?.applied_policy((topic, name), get).await
     }
 
     /// Whether Pulsar may have expired entries after the record's place. `expired` is the

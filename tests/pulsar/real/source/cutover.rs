@@ -22,7 +22,7 @@ impl Route<'_> {
     }
 
     /// A topic of six messages, of which `app` has acknowledged 0, 2 and 3.
-    fn with_holes(&self) -> String {
+    pub(super) fn with_holes(&self) -> String {
         let topic = self.topic("t");
         self.admin(format!("subscribe {topic} app"));
         self.produce(&topic, 0..6);
@@ -55,7 +55,8 @@ fn go_loses_nothing_and_repeats_no_acknowledged_entry() {
     route.produce(&topic, 6..8);
     let report = route.cutover("", 0);
     assert_eq!(report["partitions"].as_array().unwrap().len(), 3);
-    assert_eq!(report["partitions"][0]["comparison"]["matched"], 8);
+    assert_eq!(report["partitions"][0]["comparison"]["matched"], 7);
+    assert_eq!(route.cutover(" --full", 0)["partitions"][0]["comparison"]["matched"], 8);
     let [said, _] = route.shell.run(&route.line("cutover", &topic), 0);
     assert!(said.ends_with("\nGO\n") && said.contains("message IDs"), "{said}");
     assert_eq!(route.backlog_in_east(&topic, "app"), [1, 4, 5, 6, 7]);

@@ -27,7 +27,9 @@ impl Route<'_> {
         bash.env("PATH", format!("{binaries}:{}", std::env::var("PATH").unwrap()));
         bash.envs(["WEST_ADMIN", "EAST_ADMIN"].map(|name| (name, SHARED.servers.variable(name))));
         bash.envs([("WEST", &self.west), ("EAST", &self.east), ("NAMESPACE", &self.namespace)]);
-        bash.env("TENANT", self.namespace.split_once('/').unwrap().0).env("no_proxy", "*");
+        // The other tests' namespaces are in the tenant `public`.
+        let scope = Some(self.tenant()).filter(|it| *it != "public").unwrap_or(&self.namespace);
+        bash.env("TOPICS", format!("{scope}/*")).env("no_proxy", "*");
         bash
     }
 
@@ -53,15 +55,13 @@ impl Route<'_> {
 
 #[test]
 fn namespace_is_migrated() {
-    let route = Route { namespace: "shop/eu".into(), ..Route::new(&SHARED) };
-    let [prepare, check] = blocks("Prepare east");
-    route.run(&prepare.replace("EAST", "WEST").replace("east", "west"));
+    let route = Route::west_only(&SHARED);
+    route.admin(format!("retain {}", route.namespace));
     let topic = route.topic("orders");
     route.admin(format!("subscribe {topic} app"));
     route.produce(&topic, 0..5);
 
-    route.run(prepare);
-    route.run(check);
+    route.run(blocks::<1>("Check")[0]);
     let following = route.follow(blocks::<1>("Copy and follow")[0]);
     route.arrive(&topic, 0..5);
     route.until_synced();

@@ -12,6 +12,7 @@ mod interrupted;
 mod merges;
 mod operating;
 mod options;
+mod policies;
 mod reasons;
 mod repeats;
 mod seeded;

@@ -188,6 +188,7 @@ public final class Cluster {
         String tls = settings.get("tls");
         if (tls != null) {
             set.put("brokerServicePortTls", ports.get("tls"));
+            set.put("webServicePortTls", ports.get("https"));
             set.put("tlsCertificateFilePath", tls + "/server.pem");
             set.put("tlsKeyFilePath", tls + "/server.key");
             set.put("tlsTrustCertsFilePath", tls + "/ca.pem");

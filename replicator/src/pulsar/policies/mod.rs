@@ -1,0 +1,315 @@
+//! Copies what a namespace or a topic has beside its messages: policies, properties and grants.
+
+mod events;
+mod plan;
+mod read;
+mod recent;
+mod table;
+mod write;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+use hyper::{Method, StatusCode};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use tokio::time::Instant;
+
+use self::events::Events;
+pub use self::recent::Recent;
+pub use self::table::TERMINATED;
+use super::address::topic_parts;
+use super::admin::{Admin, NOT_LOGGED_IN, Reply, permitted, topic_path};
+use super::cluster::Cluster;
+use super::keeping::{Doomed, STATS, threats};
+use super::{PulsarError, PulsarRemote, PulsarSource};
+use crate::message::unix_time_ms;
+
+/// How the keys of georepl's own properties start.
+const OWN: &str = "georepl.";
+/// A property of a partition that a cut-over terminates. That termination is not copied.
+const CUT_OVER: &str = "georepl.cutover";
+
+/// The values by name, each as the admin API takes it.
+pub type Settings = BTreeMap<String, Value>;
+
+/// What has settings.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Resource {
+    /// `tenant/namespace`. It includes the tenant's administrators.
+    Namespace(String),
+    /// A topic, with all its partitions.
+    Topic(String),
+    /// The termination and the subscriptions of a partition, or of a non-partitioned topic.
+    Partition(String),
+}
+
+/// What a sync may change.
+#[derive(Clone, Copy, Debug)]
+pub struct Rules<'a> {
+    /// Tells the values of this source from those of another.
+    pub origin: &'a str,
+    /// False for a comparison.
+    pub writes: bool,
+    /// Whether grants and tenant administrators count.
+    pub permissions: bool,
+    /// The settings that no longer wait for the cut-over.
+    pub released: &'a [String],
+}
+
+/// A setting that differs, or has differed, between the source and the remote.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct PolicyFinding {
+    /// The namespace, topic or partition, by its name at the source.
+    pub resource: String,
+    /// Such as `retention`, `property/owner` or `permission/billing`.
+    pub setting: String,
+    /// What was done about it.
+    pub outcome: PolicyOutcome,
+    /// The source's value. `None` if it has none, or if georepl does not copy the setting.
+    pub source: Option<Value>,
+    /// The remote's value before this run.
+    pub remote: Option<Value>,
+    /// The explanation, with the remedy. It has no values.
+    pub detail: String,
+}
+
+/// What was done about a [`PolicyFinding`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum PolicyOutcome {
+    /// The remote now has the source's value.
+    Copied,
+    /// A comparison has found it, and a run would copy it.
+    Pending,
+    /// It could delete or refuse the copies, so the cut-over applies it.
+    Waiting,
+    /// It describes the source's infrastructure.
+    ClusterSpecific,
+    /// The remote has an operator's value.
+    Kept,
+    /// The cut-over does not apply it, because it would do harm.
+    Held,
+    /// georepl does not know it, or may not read it.
+    Unsupported,
+    /// The remote has not taken it.
+    Failed,
+}
+
+/// The settings in one cluster.
+#[derive(Clone)]
+pub struct Policies(Arc<Cluster>);
+
+/// `None` if the namespace, or its topic `__change_events`, does not exist.
+type ByNamespace<T> = Recent<String, Result<Option<Arc<T>>, PulsarError>>;
+
+/// What the topics of a cluster share.
+#[derive(Default)]
+pub(super) struct Shared {
+    namespaces: ByNamespace<Value>,
+    events: ByNamespace<Events>,
+    grants: tokio::sync::Mutex<()>,
+}
+
+impl Resource {
+    /// Its name in the cluster.
+    pub fn name(&self) -> &str {
+        let (Self::Namespace(name) | Self::Topic(name) | Self::Partition(name)) = self;
+        name
+    }
+
+    /// Its namespace, as `tenant/namespace`.
+    ///
+    /// # Errors
+    /// [`PulsarError::Config`] for an invalid topic name.
+    pub fn namespace(&self) -> Result<String, PulsarError> {
+        match self {
+            Self::Namespace(name) => Ok(name.clone()),
+            _ => topic_parts(self.name()).map(|it| it[..2].join("/")),
+        }
+    }
+
+    fn path(&self) -> Result<String, PulsarError> {
+        Ok(match self {
+            Self::Namespace(name) => format!("namespaces/{name}"),
+            _ => format!("persistent/{}", topic_path(self.name())?),
+        })
+    }
+}
+
+impl PolicyFinding {
+    /// A finding without values.
+    #[doc(hidden)]
+    pub fn new(resource: &Resource, setting: &str, outcome: PolicyOutcome) -> Self {
+        let detail = match outcome {
+            PolicyOutcome::Copied => "copied",
+            PolicyOutcome::Pending => "not copied yet",
+            PolicyOutcome::Waiting => {
+                "waits for the cut-over, because it could delete or refuse the copies"
+            }
+            PolicyOutcome::ClusterSpecific => "not copied, because it is specific to the cluster",
+            PolicyOutcome::Kept => {
+                "differs at the remote, and is left alone; give it the source's value there to let it follow"
+            }
+            PolicyOutcome::Unsupported if table::split(setting).0 == table::UNREADABLE => {
+                "not copied, because a role may not read the tenant's admin roles; use a superuser, or \
+                 compare them by hand"
+            }
+            PolicyOutcome::Unsupported => {
+                "not copied, because georepl does not know it; set it at the remote"
+            }
+            PolicyOutcome::Held | PolicyOutcome::Failed => "not copied",
+        };
+        let (resource, setting) = (resource.name().into(), setting.into());
+        Self { resource, setting, outcome, source: None, remote: None, detail: detail.into() }
+    }
+}
+
+impl fmt::Display for PolicyFinding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} of {}: {}", self.setting.escape_debug(), self.resource, self.detail)
+    }
+}
+
+impl Policies {
+    /// Those of a source.
+    pub fn of_source(source: &PulsarSource) -> Self {
+        Self(source.cluster.clone())
+    }
+
+    /// Those of a remote.
+    pub fn of_remote(remote: &PulsarRemote) -> Self {
+        Self(remote.cluster.clone())
+    }
+
+    /// A resource's settings as of `since` or later. `None` if it does not exist.
+    ///
+    /// # Errors
+    /// [`PulsarError`].
+    pub async fn read(
+        &self,
+        resource: &Resource,
+        permissions: bool,
+        since: Instant,
+    ) -> Result<Option<Settings>, PulsarError> {
+        let state = self.state(resource, permissions, Some(since)).await.map_err(with_remedy)?;
+        // A broker creates a partition when a client first uses it.
+        let unused = matches!(resource, Resource::Partition(_)).then(Settings::new);
+        let unlimited = table::default_quotas(&Value::Null);
+        Ok(state.map(|it| it.with_defaults(|name, value| unlimited[name] != *value)).or(unused))
+    }
+
+    /// The settings that no remote would get.
+    pub fn unsupported(
+        resource: &Resource,
+        settings: &Settings,
+        rules: &Rules<'_>,
+    ) -> Vec<PolicyFinding> {
+        let left =
+            plan::plan(settings, &Settings::new(), &plan::Marker::new(), rules).left.into_iter();
+        let unsupported = left.filter(|it| it.1 == PolicyOutcome::Unsupported);
+        unsupported.map(|(name, outcome)| PolicyFinding::new(resource, &name, outcome)).collect()
+    }
+
+    /// Keeps a partition's termination from being copied, unless it is terminated already.
+    ///
+    /// # Errors
+    /// [`PulsarError`].
+    pub async fn note_cut_over(&self, partition: &str) -> Result<(), PulsarError> {
+        let resource = &Resource::Partition(partition.into());
+        if self.get(&format!("{}/internalStats", resource.path()?)).await?["state"] == "Terminated"
+        {
+            return Ok(());
+        }
+        let name = format!("{}/{CUT_OVER}", table::PROPERTY);
+        self.write(resource, &name, (None, Some(&"true".into()))).await
+    }
+
+    /// The topics and the used partitions of a namespace. A missing one has none.
+    ///
+    /// # Errors
+    /// [`PulsarError`].
+    pub async fn partitions(&self, namespace: &str) -> Result<Vec<String>, PulsarError> {
+        let listed = self.find(&format!("persistent/{namespace}")).await?.unwrap_or_default();
+        let names = listed.as_array().into_iter().flatten().filter_map(Value::as_str);
+        Ok(names.map(Into::into).collect())
+    }
+
+    /// Whether [`endangered`](Self::endangered) can find anything for a setting.
+    pub fn can_drop_backlog(setting: &str) -> bool {
+        matches!(table::split(setting).0, "messageTTL" | "backlogQuota")
+    }
+
+    /// A subscription that would lose a part of its backlog as soon as the partition had the setting.
+    /// The age of the messages counts only if `by_age`.
+    ///
+    /// # Errors
+    /// [`PulsarError`].
+    pub async fn endangered(
+        &self,
+        partition: &str,
+        (setting, value): (&str, &Value),
+        by_age: bool,
+    ) -> Result<Option<String>, PulsarError> {
+        let evicts = value["policy"] == "consumer_backlog_eviction";
+        let (ttl, size) = match table::split(setting) {
+            ("messageTTL", _) if by_age => (value, &Value::Null),
+            (_, "message_age") if by_age && evicts => (&value["limitTime"], &Value::Null),
+            (_, "destination_storage") if evicts => (&Value::Null, value),
+            _ => return Ok(None),
+        };
+        let path = format!("persistent/{}/{STATS}", topic_path(partition)?);
+        let (stats, quotas) = (
+            self.find(&path).await?.unwrap_or_default(),
+            serde_json::json!({ "destination_storage": size }),
+        );
+        let is_doomed = |(name, it): &(&String, &Value)| {
+            let threats = threats(&Value::Null, (name, it), (ttl, &quotas), unix_time_ms());
+            it["msgBacklog"].as_u64() > Some(0)
+                && threats.iter().any(|it| matches!(it, Doomed::Backlog(_)))
+        };
+        Ok(read::durable(&stats).find(is_doomed).map(|it| it.0.clone()))
+    }
+
+    async fn request(
+        &self,
+        method: Method,
+        path: &str,
+        body: &Value,
+    ) -> Result<Reply, PulsarError> {
+        let _turn = self.0.openings.acquire().await;
+        let body = if body.is_null() { String::new() } else { body.to_string() };
+        Admin::of(&self.0.config)?.request(method, path, body).await
+    }
+
+    async fn get(&self, path: &str) -> Result<Value, PulsarError> {
+        self.request(Method::GET, path, &Value::Null).await?.ok()
+    }
+
+    /// `None` if it does not exist.
+    async fn find(&self, path: &str) -> Result<Option<Value>, PulsarError> {
+        match self.request(Method::GET, path, &Value::Null).await? {
+            Reply { status: StatusCode::NOT_FOUND, .. } => Ok(None),
+            reply => reply.ok().map(Some),
+        }
+    }
+}
+
+impl fmt::Debug for Policies {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Policies").finish_non_exhaustive()
+    }
+}
+
+fn with_remedy(error: PulsarError) -> PulsarError {
+    match permitted::<()>(Err(error.clone())) {
+        Ok(_) if !error.to_string().contains(NOT_LOGGED_IN) => {
+            PulsarError::Unfit(format!("{error}; make the role an administrator of the tenant"))
+        }
+        _ => error,
+    }
+}

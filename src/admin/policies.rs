@@ -1,0 +1,83 @@
+//! Compares and copies policies outside a replication.
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+pub use georepl_replicator::pulsar::policies::{PolicyFinding, PolicyOutcome};
+
+use super::Admin;
+use crate::error::Error;
+use crate::manager::{PolicySync, Remote};
+use crate::pattern::Pattern;
+
+impl Admin {
+    /// How the [policies](Remote::policies) of these topics, or of [all](Self::matching) if none is
+    /// given, differ between the source and a Pulsar remote. It changes nothing.
+    ///
+    /// # Errors
+    /// The topics cannot be listed. A resource that cannot be read is [`PolicyOutcome::Failed`].
+    pub fn compare_policies<'a>(
+        &'a self,
+        remote: &'a Remote,
+        topics: &'a [String],
+    ) -> BoxFuture<'a, Result<Vec<PolicyFinding>, Error>> {
+        async move {
+            let sync = PolicySync::new(self.source(), remote.clone(), false);
+            self.examine_policies(&sync, &self.selection(topics).await?, topics.is_empty()).await?;
+            Ok(sync.findings())
+        }
+        .boxed()
+    }
+
+    /// Copies the policies, also those that wait for the last message. Call it after a restore.
+    /// [`cutover`](Self::cutover) does this by itself.
+    ///
+    /// # Errors
+    /// As for [`compare_policies`](Self::compare_policies).
+    pub fn release_policies<'a>(
+        &'a self,
+        remote: &'a Remote,
+        topics: &'a [String],
+    ) -> BoxFuture<'a, Result<Vec<PolicyFinding>, Error>> {
+        async move {
+            let sync = PolicySync::new(self.source(), remote.clone(), true);
+            let partitions = self.selection(topics).await?;
+            self.examine_policies(&sync, &partitions, topics.is_empty()).await?;
+            sync.hold(&partitions).await;
+            sync.release().await;
+            Ok(sync.findings())
+        }
+        .boxed()
+    }
+
+    /// Copies the namespaces that the [patterns](Self::matching) select, also those without a topic.
+    #[doc(hidden)]
+    pub fn copy_namespaces<'a>(&'a self, remote: &'a Remote) -> BoxFuture<'a, Result<(), Error>> {
+        async move {
+            let sync = PolicySync::shared(self.source(), remote, tokio::time::Instant::now());
+            sync.examine_namespaces(&self.patterns).await
+        }
+        .boxed()
+    }
+
+    /// `is_all` if no topic was named, so that the namespaces without topics count too.
+    pub(super) async fn examine_policies(
+        &self,
+        sync: &PolicySync<'_>,
+        partitions: &[String],
+        is_all: bool,
+    ) -> Result<(), Error> {
+        if !partitions.is_empty() {
+            self.for_topics(partitions, |topic| async move { sync.examine(&topic).await }.boxed())
+                .await?;
+        }
+        match is_all && self.patterns.is_empty() {
+            true => sync.examine_namespaces(&[Pattern::new("*")?]).await,
+            false => sync.examine_namespaces(&self.patterns).await,
+        }
+    }
+
+    /// The partitions of these topics, or of all if none is given.
+    pub(super) async fn selection(&self, topics: &[String]) -> Result<Vec<String>, Error> {
+        if topics.is_empty() { self.topics().await } else { self.partitions_of(topics).await }
+    }
+}

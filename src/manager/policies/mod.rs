@@ -1,0 +1,227 @@
+//! Carries policies, properties and grants from Pulsar or a backup, to Pulsar or a backup.
+
+mod release;
+
+use std::sync::Arc;
+
+use georepl_replicator::pulsar::policies::{
+    Policies, PolicyFinding, PolicyOutcome, Resource, Rules, TERMINATED,
+};
+use tokio::time::Instant;
+
+use super::Retries;
+use super::policy_log::{Pair, PolicyLog};
+use super::remote::Remote;
+use super::subscriptions::{Destination, PolicyRecord, resources};
+use crate::error::{Error, ErrorKind};
+use crate::pattern::Pattern;
+use crate::source::{Depth, ReplicationRecord, TopicSource};
+
+/// Only a pattern for a whole namespace matches a topic of this name.
+const ANY_TOPIC: &str = "\u{1}any topic\u{1}";
+
+/// One pass over some topics. It syncs each resource once.
+pub(crate) struct PolicySync<'a> {
+    source: &'a dyn TopicSource,
+    remote: Remote,
+    log: Arc<PolicyLog>,
+    writes: bool,
+    /// A sync that has started since then need not be repeated.
+    since: Instant,
+}
+
+impl<'a> PolicySync<'a> {
+    /// A pass with its own findings. It only compares unless it `writes`.
+    pub(crate) fn new(source: &'a dyn TopicSource, remote: Remote, writes: bool) -> Self {
+        Self { source, remote, log: Arc::default(), writes, since: Instant::now() }
+    }
+
+    /// A replication's pass, which shares its work with the others to the remote.
+    pub(crate) fn shared(source: &'a dyn TopicSource, remote: &Remote, since: Instant) -> Self {
+        Self { source, remote: remote.clone(), log: remote.policy_log.clone(), writes: true, since }
+    }
+
+    pub(crate) fn findings(&self) -> Vec<PolicyFinding> {
+        self.log.all()
+    }
+
+    /// Creates the namespace and the topic. It fails unless the remote has the retention, or an operator's.
+    pub(super) async fn prepare(&self, topic: &str) -> Result<(), Error> {
+        for pair in &self.pairs(topic)?[..2] {
+            self.sync(pair, topic).await?;
+            let is_retention = |it: &PolicyFinding| it.setting == "retention" && is_failed(it);
+            if let Some(finding) = self.log.of(pair).into_iter().find(is_retention) {
+                return Err(failure(&finding));
+            }
+        }
+        Ok(())
+    }
+
+    /// Syncs all that a topic or a partition has, and fails if the remote refuses any of it.
+    pub(super) async fn require(&self, topic: &str) -> Result<(), Error> {
+        let pairs = self.pairs(topic)?;
+        for pair in &pairs {
+            self.sync(pair, topic).await?;
+        }
+        let refused = pairs.iter().flat_map(|it| self.log.of(it)).find(is_failed);
+        refused.map_or(Ok(()), |it| Err(failure(&it)))
+    }
+
+    /// As [`require`](Self::require), with each failure as a finding.
+    pub(crate) async fn examine(&self, topic: &str) {
+        match self.pairs(topic) {
+            Ok(pairs) => self.examine_each(&pairs, topic).await,
+            Err(error) => {
+                self.note(&[(); 2].map(|()| Resource::Partition(topic.into())).into(), &error)
+            }
+        }
+    }
+
+    /// Examines the namespaces that a pattern selects as a whole, also those without a topic.
+    pub(crate) async fn examine_namespaces(&self, patterns: &[Pattern]) -> Result<(), Error> {
+        let namespaces = match (self.source.pulsar(), self.source.region()) {
+            (Some(source), _) => {
+                Vec::from_iter(crate::source::pulsar::namespaces(source, patterns).await?)
+            }
+            (_, Some(region)) => PolicyRecord::namespaces(region).await?,
+            _ => Vec::new(),
+        };
+        for topic in namespaces.iter().map(|it| format!("persistent://{it}/{ANY_TOPIC}")) {
+            if let Ok(pairs) = self.pairs(&topic)
+                && patterns.iter().any(|it| it.matches(&topic))
+            {
+                match self.sync(&pairs[0], &topic).await {
+                    // The pattern names a namespace that does not exist.
+                    Err(error) if error.kind() == ErrorKind::NotFound => {}
+                    synced => synced.err().iter().for_each(|it| self.note(&pairs[0], it)),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn examine_each(&self, pairs: &[Pair], topic: &str) {
+        for pair in pairs {
+            if let Err(error) = self.sync(pair, topic).await {
+                return self.note(pair, &error);
+            }
+        }
+    }
+
+    fn note(&self, pair: &Pair, error: &Error) {
+        let mut finding = PolicyFinding::new(&pair.0, "policies", PolicyOutcome::Failed);
+        finding.detail = error.to_string();
+        self.log.record(pair, self.remote.name(), vec![finding]);
+    }
+
+    fn pairs(&self, topic: &str) -> Result<Vec<Pair>, Error> {
+        Ok(resources(topic)?.into_iter().zip(resources(&self.remote.topic_name(topic))?).collect())
+    }
+
+    /// `topic` is one that the resource applies to.
+    async fn sync(&self, pair: &Pair, topic: &str) -> Result<(), Error> {
+        let sync = async |_| {
+            if let (Resource::Topic(_), Some(remote), true) =
+                (&pair.0, &self.remote.diagnostics, self.writes)
+            {
+                remote.preflight(topic).await?;
+            }
+            self.copy(pair, &[]).await
+        };
+        Box::pin(self.log.syncs.get(pair.clone(), self.since, sync)).await
+    }
+
+    async fn copy(&self, pair: &Pair, released: &[String]) -> Result<(), Error> {
+        let (mut retries, mut since) = (Retries::default(), self.since);
+        loop {
+            let copied = Box::pin(self.try_copy(pair, released, since)).await;
+            since = Instant::now();
+            if !retries.follow(copied.as_ref().err()).await {
+                return copied.map(|found| self.log.record(pair, self.remote.name(), found));
+            }
+        }
+    }
+
+    async fn try_copy(
+        &self,
+        pair @ (here, there): &Pair,
+        released: &[String],
+        since: Instant,
+    ) -> Result<Vec<PolicyFinding>, Error> {
+        let context = |verb: &str, error: Error| {
+            Error::new(
+                error.kind(),
+                format!("cannot {verb} the policies of {}: {error}", here.name()),
+            )
+        };
+        let mut record = self.read(here, since).await.map_err(|it| context("read", it))?;
+        let mut found = Vec::new();
+        if record.settings.contains_key(TERMINATED) && !self.is_replicated(here.name()).await? {
+            record.settings.remove(TERMINATED);
+            found.push(PolicyFinding::new(here, TERMINATED, PolicyOutcome::Waiting));
+            found[0].detail = "waits until the topic's last entry is replicated".into();
+        }
+        let origin = &self.origin(pair, &record.cluster);
+        let rules =
+            Rules { origin, writes: self.writes, permissions: self.remote.permissions, released };
+        let copied = match &self.remote.destination {
+            Some(Destination::Pulsar(client)) => {
+                let (policies, target) = (Policies::of_remote(client), (self.remote.name(), there));
+                policies.apply(target, &record.settings, &rules).await.map_err(Error::from)
+            }
+            Some(Destination::Store(store)) if self.writes => {
+                let omitted = Policies::unsupported(here, &record.settings, &rules);
+                record.resource = there.clone();
+                store.store_policies(record).await.map(|()| omitted)
+            }
+            _ => Err(Error::invalid("the remote is no Pulsar cluster")),
+        };
+        found.extend(copied.map_err(|it| context("copy", it))?);
+        Ok(found)
+    }
+
+    async fn read(&self, resource: &Resource, since: Instant) -> Result<PolicyRecord, Error> {
+        let missing = |why| Error::new(ErrorKind::NotFound, why);
+        let Some(source) = self.source.pulsar() else {
+            let region = self.source.region().expect("a source is Pulsar or a region");
+            let record = PolicyRecord::load(region, resource).await?;
+            return record.ok_or_else(|| {
+                missing("the backup has none; only one that was made with --policies does")
+            });
+        };
+        // A backup has the grants, so that the restore can decide.
+        let permissions = self.remote.permissions || self.remote.pulsar().is_none();
+        let settings = Policies::of_source(source).read(resource, permissions, since).await?;
+        let settings = settings.ok_or_else(|| missing("it does not exist at the source"))?;
+        Ok(PolicyRecord::new(source.name(), resource.clone(), settings))
+    }
+
+    /// A topic's own mapping can give a namespace of the remote a second source in one cluster.
+    fn origin(&self, (here, there): &Pair, cluster: &str) -> String {
+        match (here, self.pairs(&format!("persistent://{}/{ANY_TOPIC}", here.name()))) {
+            (Resource::Namespace(name), Ok(usual)) if usual[0].1 != *there => {
+                format!("{cluster}.{}", name.replace('/', "."))
+            }
+            _ => cluster.into(),
+        }
+    }
+
+    async fn replication(&self, topic: &str) -> Result<Option<ReplicationRecord>, Error> {
+        let mut record = self.source.inspect(topic, Depth::Replications).await?;
+        Ok(record.replications.remove(self.remote.name()))
+    }
+
+    async fn is_replicated(&self, topic: &str) -> Result<bool, Error> {
+        Ok(self.replication(topic).await?.is_some_and(|it| {
+            it.cursor.backlog == Some(0) && it.gap.is_none() && it.loss.is_none()
+        }))
+    }
+}
+
+fn is_failed(finding: &PolicyFinding) -> bool {
+    finding.outcome == PolicyOutcome::Failed
+}
+
+fn failure(finding: &PolicyFinding) -> Error {
+    Error::other(format!("cannot copy {finding}"))
+}

@@ -1,0 +1,185 @@
+//! Applies the policies that have waited for the end of a migration or a restore.
+
+use std::collections::BTreeSet;
+
+use futures::{StreamExt, TryStreamExt, stream};
+use georepl_replicator::pulsar::partition_of;
+use georepl_replicator::pulsar::policies::{Policies, PolicyFinding, PolicyOutcome, Resource};
+
+use super::{Pair, PolicySync};
+use crate::error::Error;
+use crate::pattern::Pattern;
+
+const CONCURRENT_RESOURCES: usize = 16;
+
+fn is_waiting(finding: &PolicyFinding) -> bool {
+    finding.outcome == PolicyOutcome::Waiting
+}
+
+impl PolicySync<'_> {
+    /// Marks the waiting policies that would do harm now. `selected` are the topics that are done.
+    pub(crate) async fn hold(&self, selected: &[String]) {
+        let selected = &BTreeSet::from_iter(selected.iter().map(|it| self.remote.topic_name(it)));
+        let hold = async |(pair, mut findings): (Pair, Vec<PolicyFinding>)| {
+            let judged = async {
+                let other = self.unfinished(&pair.0, selected).await?;
+                for finding in findings.iter_mut().filter(|it| is_waiting(it)) {
+                    let harm = match &other {
+                        Some(other) => Some(format!(
+                            "it would also apply to the copies of {other}, which is not selected; select \
+                             that too, or end its replication with georepl remote remove"
+                        )),
+                        None => self.endangered(&pair.1, finding, selected).await?,
+                    };
+                    if let Some(harm) = harm {
+                        (finding.outcome, finding.detail) =
+                            (PolicyOutcome::Held, format!("not applied, because {harm}"));
+                    }
+                }
+                Ok(())
+            };
+            match judged.await {
+                Ok(()) => self.log.record(&pair, self.remote.name(), findings),
+                Err(error) => self.note(&pair, &error),
+            }
+        };
+        self.for_waiting(hold).await;
+    }
+
+    /// Applies those that [`hold`](Self::hold) has left waiting.
+    pub(crate) async fn release(&self) {
+        let release = async |(pair, findings): (Pair, Vec<PolicyFinding>)| {
+            let names = Vec::from_iter(
+                findings.iter().filter(|it| is_waiting(it)).map(|it| it.setting.clone()),
+            );
+            if let Err(error) = self.copy(&pair, &names).await {
+                return self.note(&pair, &error);
+            }
+            let mut now = self.log.of(&pair);
+            for it in now.iter_mut().filter(|it| is_waiting(it)) {
+                let held = findings.iter().find(|old| old.setting == it.setting);
+                held.into_iter().for_each(|held| it.clone_from(held));
+            }
+            self.log.record(&pair, self.remote.name(), now);
+        };
+        self.for_waiting(release).await;
+    }
+
+    /// Topics come first, because their policies override the namespace's.
+    async fn for_waiting<F: Future<Output = ()>>(
+        &self,
+        visit: impl Fn((Pair, Vec<PolicyFinding>)) -> F,
+    ) {
+        let (mut topics, mut namespaces) = (Vec::new(), Vec::new());
+        for resource in self.log.by_resource() {
+            match resource.0.0 {
+                _ if !resource.1.iter().any(is_waiting) => {}
+                Resource::Topic(_) => topics.push(visit(resource)),
+                Resource::Namespace(_) => namespaces.push(visit(resource)),
+                // A termination does not wait for the cut-over.
+                Resource::Partition(_) => {}
+            }
+        }
+        for visits in [topics, namespaces] {
+            stream::iter(visits)
+                .for_each_concurrent(CONCURRENT_RESOURCES, std::convert::identity)
+                .await;
+        }
+    }
+
+    /// A topic that the resource applies to, and whose migration or restore goes on.
+    async fn unfinished(
+        &self,
+        resource: &Resource,
+        selected: &BTreeSet<String>,
+    ) -> Result<Option<String>, Error> {
+        let namespace = [Pattern::new(&format!("persistent://{}/*", resource.namespace()?))?];
+        let topics = match (resource, self.source.pulsar()) {
+            (Resource::Topic(root), Some(_)) => self.source.partitions_of(root.clone()).await,
+            _ => self.source.topics(&namespace, &|_| false).await?,
+        };
+        for topic in topics.into_iter().filter(|it| covers(resource, it)) {
+            let is_unfinished = match self.source.pulsar() {
+                _ if selected.contains(&self.remote.topic_name(&topic)) => false,
+                Some(_) => self.replication(&topic).await?.is_some(),
+                None => !self.is_replicated(&topic).await?,
+            };
+            if is_unfinished {
+                return Ok(Some(topic));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Why a policy of the remote's resource would drop a backlog there.
+    async fn endangered(
+        &self,
+        resource: &Resource,
+        finding: &PolicyFinding,
+        selected: &BTreeSet<String>,
+    ) -> Result<Option<String>, Error> {
+        let (Some(client), Some(value)) = (self.remote.pulsar(), &finding.source) else {
+            return Ok(None);
+        };
+        if !Policies::can_drop_backlog(&finding.setting) {
+            return Ok(None);
+        }
+        let policies = &Policies::of_remote(client);
+        let partitions = match resource {
+            Resource::Topic(root) => match client.partitions(root).await?.unwrap_or(0) {
+                0 => vec![root.clone()],
+                count => (0..count).map(|it| format!("{root}-partition-{it}")).collect(),
+            },
+            _ => policies.partitions(resource.name()).await?,
+        };
+        let endangered = async |partition: String| {
+            // A live source expires the same messages itself.
+            let by_age = self.source.pulsar().is_none() || !selected.contains(&partition);
+            let Some(subscription) =
+                policies.endangered(&partition, (&finding.setting, value), by_age).await?
+            else {
+                return Ok(None);
+            };
+            let topic = Resource::Topic(root(&partition).into());
+            let is_overridden =
+                topic != *resource && self.overrides(policies, &topic, &finding.setting).await?;
+            Ok::<_, Error>((!is_overridden).then(|| format!(
+                "the remote would drop a part of the backlog of {subscription} in {partition}; set it there \
+                 once that is consumed, or set a higher limit"
+            )))
+        };
+        let checks = Vec::from_iter(partitions.into_iter().map(endangered));
+        let found: Vec<_> =
+            stream::iter(checks).buffered(CONCURRENT_RESOURCES).try_collect().await?;
+        Ok(found.into_iter().flatten().next())
+    }
+
+    /// Whether a topic of the remote has its own value, or is about to get one.
+    async fn overrides(
+        &self,
+        remote: &Policies,
+        topic: &Resource,
+        setting: &str,
+    ) -> Result<bool, Error> {
+        let pair = (Resource::Topic(self.remote.names.revert(topic.name())), topic.clone());
+        let is_coming = self.log.of(&pair).iter().any(|it| it.setting == setting && is_waiting(it));
+        Ok(is_coming
+            || remote
+                .read(topic, false, self.since)
+                .await?
+                .is_some_and(|it| it.contains_key(setting)))
+    }
+}
+
+fn root(topic: &str) -> &str {
+    partition_of(topic).map_or(topic, |it| it.0)
+}
+
+fn covers(resource: &Resource, topic: &str) -> bool {
+    match resource {
+        Resource::Namespace(name) => {
+            Resource::Topic(topic.into()).namespace().is_ok_and(|it| it == *name)
+        }
+        _ => root(topic) == resource.name(),
+    }
+}

@@ -1,0 +1,464 @@
+//! `--policies` and `--permissions`. The admin API of both clusters is the judge.
+
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use georepl_tests::daemon::{Daemon, until};
+use georepl_tests::rig::text;
+use serde_json::{Value, json};
+
+use super::{Route, rest};
+use crate::real::{Clusters, SHARED};
+
+const RATE: &str = r#"{"dispatchThrottlingRateInMsg":9000,"dispatchThrottlingRateInByte":-1,"ratePeriodInSecond":1}"#;
+const RETENTION: &str = r#"{"retentionTimeInMinutes":600,"retentionSizeInMB":-1}"#;
+const SIZE_QUOTA: &str = "backlogQuota?backlogQuotaType=destination_storage";
+
+/// The method, the path and the body of the policies that a namespace and a topic can both have.
+fn shared_policies() -> Vec<String> {
+    let rates = ["dispatchRate", "subscriptionDispatchRate", "replicatorDispatchRate"];
+    let mut all = Vec::from_iter(rates.map(|it| format!("POST {it} {RATE}")));
+    all.push(format!("POST retention {RETENTION}"));
+    all.push(format!(
+        r#"POST {SIZE_QUOTA} {{"limitSize":5000000,"policy":"consumer_backlog_eviction"}}"#
+    ));
+    all.extend(
+        r#"POST backlogQuota?backlogQuotaType=message_age {"limitTime":7200,"policy":"producer_exception"}
+        POST persistence {"bookkeeperEnsemble":1,"bookkeeperWriteQuorum":1,"bookkeeperAckQuorum":1,"managedLedgerMaxMarkDeleteRate":0}
+        POST deduplicationSnapshotInterval 77
+        POST autoSubscriptionCreation {"allowAutoSubscriptionCreation":false}
+        POST maxConsumersPerSubscription 7
+        POST maxSubscriptionsPerTopic 17
+        POST subscriptionTypesEnabled ["Exclusive","Shared"]
+        POST dispatcherPauseOnAckStatePersistent null
+        PUT schemaCompatibilityStrategy "ALWAYS_INCOMPATIBLE"
+        POST schemaValidationEnforced true
+        POST delayedDelivery {"tickTime":500,"active":true,"maxDeliveryDelayInMillis":90000}
+        POST inactiveTopicPolicies {"inactiveTopicDeleteMode":"delete_when_no_subscriptions","maxInactiveDurationSeconds":9000,"deleteWhileInactive":true}
+        POST publishRate {"publishThrottlingRateInMsg":9000,"publishThrottlingRateInByte":-1}
+        POST subscribeRate {"subscribeThrottlingRatePerConsumer":900,"ratePeriodInSecond":30}
+        PUT properties {"owner":"a b/c","tier":"1"}
+        POST permissions/app%40shop ["consume","produce"]"#
+            .lines()
+            .map(Into::into),
+    );
+    all
+}
+
+const NAMESPACE_POLICIES: &str = r#"POST deduplication true
+    PUT compactionThreshold 99999999
+    POST autoTopicCreation {"allowAutoTopicCreation":false}
+    POST maxProducersPerTopic 5
+    POST maxConsumersPerTopic 6
+    POST maxUnackedMessagesPerConsumer 800
+    POST maxUnackedMessagesPerSubscription 900
+    POST allowedTopicPropertyKeysForMetrics ["tier"]
+    PUT schemaAutoUpdateCompatibilityStrategy "Backward"
+    POST isAllowAutoUpdateSchema false
+    POST messageTTL 3600
+    POST subscriptionExpirationTime 600
+    POST encryptionRequired true
+    POST maxTopicsPerNamespace 50
+    POST subscriptionAuthMode "Prefix"
+    POST permissions/subscription/app ["billing","audit"]"#;
+
+const TOPIC_POLICIES: &str = r#"POST deduplicationEnabled false
+    POST compactionThreshold 88888888
+    POST maxProducers 4
+    POST maxConsumers 8
+    POST maxUnackedMessagesOnConsumer 600
+    POST maxUnackedMessagesOnSubscription 700
+    POST messageTTL?messageTTL=1800 null
+    POST subscriptionExpirationTime?subscriptionExpirationTime=300 null
+    POST maxMessageSize 50000
+    POST a%20b/dispatchRate {"dispatchThrottlingRateInMsg":8000,"dispatchThrottlingRateInByte":-1,"ratePeriodInSecond":2}"#;
+
+impl<'a> Route<'a> {
+    /// A namespace whose tenant only west has.
+    pub(super) fn west_only(clusters: &'a Clusters) -> Self {
+        static NEXT: AtomicU32 = AtomicU32::new(0);
+        let tenant = format!("t{}", NEXT.fetch_add(1, Ordering::Relaxed));
+        let route = Route { namespace: format!("{tenant}/eu"), ..Route::new(clusters) };
+        route.set(
+            "west",
+            &format!("tenants/{tenant}"),
+            r#"PUT  {"allowedClusters":["west"],"adminRoles":["ops"]}"#,
+        );
+        route.set("west", &route.space(), r#"PUT  {"replication_clusters":["west"]}"#);
+        route
+    }
+
+    fn space(&self) -> String {
+        format!("namespaces/{}", self.namespace)
+    }
+
+    pub(super) fn tenant(&self) -> &str {
+        self.namespace.split_once('/').unwrap().0
+    }
+
+    fn url(&self, cluster: &str, path: &str) -> String {
+        let admin = self.clusters.servers.variable(&format!("{}_ADMIN", cluster.to_uppercase()));
+        format!("{admin}/admin/v2/{}", path.replace("://", "/").trim_end_matches('/'))
+    }
+
+    /// Each line has a method, a path below the resource, and a body.
+    fn set(&self, cluster: &str, resource: &str, lines: &str) {
+        for line in lines.lines() {
+            let [method, path, body] =
+                Vec::from_iter(line.trim_start().splitn(3, ' ')).try_into().unwrap();
+            let url = self.url(cluster, &format!("{resource}/{path}"));
+            rest(method, &url, &body.parse().unwrap()).unwrap_or_else(|it| panic!("{line}: {it}"));
+        }
+    }
+
+    /// Null if it is not set, or does not exist.
+    fn show(&self, cluster: &str, resource: &str, path: &str) -> Value {
+        let body = rest("GET", &self.url(cluster, &format!("{resource}/{path}")), &Value::Null);
+        let mut value: Value = body.unwrap_or_default().parse().unwrap_or_default();
+        value
+            .as_object_mut()
+            .into_iter()
+            .for_each(|it| it.retain(|key, _| !key.starts_with("georepl.")));
+        value
+    }
+
+    /// The namespace's whole record, without what names the cluster.
+    fn record(&self, cluster: &str) -> Value {
+        let text = self.show(cluster, &self.space(), "").to_string();
+        let mut record: Value =
+            text.replace(&format!("\"{cluster}\""), "\"local\"").parse().unwrap();
+        record["properties"] = self.show(cluster, &self.space(), "properties");
+        sorted(record)
+    }
+
+    fn all(&self, options: &str) -> String {
+        format!("--match {}/* {options}", self.tenant())
+    }
+
+    fn with_backlog(&self, name: &str) -> String {
+        let topic = self.topic(name);
+        self.admin(format!("subscribe {topic} app"));
+        self.produce(&topic, 0..3);
+        topic
+    }
+}
+
+fn sorted(value: Value) -> Value {
+    match value {
+        Value::Array(mut items) => {
+            items.sort_by_key(ToString::to_string);
+            items.into()
+        }
+        Value::Object(fields) => fields.into_iter().map(|(key, it)| (key, sorted(it))).collect(),
+        other => other,
+    }
+}
+
+/// The settings in a report that have this outcome.
+fn settings(report: &Value, outcome: &str) -> Vec<String> {
+    let all = report["policies"].as_array().into_iter().flatten();
+    all.filter(|it| it["outcome"] == outcome).map(|it| text(&it["setting"])).collect()
+}
+
+/// Gives a namespace and a partitioned topic every policy, and returns the paths of the topic's.
+fn with_every_policy(route: &Route<'_>) -> (String, Vec<String>) {
+    let topic = format!("persistent://{}/orders", route.namespace);
+    route.set(
+        "west",
+        &topic,
+        "PUT partitions 2\nPUT subscription/a%20b null\nPUT subscription/app null",
+    );
+    route.produce(&format!("{topic}-partition-1"), 0..3);
+    let own = [shared_policies().join("\n"), TOPIC_POLICIES.into()].join("\n");
+    route.set("west", &topic, &own);
+    route.set("west", &topic, r#"PUT subscription/a%20b/properties {"team":"x"}"#);
+    route.set("west", &route.space(), &shared_policies().join("\n"));
+    route.set("west", &route.space(), NAMESPACE_POLICIES);
+    route.set(
+        "west",
+        &format!("namespaces/{}/empty", route.tenant()),
+        r#"PUT  {"replication_clusters":["west"]}"#,
+    );
+    let path = |line: &str| match line.split_whitespace().nth(1).unwrap().split('?').next().unwrap()
+    {
+        "backlogQuota" => "backlogQuotaMap".into(),
+        "permissions/app%40shop" => "permissions".into(),
+        path => path.to_owned(),
+    };
+    (topic, own.lines().map(path).chain(["subscription/a%20b/properties".into()]).collect())
+}
+
+fn assert_equal(route: &Route<'_>, (topic, paths): &(String, Vec<String>)) {
+    assert_eq!(route.record("east"), route.record("west"));
+    for path in paths {
+        let [west, east] = ["west", "east"].map(|it| sorted(route.show(it, topic, path)));
+        assert!(!west.is_null() && east == west, "{path}: {west} {east}");
+    }
+    let tenant = route.show("east", "tenants", route.tenant());
+    assert_eq!(tenant, json!({"adminRoles": ["ops"], "allowedClusters": ["east"]}));
+    assert_eq!(route.show("east", "namespaces", route.tenant()).as_array().unwrap().len(), 2);
+}
+
+#[test]
+fn every_policy_arrives_and_the_harmful_ones_only_with_go() {
+    let route = Route::west_only(&SHARED);
+    let made = with_every_policy(&route);
+    let check = route.line("check", &route.all("--policies"));
+    let differences = route.shell.report(&check).to_string();
+    assert!(differences.contains("messageTTL (source: 1800, remote: not set)"), "{differences}");
+    assert!(route.show("east", "tenants", route.tenant()).is_null());
+
+    let report =
+        route.shell.json(&route.line("replicate", &route.all("--policies --subscriptions")), 0);
+    assert!(settings(&report, "waiting").contains(&"messageTTL".into()), "{report}");
+    for resource in [&route.space(), &made.0] {
+        assert_eq!(
+            route.show("east", resource, "retention").to_string(),
+            sorted(RETENTION.parse().unwrap()).to_string()
+        );
+        for path in
+            ["messageTTL", "subscriptionExpirationTime", "inactiveTopicPolicies", "publishRate"]
+        {
+            assert!(route.show("east", resource, path).is_null(), "{resource} {path}");
+        }
+        for path in ["backlogQuotaMap", "permissions"] {
+            assert_eq!(route.show("east", resource, path), json!({}), "{resource} {path}");
+        }
+    }
+    assert_eq!(route.show("east", "tenants", route.tenant())["adminRoles"], json!([]));
+
+    route.shell.run(&route.line("cutover", &route.all("--dry-run")), 0);
+    assert!(route.show("east", &route.space(), "messageTTL").is_null());
+    // This adds east's default quotas to the namespace.
+    route.show("east", &made.0, "backlogQuotaMap?applied=true");
+    let cutover = route.line("cutover", &route.all("--policies --permissions"));
+    assert_eq!(settings(&route.shell.json(&cutover, 0), "waiting"), [""; 0]);
+    assert_equal(&route, &made);
+    assert_eq!(route.shell.json(&cutover, 0)["policies"], json!([]));
+    assert!(route.shell.report(&check).to_string().contains("has the source's policies"));
+}
+
+#[test]
+fn restore_from_a_copy_of_a_backup_refills_an_empty_cluster() {
+    let route = Route::west_only(&SHARED);
+    let made = with_every_policy(&route);
+    let restore = |from| {
+        format!(
+            "replicate --from {from} --to {} --all --restore --policies --permissions",
+            route.east
+        )
+    };
+    let back_up =
+        format!("replicate --from {} --to backup {}", route.west, route.all("--subscriptions"));
+    route.shell.run(&back_up, 0);
+    assert!(route.failure(&restore("backup")).contains("made with --policies"));
+
+    let daemon =
+        Daemon::start(env!("CARGO_BIN_EXE_georepl"), route.shell.0.path(), "region = 'backup'\n");
+    route.shell.run(&format!("{back_up} --policies"), 0);
+    drop(daemon);
+    route.shell.run("replicate --from backup --to offsite --all --forward --policies", 0);
+    route.shell.run(&restore("offsite"), 0);
+    assert_equal(&route, &made);
+    let stats = route.show("east", &format!("{}-partition-1", made.0), "stats");
+    assert_eq!(stats["subscriptions"]["app"]["msgBacklog"], 3);
+}
+
+#[test]
+fn daemon_follows_changes_into_a_mapped_namespace_and_leaves_an_operators_value() {
+    let route = Route::west_only(&SHARED);
+    let (topic, space) = (route.with_backlog("t"), route.space());
+    let [there, their_space] = [&topic, &space].map(|it| it.replace("/eu", "/europe"));
+    route.set("west", &space, "POST maxProducersPerTopic 5\nPOST maxConsumersPerTopic 6\nPOST permissions/a [\"consume\"]");
+    route.set("west", &topic, "POST maxConsumersPerSubscription 7\nPOST maxProducers?isGlobal=true 3\nPUT properties {\"k\":\"v\"}");
+    let config = format!(
+        "source = '{}'\n[remote.east]\nurl = '{}'\nmap = '{2}/eu={2}/europe'\npolicies = true\npermissions = true\n\
+         [[rule]]\nmatch = 'persistent://{2}/*'\nto = 'east'\n",
+        route.west,
+        route.east,
+        route.tenant()
+    );
+    let _daemon = Daemon::start(env!("CARGO_BIN_EXE_georepl"), route.shell.0.path(), &config);
+    route.arrive(&there, 0..3);
+    assert_eq!(route.show("east", &there, "maxProducers"), 3);
+    assert_eq!(route.show("east", &their_space, "permissions"), json!({"a": ["consume"]}));
+
+    route.set("east", &their_space, "POST maxProducersPerTopic 50");
+    route.set(
+        "west",
+        &space,
+        "POST maxProducersPerTopic 9\nPOST maxConsumersPerTopic 16\nDELETE permissions/a null",
+    );
+    route.set("west", &topic, "DELETE maxConsumersPerSubscription null\nDELETE properties?key=k null\nPOST terminate null");
+    until("the termination", || {
+        (route.show("east", &there, "internalStats")["state"] == "Terminated").then_some(())
+    });
+    until("the changes", || (route.show("east", &there, "properties") == json!({})).then_some(()));
+    assert!(route.show("east", &there, "maxConsumersPerSubscription").is_null());
+    assert_eq!(route.show("east", &their_space, "maxConsumersPerTopic"), 16);
+    assert_eq!(route.show("east", &their_space, "maxProducersPerTopic"), 50);
+    assert_eq!(route.show("east", &their_space, "permissions"), json!({}));
+    route.shell.run(&format!("why --region {} {topic}", route.west), 0);
+}
+
+#[test]
+fn termination_is_copied_unless_the_cutover_has_made_it() {
+    let route = Route::west_only(&SHARED);
+    let [ended, live] = ["ended", "live"].map(|it| route.with_backlog(it));
+    route.set("west", &ended, "POST terminate null");
+    let replicate = route.line("replicate", &route.all("--policies --subscriptions"));
+    route.shell.run(&replicate, 0);
+    let state = |topic| text(&route.show("east", topic, "internalStats")["state"]);
+    assert_eq!(state(&ended), "Terminated");
+    route.consume(&ended, "app --count 1");
+    route.shell.run(&route.line("cutover", &route.all("--terminate --yes")), 0);
+    route.shell.run(&replicate, 0);
+    assert_eq!(state(&live), "LedgerOpened");
+    assert_eq!(route.backlog_in_east(&ended, "app"), [1, 2]);
+}
+
+#[test]
+fn policy_that_would_drop_a_backlog_or_hit_unselected_topics_is_held() {
+    let route = Route::west_only(&SHARED);
+    let ([first, _], space) = (["a", "b"].map(|it| route.with_backlog(it)), route.space());
+    route.set("west", &space, "POST messageTTL 3600");
+    route.shell.run(&route.line("replicate", &route.all("--policies --subscriptions")), 0);
+    let report = route.shell.json(&route.line("cutover", &first), 1);
+    assert_eq!(settings(&report, "held"), ["messageTTL"]);
+    assert!(
+        text(&report["blockers"][0]["detail"]).contains("/b, which is not selected"),
+        "{report}"
+    );
+
+    // The copies are larger than the originals.
+    let size = |cluster| route.show(cluster, &first, "stats")["backlogSize"].as_u64().unwrap();
+    let quota = json!({"limitSize": size("west").midpoint(size("east")), "policy": "consumer_backlog_eviction"});
+    route.set("west", &space, &format!("POST {SIZE_QUOTA} {quota}"));
+    let report = route.shell.json(&route.line("cutover", route.all("").trim_end()), 1);
+    assert_eq!(settings(&report, "held"), ["backlogQuota/destination_storage"]);
+    assert!(route.show("east", &space, "messageTTL").is_null());
+    route.shell.run(&route.line("cutover", &route.all("--accept policies")), 0);
+    assert_eq!(route.show("east", &space, "messageTTL"), 3600);
+    assert_eq!(route.show("east", &space, "backlogQuotaMap"), json!({}));
+}
+
+#[test]
+fn restore_holds_a_ttl_that_would_expire_its_backlog() {
+    let route = Route::west_only(&SHARED);
+    let topic = route.with_backlog("t");
+    let published = SHARED.java(format!("read west {topic}"))[0]["publishTime"].as_u64().unwrap();
+    let back_up =
+        |option| format!("replicate --from {} --to backup {}", route.west, route.all(option));
+    route.shell.run(&back_up("--subscriptions"), 0);
+    // West may expire the backlog now, so this run leaves the positions out.
+    route.set("west", &route.space(), "POST messageTTL 1");
+    route.shell.run(&back_up("--policies"), 0);
+    until("the TTL", || {
+        (std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() > u128::from(published) + 1_000)
+            .then_some(())
+    });
+    let restore = format!("replicate --from backup --to {} --all --restore --policies", route.east);
+    let [said, _] = route.shell.run(&restore, 0);
+    assert!(said.contains("messageTTL: not applied"), "{said}");
+    assert!(route.show("east", &route.space(), "messageTTL").is_null());
+}
+
+#[test]
+fn refused_policy_fails_the_run_and_shows_in_why_until_an_operator_decides() {
+    let route = Route::west_only(&SHARED);
+    let (topic, space) = (route.with_backlog("t"), route.space());
+    let persistence = |size| {
+        let policy = json!({"bookkeeperEnsemble": size, "bookkeeperWriteQuorum": 1, "bookkeeperAckQuorum": 1, "managedLedgerMaxMarkDeleteRate": 0});
+        format!("POST persistence {policy}")
+    };
+    let replicate = route.line("replicate", &route.all("--policies --subscriptions"));
+    route.shell.run(&replicate, 0);
+    route.set("west", &space, &format!("{}\nPUT offloadThreshold 1000000", persistence(3)));
+    assert!(route.failure(&replicate).contains("it needs 3 bookies, and the remote has 1"));
+    assert!(route.why(&topic).to_string().contains("persistence"));
+    assert_eq!(
+        route.shell.json(&route.line("cutover", &topic), 1)["blockers"][0]["reason"],
+        "policies"
+    );
+
+    route.set("east", &space, &persistence(1));
+    let report = route.shell.json(&replicate, 0);
+    assert_eq!(settings(&report, "kept"), ["persistence"]);
+    assert_eq!(settings(&report, "cluster-specific"), ["local/offload_policies"]);
+    assert!(!route.why(&topic).to_string().contains("persistence"));
+}
+
+#[test]
+#[ignore = "slow: .ci/full servers"]
+fn tenant_administrator_migrates_through_a_proxy_to_two_brokers_with_tls() {
+    let certificates = tempfile::tempdir().unwrap();
+    crate::real::access::issue(certificates.path(), "authority");
+    let directory = certificates.path().display();
+    let clusters = Clusters::up(&format!("--token --tls {directory} --proxy west --second east"));
+    let variable = |name| clusters.servers.variable(name);
+    let route = Route {
+        namespace: "shop/eu".into(),
+        west: format!(
+            "{}?admin={}&token=file:token&timeout=60#west",
+            variable("WEST_PROXY"),
+            variable("WEST_ADMIN")
+        ),
+        east: format!(
+            "{}?admin={}&token=file:token&ca=file:{directory}/ca.pem&timeout=60#east",
+            variable("EAST_BROKER_TLS"),
+            variable("EAST_ADMIN_TLS")
+        ),
+        ..Route::new(&clusters)
+    };
+    let login = format!("Authorization: Bearer {}", text(&clusters.java("token admin")));
+    let curl = |cluster, method, path: &str, body: &str| {
+        let mut curl = std::process::Command::new("curl");
+        curl.args([
+            "-sS",
+            "--location-trusted",
+            "--fail",
+            "--noproxy",
+            "*",
+            "-X",
+            method,
+            "-H",
+            &login,
+        ]);
+        let output = curl
+            .args(["-H", "content-type: application/json", "-d", body, &route.url(cluster, path)])
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{path}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let tenant =
+        |cluster, role| json!({"allowedClusters": [cluster], "adminRoles": [role]}).to_string();
+    curl("west", "PUT", "tenants/shop", &tenant("west", "nobody"));
+    curl(
+        "west",
+        "PUT",
+        "namespaces/shop/eu",
+        r#"{"replication_clusters":["west"],"message_ttl_in_seconds":3600}"#,
+    );
+    curl("west", "POST", "namespaces/shop/eu/permissions/migrator", r#"["consume"]"#);
+    let topic = route.with_holes();
+    curl("west", "POST", &format!("{topic}/retention"), RETENTION);
+    std::fs::write(route.shell.0.path().join("token"), text(&clusters.java("token migrator")))
+        .unwrap();
+
+    let replicate = route.line("replicate", "--match shop/eu/* --policies --subscriptions");
+    assert!(route.failure(&replicate).contains("make the role an administrator of the tenant"));
+    curl("west", "POST", "tenants/shop", &tenant("west", "migrator"));
+    assert!(route.failure(&replicate).contains("create a missing tenant"));
+    curl("east", "PUT", "tenants/shop", &tenant("east", "migrator"));
+    let _following = route.shell.spawn(&format!("{replicate} --follow"));
+    route.arrive(&topic, 0..6);
+    clusters.java(format!("admin east move {topic}"));
+    route.produce(&topic, 6..8);
+
+    let cutover = route.line("cutover", "--match shop/*");
+    route.shell.run(&format!("{cutover} --policies --permissions --terminate --yes"), 0);
+    assert_eq!(route.backlog_in_east(&topic, "app"), [1, 4, 5, 6, 7]);
+    assert_eq!(curl("east", "GET", "namespaces/shop/eu/messageTTL", ""), "3600");
+    assert!(curl("east", "GET", &format!("{topic}/retention"), "").contains("600"));
+    assert!(curl("east", "GET", "namespaces/shop/eu/permissions", "").contains("migrator"));
+}
