@@ -17,7 +17,7 @@ use super::error::{PulsarError, is_unloading, one_line};
 use super::http;
 use super::settings::{Contact, Settings};
 use super::wire::ServerError;
-use crate::partition::root;
+use crate::partition::{partition_of, root};
 
 /// The admin API of a cluster.
 pub(super) struct Admin<'a> {
@@ -134,10 +134,14 @@ impl<'a> Admin<'a> {
         topic: &str,
         subscription: &str,
     ) -> Result<bool, PulsarError> {
+        if self.config.no_transactions.lock().is_some_and(|it| it.elapsed() < SHARED_TIME) {
+            return Ok(false);
+        }
         let name = escaped(subscription);
         let path = format!("{TRANSACTIONS}/pendingAckStats/{}/{name}", topic_path(topic)?);
         let reply = self.request(Method::GET, &path, String::new()).await?;
         if reply.lacks_transactions() {
+            *self.config.no_transactions.lock() = Some(Instant::now());
             return Ok(false);
         }
         let stats = permitted(reply.ok())?.unwrap_or_default();
@@ -151,6 +155,15 @@ impl<'a> Admin<'a> {
     /// The policy that applies to a topic. If the topic is missing, or topic policies are disabled, it is
     /// the namespace's or the brokers'. Null if the role may not read the brokers' default.
     pub(super) async fn policy(&self, topic: &str, name: &str) -> Result<Value, PulsarError> {
+        let Some((root, _)) = partition_of(topic) else {
+            return self.read_policy(topic, name).await;
+        };
+        let since = Instant::now().checked_sub(SHARED_TIME).unwrap_or_else(Instant::now);
+        let read = |_| Box::pin(self.read_policy(root, name));
+        self.config.topic_policies.get((root.into(), name.into()), since, read).await
+    }
+
+    async fn read_policy(&self, topic: &str, name: &str) -> Result<Value, PulsarError> {
         let [tenant, namespace, _] = topic_parts(topic)?;
         match self.applied_policy((topic, name), |path| async move { self.get(&path).await }).await
         {
@@ -324,15 +337,29 @@ impl<'a> Admin<'a> {
         target: &str,
         body: String,
     ) -> Result<Response<Bytes>, PulsarError> {
-        let mut request =
-            Request::builder().method(method).uri(target).header(CONTENT_TYPE, "application/json");
+        tracing::trace!(%address, %method, target, "admin request");
         let token = self.config.token().await?;
-        if let Some(token) = &token {
-            request = request.header(AUTHORIZATION, format!("Bearer {token}"));
-        }
+        let send = async |mut connection: http::Connection| {
+            let mut request = Request::builder()
+                .method(&method)
+                .uri(target)
+                .header(CONTENT_TYPE, "application/json");
+            if let Some(token) = &token {
+                request = request.header(AUTHORIZATION, format!("Bearer {token}"));
+            }
+            let response = connection.exchange(request, body.clone(), BODY_BYTES_MAX).await?;
+            self.config.admin_connections.put(connection);
+            Ok(response)
+        };
         let exchange = async {
-            let stream = self.config.dial(address).await?;
-            http::exchange(stream, address, request, body, BODY_BYTES_MAX).await
+            // The server may have closed an idle connection, and only a read can be repeated.
+            if method == Method::GET
+                && let Some(idle) = self.config.admin_connections.take(address)
+                && let Ok(response) = send(idle).await
+            {
+                return Ok(response);
+            }
+            send(http::Connection::open(self.config.dial(address).await?, address).await?).await
         };
         let response = self.config.in_time(address, exchange).await?;
         // A broker also returns 401 for a missing permission, but then gives a reason in JSON.
@@ -406,6 +433,8 @@ pub const NOT_LOGGED_IN: &str =
 const TRANSACTIONS: &str = "transactions";
 pub(super) const QUOTAS: &str = "backlogQuotaMap";
 const DEFAULTS_TIME: Duration = Duration::from_secs(60);
+/// The partitions of a topic share a response for so long. A broker takes longer to restart.
+const SHARED_TIME: Duration = Duration::from_secs(2);
 const RETURNED: &str = "the admin API returned";
 const UNLOAD_TIME: Duration = Duration::from_secs(2);
 const RETRY: Backoff =

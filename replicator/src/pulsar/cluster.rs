@@ -37,6 +37,7 @@ pub(super) struct Cluster {
     pub(super) read_backs: Semaphore,
     /// The scans of subscription syncs. They can be long, so they must not hold up a read-back.
     pub(super) scans: Semaphore,
+    pub(super) policy_requests: Semaphore,
     /// Striped by topic. Its partitions create it, and register its schemas, one at a time.
     preparations: [tokio::sync::Mutex<()>; 32],
     /// Which host of a service is tried first.
@@ -76,6 +77,7 @@ impl Cluster {
             openings,
             read_backs,
             scans: Semaphore::new(READ_BACKS_MAX),
+            policy_requests: Semaphore::new(POLICY_REQUESTS_MAX),
             preparations: Default::default(),
             turn,
             connections,
@@ -256,6 +258,7 @@ pub(super) async fn shape(at: &Connection, topic: &str) -> Result<Option<u32>, P
 }
 
 const OPENINGS_MAX: usize = 32;
+const POLICY_REQUESTS_MAX: usize = 8;
 /// Each may hold some 60 MB.
 const READ_BACKS_MAX: usize = 16;
 /// As many as Pulsar's own clients follow.

@@ -38,6 +38,7 @@ mod config;
 mod http;
 mod oauth2;
 mod options;
+mod recent;
 mod settings;
 
 mod admin;

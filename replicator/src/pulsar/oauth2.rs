@@ -200,7 +200,10 @@ impl Tokens {
         let exchange = async {
             let stream = dial(address, self.tls.as_ref()).await?;
             let request = request.header(ACCEPT, "application/json");
-            http::exchange(stream, address, request, body, BODY_BYTES_MAX).await
+            http::Connection::open(stream, address)
+                .await?
+                .exchange(request, body, BODY_BYTES_MAX)
+                .await
         };
         let unavailable =
             |reason| PulsarError::link(address, format!("OAuth2 request failed: {reason}"));

@@ -10,7 +10,9 @@ use tokio::time::Instant;
 
 use super::config::{PulsarConfig, read};
 use super::error::PulsarError;
+use super::http::Idle;
 use super::oauth2::{OAuth2, Tokens};
+use super::recent::Recent;
 
 pub(super) struct Settings {
     config: PulsarConfig,
@@ -18,6 +20,11 @@ pub(super) struct Settings {
     /// Which host of the admin API is tried first.
     pub(super) admin_turn: AtomicUsize,
     pub(super) admin_contact: Mutex<Contact>,
+    pub(super) admin_connections: Idle,
+    /// When a broker last responded that its transaction coordinator is disabled.
+    pub(super) no_transactions: Mutex<Option<Instant>>,
+    /// By partitioned topic and policy name.
+    pub(super) topic_policies: Recent<(String, String), Result<Value, PulsarError>>,
     /// The brokers' default policies by name, and when they were read.
     pub(super) defaults: tokio::sync::Mutex<Option<(Instant, Value)>>,
 }
@@ -36,7 +43,17 @@ impl Settings {
     pub(super) fn new(config: PulsarConfig, oauth2: Option<OAuth2>) -> Result<Self, PulsarError> {
         let oauth2 = oauth2.map(|oauth2| Tokens::new(oauth2, &config).map(Arc::new)).transpose()?;
         let (admin_turn, admin_contact, defaults) = Default::default();
-        Ok(Self { config, oauth2, admin_turn, admin_contact, defaults })
+        let (admin_connections, no_transactions, topic_policies) = Default::default();
+        Ok(Self {
+            config,
+            oauth2,
+            admin_turn,
+            admin_contact,
+            admin_connections,
+            no_transactions,
+            topic_policies,
+            defaults,
+        })
     }
 
     pub(super) fn has_token(&self) -> bool {

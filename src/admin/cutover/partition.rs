@@ -157,7 +157,7 @@ impl Run<'_> {
                     Subscriptions::of(self.source, &topic).terminate().await?;
                     found.evidence.terminated = true;
                 }
-                Box::pin(self.survey(&topic, &mut found)).await
+                Box::pin(survey(&mut Subscriptions::of(self.source, &topic), &mut found)).await
             };
             let now = now.await;
             if !retries.follow(now.as_ref().err()).await {
@@ -188,7 +188,8 @@ impl Run<'_> {
             }
             checked => checked?,
         }
-        let state = State::of(self.survey(topic, found).await?.as_ref());
+        let mut subscriptions = Subscriptions::of(self.source, topic);
+        let state = State::of(survey(&mut subscriptions, found).await?.as_ref());
         // Its backlog has to include each entry of that state.
         let mut anchor = self.anchor(topic).await?;
         found.evidence.last_entry =
@@ -205,9 +206,23 @@ impl Run<'_> {
         if let Some(it) = &anchor {
             self.source.check_sender(&it.notes, &it.progress)?;
         }
+        let is_closed = Policies::of_remote(self.client).is_terminated(there).await?;
+        if is_closed == Some(true) {
+            match Policies::of_source(self.source).is_terminated(topic).await? {
+                Some(true) => {
+                    found.evidence.warnings.push("it is terminated in both clusters".into())
+                }
+                _ => found.block(
+                    Reason::Differs,
+                    None,
+                    "it is terminated at the remote, so no producer can move there",
+                ),
+            }
+        }
         let mut failure = None;
         if !is_dry {
-            (anchor, failure) = Box::pin(self.catch_up(topic, anchor, end)).await?;
+            (anchor, failure) =
+                Box::pin(self.catch_up((topic, is_closed.is_some()), anchor, end)).await?;
         }
         let is_copied = anchor
             .as_ref()
@@ -232,7 +247,8 @@ impl Run<'_> {
                 checked => checked?,
             }
         }
-        let oldest = Box::pin(self.hand_over(topic, anchor.as_ref(), found)).await?;
+        let oldest =
+            Box::pin(self.hand_over((topic, subscriptions), anchor.as_ref(), found)).await?;
         if is_copied {
             Box::pin(self.compare(topic, oldest, found)).await?;
         }
@@ -249,52 +265,18 @@ impl Run<'_> {
         Ok(Box::pin(self.source.inspect(topic)).await?.anchors.remove(self.remote.name()))
     }
 
-    /// Reports the applications at the source, and returns its subscriptions unless it is unused.
-    async fn survey(&self, topic: &str, found: &mut Partition) -> Result<Option<Positions>, Error> {
-        let mut subscriptions = Subscriptions::of(self.source, topic);
-        let Some(clients) = subscriptions.clients().await? else { return Ok(None) };
-        for producer in clients.producers {
-            found.block(
-                Reason::ProducerConnected,
-                None,
-                format!("{producer} is connected to the source"),
-            );
-        }
-        for (name, consumer) in clients.consumers {
-            found.block(
-                Reason::ConsumerConnected,
-                Some(&name),
-                format!("{consumer} is connected to the source"),
-            );
-        }
-        if clients.transactions > 0 {
-            found.block(Reason::OpenTransaction, None, "an open transaction has published to it");
-        }
-        let positions = subscriptions.positions().await?;
-        for name in positions.mark_deletes.keys() {
-            if positions.backlog(name) > 0 && subscriptions.has_pending_acks(name).await? {
-                found.block(
-                    Reason::OpenTransaction,
-                    Some(name),
-                    "an open transaction has acknowledged entries",
-                );
-            }
-        }
-        Ok(Some(positions))
-    }
-
     /// Replicates the entries before `end`, or waits for the process that does. Returns the anchor,
     /// and why that has failed.
     async fn catch_up(
         &self,
-        topic: &str,
+        (topic, is_at_remote): (&str, bool),
         mut anchor: Option<AnchorState>,
         end: Option<Place>,
     ) -> Result<(Option<AnchorState>, Option<String>), Error> {
         let mut moved = (None, Instant::now());
         // A replication would only open a producer, which a released policy may refuse.
-        let is_finished = anchor.as_ref().is_some_and(|it| it.owner.is_none() && is_settled(it))
-            && self.client.usage(&self.remote.topic_name(topic)).await?.0 > 0;
+        let is_finished =
+            anchor.as_ref().is_some_and(|it| it.owner.is_none() && is_settled(it)) && is_at_remote;
         while let Some(it) = anchor.as_ref().filter(|it| it.owner.is_some() || is_finished) {
             if it.backlog == 0 || (end.is_some() && Some(it.place) >= end) {
                 let copied = self.client.copy_schemas(&self.remote.topic_name(topic)).await;
@@ -330,11 +312,10 @@ impl Run<'_> {
     /// Returns where the oldest backlog starts on both sides.
     async fn hand_over(
         &self,
-        topic: &str,
+        (topic, mut subscriptions): (&str, Subscriptions),
         anchor: Option<&AnchorState>,
         found: &mut Partition,
     ) -> Result<Option<(Place, Place)>, Error> {
-        let mut subscriptions = Subscriptions::of(self.source, topic);
         // Only a replication creates an unused partition.
         if anchor.is_none() && subscriptions.clients().await?.is_none() {
             return Ok(None);
@@ -418,6 +399,42 @@ impl Run<'_> {
         }
         Ok(())
     }
+}
+
+/// Reports the applications at the source, and returns its subscriptions unless it is unused.
+async fn survey(
+    subscriptions: &mut Subscriptions,
+    found: &mut Partition,
+) -> Result<Option<Positions>, Error> {
+    let Some(clients) = subscriptions.clients().await? else { return Ok(None) };
+    for producer in clients.producers {
+        found.block(
+            Reason::ProducerConnected,
+            None,
+            format!("{producer} is connected to the source"),
+        );
+    }
+    for (name, consumer) in clients.consumers {
+        found.block(
+            Reason::ConsumerConnected,
+            Some(&name),
+            format!("{consumer} is connected to the source"),
+        );
+    }
+    if clients.transactions > 0 {
+        found.block(Reason::OpenTransaction, None, "an open transaction has published to it");
+    }
+    let positions = subscriptions.positions().await?;
+    for name in positions.mark_deletes.keys() {
+        if positions.backlog(name) > 0 && subscriptions.has_pending_acks(name).await? {
+            found.block(
+                Reason::OpenTransaction,
+                Some(name),
+                "an open transaction has acknowledged entries",
+            );
+        }
+    }
+    Ok(Some(positions))
 }
 
 /// Waits for a replication's end, and returns why it has failed. It stops one that has stalled.

@@ -141,7 +141,7 @@ pub enum BlockerReason {
     WouldLose,
     /// The remote would deliver entries that were, or may have been, acknowledged.
     WouldRepeat,
-    /// The entries, the partition counts or the schemas differ.
+    /// The entries, the partition counts or the schemas differ, or only the remote's topic is terminated.
     Differs,
     /// In a full comparison, the remote has trimmed history that the source retains.
     Trimmed,

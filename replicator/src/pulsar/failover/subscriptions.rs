@@ -154,8 +154,10 @@ impl Subscriptions {
 
     /// `None` for a partition that no client has used.
     #[doc(hidden)]
-    pub async fn clients(&self) -> Result<Option<Clients>, PulsarError> {
-        self.topic.clients().await
+    pub async fn clients(&mut self) -> Result<Option<Clients>, PulsarError> {
+        let Some(stats) = self.topic.stats_if_used().await? else { return Ok(None) };
+        (self.is_wanted, self.created_ms) = Topic::subscriptions_in(&stats);
+        Ok(Some(Clients::of(&stats)))
     }
 
     /// Whether an open transaction has acknowledged entries of a subscription.

@@ -154,8 +154,10 @@ impl SubscriptionSync {
 
     /// The applications that use the remote's topic.
     #[doc(hidden)]
-    pub async fn clients(&self) -> Result<Clients, PulsarError> {
-        Ok(self.remote.clients().await?.unwrap_or_default())
+    pub async fn clients(&mut self) -> Result<Clients, PulsarError> {
+        let Some(stats) = self.remote.stats_if_used().await? else { return Ok(Clients::default()) };
+        self.created_ms.get_or_insert(Topic::subscriptions_in(&stats).1);
+        Ok(Clients::of(&stats))
     }
 
     /// What a failover would cost after [`advance`](Self::advance) has examined everything. Its

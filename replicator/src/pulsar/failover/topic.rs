@@ -14,7 +14,6 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
 
 use super::acked::Acked;
-use super::clients::Clients;
 use super::machine::Scanned;
 use super::origin::TopicStart;
 use crate::message::{Facts, Frame};
@@ -70,7 +69,10 @@ impl Topic {
 
     /// The subscriptions, whether each is durable and no anchor, and the topic's creation time in Unix milliseconds.
     pub(super) async fn subscriptions(&self) -> Result<(BTreeMap<String, bool>, u64), PulsarError> {
-        let stats = self.stats().await?;
+        Ok(Self::subscriptions_in(&self.stats().await?))
+    }
+
+    pub(super) fn subscriptions_in(stats: &Value) -> (BTreeMap<String, bool>, u64) {
         let all = stats["subscriptions"].as_object().into_iter().flatten();
         let all = all.map(|(name, it)| {
             // A new anchor has its consumer before its record.
@@ -79,15 +81,15 @@ impl Topic {
                 || (name.contains("georepl.") && client.contains("georepl"));
             (name.clone(), !is_anchor && (it["isDurable"] == true || it["durable"] == true))
         });
-        Ok((all.collect(), stats["topicCreationTimeStamp"].as_u64().unwrap_or(0)))
+        (all.collect(), stats["topicCreationTimeStamp"].as_u64().unwrap_or(0))
     }
 
     /// `None` if the topic does not exist, or is a partition that no client has used.
-    pub(super) async fn clients(&self) -> Result<Option<Clients>, PulsarError> {
+    pub(super) async fn stats_if_used(&self) -> Result<Option<Value>, PulsarError> {
         match self.exchange(Method::GET, "stats?subscriptionBacklogSize=false", Value::Null).await?
         {
             Reply { status: StatusCode::NOT_FOUND, .. } => Ok(None),
-            reply => Ok(Some(Clients::of(&reply.ok()?))),
+            reply => reply.ok().map(Some),
         }
     }
 

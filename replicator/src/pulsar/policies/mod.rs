@@ -3,7 +3,6 @@
 mod events;
 mod plan;
 mod read;
-mod recent;
 mod table;
 mod write;
 
@@ -17,12 +16,12 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use self::events::Events;
-pub use self::recent::Recent;
 pub use self::table::TERMINATED;
 use super::address::topic_parts;
 use super::admin::{Admin, NOT_LOGGED_IN, Reply, permitted, topic_path};
 use super::cluster::Cluster;
 use super::keeping::{Doomed, STATS, threats};
+pub use super::recent::Recent;
 use super::{PulsarError, PulsarRemote, PulsarSource};
 use crate::message::unix_time_ms;
 
@@ -220,13 +219,22 @@ impl Policies {
     /// # Errors
     /// [`PulsarError`].
     pub async fn note_cut_over(&self, partition: &str) -> Result<(), PulsarError> {
-        let resource = &Resource::Partition(partition.into());
-        if self.get(&format!("{}/internalStats", resource.path()?)).await?["state"] == "Terminated"
-        {
+        if self.is_terminated(partition).await? == Some(true) {
             return Ok(());
         }
         let name = format!("{}/{CUT_OVER}", table::PROPERTY);
-        self.write(resource, &name, (None, Some(&"true".into()))).await
+        self.write(&Resource::Partition(partition.into()), &name, (None, Some(&"true".into())))
+            .await
+    }
+
+    /// `None` if the topic does not exist, or is a partition that no client has used.
+    ///
+    /// # Errors
+    /// [`PulsarError`].
+    pub async fn is_terminated(&self, partition: &str) -> Result<Option<bool>, PulsarError> {
+        let stats =
+            self.find(&format!("persistent/{}/internalStats", topic_path(partition)?)).await?;
+        Ok(stats.map(|it| it["state"] == "Terminated"))
     }
 
     /// The topics and the used partitions of a namespace. A missing one has none.
@@ -281,7 +289,7 @@ impl Policies {
         path: &str,
         body: &Value,
     ) -> Result<Reply, PulsarError> {
-        let _turn = self.0.openings.acquire().await;
+        let _turn = self.0.policy_requests.acquire().await;
         let body = if body.is_null() { String::new() } else { body.to_string() };
         Admin::of(&self.0.config)?.request(method, path, body).await
     }

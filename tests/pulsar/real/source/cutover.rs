@@ -159,3 +159,12 @@ fn operations_take_a_pattern_and_check_groups_equal_findings() {
     }
     assert_eq!(route.why(&other)["remote"], "east");
 }
+
+#[test]
+fn topic_that_is_terminated_only_at_the_remote_is_no_go() {
+    let route = Route::new(&SHARED);
+    let topic = route.with_holes();
+    route.cutover("", 0);
+    SHARED.java(format!("admin east terminate {topic}"));
+    assert_eq!(route.blocked(""), ["differs"]);
+}
