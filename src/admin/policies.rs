@@ -22,7 +22,7 @@ impl Admin {
     ) -> BoxFuture<'a, Result<Vec<PolicyFinding>, Error>> {
         async move {
             let sync = PolicySync::new(self.source(), remote.clone(), false);
-            self.examine_policies(&sync, &self.selection(topics).await?, topics.is_empty()).await?;
+            self.examine_policies(&sync, &self.selection(topics).await?, Some(topics)).await?;
             Ok(sync.findings())
         }
         .boxed()
@@ -41,9 +41,9 @@ impl Admin {
         async move {
             let sync = PolicySync::new(self.source(), remote.clone(), true);
             let partitions = self.selection(topics).await?;
-            self.examine_policies(&sync, &partitions, topics.is_empty()).await?;
+            self.examine_policies(&sync, &partitions, Some(topics)).await?;
             sync.hold(&partitions).await;
-            sync.release().await;
+            sync.release(&partitions).await;
             Ok(sync.findings())
         }
         .boxed()
@@ -59,20 +59,23 @@ impl Admin {
         .boxed()
     }
 
-    /// `is_all` if no topic was named, so that the namespaces without topics count too.
+    /// With the `named` topics of the command, it also examines the namespaces that have none.
     pub(super) async fn examine_policies(
         &self,
         sync: &PolicySync<'_>,
         partitions: &[String],
-        is_all: bool,
+        named: Option<&[String]>,
     ) -> Result<(), Error> {
         if !partitions.is_empty() {
             self.for_topics(partitions, |topic| async move { sync.examine(&topic).await }.boxed())
                 .await?;
         }
-        match is_all && self.patterns.is_empty() {
-            true => sync.examine_namespaces(&[Pattern::new("*")?]).await,
-            false => sync.examine_namespaces(&self.patterns).await,
+        match named {
+            Some([]) if self.patterns.is_empty() => {
+                sync.examine_namespaces(&[Pattern::new("*")?]).await
+            }
+            Some(_) => sync.examine_namespaces(&self.patterns).await,
+            None => Ok(()),
         }
     }
 

@@ -185,6 +185,24 @@ async fn verify_compares_a_region_with_the_broker() {
     assert_eq!(verify(1)["reordered"], 1);
 }
 
+#[test]
+fn policies_are_refused_where_they_cannot_be_carried() {
+    let (shell, url) = (Shell::new(), "pulsar://127.0.0.1:1?admin=http://127.0.0.1:1");
+    for (line, cause) in [
+        (format!("replicate --from west --to {url}#east t --policies"), "need a Pulsar source"),
+        (format!("replicate --from {url}#west --to {url} t --policies"), "its cluster name"),
+        (
+            format!("replicate --from {url}#west --to georepl://127.0.0.1:1#east t --policies"),
+            "a peer",
+        ),
+        (format!("replicate --from {url}#west --to {url}#east t --permissions"), "--policies"),
+        (format!("check --from {url}#west t --policies"), "--from and --to"),
+    ] {
+        let [_, error] = shell.run(&line, 2);
+        assert!(error.contains(cause), "{error}");
+    }
+}
+
 #[tokio::test]
 async fn subscriptions_are_refused_where_they_cannot_be_carried() {
     let (shell, broker) = (Shell::new(), Broker::start().await);

@@ -208,6 +208,7 @@ impl<'a> Admin<'a> {
             "messageTTL": number("ttlDurationDefaultInSeconds"),
             "subscriptionExpirationTime": number("subscriptionExpirationTimeMinutes"),
             "retention": retention,
+            "isAllowAutoUpdateSchema": all["isAllowAutoUpdateSchemaEnabled"].as_str().map(|it| it == "true"),
         });
         Ok(cached.insert((Instant::now(), defaults)).1[name].clone())
     }

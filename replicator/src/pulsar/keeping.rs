@@ -103,7 +103,7 @@ fn unretained(bytes: u64, retention: &Value) -> Option<&'static str> {
     }
 }
 
-pub(super) fn threats(
+fn threats(
     stats: &Value,
     (name, backlog): (&str, &Value),
     (ttl, quotas): (&Value, &Value),

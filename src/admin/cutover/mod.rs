@@ -1,10 +1,12 @@
 //! Finishes a migration between Pulsar clusters, and decides whether the applications can move.
 
 mod comparison;
+mod implied;
 mod partition;
 mod report;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::OnceLock;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -12,6 +14,7 @@ use georepl_replicator::pulsar::policies::{PolicyFinding, PolicyOutcome};
 use tokio::sync::Semaphore;
 use wildmatch::WildMatch;
 
+use self::implied::{Flags, implied};
 use self::partition::{Partition, Run};
 pub use self::report::{
     Blocker, BlockerReason, Cutover, CutoverOptions, CutoverProgress, PartitionEvidence,
@@ -37,8 +40,8 @@ struct Found<'a> {
     partitions: Vec<Partition>,
     /// Those that concern no single partition.
     blockers: Vec<Blocker>,
-    /// Set if policies are carried, with whether they include permissions.
-    policies: Option<(PolicySync<'a>, bool)>,
+    /// With the partitions whose policies are carried.
+    policies: Option<(PolicySync<'a>, Vec<String>)>,
 }
 
 impl Found<'_> {
@@ -67,6 +70,17 @@ impl Found<'_> {
 
     fn is_go(&self, accepted: &[BlockerReason]) -> bool {
         self.blockers(accepted).iter().all(|it| it.accepted)
+    }
+
+    /// Applies the waiting policies, unless something blocks.
+    async fn release(&self, options: &CutoverOptions) {
+        if let Some((sync, partitions)) = &self.policies
+            && !options.dry_run
+            && self.is_go(&options.accept)
+        {
+            options.progress.send_modify(|it| it.step = "applying the waiting policies");
+            sync.release(partitions).await;
+        }
     }
 }
 
@@ -100,7 +114,15 @@ impl Admin {
                 false => remote.clone(),
             };
             let comparisons = Semaphore::new(CONCURRENT_COMPARISONS);
-            let run = Run { admin: self, source, client, remote, options, comparisons };
+            let run = Run {
+                admin: self,
+                source,
+                client,
+                remote,
+                options,
+                comparisons,
+                flags: OnceLock::new(),
+            };
             let mut found = Found::default();
             if let Err(error) = self.switch(&run, topics, &mut found).await {
                 let reason = match error.kind() {
@@ -110,17 +132,15 @@ impl Admin {
                 };
                 found.blockers.push(Blocker::new(reason, None, error));
             }
-            let omitted = match &found.policies {
-                None => Some("policies, properties and permissions"),
-                Some((_, has_permissions)) => (!has_permissions).then_some("permissions"),
+            found.release(options).await;
+            let flags = || run.flags.get().into_iter().flat_map(BTreeMap::values);
+            let omitted = match (flags().any(|it| it.policies), flags().all(|it| it.policies)) {
+                (false, _) => Some("policies, properties and permissions"),
+                (_, false) => Some("the policies, properties and permissions of some topics"),
+                _ if flags().all(|it| it.permissions) => None,
+                _ if flags().any(|it| it.permissions) => Some("the permissions of some topics"),
+                _ => Some("permissions"),
             };
-            if let Some((sync, _)) = &found.policies
-                && !options.dry_run
-                && found.is_go(&options.accept)
-            {
-                options.progress.send_modify(|it| it.step = "applying the waiting policies");
-                sync.release().await;
-            }
             Ok(Cutover {
                 go: found.is_go(&options.accept),
                 dry_run: options.dry_run,
@@ -148,11 +168,15 @@ impl Admin {
         let unreachable = |it| Error::other(format!("remote cluster: {it}"));
         run.client.log_in().await.map_err(unreachable)?;
         let all = Vec::from_iter(names.iter().cloned());
-        run.options.progress.send_modify(|it| it.of = all.len());
-        found.partitions = self
-            .step("copying and comparing", run.options)
-            .for_topics(&all, |topic| run.examine(topic).boxed())
+        let earlier = self
+            .step("reading the anchors", run.options)
+            .for_topics(&all, |it| run.earlier(it).boxed())
             .await?;
+        let earlier = BTreeMap::from_iter(all.iter().cloned().zip(earlier));
+        let given = Flags { policies: run.remote.policies, permissions: run.remote.permissions };
+        run.flags.get_or_init(|| implied(&earlier, given));
+        let admin = self.step("copying and comparing", run.options);
+        found.partitions = admin.for_topics(&all, |it| run.examine(it).boxed()).await?;
         let carried = || found.partitions.iter().flat_map(|it| &it.evidence.subscriptions);
         let is_unmatched = |glob: &&String| {
             let pattern = WildMatch::new(glob);
@@ -169,6 +193,11 @@ impl Admin {
         let terminates = terminates
             && (accept.contains(&BlockerReason::SourceMoved)
                 || self.selected(topics).await?.is_subset(&names));
+        // And so has a policy that the remote refuses.
+        if terminates {
+            found.release(run.options).await;
+        }
+        let terminates = terminates && found.is_go(accept);
         let confirm = |topic: String| {
             let index = all.binary_search(&topic).expect("it is one of them");
             run.confirm(found.partitions[index].clone(), terminates).boxed()
@@ -185,39 +214,39 @@ impl Admin {
 
     /// Copies the policies that need not wait, and holds back those that would do harm.
     async fn carry_policies<'a>(&'a self, run: &Run<'_>, topics: &[String], found: &mut Found<'a>) {
-        let earlier = || found.partitions.iter().map(|it| &it.earlier);
-        if !run.remote.policies && !earlier().any(|it| it.policies) {
-            return;
-        }
-        let permissions = run.remote.permissions || earlier().any(|it| it.permissions);
-        let remote = run.remote.clone().permissions(permissions);
-        let sync = PolicySync::new(self.source(), remote, !run.options.dry_run);
-        let names = found
-            .partitions
-            .iter()
-            .filter(|it| !it.is_excluded)
-            .map(|it| it.evidence.topic.clone());
-        let names = Vec::from_iter(names);
+        let flags = |it: &Partition| run.flags_of(&it.evidence.topic);
         // With another mapping, the remote would get namespaces that nobody wants.
+        let included = || found.partitions.iter().filter(|it| !it.is_excluded);
+        let remote = run.remote.clone().permissions(included().all(|it| flags(it).permissions));
+        let (mut sync, mut names) =
+            (PolicySync::new(self.source(), remote, !run.options.dry_run), Vec::new());
+        for partition in included().filter(|it| flags(it).policies) {
+            names.push(partition.evidence.topic.clone());
+            if flags(partition).permissions {
+                sync.permit(&partition.evidence.topic);
+            }
+        }
         if names.is_empty() {
             return;
         }
+        let named = (names.len() == included().count()).then_some(topics);
         if let Err(error) = self
             .step("comparing policies", run.options)
-            .examine_policies(&sync, &names, topics.is_empty())
+            .examine_policies(&sync, &names, named)
             .await
         {
             found.blockers.push(Blocker::new(BlockerReason::Policies, None, error));
         }
         sync.hold(&names).await;
-        found.policies = Some((sync, permissions));
+        found.policies = Some((sync, names));
     }
 
     /// Starts a step, and returns an admin that reports the step's progress.
     fn step(&self, step: &'static str, options: &CutoverOptions) -> Self {
         let progress = options.progress.clone();
         progress.send_modify(|it| (it.step, it.done) = (step, 0));
-        self.clone().on_progress(move |done, _| progress.send_modify(|it| it.done = done))
+        self.clone()
+            .on_progress(move |done, of| progress.send_modify(|it| (it.done, it.of) = (done, of)))
     }
 
     async fn selected(&self, topics: &[String]) -> Result<BTreeSet<String>, Error> {

@@ -1,7 +1,7 @@
 //! The cut-over of one topic or partition.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use georepl_cursor::Place;
@@ -13,6 +13,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::comparison;
+use super::implied::Flags;
 use super::report::{
     Blocker, BlockerReason as Reason, CutoverOptions, PartitionEvidence, SubscriptionEvidence,
 };
@@ -34,6 +35,8 @@ pub(super) struct Run<'a> {
     pub(super) remote: &'a Remote,
     pub(super) options: &'a CutoverOptions,
     pub(super) comparisons: Semaphore,
+    /// By partition.
+    pub(super) flags: OnceLock<BTreeMap<String, Flags>>,
 }
 
 #[derive(Clone, Default)]
@@ -42,8 +45,6 @@ pub(super) struct Partition {
     pub(super) blockers: Vec<Blocker>,
     /// The remote gets nothing of it.
     pub(super) is_excluded: bool,
-    /// The options of the runs before this one.
-    pub(super) earlier: RunOptions,
     /// The state that the evidence is for. `None` if it could not be read.
     examined: Option<State>,
 }
@@ -120,6 +121,21 @@ impl Partition {
 }
 
 impl Run<'_> {
+    /// The flags of the earlier runs. The examination reports an anchor that cannot be read.
+    pub(super) async fn earlier(&self, topic: String) -> Option<Flags> {
+        let mut retries = Retries::default();
+        loop {
+            let anchor = self.anchor(&topic).await;
+            if !retries.follow(anchor.as_ref().err()).await {
+                return anchor.ok()?.as_ref().map(recorded_flags);
+            }
+        }
+    }
+
+    pub(super) fn flags_of(&self, topic: &str) -> Flags {
+        self.flags.get().and_then(|it| it.get(topic)).copied().unwrap_or_default()
+    }
+
     /// Copies the rest, carries the subscriptions and compares both sides.
     pub(super) async fn examine(&self, topic: String) -> Partition {
         let (mut retries, mut first) = (Retries::default(), None);
@@ -195,8 +211,8 @@ impl Run<'_> {
         found.evidence.last_entry =
             state.end.and_then(Place::entry_before).map(|it| it.to_string());
         let end = found.examined.insert(state).end;
-        found.earlier = anchor.as_ref().map(|it| RunOptions::of(&it.progress)).unwrap_or_default();
-        if let Some(name) = found.earlier.topic.take().filter(|it| it != there) {
+        let earlier = anchor.as_ref().and_then(|it| RunOptions::of(&it.progress).topic);
+        if let Some(name) = earlier.filter(|it| it != there) {
             found.is_excluded = true;
             let detail =
                 format!("it was replicated to {name}, not to {there}; give cutover the same --map");
@@ -205,6 +221,11 @@ impl Run<'_> {
         }
         if let Some(it) = &anchor {
             self.source.check_sender(&it.notes, &it.progress)?;
+            if self.flags_of(topic).or(recorded_flags(it)) != self.flags_of(topic) {
+                return Err(Error::other(
+                    "the options of its replication were not readable at the start",
+                ));
+            }
         }
         let is_closed = Policies::of_remote(self.client).is_terminated(there).await?;
         if is_closed == Some(true) {
@@ -274,9 +295,12 @@ impl Run<'_> {
         end: Option<Place>,
     ) -> Result<(Option<AnchorState>, Option<String>), Error> {
         let mut moved = (None, Instant::now());
+        let flags = self.flags_of(topic);
+        let has_flags = anchor.as_ref().is_some_and(|it| recorded_flags(it) == flags);
         // A replication would only open a producer, which a released policy may refuse.
-        let is_finished =
-            anchor.as_ref().is_some_and(|it| it.owner.is_none() && is_settled(it)) && is_at_remote;
+        let is_finished = anchor.as_ref().is_some_and(|it| it.owner.is_none() && is_settled(it))
+            && is_at_remote
+            && has_flags;
         while let Some(it) = anchor.as_ref().filter(|it| it.owner.is_some() || is_finished) {
             if it.backlog == 0 || (end.is_some() && Some(it.place) >= end) {
                 let copied = self.client.copy_schemas(&self.remote.topic_name(topic)).await;
@@ -299,8 +323,12 @@ impl Run<'_> {
             sleep(POLL_INTERVAL).await;
             anchor = self.anchor(topic).await?;
         }
-        // A topic's retention comes before its first message. All other policies follow the entries.
-        let remote = &self.remote.clone().policies(self.remote.policies && anchor.is_none());
+        // A topic's first run with policies prepares the remote. Later they follow the entries.
+        let remote = &self
+            .remote
+            .clone()
+            .policies(flags.policies && !has_flags)
+            .permissions(flags.permissions);
         let forwards =
             self.options.forward || anchor.is_some_and(|it| RunOptions::of(&it.progress).forwards);
         let options = if forwards { Options::new().forward() } else { Options::new() };
@@ -321,10 +349,14 @@ impl Run<'_> {
             return Ok(None);
         }
         let selected = (subscriptions.positions().await?, &*self.remote.subscriptions);
+        if selected.0.is_compacted && !self.flags_of(topic).policies {
+            let risk = "it is compacted; without --policies, compact it at the remote too, or its keys vanish there";
+            found.evidence.warnings.push(risk.into());
+        }
         let sync =
             SubscriptionSync::new(self.client, &found.evidence.remote_topic, self.source.name());
         let sync = sync.two_way(self.source, topic, self.remote.name());
-        let Handover { costs, unselected, oldest, clients } =
+        let Handover { costs, warnings, oldest, clients } =
             Handover::run(sync, selected, anchor, self.options.dry_run).await?;
         for (name, consumer) in clients.consumers {
             if costs.iter().any(|it| it.1.subscription == name) {
@@ -338,8 +370,7 @@ impl Run<'_> {
         costs
             .into_iter()
             .for_each(|(backlog, cost)| found.judge(backlog, cost, self.options.dry_run));
-        let left = unselected.iter().map(|it| format!("the subscription {it} is not selected"));
-        found.evidence.warnings.extend(left);
+        found.evidence.warnings.extend(warnings);
         Ok(oldest)
     }
 
@@ -351,6 +382,12 @@ impl Run<'_> {
     ) -> Result<(), Error> {
         let (reader, remote) = (self.remote.names.copies(self.client.clone()), self.remote.name());
         let subscriptions = found.evidence.subscriptions.clone();
+        let root = partition_of(topic).map_or(topic, |it| it.0);
+        let count = self.source.partitions(root).await?.unwrap_or(0);
+        // The replication of a new partition may not have raised it yet.
+        if count > 0 && !self.options.dry_run {
+            self.client.grow_topic(&self.remote.topic_name(root), count).await?;
+        }
         let problems = if self.options.full || oldest.is_some() {
             let _turn = self.comparisons.acquire().await;
             let (ends, starts) =
@@ -373,8 +410,7 @@ impl Run<'_> {
             }
             found.evidence.comparison.insert(report).problems.clone()
         } else {
-            let root = partition_of(topic).map_or(topic, |it| it.0);
-            reader.differences(topic, self.source.partitions(root).await?.unwrap_or(0)).await?
+            reader.differences(topic, count).await?
         };
         // The report of a gap is one of them.
         for problem in problems {
@@ -399,6 +435,11 @@ impl Run<'_> {
         }
         Ok(())
     }
+}
+
+fn recorded_flags(anchor: &AnchorState) -> Flags {
+    let RunOptions { policies, permissions, .. } = RunOptions::of(&anchor.progress);
+    Flags { policies, permissions }
 }
 
 /// Reports the applications at the source, and returns its subscriptions unless it is unused.

@@ -2,10 +2,11 @@
 
 mod release;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use georepl_replicator::pulsar::policies::{
-    Policies, PolicyFinding, PolicyOutcome, Resource, Rules, TERMINATED,
+    COMPACTED, Policies, PolicyFinding, PolicyOutcome, Resource, Rules, Settings, TERMINATED,
 };
 use tokio::time::Instant;
 
@@ -26,6 +27,8 @@ pub(crate) struct PolicySync<'a> {
     remote: Remote,
     log: Arc<PolicyLog>,
     writes: bool,
+    /// These get their permissions although the remote has none.
+    permitted: BTreeSet<Resource>,
     /// A sync that has started since then need not be repeated.
     since: Instant,
 }
@@ -33,28 +36,52 @@ pub(crate) struct PolicySync<'a> {
 impl<'a> PolicySync<'a> {
     /// A pass with its own findings. It only compares unless it `writes`.
     pub(crate) fn new(source: &'a dyn TopicSource, remote: Remote, writes: bool) -> Self {
-        Self { source, remote, log: Arc::default(), writes, since: Instant::now() }
+        Self {
+            source,
+            remote,
+            log: Arc::default(),
+            writes,
+            permitted: BTreeSet::new(),
+            since: Instant::now(),
+        }
     }
 
     /// A replication's pass, which shares its work with the others to the remote.
     pub(crate) fn shared(source: &'a dyn TopicSource, remote: &Remote, since: Instant) -> Self {
-        Self { source, remote: remote.clone(), log: remote.policy_log.clone(), writes: true, since }
+        Self { log: remote.policy_log.clone(), since, ..Self::new(source, remote.clone(), true) }
+    }
+
+    /// Includes the permissions of a topic and of its namespace.
+    pub(crate) fn permit(&mut self, topic: &str) {
+        self.permitted.extend(resources(topic).into_iter().flatten());
+    }
+
+    fn has_permissions(&self, resource: &Resource) -> bool {
+        self.remote.permissions || self.permitted.contains(resource)
     }
 
     pub(crate) fn findings(&self) -> Vec<PolicyFinding> {
         self.log.all()
     }
 
-    /// Creates the namespace and the topic. It fails unless the remote has the retention, or an operator's.
+    /// Creates the namespace and the topic. It fails if the remote refuses what retains the copies.
     pub(super) async fn prepare(&self, topic: &str) -> Result<(), Error> {
-        for pair in &self.pairs(topic)?[..2] {
+        let pairs = self.pairs(topic)?;
+        for pair in &pairs[..2] {
             self.sync(pair, topic).await?;
             let is_retention = |it: &PolicyFinding| it.setting == "retention" && is_failed(it);
             if let Some(finding) = self.log.of(pair).into_iter().find(is_retention) {
                 return Err(failure(&finding));
             }
         }
-        Ok(())
+        // A partition's other settings follow its subscriptions and its entries.
+        let (here, there) = &pairs[2];
+        match self.remote.pulsar() {
+            Some(client) if self.read(here, self.since).await?.settings.contains_key(COMPACTED) => {
+                Ok(Policies::of_remote(client).keep_for_compaction(there).await?)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Syncs all that a topic or a partition has, and fails if the remote refuses any of it.
@@ -120,6 +147,9 @@ impl<'a> PolicySync<'a> {
 
     /// `topic` is one that the resource applies to.
     async fn sync(&self, pair: &Pair, topic: &str) -> Result<(), Error> {
+        if let Resource::Partition(_) = pair.0 {
+            return self.copy(pair, &[]).await;
+        }
         let sync = async |_| {
             if let (Resource::Topic(_), Some(remote), true) =
                 (&pair.0, &self.remote.diagnostics, self.writes)
@@ -161,13 +191,31 @@ impl<'a> PolicySync<'a> {
             found.push(PolicyFinding::new(here, TERMINATED, PolicyOutcome::Waiting));
             found[0].detail = "waits until the topic's last entry is replicated".into();
         }
-        let origin = &self.origin(pair, &record.cluster);
-        let rules =
-            Rules { origin, writes: self.writes, permissions: self.remote.permissions, released };
+        // Two namespaces of one cluster can be mapped to the same one.
+        let origin = &match here {
+            Resource::Namespace(name) if here != there => {
+                format!("{}.{}", record.cluster, name.replace('/', "."))
+            }
+            _ => record.cluster.clone(),
+        };
+        let rules = Rules {
+            origin,
+            writes: self.writes,
+            permissions: self.has_permissions(here),
+            released,
+        };
         let copied = match &self.remote.destination {
             Some(Destination::Pulsar(client)) => {
                 let (policies, target) = (Policies::of_remote(client), (self.remote.name(), there));
-                policies.apply(target, &record.settings, &rules).await.map_err(Error::from)
+                match self.is_guest(pair, since).await? {
+                    true => {
+                        Box::pin(compare_with_host(&policies, target, &record.settings, rules))
+                            .await
+                    }
+                    false => {
+                        policies.apply(target, &record.settings, &rules).await.map_err(Error::from)
+                    }
+                }
             }
             Some(Destination::Store(store)) if self.writes => {
                 let omitted = Policies::unsupported(here, &record.settings, &rules);
@@ -190,19 +238,23 @@ impl<'a> PolicySync<'a> {
             });
         };
         // A backup has the grants, so that the restore can decide.
-        let permissions = self.remote.permissions || self.remote.pulsar().is_none();
+        let permissions = self.has_permissions(resource) || self.remote.pulsar().is_none();
         let settings = Policies::of_source(source).read(resource, permissions, since).await?;
         let settings = settings.ok_or_else(|| missing("it does not exist at the source"))?;
         Ok(PolicyRecord::new(source.name(), resource.clone(), settings))
     }
 
-    /// A topic's own mapping can give a namespace of the remote a second source in one cluster.
-    fn origin(&self, (here, there): &Pair, cluster: &str) -> String {
-        match (here, self.pairs(&format!("persistent://{}/{ANY_TOPIC}", here.name()))) {
-            (Resource::Namespace(name), Ok(usual)) if usual[0].1 != *there => {
-                format!("{cluster}.{}", name.replace('/', "."))
-            }
-            _ => cluster.into(),
+    /// Whether a topic's own mapping leads into a namespace that gets another one's policies.
+    async fn is_guest(&self, (here, there): &Pair, since: Instant) -> Result<bool, Error> {
+        let Resource::Namespace(name) = there else { return Ok(false) };
+        let [host, ..] =
+            resources(&self.remote.names.revert(&format!("persistent://{name}/{ANY_TOPIC}")))?;
+        if host == *here {
+            return Ok(false);
+        }
+        match self.read(&host, since).await {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
+            read => read.map(|_| true),
         }
     }
 
@@ -212,10 +264,37 @@ impl<'a> PolicySync<'a> {
     }
 
     async fn is_replicated(&self, topic: &str) -> Result<bool, Error> {
+        // The anchor may not know yet that the remote has lost the copies.
+        if let Some((source, client)) = self.source.pulsar().zip(self.remote.pulsar())
+            && let Some(anchor) = source.inspect(topic).await?.anchors.get(self.remote.name())
+        {
+            client
+                .require_copies(&self.remote.topic_name(topic), (source, topic), &anchor.progress)
+                .await?;
+        }
         Ok(self.replication(topic).await?.is_some_and(|it| {
             it.cursor.backlog == Some(0) && it.gap.is_none() && it.loss.is_none()
         }))
     }
+}
+
+/// Creates the namespace, and reports the settings that a guest topic does not get there.
+async fn compare_with_host(
+    policies: &Policies,
+    target: (&str, &Resource),
+    settings: &Settings,
+    rules: Rules<'_>,
+) -> Result<Vec<PolicyFinding>, Error> {
+    policies.apply(target, &Settings::new(), &rules).await?;
+    let mut found = policies.apply(target, settings, &Rules { writes: false, ..rules }).await?;
+    for it in found.iter_mut().filter(|it| it.source.is_some() || it.remote.is_some()) {
+        it.outcome = PolicyOutcome::Kept;
+        it.detail = format!(
+            "not copied, because {} has its own source; set it on the topics that are mapped there",
+            target.1.name()
+        );
+    }
+    Ok(found)
 }
 
 fn is_failed(finding: &PolicyFinding) -> bool {

@@ -3,8 +3,11 @@
 use std::collections::BTreeSet;
 
 use futures::{StreamExt, TryStreamExt, stream};
+use georepl_replicator::pulsar::failover::SubscriptionSync;
 use georepl_replicator::pulsar::partition_of;
-use georepl_replicator::pulsar::policies::{Policies, PolicyFinding, PolicyOutcome, Resource};
+use georepl_replicator::pulsar::policies::{
+    EXPIRY, Exposure, Policies, PolicyFinding, PolicyOutcome, Resource,
+};
 
 use super::{Pair, PolicySync};
 use crate::error::Error;
@@ -29,11 +32,11 @@ impl PolicySync<'_> {
                             "it would also apply to the copies of {other}, which is not selected; select \
                              that too, or end its replication with georepl remote remove"
                         )),
-                        None => self.endangered(&pair.1, finding, selected).await?,
+                        None if let Some(why) = self.lacks_override(&pair.1, finding) => Some(why),
+                        None => self.endangered(&pair, finding, selected).await?,
                     };
                     if let Some(harm) = harm {
-                        (finding.outcome, finding.detail) =
-                            (PolicyOutcome::Held, format!("not applied, because {harm}"));
+                        *finding = finding.clone().held(&harm);
                     }
                 }
                 Ok(())
@@ -47,12 +50,25 @@ impl PolicySync<'_> {
     }
 
     /// Applies those that [`hold`](Self::hold) has left waiting.
-    pub(crate) async fn release(&self) {
-        let release = async |(pair, findings): (Pair, Vec<PolicyFinding>)| {
+    pub(crate) async fn release(&self, selected: &[String]) {
+        let selected = &BTreeSet::from_iter(selected.iter().map(|it| self.remote.topic_name(it)));
+        let release = async |(pair, mut findings): (Pair, Vec<PolicyFinding>)| {
+            for finding in findings.iter_mut().filter(|it| is_waiting(it)) {
+                if let Some(why) = self.lacks_override(&pair.1, finding) {
+                    *finding = finding.clone().held(&why);
+                }
+            }
             let names = Vec::from_iter(
                 findings.iter().filter(|it| is_waiting(it)).map(|it| it.setting.clone()),
             );
-            if let Err(error) = self.copy(&pair, &names).await {
+            let copy = async {
+                if names.iter().any(|it| it == EXPIRY) {
+                    self.mark_active(selected.iter().filter(|it| covers(&pair.1, it)).collect())
+                        .await?;
+                }
+                self.copy(&pair, &names).await
+            };
+            if let Err(error) = copy.await {
                 return self.note(&pair, &error);
             }
             let mut now = self.log.of(&pair);
@@ -87,6 +103,33 @@ impl PolicySync<'_> {
         }
     }
 
+    /// A subscription at the remote has been idle since it was created, and would expire at once.
+    async fn mark_active(&self, partitions: Vec<&String>) -> Result<(), Error> {
+        let Some(client) = self.remote.pulsar() else { return Ok(()) };
+        let mark = async |it: &String| {
+            SubscriptionSync::new(client, it, self.source.name()).mark_active().await
+        };
+        let marks = Vec::from_iter(partitions.into_iter().map(mark));
+        Ok(stream::iter(marks).buffered(CONCURRENT_RESOURCES).try_collect().await?)
+    }
+
+    /// Why a namespace's policy would reach a topic that has its own at the source.
+    fn lacks_override(&self, namespace: &Resource, finding: &PolicyFinding) -> Option<String> {
+        let Resource::Namespace(_) = namespace else { return None };
+        let is_missing = |it: &PolicyFinding| {
+            [&finding.setting, "policies"].contains(&&*it.setting)
+                && it.remote.is_none()
+                && [PolicyOutcome::Held, PolicyOutcome::Failed, PolicyOutcome::Kept]
+                    .contains(&it.outcome)
+        };
+        let mut all = self.log.by_resource().into_iter();
+        let ((topic, _), _) = all.find(|((_, there), findings)| {
+            matches!(there, Resource::Topic(name) if covers(namespace, name))
+                && findings.iter().any(is_missing)
+        })?;
+        Some(format!("{} lacks its own value at the remote", topic.name()))
+    }
+
     /// A topic that the resource applies to, and whose migration or restore goes on.
     async fn unfinished(
         &self,
@@ -111,17 +154,17 @@ impl PolicySync<'_> {
         Ok(None)
     }
 
-    /// Why a policy of the remote's resource would drop a backlog there.
+    /// Why a policy of the remote's resource would drop a backlog there, or block its producers.
     async fn endangered(
         &self,
-        resource: &Resource,
+        (here, resource): &Pair,
         finding: &PolicyFinding,
         selected: &BTreeSet<String>,
     ) -> Result<Option<String>, Error> {
         let (Some(client), Some(value)) = (self.remote.pulsar(), &finding.source) else {
             return Ok(None);
         };
-        if !Policies::can_drop_backlog(&finding.setting) {
+        if !Policies::limits_backlog(&finding.setting) {
             return Ok(None);
         }
         let policies = &Policies::of_remote(client);
@@ -133,10 +176,13 @@ impl PolicySync<'_> {
             _ => policies.partitions(resource.name()).await?,
         };
         let endangered = async |partition: String| {
-            // A live source expires the same messages itself.
-            let by_age = self.source.pulsar().is_none() || !selected.contains(&partition);
+            let exposure = match self.source.pulsar() {
+                _ if !selected.contains(&partition) => Exposure::Foreign,
+                Some(_) if covers(here, &self.remote.names.revert(&partition)) => Exposure::Live,
+                _ => Exposure::Aged,
+            };
             let Some(subscription) =
-                policies.endangered(&partition, (&finding.setting, value), by_age).await?
+                policies.endangered(&partition, (&finding.setting, value), exposure).await?
             else {
                 return Ok(None);
             };
@@ -144,8 +190,8 @@ impl PolicySync<'_> {
             let is_overridden =
                 topic != *resource && self.overrides(policies, &topic, &finding.setting).await?;
             Ok::<_, Error>((!is_overridden).then(|| format!(
-                "the remote would drop a part of the backlog of {subscription} in {partition}; set it there \
-                 once that is consumed, or set a higher limit"
+                "the backlog of {subscription} in {partition} exceeds it at the remote; set it there once that \
+                 is consumed, or set a higher limit"
             )))
         };
         let checks = Vec::from_iter(partitions.into_iter().map(endangered));

@@ -15,7 +15,8 @@ use crate::source::pulsar::{FIRST_SYNC, ORIGIN, synced};
 pub(crate) struct Handover {
     /// Each with its backlog at the source.
     pub(crate) costs: Vec<(u64, Failover)>,
-    pub(crate) unselected: Vec<String>,
+    /// What the remote has differently, although nothing is lost or repeated.
+    pub(crate) warnings: Vec<String>,
     /// Where the oldest backlog starts, at the source and at the remote.
     pub(crate) oldest: Option<(Place, Place)>,
     /// The applications at the remote.
@@ -62,6 +63,18 @@ impl Handover {
         let behind = || positions.mark_deletes.iter().filter(|it| positions.backlog(it.0) > 0);
         let there = behind().map(|it| sync.mark_delete(it.0).unwrap_or(ORIGIN)).min();
         let oldest = behind().map(|it| *it.1).min().zip(there);
-        Ok(Self { costs, unselected: positions.unselected, oldest, clients })
+        let is_own = |name: &&String| {
+            !positions.mark_deletes.contains_key(*name) && !positions.unselected.contains(name)
+        };
+        let unselected =
+            positions.unselected.iter().map(|it| format!("the subscription {it} is not selected"));
+        let own = clients.subscriptions.iter().filter(is_own).map(|it| {
+            format!("only the remote has the subscription {it}; delete it there unless it is used, or it retains every message")
+        });
+        let others = sync.has_other_messages().then(|| {
+            "the remote has messages that are no copies from the source, and the subscriptions get them too".to_owned()
+        });
+        let warnings = unselected.chain(own).chain(others).collect();
+        Ok(Self { costs, warnings, oldest, clients })
     }
 }

@@ -1,5 +1,7 @@
 //! The applications that are using a topic.
 
+use std::collections::BTreeMap;
+
 use serde_json::Value;
 
 use crate::pulsar::error::one_line;
@@ -11,13 +13,15 @@ pub struct Clients {
     pub producers: Vec<String>,
     /// The connected consumers and readers, each after its subscription.
     pub consumers: Vec<(String, String)>,
+    /// The durable subscriptions, with or without a consumer.
+    pub subscriptions: Vec<String>,
     /// The open transactions that have published to it.
     pub transactions: u64,
 }
 
 impl Clients {
-    /// From a topic's `stats`.
-    pub(super) fn of(stats: &Value) -> Self {
+    /// From a topic's `stats`, and whether each subscription is durable and no anchor.
+    pub(super) fn of(stats: &Value, durable: BTreeMap<String, bool>) -> Self {
         let applications = |clients: &Value, name: &str| {
             let text = |it: &Value| one_line(it.as_str().unwrap_or("?"));
             let all = clients.as_array().into_iter().flatten();
@@ -33,6 +37,11 @@ impl Clients {
         Self {
             producers: applications(&stats["publishers"], "producerName"),
             consumers: consumers.collect(),
+            subscriptions: durable
+                .into_iter()
+                .filter(|it| it.1 && it.0 != "__compaction")
+                .map(|it| it.0)
+                .collect(),
             transactions: stats["ongoingTxnCount"].as_u64().unwrap_or(0),
         }
     }

@@ -157,7 +157,7 @@ impl Subscriptions {
     pub async fn clients(&mut self) -> Result<Option<Clients>, PulsarError> {
         let Some(stats) = self.topic.stats_if_used().await? else { return Ok(None) };
         (self.is_wanted, self.created_ms) = Topic::subscriptions_in(&stats);
-        Ok(Some(Clients::of(&stats)))
+        Ok(Some(Clients::of(&stats, self.is_wanted.clone())))
     }
 
     /// Whether an open transaction has acknowledged entries of a subscription.

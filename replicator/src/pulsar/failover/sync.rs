@@ -156,8 +156,25 @@ impl SubscriptionSync {
     #[doc(hidden)]
     pub async fn clients(&mut self) -> Result<Clients, PulsarError> {
         let Some(stats) = self.remote.stats_if_used().await? else { return Ok(Clients::default()) };
-        self.created_ms.get_or_insert(Topic::subscriptions_in(&stats).1);
-        Ok(Clients::of(&stats))
+        let (durable, created_ms) = Topic::subscriptions_in(&stats);
+        self.created_ms.get_or_insert(created_ms);
+        Ok(Clients::of(&stats, durable))
+    }
+
+    /// Restarts the time that each of the remote's subscriptions has been idle, as a consumer would.
+    #[doc(hidden)]
+    pub async fn mark_active(&mut self) -> Result<(), PulsarError> {
+        let Clients { subscriptions, consumers, .. } = self.clients().await?;
+        for name in subscriptions.iter().filter(|name| consumers.iter().all(|it| it.0 != **name)) {
+            self.remote.attach(name).await?.leave().await?;
+        }
+        Ok(())
+    }
+
+    /// Whether a subscription would deliver messages that are no copies, as of the last sync.
+    #[doc(hidden)]
+    pub fn has_other_messages(&self) -> bool {
+        self.machines.values().any(Machine::has_local_messages)
     }
 
     /// What a failover would cost after [`advance`](Self::advance) has examined everything. Its

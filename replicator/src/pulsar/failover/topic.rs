@@ -265,7 +265,7 @@ impl Topic {
     }
 
     /// Connects a consumer that receives nothing.
-    async fn attach(&self, name: &str) -> Result<Seat, PulsarError> {
+    pub(super) async fn attach(&self, name: &str) -> Result<Seat, PulsarError> {
         self.attach_as(name, [SHARED, FAILOVER, KEY_SHARED, EXCLUSIVE], &Arc::default()).await
     }
 

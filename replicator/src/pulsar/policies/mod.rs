@@ -1,6 +1,7 @@
 //! Copies what a namespace or a topic has beside its messages: policies, properties and grants.
 
 mod events;
+mod hazards;
 mod plan;
 mod read;
 mod table;
@@ -16,14 +17,13 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use self::events::Events;
-pub use self::table::TERMINATED;
+pub use self::hazards::{EXPIRY, Exposure};
+pub use self::table::{COMPACTED, TERMINATED};
 use super::address::topic_parts;
 use super::admin::{Admin, NOT_LOGGED_IN, Reply, permitted, topic_path};
 use super::cluster::Cluster;
-use super::keeping::{Doomed, STATS, threats};
 pub use super::recent::Recent;
 use super::{PulsarError, PulsarRemote, PulsarSource};
-use crate::message::unix_time_ms;
 
 /// How the keys of georepl's own properties start.
 const OWN: &str = "georepl.";
@@ -111,7 +111,8 @@ type ByNamespace<T> = Recent<String, Result<Option<Arc<T>>, PulsarError>>;
 pub(super) struct Shared {
     namespaces: ByNamespace<Value>,
     events: ByNamespace<Events>,
-    grants: tokio::sync::Mutex<()>,
+    /// For the writes that change the record of a tenant, or a namespace's grants.
+    records: tokio::sync::Mutex<()>,
 }
 
 impl Resource {
@@ -166,6 +167,13 @@ impl PolicyFinding {
         let (resource, setting) = (resource.name().into(), setting.into());
         Self { resource, setting, outcome, source: None, remote: None, detail: detail.into() }
     }
+
+    /// The same setting, which the cut-over must not apply.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn held(self, why: &str) -> Self {
+        Self { outcome: PolicyOutcome::Held, detail: format!("not applied, because {why}"), ..self }
+    }
 }
 
 impl fmt::Display for PolicyFinding {
@@ -199,7 +207,9 @@ impl Policies {
         // A broker creates a partition when a client first uses it.
         let unused = matches!(resource, Resource::Partition(_)).then(Settings::new);
         let unlimited = table::default_quotas(&Value::Null);
-        Ok(state.map(|it| it.with_defaults(|name, value| unlimited[name] != *value)).or(unused))
+        Ok(state
+            .map(|it| it.with_defaults(|name, value| unlimited.get(name) != Some(value)))
+            .or(unused))
     }
 
     /// The settings that no remote would get.
@@ -227,6 +237,17 @@ impl Policies {
             .await
     }
 
+    /// Gives a partition the setting [`COMPACTED`].
+    ///
+    /// # Errors
+    /// [`PulsarError`].
+    pub async fn keep_for_compaction(&self, partition: &Resource) -> Result<(), PulsarError> {
+        match self.state(partition, false, None).await? {
+            Some(state) if state.settings.contains_key(COMPACTED) => Ok(()),
+            _ => self.write(partition, COMPACTED, (None, Some(&true.into()))).await,
+        }
+    }
+
     /// `None` if the topic does not exist, or is a partition that no client has used.
     ///
     /// # Errors
@@ -245,42 +266,6 @@ impl Policies {
         let listed = self.find(&format!("persistent/{namespace}")).await?.unwrap_or_default();
         let names = listed.as_array().into_iter().flatten().filter_map(Value::as_str);
         Ok(names.map(Into::into).collect())
-    }
-
-    /// Whether [`endangered`](Self::endangered) can find anything for a setting.
-    pub fn can_drop_backlog(setting: &str) -> bool {
-        matches!(table::split(setting).0, "messageTTL" | "backlogQuota")
-    }
-
-    /// A subscription that would lose a part of its backlog as soon as the partition had the setting.
-    /// The age of the messages counts only if `by_age`.
-    ///
-    /// # Errors
-    /// [`PulsarError`].
-    pub async fn endangered(
-        &self,
-        partition: &str,
-        (setting, value): (&str, &Value),
-        by_age: bool,
-    ) -> Result<Option<String>, PulsarError> {
-        let evicts = value["policy"] == "consumer_backlog_eviction";
-        let (ttl, size) = match table::split(setting) {
-            ("messageTTL", _) if by_age => (value, &Value::Null),
-            (_, "message_age") if by_age && evicts => (&value["limitTime"], &Value::Null),
-            (_, "destination_storage") if evicts => (&Value::Null, value),
-            _ => return Ok(None),
-        };
-        let path = format!("persistent/{}/{STATS}", topic_path(partition)?);
-        let (stats, quotas) = (
-            self.find(&path).await?.unwrap_or_default(),
-            serde_json::json!({ "destination_storage": size }),
-        );
-        let is_doomed = |(name, it): &(&String, &Value)| {
-            let threats = threats(&Value::Null, (name, it), (ttl, &quotas), unix_time_ms());
-            it["msgBacklog"].as_u64() > Some(0)
-                && threats.iter().any(|it| matches!(it, Doomed::Backlog(_)))
-        };
-        Ok(read::durable(&stats).find(is_doomed).map(|it| it.0.clone()))
     }
 
     async fn request(

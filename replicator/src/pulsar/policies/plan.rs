@@ -58,7 +58,7 @@ pub(super) fn plan(
         let outcome = match kind {
             Kind::Permission if !rules.permissions || is_unread(name) => continue,
             _ if split(name).0 == UNREADABLE => PolicyOutcome::Unsupported,
-            Kind::ClusterSpecific | Kind::Unsupported | Kind::Termination
+            Kind::ClusterSpecific | Kind::Unsupported | Kind::OneWay
                 if wanted.is_none() || wanted == found =>
             {
                 continue;

@@ -9,8 +9,8 @@ use tokio::time::Instant;
 
 use super::events::Events;
 use super::table::{
-    self, PERMISSION, PROPERTY, SUBSCRIPTION_PROPERTIES, SUBSCRIPTION_ROLES, TENANT_ADMIN,
-    TERMINATED, UNREADABLE, entries, is_empty,
+    self, AUTO_UPDATE, COMPACTED, COMPACTION_CURSOR, PERMISSION, PROPERTY, SUBSCRIPTION_PROPERTIES,
+    SUBSCRIPTION_ROLES, TENANT_ADMIN, TERMINATED, UNREADABLE, entries, is_empty,
 };
 use super::{CUT_OVER, OWN, Policies, Resource, Settings};
 use crate::partition::{partition_of, root};
@@ -21,8 +21,8 @@ use crate::pulsar::admin::{Admin, QUOTAS, Reply, escaped, permitted};
 #[derive(Default)]
 pub(super) struct State {
     pub(super) settings: Settings,
-    /// Those of the settings that equal the brokers' default. A broker adds its backlog quotas to a
-    /// namespace when it is asked for the applied ones, so nobody may have set them.
+    /// Those of the settings that equal the brokers' default, so that nobody may have set them. A broker
+    /// fills in [`AUTO_UPDATE`], and also its backlog quotas once it is asked for the applied ones.
     pub(super) defaults: Settings,
     /// georepl's own properties.
     pub(super) own: BTreeMap<String, String>,
@@ -92,6 +92,9 @@ impl Policies {
                 if partition_of(topic).is_none() {
                     state.settings.clear();
                 }
+                if !internals["cursors"][COMPACTION_CURSOR].is_null() {
+                    state.settings.insert(COMPACTED.into(), true.into());
+                }
                 if internals["state"] == "Terminated" && !state.own.contains_key(CUT_OVER) {
                     state.settings.insert(TERMINATED.into(), true.into());
                 }
@@ -140,11 +143,11 @@ impl Policies {
                 Some(own) => state.settings.insert(rate, own),
             };
         }
-        if !is_empty(&document["backlog_quota_map"]) {
-            state.defaults =
-                table::default_quotas(&Admin::of(&self.0.config)?.default_policy(QUOTAS).await?);
-            state.defaults.retain(|name, value| state.settings.get(name) == Some(value));
-        }
+        let admin = Admin::of(&self.0.config)?;
+        state.defaults = table::default_quotas(&admin.default_policy(QUOTAS).await?);
+        let auto_update = admin.default_policy(AUTO_UPDATE).await?.as_bool().unwrap_or(true);
+        state.defaults.insert(AUTO_UPDATE.into(), auto_update.into());
+        state.defaults.retain(|name, value| state.settings.get(name) == Some(value));
         state.add_properties(&document["properties"], false);
         if permissions {
             state.add(PERMISSION, &document["auth_policies"]["namespace_auth"]);
@@ -229,6 +232,10 @@ impl Policies {
             let mut record = json!({});
             for (field, policy) in table::topic_policies() {
                 record[field] = get(policy).await?;
+            }
+            // The admin API does not tell false from unset.
+            if record["schemaValidationEnforced"] == false {
+                record["schemaValidationEnforced"].take();
             }
             for name in subscriptions.as_array().into_iter().flatten().filter_map(Value::as_str) {
                 record["subscriptionPolicies"][name]["dispatchRate"] =

@@ -16,9 +16,15 @@ pub(super) const SUBSCRIPTION_PROPERTIES: &str = "subscriptionProperties";
 pub(super) const UNREADABLE: &str = "unreadable";
 /// The setting of a partition that accepts no more messages.
 pub const TERMINATED: &str = "terminated";
+/// The setting of a partition that keeps each key's latest value.
+pub const COMPACTED: &str = "compacted";
+pub(super) const COMPACTION_CURSOR: &str = "__compaction";
+pub(super) const AUTO_UPDATE: &str = "isAllowAutoUpdateSchema";
 const LOCAL: &str = "local";
 const UNKNOWN: &str = "unknown";
 const QUOTA: &str = "backlogQuota";
+/// The only flag that is true by default. Pulsar 5 has it.
+const WITH_REPLICATOR: &str = "is_allow_auto_update_schema_with_replicator";
 
 /// Its name, which is its path below a namespace. Then its field in a namespace's policies, its
 /// field in a topic's, and its path below a topic. Last, which values wait for the cut-over.
@@ -46,7 +52,7 @@ const POLICIES: &[Row] = &[
     ("dispatcherPauseOnAckStatePersistent", "dispatcherPauseOnAckStatePersistentEnabled", "dispatcherPauseOnAckStatePersistentEnabled", "dispatcherPauseOnAckStatePersistent", never),
     ("schemaCompatibilityStrategy", "schema_compatibility_strategy", "schemaCompatibilityStrategy", "schemaCompatibilityStrategy", |it| it == "ALWAYS_INCOMPATIBLE"),
     ("schemaAutoUpdateCompatibilityStrategy", "schema_auto_update_compatibility_strategy", "", "", |it| it == "AutoUpdateDisabled"),
-    ("isAllowAutoUpdateSchema", "is_allow_auto_update_schema", "", "", always),
+    (AUTO_UPDATE, "is_allow_auto_update_schema", "", "", |it| it == false),
     ("schemaValidationEnforced", "schema_validation_enforced", "schemaValidationEnforced", "schemaValidationEnforced", |it| it == true),
     ("delayedDelivery", "delayed_delivery_policies", "delayedDelivery", "delayedDelivery", |it| is_positive(&it["maxDeliveryDelayInMillis"])),
     ("messageTTL", "message_ttl_in_seconds", "messageTTLInSeconds", "messageTTL", is_positive),
@@ -89,7 +95,8 @@ pub(super) enum Kind {
     Policy,
     Property,
     Permission,
-    Termination,
+    /// It is never undone.
+    OneWay,
     ClusterSpecific,
     Unsupported,
 }
@@ -105,7 +112,7 @@ pub(super) fn kind(name: &str) -> Kind {
         (PERMISSION | SUBSCRIPTION_ROLES | TENANT_ADMIN, _) | (UNREADABLE, TENANT_ADMIN) => {
             Kind::Permission
         }
-        (TERMINATED, _) => Kind::Termination,
+        (TERMINATED | COMPACTED, _) => Kind::OneWay,
         (LOCAL, _) => Kind::ClusterSpecific,
         _ if rank(name) < POLICIES.len() => Kind::Policy,
         _ => Kind::Unsupported,
@@ -136,7 +143,6 @@ pub(super) fn is_per_cluster(name: &str) -> bool {
 fn unset_value(name: &str) -> Option<Value> {
     Some(match name {
         "encryptionRequired" | "schemaValidationEnforced" => false.into(),
-        "isAllowAutoUpdateSchema" => true.into(),
         "subscriptionAuthMode" => "None".into(),
         "schemaCompatibilityStrategy" => "UNDEFINED".into(),
         "schemaAutoUpdateCompatibilityStrategy" | "deduplicationSnapshotInterval" => Value::Null,
@@ -184,7 +190,7 @@ fn flatten(document: &Value, field_of: fn(&Row) -> &str) -> Settings {
                 entries(value).map(|(kind, it)| (format!("{QUOTA}/{kind}"), quota(kind, it))),
             ),
             Some(name) => drop(settings.insert(name.into(), without_nulls(value))),
-            None if value == false || value == -1 => {}
+            None if value == (field == WITH_REPLICATOR) || value == -1 => {}
             // The value may hold the credentials of a storage service.
             None => {
                 let is_local = field.starts_with("offload") || field == "shadowTopics";
@@ -246,6 +252,12 @@ pub(super) fn requests(
             (Method::PUT, format!("subscription/{}/properties", escaped(&argument)), properties)
         }
         (TERMINATED, _) => (method, "terminate".into(), Value::Null),
+        // The subscription retains the entries until the first compaction.
+        (COMPACTED, _) => (
+            Method::PUT,
+            format!("subscription/{COMPACTION_CURSOR}"),
+            json!({"ledgerId": -1, "entryId": -1}),
+        ),
         (QUOTA, _) => (method, format!("{QUOTA}?backlogQuotaType={argument}"), body),
         ("dispatchRate", _) if !raw.is_empty() => (method, format!("{argument}/{path}"), body),
         ("resourcegroup", Some(group)) => {
@@ -317,7 +329,7 @@ mod tests {
     fn unknown_and_offload_fields_are_named_without_their_values() {
         let document = json!({
             "offload_threshold": -1, "offload_policies": {"secret": "hunter2"}, "bundles": {"numBundles": 4},
-            "future_limit": 7, "future_flag": false, "encryption_required": false, "message_ttl_in_seconds": 0,
+            WITH_REPLICATOR: true, "future_limit": 7, "future_flag": false, "encryption_required": false, "message_ttl_in_seconds": 0,
         });
         let settings = of_namespace(&document);
         let kinds = Vec::from_iter(settings.keys().map(|name| (name.as_str(), kind(name))));

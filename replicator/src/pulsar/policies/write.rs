@@ -1,14 +1,18 @@
 //! Gives one resource of the remote the source's settings.
 
+use std::collections::BTreeMap;
+
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 
+use super::hazards::NO_TOPIC_POLICIES;
 use super::plan::{Claim, Marker, Plan, plan};
 use super::read::{State, tenant_path};
 use super::table::{self, Kind, SUBSCRIPTION_PROPERTIES, TENANT_ADMIN, UNREADABLE, digest, split};
 use super::{OWN, Policies, PolicyFinding, PolicyOutcome, Resource, Rules, Settings, with_remedy};
 use crate::pulsar::PulsarError;
 use crate::pulsar::admin::{Reply, permitted};
+use crate::pulsar::wire::ServerError;
 
 impl Policies {
     /// Returns the differences, and what was done about each. It creates a missing namespace and its
@@ -41,7 +45,7 @@ impl Policies {
         let missing = || PulsarError::Unfit(format!("{} does not exist", resource.name()));
         let (is_new, is_partition) =
             (found.is_none() && !rules.writes, matches!(resource, Resource::Partition(_)));
-        let State { settings: remote, own, subscriptions, .. } =
+        let State { settings: remote, own, subscriptions, defaults } =
             found.or_else(|| (is_new || is_partition).then(State::default)).ok_or_else(missing)?;
         let mut source = source.clone();
         source.retain(|name, _| match split(name) {
@@ -54,7 +58,24 @@ impl Policies {
         let key = format!("{OWN}{scope}.{}", rules.origin);
         let stored: Marker =
             own.get(&key).and_then(|it| serde_json::from_str(it).ok()).unwrap_or_default();
-        let Plan { writes, left, mut marker } = plan(&source, &remote, &stored, rules);
+        let mut claims = stored.clone();
+        claims.retain(|name, _| !defaults.contains_key(name));
+        let (mut released, mut obstacles) = (rules.released.to_vec(), BTreeMap::new());
+        let waiting = plan(&source, &remote, &claims, rules)
+            .left
+            .into_iter()
+            .filter(|it| it.1 == PolicyOutcome::Waiting);
+        for (name, _) in waiting.filter(|_| !is_new) {
+            let setting = (&*name, &source[&name]);
+            match self.obstacle(resource, setting).await? {
+                Some(why) => drop(obstacles.insert(name, why)),
+                None if self.is_relief(resource, setting).await? => released.push(name),
+                None => {}
+            }
+        }
+        let Plan { writes, left, mut marker } =
+            plan(&source, &remote, &claims, &Rules { released: &released, ..*rules });
+        marker.retain(|name, _| !defaults.contains_key(name));
         let finding = |name: &str, outcome| {
             let is_opaque = split(name).0 == UNREADABLE
                 || matches!(table::kind(name), Kind::ClusterSpecific | Kind::Unsupported);
@@ -62,7 +83,10 @@ impl Policies {
                 [&source, &remote].map(|it| it.get(name).filter(|_| !is_opaque).cloned());
             PolicyFinding { source, remote, ..PolicyFinding::new(resource, name, outcome) }
         };
-        findings.extend(left.iter().map(|(name, outcome)| finding(name, *outcome)));
+        findings.extend(left.iter().map(|(name, outcome)| match obstacles.get(name) {
+            Some(why) => finding(name, *outcome).held(why),
+            None => finding(name, *outcome),
+        }));
         let (mut results, mut now) =
             (Vec::from_iter(writes.into_iter().map(|name| (name, None))), None);
         // A retention and a backlog quota can each be refused until the other has changed.
@@ -85,7 +109,7 @@ impl Policies {
             let detail = match result.unwrap_or(Ok(())) {
                 _ if is_stored => {
                     marker.remove(&name);
-                    let claim = wanted.filter(|_| table::kind(&name) != Kind::Termination);
+                    let claim = wanted.filter(|_| table::kind(&name) != Kind::OneWay);
                     marker.extend(claim.map(|it| (name.clone(), Claim::Copied(digest(it)))));
                     findings.push(finding(&name, PolicyOutcome::Copied));
                     continue;
@@ -113,23 +137,21 @@ impl Policies {
         let namespace = resource.namespace()?;
         // All grants of a namespace are one record, and so are the roles of a tenant.
         let _turn = match table::kind(name) {
-            Kind::Permission => Some(self.0.policies.grants.lock().await),
+            Kind::Permission => Some(self.0.policies.records.lock().await),
             _ => None,
         };
         match (split(name), new) {
             ((TENANT_ADMIN, role), _) => {
                 return self.set_admin(&namespace, role, new.is_some()).await;
             }
-            (("persistence", _), Some(policy)) => self.require_bookies(policy).await?,
+            (("persistence", _), Some(policy)) => self.require_bookies(resource, policy).await?,
             _ => {}
         }
         for (method, path, body) in table::requests(resource, name, change) {
             let reply =
                 self.request(method, &format!("{}/{path}", resource.path()?), &body).await?;
             if reply.status == StatusCode::METHOD_NOT_ALLOWED && table::kind(name) == Kind::Policy {
-                return Err(PulsarError::Unfit(
-                    "the remote does not support it; check topicLevelPoliciesEnabled and its version".into(),
-                ));
+                return Err(PulsarError::Unfit(NO_TOPIC_POLICIES.into()));
             }
             reply.ok()?;
         }
@@ -150,22 +172,21 @@ impl Policies {
         self.request(Method::POST, &tenant_path(namespace), &tenant).await?.ok().map(drop)
     }
 
-    /// A broker accepts any ensemble size, and then fails to load the topics.
-    async fn require_bookies(&self, policy: &Value) -> Result<(), PulsarError> {
-        let listed =
-            permitted(self.get("bookies/all").await).unwrap_or_default().unwrap_or_default();
-        let needed = policy["bookkeeperEnsemble"].as_u64().unwrap_or(0);
-        match listed["bookies"].as_array().map(|it| it.len() as u64) {
-            Some(count @ 1..) if count < needed => Err(PulsarError::Unfit(format!(
-                "it needs {needed} bookies, and the remote has {count}; add bookies, or set another persistence there"
-            ))),
-            _ => Ok(()),
-        }
-    }
-
     async fn create(&self, namespace: &str, cluster: &str) -> Result<(), PulsarError> {
+        let _turn = self.0.policies.records.lock().await;
         let create = async |path: &str, body: Value| {
             match self.request(Method::PUT, path, &body).await? {
+                // Another process is changing the tenant.
+                reply
+                    if reply.body["reason"]
+                        .as_str()
+                        .is_some_and(|it| it.contains("BadVersion")) =>
+                {
+                    Err(PulsarError::Server {
+                        code: ServerError::ServiceNotReady,
+                        message: format!("{path} was not created"),
+                    })
+                }
                 // Another process has created it.
                 Reply { status: StatusCode::CONFLICT, .. } => Ok(Value::Null),
                 reply => reply.ok(),

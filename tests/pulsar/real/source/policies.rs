@@ -388,6 +388,66 @@ fn refused_policy_fails_the_run_and_shows_in_why_until_an_operator_decides() {
 }
 
 #[test]
+fn cutover_prepares_what_is_new_and_copies_grants_only_where_they_were_wanted() {
+    let (route, other) = (Route::west_only(&SHARED), Route::west_only(&SHARED));
+    for (route, options) in [(&route, "--policies --permissions"), (&other, "--policies")] {
+        route.with_backlog("t");
+        route.set("west", &route.space(), r#"POST permissions/app ["consume"]"#);
+        route.shell.run(&route.line("replicate", &route.all(options)), 0);
+    }
+    let compacted = route.topic("compacted");
+    SHARED.java(format!("produce west {compacted} --count 3 --key k%"));
+    route.admin(format!("compact {compacted}"));
+    for index in 0..6 {
+        let new =
+            Route { namespace: format!("{}/new{index}", route.tenant()), ..Route::new(&SHARED) };
+        new.set("west", &new.space(), r#"PUT  {"replication_clusters":["west"]}"#);
+        new.with_backlog("t");
+    }
+    route.shell.run(&route.line("cutover", &route.all(other.all("").trim_end())), 0);
+    assert_eq!(route.show("east", &route.space(), "permissions"), json!({"app": ["consume"]}));
+    assert_eq!(route.show("east", &other.space(), "permissions"), json!({}));
+    assert_eq!(
+        route.show("east", &compacted, "stats")["subscriptions"]["__compaction"]["msgBacklog"],
+        3
+    );
+}
+
+#[test]
+fn go_restarts_the_idle_time_of_subscriptions_and_nothing_is_terminated_for_a_refused_policy() {
+    let route = Route::west_only(&SHARED);
+    let (topic, group) = (route.with_backlog("t"), format!("resourcegroups/{}", route.tenant()));
+    route.set("west", &group, r#"PUT  {"publishRateInMsgs":100000}"#);
+    route.set(
+        "west",
+        &route.space(),
+        &format!("POST resourcegroup/{} null\nPOST subscriptionExpirationTime 600", route.tenant()),
+    );
+    route.shell.run(&route.line("replicate", &route.all("--policies --subscriptions")), 0);
+    let cutover = route.line("cutover", &route.all("--terminate --yes"));
+    assert_eq!(settings(&route.shell.json(&cutover, 1), "held"), ["resourcegroup"]);
+    assert_eq!(route.show("west", &topic, "internalStats")["state"], "LedgerOpened");
+
+    route.set("east", &group, r#"PUT  {"publishRateInMsgs":100000}"#);
+    // A loaded subscription has no type until it has had a consumer.
+    SHARED.java(format!("admin east unload {topic}"));
+    route.shell.run(&cutover, 0);
+    assert_eq!(route.show("east", &topic, "stats")["subscriptions"]["app"]["type"], "Shared");
+}
+
+#[test]
+fn longer_ttl_of_a_topic_does_not_wait_behind_the_remotes_shorter_one() {
+    let route = Route::west_only(&SHARED);
+    let topic = route.with_backlog("t");
+    let replicate = route.line("replicate", &route.all("--policies"));
+    route.set("west", &topic, "POST messageTTL?messageTTL=7200 null");
+    assert_eq!(settings(&route.shell.json(&replicate, 0), "waiting"), ["messageTTL"]);
+    route.set("east", &route.space(), "POST messageTTL 3600");
+    route.shell.run(&replicate, 0);
+    assert_eq!(route.show("east", &topic, "messageTTL"), 7200);
+}
+
+#[test]
 #[ignore = "slow: .ci/full servers"]
 fn tenant_administrator_migrates_through_a_proxy_to_two_brokers_with_tls() {
     let certificates = tempfile::tempdir().unwrap();
