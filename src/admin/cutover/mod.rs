@@ -1,5 +1,6 @@
 //! Finishes a migration between Pulsar clusters, and decides whether the applications can move.
 
+mod catch_up;
 mod comparison;
 mod implied;
 mod partition;
@@ -109,6 +110,7 @@ impl Admin {
                 )
             })?;
             self.manager.check_remote_name(remote.name())?;
+            let has_selection = !remote.subscriptions.is_empty();
             let remote = &match remote.subscriptions.is_empty() {
                 true => remote.clone().subscriptions(vec!["*".into()]),
                 false => remote.clone(),
@@ -121,17 +123,19 @@ impl Admin {
                 remote,
                 options,
                 comparisons,
+                has_selection,
                 flags: OnceLock::new(),
+                has_other_map: false.into(),
             };
             let mut found = Found::default();
             if let Err(error) = self.switch(&run, topics, &mut found).await {
                 let reason = match error.kind() {
                     ErrorKind::NotFound => BlockerReason::NoMatch,
-                    ErrorKind::Busy => BlockerReason::SourceMoved,
                     _ => BlockerReason::Unchecked,
                 };
                 found.blockers.push(Blocker::new(reason, None, error));
             }
+            // An accepted failure may have ended the run before this step.
             found.release(options).await;
             let flags = || run.flags.get().into_iter().flat_map(BTreeMap::values);
             let omitted = match (flags().any(|it| it.policies), flags().all(|it| it.policies)) {
@@ -156,7 +160,6 @@ impl Admin {
         .boxed()
     }
 
-    /// Fails with [`ErrorKind::Busy`] if the source has gained a partition meanwhile.
     async fn switch<'a>(
         &'a self,
         run: &Run<'_>,
@@ -187,29 +190,40 @@ impl Admin {
             found.blockers.push(Blocker::new(BlockerReason::NoMatch, None, detail));
         }
         self.carry_policies(run, topics, found).await;
-        let CutoverOptions { terminate, dry_run, accept, .. } = run.options;
-        let terminates = *terminate && !dry_run && found.is_go(accept);
-        // A termination cannot be undone, so a new topic has to be noticed before it.
-        let terminates = terminates
-            && (accept.contains(&BlockerReason::SourceMoved)
-                || self.selected(topics).await?.is_subset(&names));
-        // And so has a policy that the remote refuses.
-        if terminates {
-            found.release(run.options).await;
+        self.confirm(run, (topics, &names), found, false).await?;
+        found.release(run.options).await;
+        // A termination cannot be undone, so it comes after everything that can fail.
+        if run.options.terminate && !run.options.dry_run && found.is_go(&run.options.accept) {
+            self.confirm(run, (topics, &names), found, true).await?;
         }
-        let terminates = terminates && found.is_go(accept);
+        Ok(())
+    }
+
+    /// Checks that the source has not changed since `names` were listed and examined.
+    async fn confirm(
+        &self,
+        run: &Run<'_>,
+        (topics, names): (&[String], &BTreeSet<String>),
+        found: &mut Found<'_>,
+        terminates: bool,
+    ) -> Result<(), Error> {
+        let all = Vec::from_iter(names.iter().cloned());
         let confirm = |topic: String| {
             let index = all.binary_search(&topic).expect("it is one of them");
             run.confirm(found.partitions[index].clone(), terminates).boxed()
         };
-        found.partitions =
-            self.step("checking the source again", run.options).for_topics(&all, confirm).await?;
-        match self.selected(topics).await?.difference(&names).next() {
-            Some(new) => {
-                Err(Error::new(ErrorKind::Busy, format!("{new} was created during the run")))
-            }
-            None => Ok(()),
+        let step = if terminates { "terminating the source" } else { "checking the source again" };
+        found.partitions = self.step(step, run.options).for_topics(&all, confirm).await?;
+        if let Some(new) = self.selected(topics).await?.difference(names).next() {
+            let blocker = Blocker::new(
+                BlockerReason::SourceMoved,
+                None,
+                format!("{new} was created during the run"),
+            );
+            found.blockers.retain(|it| *it != blocker);
+            found.blockers.push(blocker);
         }
+        Ok(())
     }
 
     /// Copies the policies that need not wait, and holds back those that would do harm.

@@ -1,16 +1,17 @@
 //! The cut-over of one topic or partition.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use georepl_cursor::Place;
 use georepl_replicator::pulsar::failover::{Failover, Positions, SubscriptionSync, Subscriptions};
-use georepl_replicator::pulsar::policies::Policies;
+use georepl_replicator::pulsar::policies::{Policies, Resource, TERMINATED};
 use georepl_replicator::pulsar::source::{AnchorState, CursorError};
 use georepl_replicator::pulsar::{Doomed, PulsarRemote, PulsarSource, partition_of};
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::Instant;
+use wildmatch::WildMatch;
 
 use super::comparison;
 use super::implied::Flags;
@@ -19,13 +20,9 @@ use super::report::{
 };
 use crate::admin::Admin;
 use crate::error::{Error, ErrorKind};
-use crate::manager::{Handover, Options, Remote, Replication, Retries};
+use crate::manager::{Handover, Remote, Retries};
 use crate::source::RunOptions;
-use crate::source::pulsar::{describe_gap, is_settled, paused_for, stall};
-
-/// A replication that has made no progress for so long does not get to the end.
-const STALL_TIME: Duration = Duration::from_secs(30);
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+use crate::source::pulsar::describe_gap;
 
 /// What the partitions of one cut-over share.
 pub(super) struct Run<'a> {
@@ -35,6 +32,10 @@ pub(super) struct Run<'a> {
     pub(super) remote: &'a Remote,
     pub(super) options: &'a CutoverOptions,
     pub(super) comparisons: Semaphore,
+    /// The caller has selected subscriptions.
+    pub(super) has_selection: bool,
+    /// A partition was replicated under another name than this run gives it.
+    pub(super) has_other_map: AtomicBool,
     /// By partition.
     pub(super) flags: OnceLock<BTreeMap<String, Flags>>,
 }
@@ -55,15 +56,6 @@ struct State {
     end: Option<Place>,
     /// By subscription. `None` for a partition that no client has used.
     backlogs: Option<BTreeMap<String, u64>>,
-}
-
-/// Stops a replication if the cut-over is cancelled.
-struct Started(Replication);
-
-impl Drop for Started {
-    fn drop(&mut self) {
-        self.0.stop();
-    }
 }
 
 impl State {
@@ -127,7 +119,11 @@ impl Run<'_> {
         loop {
             let anchor = self.anchor(&topic).await;
             if !retries.follow(anchor.as_ref().err()).await {
-                return anchor.ok()?.as_ref().map(recorded_flags);
+                let anchor = anchor.ok()??;
+                let name = RunOptions::of(&anchor.progress).topic;
+                let differs = name.is_some_and(|it| it != self.remote.topic_name(&topic));
+                self.has_other_map.fetch_or(differs, Ordering::Relaxed);
+                return Some(recorded_flags(&anchor));
             }
         }
     }
@@ -161,19 +157,29 @@ impl Run<'_> {
         }
     }
 
-    /// Checks that the source is still as it was examined, after terminating it if that is wanted.
+    /// Checks that the source is still as it was examined. If it `terminates`, it does so before and after that.
     pub(super) async fn confirm(&self, mut found: Partition, terminates: bool) -> Partition {
         let topic = found.evidence.topic.clone();
         let Some(examined) = found.examined.clone() else { return found };
         let mut retries = Retries::default();
         let now = loop {
             let now = async {
-                if terminates {
-                    Policies::of_source(self.source).note_cut_over(&topic).await?;
-                    Subscriptions::of(self.source, &topic).terminate().await?;
-                    found.evidence.terminated = true;
+                let mut subscriptions = Subscriptions::of(self.source, &topic);
+                let now = Box::pin(survey(&mut subscriptions, &mut found)).await?;
+                // A transaction that is open at the termination can never end.
+                let is_accepted = |reason| self.options.accept.contains(&reason);
+                let is_quiet = State::of(now.as_ref()).change_since(&examined).is_none()
+                    || is_accepted(Reason::SourceMoved);
+                if !(terminates
+                    && is_quiet
+                    && found.blockers.iter().all(|it| is_accepted(it.reason)))
+                {
+                    return Ok(now);
                 }
-                Box::pin(survey(&mut Subscriptions::of(self.source, &topic), &mut found)).await
+                Policies::of_source(self.source).note_cut_over(&topic).await?;
+                subscriptions.terminate().await?;
+                found.evidence.terminated = true;
+                Box::pin(survey(&mut subscriptions, &mut found)).await
             };
             let now = now.await;
             if !retries.follow(now.as_ref().err()).await {
@@ -183,7 +189,7 @@ impl Run<'_> {
         match now.map(|it| State::of(it.as_ref()).change_since(&examined)) {
             Ok(None) => {}
             // No further message can follow, so a second examination is final.
-            Ok(Some(_)) if terminates => {
+            Ok(Some(_)) if terminates && found.evidence.terminated => {
                 let mut again = self.examine(topic).await;
                 again.evidence.terminated = true;
                 return Box::pin(self.confirm(again, false)).await;
@@ -219,6 +225,18 @@ impl Run<'_> {
             found.block(Reason::NotCopied, None, detail);
             return Ok(());
         }
+        if anchor.is_none() && self.has_other_map.load(Ordering::Relaxed) {
+            found.is_excluded = true;
+            found.block(
+                Reason::NotCopied,
+                None,
+                "it is new, and other topics were replicated with another --map",
+            );
+            return Ok(());
+        }
+        if !is_dry && !self.may_move(anchor.as_ref(), found).await? {
+            return Ok(());
+        }
         if let Some(it) = &anchor {
             self.source.check_sender(&it.notes, &it.progress)?;
             if self.flags_of(topic).or(recorded_flags(it)) != self.flags_of(topic) {
@@ -229,7 +247,10 @@ impl Run<'_> {
         }
         let is_closed = Policies::of_remote(self.client).is_terminated(there).await?;
         if is_closed == Some(true) {
-            match Policies::of_source(self.source).is_terminated(topic).await? {
+            let partition = Resource::Partition(topic.into());
+            let settings =
+                Policies::of_source(self.source).read(&partition, false, Instant::now()).await?;
+            match settings.map(|it| it.contains_key(TERMINATED)) {
                 Some(true) => {
                     found.evidence.warnings.push("it is terminated in both clusters".into())
                 }
@@ -282,59 +303,42 @@ impl Run<'_> {
         Ok(())
     }
 
-    async fn anchor(&self, topic: &str) -> Result<Option<AnchorState>, Error> {
-        Ok(Box::pin(self.source.inspect(topic)).await?.anchors.remove(self.remote.name()))
+    /// Whether no subscription that this run would move belongs to a consumer at the remote.
+    async fn may_move(
+        &self,
+        anchor: Option<&AnchorState>,
+        found: &mut Partition,
+    ) -> Result<bool, Error> {
+        let mut sync =
+            SubscriptionSync::new(self.client, &found.evidence.remote_topic, self.source.name());
+        let (there, before) = (sync.clients().await?, found.blockers.len());
+        let selects =
+            |globs: &[String], name: &str| globs.iter().any(|it| WildMatch::new(it).matches(name));
+        let earlier =
+            anchor.map(|it| RunOptions::of(&it.progress).subscriptions).unwrap_or_default();
+        let at_source =
+            found.examined.as_ref().and_then(|it| it.backlogs.clone()).unwrap_or_default();
+        for name in at_source.keys().filter(|it| selects(&self.remote.subscriptions, it)) {
+            for (_, consumer) in there.consumers.iter().filter(|it| it.0 == *name) {
+                found.block(
+                    Reason::ConsumerConnected,
+                    Some(name),
+                    format!("{consumer} is connected to the remote"),
+                );
+            }
+            if !(self.has_selection || earlier.is_empty() || selects(&earlier, name))
+                && there.subscriptions.contains(name)
+            {
+                found.block(Reason::Unchecked, Some(name), "replicate has left it out, and the remote has its own; say with --subscription whether to move that");
+            }
+        }
+        Ok(found.blockers[before..]
+            .iter()
+            .all(|it| self.options.accept.contains(&it.reason) && it.reason != Reason::Unchecked))
     }
 
-    /// Replicates the entries before `end`, or waits for the process that does. Returns the anchor,
-    /// and why that has failed.
-    async fn catch_up(
-        &self,
-        (topic, is_at_remote): (&str, bool),
-        mut anchor: Option<AnchorState>,
-        end: Option<Place>,
-    ) -> Result<(Option<AnchorState>, Option<String>), Error> {
-        let mut moved = (None, Instant::now());
-        let flags = self.flags_of(topic);
-        let has_flags = anchor.as_ref().is_some_and(|it| recorded_flags(it) == flags);
-        // A replication would only open a producer, which a released policy may refuse.
-        let is_finished = anchor.as_ref().is_some_and(|it| it.owner.is_none() && is_settled(it))
-            && is_at_remote
-            && has_flags;
-        while let Some(it) = anchor.as_ref().filter(|it| it.owner.is_some() || is_finished) {
-            if it.backlog == 0 || (end.is_some() && Some(it.place) >= end) {
-                let copied = self.client.copy_schemas(&self.remote.topic_name(topic)).await;
-                let failure =
-                    copied.err().map(|it| format!("cannot copy the topic's schemas: {it}"));
-                return Ok((anchor, failure));
-            }
-            if moved.0 != Some(it.place) {
-                moved = (Some(it.place), Instant::now());
-            }
-            let is_paused = paused_for(&it.notes).is_some();
-            if is_paused || it.gap.is_some_and(|it| it.blocks()) || moved.1.elapsed() > STALL_TIME {
-                let paused = is_paused.then(|| "it is paused".to_owned());
-                let cause = paused.or_else(|| stall(&it.notes).map(|it| it.why));
-                return Ok((
-                    anchor,
-                    cause.map(|it| format!("the running replication has stalled: {it}")),
-                ));
-            }
-            sleep(POLL_INTERVAL).await;
-            anchor = self.anchor(topic).await?;
-        }
-        // A topic's first run with policies prepares the remote. Later they follow the entries.
-        let remote = &self
-            .remote
-            .clone()
-            .policies(flags.policies && !has_flags)
-            .permissions(flags.permissions);
-        let forwards =
-            self.options.forward || anchor.is_some_and(|it| RunOptions::of(&it.progress).forwards);
-        let options = if forwards { Options::new().forward() } else { Options::new() };
-        let started = Started(self.admin.manager.start(topic, remote, options.until_drained())?);
-        let failure = drain(&started.0, self.options).await;
-        Ok((self.anchor(topic).await?, failure))
+    pub(super) async fn anchor(&self, topic: &str) -> Result<Option<AnchorState>, Error> {
+        Ok(Box::pin(self.source.inspect(topic)).await?.anchors.remove(self.remote.name()))
     }
 
     /// Returns where the oldest backlog starts on both sides.
@@ -437,7 +441,7 @@ impl Run<'_> {
     }
 }
 
-fn recorded_flags(anchor: &AnchorState) -> Flags {
+pub(super) fn recorded_flags(anchor: &AnchorState) -> Flags {
     let RunOptions { policies, permissions, .. } = RunOptions::of(&anchor.progress);
     Flags { policies, permissions }
 }
@@ -476,34 +480,4 @@ async fn survey(
         }
     }
     Ok(Some(positions))
-}
-
-/// Waits for a replication's end, and returns why it has failed. It stops one that has stalled.
-async fn drain(replication: &Replication, options: &CutoverOptions) -> Option<String> {
-    let (mut moved, mut reported) = ((None, Instant::now()), 0);
-    loop {
-        let drained = timeout(POLL_INTERVAL, replication.drained()).await;
-        let progress = replication.progress();
-        let new =
-            progress.published.saturating_sub(std::mem::replace(&mut reported, progress.published));
-        options.progress.send_modify(|it| it.copied += new);
-        if let Ok(drained) = drained {
-            return replication
-                .finished()
-                .await
-                .failed
-                .or_else(|| drained.err().map(|it| it.to_string()));
-        }
-        // The last sync of a long backlog sends nothing, and is no stall.
-        let counts = Some((progress.published, progress.duplicate, progress.filtered));
-        if counts != moved.0
-            || (progress.backlog == 0 && !progress.backlog_unknown && !progress.retrying)
-        {
-            moved = (counts, Instant::now());
-        } else if moved.1.elapsed() > STALL_TIME {
-            replication.stop();
-            replication.finished().await;
-            return Some(format!("the replication has stalled: {}", progress.why));
-        }
-    }
 }

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use futures::{StreamExt, TryStreamExt, stream};
-use georepl_replicator::pulsar::failover::SubscriptionSync;
+use georepl_replicator::pulsar::failover::{SubscriptionSync, Subscriptions};
 use georepl_replicator::pulsar::partition_of;
 use georepl_replicator::pulsar::policies::{
-    EXPIRY, Exposure, Policies, PolicyFinding, PolicyOutcome, Resource,
+    EXPIRY, Exposure, HISTORY, Policies, PolicyFinding, PolicyOutcome, Resource,
 };
 
 use super::{Pair, PolicySync};
@@ -176,23 +176,31 @@ impl PolicySync<'_> {
             _ => policies.partitions(resource.name()).await?,
         };
         let endangered = async |partition: String| {
+            let original = self.remote.names.revert(&partition);
             let exposure = match self.source.pulsar() {
                 _ if !selected.contains(&partition) => Exposure::Foreign,
-                Some(_) if covers(here, &self.remote.names.revert(&partition)) => Exposure::Live,
+                Some(source) if covers(here, &original) => {
+                    let clients = match Policies::is_age_quota(&finding.setting) {
+                        true => Subscriptions::of(source, &original).clients().await?,
+                        false => None,
+                    };
+                    Exposure::Live(clients.unwrap_or_default().subscriptions)
+                }
                 _ => Exposure::Aged,
             };
-            let Some(subscription) =
-                policies.endangered(&partition, (&finding.setting, value), exposure).await?
-            else {
-                return Ok(None);
+            let judge = |has_history| {
+                policies.endangered(&partition, (&finding.setting, value), (&exposure, has_history))
             };
+            let mut harm = judge(true).await?;
+            if harm.is_some() && exposure != Exposure::Foreign {
+                let record = self.read(&Resource::Partition(original), self.since).await?;
+                harm = judge(record.settings.contains_key(HISTORY)).await?;
+            }
+            let Some(harm) = harm else { return Ok(None) };
             let topic = Resource::Topic(root(&partition).into());
             let is_overridden =
                 topic != *resource && self.overrides(policies, &topic, &finding.setting).await?;
-            Ok::<_, Error>((!is_overridden).then(|| format!(
-                "the backlog of {subscription} in {partition} exceeds it at the remote; set it there once that \
-                 is consumed, or set a higher limit"
-            )))
+            Ok::<_, Error>((!is_overridden).then_some(harm))
         };
         let checks = Vec::from_iter(partitions.into_iter().map(endangered));
         let found: Vec<_> =

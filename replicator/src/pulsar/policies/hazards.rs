@@ -4,7 +4,7 @@ use hyper::{Method, StatusCode};
 use serde_json::Value;
 
 use super::read::durable;
-use super::table::split;
+use super::table::{COMPACTION_CURSOR, split};
 use super::{Policies, Resource};
 use crate::message::unix_time_ms;
 use crate::pulsar::PulsarError;
@@ -17,10 +17,10 @@ pub(super) const NO_TOPIC_POLICIES: &str =
     "the remote does not support it; check topicLevelPoliciesEnabled and its version";
 
 /// How a backlog at the remote relates to a limit that comes from the source.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Exposure {
-    /// The source has the same limit, and its consumers are about to move.
-    Live,
+    /// The source has the same limit for these subscriptions, whose consumers are about to move.
+    Live(Vec<String>),
     /// Its consumers are about to start, but the messages have aged in a backup or under other limits.
     Aged,
     /// It is no part of the migration.
@@ -33,34 +33,31 @@ impl Policies {
         matches!(split(setting).0, "messageTTL" | "backlogQuota" | EXPIRY)
     }
 
-    /// A subscription whose backlog would exceed the setting as soon as the partition had it.
+    /// Whether [`endangered`](Self::endangered) needs the subscriptions of [`Exposure::Live`].
+    pub fn is_age_quota(setting: &str) -> bool {
+        split(setting).1 == "message_age"
+    }
+
+    /// The harm that the setting would do to the partition, with the remedy. `has_history` unless
+    /// the source is known never to have compacted it.
     ///
     /// # Errors
     /// [`PulsarError`].
     pub async fn endangered(
         &self,
         partition: &str,
-        (setting, value): (&str, &Value),
-        exposure: Exposure,
+        setting: (&str, &Value),
+        (exposure, has_history): (&Exposure, bool),
     ) -> Result<Option<String>, PulsarError> {
-        let limit = limit(setting, value).unwrap_or(u64::MAX);
-        let is_over: fn(&Value, u64) -> bool = match (split(setting), exposure) {
-            ((EXPIRY, _), Exposure::Foreign) => |it, _| it["consumers"][0].is_null(),
-            ((_, "destination_storage"), _) => {
-                |it, limit| it["backlogSize"].as_u64() >= Some(limit)
-            }
-            ((EXPIRY, _), _) | (_, Exposure::Live) => return Ok(None),
-            _ => |it, limit| {
-                let oldest_ms = it["earliestMsgPublishTimeInBacklog"].as_u64().filter(|it| *it > 0);
-                oldest_ms.is_some_and(|it| unix_time_ms().saturating_sub(it) / 1_000 >= limit)
-            },
-        };
-        let stats = self
-            .find(&format!("persistent/{}/{STATS}", topic_path(partition)?))
-            .await?
-            .unwrap_or_default();
-        let mut behind = durable(&stats).filter(|it| it.1["msgBacklog"].as_u64() > Some(0));
-        Ok(behind.find(|it| is_over(it.1, limit)).map(|it| it.0.clone()))
+        if let (EXPIRY, Exposure::Live(_) | Exposure::Aged) | ("messageTTL", Exposure::Live(_)) =
+            (setting.0, exposure)
+        {
+            return Ok(None);
+        }
+        let stats = self.find(&format!("persistent/{}/{STATS}", topic_path(partition)?)).await?;
+        let harm =
+            harm(&stats.unwrap_or_default(), setting, (exposure, has_history), unix_time_ms());
+        Ok(harm.map(|it| format!("in {partition} at the remote, {it}")))
     }
 
     /// Whether the value protects the copies from a stricter one that applies to the resource now.
@@ -134,6 +131,43 @@ impl Policies {
     }
 }
 
+fn harm(
+    stats: &Value,
+    (setting, value): (&str, &Value),
+    (exposure, has_history): (&Exposure, bool),
+    now_ms: u64,
+) -> Option<String> {
+    let (limit, (head, kind)) = (limit(setting, value)?, split(setting));
+    let behind = durable(stats).filter(|it| it.1["msgBacklog"].as_u64() > Some(0));
+    let (uncompacted, behind): (Vec<_>, Vec<_>) = behind.partition(|it| it.0 == COMPACTION_CURSOR);
+    // The topic's size includes the brokers' own cursors.
+    let is_full = kind == "destination_storage" && stats["backlogSize"].as_u64() >= Some(limit);
+    let evicts = value["policy"] == "consumer_backlog_eviction";
+    if !uncompacted.is_empty() && (is_full || (has_history && (evicts || kind == "message_age"))) {
+        return Some(
+            "the copies that await compaction count as a backlog; compact the topic there".into(),
+        );
+    }
+    let is_over = |(name, it): &&(&String, &Value)| match (head, exposure) {
+        _ if kind == "destination_storage" => it["backlogSize"].as_u64() >= Some(limit),
+        (_, Exposure::Live(shared)) if shared.contains(name) => false,
+        (EXPIRY, _) => it["consumers"][0].is_null(),
+        _ => {
+            let oldest_ms = it["earliestMsgPublishTimeInBacklog"].as_u64().filter(|it| *it > 0);
+            oldest_ms.is_some_and(|it| now_ms.saturating_sub(it) / 1_000 >= limit)
+        }
+    };
+    match behind.iter().find(is_over) {
+        Some((name, _)) => Some(format!(
+            "the backlog of {name} exceeds it; set it there once that is consumed, or set a higher limit"
+        )),
+        None => is_full.then(|| {
+            "the entries since the last deduplication snapshot exceed it; wait for the next one"
+                .into()
+        }),
+    }
+}
+
 /// `None` unless the value limits a backlog.
 fn limit(setting: &str, value: &Value) -> Option<u64> {
     let limit = match split(setting) {
@@ -143,4 +177,38 @@ fn limit(setting: &str, value: &Value) -> Option<u64> {
         _ => return None,
     };
     limit.as_u64().filter(|it| *it > 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_a_limit_that_treats_the_copies_worse_than_the_originals_does_harm() {
+        let (size, age) = ("backlogQuota/destination_storage", "backlogQuota/message_age");
+        let quota =
+            |limit| json!({"limitSize": limit, "limitTime": limit, "policy": "producer_exception"});
+        let live = Exposure::Live(vec!["app".into()]);
+        // The subscription has 500 bytes that are 60 s old, and the topic 900.
+        for (subscription, setting, value, exposure, expected) in [
+            ("app", size, quota(500), &live, "backlog of app"),
+            ("app", size, quota(900), &live, "deduplication"),
+            ("app", size, quota(901), &live, "none"),
+            ("app", age, quota(60), &live, "none"),
+            ("stale", age, quota(60), &live, "backlog of stale"),
+            ("app", "messageTTL", json!(60), &Exposure::Aged, "backlog of app"),
+            ("app", "messageTTL", json!(61), &Exposure::Aged, "none"),
+            ("app", EXPIRY, json!(999), &Exposure::Foreign, "backlog of app"),
+            (COMPACTION_CURSOR, age, quota(999), &live, "compact the topic"),
+            (COMPACTION_CURSOR, "messageTTL", json!(1), &Exposure::Aged, "none"),
+        ] {
+            let backlog = json!({"isDurable": true, "msgBacklog": 5, "backlogSize": 500, "earliestMsgPublishTimeInBacklog": 1_000});
+            let stats = json!({"backlogSize": 900, "subscriptions": {subscription: backlog}});
+            let found = harm(&stats, (setting, &value), (exposure, true), 61_000)
+                .unwrap_or_else(|| "none".into());
+            assert!(found.contains(expected), "{subscription} {setting} {value}: {found}");
+        }
+    }
 }

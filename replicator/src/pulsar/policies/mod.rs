@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use self::events::Events;
 pub use self::hazards::{EXPIRY, Exposure};
-pub use self::table::{COMPACTED, TERMINATED};
+pub use self::table::{COMPACTED, HISTORY, TERMINATED};
 use super::address::topic_parts;
 use super::admin::{Admin, NOT_LOGGED_IN, Reply, permitted, topic_path};
 use super::cluster::Cluster;
@@ -232,9 +232,16 @@ impl Policies {
         if self.is_terminated(partition).await? == Some(true) {
             return Ok(());
         }
-        let name = format!("{}/{CUT_OVER}", table::PROPERTY);
-        self.write(&Resource::Partition(partition.into()), &name, (None, Some(&"true".into())))
-            .await
+        let (resource, name) =
+            (&Resource::Partition(partition.into()), format!("{}/{CUT_OVER}", table::PROPERTY));
+        self.write(resource, &name, (None, Some(&"true".into()))).await?;
+        match self.state(resource, false, None).await? {
+            Some(state) if state.own.contains_key(CUT_OVER) => Ok(()),
+            _ => Err(PulsarError::Unfit(format!(
+                "the source does not show the property {CUT_OVER}, so the termination would be copied; \
+                 leave out --terminate"
+            ))),
+        }
     }
 
     /// Gives a partition the setting [`COMPACTED`].

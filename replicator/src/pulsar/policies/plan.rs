@@ -56,6 +56,7 @@ pub(super) fn plan(
             (None, None) => true,
         };
         let outcome = match kind {
+            _ if name == table::HISTORY => continue,
             Kind::Permission if !rules.permissions || is_unread(name) => continue,
             _ if split(name).0 == UNREADABLE => PolicyOutcome::Unsupported,
             Kind::ClusterSpecific | Kind::Unsupported | Kind::OneWay

@@ -88,12 +88,21 @@ impl Policies {
                 let Some(internals) = self.find(&format!("{path}/internalStats")).await? else {
                     return Ok(None);
                 };
-                state.add_properties(&internals["properties"], true);
+                // Older brokers leave them out.
+                match &internals["properties"] {
+                    Value::Null => {
+                        state.add_properties(&self.get(&format!("{path}/properties")).await?, true)
+                    }
+                    properties => state.add_properties(properties, true),
+                }
                 if partition_of(topic).is_none() {
                     state.settings.clear();
                 }
                 if !internals["cursors"][COMPACTION_CURSOR].is_null() {
                     state.settings.insert(COMPACTED.into(), true.into());
+                }
+                if internals["compactedLedger"]["entries"].as_u64() > Some(0) {
+                    state.settings.insert(table::HISTORY.into(), true.into());
                 }
                 if internals["state"] == "Terminated" && !state.own.contains_key(CUT_OVER) {
                     state.settings.insert(TERMINATED.into(), true.into());

@@ -18,6 +18,8 @@ pub(super) const UNREADABLE: &str = "unreadable";
 pub const TERMINATED: &str = "terminated";
 /// The setting of a partition that keeps each key's latest value.
 pub const COMPACTED: &str = "compacted";
+/// Says that a partition has been compacted. Nothing is written for it.
+pub const HISTORY: &str = "compactedLedger";
 pub(super) const COMPACTION_CURSOR: &str = "__compaction";
 pub(super) const AUTO_UPDATE: &str = "isAllowAutoUpdateSchema";
 const LOCAL: &str = "local";

@@ -168,3 +168,27 @@ fn topic_that_is_terminated_only_at_the_remote_is_no_go() {
     SHARED.java(format!("admin east terminate {topic}"));
     assert_eq!(route.blocked(""), ["differs"]);
 }
+
+#[test]
+fn remotes_own_subscription_is_moved_only_on_request() {
+    let route = Route::new(&SHARED);
+    let topic = route.with_holes();
+    route.admin(format!("subscribe {topic} audit"));
+    route.replicate(&format!("{topic} --subscription audit"), 0);
+    SHARED.java(format!("admin east subscribe {topic} app"));
+    assert_eq!(route.blocked(""), ["unchecked"]);
+    assert_eq!(route.backlog_in_east(&topic, "app"), [0, 1, 2, 3, 4, 5]);
+    route.cutover(" --subscription *", 0);
+    assert_eq!(route.backlog_in_east(&topic, "app"), [1, 4, 5]);
+}
+
+#[test]
+fn forgotten_map_copies_no_new_topic() {
+    let route = Route::new(&SHARED);
+    let (topic, other) = (route.with_holes(), Route::new(&SHARED).namespace);
+    let map = format!(" --map {}={other}", route.namespace);
+    route.replicate(&format!("{topic}{map}"), 0);
+    route.produce(&route.topic("new"), 0..1);
+    assert_eq!(route.blocked(""), ["not-copied"]);
+    route.cutover(&map, 0);
+}

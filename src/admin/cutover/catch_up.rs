@@ -1,0 +1,110 @@
+//! Replicates the rest of one partition, or waits for the process that does.
+
+use std::time::Duration;
+
+use georepl_cursor::Place;
+use georepl_replicator::pulsar::source::AnchorState;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::partition::{Run, recorded_flags};
+use super::report::CutoverOptions;
+use crate::error::Error;
+use crate::manager::{Options, Replication};
+use crate::source::RunOptions;
+use crate::source::pulsar::{is_settled, paused_for, stall};
+
+/// A replication that has made no progress for so long does not get to the end.
+const STALL_TIME: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Stops a replication if the cut-over is cancelled.
+struct Started(Replication);
+
+impl Drop for Started {
+    fn drop(&mut self) {
+        self.0.stop();
+    }
+}
+
+impl Run<'_> {
+    /// Replicates the entries before `end`, or waits for the process that does. Returns the anchor,
+    /// and why that has failed.
+    pub(super) async fn catch_up(
+        &self,
+        (topic, is_at_remote): (&str, bool),
+        mut anchor: Option<AnchorState>,
+        end: Option<Place>,
+    ) -> Result<(Option<AnchorState>, Option<String>), Error> {
+        let mut moved = (None, Instant::now());
+        let flags = self.flags_of(topic);
+        let has_flags = anchor.as_ref().is_some_and(|it| recorded_flags(it) == flags);
+        // A replication would only open a producer, which a released policy may refuse.
+        let is_finished = anchor.as_ref().is_some_and(|it| it.owner.is_none() && is_settled(it))
+            && is_at_remote
+            && has_flags;
+        while let Some(it) = anchor.as_ref().filter(|it| it.owner.is_some() || is_finished) {
+            if it.backlog == 0 || (end.is_some() && Some(it.place) >= end) {
+                let copied = self.client.copy_schemas(&self.remote.topic_name(topic)).await;
+                let failure =
+                    copied.err().map(|it| format!("cannot copy the topic's schemas: {it}"));
+                return Ok((anchor, failure));
+            }
+            if moved.0 != Some(it.place) {
+                moved = (Some(it.place), Instant::now());
+            }
+            let is_paused = paused_for(&it.notes).is_some();
+            if is_paused || it.gap.is_some_and(|it| it.blocks()) || moved.1.elapsed() > STALL_TIME {
+                let paused = is_paused.then(|| "it is paused".to_owned());
+                let cause = paused.or_else(|| stall(&it.notes).map(|it| it.why));
+                return Ok((
+                    anchor,
+                    cause.map(|it| format!("the running replication has stalled: {it}")),
+                ));
+            }
+            sleep(POLL_INTERVAL).await;
+            anchor = self.anchor(topic).await?;
+        }
+        // A topic's first run with policies prepares the remote. Later they follow the entries.
+        let remote = &self
+            .remote
+            .clone()
+            .policies(flags.policies && !has_flags)
+            .permissions(flags.permissions);
+        let forwards =
+            self.options.forward || anchor.is_some_and(|it| RunOptions::of(&it.progress).forwards);
+        let options = if forwards { Options::new().forward() } else { Options::new() };
+        let started = Started(self.admin.manager.start(topic, remote, options.until_drained())?);
+        let failure = drain(&started.0, self.options).await;
+        Ok((self.anchor(topic).await?, failure))
+    }
+}
+
+/// Waits for a replication's end, and returns why it has failed. It stops one that has stalled.
+async fn drain(replication: &Replication, options: &CutoverOptions) -> Option<String> {
+    let (mut moved, mut reported) = ((None, Instant::now()), 0);
+    loop {
+        let drained = timeout(POLL_INTERVAL, replication.drained()).await;
+        let progress = replication.progress();
+        let new =
+            progress.published.saturating_sub(std::mem::replace(&mut reported, progress.published));
+        options.progress.send_modify(|it| it.copied += new);
+        if let Ok(drained) = drained {
+            return replication
+                .finished()
+                .await
+                .failed
+                .or_else(|| drained.err().map(|it| it.to_string()));
+        }
+        // The last sync of a long backlog sends nothing, and is no stall.
+        let counts = Some((progress.published, progress.duplicate, progress.filtered));
+        if counts != moved.0
+            || (progress.backlog == 0 && !progress.backlog_unknown && !progress.retrying)
+        {
+            moved = (counts, Instant::now());
+        } else if moved.1.elapsed() > STALL_TIME {
+            replication.stop();
+            replication.finished().await;
+            return Some(format!("the replication has stalled: {}", progress.why));
+        }
+    }
+}
