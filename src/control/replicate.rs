@@ -107,12 +107,14 @@ async fn follow_namespaces(
     request: &ReplicateRequest,
 ) -> Infallible {
     let admin = admin.clone().matching(patterns(&request.settings.patterns).unwrap_or_default());
-    while request.settings.policies.policies && request.until == Until::Stopped {
+    if !request.settings.policies.policies || request.until != Until::Stopped {
+        return std::future::pending().await;
+    }
+    loop {
         // The listing of the topics reports the same failures.
         let _ = admin.copy_namespaces(remote).await;
         tokio::time::sleep(NAMESPACE_INTERVAL).await;
     }
-    std::future::pending().await
 }
 
 /// After the last topic, a run copies the namespaces without one, and a restore the waiting policies.
