@@ -85,7 +85,6 @@ use crate::source::{Arrival, Link, TopicSource};
 const SCAN_INTERVAL: Duration = Duration::from_secs(5);
 const SCAN_INTERVAL_MIN: Duration = Duration::from_millis(10);
 /// The log target of the warnings that no progress report shows. `replicate --follow` prints them.
-#[cfg(feature = "pulsar")]
 const NOTICES: &str = "georepl::manager::notices";
 
 /// Supervises the replications of one region or Pulsar cluster. Create one manager for each, and

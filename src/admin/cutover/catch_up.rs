@@ -64,11 +64,12 @@ impl Run<'_> {
             sleep(POLL_INTERVAL).await;
             anchor = self.anchor(topic).await?;
         }
-        // A topic's first run with policies prepares the remote. Later they follow the entries.
+        // The retention comes before any message. Without one, the policies are a later step.
+        let prepares = !has_flags || anchor.as_ref().is_some_and(|it| it.backlog > 0);
         let remote = &self
             .remote
             .clone()
-            .policies(flags.policies && !has_flags)
+            .policies(flags.policies && prepares)
             .permissions(flags.permissions);
         let forwards =
             self.options.forward || anchor.is_some_and(|it| RunOptions::of(&it.progress).forwards);

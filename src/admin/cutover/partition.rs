@@ -164,7 +164,8 @@ impl Run<'_> {
         let mut retries = Retries::default();
         let now = loop {
             let now = async {
-                let mut subscriptions = Subscriptions::of(self.source, &topic);
+                let mut subscriptions =
+                    Subscriptions::beside(self.source, &topic, self.remote.name());
                 let now = Box::pin(survey(&mut subscriptions, &mut found)).await?;
                 // A transaction that is open at the termination can never end.
                 let is_accepted = |reason| self.options.accept.contains(&reason);
@@ -210,7 +211,7 @@ impl Run<'_> {
             }
             checked => checked?,
         }
-        let mut subscriptions = Subscriptions::of(self.source, topic);
+        let mut subscriptions = Subscriptions::beside(self.source, topic, self.remote.name());
         let state = State::of(survey(&mut subscriptions, found).await?.as_ref());
         // Its backlog has to include each entry of that state.
         let mut anchor = self.anchor(topic).await?;
@@ -332,9 +333,7 @@ impl Run<'_> {
                 found.block(Reason::Unchecked, Some(name), "replicate has left it out, and the remote has its own; say with --subscription whether to move that");
             }
         }
-        Ok(found.blockers[before..]
-            .iter()
-            .all(|it| self.options.accept.contains(&it.reason) && it.reason != Reason::Unchecked))
+        Ok(found.blockers[before..].iter().all(|it| self.options.accept.contains(&it.reason)))
     }
 
     pub(super) async fn anchor(&self, topic: &str) -> Result<Option<AnchorState>, Error> {

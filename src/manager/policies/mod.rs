@@ -151,14 +151,34 @@ impl<'a> PolicySync<'a> {
             return self.copy(pair, &[]).await;
         }
         let sync = async |_| {
-            if let (Resource::Topic(_), Some(remote), true) =
-                (&pair.0, &self.remote.diagnostics, self.writes)
+            let mut retries = Retries::default();
+            while matches!(pair.0, Resource::Topic(_))
+                && self.writes
+                && let Err(error) = self.create(topic, &pair.1).await
             {
-                remote.preflight(topic).await?;
+                if !retries.follow(Some(&error)).await {
+                    return Err(error);
+                }
             }
             self.copy(pair, &[]).await
         };
         Box::pin(self.log.syncs.get(pair.clone(), self.since, sync)).await
+    }
+
+    /// The preflight leaves a transient failure to its caller.
+    async fn create(&self, topic: &str, there: &Resource) -> Result<(), Error> {
+        let Some((remote, client)) = self.remote.diagnostics.as_ref().zip(self.remote.pulsar())
+        else {
+            return Ok(());
+        };
+        remote.preflight(topic).await?;
+        let missing = || {
+            Error::new(
+                ErrorKind::Unreachable,
+                format!("the remote has not created {}", there.name()),
+            )
+        };
+        client.partitions(there.name()).await?.map(drop).ok_or_else(missing)
     }
 
     async fn copy(&self, pair: &Pair, released: &[String]) -> Result<(), Error> {

@@ -177,24 +177,19 @@ impl PolicySync<'_> {
         };
         let endangered = async |partition: String| {
             let original = self.remote.names.revert(&partition);
-            let exposure = match self.source.pulsar() {
-                _ if !selected.contains(&partition) => Exposure::Foreign,
-                Some(source) if covers(here, &original) => {
-                    let clients = match Policies::is_age_quota(&finding.setting) {
-                        true => Subscriptions::of(source, &original).clients().await?,
-                        false => None,
-                    };
-                    Exposure::Live(clients.unwrap_or_default().subscriptions)
-                }
-                _ => Exposure::Aged,
-            };
-            let judge = |has_history| {
-                policies.endangered(&partition, (&finding.setting, value), (&exposure, has_history))
-            };
-            let mut harm = judge(true).await?;
+            let setting = (&*finding.setting, value);
+            let mut exposure =
+                if selected.contains(&partition) { Exposure::Aged } else { Exposure::Foreign };
+            let mut harm = policies.endangered(&partition, setting, (&exposure, true)).await?;
+            // The source may treat the originals no better.
             if harm.is_some() && exposure != Exposure::Foreign {
+                if let Some(source) = self.source.pulsar().filter(|_| covers(here, &original)) {
+                    let clients = Subscriptions::of(source, &original).clients().await?;
+                    exposure = Exposure::Live(clients.unwrap_or_default().subscriptions);
+                }
                 let record = self.read(&Resource::Partition(original), self.since).await?;
-                harm = judge(record.settings.contains_key(HISTORY)).await?;
+                let has_history = record.settings.contains_key(HISTORY);
+                harm = policies.endangered(&partition, setting, (&exposure, has_history)).await?;
             }
             let Some(harm) = harm else { return Ok(None) };
             let topic = Resource::Topic(root(&partition).into());

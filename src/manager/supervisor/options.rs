@@ -41,6 +41,11 @@ impl Supervisor {
         }
         if self.source.region().is_none() {
             let keeps = options.until_drained;
+            if stored.policies && !remote.policies && !keeps {
+                let notice =
+                    "the last run had --policies; this one and a later cutover leave them out";
+                tracing::warn!(target: crate::manager::NOTICES, topic, remote = remote.name(), "{notice}");
+            }
             stored.policies = remote.policies || (keeps && stored.policies);
             stored.permissions =
                 (remote.policies && remote.permissions) || (keeps && stored.permissions);

@@ -21,6 +21,8 @@ pub struct Subscriptions {
     is_wanted: BTreeMap<String, bool>,
     /// How the names of Pulsar's replicators start.
     replicators: String,
+    /// A process that was killed can leave it without the record that marks an anchor.
+    anchor: Option<String>,
     created_ms: u64,
 }
 
@@ -141,7 +143,13 @@ impl Subscriptions {
     pub fn of(source: &PulsarSource, topic: &str) -> Self {
         let topic = Topic { cluster: source.cluster.clone(), name: topic.into() };
         let replicators = source.replicator_cursor("");
-        Self { topic, is_wanted: BTreeMap::new(), replicators, created_ms: 0 }
+        Self { topic, is_wanted: BTreeMap::new(), replicators, anchor: None, created_ms: 0 }
+    }
+
+    /// As [`of`](Self::of), and never with the anchor of this remote.
+    #[doc(hidden)]
+    pub fn beside(source: &PulsarSource, topic: &str, remote: &str) -> Self {
+        Self { anchor: Some(source.anchor_name(remote)), ..Self::of(source, topic) }
     }
 
     /// Reads the positions. It leaves out readers, replicators, compaction and georepl itself.
@@ -209,6 +217,7 @@ impl Subscriptions {
         let Cursors { ledgers, mut acked, is_compacted } = cursors;
         acked
             .retain(|name, _| !INTERNAL.contains(&&**name) && !name.starts_with(&self.replicators));
+        acked.retain(|name, _| self.anchor.as_ref() != Some(name));
         if acked.keys().any(|name| !self.is_wanted.contains_key(name)) {
             (self.is_wanted, self.created_ms) = self.topic.subscriptions().await?;
         }

@@ -33,11 +33,6 @@ impl Policies {
         matches!(split(setting).0, "messageTTL" | "backlogQuota" | EXPIRY)
     }
 
-    /// Whether [`endangered`](Self::endangered) needs the subscriptions of [`Exposure::Live`].
-    pub fn is_age_quota(setting: &str) -> bool {
-        split(setting).1 == "message_age"
-    }
-
     /// The harm that the setting would do to the partition, with the remedy. `has_history` unless
     /// the source is known never to have compacted it.
     ///
@@ -49,9 +44,7 @@ impl Policies {
         setting: (&str, &Value),
         (exposure, has_history): (&Exposure, bool),
     ) -> Result<Option<String>, PulsarError> {
-        if let (EXPIRY, Exposure::Live(_) | Exposure::Aged) | ("messageTTL", Exposure::Live(_)) =
-            (setting.0, exposure)
-        {
+        if setting.0 == EXPIRY && *exposure != Exposure::Foreign {
             return Ok(None);
         }
         let stats = self.find(&format!("persistent/{}/{STATS}", topic_path(partition)?)).await?;

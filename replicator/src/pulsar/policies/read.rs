@@ -16,6 +16,7 @@ use super::{CUT_OVER, OWN, Policies, Resource, Settings};
 use crate::partition::{partition_of, root};
 use crate::pulsar::PulsarError;
 use crate::pulsar::admin::{Admin, QUOTAS, Reply, escaped, permitted};
+use crate::pulsar::source::RECORD_PROPERTY;
 
 /// What a resource has.
 #[derive(Default)]
@@ -111,7 +112,9 @@ impl Policies {
                     self.get(&format!("{path}/stats?subscriptionBacklogSize=false")).await?;
                 for (name, it) in durable(&stats) {
                     let properties = entries(&it["subscriptionProperties"]).filter(|(key, _)| {
-                        !key.starts_with(OWN) && !key.starts_with("#pulsar.internal.")
+                        *key != RECORD_PROPERTY
+                            && !key.starts_with(OWN)
+                            && !key.starts_with("#pulsar.internal.")
                     });
                     state.add(
                         SUBSCRIPTION_PROPERTIES,
