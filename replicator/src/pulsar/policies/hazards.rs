@@ -58,8 +58,17 @@ impl Policies {
         &self,
         resource: &Resource,
         (setting, value): (&str, &Value),
+        own: Option<&Value>,
     ) -> Result<bool, PulsarError> {
         let Some(wanted) = limit(setting, value) else { return Ok(false) };
+        let evicts = |quota: &Value| quota["policy"] == "consumer_backlog_eviction";
+        let relieves = |current: &Value| {
+            limit(setting, current).is_some_and(|it| it < wanted)
+                && (evicts(current) || !evicts(value))
+        };
+        if own.is_some() || setting == "maxTopicsPerNamespace" {
+            return Ok(own.is_some_and(relieves));
+        }
         let (admin, (head, kind)) = (Admin::of(&self.0.config)?, split(setting));
         let name = if kind.is_empty() { head } else { QUOTAS };
         let mut current = match resource {
@@ -72,10 +81,7 @@ impl Policies {
         {
             current = admin.policy(topic, name).await?;
         }
-        let current = if kind.is_empty() { &current } else { &current[kind] };
-        let evicts = |quota: &Value| quota["policy"] == "consumer_backlog_eviction";
-        Ok(limit(setting, current).is_some_and(|it| it < wanted)
-            && (evicts(current) || !evicts(value)))
+        Ok(relieves(if kind.is_empty() { &current } else { &current[kind] }))
     }
 
     /// Why the remote would refuse a waiting policy, as far as that shows without writing it.
@@ -161,12 +167,24 @@ fn harm(
     }
 }
 
-/// `None` unless the value limits a backlog.
+/// Whether a broker refuses this quota beside this retention.
+pub(super) fn exceeds_retention((setting, value): (&str, &Value), retention: &Value) -> bool {
+    let (field, unit) = match split(setting).1 {
+        "destination_storage" => ("retentionSizeInMB", 1 << 20),
+        "message_age" => ("retentionTimeInMinutes", 60),
+        _ => return false,
+    };
+    let kept = retention[field].as_u64().filter(|it| *it > 0);
+    kept.is_some_and(|it| limit(setting, value) >= Some(it.saturating_mul(unit)))
+}
+
+/// `None` unless the value is a limit that a higher one loosens.
 fn limit(setting: &str, value: &Value) -> Option<u64> {
     let limit = match split(setting) {
         ("backlogQuota", "message_age") => &value["limitTime"],
         ("backlogQuota", _) => &value["limitSize"],
-        ("messageTTL" | EXPIRY, _) => value,
+        ("delayedDelivery", _) => &value["maxDeliveryDelayInMillis"],
+        ("messageTTL" | EXPIRY | "maxTopicsPerNamespace", _) => value,
         _ => return None,
     };
     limit.as_u64().filter(|it| *it > 0)

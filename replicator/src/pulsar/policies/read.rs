@@ -48,13 +48,12 @@ impl State {
         for (key, value) in entries(properties) {
             let text = value.as_str().unwrap_or_default();
             // A broker stores the entry index and its migration flag among a topic's properties.
-            let is_internal =
-                is_topic && ((key == "index" && text.parse::<i64>().is_ok()) || key == "migrated");
+            let is_internal = (key == "index" && text.parse::<i64>().is_ok()) || key == "migrated";
             if key.starts_with(OWN) {
                 self.own.insert(key.clone(), text.into());
-            } else if is_topic && key.starts_with("PULSAR.") {
-                self.settings.insert(format!("local/{key}"), table::digest(value).into());
-            } else if !is_internal {
+            } else if is_topic && (is_internal || key.starts_with("PULSAR.")) {
+                self.settings.insert(format!("local/{key}"), true.into());
+            } else {
                 self.settings.insert(format!("{PROPERTY}/{key}"), value.clone());
             }
         }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 
-use super::hazards::NO_TOPIC_POLICIES;
+use super::hazards::{NO_TOPIC_POLICIES, exceeds_retention};
 use super::plan::{Claim, Marker, Plan, plan};
 use super::read::{State, tenant_path};
 use super::table::{self, Kind, SUBSCRIPTION_PROPERTIES, TENANT_ADMIN, UNREADABLE, digest, split};
@@ -60,6 +60,10 @@ impl Policies {
             own.get(&key).and_then(|it| serde_json::from_str(it).ok()).unwrap_or_default();
         let mut claims = stored.clone();
         claims.retain(|name, _| !defaults.contains_key(name));
+        let own_retention = remote.get("retention").filter(|it| {
+            !claims.contains_key("retention")
+                && source.get("retention").map(digest) != Some(digest(it))
+        });
         let (mut released, mut obstacles) = (rules.released.to_vec(), BTreeMap::new());
         let waiting = plan(&source, &remote, &claims, rules)
             .left
@@ -69,7 +73,13 @@ impl Policies {
             let setting = (&*name, &source[&name]);
             match self.obstacle(resource, setting).await? {
                 Some(why) => drop(obstacles.insert(name, why)),
-                None if self.is_relief(resource, setting).await? => released.push(name),
+                None if own_retention.is_some_and(|it| exceeds_retention(setting, it)) => {
+                    obstacles
+                        .insert(name, "the remote's own retention is below it; raise that".into());
+                }
+                None if self.is_relief(resource, setting, remote.get(&name)).await? => {
+                    released.push(name)
+                }
                 None => {}
             }
         }
