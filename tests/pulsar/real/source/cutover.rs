@@ -192,3 +192,12 @@ fn forgotten_map_copies_no_new_topic() {
     assert_eq!(route.blocked(""), ["not-copied"]);
     route.cutover(&map, 0);
 }
+
+#[test]
+fn anchor_that_a_killed_process_left_without_its_record_is_no_subscription() {
+    let route = Route::new(&SHARED);
+    let topic = route.with_holes();
+    route.admin(format!("subscribe {topic} georepl.east"));
+    let report = route.cutover("", 0);
+    assert_eq!(report["partitions"][0]["subscriptions"].as_array().unwrap().len(), 1);
+}
