@@ -111,9 +111,9 @@ impl Admin {
             })?;
             self.manager.check_remote_name(remote.name())?;
             let has_selection = !remote.subscriptions.is_empty();
-            let remote = &match remote.subscriptions.is_empty() {
-                true => remote.clone().subscriptions(vec!["*".into()]),
-                false => remote.clone(),
+            let remote = &match has_selection {
+                true => remote.clone(),
+                false => remote.clone().subscriptions(vec!["*".into()]),
             };
             let comparisons = Semaphore::new(CONCURRENT_COMPARISONS);
             let run = Run {

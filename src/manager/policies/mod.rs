@@ -21,7 +21,7 @@ use crate::source::{Depth, ReplicationRecord, TopicSource};
 /// Only a pattern for a whole namespace matches a topic of this name.
 const ANY_TOPIC: &str = "\u{1}any topic\u{1}";
 
-/// One pass over some topics. It syncs each resource once.
+/// A sync of some topics' policies. Each namespace and each partitioned topic is synced once.
 pub(crate) struct PolicySync<'a> {
     source: &'a dyn TopicSource,
     remote: Remote,
@@ -34,7 +34,7 @@ pub(crate) struct PolicySync<'a> {
 }
 
 impl<'a> PolicySync<'a> {
-    /// A pass with its own findings. It only compares unless it `writes`.
+    /// A sync with its own findings. It only compares unless it `writes`.
     pub(crate) fn new(source: &'a dyn TopicSource, remote: Remote, writes: bool) -> Self {
         Self {
             source,
@@ -46,7 +46,7 @@ impl<'a> PolicySync<'a> {
         }
     }
 
-    /// A replication's pass, which shares its work with the others to the remote.
+    /// A replication's sync, which shares its work with the others to the remote.
     pub(crate) fn shared(source: &'a dyn TopicSource, remote: &Remote, since: Instant) -> Self {
         Self { log: remote.policy_log.clone(), since, ..Self::new(source, remote.clone(), true) }
     }
