@@ -14,6 +14,9 @@ use super::connection::Connection;
 use super::error::{PulsarError, Remedy};
 use super::wire::{self, Packets, Schema, ServerError};
 
+const INCOMPATIBLE: &str =
+    "after a breaking change, set the remote's schemaCompatibilityStrategy to ALWAYS_COMPATIBLE";
+
 impl PulsarRemote {
     /// Registers the source's schemas that the topic lacks, whether or not a message uses them.
     #[doc(hidden)]
@@ -26,6 +29,25 @@ impl PulsarRemote {
             register(&broker, (topic, &producer), schema).await?;
         }
         Ok(())
+    }
+
+    /// Copies a history of schemas. Returns whether the remote's compatibility strategy refuses one
+    /// of them after another, although the source has accepted that.
+    #[doc(hidden)]
+    pub async fn refuses_history(&self, topic: &str) -> Result<bool, PulsarError> {
+        let config = &self.cluster.config;
+        let (Some(source), Some(last @ 1..)) =
+            (&config.schemas, source_version(config, topic).await?)
+        else {
+            return Ok(false);
+        };
+        match self.copy_schemas(topic).await {
+            Err(PulsarError::Unfit(why)) if why.contains(INCOMPATIBLE) => {}
+            copied => return copied.map(|()| false),
+        }
+        let theirs = schema_at(&*self.broker(topic).await?, topic, None).await?;
+        let history = source.history(topic, last).await.map_err(PulsarError::of_schemas)?;
+        Ok(theirs.is_some_and(|theirs| history.iter().any(|ours| is_same(ours, &theirs))))
     }
 
     /// The source's versions that [`copy_schemas`](Self::copy_schemas) would register.
@@ -236,9 +258,7 @@ async fn register(
         Err(error) if error.remedy() == Remedy::RetryEntry => {
             let remedy = match error.to_string().contains("auto updating is disabled") {
                 true => "set the remote's isAllowAutoUpdateSchema to true",
-                false => {
-                    "after a breaking change, set the remote's schemaCompatibilityStrategy to ALWAYS_COMPATIBLE"
-                }
+                false => INCOMPATIBLE,
             };
             Err(PulsarError::Unfit(format!(
                 "the remote rejected its schema: {error}; {remedy} for the copy"

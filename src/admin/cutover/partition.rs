@@ -93,7 +93,7 @@ impl Partition {
         match problem {
             _ if would_skip > 0 => self.block(Reason::WouldLose, name, format!(
                 "{lost}, and has acknowledged {would_skip} of them; reset it there to the earliest \
-                 message, and unload the topic"
+                 message, and unload the topic, or expire them at the source too if they are past the TTL"
             )),
             Some(problem) if would_lose > 0 => self.block(Reason::WouldLose, name, problem),
             Some(problem) if is_dry => self.block(Reason::NotCopied, name, problem),
@@ -249,9 +249,10 @@ impl Run<'_> {
         let is_closed = Policies::of_remote(self.client).is_terminated(there).await?;
         if is_closed == Some(true) {
             let partition = Resource::Partition(topic.into());
-            let settings =
-                Policies::of_source(self.source).read(&partition, false, Instant::now()).await?;
-            match settings.map(|it| it.contains_key(TERMINATED)) {
+            let settings = Policies::of_source(self.source)
+                .read(&partition, (false, None), Instant::now())
+                .await?;
+            match settings.map(|it| it.0.contains_key(TERMINATED)) {
                 Some(true) => {
                     found.evidence.warnings.push("it is terminated in both clusters".into())
                 }

@@ -4,11 +4,14 @@ mod release;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
+use georepl_replicator::pulsar::PulsarRemote;
 use georepl_replicator::pulsar::policies::{
-    COMPACTED, Policies, PolicyFinding, PolicyOutcome, Resource, Rules, Settings, TERMINATED,
+    COMPACTED, Origin, Policies, PolicyFinding, PolicyOutcome, Resource, Rules, SCHEMA_STRATEGY,
+    Settings, TERMINATED,
 };
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::Retries;
 use super::policy_log::{Pair, PolicyLog};
@@ -20,6 +23,8 @@ use crate::source::{Depth, ReplicationRecord, TopicSource};
 
 /// Only a pattern for a whole namespace matches a topic of this name.
 const ANY_TOPIC: &str = "\u{1}any topic\u{1}";
+const ADMISSIONS: usize = 10;
+const ADMISSION_DELAY: Duration = Duration::from_millis(200);
 
 /// A sync of some topics' policies. Each namespace and each partitioned topic is synced once.
 pub(crate) struct PolicySync<'a> {
@@ -148,25 +153,25 @@ impl<'a> PolicySync<'a> {
     /// `topic` is one that the resource applies to.
     async fn sync(&self, pair: &Pair, topic: &str) -> Result<(), Error> {
         if let Resource::Partition(_) = pair.0 {
-            return self.copy(pair, &[]).await;
+            return self.copy(pair, &Settings::new()).await;
         }
         let sync = async |_| {
             let mut retries = Retries::default();
             while matches!(pair.0, Resource::Topic(_))
                 && self.writes
-                && let Err(error) = self.create(topic, &pair.1).await
+                && let Err(error) = self.create(topic, pair).await
             {
                 if !retries.follow(Some(&error)).await {
                     return Err(error);
                 }
             }
-            self.copy(pair, &[]).await
+            self.copy(pair, &Settings::new()).await
         };
         Box::pin(self.log.syncs.get(pair.clone(), self.since, sync)).await
     }
 
     /// The preflight leaves a transient failure to its caller.
-    async fn create(&self, topic: &str, there: &Resource) -> Result<(), Error> {
+    async fn create(&self, topic: &str, pair @ (_, there): &Pair) -> Result<(), Error> {
         let Some((remote, client)) = self.remote.diagnostics.as_ref().zip(self.remote.pulsar())
         else {
             return Ok(());
@@ -178,10 +183,48 @@ impl<'a> PolicySync<'a> {
                 format!("the remote has not created {}", there.name()),
             )
         };
-        client.partitions(there.name()).await?.map(drop).ok_or_else(missing)
+        client.partitions(there.name()).await?.ok_or_else(missing)?;
+        match Box::pin(self.admit_schemas(client, topic, pair)).await {
+            // The replication reports it.
+            Err(error) if error.kind() != ErrorKind::Unreachable => Ok(()),
+            admitted => admitted,
+        }
     }
 
-    async fn copy(&self, pair: &Pair, released: &[String]) -> Result<(), Error> {
+    /// The source may have accepted a schema under a looser strategy than it has now. The next
+    /// [`copy`](Self::copy) gives the topic the source's strategy again.
+    async fn admit_schemas(
+        &self,
+        client: &PulsarRemote,
+        topic: &str,
+        pair: &Pair,
+    ) -> Result<(), Error> {
+        let is_operators = |it: &PolicyFinding| {
+            it.outcome == PolicyOutcome::Kept && it.setting.ends_with("CompatibilityStrategy")
+        };
+        let there = &self.remote.topic_name(topic);
+        if self.log.of(&self.pairs(topic)?[0]).iter().any(is_operators)
+            || !client.refuses_history(there).await?
+        {
+            return Ok(());
+        }
+        let loose = [(SCHEMA_STRATEGY.into(), "ALWAYS_COMPATIBLE".into())].into();
+        let found = self.try_copy(pair, &loose, Instant::now()).await?;
+        let is_set = found
+            .iter()
+            .all(|it| it.setting != SCHEMA_STRATEGY || it.outcome == PolicyOutcome::Copied);
+        // A broker learns of a topic's policy a moment later.
+        for _ in 0..ADMISSIONS {
+            if !(is_set && client.refuses_history(there).await?) {
+                break;
+            }
+            sleep(ADMISSION_DELAY).await;
+        }
+        Ok(())
+    }
+
+    /// The `released` values replace the source's, and do not wait.
+    async fn copy(&self, pair: &Pair, released: &Settings) -> Result<(), Error> {
         let (mut retries, mut since) = (Retries::default(), self.since);
         loop {
             let copied = Box::pin(self.try_copy(pair, released, since)).await;
@@ -195,7 +238,7 @@ impl<'a> PolicySync<'a> {
     async fn try_copy(
         &self,
         pair @ (here, there): &Pair,
-        released: &[String],
+        released: &Settings,
         since: Instant,
     ) -> Result<Vec<PolicyFinding>, Error> {
         let context = |verb: &str, error: Error| {
@@ -204,25 +247,22 @@ impl<'a> PolicySync<'a> {
                 format!("cannot {verb} the policies of {}: {error}", here.name()),
             )
         };
-        let mut record = self.read(here, since).await.map_err(|it| context("read", it))?;
+        let back = Some(Origin::new(self.remote.name(), there, here));
+        let (mut record, returning) =
+            self.read_beside(here, back, since).await.map_err(|it| context("read", it))?;
+        record.settings.extend(released.clone());
         let mut found = Vec::new();
         if record.settings.contains_key(TERMINATED) && !self.is_replicated(here.name()).await? {
             record.settings.remove(TERMINATED);
             found.push(PolicyFinding::new(here, TERMINATED, PolicyOutcome::Waiting));
             found[0].detail = "waits until the topic's last entry is replicated".into();
         }
-        // Two namespaces of one cluster can be mapped to the same one.
-        let origin = &match here {
-            Resource::Namespace(name) if here != there => {
-                format!("{}.{}", record.cluster, name.replace('/', "."))
-            }
-            _ => record.cluster.clone(),
-        };
         let rules = Rules {
-            origin,
+            origin: Origin::new(&record.cluster, here, there),
             writes: self.writes,
             permissions: self.has_permissions(here),
-            released,
+            released: &Vec::from_iter(released.keys().cloned()),
+            returning: &returning,
         };
         let copied = match &self.remote.destination {
             Some(Destination::Pulsar(client)) => {
@@ -249,19 +289,31 @@ impl<'a> PolicySync<'a> {
     }
 
     async fn read(&self, resource: &Resource, since: Instant) -> Result<PolicyRecord, Error> {
+        Ok(self.read_beside(resource, None, since).await?.0)
+    }
+
+    /// With the settings that the source has got from `origin`.
+    async fn read_beside(
+        &self,
+        resource: &Resource,
+        origin: Option<Origin<'_>>,
+        since: Instant,
+    ) -> Result<(PolicyRecord, Vec<String>), Error> {
         let missing = |why| Error::new(ErrorKind::NotFound, why);
         let Some(source) = self.source.pulsar() else {
             let region = self.source.region().expect("a source is Pulsar or a region");
             let record = PolicyRecord::load(region, resource).await?;
-            return record.ok_or_else(|| {
+            return record.map(|it| (it, Vec::new())).ok_or_else(|| {
                 missing("the backup has none; only one that was made with --policies does")
             });
         };
         // A backup has the grants, so that the restore can decide.
         let permissions = self.has_permissions(resource) || self.remote.pulsar().is_none();
-        let settings = Policies::of_source(source).read(resource, permissions, since).await?;
-        let settings = settings.ok_or_else(|| missing("it does not exist at the source"))?;
-        Ok(PolicyRecord::new(source.name(), resource.clone(), settings))
+        let found =
+            Policies::of_source(source).read(resource, (permissions, origin), since).await?;
+        let (settings, received) =
+            found.ok_or_else(|| missing("it does not exist at the source"))?;
+        Ok((PolicyRecord::new(source.name(), resource.clone(), settings), received))
     }
 
     /// Whether a topic's own mapping leads into a namespace that gets another one's policies.

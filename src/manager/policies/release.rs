@@ -6,7 +6,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use georepl_replicator::pulsar::failover::{SubscriptionSync, Subscriptions};
 use georepl_replicator::pulsar::partition_of;
 use georepl_replicator::pulsar::policies::{
-    EXPIRY, Exposure, HISTORY, Policies, PolicyFinding, PolicyOutcome, Resource,
+    EXPIRY, Exposure, HISTORY, Policies, PolicyFinding, PolicyOutcome, Resource, Settings,
 };
 
 use super::{Pair, PolicySync};
@@ -58,23 +58,26 @@ impl PolicySync<'_> {
                     *finding = finding.clone().held(&why);
                 }
             }
-            let names = Vec::from_iter(
-                findings.iter().filter(|it| is_waiting(it)).map(|it| it.setting.clone()),
-            );
+            let waiting = findings.iter().filter(|it| is_waiting(it));
+            let judged = waiting.filter_map(|it| Some((it.setting.clone(), it.source.clone()?)));
+            let judged = Settings::from_iter(judged);
             let copy = async {
-                if names.iter().any(|it| it == EXPIRY) {
+                if judged.contains_key(EXPIRY) {
                     self.mark_active(selected.iter().filter(|it| covers(&pair.1, it)).collect())
                         .await?;
                 }
-                self.copy(&pair, &names).await
+                self.copy(&pair, &judged).await
             };
             if let Err(error) = copy.await {
                 return self.note(&pair, &error);
             }
             let mut now = self.log.of(&pair);
             for it in now.iter_mut().filter(|it| is_waiting(it)) {
-                let held = findings.iter().find(|old| old.setting == it.setting);
-                held.into_iter().for_each(|held| it.clone_from(held));
+                *it = match findings.iter().find(|old| old.setting == it.setting) {
+                    Some(held) if !is_waiting(held) => held.clone(),
+                    Some(_) => it.clone().held("it has to follow a backlog quota that is held"),
+                    None => it.clone().held("the source has got it during the run; run this again"),
+                };
             }
             self.log.record(&pair, self.remote.name(), now);
         };
@@ -214,9 +217,9 @@ impl PolicySync<'_> {
         let is_coming = self.log.of(&pair).iter().any(|it| it.setting == setting && is_waiting(it));
         Ok(is_coming
             || remote
-                .read(topic, false, self.since)
+                .read(topic, (false, None), self.since)
                 .await?
-                .is_some_and(|it| it.contains_key(setting)))
+                .is_some_and(|it| it.0.contains_key(setting)))
     }
 }
 

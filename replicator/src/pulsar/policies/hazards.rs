@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::read::durable;
 use super::table::{COMPACTION_CURSOR, split};
-use super::{Policies, Resource};
+use super::{OWN, Policies, Resource};
 use crate::message::unix_time_ms;
 use crate::pulsar::PulsarError;
 use crate::pulsar::admin::{Admin, QUOTAS, permitted, topic_path};
@@ -103,8 +103,34 @@ impl Policies {
             ),
             _ => return Ok(None),
         };
-        let status = self.request(Method::GET, &path, &Value::Null).await?.status;
-        Ok((status == refusal).then(|| why.into()))
+        match self.request(Method::GET, &path, &Value::Null).await? {
+            reply if reply.status == refusal => Ok(Some(why.into())),
+            // Only a superuser may read a resource group.
+            reply => permitted(reply.ok()).map(|_| None),
+        }
+    }
+
+    /// Whether a topic of the resource is replicated to a cluster.
+    pub(super) async fn is_source_of(
+        &self,
+        resource: &Resource,
+        cluster: &str,
+    ) -> Result<bool, PulsarError> {
+        let topics = match resource {
+            Resource::Namespace(name) => self.partitions(name).await?,
+            _ => vec![resource.name().into()],
+        };
+        // It may have a prefix.
+        let anchor = format!("{OWN}{cluster}");
+        for topic in topics {
+            let path = format!("persistent/{}/subscriptions", topic_path(&topic)?);
+            let listed = self.find(&path).await?.unwrap_or_default();
+            let mut names = listed.as_array().into_iter().flatten().filter_map(Value::as_str);
+            if names.any(|it| it.ends_with(&anchor)) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// A broker accepts any ensemble size, and then fails to load the topics.
@@ -167,13 +193,18 @@ fn harm(
     }
 }
 
+/// The field of a retention that has to exceed this quota, and its unit in that of the quota.
+pub(super) fn retention_field(setting: &str) -> Option<(&'static str, u64)> {
+    match split(setting) {
+        ("backlogQuota", "destination_storage") => Some(("retentionSizeInMB", 1 << 20)),
+        ("backlogQuota", "message_age") => Some(("retentionTimeInMinutes", 60)),
+        _ => None,
+    }
+}
+
 /// Whether a broker refuses this quota beside this retention.
 pub(super) fn exceeds_retention((setting, value): (&str, &Value), retention: &Value) -> bool {
-    let (field, unit) = match split(setting).1 {
-        "destination_storage" => ("retentionSizeInMB", 1 << 20),
-        "message_age" => ("retentionTimeInMinutes", 60),
-        _ => return false,
-    };
+    let Some((field, unit)) = retention_field(setting) else { return false };
     let kept = retention[field].as_u64().filter(|it| *it > 0);
     kept.is_some_and(|it| limit(setting, value) >= Some(it.saturating_mul(unit)))
 }

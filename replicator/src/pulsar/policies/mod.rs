@@ -1,5 +1,6 @@
 //! Copies what a namespace or a topic has beside its messages: policies, properties and grants.
 
+mod apply;
 mod events;
 mod hazards;
 mod plan;
@@ -18,7 +19,7 @@ use tokio::time::Instant;
 
 use self::events::Events;
 pub use self::hazards::{EXPIRY, Exposure};
-pub use self::table::{COMPACTED, HISTORY, TERMINATED};
+pub use self::table::{COMPACTED, HISTORY, SCHEMA_STRATEGY, TERMINATED};
 use super::address::topic_parts;
 use super::admin::{Admin, NOT_LOGGED_IN, Reply, permitted, topic_path};
 use super::cluster::Cluster;
@@ -45,17 +46,27 @@ pub enum Resource {
     Partition(String),
 }
 
+/// Tells the values of one source from those of another.
+#[derive(Clone, Copy, Debug)]
+pub struct Origin<'a> {
+    cluster: &'a str,
+    /// Two namespaces of one cluster can be mapped to the same one.
+    namespace: Option<&'a str>,
+}
+
 /// What a sync may change.
 #[derive(Clone, Copy, Debug)]
 pub struct Rules<'a> {
-    /// Tells the values of this source from those of another.
-    pub origin: &'a str,
+    /// Where the values come from.
+    pub origin: Origin<'a>,
     /// False for a comparison.
     pub writes: bool,
     /// Whether grants and tenant administrators count.
     pub permissions: bool,
     /// The settings that no longer wait for the cut-over.
     pub released: &'a [String],
+    /// The settings whose values the source has got from this remote.
+    pub returning: &'a [String],
 }
 
 /// A setting that differs, or has differed, between the source and the remote.
@@ -141,6 +152,21 @@ impl Resource {
     }
 }
 
+impl<'a> Origin<'a> {
+    /// That of the values which a cluster's resource gives to another resource.
+    pub fn new(cluster: &'a str, from: &'a Resource, to: &Resource) -> Self {
+        let is_mapped = matches!(from, Resource::Namespace(_)) && from != to;
+        Self { cluster, namespace: is_mapped.then(|| from.name()) }
+    }
+
+    /// The property of a resource that lists its values from this origin.
+    fn key(&self, resource: &Resource) -> String {
+        let scope = if let Resource::Partition(_) = resource { "partition" } else { "policies" };
+        let namespace = self.namespace.map(|it| format!(".{}", it.replace('/', ".")));
+        format!("{OWN}{scope}.{}{}", self.cluster, namespace.unwrap_or_default())
+    }
+}
+
 impl PolicyFinding {
     /// A finding without values.
     #[doc(hidden)]
@@ -193,23 +219,26 @@ impl Policies {
         Self(remote.cluster.clone())
     }
 
-    /// A resource's settings as of `since` or later. `None` if it does not exist.
+    /// A resource's settings as of `since` or later, and those that it has got from `origin`. `None` if
+    /// it does not exist.
     ///
     /// # Errors
     /// [`PulsarError`].
     pub async fn read(
         &self,
         resource: &Resource,
-        permissions: bool,
+        (permissions, origin): (bool, Option<Origin<'_>>),
         since: Instant,
-    ) -> Result<Option<Settings>, PulsarError> {
+    ) -> Result<Option<(Settings, Vec<String>)>, PulsarError> {
         let state = self.state(resource, permissions, Some(since)).await.map_err(with_remedy)?;
         // A broker creates a partition when a client first uses it.
-        let unused = matches!(resource, Resource::Partition(_)).then(Settings::new);
+        let unused = matches!(resource, Resource::Partition(_)).then(Default::default);
         let unlimited = table::default_quotas(&Value::Null);
-        Ok(state
-            .map(|it| it.with_defaults(|name, value| unlimited.get(name) != Some(value)))
-            .or(unused))
+        Ok(state.or(unused).map(|it| {
+            let marker = origin.map(|origin| it.marker(&origin.key(resource))).unwrap_or_default();
+            let settings = it.with_defaults(|name, value| unlimited.get(name) != Some(value));
+            (settings, plan::received(&it.settings, &marker))
+        }))
     }
 
     /// The settings that no remote would get.
@@ -219,7 +248,7 @@ impl Policies {
         rules: &Rules<'_>,
     ) -> Vec<PolicyFinding> {
         let left =
-            plan::plan(settings, &Settings::new(), &plan::Marker::new(), rules).left.into_iter();
+            plan::plan(settings, &Settings::new(), &plan::Marker::new(), rules).steps.into_iter();
         let unsupported = left.filter(|it| it.1 == PolicyOutcome::Unsupported);
         unsupported.map(|(name, outcome)| PolicyFinding::new(resource, &name, outcome)).collect()
     }

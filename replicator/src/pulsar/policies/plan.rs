@@ -24,10 +24,8 @@ pub(super) enum Claim {
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Plan {
-    /// The settings that get the source's value, in this order.
-    pub(super) writes: Vec<String>,
-    /// The other settings that differ.
-    pub(super) left: Vec<(String, PolicyOutcome)>,
+    /// The settings that differ, in the order of the writes. The pending ones get the source's value.
+    pub(super) steps: Vec<(String, PolicyOutcome)>,
     /// The marker before the writes.
     pub(super) marker: Marker,
 }
@@ -92,16 +90,21 @@ pub(super) fn plan(
             {
                 PolicyOutcome::Waiting
             }
-            _ if !rules.writes => PolicyOutcome::Pending,
-            _ => {
-                plan.writes.push(name.clone());
-                continue;
-            }
+            _ => PolicyOutcome::Pending,
         };
-        plan.left.push((name.clone(), outcome));
+        plan.steps.push((name.clone(), outcome));
     }
-    plan.writes.sort_by_key(|name| table::rank(name));
+    plan.steps.sort_by_key(|it| table::rank(&it.0));
     plan
+}
+
+/// The settings that still have the value which the marker's source had.
+pub(super) fn received(settings: &Settings, marker: &Marker) -> Vec<String> {
+    let is_unchanged = |(name, claim): &(&String, &Claim)| {
+        let (Claim::Copied(claimed) | Claim::Found(claimed)) = claim;
+        settings.get(*name).is_some_and(|it| digest(it) == *claimed)
+    };
+    marker.iter().filter(is_unchanged).map(|it| it.0.clone()).collect()
 }
 
 #[cfg(test)]
@@ -110,9 +113,15 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
+    use crate::pulsar::policies::Origin;
 
-    const RULES: Rules<'_> =
-        Rules { origin: "west", writes: true, permissions: false, released: &[] };
+    const RULES: Rules<'_> = Rules {
+        origin: Origin { cluster: "west", namespace: None },
+        writes: true,
+        permissions: false,
+        released: &[],
+        returning: &[],
+    };
 
     /// Both sides of one resource, with a sync that always succeeds.
     #[derive(Default)]
@@ -131,10 +140,11 @@ mod tests {
 
     impl World {
         fn sync(&mut self, rules: &Rules<'_>) -> Vec<(String, PolicyOutcome)> {
-            let Plan { writes, left, marker } =
-                plan(&self.source, &self.remote, &self.marker, rules);
+            let Plan { steps, marker } = plan(&self.source, &self.remote, &self.marker, rules);
+            let (writes, left): (Vec<_>, _) =
+                steps.into_iter().partition(|it| it.1 == PolicyOutcome::Pending);
             self.marker = marker;
-            for name in writes {
+            for (name, _) in writes {
                 let value = self.source.get(&name);
                 set(&mut self.remote, &name, value.cloned());
                 self.marker.remove(&name);

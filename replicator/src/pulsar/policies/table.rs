@@ -20,6 +20,9 @@ pub const TERMINATED: &str = "terminated";
 pub const COMPACTED: &str = "compacted";
 /// Says that a partition has been compacted. Nothing is written for it.
 pub const HISTORY: &str = "compactedLedger";
+/// The setting that decides which schema may follow another.
+pub const SCHEMA_STRATEGY: &str = "schemaCompatibilityStrategy";
+pub(super) const RETENTION: &str = "retention";
 pub(super) const COMPACTION_CURSOR: &str = "__compaction";
 pub(super) const AUTO_UPDATE: &str = "isAllowAutoUpdateSchema";
 const LOCAL: &str = "local";

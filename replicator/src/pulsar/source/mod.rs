@@ -68,6 +68,7 @@ use super::config::PulsarConfig;
 use super::connection::Connection;
 use super::error::{PulsarError, one_line};
 use super::options::PulsarOptions;
+use super::policies::Policies;
 use super::reader::Reader;
 use super::schemas::{latest_version, schema_at};
 use super::subscription::{Subscriber, UNREADABLE_HISTORY};
@@ -218,7 +219,18 @@ impl PulsarSource {
             let loaded = anchor.load(&options.start, remembered, erased).await?;
             Session::open(anchor, loaded).await
         };
-        Ok(PulsarCursor::spawn(Box::pin(open).await?))
+        match Box::pin(open).await {
+            Err(error)
+                if error.to_string().contains("Failed to recover Transaction Buffer")
+                    && Policies::of_source(self).is_terminated(topic).await == Ok(Some(true)) =>
+            {
+                Err(CursorError::Refused(format!(
+                    "the broker does not report the last message ID of {topic}, as Pulsar 3.0 does once it \
+                     has reloaded a terminated topic; upgrade the source, or leave the topic out"
+                )))
+            }
+            opened => Ok(PulsarCursor::spawn(opened?)),
+        }
     }
 
     /// Deletes a remote's anchor, so that Pulsar can delete its backlog.

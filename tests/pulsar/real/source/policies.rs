@@ -448,6 +448,65 @@ fn longer_ttl_of_a_topic_does_not_wait_behind_the_remotes_shorter_one() {
 }
 
 #[test]
+fn removed_value_does_not_return_to_its_origin_unless_that_was_emptied() {
+    let route = Route::west_only(&SHARED);
+    let (topic, space) = (route.with_backlog("t"), route.space());
+    route.set("west", &space, "POST maxProducersPerTopic 5\nPOST permissions/a [\"consume\"]");
+    route.set("west", &topic, "POST maxConsumers 7");
+    let options = route.all("--policies --permissions");
+    route.shell.run(&route.line("replicate", &options), 0);
+    route.set("west", &space, "DELETE maxProducersPerTopic null\nDELETE permissions/a null");
+    route.set("west", &topic, "DELETE maxConsumers null");
+    let back = format!("replicate --from {} --to {} {options}", route.east, route.west);
+    let expected = ["maxProducersPerTopic", "permission/a", "maxConsumersPerTopic"];
+    assert_eq!(settings(&route.shell.json(&back, 0), "kept"), expected);
+    assert_eq!(route.show("west", &space, "permissions"), json!({}));
+
+    route.set("west", &topic, "DELETE ?force=true null");
+    assert_eq!(settings(&route.shell.json(&back, 0), "copied"), expected);
+}
+
+#[test]
+fn schemas_that_the_source_accepted_arrive_under_its_stricter_strategy() {
+    let route = Route::west_only(&SHARED);
+    let ([topic, taken], space) = (["t", "taken"].map(|it| route.topic(it)), route.space());
+    route.set("west", &space, r#"PUT schemaCompatibilityStrategy "ALWAYS_COMPATIBLE""#);
+    for (topic, schema) in
+        [(&topic, "json"), (&topic, "string"), (&taken, "json"), (&taken, "json2")]
+    {
+        SHARED.java(format!("produce west {topic} --count 1 --schema {schema}"));
+    }
+    route.set("west", &space, r#"PUT schemaCompatibilityStrategy "FULL_TRANSITIVE""#);
+    route.shell.run(&route.line("cutover", &format!("{topic} --policies --full")), 0);
+    assert_eq!(route.show("east", &space, "schemaCompatibilityStrategy"), "FULL_TRANSITIVE");
+    assert!(route.show("east", &topic, "schemaCompatibilityStrategy").is_null());
+
+    route.set("east", &taken, "PUT  null");
+    SHARED.java(format!("produce east {taken} --count 1 --schema string"));
+    let said = route.failure(&route.line("replicate", &format!("{taken} --policies")));
+    assert!(said.contains("rejected its schema"), "{said}");
+}
+
+#[test]
+fn retention_below_the_remotes_quota_is_unlimited_until_its_own_quota_arrives() {
+    let route = Route::new(&SHARED);
+    let topic = route.with_backlog("t");
+    let quota = |mb: u64| {
+        let quota = json!({"limitSize": mb << 20, "policy": "producer_exception"});
+        format!("POST {SIZE_QUOTA} {quota}")
+    };
+    let retention = |mb: i64| json!({"retentionTimeInMinutes": 600, "retentionSizeInMB": mb});
+    route.set("east", &route.space(), &quota(100));
+    route.set("west", &topic, &format!("{}\nPOST retention {}", quota(5), retention(50)));
+    for _ in 0..2 {
+        route.shell.run(&route.line("replicate", &route.all("--policies --subscriptions")), 0);
+        assert_eq!(route.show("east", &topic, "retention"), retention(-1));
+    }
+    route.shell.run(&route.line("cutover", &topic), 0);
+    assert_eq!(route.show("east", &topic, "retention"), retention(50));
+}
+
+#[test]
 #[ignore = "slow: .ci/full servers"]
 fn tenant_administrator_migrates_through_a_proxy_to_two_brokers_with_tls() {
     let certificates = tempfile::tempdir().unwrap();

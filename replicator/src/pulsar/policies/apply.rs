@@ -1,0 +1,215 @@
+//! Gives one resource of the remote the source's settings.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+
+use super::hazards::{exceeds_retention, retention_field};
+use super::plan::{Claim, Marker, Plan, plan};
+use super::read::State;
+use super::table::{self, Kind, RETENTION, SUBSCRIPTION_PROPERTIES, UNREADABLE, digest, split};
+use super::{Policies, PolicyFinding, PolicyOutcome, Resource, Rules, Settings, with_remedy};
+use crate::pulsar::PulsarError;
+
+/// One sync of one resource.
+struct Change<'a> {
+    policies: &'a Policies,
+    resource: &'a Resource,
+    rules: &'a Rules<'a>,
+    source: Settings,
+    /// Before the writes.
+    remote: Settings,
+    marker: Marker,
+    findings: Vec<PolicyFinding>,
+}
+
+impl Policies {
+    /// Returns the differences, and what was done about each. It creates a missing namespace and its
+    /// tenant for the cluster `name`.
+    ///
+    /// # Errors
+    /// The resource cannot be read or created, or a write may succeed later.
+    pub async fn apply(
+        &self,
+        (name, resource): (&str, &Resource),
+        source: &Settings,
+        rules: &Rules<'_>,
+    ) -> Result<Vec<PolicyFinding>, PulsarError> {
+        let mut sync = Change {
+            policies: self,
+            resource,
+            rules,
+            source: source.clone(),
+            remote: Settings::new(),
+            marker: Marker::new(),
+            findings: Vec::new(),
+        };
+        let found = sync.find_or_create(name).await?;
+        let (exists, key) = (found.is_some(), rules.origin.key(resource));
+        let state = found.unwrap_or_default();
+        let stored = state.marker(&key);
+        sync.source.retain(|name, _| match split(name) {
+            (SUBSCRIPTION_PROPERTIES, subscription) => {
+                !exists || state.subscriptions.contains(subscription)
+            }
+            _ => true,
+        });
+        let mut claims = stored.clone();
+        claims.retain(|name, _| !state.defaults.contains_key(name));
+        let Plan { steps, marker } = plan(&sync.source, &state.settings, &claims, rules);
+        (sync.remote, sync.marker) = (state.settings, marker);
+        sync.marker.retain(|name, _| !state.defaults.contains_key(name));
+        let steps = steps.iter().map(|(name, outcome)| sync.finding(name, *outcome));
+        let steps = Vec::from_iter(steps);
+        sync.findings.extend(if exists { sync.review(steps).await? } else { steps });
+        if !rules.writes {
+            return Ok(sync.findings);
+        }
+        let written = sync.write_pending().await;
+        if sync.marker != stored {
+            let value = (!sync.marker.is_empty()).then(|| json!(sync.marker).to_string().into());
+            let name = format!("{}/{key}", table::PROPERTY);
+            self.write(resource, &name, (None, value.as_ref())).await.map_err(with_remedy)?;
+        }
+        written.map(|()| sync.findings)
+    }
+}
+
+impl Change<'_> {
+    async fn read(&self) -> Result<Option<State>, PulsarError> {
+        let state = self.policies.state(self.resource, self.rules.permissions, None).await;
+        let is_wanted = |name: &str, value: &Value| self.source.get(name) == Some(value);
+        let state = state.map_err(with_remedy)?;
+        Ok(state.map(|it| State { settings: it.with_defaults(is_wanted), ..it }))
+    }
+
+    /// `None` only in a comparison.
+    async fn find_or_create(&mut self, cluster: &str) -> Result<Option<State>, PulsarError> {
+        let (mut found, writes) = (self.read().await?, self.rules.writes);
+        if let (None, Resource::Namespace(namespace)) = (&found, self.resource) {
+            let outcome = if writes { PolicyOutcome::Copied } else { PolicyOutcome::Pending };
+            self.findings.push(self.finding("namespace", outcome));
+            if writes {
+                self.policies.create(namespace, cluster).await?;
+                found = self.read().await?;
+            }
+        }
+        match (found, self.resource) {
+            // A broker creates a partition when a client first uses it.
+            (None, Resource::Partition(_)) if writes => Ok(Some(State::default())),
+            (None, _) if writes => {
+                Err(PulsarError::Unfit(format!("{} does not exist", self.resource.name())))
+            }
+            (found, _) => Ok(found),
+        }
+    }
+
+    fn finding(&self, name: &str, outcome: PolicyOutcome) -> PolicyFinding {
+        let is_opaque = split(name).0 == UNREADABLE
+            || matches!(table::kind(name), Kind::ClusterSpecific | Kind::Unsupported);
+        let [source, remote] =
+            [&self.source, &self.remote].map(|it| it.get(name).filter(|_| !is_opaque).cloned());
+        PolicyFinding { source, remote, ..PolicyFinding::new(self.resource, name, outcome) }
+    }
+
+    /// Corrects the plan where the outcome depends on more than the two resources.
+    async fn review(
+        &self,
+        mut steps: Vec<PolicyFinding>,
+    ) -> Result<Vec<PolicyFinding>, PulsarError> {
+        let (policies, resource) = (self.policies, self.resource);
+        let is_kept =
+            |it: &PolicyFinding| it.setting == RETENTION && it.outcome == PolicyOutcome::Kept;
+        let own_retention = self.remote.get(RETENTION).filter(|_| steps.iter().any(is_kept));
+        for step in steps.iter_mut().filter(|it| it.outcome == PolicyOutcome::Waiting) {
+            let setting = (&*step.setting, &self.source[&step.setting]);
+            *step = match policies.obstacle(resource, setting).await? {
+                Some(why) => step.clone().held(&why),
+                None if own_retention.is_some_and(|it| exceeds_retention(setting, it)) => {
+                    step.clone().held("the remote's own retention is below it; raise that")
+                }
+                None if policies.is_relief(resource, setting, step.remote.as_ref()).await? => {
+                    self.finding(setting.0, PolicyOutcome::Pending)
+                }
+                None => continue,
+            };
+        }
+        let returns = |it: &PolicyFinding| {
+            it.outcome == PolicyOutcome::Pending && self.rules.returning.contains(&it.setting)
+        };
+        // The remote has changed such a value since. Only an emptied one gets it back.
+        if steps.iter().any(returns)
+            && policies.is_source_of(resource, self.rules.origin.cluster).await?
+        {
+            for step in steps.iter_mut().filter(|it| returns(it)) {
+                *step = self.finding(&step.setting, PolicyOutcome::Kept);
+            }
+        }
+        Ok(steps)
+    }
+
+    /// Fails if a write may succeed later.
+    async fn write_pending(&mut self) -> Result<(), PulsarError> {
+        let (pending, others): (Vec<_>, _) =
+            self.findings.drain(..).partition(|it| it.outcome == PolicyOutcome::Pending);
+        self.findings = others;
+        if pending.is_empty() {
+            return Ok(());
+        }
+        let mut results = BTreeMap::new();
+        // A retention and a backlog quota can each be refused until the other has changed.
+        for step in pending.iter().chain(&pending) {
+            if results.get(&*step.setting) != Some(&Ok(())) {
+                let change = (step.remote.as_ref(), step.source.as_ref());
+                let result = self.policies.write(self.resource, &step.setting, change).await;
+                results.insert(&*step.setting, result);
+            }
+        }
+        let is_refused = matches!(results.get(RETENTION), Some(Err(it)) if !it.is_transient());
+        let interim = self.interim_retention().filter(|_| is_refused);
+        if interim.is_some() && interim.as_ref() != self.remote.get(RETENTION) {
+            let change = (None, interim.as_ref());
+            results.insert(RETENTION, self.policies.write(self.resource, RETENTION, change).await);
+        }
+        let (now, mut transient) = (self.read().await?.unwrap_or_default().settings, None);
+        for PolicyFinding { setting: name, source, .. } in &pending {
+            let (wanted, outcome) = match &interim {
+                Some(interim) if name == RETENTION => (Some(interim), PolicyOutcome::Waiting),
+                _ => (source.as_ref(), PolicyOutcome::Copied),
+            };
+            // A topic's `schemaValidationEnforced` cannot be removed.
+            let is_stored = now.get(name).map(digest) == wanted.map(digest)
+                || (wanted.is_none() && now.get(name) == Some(&false.into()));
+            let detail = match results.remove(&**name) {
+                _ if is_stored => {
+                    self.marker.remove(name);
+                    let claim = wanted.filter(|_| table::kind(name) != Kind::OneWay);
+                    self.marker.extend(claim.map(|it| (name.clone(), Claim::Copied(digest(it)))));
+                    self.findings.push(self.finding(name, outcome));
+                    continue;
+                }
+                Some(Err(error)) if error.is_transient() => transient.insert(error).to_string(),
+                Some(Err(error)) => with_remedy(error).to_string(),
+                _ => "the remote accepted it, but does not show it".into(),
+            };
+            self.findings
+                .push(PolicyFinding { detail, ..self.finding(name, PolicyOutcome::Failed) });
+        }
+        transient.map_or(Ok(()), Err)
+    }
+
+    /// A broker compares a retention with the quota that applies now. This one has no limit where the
+    /// source's quota has yet to come.
+    fn interim_retention(&self) -> Option<Value> {
+        let wanted = self.source.get(RETENTION)?;
+        let mut retention = wanted.clone();
+        let is_to_come = |it: &&PolicyFinding| {
+            matches!(it.outcome, PolicyOutcome::Waiting | PolicyOutcome::Held)
+        };
+        let quotas = self.findings.iter().filter(is_to_come);
+        for (field, _) in quotas.filter_map(|it| retention_field(&it.setting)) {
+            retention.as_object_mut()?.insert(field.into(), (-1).into());
+        }
+        (retention != *wanted).then_some(retention)
+    }
+}
