@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use georepl_replicator::pulsar::PulsarRemote;
 use georepl_replicator::pulsar::policies::{
-    COMPACTED, Origin, Policies, PolicyFinding, PolicyOutcome, Resource, Rules, SCHEMA_STRATEGY,
-    Settings, TERMINATED,
+    COMPACTED, Live, Origin, Policies, PolicyFinding, PolicyOutcome, Resource, Rules,
+    SCHEMA_STRATEGY, Settings, TERMINATED,
 };
 use tokio::time::{Instant, sleep};
 
@@ -248,7 +248,7 @@ impl<'a> PolicySync<'a> {
             )
         };
         let back = Some(Origin::new(self.remote.name(), there, here));
-        let (mut record, returning) =
+        let (mut record, live) =
             self.read_beside(here, back, since).await.map_err(|it| context("read", it))?;
         record.settings.extend(released.clone());
         let mut found = Vec::new();
@@ -262,7 +262,7 @@ impl<'a> PolicySync<'a> {
             writes: self.writes,
             permissions: self.has_permissions(here),
             released: &Vec::from_iter(released.keys().cloned()),
-            returning: &returning,
+            live: live.as_ref(),
         };
         let copied = match &self.remote.destination {
             Some(Destination::Pulsar(client)) => {
@@ -292,18 +292,18 @@ impl<'a> PolicySync<'a> {
         Ok(self.read_beside(resource, None, since).await?.0)
     }
 
-    /// With the settings that the source has got from `origin`.
+    /// With what a sync to `origin` needs of a running source.
     async fn read_beside(
         &self,
         resource: &Resource,
         origin: Option<Origin<'_>>,
         since: Instant,
-    ) -> Result<(PolicyRecord, Vec<String>), Error> {
+    ) -> Result<(PolicyRecord, Option<Live>), Error> {
         let missing = |why| Error::new(ErrorKind::NotFound, why);
         let Some(source) = self.source.pulsar() else {
             let region = self.source.region().expect("a source is Pulsar or a region");
             let record = PolicyRecord::load(region, resource).await?;
-            return record.map(|it| (it, Vec::new())).ok_or_else(|| {
+            return record.map(|it| (it, None)).ok_or_else(|| {
                 missing("the backup has none; only one that was made with --policies does")
             });
         };
@@ -311,9 +311,8 @@ impl<'a> PolicySync<'a> {
         let permissions = self.has_permissions(resource) || self.remote.pulsar().is_none();
         let found =
             Policies::of_source(source).read(resource, (permissions, origin), since).await?;
-        let (settings, received) =
-            found.ok_or_else(|| missing("it does not exist at the source"))?;
-        Ok((PolicyRecord::new(source.name(), resource.clone(), settings), received))
+        let (settings, live) = found.ok_or_else(|| missing("it does not exist at the source"))?;
+        Ok((PolicyRecord::new(source.name(), resource.clone(), settings), live))
     }
 
     /// Whether a topic's own mapping leads into a namespace that gets another one's policies.

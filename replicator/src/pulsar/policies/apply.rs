@@ -1,15 +1,24 @@
 //! Gives one resource of the remote the source's settings.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use serde_json::{Value, json};
+use serde_json::Value;
+use tokio::time::sleep;
 
 use super::hazards::{exceeds_retention, retention_field};
 use super::plan::{Claim, Marker, Plan, plan};
+use super::provenance::Provenance;
 use super::read::State;
 use super::table::{self, Kind, RETENTION, SUBSCRIPTION_PROPERTIES, UNREADABLE, digest, split};
 use super::{Policies, PolicyFinding, PolicyOutcome, Resource, Rules, Settings, with_remedy};
 use crate::pulsar::PulsarError;
+
+const DELETION_TIME: Duration = Duration::from_secs(1);
+
+fn is_pending(finding: &PolicyFinding) -> bool {
+    finding.outcome == PolicyOutcome::Pending
+}
 
 /// One sync of one resource.
 struct Change<'a> {
@@ -47,29 +56,44 @@ impl Policies {
         let found = sync.find_or_create(name).await?;
         let (exists, key) = (found.is_some(), rules.origin.key(resource));
         let state = found.unwrap_or_default();
-        let stored = state.marker(&key);
+        let mut stored = state.provenance(&key);
+        let is_recreated =
+            rules.live.is_some_and(|live| stored.source.is_none() || stored.source != live.id);
+        let mut claims = if is_recreated { Marker::new() } else { state.claims(&stored) };
+        let returning = rules.live.map_or(&[][..], |it| it.received_from(state.id()));
         sync.source.retain(|name, _| match split(name) {
             (SUBSCRIPTION_PROPERTIES, subscription) => {
                 !exists || state.subscriptions.contains(subscription)
             }
             _ => true,
         });
-        let mut claims = stored.clone();
         claims.retain(|name, _| !state.defaults.contains_key(name));
         let Plan { steps, marker } = plan(&sync.source, &state.settings, &claims, rules);
         (sync.remote, sync.marker) = (state.settings, marker);
         sync.marker.retain(|name, _| !state.defaults.contains_key(name));
         let steps = steps.iter().map(|(name, outcome)| sync.finding(name, *outcome));
         let steps = Vec::from_iter(steps);
-        sync.findings.extend(if exists { sync.review(steps).await? } else { steps });
+        sync.findings.extend(if exists { sync.review(steps, returning).await? } else { steps });
         if !rules.writes {
             return Ok(sync.findings);
         }
+        sync.confirm_removals().await?;
+        let (writing, mut source) = (sync.digests_to_write(), stored.source.clone());
+        if let Some(live) = rules.live.filter(|_| !(writing.is_empty() && sync.marker.is_empty())) {
+            source = live.identify().await?;
+        }
+        if !writing.is_empty() {
+            stored = Provenance { source: source.clone(), claims: sync.marker.clone(), writing };
+            self.store(resource, &key, &stored).await?;
+        }
         let written = sync.write_pending().await;
-        if sync.marker != stored {
-            let value = (!sync.marker.is_empty()).then(|| json!(sync.marker).to_string().into());
-            let name = format!("{}/{key}", table::PROPERTY);
-            self.write(resource, &name, (None, value.as_ref())).await.map_err(with_remedy)?;
+        let record = Provenance { source, claims: sync.marker, writing: BTreeMap::new() };
+        if record != stored {
+            self.store(resource, &key, &record).await?;
+        }
+        let copied = sync.findings.iter().filter(|it| it.outcome == PolicyOutcome::Copied);
+        if let Some(live) = rules.live {
+            live.take_over(&Vec::from_iter(copied.map(|it| &it.setting))).await?;
         }
         written.map(|()| sync.findings)
     }
@@ -116,6 +140,7 @@ impl Change<'_> {
     async fn review(
         &self,
         mut steps: Vec<PolicyFinding>,
+        returning: &[String],
     ) -> Result<Vec<PolicyFinding>, PulsarError> {
         let (policies, resource) = (self.policies, self.resource);
         let is_kept =
@@ -134,24 +159,45 @@ impl Change<'_> {
                 None => continue,
             };
         }
-        let returns = |it: &PolicyFinding| {
-            it.outcome == PolicyOutcome::Pending && self.rules.returning.contains(&it.setting)
-        };
-        // The remote has changed such a value since. Only an emptied one gets it back.
-        if steps.iter().any(returns)
-            && policies.is_source_of(resource, self.rules.origin.cluster).await?
-        {
-            for step in steps.iter_mut().filter(|it| returns(it)) {
+        let interim = self.interim_retention(&steps).map(|it| digest(&it));
+        for step in steps.iter_mut().filter(|it| is_pending(it)) {
+            // The remote has changed that value since the source got it.
+            if returning.contains(&step.setting) {
                 *step = self.finding(&step.setting, PolicyOutcome::Kept);
+            } else if step.setting == RETENTION
+                && interim.is_some()
+                && interim == step.remote.as_ref().map(digest)
+            {
+                *step = self.finding(RETENTION, PolicyOutcome::Waiting);
             }
         }
         Ok(steps)
     }
 
+    /// A broker deletes a topic's policies a moment before the topic.
+    async fn confirm_removals(&self) -> Result<(), PulsarError> {
+        let removes = self.findings.iter().any(|it| is_pending(it) && it.source.is_none());
+        let Some(live) = self.rules.live.filter(|_| removes) else { return Ok(()) };
+        sleep(DELETION_TIME).await;
+        match live.current_id().await? == live.id {
+            true => Ok(()),
+            false => Err(PulsarError::Unfit("the source has deleted it".into())),
+        }
+    }
+
+    fn digests_to_write(&self) -> BTreeMap<String, Vec<String>> {
+        let interim = self.interim_retention(&self.findings);
+        let digests = |it: &PolicyFinding| {
+            let interim = interim.iter().filter(|_| it.setting == RETENTION);
+            (it.setting.clone(), it.source.iter().chain(interim).map(digest).collect())
+        };
+        let is_claimed = |it: &&PolicyFinding| table::kind(&it.setting) != Kind::OneWay;
+        self.findings.iter().filter(|it| is_pending(it)).filter(is_claimed).map(digests).collect()
+    }
+
     /// Fails if a write may succeed later.
     async fn write_pending(&mut self) -> Result<(), PulsarError> {
-        let (pending, others): (Vec<_>, _) =
-            self.findings.drain(..).partition(|it| it.outcome == PolicyOutcome::Pending);
+        let (pending, others): (Vec<_>, _) = self.findings.drain(..).partition(is_pending);
         self.findings = others;
         if pending.is_empty() {
             return Ok(());
@@ -166,8 +212,16 @@ impl Change<'_> {
             }
         }
         let is_refused = matches!(results.get(RETENTION), Some(Err(it)) if !it.is_transient());
-        let interim = self.interim_retention().filter(|_| is_refused);
-        if interim.is_some() && interim.as_ref() != self.remote.get(RETENTION) {
+        let mut interim = self.interim_retention(&self.findings).filter(|_| is_refused);
+        if let Some(wanted) = self.source.get(RETENTION).filter(|_| is_refused)
+            && self.policies.is_below_default_quota(wanted).await?
+        {
+            let why = "it is below the default backlog quota of the remote's brokers; lower \
+                       backlogQuotaDefaultLimitGB there, or set a larger retention";
+            results.insert(RETENTION, Err(PulsarError::Unfit(why.into())));
+            interim = None;
+        }
+        if interim.is_some() {
             let change = (None, interim.as_ref());
             results.insert(RETENTION, self.policies.write(self.resource, RETENTION, change).await);
         }
@@ -200,13 +254,13 @@ impl Change<'_> {
 
     /// A broker compares a retention with the quota that applies now. This one has no limit where the
     /// source's quota has yet to come.
-    fn interim_retention(&self) -> Option<Value> {
+    fn interim_retention(&self, steps: &[PolicyFinding]) -> Option<Value> {
         let wanted = self.source.get(RETENTION)?;
         let mut retention = wanted.clone();
         let is_to_come = |it: &&PolicyFinding| {
             matches!(it.outcome, PolicyOutcome::Waiting | PolicyOutcome::Held)
         };
-        let quotas = self.findings.iter().filter(is_to_come);
+        let quotas = steps.iter().filter(is_to_come);
         for (field, _) in quotas.filter_map(|it| retention_field(&it.setting)) {
             retention.as_object_mut()?.insert(field.into(), (-1).into());
         }

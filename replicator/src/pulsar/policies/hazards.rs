@@ -4,8 +4,8 @@ use hyper::{Method, StatusCode};
 use serde_json::Value;
 
 use super::read::durable;
-use super::table::{COMPACTION_CURSOR, split};
-use super::{OWN, Policies, Resource};
+use super::table::{COMPACTION_CURSOR, default_quotas, split};
+use super::{Policies, Resource};
 use crate::message::unix_time_ms;
 use crate::pulsar::PulsarError;
 use crate::pulsar::admin::{Admin, QUOTAS, permitted, topic_path};
@@ -110,27 +110,13 @@ impl Policies {
         }
     }
 
-    /// Whether a topic of the resource is replicated to a cluster.
-    pub(super) async fn is_source_of(
+    /// Whether the brokers' default quota rules the retention out, whatever quota the resource gets.
+    pub(super) async fn is_below_default_quota(
         &self,
-        resource: &Resource,
-        cluster: &str,
+        retention: &Value,
     ) -> Result<bool, PulsarError> {
-        let topics = match resource {
-            Resource::Namespace(name) => self.partitions(name).await?,
-            _ => vec![resource.name().into()],
-        };
-        // It may have a prefix.
-        let anchor = format!("{OWN}{cluster}");
-        for topic in topics {
-            let path = format!("persistent/{}/subscriptions", topic_path(&topic)?);
-            let listed = self.find(&path).await?.unwrap_or_default();
-            let mut names = listed.as_array().into_iter().flatten().filter_map(Value::as_str);
-            if names.any(|it| it.ends_with(&anchor)) {
-                return Ok(true);
-            }
-        }
-        Ok(false)
+        let quotas = default_quotas(&Admin::of(&self.0.config)?.default_policy(QUOTAS).await?);
+        Ok(quotas.iter().any(|(name, quota)| exceeds_retention((name, quota), retention)))
     }
 
     /// A broker accepts any ensemble size, and then fails to load the topics.

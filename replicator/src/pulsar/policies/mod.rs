@@ -4,6 +4,7 @@ mod apply;
 mod events;
 mod hazards;
 mod plan;
+mod provenance;
 mod read;
 mod table;
 mod write;
@@ -19,6 +20,7 @@ use tokio::time::Instant;
 
 use self::events::Events;
 pub use self::hazards::{EXPIRY, Exposure};
+pub use self::provenance::Live;
 pub use self::table::{COMPACTED, HISTORY, SCHEMA_STRATEGY, TERMINATED};
 use super::address::topic_parts;
 use super::admin::{Admin, NOT_LOGGED_IN, Reply, permitted, topic_path};
@@ -65,8 +67,8 @@ pub struct Rules<'a> {
     pub permissions: bool,
     /// The settings that no longer wait for the cut-over.
     pub released: &'a [String],
-    /// The settings whose values the source has got from this remote.
-    pub returning: &'a [String],
+    /// `None` for a backup.
+    pub live: Option<&'a Live>,
 }
 
 /// A setting that differs, or has differed, between the source and the remote.
@@ -219,25 +221,24 @@ impl Policies {
         Self(remote.cluster.clone())
     }
 
-    /// A resource's settings as of `since` or later, and those that it has got from `origin`. `None` if
-    /// it does not exist.
+    /// A resource's settings as of `since` or later. With a `remote`, also what a sync to that needs.
+    /// `None` if it does not exist.
     ///
     /// # Errors
     /// [`PulsarError`].
     pub async fn read(
         &self,
         resource: &Resource,
-        (permissions, origin): (bool, Option<Origin<'_>>),
+        (permissions, remote): (bool, Option<Origin<'_>>),
         since: Instant,
-    ) -> Result<Option<(Settings, Vec<String>)>, PulsarError> {
+    ) -> Result<Option<(Settings, Option<Live>)>, PulsarError> {
         let state = self.state(resource, permissions, Some(since)).await.map_err(with_remedy)?;
         // A broker creates a partition when a client first uses it.
         let unused = matches!(resource, Resource::Partition(_)).then(Default::default);
         let unlimited = table::default_quotas(&Value::Null);
         Ok(state.or(unused).map(|it| {
-            let marker = origin.map(|origin| it.marker(&origin.key(resource))).unwrap_or_default();
             let settings = it.with_defaults(|name, value| unlimited.get(name) != Some(value));
-            (settings, plan::received(&it.settings, &marker))
+            (settings, remote.map(|remote| Live::new(self, resource, &it, remote)))
         }))
     }
 

@@ -98,15 +98,6 @@ pub(super) fn plan(
     plan
 }
 
-/// The settings that still have the value which the marker's source had.
-pub(super) fn received(settings: &Settings, marker: &Marker) -> Vec<String> {
-    let is_unchanged = |(name, claim): &(&String, &Claim)| {
-        let (Claim::Copied(claimed) | Claim::Found(claimed)) = claim;
-        settings.get(*name).is_some_and(|it| digest(it) == *claimed)
-    };
-    marker.iter().filter(is_unchanged).map(|it| it.0.clone()).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -120,7 +111,7 @@ mod tests {
         writes: true,
         permissions: false,
         released: &[],
-        returning: &[],
+        live: None,
     };
 
     /// Both sides of one resource, with a sync that always succeeds.

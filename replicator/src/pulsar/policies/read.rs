@@ -8,7 +8,6 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::events::Events;
-use super::plan::Marker;
 use super::table::{
     self, AUTO_UPDATE, COMPACTED, COMPACTION_CURSOR, PERMISSION, PROPERTY, SUBSCRIPTION_PROPERTIES,
     SUBSCRIPTION_ROLES, TENANT_ADMIN, TERMINATED, UNREADABLE, entries, is_empty,
@@ -38,11 +37,6 @@ impl State {
         let mut settings = self.settings.clone();
         settings.retain(|name, value| !self.defaults.contains_key(name) || is_wanted(name, value));
         settings
-    }
-
-    /// An unreadable one claims nothing.
-    pub(super) fn marker(&self, key: &str) -> Marker {
-        self.own.get(key).and_then(|it| serde_json::from_str(it).ok()).unwrap_or_default()
     }
 
     fn add(&mut self, head: &str, values: &Value) {

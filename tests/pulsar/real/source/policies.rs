@@ -463,7 +463,32 @@ fn removed_value_does_not_return_to_its_origin_unless_that_was_emptied() {
     assert_eq!(route.show("west", &space, "permissions"), json!({}));
 
     route.set("west", &topic, "DELETE ?force=true null");
-    assert_eq!(settings(&route.shell.json(&back, 0), "copied"), expected);
+    assert_eq!(settings(&route.shell.json(&back, 0), "copied"), ["maxConsumersPerTopic"]);
+
+    // The second value is the one that came from west.
+    for actions in [r#"["produce"]"#, r#"["consume"]"#] {
+        route.set("east", &space, &format!("POST permissions/a {actions}"));
+        route.shell.run(&back, 0);
+        assert_eq!(route.show("west", &space, "permissions")["a"].to_string(), actions);
+    }
+}
+
+#[test]
+fn recreated_source_removes_nothing() {
+    let route = Route::west_only(&SHARED);
+    let (topic, space) = (route.with_backlog("t"), route.space());
+    route.set("west", &space, "POST maxProducersPerTopic 5");
+    route.set("west", &topic, &format!("POST retention {RETENTION}"));
+    let replicate = route.line("replicate", &route.all("--policies"));
+    route.shell.run(&replicate, 0);
+    route.set("west", &topic, "DELETE ?force=true null");
+    route.set("west", &space, "DELETE  null\nPUT  {\"replication_clusters\":[\"west\"]}");
+    route.with_backlog("t");
+    for _ in 0..2 {
+        route.shell.run(&replicate, 1);
+        assert_eq!(route.show("east", &space, "maxProducersPerTopic"), 5);
+        assert_eq!(route.show("east", &topic, "retention")["retentionTimeInMinutes"], 600);
+    }
 }
 
 #[test]
@@ -499,9 +524,12 @@ fn retention_below_the_remotes_quota_is_unlimited_until_its_own_quota_arrives() 
     route.set("east", &route.space(), &quota(100));
     route.set("west", &topic, &format!("{}\nPOST retention {}", quota(5), retention(50)));
     for _ in 0..2 {
-        route.shell.run(&route.line("replicate", &route.all("--policies --subscriptions")), 0);
+        route
+            .shell
+            .run(&route.line("replicate", &format!("{topic} --policies --subscriptions")), 0);
         assert_eq!(route.show("east", &topic, "retention"), retention(-1));
     }
+    route.shell.run(&route.line("cutover", &format!("{topic} --dry-run")), 0);
     route.shell.run(&route.line("cutover", &topic), 0);
     assert_eq!(route.show("east", &topic, "retention"), retention(50));
 }

@@ -1,0 +1,154 @@
+//! Records which values of a resource came from which source.
+//!
+//! A source that was deleted and created again has removed nothing, although it lacks the values.
+//! The source's resource therefore gets a random ID, and a record counts only for that ID.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::plan::{Claim, Marker};
+use super::read::State;
+use super::table::{PROPERTY, digest};
+use super::{Origin, Policies, Resource, with_remedy};
+use crate::pulsar::PulsarError;
+
+const ID: &str = "georepl.id";
+
+/// The value of the property that [`Origin::key`] names.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Provenance {
+    /// The ID of the source's resource. A backup has none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) source: Option<String>,
+    pub(super) claims: Marker,
+    /// The digests of values that are about to be written, so that a crash does not disown them.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) writing: BTreeMap<String, Vec<String>>,
+}
+
+/// A resource of a running source.
+#[derive(Clone, Debug)]
+pub struct Live {
+    policies: Policies,
+    resource: Resource,
+    pub(super) id: Option<String>,
+    /// The key and the record of what it has got from the remote.
+    back: (String, Provenance),
+    /// The settings that still have those values.
+    received: Vec<String>,
+}
+
+impl State {
+    pub(super) fn id(&self) -> Option<&String> {
+        self.own.get(ID)
+    }
+
+    /// An unreadable record claims nothing.
+    pub(super) fn provenance(&self, key: &str) -> Provenance {
+        self.own.get(key).and_then(|it| serde_json::from_str(it).ok()).unwrap_or_default()
+    }
+
+    /// The record's claims, with those of the writes that have happened.
+    pub(super) fn claims(&self, record: &Provenance) -> Marker {
+        let written = record.writing.iter().filter_map(|(name, digests)| {
+            let found = digest(self.settings.get(name)?);
+            digests.contains(&found).then(|| (name.clone(), Claim::Copied(found)))
+        });
+        record.claims.clone().into_iter().chain(written).collect()
+    }
+}
+
+impl Live {
+    pub(super) fn new(
+        policies: &Policies,
+        resource: &Resource,
+        state: &State,
+        remote: Origin<'_>,
+    ) -> Self {
+        let key = remote.key(resource);
+        let record = state.provenance(&key);
+        let claims = state.claims(&record).into_iter();
+        let received =
+            claims.filter_map(|(name, Claim::Copied(claimed) | Claim::Found(claimed))| {
+                (digest(state.settings.get(&name)?) == claimed).then_some(name)
+            });
+        Self {
+            policies: policies.clone(),
+            resource: resource.clone(),
+            id: state.id().cloned(),
+            received: received.collect(),
+            back: (key, record),
+        }
+    }
+
+    /// The settings whose values came from the remote's resource of this ID.
+    pub(super) fn received_from(&self, id: Option<&String>) -> &[String] {
+        if id.is_some() && self.back.1.source.as_ref() == id { &self.received } else { &[] }
+    }
+
+    /// The ID that it has now.
+    pub(super) async fn current_id(&self) -> Result<Option<String>, PulsarError> {
+        let state = self.policies.state(&self.resource, false, None).await?;
+        Ok(state.and_then(|it| it.id().cloned()))
+    }
+
+    /// Its ID, which it gets now if it has none.
+    pub(super) async fn identify(&self) -> Result<Option<String>, PulsarError> {
+        if self.id.is_some() {
+            return Ok(self.id.clone());
+        }
+        // A sync to another remote may give it one at the same time.
+        if let Some(id) = self.current_id().await? {
+            return Ok(Some(id));
+        }
+        let id = format!("{:016x}", fastrand::u64(..)).into();
+        let name = format!("{PROPERTY}/{ID}");
+        self.policies.write(&self.resource, &name, (None, Some(&id))).await.map_err(with_remedy)?;
+        self.current_id().await
+    }
+
+    /// Records that these settings no longer have the remote's values, but the other way round.
+    pub(super) async fn take_over(&self, names: &[&String]) -> Result<(), PulsarError> {
+        let (key, mut record) = self.back.clone();
+        record.claims.retain(|name, _| !names.contains(&name));
+        match record == self.back.1 {
+            true => Ok(()),
+            false => self.policies.store(&self.resource, &key, &record).await,
+        }
+    }
+}
+
+impl Policies {
+    pub(super) async fn store(
+        &self,
+        resource: &Resource,
+        key: &str,
+        record: &Provenance,
+    ) -> Result<(), PulsarError> {
+        let is_empty = record.claims.is_empty() && record.writing.is_empty();
+        let value = (!is_empty).then(|| json!(record).to_string().into());
+        let name = format!("{PROPERTY}/{key}");
+        self.write(resource, &name, (None, value.as_ref())).await.map_err(with_remedy)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stored_record_claims_only_the_interrupted_writes_that_have_happened() {
+        let stored = r#"{"source":"7f","claims":{"a":{"found":"0"},"b":{"copied":"1"}},
+            "writing":{"a":["39fa9ec190ee"],"b":["39fa9ec190ee"],"c":["39fa9ec190ee"]}}"#;
+        let settings = [("a", 60), ("b", 5)].map(|(name, it)| (name.into(), it.into())).into();
+        let state =
+            State { settings, own: [("k".into(), stored.into())].into(), ..State::default() };
+        let record = state.provenance("k");
+        assert_eq!(record.source.as_deref(), Some("7f"));
+        let expected = json!({"a": {"copied": "39fa9ec190ee"}, "b": {"copied": "1"}});
+        assert_eq!(json!(state.claims(&record)), expected);
+    }
+}
