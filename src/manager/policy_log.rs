@@ -26,6 +26,9 @@ impl PolicyLog {
             finding.resource = pair.0.name().into();
             match finding.outcome {
                 _ if earlier.contains(finding) => {}
+                PolicyOutcome::Copied if finding.source.is_none() && finding.remote.is_some() => {
+                    tracing::warn!(target: NOTICES, remote, "{finding}");
+                }
                 PolicyOutcome::Copied | PolicyOutcome::Pending | PolicyOutcome::Waiting => {
                     tracing::info!(remote, "{finding}");
                 }

@@ -1,20 +1,18 @@
 //! Gives one resource of the remote the source's settings.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use serde_json::Value;
-use tokio::time::sleep;
 
 use super::hazards::{exceeds_retention, retention_field};
-use super::plan::{Claim, Marker, Plan, plan};
+use super::plan::{Claim, Marker, Plan, orphaned, plan};
 use super::provenance::Provenance;
 use super::read::State;
-use super::table::{self, Kind, RETENTION, SUBSCRIPTION_PROPERTIES, UNREADABLE, digest, split};
+use super::table::{
+    self, Kind, RETENTION, SUBSCRIPTION_PROPERTIES, TENANT_ADMIN, UNREADABLE, digest, split,
+};
 use super::{Policies, PolicyFinding, PolicyOutcome, Resource, Rules, Settings, with_remedy};
 use crate::pulsar::PulsarError;
-
-const DELETION_TIME: Duration = Duration::from_secs(1);
 
 fn is_pending(finding: &PolicyFinding) -> bool {
     finding.outcome == PolicyOutcome::Pending
@@ -59,7 +57,10 @@ impl Policies {
         let mut stored = state.provenance(&key);
         let is_recreated =
             rules.live.is_some_and(|live| stored.source.is_none() || stored.source != live.id);
-        let mut claims = if is_recreated { Marker::new() } else { state.claims(&stored) };
+        let mut claims = state.claims(&stored);
+        if is_recreated {
+            claims = orphaned(claims);
+        }
         let returning = rules.live.map_or(&[][..], |it| it.received_from(state.id()));
         sync.source.retain(|name, _| match split(name) {
             (SUBSCRIPTION_PROPERTIES, subscription) => {
@@ -161,8 +162,11 @@ impl Change<'_> {
         }
         let interim = self.interim_retention(&steps).map(|it| digest(&it));
         for step in steps.iter_mut().filter(|it| is_pending(it)) {
-            // The remote has changed that value since the source got it.
-            if returning.contains(&step.setting) {
+            let adds_admin = split(&step.setting).0 == TENANT_ADMIN && step.remote.is_none();
+            // The remote had that value, and an operator has changed it.
+            if returning.contains(&step.setting)
+                || (adds_admin && policies.was_admin(resource.name(), &step.setting).await?)
+            {
                 *step = self.finding(&step.setting, PolicyOutcome::Kept);
             } else if step.setting == RETENTION
                 && interim.is_some()
@@ -174,15 +178,19 @@ impl Change<'_> {
         Ok(steps)
     }
 
-    /// A broker deletes a topic's policies a moment before the topic.
-    async fn confirm_removals(&self) -> Result<(), PulsarError> {
-        let removes = self.findings.iter().any(|it| is_pending(it) && it.source.is_none());
-        let Some(live) = self.rules.live.filter(|_| removes) else { return Ok(()) };
-        sleep(DELETION_TIME).await;
-        match live.current_id().await? == live.id {
-            true => Ok(()),
-            false => Err(PulsarError::Unfit("the source has deleted it".into())),
+    async fn confirm_removals(&mut self) -> Result<(), PulsarError> {
+        let is_removal = |it: &PolicyFinding| is_pending(it) && it.source.is_none();
+        if let Some(live) = self.rules.live
+            && self.findings.iter().any(is_removal)
+            && !live.is_whole().await?
+        {
+            for it in self.findings.iter_mut().filter(|it| is_removal(it)) {
+                it.outcome = PolicyOutcome::Kept;
+                it.detail =
+                    "not removed, because the source lacks the topic or a partition of it".into();
+            }
         }
+        Ok(())
     }
 
     fn digests_to_write(&self) -> BTreeMap<String, Vec<String>> {
@@ -239,7 +247,11 @@ impl Change<'_> {
                     self.marker.remove(name);
                     let claim = wanted.filter(|_| table::kind(name) != Kind::OneWay);
                     self.marker.extend(claim.map(|it| (name.clone(), Claim::Copied(digest(it)))));
-                    self.findings.push(self.finding(name, outcome));
+                    let mut done = self.finding(name, outcome);
+                    if wanted.is_none() {
+                        done.detail = "removed, as at the source".into();
+                    }
+                    self.findings.push(done);
                     continue;
                 }
                 Some(Err(error)) if error.is_transient() => transient.insert(error).to_string(),

@@ -20,6 +20,17 @@ pub(super) enum Claim {
     Copied(String),
     /// The remote had it already. It follows changes, and is never removed.
     Found(String),
+    /// It was copied from an earlier resource of that name. It follows once the source has it too.
+    Orphaned(String),
+}
+
+/// What remains of the claims when the source's resource is another one.
+pub(super) fn orphaned(marker: Marker) -> Marker {
+    let orphan = |(name, claim)| match claim {
+        Claim::Copied(it) | Claim::Orphaned(it) => Some((name, Claim::Orphaned(it))),
+        Claim::Found(_) => None,
+    };
+    marker.into_iter().filter_map(orphan).collect()
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -48,10 +59,9 @@ pub(super) fn plan(
         let is_ours = match (claim, &found) {
             (Some(Claim::Copied(ours)), Some(found)) => ours == found,
             (Some(Claim::Found(ours)), Some(found)) => ours == found && wanted.is_some(),
-            (None, Some(_)) => false,
+            (None | Some(Claim::Orphaned(_)), found) => found.is_none(),
             // An operator has removed it, unless it has vanished with its subscription.
             (Some(_), None) => split(name).0 == SUBSCRIPTION_PROPERTIES,
-            (None, None) => true,
         };
         let outcome = match kind {
             _ if name == table::HISTORY => continue,
@@ -67,7 +77,7 @@ pub(super) fn plan(
             _ if wanted == found => {
                 match (found, claim) {
                     (None, _) => plan.marker.remove(name),
-                    (Some(it), Some(Claim::Copied(_))) => {
+                    (Some(it), Some(Claim::Copied(_) | Claim::Orphaned(_))) => {
                         plan.marker.insert(name.clone(), Claim::Copied(it))
                     }
                     (Some(it), _) => plan.marker.insert(name.clone(), Claim::Found(it)),
@@ -184,6 +194,22 @@ mod tests {
             assert_eq!(world.sync(&rules), kept);
             assert_eq!(json!(world.remote), json!({"permission/a": ["consume"]}));
         }
+    }
+
+    #[test]
+    fn recreated_source_changes_only_the_values_that_it_has_had_too() {
+        let (mut world, rules) = (World::default(), Rules { permissions: true, ..RULES });
+        let settings = |it| serde_json::from_value::<Settings>(it).unwrap();
+        world.source = settings(json!({"retention": 9, "permission/a": 1, "permission/b": 1}));
+        world.sync(&rules);
+        world.marker = orphaned(world.marker);
+        world.source = settings(json!({"retention": 1, "permission/b": 1}));
+        for _ in 0..2 {
+            let kept = ["retention", "permission/a"].map(|it| (it.into(), PolicyOutcome::Kept));
+            assert_eq!(world.sync(&rules), kept);
+            world.source.remove("permission/b");
+        }
+        assert_eq!(json!(world.remote), json!({"retention": 9, "permission/a": 1}));
     }
 
     proptest! {

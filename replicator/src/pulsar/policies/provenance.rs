@@ -4,17 +4,21 @@
 //! The source's resource therefore gets a random ID, and a record counts only for that ID.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use tokio::time::sleep;
 
 use super::plan::{Claim, Marker};
-use super::read::State;
-use super::table::{PROPERTY, digest};
-use super::{Origin, Policies, Resource, with_remedy};
+use super::read::{State, tenant_path};
+use super::table::{PROPERTY, digest, split};
+use super::{OWN, Origin, Policies, Resource, with_remedy};
+use crate::partition::partition_of;
 use crate::pulsar::PulsarError;
 
 const ID: &str = "georepl.id";
+const DELETION_TIME: Duration = Duration::from_secs(1);
 
 /// The value of the property that [`Origin::key`] names.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -71,10 +75,12 @@ impl Live {
         let key = remote.key(resource);
         let record = state.provenance(&key);
         let claims = state.claims(&record).into_iter();
-        let received =
-            claims.filter_map(|(name, Claim::Copied(claimed) | Claim::Found(claimed))| {
-                (digest(state.settings.get(&name)?) == claimed).then_some(name)
-            });
+        let received = claims.filter_map(|(name, claim)| match claim {
+            Claim::Copied(it) | Claim::Found(it) => {
+                (digest(state.settings.get(&name)?) == it).then_some(name)
+            }
+            Claim::Orphaned(_) => None,
+        });
         Self {
             policies: policies.clone(),
             resource: resource.clone(),
@@ -89,8 +95,23 @@ impl Live {
         if id.is_some() && self.back.1.source.as_ref() == id { &self.received } else { &[] }
     }
 
-    /// The ID that it has now.
-    pub(super) async fn current_id(&self) -> Result<Option<String>, PulsarError> {
+    /// False if it may be in deletion. A broker deletes the policies with the first partition.
+    pub(super) async fn is_whole(&self) -> Result<bool, PulsarError> {
+        sleep(DELETION_TIME).await;
+        if let Resource::Topic(topic) = &self.resource {
+            let metadata =
+                self.policies.find(&format!("{}/partitions", self.resource.path()?)).await?;
+            let count = metadata.and_then(|it| it["partitions"].as_u64()).unwrap_or(0);
+            let listed = self.policies.partitions(&self.resource.namespace()?).await?;
+            let is_own = |it: &&String| partition_of(it).is_some_and(|it| it.0 == topic);
+            if (listed.iter().filter(is_own).count() as u64) < count {
+                return Ok(false);
+            }
+        }
+        Ok(self.current_id().await? == self.id)
+    }
+
+    async fn current_id(&self) -> Result<Option<String>, PulsarError> {
         let state = self.policies.state(&self.resource, false, None).await?;
         Ok(state.and_then(|it| it.id().cloned()))
     }
@@ -101,6 +122,7 @@ impl Live {
             return Ok(self.id.clone());
         }
         // A sync to another remote may give it one at the same time.
+        let _turn = self.policies.0.policies.records.lock().await;
         if let Some(id) = self.current_id().await? {
             return Ok(Some(id));
         }
@@ -122,6 +144,28 @@ impl Live {
 }
 
 impl Policies {
+    /// Whether the tenant has lost an administrator that another of its namespaces records.
+    pub(super) async fn was_admin(
+        &self,
+        namespace: &str,
+        setting: &str,
+    ) -> Result<bool, PulsarError> {
+        let listed = self.get(&format!("namespaces/{}", split(namespace).0)).await?;
+        let others = listed.as_array().into_iter().flatten().filter_map(|it| it.as_str());
+        for other in others.filter(|it| *it != namespace) {
+            let state = self.state(&Resource::Namespace(other.into()), false, None).await?;
+            let state = state.unwrap_or_default();
+            let mut keys = state.own.keys().filter(|it| it.starts_with(&format!("{OWN}policies.")));
+            if keys.any(|key| state.provenance(key).claims.contains_key(setting)) {
+                // That namespace's sync may have added it just now.
+                let tenant = self.get(&tenant_path(namespace)).await?;
+                let mut roles = tenant["adminRoles"].as_array().into_iter().flatten();
+                return Ok(!roles.any(|it| it == split(setting).1));
+            }
+        }
+        Ok(false)
+    }
+
     pub(super) async fn store(
         &self,
         resource: &Resource,

@@ -107,6 +107,12 @@ impl Anchor {
                     if subscribe.creates_topic || !source.is_partition(topic).await? {
                         return Err(source.no_such_topic(topic));
                     }
+                    // A broker deletes a topic's partitions first, and would leave this one behind.
+                    if source.anchors.lock().contains_key(&(topic.to_owned(), name.clone())) {
+                        return Err(CursorError::Unavailable(format!(
+                            "{topic} was deleted; waiting until its topic is gone, or a client uses it"
+                        )));
+                    }
                     subscribe.creates_topic = true;
                 }
                 Err(error) => return Err(error),

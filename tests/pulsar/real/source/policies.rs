@@ -474,6 +474,24 @@ fn removed_value_does_not_return_to_its_origin_unless_that_was_emptied() {
 }
 
 #[test]
+fn new_namespace_does_not_return_a_removed_tenant_administrator() {
+    let route = Route::west_only(&SHARED);
+    let tenant = format!("tenants/{}", route.tenant());
+    let admins = |cluster: &str, roles: Value| {
+        let record = json!({"allowedClusters": [cluster], "adminRoles": roles});
+        route.set(cluster, &tenant, &format!("POST  {record}"));
+    };
+    route.with_backlog("t");
+    admins("west", json!(["ops"]));
+    let replicate = route.line("replicate", &route.all("--policies --permissions"));
+    route.shell.run(&replicate, 0);
+    admins("east", json!([]));
+    route.set("west", &format!("{}2", route.space()), r#"PUT  {"replication_clusters":["west"]}"#);
+    assert_eq!(settings(&route.shell.json(&replicate, 0), "kept"), ["tenantAdmin/ops"; 2]);
+    assert_eq!(route.show("east", &tenant, "")["adminRoles"], json!([]));
+}
+
+#[test]
 fn recreated_source_removes_nothing() {
     let route = Route::west_only(&SHARED);
     let (topic, space) = (route.with_backlog("t"), route.space());
