@@ -33,7 +33,7 @@ impl Run<'_> {
         &self,
         (topic, is_at_remote): (&str, bool),
         mut anchor: Option<AnchorState>,
-        end: Option<Place>,
+        (end, subscriptions): (Option<Place>, Vec<String>),
     ) -> Result<(Option<AnchorState>, Option<String>), Error> {
         let mut moved = (None, Instant::now());
         let flags = self.flags_of(topic);
@@ -69,6 +69,7 @@ impl Run<'_> {
         let remote = &self
             .remote
             .clone()
+            .subscriptions(subscriptions.clone())
             .policies(flags.policies && prepares)
             .permissions(flags.permissions);
         let forwards =
@@ -76,7 +77,15 @@ impl Run<'_> {
         let options = if forwards { Options::new().forward() } else { Options::new() };
         let started = Started(self.admin.manager.start(topic, remote, options.until_drained())?);
         let failure = drain(&started.0, self.options).await;
-        Ok((self.anchor(topic).await?, failure))
+        let anchor = self.anchor(topic).await?;
+        // Another process has connected first.
+        if failure.as_ref().is_some_and(|it| it.contains("standing by"))
+            && anchor.as_ref().is_some_and(|it| it.owner.is_some())
+        {
+            return Box::pin(self.catch_up((topic, is_at_remote), anchor, (end, subscriptions)))
+                .await;
+        }
+        Ok((anchor, failure))
     }
 }
 

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use georepl_cursor::Place;
 use georepl_replicator::pulsar::failover::{Failover, Positions, SubscriptionSync, Subscriptions};
 use georepl_replicator::pulsar::policies::{Policies, Resource, TERMINATED};
-use georepl_replicator::pulsar::source::{AnchorState, CursorError};
+use georepl_replicator::pulsar::source::{AnchorState, CursorError, Omissions};
 use georepl_replicator::pulsar::{Doomed, PulsarRemote, PulsarSource, partition_of};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -120,8 +120,9 @@ impl Run<'_> {
             let anchor = self.anchor(&topic).await;
             if !retries.follow(anchor.as_ref().err()).await {
                 let anchor = anchor.ok()??;
-                let name = RunOptions::of(&anchor.progress).topic;
-                let differs = name.is_some_and(|it| it != self.remote.topic_name(&topic));
+                // An interrupted run may have left an anchor without its options.
+                let differs =
+                    RunOptions::of(&anchor.progress).topic? != self.remote.topic_name(&topic);
                 self.has_other_map.fetch_or(differs, Ordering::Relaxed);
                 return Some(recorded_flags(&anchor));
             }
@@ -166,7 +167,7 @@ impl Run<'_> {
             let now = async {
                 let mut subscriptions =
                     Subscriptions::beside(self.source, &topic, self.remote.name());
-                let now = Box::pin(survey(&mut subscriptions, &mut found)).await?;
+                let now = Box::pin(survey(&mut subscriptions, self.remote, &mut found)).await?;
                 // A transaction that is open at the termination can never end.
                 let is_accepted = |reason| self.options.accept.contains(&reason);
                 let is_quiet = State::of(now.as_ref()).change_since(&examined).is_none()
@@ -180,7 +181,7 @@ impl Run<'_> {
                 Policies::of_source(self.source).note_cut_over(&topic).await?;
                 subscriptions.terminate().await?;
                 found.evidence.terminated = true;
-                Box::pin(survey(&mut subscriptions, &mut found)).await
+                Box::pin(survey(&mut subscriptions, self.remote, &mut found)).await
             };
             let now = now.await;
             if !retries.follow(now.as_ref().err()).await {
@@ -212,7 +213,7 @@ impl Run<'_> {
             checked => checked?,
         }
         let mut subscriptions = Subscriptions::beside(self.source, topic, self.remote.name());
-        let state = State::of(survey(&mut subscriptions, found).await?.as_ref());
+        let state = State::of(survey(&mut subscriptions, self.remote, found).await?.as_ref());
         // Its backlog has to include each entry of that state.
         let mut anchor = self.anchor(topic).await?;
         found.evidence.last_entry =
@@ -233,6 +234,13 @@ impl Run<'_> {
                 None,
                 "it is new, and other topics were replicated with another --map",
             );
+            return Ok(());
+        }
+        if anchor.is_none() && self.is_reversed(there).await? {
+            found.is_excluded = true;
+            let detail = "it was replicated only in the other direction; swap --from and --to, or run \
+                          replicate first if you are moving back";
+            found.block(Reason::NotCopied, None, detail);
             return Ok(());
         }
         if !is_dry && !self.may_move(anchor.as_ref(), found).await? {
@@ -265,8 +273,22 @@ impl Run<'_> {
         }
         let mut failure = None;
         if !is_dry {
+            let at_source = found.examined.as_ref().and_then(|it| it.backlogs.as_ref());
+            // The replication stores its selection, so it must not get a mistyped one.
+            let mut globs = self.remote.subscriptions.clone();
+            globs.retain(|glob| {
+                let mut names = at_source.into_iter().flat_map(BTreeMap::keys);
+                glob == "*" || names.any(|it| WildMatch::new(glob).matches(it))
+            });
             (anchor, failure) =
-                Box::pin(self.catch_up((topic, is_closed.is_some()), anchor, end)).await?;
+                Box::pin(self.catch_up((topic, is_closed.is_some()), anchor, (end, globs))).await?;
+        }
+        if anchor.as_ref().is_some_and(|it| it.notes.contains_key(Omissions::NOTE)) {
+            let omitted = "the entries that came from other clusters were not copied; only a copy with --forward has them";
+            match self.options.full {
+                true => found.block(Reason::Differs, None, omitted),
+                false => found.evidence.warnings.push(omitted.into()),
+            }
         }
         let is_copied = anchor
             .as_ref()
@@ -303,6 +325,14 @@ impl Run<'_> {
             found.block(Reason::NotCopied, None, failure);
         }
         Ok(())
+    }
+
+    /// Whether the remote's topic has an anchor for the source.
+    async fn is_reversed(&self, there: &str) -> Result<bool, Error> {
+        let clients =
+            SubscriptionSync::new(self.client, there, self.source.name()).clients().await?;
+        let anchor = format!("georepl.{}", self.source.name());
+        Ok(clients.others.iter().any(|it| it.ends_with(&anchor)))
     }
 
     /// Whether no subscription that this run would move belongs to a consumer at the remote.
@@ -449,10 +479,13 @@ pub(super) fn recorded_flags(anchor: &AnchorState) -> Flags {
 /// Reports the applications at the source, and returns its subscriptions unless it is unused.
 async fn survey(
     subscriptions: &mut Subscriptions,
+    remote: &Remote,
     found: &mut Partition,
 ) -> Result<Option<Positions>, Error> {
     let Some(clients) = subscriptions.clients().await? else { return Ok(None) };
-    for producer in clients.producers {
+    let inbound = clients.inbound.into_iter().filter(|it| it.0 != remote.name());
+    let replicators = inbound.map(|(cluster, at)| format!("the replicator of {cluster} at {at}"));
+    for producer in clients.producers.into_iter().chain(replicators) {
         found.block(
             Reason::ProducerConnected,
             None,

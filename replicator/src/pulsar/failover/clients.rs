@@ -17,6 +17,10 @@ pub struct Clients {
     pub subscriptions: Vec<String>,
     /// The open transactions that have published to it.
     pub transactions: u64,
+    /// The clusters whose replicator is connected, each with its address.
+    pub inbound: Vec<(String, String)>,
+    /// The subscriptions that are anchors, or are not durable.
+    pub others: Vec<String>,
 }
 
 impl Clients {
@@ -34,7 +38,16 @@ impl Clients {
         let consumers = subscriptions.filter(|it| it.0 != "__compaction").flat_map(|(name, it)| {
             applications(&it["consumers"], "consumerName").into_iter().map(|it| (name.clone(), it))
         });
+        let replication = stats["replication"].as_object().into_iter().flatten();
+        let inbound = replication.filter_map(|(cluster, it)| {
+            Some((
+                one_line(cluster),
+                one_line(it["inboundConnection"].as_str()?.trim_start_matches('/')),
+            ))
+        });
         Self {
+            inbound: inbound.collect(),
+            others: durable.iter().filter(|it| !it.1).map(|it| it.0.clone()).collect(),
             producers: applications(&stats["publishers"], "producerName"),
             consumers: consumers.collect(),
             subscriptions: durable

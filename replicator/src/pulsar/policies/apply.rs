@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::hazards::{exceeds_retention, retention_field};
+use super::hazards::{exceeds_retention, retains_as_much, retention_field};
 use super::plan::{Claim, Marker, Plan, orphaned, plan};
 use super::provenance::Provenance;
 use super::read::State;
 use super::table::{
-    self, Kind, RETENTION, SUBSCRIPTION_PROPERTIES, TENANT_ADMIN, UNREADABLE, digest, split,
+    self, DEFAULT_RETENTION, Kind, RETENTION, SUBSCRIPTION_PROPERTIES, TENANT_ADMIN, UNREADABLE,
+    digest, split,
 };
 use super::{Policies, PolicyFinding, PolicyOutcome, Resource, Rules, Settings, with_remedy};
 use crate::pulsar::PulsarError;
@@ -54,6 +55,7 @@ impl Policies {
         let found = sync.find_or_create(name).await?;
         let (exists, key) = (found.is_some(), rules.origin.key(resource));
         let state = found.unwrap_or_default();
+        sync.inherit_retention(&state.settings).await?;
         let mut stored = state.provenance(&key);
         let is_recreated =
             rules.live.is_some_and(|live| stored.source.is_none() || stored.source != live.id);
@@ -129,6 +131,23 @@ impl Change<'_> {
         }
     }
 
+    /// The source's default retention becomes a policy, unless the remote's default keeps as much.
+    async fn inherit_retention(&mut self, remote: &Settings) -> Result<(), PulsarError> {
+        let default = self.source.get(DEFAULT_RETENTION);
+        let Some(default) = default.filter(|it| !retains_as_much(&Value::Null, it)) else {
+            return Ok(());
+        };
+        if remote.contains_key(RETENTION)
+            || !retains_as_much(
+                &self.policies.default_retention(self.resource.name()).await?,
+                default,
+            )
+        {
+            self.source.insert(RETENTION.into(), default.clone());
+        }
+        Ok(())
+    }
+
     fn finding(&self, name: &str, outcome: PolicyOutcome) -> PolicyFinding {
         let is_opaque = split(name).0 == UNREADABLE
             || matches!(table::kind(name), Kind::ClusterSpecific | Kind::Unsupported);
@@ -180,15 +199,22 @@ impl Change<'_> {
 
     async fn confirm_removals(&mut self) -> Result<(), PulsarError> {
         let is_removal = |it: &PolicyFinding| is_pending(it) && it.source.is_none();
-        if let Some(live) = self.rules.live
-            && self.findings.iter().any(is_removal)
-            && !live.is_whole().await?
-        {
-            for it in self.findings.iter_mut().filter(|it| is_removal(it)) {
-                it.outcome = PolicyOutcome::Kept;
-                it.detail =
-                    "not removed, because the source lacks the topic or a partition of it".into();
-            }
+        let Some(live) = self.rules.live.filter(|_| self.findings.iter().any(is_removal)) else {
+            return Ok(());
+        };
+        let is_whole = live.is_whole().await?;
+        let exists = live.current_id().await? == live.id;
+        for it in self.findings.iter_mut().filter(|it| is_removal(it)) {
+            let is_retention = it.setting == RETENTION;
+            let why = match is_retention || Policies::limits_backlog(&it.setting) {
+                _ if !exists => "the source has deleted the namespace or the topic",
+                true if !is_whole => "the source lacks a partition, and may be deleting the topic",
+                _ if is_retention && self.source.get(DEFAULT_RETENTION) == Some(&Value::Null) => {
+                    "the role cannot see the source's default retention"
+                }
+                _ => continue,
+            };
+            (it.outcome, it.detail) = (PolicyOutcome::Kept, format!("not removed, because {why}"));
         }
         Ok(())
     }

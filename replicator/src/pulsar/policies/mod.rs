@@ -232,7 +232,15 @@ impl Policies {
         (permissions, remote): (bool, Option<Origin<'_>>),
         since: Instant,
     ) -> Result<Option<(Settings, Option<Live>)>, PulsarError> {
-        let state = self.state(resource, permissions, Some(since)).await.map_err(with_remedy)?;
+        let mut state =
+            self.state(resource, permissions, Some(since)).await.map_err(with_remedy)?;
+        if let (Resource::Namespace(name), Some(state)) = (resource, &mut state)
+            && !state.settings.contains_key(table::RETENTION)
+        {
+            state
+                .settings
+                .insert(table::DEFAULT_RETENTION.into(), self.default_retention(name).await?);
+        }
         // A broker creates a partition when a client first uses it.
         let unused = matches!(resource, Resource::Partition(_)).then(Default::default);
         let unlimited = table::default_quotas(&Value::Null);

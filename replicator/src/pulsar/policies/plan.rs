@@ -64,7 +64,7 @@ pub(super) fn plan(
             (Some(_), None) => split(name).0 == SUBSCRIPTION_PROPERTIES,
         };
         let outcome = match kind {
-            _ if name == table::HISTORY => continue,
+            _ if [table::HISTORY, table::DEFAULT_RETENTION].contains(&&**name) => continue,
             Kind::Permission if !rules.permissions || is_unread(name) => continue,
             _ if split(name).0 == UNREADABLE => PolicyOutcome::Unsupported,
             Kind::ClusterSpecific | Kind::Unsupported | Kind::OneWay

@@ -104,14 +104,12 @@ impl Live {
             let count = metadata.and_then(|it| it["partitions"].as_u64()).unwrap_or(0);
             let listed = self.policies.partitions(&self.resource.namespace()?).await?;
             let is_own = |it: &&String| partition_of(it).is_some_and(|it| it.0 == topic);
-            if (listed.iter().filter(is_own).count() as u64) < count {
-                return Ok(false);
-            }
+            return Ok(listed.iter().filter(is_own).count() as u64 >= count);
         }
-        Ok(self.current_id().await? == self.id)
+        Ok(true)
     }
 
-    async fn current_id(&self) -> Result<Option<String>, PulsarError> {
+    pub(super) async fn current_id(&self) -> Result<Option<String>, PulsarError> {
         let state = self.policies.state(&self.resource, false, None).await?;
         Ok(state.and_then(|it| it.id().cloned()))
     }

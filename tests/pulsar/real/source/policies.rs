@@ -492,6 +492,36 @@ fn new_namespace_does_not_return_a_removed_tenant_administrator() {
 }
 
 #[test]
+fn cutover_refuses_swapped_addresses_and_keeps_no_mistyped_selection() {
+    let route = Route::west_only(&SHARED);
+    let topic = route.with_backlog("t");
+    route.shell.run(&route.line("replicate", &route.all("--policies --subscriptions")), 0);
+    let swapped =
+        format!("cutover --from {} --to {} {topic} --terminate --yes", route.east, route.west);
+    let report = route.shell.json(&swapped, 1);
+    assert!(text(&report["blockers"][0]["detail"]).contains("other direction"), "{report}");
+    assert_eq!(route.show("east", &topic, "internalStats")["state"], "LedgerOpened");
+
+    route.produce(&topic, 3..4);
+    route.shell.run(&route.line("cutover", &format!("{topic} --subscription ap")), 1);
+    route.shell.run(&route.line("cutover", &topic), 0);
+}
+
+#[test]
+#[ignore = "slow: .ci/full servers"]
+fn default_retention_of_the_source_becomes_a_policy() {
+    let clusters = Clusters::up(
+        "--west-conf defaultRetentionTimeInMinutes=77 --west-conf defaultRetentionSizeInMB=-1",
+    );
+    let route = Route::west_only(&clusters);
+    route.set("west", &route.space(), "DELETE retention null");
+    route.with_backlog("t");
+    route.shell.run(&route.line("replicate", &route.all("--policies --subscriptions")), 0);
+    assert!(route.show("west", &route.space(), "retention").is_null());
+    assert_eq!(route.show("east", &route.space(), "retention")["retentionTimeInMinutes"], 77);
+}
+
+#[test]
 fn recreated_source_removes_nothing() {
     let route = Route::west_only(&SHARED);
     let (topic, space) = (route.with_backlog("t"), route.space());
