@@ -1,5 +1,6 @@
 //! `cutover`, and the commands that take `--match`.
 
+use georepl_tests::daemon::until;
 use serde_json::{Value, json};
 
 use super::Route;
@@ -200,4 +201,28 @@ fn anchor_that_a_killed_process_left_without_its_record_is_no_subscription() {
     route.admin(format!("subscribe {topic} georepl.east"));
     let report = route.cutover("", 0);
     assert_eq!(report["partitions"][0]["subscriptions"].as_array().unwrap().len(), 1);
+}
+
+#[test]
+fn third_cluster_blocks_while_it_replicates_and_if_its_history_is_left_out() {
+    let (route, other) = (Route::new(&SHARED), Route::new(&SHARED));
+    let (topic, origin) = (route.topic("t"), other.topic("t"));
+    SHARED.java(format!("produce east {origin} --count 2"));
+    let north = other.east.replace("#east", "&trust-name=true#north");
+    let map = format!("{}={}", other.namespace, route.namespace);
+    let inbound = format!("replicate --from {north} --to {} {origin} --map {map}", route.west);
+    let follower = route.shell.spawn(&format!("{inbound} --follow"));
+    until("the copies", || {
+        (route.show("west", &topic, "internalStats")["numberOfEntries"] == 2).then_some(())
+    });
+    assert_eq!(route.blocked(""), ["producer-connected"]);
+
+    drop(follower);
+    until("the disconnect", || {
+        let stats = route.show("west", &topic, "stats");
+        stats["replication"]["north"]["inboundConnection"].is_null().then_some(())
+    });
+    assert_eq!(route.blocked(" --full"), ["differs"]);
+    let warnings = &route.cutover("", 0)["partitions"][0]["warnings"];
+    assert!(warnings.to_string().contains("--forward"), "{warnings}");
 }

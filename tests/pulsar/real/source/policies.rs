@@ -111,7 +111,7 @@ impl<'a> Route<'a> {
     }
 
     /// Null if it is not set, or does not exist.
-    fn show(&self, cluster: &str, resource: &str, path: &str) -> Value {
+    pub(super) fn show(&self, cluster: &str, resource: &str, path: &str) -> Value {
         let body = rest("GET", &self.url(cluster, &format!("{resource}/{path}")), &Value::Null);
         let mut value: Value = body.unwrap_or_default().parse().unwrap_or_default();
         value
