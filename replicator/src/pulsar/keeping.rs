@@ -19,6 +19,11 @@ pub enum Doomed {
     Expiry(&'static str),
 }
 
+impl Doomed {
+    /// The risk that stands for a check which the role could not make.
+    pub const UNSEEN_TTL: &str = "georepl cannot see the remote's TTL; if it has one, old messages of the backlog expire at once";
+}
+
 impl PulsarRemote {
     /// Compares a topic, and the backlogs of these subscriptions, with its policies. A broker applies
     /// them only periodically, so the cursors show nothing yet.
@@ -139,9 +144,7 @@ fn threats(
         Some(_) => Some(Doomed::Expiry(
             "the remote has a TTL, which may expire the backlog before its consumers start",
         )),
-        None if ttl.is_null() => Some(Doomed::Risk(
-            "georepl cannot see the remote's TTL; if it has one, old messages of the backlog expire at once",
-        )),
+        None if ttl.is_null() => Some(Doomed::Risk(Doomed::UNSEEN_TTL)),
         None => None,
     };
     size.into_iter().chain(age).chain(expiry).collect()

@@ -280,6 +280,10 @@ impl Run<'_> {
                 let mut names = at_source.into_iter().flat_map(BTreeMap::keys);
                 glob == "*" || names.any(|it| WildMatch::new(glob).matches(it))
             });
+            let earlier = anchor.as_ref().map(|it| RunOptions::of(&it.progress).subscriptions);
+            if globs != self.remote.subscriptions && earlier.is_some_and(|it| !it.is_empty()) {
+                globs.clear();
+            }
             (anchor, failure) =
                 Box::pin(self.catch_up((topic, is_closed.is_some()), anchor, (end, globs))).await?;
         }
@@ -462,6 +466,11 @@ impl Run<'_> {
         for doomed in self.client.doomed(&found.evidence.remote_topic, &names).await? {
             match doomed {
                 Doomed::Backlog(cause) => found.block(Reason::WouldLose, None, cause),
+                Doomed::Risk(risk @ Doomed::UNSEEN_TTL) => {
+                    let detail =
+                        format!("{risk}; set one on the remote's namespace, or 0 for none");
+                    found.block(Reason::Unchecked, None, detail);
+                }
                 Doomed::Risk(risk) | Doomed::Expiry(risk) => {
                     found.evidence.warnings.push(risk.into())
                 }

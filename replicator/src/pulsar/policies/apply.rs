@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::hazards::{exceeds_retention, retains_as_much, retention_field};
+use super::default_retention::{merged, retains};
+use super::hazards::{exceeds_retention, retention_field};
 use super::plan::{Claim, Marker, Plan, orphaned, plan};
 use super::provenance::Provenance;
 use super::read::State;
@@ -133,17 +134,23 @@ impl Change<'_> {
 
     /// The source's default retention becomes a policy, unless the remote's default keeps as much.
     async fn inherit_retention(&mut self, remote: &Settings) -> Result<(), PulsarError> {
-        let default = self.source.get(DEFAULT_RETENTION);
-        let Some(default) = default.filter(|it| !retains_as_much(&Value::Null, it)) else {
-            return Ok(());
+        let Some(default) = self.source.get(DEFAULT_RETENTION).cloned() else { return Ok(()) };
+        let own = remote.get(RETENTION).cloned();
+        let current = match &own {
+            None if retains(&default) => {
+                self.policies.default_retention(self.resource.name()).await?
+            }
+            _ => own.clone().unwrap_or_default(),
         };
-        if remote.contains_key(RETENTION)
-            || !retains_as_much(
-                &self.policies.default_retention(self.resource.name()).await?,
-                default,
-            )
-        {
-            self.source.insert(RETENTION.into(), default.clone());
+        if current.is_null() && (default.is_null() || retains(&default)) {
+            let mut unseen = self.finding(RETENTION, PolicyOutcome::Unsupported);
+            unseen.detail = "not compared, because a role cannot see its brokers' default; set a \
+                             retention on the remote's namespace, or use a superuser"
+                .into();
+            self.findings.push(unseen);
+        } else if retains(&default) {
+            let wanted = merged(&default, &current, &self.source).or(own);
+            self.source.extend(wanted.map(|it| (RETENTION.into(), it)));
         }
         Ok(())
     }
@@ -165,13 +172,22 @@ impl Change<'_> {
         let (policies, resource) = (self.policies, self.resource);
         let is_kept =
             |it: &PolicyFinding| it.setting == RETENTION && it.outcome == PolicyOutcome::Kept;
-        let own_retention = self.remote.get(RETENTION).filter(|_| steps.iter().any(is_kept));
+        let mut own_retention =
+            self.remote.get(RETENTION).filter(|_| steps.iter().any(is_kept)).cloned();
+        // A topic's quota is compared with the namespace's retention unless it has its own.
+        if matches!(resource, Resource::Topic(_))
+            && !(self.source.contains_key(RETENTION) || self.remote.contains_key(RETENTION))
+            && steps.iter().any(|it| retention_field(&it.setting).is_some())
+        {
+            own_retention =
+                policies.find(&format!("namespaces/{}/{RETENTION}", resource.namespace()?)).await?;
+        }
         for step in steps.iter_mut().filter(|it| it.outcome == PolicyOutcome::Waiting) {
             let setting = (&*step.setting, &self.source[&step.setting]);
             *step = match policies.obstacle(resource, setting).await? {
                 Some(why) => step.clone().held(&why),
-                None if own_retention.is_some_and(|it| exceeds_retention(setting, it)) => {
-                    step.clone().held("the remote's own retention is below it; raise that")
+                None if own_retention.as_ref().is_some_and(|it| exceeds_retention(setting, it)) => {
+                    step.clone().held("the remote's retention is below it; raise that")
                 }
                 None if policies.is_relief(resource, setting, step.remote.as_ref()).await? => {
                     self.finding(setting.0, PolicyOutcome::Pending)
@@ -209,7 +225,9 @@ impl Change<'_> {
             let why = match is_retention || Policies::limits_backlog(&it.setting) {
                 _ if !exists => "the source has deleted the namespace or the topic",
                 true if !is_whole => "the source lacks a partition, and may be deleting the topic",
-                _ if is_retention && self.source.get(DEFAULT_RETENTION) == Some(&Value::Null) => {
+                _ if is_retention
+                    && self.source.get(DEFAULT_RETENTION).is_some_and(table::is_empty) =>
+                {
                     "the role cannot see the source's default retention"
                 }
                 _ => continue,

@@ -179,16 +179,6 @@ fn harm(
     }
 }
 
-/// Whether a retention keeps all that another one does. Null keeps nothing.
-pub(super) fn retains_as_much(retention: &Value, other: &Value) -> bool {
-    let limits = |it: &Value| {
-        let limit = |field| it[field].as_i64().unwrap_or(0).cast_unsigned();
-        ["retentionTimeInMinutes", "retentionSizeInMB"].map(limit)
-    };
-    let (ours, theirs) = (limits(retention), limits(other));
-    theirs.contains(&0) || (ours[0] >= theirs[0] && ours[1] >= theirs[1])
-}
-
 /// The field of a retention that has to exceed this quota, and its unit in that of the quota.
 pub(super) fn retention_field(setting: &str) -> Option<(&'static str, u64)> {
     match split(setting) {
@@ -206,7 +196,7 @@ pub(super) fn exceeds_retention((setting, value): (&str, &Value), retention: &Va
 }
 
 /// `None` unless the value is a limit that a higher one loosens.
-fn limit(setting: &str, value: &Value) -> Option<u64> {
+pub(super) fn limit(setting: &str, value: &Value) -> Option<u64> {
     let limit = match split(setting) {
         ("backlogQuota", "message_age") => &value["limitTime"],
         ("backlogQuota", _) => &value["limitSize"],

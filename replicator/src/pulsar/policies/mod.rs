@@ -1,6 +1,7 @@
 //! Copies what a namespace or a topic has beside its messages: policies, properties and grants.
 
 mod apply;
+mod default_retention;
 mod events;
 mod hazards;
 mod plan;

@@ -9,18 +9,14 @@ use tokio::time::Instant;
 
 use super::events::Events;
 use super::table::{
-    self, AUTO_UPDATE, COMPACTED, COMPACTION_CURSOR, PERMISSION, PROPERTY, RETENTION,
-    SUBSCRIPTION_PROPERTIES, SUBSCRIPTION_ROLES, TENANT_ADMIN, TERMINATED, UNREADABLE, entries,
-    is_empty,
+    self, AUTO_UPDATE, COMPACTED, COMPACTION_CURSOR, PERMISSION, PROPERTY, SUBSCRIPTION_PROPERTIES,
+    SUBSCRIPTION_ROLES, TENANT_ADMIN, TERMINATED, UNREADABLE, entries, is_empty,
 };
 use super::{CUT_OVER, OWN, Policies, Resource, Settings};
 use crate::partition::{partition_of, root};
 use crate::pulsar::PulsarError;
-use crate::pulsar::admin::{Admin, QUOTAS, Reply, escaped, permitted, topic_path};
+use crate::pulsar::admin::{Admin, QUOTAS, Reply, escaped, permitted};
 use crate::pulsar::source::RECORD_PROPERTY;
-
-/// For one that has no retention of its own.
-const TOPICS_ASKED_MAX: usize = 8;
 
 /// What a resource has.
 #[derive(Default)]
@@ -180,30 +176,6 @@ impl Policies {
             }
         }
         Ok(Some(state))
-    }
-
-    /// The brokers' default, for a namespace without a retention. Null if the role cannot see it.
-    pub(super) async fn default_retention(&self, namespace: &str) -> Result<Value, PulsarError> {
-        let configured = Admin::of(&self.0.config)?.default_policy(RETENTION).await?;
-        if !configured.is_null() {
-            return Ok(configured);
-        }
-        // Other roles than a superuser see it only through a topic.
-        let partitions = self.partitions(namespace).await?;
-        let topics = partitions.iter().map(|it| root(it)).filter(|it| !it.contains("/__"));
-        for topic in BTreeSet::from_iter(topics).into_iter().take(TOPICS_ASKED_MAX) {
-            let path = format!("persistent/{}/{RETENTION}", topic_path(topic)?);
-            let get = async |query| match self.get(&format!("{path}?{query}")).await {
-                Err(error) if error.is_transient() => Err(error),
-                found => Ok(found.ok()),
-            };
-            if get("isGlobal=true").await? == Some(Value::Null)
-                && get("").await? == Some(Value::Null)
-            {
-                return Ok(get("applied=true").await?.unwrap_or_default());
-            }
-        }
-        Ok(Value::Null)
     }
 
     async fn document(

@@ -23,7 +23,8 @@ pub const HISTORY: &str = "compactedLedger";
 /// The setting that decides which schema may follow another.
 pub const SCHEMA_STRATEGY: &str = "schemaCompatibilityStrategy";
 pub(super) const RETENTION: &str = "retention";
-/// The brokers' default, for a namespace without a retention. Null if it could not be read.
+/// The brokers' default, for a namespace without a retention. Null if the role cannot see it, and
+/// empty if no topic uses it.
 pub(super) const DEFAULT_RETENTION: &str = "defaultRetention";
 pub(super) const COMPACTION_CURSOR: &str = "__compaction";
 pub(super) const AUTO_UPDATE: &str = "isAllowAutoUpdateSchema";

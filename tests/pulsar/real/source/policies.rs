@@ -503,7 +503,9 @@ fn cutover_refuses_swapped_addresses_and_keeps_no_mistyped_selection() {
     assert_eq!(route.show("east", &topic, "internalStats")["state"], "LedgerOpened");
 
     route.produce(&topic, 3..4);
-    route.shell.run(&route.line("cutover", &format!("{topic} --subscription ap")), 1);
+    route
+        .shell
+        .run(&route.line("cutover", &format!("{topic} --subscription ap --subscription a*p")), 1);
     route.shell.run(&route.line("cutover", &topic), 0);
 }
 
