@@ -92,8 +92,9 @@ impl Partition {
         let lost = format!("the remote would not deliver {would_lose} entries of its backlog");
         match problem {
             _ if would_skip > 0 => self.block(Reason::WouldLose, name, format!(
-                "{lost}, and has acknowledged {would_skip} of them; reset it there to the earliest \
-                 message, and unload the topic, or expire them at the source too if they are past the TTL"
+                "{lost}, and has acknowledged {would_skip} of them. If its consumer has moved and has \
+                 processed them, accept this. If they are past the TTL, expire them at the source too. \
+                 Otherwise reset it there to the earliest message, and unload the topic"
             )),
             Some(problem) if would_lose > 0 => self.block(Reason::WouldLose, name, problem),
             Some(problem) if is_dry => self.block(Reason::NotCopied, name, problem),
@@ -102,8 +103,10 @@ impl Partition {
             None => {}
         }
         if would_repeat > 0 {
+            let hint =
+                if is_dry { "; a run without --dry-run carries most acknowledgements" } else { "" };
             let detail = format!(
-                "the remote would deliver {would_repeat} entries that it may have acknowledged"
+                "the remote would deliver {would_repeat} entries that it may have acknowledged{hint}"
             );
             self.block(Reason::WouldRepeat, name, detail);
         }
@@ -288,7 +291,7 @@ impl Run<'_> {
                 Box::pin(self.catch_up((topic, is_closed.is_some()), anchor, (end, globs))).await?;
         }
         if anchor.as_ref().is_some_and(|it| it.notes.contains_key(Omissions::NOTE)) {
-            let omitted = "the entries that came from other clusters were not copied; only a copy with --forward has them";
+            let omitted = "the entries that came from other clusters were not copied; only a copy that has had --forward from its start has them";
             match self.options.full {
                 true => found.block(Reason::Differs, None, omitted),
                 false => found.evidence.warnings.push(omitted.into()),

@@ -208,7 +208,7 @@ impl BlockerReason {
                 "remove the cause, or consume these entries at the source, and run cutover again"
             }
             Self::WouldRepeat => {
-                "run cutover without --dry-run; if they remain, accept this for consumers that tolerate repeats"
+                "run cutover again; if they remain, accept this for consumers that tolerate repeats"
             }
             Self::Differs => {
                 "see georepl verify, repair the topic at the remote, and run cutover again"

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::default_retention::{merged, retains};
 use super::hazards::{exceeds_retention, retention_field};
-use super::plan::{Claim, Marker, Plan, orphaned, plan};
+use super::plan::{Claim, Marker, Plan, Presence, doubt, orphaned, plan};
 use super::provenance::Provenance;
 use super::read::State;
 use super::table::{
@@ -78,10 +78,10 @@ impl Policies {
         let steps = steps.iter().map(|(name, outcome)| sync.finding(name, *outcome));
         let steps = Vec::from_iter(steps);
         sync.findings.extend(if exists { sync.review(steps, returning).await? } else { steps });
+        sync.confirm_removals().await?;
         if !rules.writes {
             return Ok(sync.findings);
         }
-        sync.confirm_removals().await?;
         let (writing, mut source) = (sync.digests_to_write(), stored.source.clone());
         if let Some(live) = rules.live.filter(|_| !(writing.is_empty() && sync.marker.is_empty())) {
             source = live.identify().await?;
@@ -127,6 +127,16 @@ impl Change<'_> {
             (None, Resource::Partition(_)) if writes => Ok(Some(State::default())),
             (None, _) if writes => {
                 Err(PulsarError::Unfit(format!("{} does not exist", self.resource.name())))
+            }
+            (Some(State { clusters, .. }), resource)
+                if !(clusters.is_empty() || clusters.contains(cluster)) =>
+            {
+                Err(PulsarError::Unfit(format!(
+                    "the remote's namespace {} belongs to {}, not to {cluster}; check the remote's \
+                     address and its cluster name",
+                    resource.name(),
+                    Vec::from_iter(clusters).join(", ")
+                )))
             }
             (found, _) => Ok(found),
         }
@@ -215,24 +225,16 @@ impl Change<'_> {
 
     async fn confirm_removals(&mut self) -> Result<(), PulsarError> {
         let is_removal = |it: &PolicyFinding| is_pending(it) && it.source.is_none();
-        let Some(live) = self.rules.live.filter(|_| self.findings.iter().any(is_removal)) else {
-            return Ok(());
+        let presence = match self.rules.live {
+            _ if !self.findings.iter().any(is_removal) => return Ok(()),
+            Some(live) => live.presence().await?,
+            None => Presence::Recorded,
         };
-        let is_whole = live.is_whole().await?;
-        let exists = live.current_id().await? == live.id;
         for it in self.findings.iter_mut().filter(|it| is_removal(it)) {
-            let is_retention = it.setting == RETENTION;
-            let why = match is_retention || Policies::limits_backlog(&it.setting) {
-                _ if !exists => "the source has deleted the namespace or the topic",
-                true if !is_whole => "the source lacks a partition, and may be deleting the topic",
-                _ if is_retention
-                    && self.source.get(DEFAULT_RETENTION).is_some_and(table::is_empty) =>
-                {
-                    "the role cannot see the source's default retention"
-                }
-                _ => continue,
-            };
-            (it.outcome, it.detail) = (PolicyOutcome::Kept, format!("not removed, because {why}"));
+            if let Some(why) = doubt(&it.setting, (self.resource, &self.source), presence) {
+                it.outcome = PolicyOutcome::Kept;
+                it.detail = format!("not removed, because {why}");
+            }
         }
         Ok(())
     }

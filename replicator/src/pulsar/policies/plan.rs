@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::table::{self, Kind, SUBSCRIPTION_PROPERTIES, UNREADABLE, digest, split};
-use super::{PolicyOutcome, Rules, Settings};
+use super::table::{self, Kind, RETENTION, SUBSCRIPTION_PROPERTIES, UNREADABLE, digest, split};
+use super::{Policies, PolicyOutcome, Resource, Rules, Settings};
 
 /// By setting name.
 pub(super) type Marker = BTreeMap<String, Claim>;
@@ -31,6 +31,36 @@ pub(super) fn orphaned(marker: Marker) -> Marker {
         Claim::Found(_) => None,
     };
     marker.into_iter().filter_map(orphan).collect()
+}
+
+/// What is known of the source's resource after it was found to lack a value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Presence {
+    Whole,
+    /// A broker deletes a topic's policies with its first partition.
+    Partial,
+    Deleted,
+    /// A backup does not show whether it was being deleted, or had been created again.
+    Recorded,
+}
+
+/// Why the remote must keep a copied value that the source lacks.
+pub(super) fn doubt(
+    name: &str,
+    (resource, source): (&Resource, &Settings),
+    presence: Presence,
+) -> Option<&'static str> {
+    let is_override = matches!(resource, Resource::Topic(_)) && Policies::limits_backlog(name);
+    match presence {
+        Presence::Deleted => Some("the source has deleted the namespace or the topic"),
+        _ if name != RETENTION && !is_override => None,
+        Presence::Partial => Some("the source lacks a partition, and may be deleting the topic"),
+        Presence::Recorded => Some("a backup does not show whether that was intended"),
+        Presence::Whole => source
+            .get(table::DEFAULT_RETENTION)
+            .is_some_and(table::is_empty)
+            .then_some("the role cannot see the source's default retention"),
+    }
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -210,6 +240,21 @@ mod tests {
             world.source.remove("permission/b");
         }
         assert_eq!(json!(world.remote), json!({"retention": 9, "permission/a": 1}));
+    }
+
+    #[test]
+    fn value_that_protects_messages_is_removed_only_for_a_source_that_is_whole() {
+        let (topic, space) = (Resource::Topic("t".into()), Resource::Namespace("n".into()));
+        let unseen = Settings::from([(table::DEFAULT_RETENTION.into(), Value::Null)]);
+        let keeps = |name, resource, source: &Settings| {
+            [Presence::Whole, Presence::Partial, Presence::Recorded, Presence::Deleted]
+                .map(|it| doubt(name, (resource, source), it).is_some())
+        };
+        assert_eq!(keeps(RETENTION, &space, &Settings::new()), [false, true, true, true]);
+        assert_eq!(keeps(RETENTION, &space, &unseen), [true; 4]);
+        assert_eq!(keeps("messageTTL", &topic, &Settings::new()), [false, true, true, true]);
+        assert_eq!(keeps("messageTTL", &space, &unseen), [false, false, false, true]);
+        assert_eq!(keeps("permission/a", &topic, &Settings::new()), [false, false, false, true]);
     }
 
     proptest! {

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::time::sleep;
 
-use super::plan::{Claim, Marker};
+use super::plan::{Claim, Marker, Presence};
 use super::read::{State, tenant_path};
 use super::table::{PROPERTY, digest, split};
 use super::{OWN, Origin, Policies, Resource, with_remedy};
@@ -95,21 +95,24 @@ impl Live {
         if id.is_some() && self.back.1.source.as_ref() == id { &self.received } else { &[] }
     }
 
-    /// False if it may be in deletion. A broker deletes the policies with the first partition.
-    pub(super) async fn is_whole(&self) -> Result<bool, PulsarError> {
+    /// Gives a deletion that may be under way the time to show.
+    pub(super) async fn presence(&self) -> Result<Presence, PulsarError> {
         sleep(DELETION_TIME).await;
+        let mut presence = Presence::Whole;
         if let Resource::Topic(topic) = &self.resource {
             let metadata =
                 self.policies.find(&format!("{}/partitions", self.resource.path()?)).await?;
             let count = metadata.and_then(|it| it["partitions"].as_u64()).unwrap_or(0);
             let listed = self.policies.partitions(&self.resource.namespace()?).await?;
             let is_own = |it: &&String| partition_of(it).is_some_and(|it| it.0 == topic);
-            return Ok(listed.iter().filter(is_own).count() as u64 >= count);
+            if (listed.iter().filter(is_own).count() as u64) < count {
+                presence = Presence::Partial;
+            }
         }
-        Ok(true)
+        Ok(if self.current_id().await? == self.id { presence } else { Presence::Deleted })
     }
 
-    pub(super) async fn current_id(&self) -> Result<Option<String>, PulsarError> {
+    async fn current_id(&self) -> Result<Option<String>, PulsarError> {
         let state = self.policies.state(&self.resource, false, None).await?;
         Ok(state.and_then(|it| it.id().cloned()))
     }

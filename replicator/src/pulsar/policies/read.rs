@@ -29,6 +29,8 @@ pub(super) struct State {
     pub(super) own: BTreeMap<String, String>,
     /// The durable subscriptions of a partition.
     pub(super) subscriptions: BTreeSet<String>,
+    /// The clusters that may serve a namespace.
+    pub(super) clusters: BTreeSet<String>,
 }
 
 impl State {
@@ -154,6 +156,9 @@ impl Policies {
                 Some(own) => state.settings.insert(rate, own),
             };
         }
+        let lists = ["replication_clusters", "allowed_clusters"].map(|it| document[it].as_array());
+        let clusters = lists.into_iter().flatten().flatten().filter_map(Value::as_str);
+        state.clusters = clusters.map(Into::into).collect();
         let admin = Admin::of(&self.0.config)?;
         state.defaults = table::default_quotas(&admin.default_policy(QUOTAS).await?);
         let auto_update = admin.default_policy(AUTO_UPDATE).await?.as_bool().unwrap_or(true);

@@ -524,6 +524,40 @@ fn default_retention_of_the_source_becomes_a_policy() {
 }
 
 #[test]
+fn second_restore_removes_no_retention() {
+    let route = Route::west_only(&SHARED);
+    let (topic, space) = (route.with_backlog("t"), route.space());
+    route.set("west", &space, "POST maxProducersPerTopic 5");
+    route.set("west", &topic, &format!("POST retention {RETENTION}"));
+    let back_up_and_restore = || {
+        let back_up =
+            format!("replicate --from {} --to backup {}", route.west, route.all("--policies"));
+        route.shell.run(&back_up, 0);
+        let restore =
+            format!("replicate --from backup --to {} --all --restore --policies", route.east);
+        route.shell.json(&restore, 0)
+    };
+    back_up_and_restore();
+    route.set("west", &space, "DELETE maxProducersPerTopic null");
+    route.set("west", &topic, "DELETE retention null");
+    until("the removal", || route.show("west", &topic, "retention").is_null().then_some(()));
+    assert_eq!(settings(&back_up_and_restore(), "kept"), ["retention"]);
+    assert!(route.show("east", &space, "maxProducersPerTopic").is_null());
+    assert_eq!(route.show("east", &topic, "retention")["retentionTimeInMinutes"], 600);
+}
+
+#[test]
+fn remote_of_another_name_gets_no_policy() {
+    let route = Route::west_only(&SHARED);
+    let (_, space) = (route.with_backlog("t"), route.space());
+    let replicate = route.line("replicate", &route.all("--policies"));
+    route.shell.run(&replicate, 0);
+    route.set("west", &space, "POST maxProducersPerTopic 5");
+    assert!(route.failure(&replicate.replace("#east", "#north")).contains("not to north"));
+    assert!(route.show("east", &space, "maxProducersPerTopic").is_null());
+}
+
+#[test]
 fn recreated_source_removes_nothing() {
     let route = Route::west_only(&SHARED);
     let (topic, space) = (route.with_backlog("t"), route.space());
