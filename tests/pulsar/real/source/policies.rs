@@ -618,6 +618,51 @@ fn retention_below_the_remotes_quota_is_unlimited_until_its_own_quota_arrives() 
     assert_eq!(route.show("east", &topic, "retention"), retention(50));
 }
 
+/// Sends requests to the admin API of a cluster with tokens.
+fn as_superuser<'a>(route: &'a Route<'_>) -> impl Fn(&str, &str, &str, &str) -> String + 'a {
+    let login = format!("Authorization: Bearer {}", text(&route.clusters.java("token admin")));
+    move |cluster, method, path, body| {
+        let output = std::process::Command::new("curl")
+            .args(["-sS", "--location-trusted", "--fail", "--noproxy", "*", "-X", method])
+            .args(["-H", &login, "-H", "content-type: application/json", "-d", body])
+            .arg(route.url(cluster, path))
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{path}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+}
+
+fn tenant(cluster: &str, role: &str) -> String {
+    json!({"allowedClusters": [cluster], "adminRoles": [role]}).to_string()
+}
+
+#[test]
+#[ignore = "slow: .ci/full servers"]
+fn default_retention_that_the_role_cannot_see_is_no_go_until_the_remote_has_a_retention() {
+    let clusters = Clusters::up("--token --west-conf topicLevelPoliciesEnabled=false");
+    let address = |cluster: &str| {
+        let [broker, admin] = ["BROKER", "ADMIN"].map(|it| {
+            clusters.servers.variable(&format!("{}_{it}", cluster.to_uppercase())).to_string()
+        });
+        format!("{broker}?admin={admin}&token=file:token#{cluster}")
+    };
+    let (west, east) = (address("west"), address("east"));
+    let route = Route { namespace: "shop/eu".into(), west, east, ..Route::new(&clusters) };
+    let curl = as_superuser(&route);
+    for cluster in ["west", "east"] {
+        curl(cluster, "PUT", "tenants/shop", &tenant(cluster, "migrator"));
+    }
+    curl("west", "PUT", "namespaces/shop/eu", r#"{"replication_clusters":["west"]}"#);
+    route.with_holes();
+    std::fs::write(route.shell.0.path().join("token"), text(&clusters.java("token migrator")))
+        .unwrap();
+    let cutover = route.line("cutover", "--match shop/* --policies");
+    assert_eq!(settings(&route.shell.json(&cutover, 1), "unsupported"), ["retention"]);
+    curl("east", "POST", "namespaces/shop/eu/retention", RETENTION);
+    route.shell.run(&cutover, 0);
+}
+
 #[test]
 #[ignore = "slow: .ci/full servers"]
 fn tenant_administrator_migrates_through_a_proxy_to_two_brokers_with_tls() {
@@ -640,29 +685,7 @@ fn tenant_administrator_migrates_through_a_proxy_to_two_brokers_with_tls() {
         ),
         ..Route::new(&clusters)
     };
-    let login = format!("Authorization: Bearer {}", text(&clusters.java("token admin")));
-    let curl = |cluster, method, path: &str, body: &str| {
-        let mut curl = std::process::Command::new("curl");
-        curl.args([
-            "-sS",
-            "--location-trusted",
-            "--fail",
-            "--noproxy",
-            "*",
-            "-X",
-            method,
-            "-H",
-            &login,
-        ]);
-        let output = curl
-            .args(["-H", "content-type: application/json", "-d", body, &route.url(cluster, path)])
-            .output()
-            .unwrap();
-        assert!(output.status.success(), "{path}: {output:?}");
-        String::from_utf8(output.stdout).unwrap()
-    };
-    let tenant =
-        |cluster, role| json!({"allowedClusters": [cluster], "adminRoles": [role]}).to_string();
+    let curl = as_superuser(&route);
     curl("west", "PUT", "tenants/shop", &tenant("west", "nobody"));
     curl(
         "west",
