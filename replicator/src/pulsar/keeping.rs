@@ -1,10 +1,12 @@
 //! Whether the remote's policies will let it keep the copies that it has confirmed.
 
+use futures::TryStreamExt;
 use serde_json::Value;
 
 use super::admin::{Admin, permitted, topic_path};
 use super::{PulsarError, PulsarRemote};
-use crate::message::unix_time_ms;
+use crate::message::{Frame, unix_time_ms};
+use crate::verify::{Item, VerifyError};
 
 pub(super) const STATS: &str = "stats?subscriptionBacklogSize=true&getEarliestTimeInBacklog=true";
 
@@ -17,14 +19,40 @@ pub enum Doomed {
     Risk(&'static str),
     /// As `Risk`, for a backlog that the broker keeps only for some time.
     Expiry(&'static str),
+    /// The broker deletes copies that no subscription needs.
+    History(&'static str),
 }
 
 impl Doomed {
     /// The risk that stands for a check which the role could not make.
     pub const UNSEEN_TTL: &str = "georepl cannot see the remote's TTL; if it has one, old messages of the backlog expire at once";
+    /// The expiry that counts a subscription's idle time.
+    pub const IDLE: &str = "the remote has a subscriptionExpirationTime, which deletes a subscription with its backlog unless its consumers start in time; disable that until they have";
 }
 
 impl PulsarRemote {
+    /// Whether the topic starts with copies from `sender`, and has a backlog that no consumer reads.
+    #[doc(hidden)]
+    pub async fn has_waiting_copies(&self, topic: &str, sender: &str) -> Result<bool, PulsarError> {
+        let admin = Admin::of(&self.cluster.config)?;
+        let stats = admin.get(&format!("persistent/{}/stats", topic_path(topic)?)).await?;
+        let waits = |(name, it): (&String, &Value)| {
+            !name.starts_with("__")
+                && positive(&it["msgBacklog"]).is_some()
+                && it["consumers"][0].is_null()
+        };
+        if !stats["subscriptions"].as_object().into_iter().flatten().any(waits) {
+            return Ok(false);
+        }
+        let unreadable = |error: VerifyError| PulsarError::Unfit(error.to_string());
+        let first = self.scan(topic).await?.try_next().await.map_err(unreadable)?;
+        Ok(first.into_iter().flatten().any(|item| {
+            let Item::Entry((_, entry)) = item else { return false };
+            Frame::parse(entry)
+                .is_ok_and(|it| it.facts().is_ok_and(|it| it.sender() == Some(sender)))
+        }))
+    }
+
     /// Compares a topic, and the backlogs of these subscriptions, with its policies. A broker applies
     /// them only periodically, so the cursors show nothing yet.
     #[doc(hidden)]
@@ -67,9 +95,15 @@ impl PulsarRemote {
         if !subscriptions.is_empty()
             && positive(&policy("subscriptionExpirationTime").await?).is_some()
         {
-            found.push(Doomed::Expiry(
-                "the remote has a subscriptionExpirationTime, which deletes a subscription with its \
-                 backlog unless its consumers start in time; disable that until they have",
+            found.push(Doomed::Expiry(Doomed::IDLE));
+        }
+        if let Some(size @ 1..) = stats["storageSize"].as_u64().map(|it| it >> 20)
+            && positive(&policy("retention").await?["retentionSizeInMB"])
+                .is_some_and(|it| size >= it)
+        {
+            found.push(Doomed::History(
+                "it has reached the remote's retention size; copies are larger than their \
+                 originals, so raise that to keep as much history",
             ));
         }
         if backlogs.is_empty() {

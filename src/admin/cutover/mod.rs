@@ -2,6 +2,7 @@
 
 mod catch_up;
 mod comparison;
+mod deleted;
 mod implied;
 mod partition;
 mod report;
@@ -188,6 +189,9 @@ impl Admin {
         if let Some(glob) = run.remote.subscriptions.iter().find(is_unmatched) {
             let detail = format!("--subscription {glob:?} matches no examined subscription");
             found.blockers.push(Blocker::new(BlockerReason::NoMatch, None, detail));
+        }
+        if topics.is_empty() {
+            found.blockers.extend(deleted::blockers(run, &names).await?);
         }
         self.carry_policies(run, topics, found).await;
         self.confirm(run, (topics, &names), found, false).await?;

@@ -322,7 +322,10 @@ impl Run<'_> {
         }
         let oldest =
             Box::pin(self.hand_over((topic, subscriptions), anchor.as_ref(), found)).await?;
-        if is_copied {
+        if is_copied && is_dry && is_closed.is_none() {
+            let detail = "the remote lacks the topic; a run without --dry-run creates it again";
+            found.block(Reason::NotCopied, None, detail);
+        } else if is_copied {
             Box::pin(self.compare(topic, oldest, found)).await?;
         }
         // These name the cause of a failed run more precisely. Accepting any other must not hide it.
@@ -470,11 +473,19 @@ impl Run<'_> {
             match doomed {
                 Doomed::Backlog(cause) => found.block(Reason::WouldLose, None, cause),
                 Doomed::Risk(risk @ Doomed::UNSEEN_TTL) => {
-                    let detail =
-                        format!("{risk}; set one on the remote's namespace, or 0 for none");
+                    let detail = format!(
+                        "{risk}; give the remote's namespace the source's TTL, which is 0 if it has none"
+                    );
                     found.block(Reason::Unchecked, None, detail);
                 }
-                Doomed::Risk(risk) | Doomed::Expiry(risk) => {
+                Doomed::Risk(risk) | Doomed::Expiry(risk) | Doomed::History(risk) => {
+                    // The subscriptions have been idle at the remote since the copy began.
+                    if risk == Doomed::IDLE && !self.options.dry_run {
+                        let there = &found.evidence.remote_topic;
+                        SubscriptionSync::new(self.client, there, self.source.name())
+                            .mark_active()
+                            .await?;
+                    }
                     found.evidence.warnings.push(risk.into())
                 }
             }

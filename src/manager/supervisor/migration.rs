@@ -319,6 +319,8 @@ impl Supervisor {
             match doomed {
                 Doomed::Backlog(cause) => return Err(Error::other(cause)),
                 Doomed::Risk(notice) => self.replication.add_notice(notice),
+                // That is the normal state of a long replication.
+                Doomed::History(_) => {}
                 Doomed::Expiry(notice) => {
                     self.replication.add_notice(notice);
                     self.replication.note_expiry();

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::default_retention::{merged, retains};
+use super::default_retention::{Current, Inherited, inherit, retains};
 use super::hazards::{exceeds_retention, retention_field};
 use super::plan::{Claim, Marker, Plan, Presence, doubt, orphaned, plan};
 use super::provenance::Provenance;
@@ -56,7 +56,6 @@ impl Policies {
         let found = sync.find_or_create(name).await?;
         let (exists, key) = (found.is_some(), rules.origin.key(resource));
         let state = found.unwrap_or_default();
-        sync.inherit_retention(&state.settings).await?;
         let mut stored = state.provenance(&key);
         let is_recreated =
             rules.live.is_some_and(|live| stored.source.is_none() || stored.source != live.id);
@@ -64,6 +63,7 @@ impl Policies {
         if is_recreated {
             claims = orphaned(claims);
         }
+        sync.inherit_retention(&state.settings, &mut claims).await?;
         let returning = rules.live.map_or(&[][..], |it| it.received_from(state.id()));
         sync.source.retain(|name, _| match split(name) {
             (SUBSCRIPTION_PROPERTIES, subscription) => {
@@ -143,24 +143,41 @@ impl Change<'_> {
     }
 
     /// The source's default retention becomes a policy, unless the remote's default keeps as much.
-    async fn inherit_retention(&mut self, remote: &Settings) -> Result<(), PulsarError> {
-        let Some(default) = self.source.get(DEFAULT_RETENTION).cloned() else { return Ok(()) };
-        let own = remote.get(RETENTION).cloned();
-        let current = match &own {
-            None if retains(&default) => {
-                self.policies.default_retention(self.resource.name()).await?
+    async fn inherit_retention(
+        &mut self,
+        remote: &Settings,
+        claims: &mut Marker,
+    ) -> Result<(), PulsarError> {
+        let Some(default) = self.source.get(DEFAULT_RETENTION) else { return Ok(()) };
+        let own = remote.get(RETENTION);
+        let current = match own {
+            _ if !retains(default) => Current::of(own, claims.get(RETENTION), Value::Null),
+            None => Current::Default(self.policies.default_retention(self.resource.name()).await?),
+            // The policy hides the default from the namespace's topics.
+            Some(_) => {
+                Current::of(own, claims.get(RETENTION), self.policies.configured_retention().await?)
             }
-            _ => own.clone().unwrap_or_default(),
         };
-        if current.is_null() && (default.is_null() || retains(&default)) {
-            let mut unseen = self.finding(RETENTION, PolicyOutcome::Unsupported);
-            unseen.detail = "not compared, because a role cannot see its brokers' default; set a \
-                             retention on the remote's namespace, or use a superuser"
-                .into();
-            self.findings.push(unseen);
-        } else if retains(&default) {
-            let wanted = merged(&default, &current, &self.source).or(own);
-            self.source.extend(wanted.map(|it| (RETENTION.into(), it)));
+        if let (Current::Operators, Some(Claim::Found(_))) = (&current, claims.get(RETENTION)) {
+            claims.remove(RETENTION);
+        }
+        match inherit(default, &current, &self.source) {
+            Inherited::Nothing => {}
+            Inherited::Policy(wanted) => drop(self.source.insert(RETENTION.into(), wanted)),
+            Inherited::Larger { wanted, enough } => {
+                let kept = self.finding(RETENTION, PolicyOutcome::Kept);
+                let (source, remote) = (Some(enough), Some(wanted.clone()));
+                self.findings.push(PolicyFinding { source, remote, ..kept });
+                self.source.insert(RETENTION.into(), wanted);
+            }
+            Inherited::Unseen => {
+                let mut unseen = self.finding(RETENTION, PolicyOutcome::Unsupported);
+                unseen.detail =
+                    "not compared, because a role cannot see its brokers' default; set \
+                                 a retention on the remote's namespace, or use a superuser"
+                        .into();
+                self.findings.push(unseen);
+            }
         }
         Ok(())
     }

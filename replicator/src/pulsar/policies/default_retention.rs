@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 
 use super::hazards::{exceeds_retention, limit, retention_field};
-use super::table::RETENTION;
+use super::plan::Claim;
+use super::table::{RETENTION, digest};
 use super::{Policies, Settings};
 use crate::partition::root;
 use crate::pulsar::PulsarError;
@@ -14,9 +15,14 @@ use crate::pulsar::admin::{Admin, topic_path};
 const FIELDS: [&str; 2] = ["retentionTimeInMinutes", "retentionSizeInMB"];
 
 impl Policies {
+    /// The brokers' default. Only a superuser sees it.
+    pub(super) async fn configured_retention(&self) -> Result<Value, PulsarError> {
+        Admin::of(&self.0.config)?.default_policy(RETENTION).await
+    }
+
     /// The value of [`DEFAULT_RETENTION`](super::table::DEFAULT_RETENTION).
     pub(super) async fn default_retention(&self, namespace: &str) -> Result<Value, PulsarError> {
-        let configured = Admin::of(&self.0.config)?.default_policy(RETENTION).await?;
+        let configured = self.configured_retention().await?;
         if !configured.is_null() {
             return Ok(configured);
         }
@@ -47,19 +53,79 @@ pub(super) fn retains(retention: &Value) -> bool {
     limits(retention).is_some()
 }
 
-/// The retention that keeps all that either does. `None` if the remote's is enough.
-pub(super) fn merged(default: &Value, remote: &Value, source: &Settings) -> Option<Value> {
-    let (ours, theirs) = (limits(default)?, limits(remote).unwrap_or_default());
-    let both = [0, 1].map(|index| ours[index].max(theirs[index]));
-    let mut retention = json!({FIELDS[0]: both[0].cast_signed(), FIELDS[1]: both[1].cast_signed()});
-    // A broker compares a quota with a policy, but not with its default.
-    for (name, quota) in source {
-        if exceeds_retention((name, quota), &retention) {
-            let (field, unit) = retention_field(name)?;
-            retention[field] = (limit(name, quota)? / unit + 1).into();
+/// What decides the retention of the remote's namespace now. A default that the role cannot see is null.
+#[derive(Debug)]
+pub(super) enum Current {
+    Default(Value),
+    Copied { policy: Value, default: Value },
+    Operators,
+}
+
+impl Current {
+    pub(super) fn of(policy: Option<&Value>, claim: Option<&Claim>, default: Value) -> Self {
+        match policy {
+            None => Self::Default(default),
+            Some(it) if claim == Some(&Claim::Copied(digest(it))) => {
+                Self::Copied { policy: it.clone(), default }
+            }
+            Some(_) => Self::Operators,
         }
     }
-    (both != theirs).then_some(retention)
+}
+
+/// The retention that a sync takes for the source's, which has only its default.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Inherited {
+    Nothing,
+    Policy(Value),
+    /// A copied policy keeps more than is `enough`, which may stand for the remote's unseen default.
+    Larger {
+        wanted: Value,
+        enough: Value,
+    },
+    Unseen,
+}
+
+/// It lowers no limit of the remote's default.
+pub(super) fn inherit(default: &Value, current: &Current, source: &Settings) -> Inherited {
+    let Some(ours) = limits(default) else {
+        let is_unseen = default.is_null() && matches!(current, Current::Default(_));
+        return if is_unseen { Inherited::Unseen } else { Inherited::Nothing };
+    };
+    let with = |floor: &Value| {
+        let theirs = limits(floor).unwrap_or_default();
+        [0, 1].map(|index| ours[index].max(theirs[index]))
+    };
+    let enough = policy(ours, source);
+    match current {
+        Current::Default(Value::Null) => Inherited::Unseen,
+        Current::Operators => Inherited::Policy(enough),
+        Current::Copied { policy: copied, default: Value::Null } => {
+            match policy(with(copied), source) {
+                wanted if wanted == *copied && wanted != enough => {
+                    Inherited::Larger { wanted, enough }
+                }
+                wanted => Inherited::Policy(wanted),
+            }
+        }
+        Current::Default(floor) | Current::Copied { default: floor, .. } => match with(floor) {
+            both if Some(both) == limits(floor) => Inherited::Nothing,
+            both => Inherited::Policy(policy(both, source)),
+        },
+    }
+}
+
+/// A broker compares a quota with a policy, but not with its default. This leaves room for the quotas.
+fn policy([time, size]: [u64; 2], source: &Settings) -> Value {
+    let mut retention = json!({FIELDS[0]: time.cast_signed(), FIELDS[1]: size.cast_signed()});
+    for (name, quota) in source {
+        if exceeds_retention((name, quota), &retention)
+            && let Some(((field, unit), limit)) = retention_field(name).zip(limit(name, quota))
+        {
+            retention[field] = (limit / unit + 1).into();
+        }
+    }
+    retention
 }
 
 #[cfg(test)]
@@ -67,21 +133,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn inherited_retention_lowers_no_limit_and_leaves_room_for_the_quota() {
-        let retention = |(time, size): (i64, i64)| json!({FIELDS[0]: time, FIELDS[1]: size});
+    fn inherited_retention_lowers_no_default_and_leaves_room_for_the_quota() {
+        use Inherited::{Larger, Nothing, Policy, Unseen};
+        let of = |time: i64, size: i64| json!({FIELDS[0]: time, FIELDS[1]: size});
+        let copied = |policy, default| Current::Copied { policy, default };
         let source =
             [("backlogQuota/destination_storage".into(), json!({"limitSize": 8 << 20}))].into();
-        for (default, remote, expected) in [
-            ((60, -1), (0, 0), Some((60, -1))),
-            ((60, -1), (-1, 20), Some((-1, -1))),
-            ((60, 5), (0, 0), Some((60, 9))),
-            ((60, 5), (-1, 5), None),
-            ((0, 0), (0, 0), None),
+        for (default, current, expected) in [
+            (of(60, -1), Current::Default(of(0, 0)), Policy(of(60, -1))),
+            (of(60, -1), Current::Default(of(-1, 20)), Policy(of(-1, -1))),
+            (of(60, 5), Current::Default(of(0, 0)), Policy(of(60, 9))),
+            (of(60, 5), Current::Default(of(-1, 5)), Nothing),
+            (of(0, 0), Current::Default(Value::Null), Nothing),
+            (of(60, 5), Current::Default(Value::Null), Unseen),
+            (Value::Null, Current::Default(of(0, 0)), Unseen),
+            (Value::Null, Current::Operators, Nothing),
+            (of(60, 20), Current::Operators, Policy(of(60, 20))),
+            (of(60, 20), copied(of(-1, -1), of(0, 0)), Policy(of(60, 20))),
+            (of(60, 20), copied(of(-1, -1), of(90, 20)), Nothing),
+            (of(60, 5), copied(of(90, 5), Value::Null), Policy(of(90, 9))),
+            (of(60, 20), copied(of(60, 20), Value::Null), Policy(of(60, 20))),
+            (
+                of(60, 20),
+                copied(of(-1, -1), Value::Null),
+                Larger { wanted: of(-1, -1), enough: of(60, 20) },
+            ),
         ] {
-            assert_eq!(
-                merged(&retention(default), &retention(remote), &source),
-                expected.map(retention)
-            );
+            assert_eq!(inherit(&default, &current, &source), expected, "{default} {current:?}");
         }
     }
 }

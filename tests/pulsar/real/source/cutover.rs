@@ -110,6 +110,17 @@ fn backlog_that_the_remote_has_consumed_is_no_go_until_that_is_accepted() {
 }
 
 #[test]
+fn copies_of_a_topic_that_the_source_has_deleted_are_no_go_while_they_are_a_backlog() {
+    let route = Route::new(&SHARED);
+    let (_, deleted) = (route.with_holes(), route.with_backlog("deleted"));
+    route.cutover("", 0);
+    route.set("west", &deleted, "DELETE ?force=true null");
+    assert_eq!(route.blocked(""), ["would-repeat"]);
+    route.set("east", &deleted, "POST subscription/app/skip_all null");
+    route.cutover("", 0);
+}
+
+#[test]
 fn open_transaction_is_no_go() {
     let route = Route::new(&TRANSACTIONAL);
     let topic = route.with_holes();

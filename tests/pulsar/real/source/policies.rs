@@ -101,7 +101,7 @@ impl<'a> Route<'a> {
     }
 
     /// Each line has a method, a path below the resource, and a body.
-    fn set(&self, cluster: &str, resource: &str, lines: &str) {
+    pub(super) fn set(&self, cluster: &str, resource: &str, lines: &str) {
         for line in lines.lines() {
             let [method, path, body] =
                 Vec::from_iter(line.trim_start().splitn(3, ' ')).try_into().unwrap();
@@ -134,7 +134,7 @@ impl<'a> Route<'a> {
         format!("--match {}/* {options}", self.tenant())
     }
 
-    fn with_backlog(&self, name: &str) -> String {
+    pub(super) fn with_backlog(&self, name: &str) -> String {
         let topic = self.topic(name);
         self.admin(format!("subscribe {topic} app"));
         self.produce(&topic, 0..3);
