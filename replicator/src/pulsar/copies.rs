@@ -35,7 +35,11 @@ impl PulsarRemote {
         self.scan_from(topic, ORIGIN).await
     }
 
-    async fn scan_from(&self, topic: &str, from: Place) -> Result<Scan<Stored>, PulsarError> {
+    pub(super) async fn scan_from(
+        &self,
+        topic: &str,
+        from: Place,
+    ) -> Result<Scan<Stored>, PulsarError> {
         let broker = self.broker(topic).await?;
         let mut subscriber = Subscriber::new(&self.cluster, &broker, topic).await?;
         let mut reader = Reader::open(&mut subscriber, id_or_earliest(from)).await?;

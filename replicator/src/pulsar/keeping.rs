@@ -1,9 +1,11 @@
 //! Whether the remote's policies will let it keep the copies that it has confirmed.
 
 use futures::TryStreamExt;
+use georepl_cursor::Place;
 use serde_json::Value;
 
 use super::admin::{Admin, permitted, topic_path};
+use super::source::parse_place;
 use super::{PulsarError, PulsarRemote};
 use crate::message::{Frame, unix_time_ms};
 use crate::verify::{Item, VerifyError};
@@ -31,25 +33,26 @@ impl Doomed {
 }
 
 impl PulsarRemote {
-    /// Whether the topic starts with copies from `sender`, and has a backlog that no consumer reads.
+    /// Whether a backlog of the topic starts with copies from `sender`.
     #[doc(hidden)]
     pub async fn has_waiting_copies(&self, topic: &str, sender: &str) -> Result<bool, PulsarError> {
         let admin = Admin::of(&self.cluster.config)?;
-        let stats = admin.get(&format!("persistent/{}/stats", topic_path(topic)?)).await?;
-        let waits = |(name, it): (&String, &Value)| {
-            !name.starts_with("__")
-                && positive(&it["msgBacklog"]).is_some()
-                && it["consumers"][0].is_null()
-        };
-        if !stats["subscriptions"].as_object().into_iter().flatten().any(waits) {
+        let stats = admin.get(&format!("persistent/{}/internalStats", topic_path(topic)?)).await?;
+        let cursors = stats["cursors"].as_object().into_iter().flatten();
+        let of_applications =
+            cursors.filter(|it| !it.0.starts_with("__") && !it.0.starts_with("pulsar."));
+        let oldest =
+            of_applications.filter_map(|it| parse_place(&it.1["markDeletePosition"])).min();
+        let Some(from) = oldest.filter(|it| Some(*it) < parse_place(&stats["lastConfirmedEntry"]))
+        else {
             return Ok(false);
-        }
+        };
         let unreadable = |error: VerifyError| PulsarError::Unfit(error.to_string());
-        let first = self.scan(topic).await?.try_next().await.map_err(unreadable)?;
+        let first = self.scan_from(topic, from).await?.try_next().await.map_err(unreadable)?;
         Ok(first.into_iter().flatten().any(|item| {
-            let Item::Entry((_, entry)) = item else { return false };
-            Frame::parse(entry)
-                .is_ok_and(|it| it.facts().is_ok_and(|it| it.sender() == Some(sender)))
+            let Item::Entry((at, entry)) = item else { return false };
+            let is_copy = |it: Frame| it.facts().is_ok_and(|it| it.sender() == Some(sender));
+            Place::after(at) > from && Frame::parse(entry).is_ok_and(is_copy)
         }))
     }
 

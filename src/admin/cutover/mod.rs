@@ -42,6 +42,9 @@ struct Found<'a> {
     partitions: Vec<Partition>,
     /// Those that concern no single partition.
     blockers: Vec<Blocker>,
+    warnings: Vec<String>,
+    /// A failure has ended the run before its last step.
+    is_unfinished: bool,
     /// With the partitions whose policies are carried.
     policies: Option<(PolicySync<'a>, Vec<String>)>,
 }
@@ -51,7 +54,7 @@ impl Found<'_> {
         self.policies.iter().flat_map(|it| it.0.findings()).collect()
     }
 
-    /// Accepting a reason excuses the topics that have it, and never an empty run.
+    /// Accepting a reason excuses the topics that have it, and never an empty or unfinished run.
     fn blockers(&self, accepted: &[BlockerReason]) -> Vec<Blocker> {
         use PolicyOutcome::{Failed, Held, Pending, Unsupported};
         let missing = self
@@ -64,7 +67,8 @@ impl Found<'_> {
         });
         let found = self.blockers.iter().chain(self.partitions.iter().flat_map(|it| &it.blockers));
         let judge = |it: Blocker| Blocker {
-            accepted: !self.partitions.is_empty() && accepted.contains(&it.reason),
+            accepted: !(self.partitions.is_empty() || self.is_unfinished)
+                && accepted.contains(&it.reason),
             ..it
         };
         found.cloned().chain(missing).map(judge).collect()
@@ -135,9 +139,8 @@ impl Admin {
                     _ => BlockerReason::Unchecked,
                 };
                 found.blockers.push(Blocker::new(reason, None, error));
+                found.is_unfinished = true;
             }
-            // An accepted failure may have ended the run before this step.
-            found.release(options).await;
             let flags = || run.flags.get().into_iter().flat_map(BTreeMap::values);
             let omitted = match (flags().any(|it| it.policies), flags().all(|it| it.policies)) {
                 (false, _) => Some("policies, properties and permissions"),
@@ -154,6 +157,7 @@ impl Admin {
                 accepted: options.accept.clone(),
                 blockers: found.blockers(&options.accept),
                 policies: found.policies(),
+                warnings: found.warnings,
                 partitions: found.partitions.into_iter().map(|it| it.evidence).collect(),
                 not_carried: NOT_CARRIED.into_iter().chain(omitted).map(String::from).collect(),
             })
@@ -191,7 +195,7 @@ impl Admin {
             found.blockers.push(Blocker::new(BlockerReason::NoMatch, None, detail));
         }
         if topics.is_empty() {
-            found.blockers.extend(deleted::blockers(run, &names).await?);
+            found.warnings = deleted::warnings(run, &names).await;
         }
         self.carry_policies(run, topics, found).await;
         self.confirm(run, (topics, &names), found, false).await?;

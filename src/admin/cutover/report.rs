@@ -58,6 +58,9 @@ pub struct Cutover {
     pub partitions: Vec<PartitionEvidence>,
     /// The policies that this run has copied, and those that differ.
     pub policies: Vec<PolicyFinding>,
+    /// Risks that concern no selected topic, and do not prevent GO.
+    #[serde(default)]
+    pub warnings: Vec<String>,
     /// What the applications must not expect at the remote.
     pub not_carried: Vec<String>,
 }

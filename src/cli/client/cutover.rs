@@ -70,6 +70,7 @@ fn show(out: &mut dyn Write, report: &Cutover) -> io::Result<Health> {
     for (text, topics) in warnings {
         writeln!(out, "warning: {}: {text}", some_of(&topics))?;
     }
+    report.warnings.iter().try_for_each(|text| writeln!(out, "warning: {text}"))?;
     // The others are blockers.
     let passed = report.policies.iter().filter(|it| {
         use PolicyOutcome::{ClusterSpecific, Copied, Kept, Waiting};

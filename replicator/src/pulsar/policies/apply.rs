@@ -153,6 +153,10 @@ impl Change<'_> {
         let current = match own {
             _ if !retains(default) => Current::of(own, claims.get(RETENTION), Value::Null),
             None => Current::Default(self.policies.default_retention(self.resource.name()).await?),
+            // A backup does not show whether the source was meant to lose its policy.
+            Some(_) if self.rules.live.is_none() => {
+                Current::of(own, claims.get(RETENTION), Value::Null)
+            }
             // The policy hides the default from the namespace's topics.
             Some(_) => {
                 Current::of(own, claims.get(RETENTION), self.policies.configured_retention().await?)

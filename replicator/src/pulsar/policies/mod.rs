@@ -309,7 +309,19 @@ impl Policies {
     /// # Errors
     /// [`PulsarError`].
     pub async fn partitions(&self, namespace: &str) -> Result<Vec<String>, PulsarError> {
-        let listed = self.find(&format!("persistent/{namespace}")).await?.unwrap_or_default();
+        self.list(&format!("persistent/{namespace}")).await
+    }
+
+    /// The namespaces of a tenant. A missing one has none.
+    ///
+    /// # Errors
+    /// [`PulsarError`].
+    pub async fn namespaces(&self, tenant: &str) -> Result<Vec<String>, PulsarError> {
+        self.list(&format!("namespaces/{tenant}")).await
+    }
+
+    async fn list(&self, path: &str) -> Result<Vec<String>, PulsarError> {
+        let listed = self.find(path).await?.unwrap_or_default();
         let names = listed.as_array().into_iter().flatten().filter_map(Value::as_str);
         Ok(names.map(Into::into).collect())
     }

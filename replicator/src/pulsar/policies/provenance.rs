@@ -151,10 +151,9 @@ impl Policies {
         namespace: &str,
         setting: &str,
     ) -> Result<bool, PulsarError> {
-        let listed = self.get(&format!("namespaces/{}", split(namespace).0)).await?;
-        let others = listed.as_array().into_iter().flatten().filter_map(|it| it.as_str());
-        for other in others.filter(|it| *it != namespace) {
-            let state = self.state(&Resource::Namespace(other.into()), false, None).await?;
+        let all = self.namespaces(split(namespace).0).await?;
+        for other in all.into_iter().filter(|it| it != namespace) {
+            let state = self.state(&Resource::Namespace(other), false, None).await?;
             let state = state.unwrap_or_default();
             let mut keys = state.own.keys().filter(|it| it.starts_with(&format!("{OWN}policies.")));
             if keys.any(|key| state.provenance(key).claims.contains_key(setting)) {

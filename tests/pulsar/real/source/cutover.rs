@@ -110,14 +110,15 @@ fn backlog_that_the_remote_has_consumed_is_no_go_until_that_is_accepted() {
 }
 
 #[test]
-fn copies_of_a_topic_that_the_source_has_deleted_are_no_go_while_they_are_a_backlog() {
+fn copies_of_a_topic_that_the_source_has_deleted_are_a_warning_while_they_are_a_backlog() {
     let route = Route::new(&SHARED);
     let (_, deleted) = (route.with_holes(), route.with_backlog("deleted"));
     route.cutover("", 0);
     route.set("west", &deleted, "DELETE ?force=true null");
-    assert_eq!(route.blocked(""), ["would-repeat"]);
+    assert!(route.cutover("", 0)["warnings"][0].as_str().unwrap().contains(&deleted));
     route.set("east", &deleted, "POST subscription/app/skip_all null");
-    route.cutover("", 0);
+    SHARED.java(format!("produce east {deleted} --count 2"));
+    assert_eq!(route.cutover("", 0)["warnings"], json!([]));
 }
 
 #[test]
