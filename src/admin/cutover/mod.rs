@@ -2,10 +2,10 @@
 
 mod catch_up;
 mod comparison;
-mod deleted;
 mod implied;
 mod partition;
 mod report;
+mod unselected;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
@@ -195,9 +195,11 @@ impl Admin {
             found.blockers.push(Blocker::new(BlockerReason::NoMatch, None, detail));
         }
         if topics.is_empty() {
-            found.warnings = deleted::warnings(run, &names).await;
+            found.warnings = unselected::deleted(run, &names).await;
         }
         self.carry_policies(run, topics, found).await;
+        let left_behind = unselected::left_behind(run, &names, &found.policies()).await?;
+        found.warnings.extend(left_behind);
         self.confirm(run, (topics, &names), found, false).await?;
         found.release(run.options).await;
         // A termination cannot be undone, so it comes after everything that can fail.

@@ -151,6 +151,7 @@ impl Run<'_> {
             }
             if let Some(error) = failure {
                 let is_missing = error.kind() == ErrorKind::NotFound;
+                found.is_excluded |= is_missing && first.is_none();
                 found.block(
                     if is_missing { Reason::NoMatch } else { Reason::Unchecked },
                     None,

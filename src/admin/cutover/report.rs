@@ -214,7 +214,8 @@ impl BlockerReason {
                 "run cutover again; if they remain, accept this for consumers that tolerate repeats"
             }
             Self::Differs => {
-                "see georepl verify, repair the topic at the remote, and run cutover again"
+                "see georepl verify; if the remote's topic has nothing that the source lacks, delete \
+                 it there, run georepl remote remove for it, and run cutover again"
             }
             Self::Trimmed => {
                 "raise the remote's retention and copy the topic again, or accept this if nothing reads the history"

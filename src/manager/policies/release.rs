@@ -29,8 +29,9 @@ impl PolicySync<'_> {
                 for finding in findings.iter_mut().filter(|it| is_waiting(it)) {
                     let harm = match &other {
                         Some(other) => Some(format!(
-                            "it would also apply to the copies of {other}, which is not selected; select \
-                             that too, or end its replication with georepl remote remove"
+                            "it would also apply to the copies of {other}, which is not selected; if that \
+                             has had its cut-over, end its replication with georepl remote remove, \
+                             and otherwise select it too"
                         )),
                         None if let Some(why) = self.lacks_override(&pair.1, finding) => Some(why),
                         None => self.endangered(&pair, finding, selected).await?,

@@ -533,8 +533,8 @@ fn describe_missing(audit: &Audit, first: Position, positions: &Positions) -> St
     if audit.is_acked {
         return format!(
             "the remote would not deliver {entries} entries of its backlog, from {first} on, because \
-             it has acknowledged their copies; reset it at the remote to the earliest message, and \
-             sync again"
+             it has acknowledged their copies; that is expected if its consumer has moved there and \
+             has processed them; otherwise reset it at the remote to the earliest message, and sync again"
         );
     }
     let is_history = Place::before(first) < positions.history_end();

@@ -49,8 +49,9 @@ impl State {
     fn add_properties(&mut self, properties: &Value, is_topic: bool) {
         for (key, value) in entries(properties) {
             let text = value.as_str().unwrap_or_default();
-            // A broker stores the entry index and its migration flag among a topic's properties.
-            let is_internal = (key == "index" && text.parse::<i64>().is_ok()) || key == "migrated";
+            // A broker stores its entry index, migration flag and producer epoch among a topic's properties.
+            let is_internal = (key == "index" && text.parse::<i64>().is_ok())
+                || ["migrated", "pulsar.topic.epoch"].contains(&&**key);
             if key.starts_with(OWN) {
                 self.own.insert(key.clone(), text.into());
             } else if is_topic && (is_internal || key.starts_with("PULSAR.")) {

@@ -524,6 +524,18 @@ fn default_retention_of_the_source_becomes_a_policy() {
 }
 
 #[test]
+fn accepted_missing_topic_holds_no_policy_and_an_unselected_one_is_a_warning() {
+    let route = Route::west_only(&SHARED);
+    let (topic, other, space) =
+        (route.with_backlog("t"), route.with_backlog("later"), route.space());
+    route.set("west", &space, "POST messageTTL 86400");
+    let selection = format!("{topic} {topic}-gone --policies --accept no-match");
+    let report = route.shell.json(&route.line("cutover", &selection), 0);
+    assert!(text(&report["warnings"][0]).contains(&other), "{report}");
+    assert_eq!(route.show("east", &space, "messageTTL"), 86400);
+}
+
+#[test]
 fn second_restore_removes_no_retention() {
     let route = Route::west_only(&SHARED);
     let (topic, space) = (route.with_backlog("t"), route.space());
