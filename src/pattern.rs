@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use georepl_replicator::partition_of;
 use wildmatch::WildMatch;
 
 use crate::error::Error;
@@ -32,9 +33,7 @@ impl Pattern {
 
     /// Whether the pattern matches a topic's full name.
     pub fn matches(&self, topic: &str) -> bool {
-        let is_index = |text: &str| !text.is_empty() && text.bytes().all(|it| it.is_ascii_digit());
-        let partitioned = topic.rsplit_once("-partition-").filter(|(_, index)| is_index(index));
-        self.0.matches(topic) || partitioned.is_some_and(|(name, _)| self.0.matches(name))
+        self.0.matches(topic) || partition_of(topic).is_some_and(|(name, _)| self.0.matches(name))
     }
 
     /// A pattern for all topics of the namespaces that this one can match.

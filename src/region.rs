@@ -22,6 +22,7 @@ mod quorums;
 mod relocation;
 mod renewal;
 mod repair;
+mod retention;
 mod rules;
 mod sharing;
 mod stored_rules;

@@ -102,6 +102,9 @@ pub use limits::{Limits, LimitsError};
 pub use machine::{
     Accounting, Held, Input, Machine, MemoryDemand, Output, SendPermit, State, Stop,
 };
+#[cfg(feature = "io")]
+#[doc(hidden)]
+pub use partition::partition_of;
 pub use port::{CursorPort, RemotePort, run};
 pub use producer::target;
 #[cfg(feature = "io")]

@@ -1,7 +1,6 @@
 //! The names of partitions.
 
 /// The partitioned topic that `topic` is a partition of by its name, and which one.
-#[cfg_attr(not(feature = "pulsar"), expect(unreachable_pub, reason = "`pulsar` exports it"))]
 pub fn partition_of(topic: &str) -> Option<(&str, u32)> {
     let (root, index) = topic.rsplit_once("-partition-")?;
     let number: u32 = index.parse().ok()?;

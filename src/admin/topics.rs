@@ -57,7 +57,9 @@ impl Admin {
     /// # Errors
     /// [`ErrorKind::NotFound`], or the storage fails.
     pub async fn trim(&self, topic: &str) -> Result<u64, Error> {
-        let ledgers = self.open_topic(topic).await?.ledger().trim().await.map_err(Error::other)?;
+        let open = self.open_topic(topic).await?;
+        open.release_expired().await;
+        let ledgers = open.ledger().trim().await.map_err(Error::other)?;
         tracing::warn!(topic, ledgers, "an operator trimmed the topic");
         self.try_region()?.return_space().await;
         Ok(ledgers)

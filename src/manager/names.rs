@@ -119,8 +119,7 @@ fn rename<'a>(topic: &str, pairs: impl Iterator<Item = (&'a str, &'a str)>) -> S
     let Some(path) = topic.strip_prefix(SCHEME) else { return topic.to_owned() };
     let matches = pairs.filter_map(|(from, to)| {
         let rest = path.strip_prefix(from)?;
-        let is_partition =
-            rest.strip_prefix("-partition-").is_some_and(|it| it.parse::<u32>().is_ok());
+        let is_partition = georepl_replicator::partition_of(path).is_some_and(|it| it.0 == from);
         let fits = match from.split('/').count() {
             3 => rest.is_empty() || is_partition,
             _ => rest.starts_with('/'),

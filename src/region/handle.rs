@@ -76,6 +76,7 @@ pub struct Region {
     pub(super) topics: Arc<Topics>,
     pub(super) missing: Vec<MissingBookie>,
     pub(super) aging: Aging,
+    pub(super) default_retention: watch::Sender<Vec<(crate::pattern::Pattern, Retention)>>,
     pub(super) quorums: parking_lot::Mutex<QuorumSizes>,
     /// The binding of a region that names no cluster yet. It is stored before the first write.
     pub(super) unsaved_binding: tokio::sync::Mutex<Option<binding::Binding>>,
@@ -213,6 +214,7 @@ impl Region {
             topics,
             missing: Vec::new(),
             aging,
+            default_retention: watch::Sender::default(),
             tasks: parking_lot::Mutex::new(tasks),
             tenure,
         }
@@ -263,6 +265,15 @@ impl Region {
     /// The name of the region in this directory, which need not be open. `None` if it has no readable region. Blocks.
     pub fn name_in(directory: &Path) -> Option<String> {
         Some(directory::read_manifest(directory).ok()??.name)
+    }
+
+    /// Checks the name for a new region.
+    ///
+    /// # Errors
+    /// [`OpenRegionError::InvalidName`](super::OpenRegionError::InvalidName).
+    #[doc(hidden)]
+    pub fn check_name(name: &str) -> Result<(), super::OpenRegionError> {
+        directory::Manifest::new(name, 0).map(drop)
     }
 
     /// What of the region is no longer where it was opened. While something is, its bookies acknowledge nothing.
@@ -440,6 +451,7 @@ impl Region {
     ) -> Result<(), ChangeError> {
         topic.ledger().set_retention(retention).await?;
         note_time(&self.aging, aged_after(retention));
+        topic.release_expired().await;
         topic.ledger().trim().await.map(drop)
     }
 
@@ -537,6 +549,7 @@ impl Region {
         let (client, store, mut settings) =
             (self.client.clone(), self.store(), self.settings.clone());
         settings.ledgers.sizes = self.quorums();
+        settings.ledgers.retention = self.retention_of(name);
         let (aging, tenure) = (self.aging.clone(), self.tenure.clone());
         let (events, holds, name) = (self.events.clone(), self.holds.clone(), name.to_owned());
         // A task of its own, so that a caller who goes leaves no log behind that is open and not

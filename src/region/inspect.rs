@@ -103,7 +103,8 @@ impl Region {
             Tenure::Claims(owners) => owners.check_free(name).await,
             Tenure::Memory | Tenure::Directory(_) => Ok(()),
         };
-        let config = self.settings.ledgers.clone();
+        let mut config = self.settings.ledgers.clone();
+        config.retention = self.retention_of(name);
         let view = match unowned {
             Ok(()) => stored.inspect(config).await,
             Err(ClaimError::Held(_)) if elsewhere == OwnedElsewhere::Tail => {

@@ -1,4 +1,4 @@
-//! Periodic trimming of topics that have a retention time.
+//! Periodic trimming of the open topics that have a retention time.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -28,6 +28,11 @@ fn shorter(one: Option<Duration>, other: Option<Duration>) -> Option<Duration> {
     one.into_iter().chain(other).min()
 }
 
+/// The time between two checks for this retention time.
+pub(super) fn interval(time: Duration) -> Duration {
+    (time / 4).clamp(TRIM_PAUSE_MIN, TRIM_PAUSE_MAX)
+}
+
 /// No event announces that a ledger has expired, so this polls.
 pub(super) async fn trim_periodically(topics: Weak<Topics>, aging: Aging) {
     let mut noted = aging.subscribe();
@@ -35,9 +40,7 @@ pub(super) async fn trim_periodically(topics: Weak<Topics>, aging: Aging) {
         let shortest = *noted.borrow_and_update();
         let pause = async {
             match shortest {
-                Some(time) => {
-                    tokio::time::sleep((time / 4).clamp(TRIM_PAUSE_MIN, TRIM_PAUSE_MAX)).await;
-                }
+                Some(time) => tokio::time::sleep(interval(time)).await,
                 None => std::future::pending().await,
             }
         };
@@ -68,12 +71,15 @@ pub(super) async fn trim_aged(topics: &Topics, aging: &Aging) {
         let retention = topic.ledger().retention();
         shortest = shorter(shortest, aged_after(retention));
         topic.ledger().roll_over_aged();
-        if topic.ledger().expired(&retention).ledgers > 0 {
+        if topic.ledger().expired(&retention).ledgers > 0 || topic.ledger().waits_for_own_cursors()
+        {
             due.push(topic.clone());
         }
     }
     note_time(aging, shortest);
     let trimmed = stream::iter(due).for_each_concurrent(TRIM_AT_ONCE, async |topic| {
+        topic.release_expired().await;
+        topic.ledger().roll_over_aged();
         if let Err(error) = topic.ledger().trim().await {
             tracing::debug!(topic = topic.ledger().name(), "trimming failed: {error}");
         }

@@ -161,12 +161,6 @@ async fn secrets_do_not_leave_tls() {
     let refusal = |west: &West| {
         PulsarRemote::with_options(west.east.clone(), west.options.clone()).unwrap_err().to_string()
     };
-    let mut secure = west.options.clone();
-    secure.oauth2.as_mut().unwrap().issuer_url = issuer.url().replace("http:", "https:");
-    std::mem::swap(&mut west.options, &mut secure);
-    assert!(refusal(&west).contains("needs CA certificates"));
-
-    west.options = secure;
     west.east.service_url = west.east.service_url.replace("pulsar:", "pulsar+ssl:");
     let authorities = Secret::Text("unused".into());
     west.east.tls = Some(georepl::replicator::pulsar::Tls { authorities, identity: None });

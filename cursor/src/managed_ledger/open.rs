@@ -76,6 +76,13 @@ impl StoredTopic {
         (self.cursors.iter().flat_map(BTreeMap::keys), self.record.properties.keys())
     }
 
+    /// Its own retention, or else `default`.
+    #[doc(hidden)]
+    pub fn retention(&self, default: super::Retention) -> super::Retention {
+        let own = OwnRecord::new(topic_key(&self.path), self.version);
+        Recorded::new(own, &self.record).noted.retention(default)
+    }
+
     /// Opens a read-only view. The view creates and deletes nothing, and does not see later changes. Its only write is
     /// the recovery of a ledger that was left open. Read its cursors with
     /// [`ManagedCursor::inspect`](crate::ManagedCursor::inspect).

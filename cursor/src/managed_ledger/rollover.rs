@@ -87,7 +87,7 @@ impl ManagedLedger {
 }
 
 impl State {
-    fn is_aged(&self, floor: Offset, now_ms: u64) -> bool {
+    pub(super) fn is_aged(&self, floor: Offset, now_ms: u64) -> bool {
         let (Some(time), Some(current)) = (self.retention.time, &self.current) else {
             return false;
         };

@@ -300,7 +300,24 @@ impl ManagedLedger {
         inner.changed(put)
     }
 
-    /// What a trim would delete now if the topic had this retention.
+    /// Replaces [`ManagedLedgerConfig::retention`](crate::ManagedLedgerConfig::retention) for this handle.
+    #[doc(hidden)]
+    pub async fn set_default_retention(&self, retention: Retention) {
+        let record = self.0.record.lock().await;
+        self.0.state.lock().retention = record.noted.retention(retention);
+    }
+
+    /// Whether only georepl's own cursors keep an expired ledger, or keep an aged one from rolling over.
+    #[doc(hidden)]
+    pub fn waits_for_own_cursors(&self) -> bool {
+        let floors = [self.0.floor(), self.0.backlog_start()];
+        let (state, now) = (self.0.state.lock(), now_ms());
+        let [with, without] =
+            floors.map(|it| (state.expired(it, &state.retention, now), state.is_aged(it, now)));
+        with != without
+    }
+
+    /// What a trim would delete now if the topic had this retention, once georepl's own cursors have moved on.
     pub fn expired(&self, retention: &Retention) -> Expired {
         let expired = self.expired_by_cursors(retention);
         if expired.ledgers == 0 || self.0.may_trim() { expired } else { Expired::default() }
@@ -321,7 +338,7 @@ impl ManagedLedger {
     }
 
     fn expired_by_cursors(&self, retention: &Retention) -> Expired {
-        let floor = self.0.floor();
+        let floor = self.0.backlog_start();
         let state = self.0.state.lock();
         // An owner would first create a ledger after the last one of a view.
         let last_stays = !self.is_read_only()

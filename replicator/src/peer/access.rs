@@ -2,6 +2,8 @@
 
 use wildmatch::WildMatch;
 
+use crate::partition::root;
+
 /// An allow list of peers and topics. The default allows nothing.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Access(Vec<Grant>);
@@ -37,11 +39,7 @@ impl Access {
     }
 
     pub(super) fn allows_topic(&self, peer: &str, topic: &str) -> bool {
-        let partition = topic.rsplit_once("-partition-");
-        let root = partition.filter(|(_, index)| index.parse::<u32>().is_ok());
-        let matches = |pattern: &WildMatch| {
-            pattern.matches(topic) || root.is_some_and(|(root, _)| pattern.matches(root))
-        };
+        let matches = |pattern: &WildMatch| pattern.matches(topic) || pattern.matches(root(topic));
         self.0.iter().any(|grant| grant.peer.matches(peer) && grant.topics.iter().any(matches))
     }
 }
@@ -57,6 +55,8 @@ mod tests {
             ("west", "persistent://public/default/orders", true),
             ("west", "persistent://public/default/orders-partition-3", true),
             ("west", "persistent://public/default/orders-partition-x", false),
+            ("west", "persistent://public/default/orders-partition-+1", false),
+            ("west", "persistent://public/default/orders-partition-01", false),
             ("west", "persistent://public/default/orders2", false),
             ("west", "persistent://shop/eu/carts", true),
             ("west", "persistent://shop/us/carts", false),

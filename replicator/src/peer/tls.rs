@@ -2,11 +2,10 @@
 
 use std::sync::Arc;
 
-use georepl_storage::net::{TlsClient, TlsIdentity};
+use georepl_storage::net::{TlsClient, TlsError, TlsIdentity, pem};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::crypto::ring;
-use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
 use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 use tokio_rustls::rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use tokio_rustls::rustls::{RootCertStore, ServerConfig, version};
@@ -54,7 +53,7 @@ impl PeerTls {
             Some(name) => client.and_then(|client| client.with_server_name(name)),
             None => client,
         };
-        client.map_err(|error| PeerError::Config(error.to_string()))
+        client.map_err(unusable)
     }
 
     /// Blocks on the file system.
@@ -65,8 +64,7 @@ impl PeerTls {
         roots.add_parsable_certificates(certificates("CA bundle", &ca)?);
         let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone());
         let verifier = verifier.build().map_err(|error| invalid("CA bundle", error))?;
-        let key = PrivateKeyDer::from_pem_slice(key.as_bytes())
-            .map_err(|_| invalid("key", "it has no private key in PEM"))?;
+        let key = pem::private_key(key.as_bytes()).map_err(unusable)?;
         let mut config = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&version::TLS13])
             .map_err(|error| invalid("version", error))?
@@ -118,11 +116,12 @@ pub(super) async fn load<T: Send + 'static>(
     loaded.unwrap_or_else(|error| Err(PeerError::Config(error.to_string())))
 }
 
-fn certificates(what: &str, pem: &str) -> Result<Chain, PeerError> {
-    let all: Result<Chain, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
-    all.ok()
-        .filter(|all| !all.is_empty())
-        .ok_or_else(|| invalid(what, "it has no certificate in PEM"))
+fn certificates(what: &'static str, text: &str) -> Result<Chain, PeerError> {
+    pem::certificates(what, text.as_bytes()).map_err(unusable)
+}
+
+fn unusable(error: TlsError) -> PeerError {
+    PeerError::Config(error.to_string())
 }
 
 fn invalid(what: &str, reason: impl std::fmt::Display) -> PeerError {

@@ -3,8 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use georepl_storage::net::{Stream, TlsClient, TlsIdentity};
-use tokio::net::TcpStream;
+use georepl_storage::net::{self, Stream, TlsClient, TlsIdentity};
 
 use super::address::{Address, BROKER, admin_hosts};
 use super::error::PulsarError;
@@ -24,7 +23,7 @@ pub struct PulsarConfig {
     pub cluster: Option<Arc<str>>,
     /// The token to log in with. Without one, the certificate in [`PulsarConfig::tls`] is the login, if there is one.
     pub token: Option<Secret>,
-    /// Needed for `pulsar+ssl` and `https`.
+    /// For `pulsar+ssl` and `https`. Default: the system's CA certificates.
     pub tls: Option<Tls>,
     /// Whether an entry that is refused may arrive behind its successors.
     pub order: Order,
@@ -43,7 +42,7 @@ pub struct PulsarConfig {
 /// TLS settings, in PEM. The host name in a server's certificate is always verified.
 #[derive(Clone, Debug)]
 pub struct Tls {
-    /// CA certificates for verifying the servers.
+    /// CA certificates for verifying the servers. An empty [`Secret::Text`] stands for the system's.
     pub authorities: Secret,
     /// This client's certificate and its key, for servers that ask.
     pub identity: Option<(Secret, Secret)>,
@@ -75,14 +74,9 @@ impl PulsarConfig {
         if let Some(url) = &self.admin_url {
             servers.extend(admin_hosts(url)?.0);
         }
-        match (servers.iter().find(|server| server.tls), &self.tls) {
-            (Some(server), None) => return Err(no_authorities(server)),
-            (None, Some(_)) => {
-                let words =
-                    "TLS certificates are configured, but no URL uses TLS; use pulsar+ssl://";
-                return Err(PulsarError::Config(words.into()));
-            }
-            _ => {}
+        if self.tls.is_some() && !servers.iter().any(|server| server.tls) {
+            let words = "TLS certificates are configured, but no URL uses TLS; use pulsar+ssl://";
+            return Err(PulsarError::Config(words.into()));
         }
         if self.token.is_some() && servers[0].tls && servers.iter().any(|server| !server.tls) {
             let words = "the token would be sent to the admin API without TLS; use https://";
@@ -103,7 +97,7 @@ impl PulsarConfig {
 
     /// A stream to a broker or to the admin API. It has no timeout.
     pub(super) async fn dial(&self, address: &Address) -> Result<Box<dyn Stream>, PulsarError> {
-        dial(address, self.tls.as_ref()).await
+        dial(address, self.tls.as_ref(), false).await
     }
 
     /// What a server answers within the time of a request.
@@ -117,17 +111,21 @@ impl PulsarConfig {
     }
 }
 
+/// With `trusts_system`, the system's CA certificates count beside those of `tls`.
 pub(super) async fn dial(
     address: &Address,
     tls: Option<&Tls>,
+    trusts_system: bool,
 ) -> Result<Box<dyn Stream>, PulsarError> {
-    let failed = |error| PulsarError::link(address, error);
-    let stream = TcpStream::connect((&*address.host, address.port)).await.map_err(failed)?;
-    stream.set_nodelay(true).map_err(failed)?;
+    let stream = net::connect((&*address.host, address.port)).await;
+    let stream = stream.map_err(|error| PulsarError::link(address, error))?;
     if !address.tls {
         return Ok(Box::new(stream));
     }
-    let client = tls.ok_or_else(|| no_authorities(address))?.client().await?;
+    let tls = tls.cloned();
+    let client = tokio::task::spawn_blocking(move || client(tls.as_ref(), trusts_system)).await;
+    let client =
+        client.unwrap_or_else(|error| Err(error.to_string())).map_err(PulsarError::Config)?;
     client.connect(address.host.clone(), Box::new(stream)).await.map_err(|error| PulsarError::Tls {
         address: address.to_string(),
         reason: match error.to_string() {
@@ -135,6 +133,9 @@ pub(super) async fn dial(
                 "the server uses a CA's certificate, \
                 as a self-signed one usually is; give it one with basicConstraints=CA:FALSE"
                     .into()
+            }
+            reason if reason.contains("UnknownIssuer") => {
+                format!("{reason}; give the server's CA certificate as ca=file:PATH, or as oauth2-ca for an issuer")
             }
             reason => reason,
         },
@@ -145,26 +146,22 @@ pub(super) fn silent(address: &Address, span: Duration) -> PulsarError {
     PulsarError::link(address, format_args!("timed out after {:.1} s", span.as_secs_f64()))
 }
 
-fn no_authorities(server: &Address) -> PulsarError {
-    PulsarError::Config(format!("TLS to {server} needs CA certificates"))
-}
-
-impl Tls {
-    async fn client(&self) -> Result<TlsClient, PulsarError> {
-        let authorities = read(&self.authorities, "CA bundle").await?;
-        let identity = match &self.identity {
-            Some((chain, key)) => {
-                Some((read(chain, "certificate").await?, read(key, "key").await?))
-            }
-            None => None,
-        };
-        let identity = identity.as_ref().map(|(chain, key)| TlsIdentity {
-            chain_pem: chain.as_bytes(),
-            key_pem: key.as_bytes(),
-        });
-        let client = TlsClient::new(authorities.as_bytes(), identity);
-        client.map_err(|error| PulsarError::Config(error.to_string()))
-    }
+/// Blocks on the file system.
+fn client(tls: Option<&Tls>, trusts_system: bool) -> Result<TlsClient, String> {
+    let authorities = tls.map(|it| &it.authorities).filter(|it| **it != Secret::Text("".into()));
+    let authorities = authorities.map(|it| it.read("CA bundle")).transpose()?;
+    let identity = match tls.and_then(|it| it.identity.as_ref()) {
+        Some((chain, key)) => Some((chain.read("certificate")?, key.read("key")?)),
+        None => None,
+    };
+    let identity = identity
+        .as_ref()
+        .map(|(chain, key)| TlsIdentity { chain_pem: chain.as_bytes(), key_pem: key.as_bytes() });
+    let client = match authorities.as_deref().map(str::as_bytes) {
+        Some(own) if !trusts_system => TlsClient::new(own, identity),
+        own => TlsClient::with_system_roots(own, identity),
+    };
+    client.map_err(|error| error.to_string())
 }
 
 pub(super) async fn read(secret: &Secret, what: &'static str) -> Result<String, PulsarError> {

@@ -29,7 +29,7 @@ pub struct OAuth2 {
     pub audience: Option<String>,
     /// The `scope` parameter of the token request.
     pub scope: Option<String>,
-    /// CA certificates in PEM for an `https` issuer. Default: those of [`PulsarConfig::tls`].
+    /// CA certificates in PEM for an `https` issuer. Default: the system's and those of [`PulsarConfig::tls`].
     pub authorities: Option<Secret>,
 }
 
@@ -81,11 +81,6 @@ impl Tokens {
         }
         let cluster_authorities = || config.tls.as_ref().map(|tls| tls.authorities.clone());
         let authorities = oauth2.authorities.clone().or_else(cluster_authorities);
-        if discovery.0.tls && authorities.is_none() {
-            return Err(invalid(
-                "the OAuth2 issuer needs CA certificates, such as oauth2-ca=file:/etc/ssl/certs/ca-certificates.crt",
-            ));
-        }
         let tls = authorities.map(|authorities| Tls { authorities, identity: None });
         let (token, failure) = Default::default();
         Ok(Self { oauth2, discovery, tls, config: config.clone(), token, failure })
@@ -198,7 +193,8 @@ impl Tokens {
         body: String,
     ) -> Result<(StatusCode, Value), PulsarError> {
         let exchange = async {
-            let stream = dial(address, self.tls.as_ref()).await?;
+            let stream =
+                dial(address, self.tls.as_ref(), self.oauth2.authorities.is_none()).await?;
             let request = request.header(ACCEPT, "application/json");
             http::Connection::open(stream, address)
                 .await?

@@ -102,7 +102,7 @@ impl TopicSource for RegionSource {
             return vec![topic];
         }
         let Ok(mut all) = self.0.topics().await else { return vec![topic] };
-        all.retain(|it| it.strip_prefix(&prefix).is_some_and(|index| index.parse::<u32>().is_ok()));
+        all.retain(|it| georepl_replicator::partition_of(it).is_some_and(|it| it.0 == topic));
         if all.is_empty() { vec![topic] } else { all }
     }
 

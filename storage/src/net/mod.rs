@@ -1,7 +1,15 @@
-//! Byte streams and TLS, shared by the BookKeeper and Pulsar clients.
+//! Byte streams and TLS, shared by all clients and listeners.
 
+mod admission;
+mod connect;
+#[doc(hidden)]
+pub mod pem;
 mod stream;
 mod tls;
 
+#[doc(hidden)]
+pub use self::admission::{Admission, Ticket};
+#[doc(hidden)]
+pub use self::connect::connect;
 pub use self::stream::Stream;
 pub use self::tls::{TlsClient, TlsError, TlsIdentity, TlsServer};

@@ -2,17 +2,17 @@
 
 use std::fmt;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use tokio_rustls::rustls::client::WebPkiServerVerifier;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
-use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
+use super::pem::{certificates, private_key};
 use super::stream::Stream;
 
 /// Certificates or keys that cannot be used.
@@ -91,8 +91,36 @@ impl TlsClient {
     /// # Errors
     /// [`TlsError`].
     pub fn new(roots_pem: &[u8], identity: Option<TlsIdentity<'_>>) -> Result<Self, TlsError> {
-        let roots = Arc::new(roots(roots_pem)?);
-        let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider())
+        Self::trusting(roots(roots_pem)?, identity)
+    }
+
+    /// As [`new`](Self::new), and also trusts the system's CA certificates. The first call reads them, and blocks.
+    ///
+    /// # Errors
+    /// [`TlsError`].
+    #[doc(hidden)]
+    pub fn with_system_roots(
+        roots_pem: Option<&[u8]>,
+        identity: Option<TlsIdentity<'_>>,
+    ) -> Result<Self, TlsError> {
+        static SYSTEM: OnceLock<RootCertStore> = OnceLock::new();
+        let load = || {
+            let mut roots = RootCertStore::empty();
+            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+            roots
+        };
+        let mut all = SYSTEM.get_or_init(load).clone();
+        all.extend(roots_pem.map(roots).transpose()?.into_iter().flat_map(|it| it.roots));
+        if all.is_empty() {
+            return Err(unusable(
+                "the system has no CA certificates; install ca-certificates, or add ca=file:PATH to the address",
+            ));
+        }
+        Self::trusting(all, identity)
+    }
+
+    fn trusting(roots: RootCertStore, identity: Option<TlsIdentity<'_>>) -> Result<Self, TlsError> {
+        let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider())
             .build()
             .map_err(unusable)?;
         let builder = ClientConfig::builder_with_provider(provider())
@@ -175,7 +203,12 @@ impl TlsServer {
         Ok(Self { acceptor: TlsAcceptor::from(Arc::new(config)) })
     }
 
-    pub(crate) async fn accept(&self, stream: Box<dyn Stream>) -> io::Result<Box<dyn Stream>> {
+    /// Completes the handshake with a client.
+    ///
+    /// # Errors
+    /// Those of the stream, and a refused certificate.
+    #[doc(hidden)]
+    pub async fn accept(&self, stream: Box<dyn Stream>) -> io::Result<Box<dyn Stream>> {
         let stream = self.acceptor.accept(stream).await?;
         Ok(Box::new(stream))
     }
@@ -204,15 +237,7 @@ fn take_identity(
     identity: TlsIdentity<'_>,
 ) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), TlsError> {
     let chain = certificates("certificate", identity.chain_pem)?;
-    let key = PrivateKeyDer::from_pem_slice(identity.key_pem)
-        .map_err(|error| TlsError::Pem { what: "private key", reason: error.to_string() })?;
-    Ok((chain, key))
-}
-
-fn certificates(what: &'static str, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
-    let all = all.map_err(|error| TlsError::Pem { what, reason: error.to_string() })?;
-    if all.is_empty() { Err(TlsError::Empty(what)) } else { Ok(all) }
+    Ok((chain, private_key(identity.key_pem)?))
 }
 
 fn server_name(name: &str) -> Result<ServerName<'static>, TlsError> {

@@ -4,11 +4,10 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
-use georepl_storage::net::Stream;
+use georepl_storage::net::{self, Stream};
 use h2::client::SendRequest;
 use http::{Request, StatusCode};
 use parking_lot::Mutex;
-use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
 use super::config::PeerConfig;
@@ -164,8 +163,7 @@ async fn connect(
     address: &Address,
     received: Arc<Flag>,
 ) -> Result<Box<dyn Stream>, PeerError> {
-    let stream = TcpStream::connect((&*address.host, address.port)).await?;
-    stream.set_nodelay(true)?;
+    let stream = net::connect((&*address.host, address.port)).await?;
     let stream = Box::new(Monitored { stream, received });
     let Some(files) = config.tls.clone() else { return Ok(stream) };
     let server_name = config.server_name.clone();

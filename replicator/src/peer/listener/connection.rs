@@ -6,18 +6,17 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use georepl_storage::net::Stream;
+use georepl_storage::net::{Stream, Ticket};
 use h2::RecvStream;
 use h2::server::SendResponse;
 use http::{Method, Request, Response, StatusCode};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::session;
-use super::state::{Listener, Peer, refusal};
+use super::state::{Listener, Peer, count_refusal, refusal};
 use crate::peer::error::PeerError;
 use crate::peer::heartbeat::{self, Flag, KEEP_ALIVE_RANGE, Monitored};
 use crate::peer::stream::{CHUNK_BYTES, HTTP_HEADER_BYTES_MAX, Reader, Writer};
@@ -51,43 +50,64 @@ pub(super) async fn serve(
     listener: Arc<Listener>,
     stream: TcpStream,
     address: SocketAddr,
-    turn: OwnedSemaphorePermit,
+    turn: Ticket,
 ) {
+    let established = tokio::select! {
+        established = Box::pin(establish(&listener, stream, address)) => established,
+        () = turn.evicted() => return count_refusal("handshakes"),
+    };
+    drop(turn);
+    let Some((mut connection, peer)) = established else { return };
+    tracing::info!(peer = &*peer.cluster, %address, "a peer connected");
+    let error = Box::pin(connection.run(&peer)).await;
+    tracing::info!(peer = &*peer.cluster, %address, "a peer disconnected: {error}");
+    drop(peer);
+    connection.close(&listener, error).await;
+}
+
+async fn establish(
+    listener: &Arc<Listener>,
+    stream: TcpStream,
+    address: SocketAddr,
+) -> Option<(Connection, Arc<Peer>)> {
     let limit = listener.limits.handshake_timeout;
-    let handshake = timeout(limit, Box::pin(Connection::accept(&listener, stream)));
-    let Some(handshake) = listener.closing.run_until_cancelled(handshake).await else { return };
+    let handshake = timeout(limit, Box::pin(Connection::accept(listener, stream)));
+    let handshake = listener.closing.run_until_cancelled(handshake).await?;
     let timed_out = |_| Err(refusal("timeout", format!("no handshake within {limit:?}")));
     let handshake = handshake.map(|it| it.inspect_err(|error| listener.note(error)));
     let mut connection = match handshake.unwrap_or_else(timed_out) {
         Ok(connection) => connection,
         // Port scans and TCP health checks end here.
         Err(PeerError::Unreachable(error)) => {
-            return tracing::debug!(%address, "a peer handshake failed: {error}");
-        }
-        Err(error) => return tracing::warn!(%address, "refused a peer: {error}"),
-    };
-    let error = match connection.admit(&listener, address).await {
-        Ok(peer) => {
-            drop(turn);
-            tracing::info!(peer = &*peer.cluster, %address, "a peer connected");
-            let error = Box::pin(connection.run(&peer)).await;
-            tracing::info!(peer = &*peer.cluster, %address, "a peer disconnected: {error}");
-            error
+            tracing::debug!(%address, "a peer handshake failed: {error}");
+            return None;
         }
         Err(error) => {
             tracing::warn!(%address, "refused a peer: {error}");
-            listener.note(&error);
-            error
+            return None;
         }
     };
-    if matches!(error, PeerError::Refused(_)) {
-        connection.writer.finish(&error.into());
-        let closed = async { while let Some(Ok(_)) = connection.driver.accept().await {} };
-        listener.closing.run_until_cancelled(timeout(LINGER, closed)).await;
+    match connection.admit(listener, address).await {
+        Ok(peer) => Some((connection, peer)),
+        Err(error) => {
+            tracing::warn!(%address, "refused a peer: {error}");
+            listener.note(&error);
+            connection.close(listener, error).await;
+            None
+        }
     }
 }
 
 impl Connection {
+    /// Gives a refused client the reason.
+    async fn close(mut self, listener: &Listener, error: PeerError) {
+        if matches!(error, PeerError::Refused(_)) {
+            self.writer.finish(&error.into());
+            let closed = async { while let Some(Ok(_)) = self.driver.accept().await {} };
+            listener.closing.run_until_cancelled(timeout(LINGER, closed)).await;
+        }
+    }
+
     async fn accept(listener: &Listener, stream: TcpStream) -> Result<Self, PeerError> {
         stream.set_nodelay(true)?;
         let received = Arc::new(Flag::default());

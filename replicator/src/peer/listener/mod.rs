@@ -5,19 +5,20 @@ mod connection;
 mod session;
 mod state;
 
-use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use std::{fmt, io};
 
+use georepl_storage::net::Admission;
 use tokio::net::TcpListener;
-use tokio::sync::{Mutex, Semaphore, watch};
+use tokio::sync::{Mutex, watch};
 use tokio::task::{JoinHandle, JoinSet};
 
 use self::config::Policy;
 pub use self::config::{ListenerConfig, ListenerLimits};
+use self::state::Listener;
 pub use self::state::{Destination, PeerStatus};
-use self::state::{Listener, count_refusal};
 use super::error::PeerError;
 
 /// The number of connections that may be in their handshake at once.
@@ -105,15 +106,15 @@ impl fmt::Debug for PeerListener {
 }
 
 async fn accept(socket: TcpListener, listener: Arc<Listener>) {
-    let (handshakes, mut connections) = (Arc::new(Semaphore::new(HANDSHAKES_MAX)), JoinSet::new());
-    while let Some(accepted) = listener.closing.run_until_cancelled(socket.accept()).await {
+    let (handshakes, mut connections) = (Admission::new(HANDSHAKES_MAX), JoinSet::new());
+    let next = async || Ok::<_, io::Error>((socket.accept().await?, handshakes.admit().await));
+    while let Some(accepted) = listener.closing.run_until_cancelled(next()).await {
         while connections.try_join_next().is_some() {}
-        match (accepted, handshakes.clone().try_acquire_owned()) {
-            (Ok((stream, address)), Ok(turn)) => {
+        match accepted {
+            Ok(((stream, address), turn)) => {
                 connections.spawn(connection::serve(listener.clone(), stream, address, turn));
             }
-            (Ok(_), Err(_)) => count_refusal("handshakes"),
-            (Err(error), _) => {
+            Err(error) => {
                 // Usually the process is out of file descriptors.
                 tracing::warn!("cannot accept a peer connection: {error}");
                 tokio::time::sleep(ACCEPT_RETRY_DELAY).await;

@@ -24,7 +24,7 @@ use georepl_storage::{Advice, EntryId, LedgerId};
 use tokio::sync::{Mutex, OnceCell};
 
 use super::opening::OpenTopicError;
-use super::{Inbound, Inner, State};
+use super::{EmbeddedTopic, Inbound, Inner, State};
 use crate::failback::History;
 use crate::producer::target::Target;
 use crate::session::{Incarnation, Revision, SessionId, Watermark};
@@ -143,13 +143,26 @@ impl Keeper {
             return;
         }
         topic.state.lock().sources.values_mut().for_each(|it| it.in_doubt.shrink_to_fit());
-        let Some(cursor) = topic.keeper.cursor.get() else { return };
-        let mut cursor = cursor.lock().await;
-        // Every change was persisted before, so a failure loses nothing.
-        if let Some(cursor) = cursor.take()
-            && let Err(error) = cursor.close().await
-        {
-            tracing::debug!(topic = topic.ledger.name(), "cannot close {KEEPER}: {error}");
+        topic.close_keeper().await;
+    }
+}
+
+impl EmbeddedTopic {
+    /// Checkpoints the watermarks at the topic's end if [`KEEPER`] holds its retention back. Call it before a trim.
+    #[doc(hidden)]
+    pub async fn release_expired(&self) {
+        let Inner { ledger, keeper, .. } = &*self.0;
+        if !(keeper.begun() && ledger.waits_for_own_cursors()) {
+            return;
+        }
+        if let Err(error) = self.0.keep_to(true).await {
+            tracing::warn!(
+                topic = ledger.name(),
+                "cannot checkpoint the watermarks for a trim: {error}"
+            );
+        }
+        if keeper.sessions.load(Ordering::SeqCst) == 0 {
+            self.0.close_keeper().await;
         }
     }
 }
@@ -168,10 +181,26 @@ impl Inner {
 
     /// Keeps what is known of the sources, durably. If the future is dropped, it may be kept.
     pub(super) async fn keep(&self) -> Result<(), KeepError> {
+        self.keep_to(false).await
+    }
+
+    async fn close_keeper(&self) {
+        let Some(cursor) = self.keeper.cursor.get() else { return };
+        let mut cursor = cursor.lock().await;
+        // Every change was persisted before, so a failure loses nothing.
+        if let Some(cursor) = cursor.take()
+            && let Err(error) = cursor.close().await
+        {
+            tracing::debug!(topic = self.ledger.name(), "cannot close {KEEPER}: {error}");
+        }
+    }
+
+    /// With `to_end`, the cursor also passes the last entry, unless an append is undecided.
+    async fn keep_to(&self, to_end: bool) -> Result<(), KeepError> {
         let cursor = self.keeper.cursor.get().expect("keeping has begun before sources are known");
         let mut cursor = cursor.lock().await;
         if let Some(open) = &*cursor {
-            match self.keep_with(open).await {
+            match self.keep_with(open, to_end).await {
                 // The cursor was closed or removed. Its state is in memory, and reopening it checks
                 // that this process still owns the topic.
                 Err(error) if error.advice() == Advice::Reopen => {}
@@ -179,16 +208,25 @@ impl Inner {
             }
         }
         let (reopened, _) = Keeper::open(&self.ledger).await?;
-        Ok(self.keep_with(cursor.insert(reopened)).await?)
+        Ok(self.keep_with(cursor.insert(reopened), to_end).await?)
     }
 
-    async fn keep_with(&self, cursor: &ManagedCursor) -> Result<(), MarkDeleteError> {
-        let (place, known) = {
+    async fn keep_with(&self, cursor: &ManagedCursor, to_end: bool) -> Result<(), MarkDeleteError> {
+        let (place, known, is_settled) = {
             let state = self.state.lock();
-            (state.kept_up_to(self.ledger.end()), state.known())
+            let is_settled = state.failed.is_none()
+                && state.epoch == self.ledger.write_epoch()
+                && state.sources.values().all(|it| it.in_doubt.is_empty());
+            (state.kept_up_to(self.ledger.end()), state.known(), is_settled)
         };
-        // Before an entry that exists: behind it may by now be others, which are not in `known`.
-        let to = self.ledger.position_of(place).map_or(StartAt::Earliest, StartAt::Position);
+        // Relative to an entry that exists: later ones may have arrived, which are not in `known`.
+        let to = match self.ledger.position_of(place) {
+            Some(last) if to_end && is_settled => {
+                StartAt::Position(Position::new(last.ledger, last.entry.next()))
+            }
+            Some(at) => StartAt::Position(at),
+            None => StartAt::Earliest,
+        };
         let kept = cursor.reset(to, |progress| {
             progress.others.retain(|name, _| !name.starts_with(PREFIX));
             progress.others.extend(to_properties(&known.sources));

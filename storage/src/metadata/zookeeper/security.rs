@@ -1,9 +1,30 @@
 //! Authentication and TLS for ZooKeeper sessions.
 
+use std::time::Duration;
+
+use futures::future::join_all;
+use tokio::net::lookup_host;
+use tokio::time::timeout;
 use zookeeper_client as zk;
 
 use super::session::DigestAuth;
 use crate::net::{TlsError, TlsIdentity};
+
+/// A slow name server must not delay the servers whose names are known.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The client library gives each server one timeout, which a name's first address can use up. The name
+/// stays in the list, because its addresses may change.
+async fn with_addresses(servers: &[String]) -> String {
+    let expand = async |server: &String| {
+        let found = timeout(LOOKUP_TIMEOUT, lookup_host(server)).await.ok().and_then(Result::ok);
+        let mut all = Vec::from_iter(found.into_iter().flatten().map(|it| it.to_string()));
+        all.truncate(if all.len() > 1 { all.len() } else { 0 });
+        all.push(server.clone());
+        all.join(",")
+    };
+    join_all(servers.iter().map(expand)).await.join(",")
+}
 
 /// The credentials of a session.
 #[derive(Clone, Default)]
@@ -24,7 +45,7 @@ impl Security {
     pub(super) async fn connect(
         &self,
         mut connector: zk::Connector,
-        servers: &str,
+        servers: &[String],
     ) -> Result<zk::Client, zk::Error> {
         for DigestAuth { user, password } in &self.digests {
             connector = connector.with_auth("digest", format!("{user}:{password}").as_bytes());
@@ -34,9 +55,9 @@ impl Security {
         }
         #[cfg(feature = "zookeeper-tls")]
         if let Some(tls) = self.tls.clone() {
-            return Box::pin(connector.with_tls(tls).secure_connect(servers)).await;
+            return Box::pin(connector.with_tls(tls).secure_connect(&servers.join(","))).await;
         }
-        Box::pin(connector.connect(servers)).await
+        Box::pin(connector.connect(&with_addresses(servers).await)).await
     }
 
     /// The client library retries a failed handshake, so the caller sees only a timeout.
@@ -57,7 +78,7 @@ impl Security {
     ) -> Result<Self, TlsError> {
         // The client library would report unusable certificates only on each connection attempt.
         crate::net::TlsClient::new(roots_pem, identity)?;
-        let text = String::from_utf8_lossy;
+        let text = crate::net::pem::normalized;
         let mut tls = zk::TlsOptions::new().with_pem_ca(&text(roots_pem));
         if let Some(identity) = identity {
             identity.require_version_3()?;

@@ -78,7 +78,7 @@ impl Session {
             return Ok(client.clone());
         }
         let connector = zk::Client::connector().with_session_timeout(self.config.session_timeout);
-        let client = self.security.connect(connector, &self.config.uri.servers().join(",")).await?;
+        let client = self.security.connect(connector, self.config.uri.servers()).await?;
         if current.is_some() {
             tracing::warn!(session = %client.session_id(), "the ZooKeeper session expired; opened a new one");
         }

@@ -5,7 +5,6 @@ use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::link::{Link, Reading, Turn};
@@ -262,8 +261,5 @@ impl Driver {
 }
 
 async fn open(address: BookieAddress) -> io::Result<Box<dyn Stream>> {
-    let stream = TcpStream::connect(&*address.host_port).await?;
-    // Whole batches are written at once; waiting for more to send would only delay them.
-    stream.set_nodelay(true)?;
-    Ok(Box::new(stream))
+    Ok(Box::new(crate::net::connect(&*address.host_port).await?))
 }
