@@ -5,13 +5,14 @@ mod client;
 mod demo;
 mod exit;
 mod interrupt;
+mod manual;
 mod run;
 
 use std::ffi::OsString;
 use std::panic::Location;
 use std::process::ExitCode;
 
-use clap::{CommandFactory, Parser};
+use clap::{CommandFactory, FromArgMatches};
 use tracing_subscriber::EnvFilter;
 
 use crate::cli::args::{Cli, Command, RegionCommand};
@@ -20,10 +21,19 @@ use crate::cli::interrupt::Interrupt;
 use crate::control::{Failure, say, say_error};
 
 pub(crate) async fn run() -> ExitCode {
-    let Cli { command } = match Cli::try_parse() {
-        Ok(cli) => cli,
-        Err(error) => return refuse(&error),
+    let definition = args::command();
+    let args = match args::expand(&definition, std::env::args_os().collect()) {
+        Ok(args) => args,
+        Err(error) => {
+            say_error(error);
+            return ExitCode::from(2);
+        }
     };
+    let Cli { command } =
+        match definition.try_get_matches_from(args).and_then(|it| Cli::from_arg_matches(&it)) {
+            Ok(cli) => cli,
+            Err(error) => return refuse(&error),
+        };
     // The daemon configures its own log. Other commands log little unless RUST_LOG is set.
     if !matches!(command, Command::Run(_)) {
         let default = match &command {
@@ -52,6 +62,14 @@ pub(crate) async fn run() -> ExitCode {
         Command::Run(args) => match run::run(&args).await {
             Ok(()) => return ExitCode::SUCCESS,
             Err(failure) => (failure.message, exit::code(failure.exit)),
+        },
+        Command::Completions { shell } => match manual::completions(shell) {
+            Ok(()) => return ExitCode::SUCCESS,
+            Err(error) => (format!("cannot write the completions: {error}"), 1),
+        },
+        Command::Man { directory } => match manual::pages(&directory) {
+            Ok(()) => return ExitCode::SUCCESS,
+            Err(error) => (format!("cannot write to {}: {error}", directory.display()), 1),
         },
         Command::OnRegion(command) => match on_region(command).await {
             Ok(Health::Healthy) => return ExitCode::SUCCESS,

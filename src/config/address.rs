@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::num::NonZeroU16;
 
 use super::secret::Reference;
 
@@ -61,7 +62,24 @@ pub(super) fn scheme(text: &str) -> Option<&str> {
 
 /// Whether the scheme is `kind` or starts with `kind+`.
 pub(super) fn has_scheme(text: &str, kind: &str) -> bool {
-    scheme(text).is_some_and(|scheme| scheme.split('+').next() == Some(kind))
+    scheme(text).is_some_and(|scheme| {
+        scheme.split('+').next().is_some_and(|it| it.eq_ignore_ascii_case(kind))
+    })
+}
+
+/// The text with its scheme in lower case.
+pub(crate) fn normalized(text: &str) -> String {
+    let scheme = scheme(text).unwrap_or_default();
+    format!("{}{}", scheme.to_ascii_lowercase(), &text[scheme.len()..])
+}
+
+/// Parses an option such as `timeout=5` or `timeout=5s`.
+pub(super) fn seconds((name, value): (&str, &str)) -> Result<NonZeroU16, String> {
+    let duration = humantime::parse_duration(value).ok().filter(|it| it.subsec_nanos() == 0);
+    let seconds = duration.and_then(|it| NonZeroU16::new(it.as_secs().try_into().ok()?));
+    seconds.or_else(|| value.parse().ok()).ok_or_else(|| {
+        format!("{name} in the address must be 1 to 65535 whole seconds, such as 5 or 5s")
+    })
 }
 
 /// The options of an address whose values are secret references. The process that connects reads them.
@@ -106,14 +124,19 @@ impl SecretOptions {
         [ca, cert, key]: [&str; 3],
         required: bool,
     ) -> Result<(), String> {
+        self.check_pair(cert, key)?;
         let has = |name| self.0.contains_key(name);
-        if has(cert) != has(key) {
-            return Err(format!("{cert} and {key} in the address must be given together"));
-        }
         if (required || has(cert)) && !has(ca) {
             return Err(format!("TLS needs CA certificates; add {ca}=file:PATH to the address"));
         }
         Ok(())
+    }
+
+    pub(super) fn check_pair(&self, cert: &str, key: &str) -> Result<(), String> {
+        match self.0.contains_key(cert) == self.0.contains_key(key) {
+            true => Ok(()),
+            false => Err(format!("{cert} and {key} in the address must be given together")),
+        }
     }
 
     /// `name=reference` for each option that is set, in the order of `names`.

@@ -28,7 +28,7 @@ pub(crate) fn directory(text: OsString) -> Result<PathBuf, Malformed> {
 }
 
 /// Whether the directory is missing or empty. Only then can a region be created in it.
-pub(super) fn is_unused(path: &Path) -> bool {
+pub(crate) fn is_unused(path: &Path) -> bool {
     match path.read_dir() {
         Ok(mut files) => files.next().is_none(),
         Err(error) => matches!(error.kind(), ErrorKind::NotFound | ErrorKind::InvalidFilename),

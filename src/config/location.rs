@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::access::Access;
-use super::address::{Address, Malformed, has_scheme, scheme, write_suffix};
+use super::address::{Address, Malformed, has_scheme, normalized, scheme, write_suffix};
 use super::directory;
 use super::pulsar::Pulsar;
 
@@ -107,12 +107,31 @@ impl Cluster {
         self.access.connector(self.uri.clone())?.connect().await.map_err(Error::other)
     }
 
+    /// Reads the secrets of the address, without connecting.
+    pub(crate) fn check_secrets(&self) -> Result<(), Error> {
+        self.access.connector(self.uri.clone()).map(drop)
+    }
+
     /// The same directory for all addresses of a cluster, private to this user.
     fn socket_directory(&self) -> PathBuf {
-        let digest = Sha256::digest(self.uri.to_string());
-        let name: String = digest[..8].iter().map(|byte| format!("{byte:02x}")).collect();
-        own_directory().join(name)
+        own_subdirectory(self.uri.to_string().as_bytes())
     }
+}
+
+/// The socket's directory of a daemon with a Pulsar source. Its configuration file identifies it.
+pub(crate) fn daemon_directory(config: &Path) -> PathBuf {
+    // The file itself may be a link that each deployment replaces.
+    let path = std::path::absolute(config).unwrap_or_else(|_| config.into());
+    let parent = path.parent().and_then(|it| it.canonicalize().ok());
+    let path = parent
+        .zip(path.file_name())
+        .map_or_else(|| path.clone(), |(parent, name)| parent.join(name));
+    own_subdirectory(path.as_os_str().as_encoded_bytes())
+}
+
+fn own_subdirectory(key: &[u8]) -> PathBuf {
+    let name: String = Sha256::digest(key)[..8].iter().map(|byte| format!("{byte:02x}")).collect();
+    own_directory().join(name)
 }
 
 /// The runtime directory of this user's georepl processes.
@@ -156,7 +175,7 @@ impl TryFrom<PathBuf> for Location {
         };
         let Address { url, options, name } = Address::split(text);
         let access = Access::read(options).map_err(Malformed)?;
-        let uri = url.parse().map_err(|error| Malformed(format!("{error}")))?;
+        let uri = normalized(url).parse().map_err(|error| Malformed(format!("{error}")))?;
         Ok(Self::Cluster(Cluster { uri, access: Box::new(access), name }))
     }
 }

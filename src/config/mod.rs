@@ -11,8 +11,9 @@ mod pulsar;
 mod remote;
 mod secret;
 
-pub(crate) use self::directory::directory;
-pub(crate) use self::location::{Cluster, Location, own_directory, user};
+pub(crate) use self::address::normalized;
+pub(crate) use self::directory::{directory, is_unused};
+pub(crate) use self::location::{Cluster, Location, daemon_directory, own_directory, user};
 pub(crate) use self::pattern::full_pattern;
 pub(crate) use self::peer::Peer;
 pub(crate) use self::pulsar::Pulsar;

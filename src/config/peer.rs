@@ -11,7 +11,9 @@ use georepl::manager::Remote;
 use georepl::peer::{Compression, PeerConfig, PeerRemote, PeerTls, Secret};
 use serde::{Deserialize, Serialize};
 
-use super::address::{Address, Malformed, SecretOptions, check_name, write_suffix};
+use super::address::{
+    Address, Malformed, SecretOptions, check_name, normalized, seconds, write_suffix,
+};
 
 const SECRETS: [&str; 3] = ["ca", "cert", "key"];
 const OTHER_OPTIONS: &str =
@@ -38,6 +40,11 @@ impl Peer {
         self.name.as_deref()
     }
 
+    /// The same address with `#name`, which the client verifies.
+    pub(crate) fn with_name(&self, name: &str) -> Self {
+        Self { name: Some(name.to_owned()), ..self.clone() }
+    }
+
     pub(crate) fn url(&self) -> &str {
         &self.url
     }
@@ -58,7 +65,7 @@ impl Peer {
         if let Some(own) = self.name().filter(|own| *own != name) {
             return Err(Error::invalid(format!("the address names region {own}, not {name}")));
         }
-        let client = Self { name: Some(name.to_owned()), ..self.clone() }.client()?;
+        let client = self.with_name(name).client()?;
         let limits = client.limits();
         Ok(Remote::new(name, Arc::new(client)).limits(limits))
     }
@@ -84,8 +91,8 @@ impl Peer {
         let number = || value.parse().map(Some).map_err(|_| invalid("a number from 1 to 65535"));
         match option {
             ("server-name", _) => self.server_name = Some(value.to_owned()),
-            ("timeout", _) => self.timeout_seconds = number()?,
-            ("keepalive", _) => self.keepalive_seconds = number()?,
+            ("timeout", _) => self.timeout_seconds = Some(seconds(option)?),
+            ("keepalive", _) => self.keepalive_seconds = Some(seconds(option)?),
             ("connections", _) => self.connections = number()?,
             ("compression", "lz4") => self.compression = Compression::Lz4,
             ("compression", "none") => self.compression = Compression::None,
@@ -115,7 +122,7 @@ impl FromStr for Peer {
     fn from_str(text: &str) -> Result<Self, Malformed> {
         let Address { url, mut options, name } = Address::split(text);
         options.pop_if(|option| *option == ("", ""));
-        let mut peer = Self { url: url.to_owned(), name, ..Self::default() };
+        let mut peer = Self { url: normalized(url), name, ..Self::default() };
         options.into_iter().try_for_each(|option| peer.set(option)).map_err(Malformed)?;
         peer.check().map_err(Malformed)?;
         Ok(peer)

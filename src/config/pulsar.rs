@@ -9,11 +9,14 @@ use std::time::Duration;
 
 use georepl::Error;
 use georepl::replicator::pulsar::{
-    OAuth2, Order, PulsarConfig, PulsarOptions, PulsarRemote, PulsarSource, SchemaSource, Tls,
+    OAuth2, Order, PulsarConfig, PulsarOptions, PulsarRemote, PulsarSource, SchemaSource, Secret,
+    Tls,
 };
 use serde::{Deserialize, Serialize};
 
-use super::address::{Address, Malformed, SecretOptions, check_name, scheme, write_suffix};
+use super::address::{
+    Address, Malformed, SecretOptions, check_name, normalized, scheme, seconds, write_suffix,
+};
 
 /// Such as `pulsar+ssl://host:6651?ca=file:ca.pem&token=env:TOKEN#east`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,12 +85,20 @@ impl Pulsar {
 
     fn config(&self) -> Result<PulsarConfig, Error> {
         let secret = |name| self.secrets.get(name).map(|at| at.rotating(name)).transpose();
+        if secret(CA)? == Some(Secret::Text("".into())) {
+            return Err(Error::invalid(
+                "ca is empty; leave it out to use the system's CA certificates",
+            ));
+        }
         let identity = secret(CERT)?.zip(secret(KEY)?);
+        // An empty text stands for the system's CA certificates.
+        let authorities =
+            secret(CA)?.or_else(|| identity.as_ref().map(|_| Secret::Text("".into())));
         let mut config = PulsarConfig {
             admin_url: self.admin.clone(),
             cluster: self.name().map(Into::into),
             token: secret(TOKEN)?,
-            tls: secret(CA)?.map(|authorities| Tls { authorities, identity }),
+            tls: authorities.map(|authorities| Tls { authorities, identity }),
             order: self.order,
             ..PulsarConfig::new(&self.url)
         };
@@ -100,16 +111,11 @@ impl Pulsar {
 
     fn set(&mut self, option: (&str, &str)) -> Result<(), String> {
         match option {
-            ("admin", url) => self.admin = Some(url.to_owned()),
+            ("admin", url) => self.admin = Some(normalized(url)),
             ("order", "strict") => self.order = Order::Strict,
             ("order", "pipelined") => self.order = Order::Pipelined,
             ("order", _) => return Err("order in the address must be strict or pipelined".into()),
-            ("timeout", seconds) => {
-                let seconds = seconds
-                    .parse()
-                    .map_err(|_| "timeout in the address must be 1 to 65535 seconds")?;
-                self.timeout_seconds = Some(seconds);
-            }
+            ("timeout", _) => self.timeout_seconds = Some(seconds(option)?),
             ("replicator-prefix", prefix) => self.options.replicator_prefix = prefix.into(),
             ("subscription-prefix", prefix) => {
                 self.options.subscription_prefix = Some(prefix.into())
@@ -129,7 +135,8 @@ impl Pulsar {
                     count.parse().map_err(|_| "connections in the address must be 1 to 65535")?;
             }
             (name, value) if OAUTH2.contains(&name) => {
-                self.oauth2.insert(name.into(), value.into());
+                let value = if name == OAUTH2[0] { normalized(value) } else { value.into() };
+                self.oauth2.insert(name.into(), value);
             }
             _ => self.secrets.set(option, &SECRETS, OTHER_OPTIONS)?,
         }
@@ -143,7 +150,7 @@ impl Pulsar {
             Some(other) => return Err(format!("unknown scheme {other:?} for Pulsar; {forms}")),
             None => return Err(forms.into()),
         }
-        self.secrets.check_tls([CA, CERT, KEY], self.url.starts_with("pulsar+ssl:"))?;
+        self.secrets.check_pair(CERT, KEY)?;
         let has = |name| self.oauth2.contains_key(name) || self.secrets.get(name).is_some();
         let uses_oauth2 = !self.oauth2.is_empty() || has(OAUTH2_CREDENTIALS) || has(OAUTH2_CA);
         if uses_oauth2 && !(has(OAUTH2[0]) && has(OAUTH2_CREDENTIALS)) {
@@ -162,7 +169,7 @@ impl FromStr for Pulsar {
         options.pop_if(|option| *option == ("", ""));
         let (secrets, order) = Default::default();
         let mut pulsar = Self {
-            url: url.to_owned(),
+            url: normalized(url),
             secrets,
             admin: None,
             oauth2: BTreeMap::new(),
@@ -254,6 +261,24 @@ mod tests {
     }
 
     #[test]
+    fn schemes_and_units_are_normalized() {
+        for (text, expected) in [
+            (
+                "PULSAR+SSL://A?admin=HTTPS://B&timeout=1m#East",
+                "pulsar+ssl://A?admin=https://B&timeout=60#East",
+            ),
+            ("pulsar://a?token=FILE:/T", "pulsar://a?token=file:/T"),
+            (
+                "GeoRepl://localhost?timeout=5s&keepalive=9",
+                "georepl://localhost?timeout=5&keepalive=9",
+            ),
+            ("ZK://a:2181/Ledgers#west", "zk://a:2181/Ledgers#west"),
+        ] {
+            assert_eq!(serde_json::json!(Remote::read(text.into()).unwrap()), expected);
+        }
+    }
+
+    #[test]
     fn trailing_separator_is_allowed() {
         for text in ["pulsar://a", "pulsar://a?order=strict"] {
             let separator = if text.contains('?') { '&' } else { '?' };
@@ -268,7 +293,7 @@ mod tests {
             ("pulsar://a?s3cret", "unknown option"),
             ("pulsar://a?token=env:A&token=env:B", "twice"),
             ("pulsar://a?order=s3cret", "strict or pipelined"),
-            ("pulsar+ssl://a", "add ca=file:PATH"),
+            ("pulsar://a?timeout=500ms", "whole seconds"),
             ("pulsar+ssl://a?ca=env:A&key=env:K", "given together"),
             ("pulsar://a#east?token=s3cret", "put options before it"),
             ("pulsar://a?trust-name=s3cret", "true or false"),

@@ -1,7 +1,9 @@
 //! Secrets, which are read from files or the environment because command lines are public.
 
+use std::env::VarError;
 use std::fmt;
 use std::fs;
+use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::str::FromStr;
 
@@ -57,10 +59,19 @@ impl Reference {
             Self::File(path) => fs::read_to_string(path)
                 .map(|text| text.strip_suffix('\n').unwrap_or(&text).to_owned())
                 .map_err(|error| {
-                    format!("cannot read the {what} from {}: {error}", path.display())
+                    let is_binary = error.kind() == ErrorKind::InvalidData;
+                    let remedy = if is_binary {
+                        "; save it as UTF-8 text, and a certificate or key as PEM"
+                    } else {
+                        ""
+                    };
+                    format!("cannot read the {what} from {}: {error}{remedy}", path.display())
                 }),
-            Self::Environment(name) => std::env::var(name)
-                .map_err(|error| format!("cannot read the {what} from ${name}: {error}")),
+            Self::Environment(name) => std::env::var(name).map_err(|error| match error {
+                // Its message has the value.
+                VarError::NotUnicode(_) => format!("the {what} in ${name} is not UTF-8"),
+                error => format!("cannot read the {what} from ${name}: {error}"),
+            }),
         };
         text.map(Secret).map_err(Error::invalid)
     }
@@ -87,9 +98,11 @@ impl FromStr for Reference {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        match text.split_once(':') {
-            Some(("file", path)) if !path.is_empty() => Ok(Self::File(path.into())),
-            Some(("env", name)) if !name.is_empty() => Ok(Self::Environment(name.to_owned())),
+        match text.split_once(':').filter(|it| !it.1.is_empty()) {
+            Some((kind, path)) if kind.eq_ignore_ascii_case("file") => Ok(Self::File(path.into())),
+            Some((kind, name)) if kind.eq_ignore_ascii_case("env") => {
+                Ok(Self::Environment(name.to_owned()))
+            }
             _ => {
                 Err("use file:PATH or env:NAME; other users could see a secret on the command line")
             }

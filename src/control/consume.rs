@@ -42,7 +42,10 @@ pub(super) async fn run(
     // The client needs the range to resume with another owner.
     let wanted = (request.until == Until::End)
         .then(|| end.since(cursor.read_position()).min(request.count.unwrap_or(u64::MAX)));
-    let start = serde_json::json!({ "from": from, "wanted": wanted });
+    let mut start = serde_json::json!({ "from": from, "wanted": wanted });
+    if request.stored {
+        start["stored"] = true.into();
+    }
     outbox.send(&Reply::Progress(start)).await?;
     let ending = || owner.shut_down("run the command again");
     let (mut outdated, mut retried_at) = (false, None);
@@ -110,7 +113,12 @@ pub(super) async fn run(
             consumed.entries += 1;
             from = Start::after(entry.position);
             consumed.last = Some(entry.position.to_string());
-            outbox.feed(Frame::Data(encode(&entry))).await?;
+            let data = if request.stored {
+                encode_at(entry.position, &entry.payload)
+            } else {
+                encode(&entry)
+            };
+            outbox.feed(Frame::Data(data)).await?;
         }
         outbox.flush().await?;
     }

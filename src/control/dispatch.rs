@@ -24,7 +24,9 @@ use super::protocol::{
     StatsOrError, position,
 };
 use super::request::{self, Accepted, ProgressSender, cancellable, report, with_progress};
-use super::{autorecovery, consume, copies, publish, pulsar, replicate, session, source, verify};
+use super::{
+    autorecovery, consume, copies, peer, publish, pulsar, replicate, session, source, verify,
+};
 use crate::config::Location;
 
 /// Connects to the region's owner process, or makes this process the owner. Waits up to `timeout`
@@ -121,6 +123,21 @@ async fn execute(
         Command::Check { to, topics } => {
             let check = Box::pin(pulsar::check(admin, &to, &topics));
             cancellable(inbox, outbox, &progress, check).await?
+        }
+        Command::CheckPeer { to, map, topics, patterns } => {
+            let topics = replicate::named_or_matching(admin, topics, &patterns).await?;
+            let check = Box::pin(peer::check(admin, &to, map.parse()?, &topics));
+            cancellable(inbox, outbox, &progress, check).await?
+        }
+        Command::Reload => {
+            let (region, process) = (owner.name(), std::process::id());
+            let no_daemon = || {
+                Failure::failed(format!(
+                    "process {process} owns region {region}, and is not a running georepl run"
+                ))
+            };
+            owner.reloader.get().ok_or_else(no_daemon)?().await?;
+            report(OwnerInfo { region: region.to_owned(), process, purpose: owner.purpose })
         }
         Command::CheckSource { to, policies, map, topics, patterns } => {
             let topics = replicate::named_or_matching(admin, topics, &patterns).await?;

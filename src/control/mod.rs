@@ -34,10 +34,11 @@ pub(crate) use consume::{ConsumedEntry, decode as decode_entry};
 pub(crate) use dispatch::attach;
 pub(crate) use failure::{Exit, Failure, say, say_error, say_in_log};
 pub(crate) use ledgers::LedgerServer;
-pub(crate) use owner::{Owner, RETRY_DELAY};
+pub(crate) use owner::{Owner, RETRY_DELAY, Reloader};
 pub(crate) use publish::{LINE_BYTES_MAX, too_long};
 pub(crate) use remote::Target;
 pub(crate) use serving::become_owner;
+pub(crate) use socket::connect;
 
 #[cfg(test)]
 mod tests;

@@ -1,8 +1,8 @@
 //! The state of the process that owns a region, and its listener.
 
 use std::fs;
-use std::path::PathBuf;
-use std::sync::{Arc, Weak};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -33,6 +33,10 @@ pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// the remote region, which then needs the same handler.
 pub(super) type Handler = fn(Arc<Owner>, Box<dyn Duplex>) -> BoxFuture<'static, ()>;
 
+/// Reads a daemon's configuration file again.
+pub(crate) type Reloader =
+    Box<dyn Fn() -> BoxFuture<'static, Result<(), georepl::Error>> + Send + Sync>;
+
 /// A region that this process owns and serves on its socket.
 pub(crate) struct Owner {
     pub(super) admin: Admin,
@@ -40,10 +44,10 @@ pub(crate) struct Owner {
     pub(super) handler: Handler,
     pub(super) overrides: Overrides,
     location: Location,
-    /// `None` for a directory, which the region locks itself.
-    lock_file: Option<LockFile>,
-    /// `None` for a Pulsar source, on which any process works directly.
-    socket: Option<PathBuf>,
+    /// With its lock file, unless it is in a region's directory. A Pulsar source has a socket only
+    /// in a daemon, because any process works on it directly.
+    socket: OnceLock<(PathBuf, Option<LockFile>)>,
+    pub(super) reloader: OnceLock<Reloader>,
     closing: watch::Sender<bool>,
     misplaced: watch::Sender<Option<Failure>>,
     listener: Mutex<Option<JoinHandle<()>>>,
@@ -59,17 +63,40 @@ impl Owner {
         purpose: Purpose,
         handler: Handler,
     ) -> Result<Arc<Self>, Failure> {
-        let socket = socket::path_in(&location.socket_directory())?;
+        // Clients have other working directories.
+        let absolute = location.clone().absolute();
+        let admin = Admin::new(Manager::new(Arc::new(region))).address(&absolute);
+        let owner = Arc::new(Self::new(admin, absolute, purpose, handler));
+        owner.bind(&location.socket_directory(), lock_file)?;
+        Ok(owner)
+    }
+
+    fn bind(
+        self: &Arc<Self>,
+        directory: &Path,
+        lock_file: Option<LockFile>,
+    ) -> Result<(), Failure> {
+        let socket = socket::path_in(directory)?;
         let listener = socket::bind(&socket).map_err(|error| {
             Failure::failed(format!("cannot listen on {}: {error}", socket.display()))
         })?;
-        // Clients have other working directories.
-        let location = location.clone().absolute();
-        let admin = Admin::new(Manager::new(Arc::new(region))).address(&location);
-        let owner = Self::new(admin, location, purpose, handler);
-        let owner = Arc::new(Self { lock_file, socket: Some(socket), ..owner });
-        *owner.listener.lock() = Some(tokio::spawn(accept(listener, Arc::downgrade(&owner))));
-        Ok(owner)
+        self.socket.get_or_init(|| (socket, lock_file));
+        *self.listener.lock() = Some(tokio::spawn(accept(listener, Arc::downgrade(self))));
+        Ok(())
+    }
+
+    /// Accepts `reload`. An owner without a socket gets one in `directory`.
+    pub(crate) fn serve_reloads(
+        self: &Arc<Self>,
+        reloader: Reloader,
+        directory: &Path,
+    ) -> Result<(), Failure> {
+        self.reloader.get_or_init(|| reloader);
+        if self.socket.get().is_some() {
+            return Ok(());
+        }
+        let taken = || Failure::failed("another daemon runs with the same file");
+        self.bind(directory, Some(LockFile::acquire(directory)?.ok_or_else(taken)?))
     }
 
     /// Serves only this process's commands. It does not contact the cluster yet.
@@ -92,8 +119,8 @@ impl Owner {
             handler,
             location,
             overrides: Overrides::default(),
-            lock_file: None,
-            socket: None,
+            socket: OnceLock::new(),
+            reloader: OnceLock::new(),
             closing: watch::Sender::new(false),
             misplaced: watch::Sender::new(None),
             listener: Mutex::default(),
@@ -125,8 +152,8 @@ impl Owner {
     pub(crate) async fn close(&self) -> Result<(), Failure> {
         // If the directory was replaced, the socket there belongs to another region.
         if self.in_place().is_ok()
-            && self.lock_file.as_ref().is_none_or(LockFile::is_in_place)
-            && let Some(socket) = &self.socket
+            && let Some((socket, lock_file)) = self.socket.get()
+            && lock_file.as_ref().is_none_or(LockFile::is_in_place)
         {
             let _ = fs::remove_file(socket);
         }

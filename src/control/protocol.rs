@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::failure::Failure;
-use crate::config::{Pulsar, Remote, Secret};
+use crate::config::{Peer, Pulsar, Remote, Secret};
 
 /// The newest protocol version. An owner refuses newer requests, so raise it with every new field
 /// that an older owner must not ignore.
@@ -31,7 +31,7 @@ impl Request {
     /// A request has the oldest version that can express it, so that an older owner serves it.
     pub(crate) fn new(command: Command) -> Self {
         let georepl = match &command {
-            Command::StorePolicies(_) => VERSION,
+            Command::StorePolicies(_) | Command::Reload | Command::CheckPeer { .. } => VERSION,
             Command::Replicate(request) if request.settings.policies != PolicyFlags::default() => {
                 VERSION
             }
@@ -76,6 +76,14 @@ pub(crate) enum Command {
         to: Pulsar,
         topics: Vec<String>,
     },
+    CheckPeer {
+        to: Peer,
+        map: Renames,
+        topics: Vec<String>,
+        patterns: Vec<String>,
+    },
+    /// Only for a daemon.
+    Reload,
     /// Only for a Pulsar source, which has no socket.
     CheckSource {
         to: Option<Pulsar>,
@@ -225,6 +233,9 @@ pub(crate) struct ConsumeRequest {
     pub(crate) from: Start,
     pub(crate) count: Option<u64>,
     pub(crate) until: Until,
+    /// Asks for each entry as it is stored. An owner that sends them so repeats it in its first report.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) stored: bool,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -12,7 +12,7 @@ use tokio::net::{UnixListener, UnixStream};
 use super::failure::{Exit, Failure};
 
 /// Connects to the region's owner. `None` if no process is listening.
-pub(super) async fn connect(directory: &Path) -> Result<Option<UnixStream>, Failure> {
+pub(crate) async fn connect(directory: &Path) -> Result<Option<UnixStream>, Failure> {
     let socket = path_in(directory)?;
     let connected = match short(&socket) {
         Ok(address) => UnixStream::connect(address.path(&socket)).await,

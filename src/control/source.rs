@@ -18,6 +18,8 @@ pub(super) fn admit(admin: &Admin, command: &Command) -> Result<(), Error> {
         | Command::Replicate(_)
         | Command::Verify { .. }
         | Command::CheckSource { .. }
+        | Command::CheckPeer { .. }
+        | Command::Reload
         | Command::Cutover(_)
         | Command::Status { .. }
         | Command::Why { .. }

@@ -96,6 +96,11 @@ impl Division {
         Self { manager, region, id, own, members, share }
     }
 
+    /// Whether the topic is this daemon's.
+    pub(super) fn contains(&self, topic: &str) -> bool {
+        self.share.lock().contains(topic)
+    }
+
     pub(super) async fn run(self: Arc<Self>) {
         let mut failed = false;
         loop {

@@ -1,11 +1,14 @@
 //! `georepl run`: serves a region as a configuration file describes it.
 
 mod arrivals;
+mod certificates;
+mod check;
 mod division;
 mod host;
 mod logging;
 mod recovery;
 mod resources;
+mod retention;
 mod rules;
 mod service;
 mod settings;
@@ -14,35 +17,17 @@ mod stalls;
 use std::path::Path;
 
 use georepl::Error;
-use georepl::manager::Pattern;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 
+pub(crate) use self::check::check;
 use self::host::ReloadRequest;
 use self::logging::Log;
 use self::service::Service;
 use self::settings::Settings;
-use crate::config::full_pattern;
-use crate::control::{Failure, become_owner, say};
+use crate::config::daemon_directory;
+use crate::control::{Failure, become_owner};
 use crate::http::{Server, install_recorder};
-
-/// Validates the file and its secrets, warns of doubtful patterns, and returns a summary.
-pub(crate) fn check(path: &Path) -> Result<String, Error> {
-    let config = Settings::load(path)?.config;
-    for (number, rule) in (1..).zip(&config.rules) {
-        for glob in rule.patterns.0.iter().chain(&rule.except.0) {
-            if let Some(mistake) = Pattern::new(&full_pattern(glob))?.likely_mistake() {
-                say(format_args!(
-                    "warning: rule[{number}]: {glob:?} may match no topic; {mistake}"
-                ));
-            }
-        }
-    }
-    let count = |count, noun| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
-    let (remotes, rules) =
-        (count(config.remotes.len(), "remote"), count(config.rules.len(), "rule"));
-    Ok(format!("{} is valid: region {}, {remotes}, {rules}", path.display(), config.region.0))
-}
 
 /// Runs until `shutdown` completes.
 pub(crate) async fn run(path: &Path, shutdown: impl Future<Output = ()>) -> Result<(), Failure> {
@@ -58,6 +43,9 @@ pub(crate) async fn run(path: &Path, shutdown: impl Future<Output = ()>) -> Resu
     };
     let (reloads, requests) = mpsc::channel(1);
     let mut service = Service::new(settings, log, owner.clone(), http, reloads);
+    if let Err(failure) = owner.serve_reloads(service.reloader(), &daemon_directory(path)) {
+        tracing::warn!("georepl reload cannot reach this process, so use SIGHUP: {failure}");
+    }
     let failure = tokio::select! {
         error = Box::pin(serve(&mut service, path, &mut hangup, requests)) => Some(error.into()),
         misplaced = owner.misplaced() => Some(misplaced),
@@ -81,8 +69,10 @@ async fn serve_http(settings: &Settings) -> Result<Option<Server>, Error> {
     install_recorder();
     let server = Server::bind(*address, settings.clone()).await?;
     tracing::info!(address = %server.address(), "listening for HTTP");
-    if !address.ip().is_loopback() {
-        tracing::warn!("HTTP is not encrypted; use a TLS proxy or a trusted network");
+    if !address.ip().is_loopback() && settings.tls.is_none() {
+        tracing::warn!(
+            "HTTP is not encrypted; set http.cert and http.key, or use a trusted network"
+        );
     }
     Ok(Some(server))
 }

@@ -8,17 +8,16 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytesize::ByteSize;
-use georepl::storage::net::{TlsClient, TlsIdentity};
 use metrics::gauge;
 use parking_lot::Mutex;
-use x509_parser::pem::Pem;
 
-use crate::config::file::{Config, ListenerTable};
+use super::certificates::{self, Configured, check_pair, expiry};
+use crate::config::file::Config;
 use crate::config::{Location, Reference, Remote};
 
 const INTERVAL: Duration = Duration::from_secs(5);
 /// These two are the thresholds of the shipped alerts.
-const EXPIRY_WARNING: Duration = Duration::from_secs(14 * 86_400);
+pub(super) const EXPIRY_WARNING: Duration = Duration::from_secs(14 * 86_400);
 const FREE_PERCENT_MIN: u64 = 10;
 
 #[derive(Default)]
@@ -46,34 +45,19 @@ enum Certificate {
 impl Resources {
     pub(super) fn configure(&self, config: &Config) {
         let (old, mut new) = (self.watched.lock().clone(), Watched::default());
-        let source = match &config.region.0 {
-            Location::Pulsar(pulsar) => ("source".to_owned(), Remote::Pulsar((**pulsar).clone())),
-            region => ("region".to_owned(), Remote::Region(region.clone())),
-        };
-        let remotes =
-            config.remotes.iter().map(|(name, it)| (format!("remote.{name}"), it.url.0.clone()));
-        for (table, address) in remotes.chain([source]) {
-            for (option, reference, private_key) in address.certificates() {
-                let key = format!("{table}.{option}");
-                let loaded = || Certificate::Loaded(expiry(&key, reference));
-                let certificate = match address {
-                    Remote::Region(_) => old.certificates.get(&key).cloned().unwrap_or_else(loaded),
-                    _ => Certificate::Rotating(reference.clone(), private_key.cloned()),
-                };
-                new.certificates.insert(key, certificate);
-            }
+        for Configured { key, reference, private_key, is_rotating } in
+            certificates::configured(config)
+        {
+            let loaded = || Certificate::Loaded(expiry(&key, &reference));
+            let certificate = match is_rotating {
+                true => Certificate::Rotating(reference, private_key),
+                false => old.certificates.get(&key).cloned().unwrap_or_else(loaded),
+            };
+            new.certificates.insert(key, certificate);
+        }
+        for (_, address) in config.addresses() {
             if let Remote::Region(Location::Directory(directory)) = address {
                 new.directories.push(directory);
-            }
-        }
-        if let Some(ListenerTable { ca: Some(ca), cert: Some(cert), key: Some(key), .. }) =
-            &config.listener
-        {
-            for (option, file, key) in [("ca", ca, None), ("cert", cert, Some(key.0.clone()))] {
-                new.certificates.insert(
-                    format!("listener.{option}"),
-                    Certificate::Rotating(file.0.clone(), key),
-                );
             }
         }
         *self.watched.lock() = Arc::new(new);
@@ -192,27 +176,4 @@ fn check_certificate(key: &str, certificate: &Certificate) -> Finding {
         expiry.ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
     let gauges = vec![("georepl_certificate_expiry_timestamp_seconds", seconds.as_secs_f64())];
     Finding { label: "certificate", subject: key.to_owned(), gauges, warning }
-}
-
-fn check_pair(cert: &Reference, key: &Reference) -> Result<(), String> {
-    let [cert, key] = [(cert, "certificate"), (key, "key")].map(|(it, what)| it.fetch(what));
-    let (cert, key) = (cert.map_err(|it| it.to_string())?, key.map_err(|it| it.to_string())?);
-    let identity =
-        TlsIdentity { chain_pem: cert.expose().as_bytes(), key_pem: key.expose().as_bytes() };
-    let checked = TlsClient::new(identity.chain_pem, Some(identity));
-    checked
-        .map(drop)
-        .map_err(|_| "its key is unusable or belongs to another certificate".to_owned())
-}
-
-/// A chain expires with its first certificate. A CA bundle expires with its last, because it may
-/// hold a retired CA beside the new one.
-fn expiry(key: &str, reference: &Reference) -> Result<SystemTime, String> {
-    let text = reference.fetch("certificate").map_err(|error| error.to_string())?;
-    let blocks = Pem::iter_from_buffer(text.expose().as_bytes()).flatten();
-    let times =
-        blocks.filter_map(|pem| Some(pem.parse_x509().ok()?.validity().not_after.timestamp()));
-    let seconds = if key.ends_with("ca") { times.max() } else { times.min() };
-    let seconds = seconds.ok_or_else(|| format!("{reference} contains no certificate"))?;
-    Ok(UNIX_EPOCH + Duration::from_secs(seconds.try_into().unwrap_or(0)))
 }

@@ -7,7 +7,7 @@ use georepl::manager::{Options, Pattern, Remote, Rule, Rules};
 use georepl::replicator::{Poison, Rate};
 use georepl::{Error, Region};
 
-use crate::config::file::{Config, RemoteTable, RuleTable, Size, Text};
+use crate::config::file::{ByteRate, Config, RemoteTable, RuleTable, Text};
 use crate::config::{self, Location, full_pattern};
 use crate::control::protocol::Renames;
 use crate::control::{Owner, Target};
@@ -85,7 +85,7 @@ fn tuned(remote: Remote, table: &RemoteTable) -> Remote {
     remote.limits(limits).rate(rate(table.messages_per_second, table.bytes_per_second))
 }
 
-fn rate(messages: Option<NonZeroU64>, bytes: Option<Text<Size>>) -> Rate {
+fn rate(messages: Option<NonZeroU64>, bytes: Option<Text<ByteRate>>) -> Rate {
     let bytes = bytes.map_or(0, |it| it.bytes().get());
     Rate::UNLIMITED.messages(messages.map_or(0, NonZeroU64::get)).bytes(bytes)
 }

@@ -20,7 +20,7 @@ use super::rules::Remotes;
 use super::settings::Settings;
 use super::stalls;
 use crate::config::Location;
-use crate::control::{Failure, Owner};
+use crate::control::{Failure, Owner, Reloader};
 use crate::http::{Host, Server};
 
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -52,7 +52,9 @@ impl Service {
         let division = division.map(|region| {
             let bound = http.as_ref().map(Server::address).filter(|it| !it.ip().is_unspecified());
             let advertised = settings.config.http.as_ref().and_then(|it| it.advertise.clone());
-            let url = advertised.or_else(|| Some(format!("http://{}", bound?)));
+            let has_tls = settings.http.as_ref().is_some_and(|it| it.1.tls.is_some());
+            let scheme = if has_tls { "https" } else { "http" };
+            let url = advertised.or_else(|| Some(format!("{scheme}://{}", bound?)));
             Arc::new(Division::new(admin.manager().clone(), region.clone(), url))
         });
         let (reload_error, resources, arrivals, last_refusal) = Default::default();
@@ -67,6 +69,14 @@ impl Service {
         });
         let (listener, remotes, recovery, tasks) = Default::default();
         Self { settings, owner, log, host, http, listener, remotes, recovery, tasks }
+    }
+
+    pub(super) fn reloader(&self) -> Reloader {
+        let host = self.host.clone();
+        Box::new(move || {
+            let host = host.clone();
+            Box::pin(async move { host.reload().await })
+        })
     }
 
     fn manager(&self) -> &Manager {
@@ -92,6 +102,12 @@ impl Service {
         self.set_limits(&self.settings);
         self.tasks.spawn(self.host.resources.clone().run());
         self.manager().apply(rules).await?;
+        self.set_retention().await;
+        if let Some(region) = self.manager().source_region().cloned() {
+            let division = self.host.division.clone();
+            let accepts = move |topic: &str| division.as_ref().is_none_or(|it| it.contains(topic));
+            self.tasks.spawn(async move { match region.enforce_retention(accepts).await {} });
+        }
         self.recovery.apply(config, self.host.admin.manager().source_region()).await;
         self.note_reload(&Ok(()));
         if let Some(http) = &mut self.http {
@@ -135,7 +151,16 @@ impl Service {
         self.set_limits(&settings);
         self.settings = settings;
         self.recovery.apply(&self.settings.config, self.host.admin.manager().source_region()).await;
-        self.manager().apply(rules).await
+        let applied = self.manager().apply(rules).await?;
+        self.set_retention().await;
+        Ok(applied)
+    }
+
+    /// It follows the rules, which keep a topic's entries until it has their cursors.
+    async fn set_retention(&self) {
+        if let Some(region) = self.manager().source_region() {
+            region.set_default_retention(self.settings.retention.clone()).await;
+        }
     }
 
     fn set_limits(&self, settings: &Settings) {

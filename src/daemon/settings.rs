@@ -4,15 +4,16 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use georepl::cursor::EntryCache;
+use georepl::cursor::{EntryCache, Retention};
+use georepl::manager::Pattern;
 use georepl::peer::{Access, ListenerConfig, PeerTls};
 use georepl::replicator::MemoryBudget;
 use georepl::storage::DurableConfig;
 use georepl::{Error, Region, RegionBuilder};
 
-use super::{logging, rules};
-use crate::config::Location;
+use super::{logging, retention, rules};
 use crate::config::file::{Config, HttpTable, ListenerTable};
+use crate::config::{Location, normalized};
 use crate::http::{self, Scope};
 
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -22,6 +23,7 @@ pub(super) struct Settings {
     pub(super) config: Config,
     pub(super) http: Option<(SocketAddr, http::Settings)>,
     pub(super) listener: Option<ListenerConfig>,
+    pub(super) retention: Vec<(Pattern, Retention)>,
 }
 
 impl Settings {
@@ -36,6 +38,7 @@ impl Settings {
             let tables = [
                 ("listener", config.listener.is_some()),
                 ("autorecovery", config.autorecovery.is_some()),
+                ("retention", config.retention.is_some()),
             ];
             if let Some((key, _)) = tables.into_iter().find(|(_, is_set)| *is_set) {
                 return Err(
@@ -48,12 +51,11 @@ impl Settings {
         let listener =
             config.listener.as_ref().map(|table| listener(&config, table)).transpose()?;
         if let (Some((address, _)), Some(listener)) = (&http, &listener)
-            && *address == listener.address
-            && address.port() != 0
+            && overlap(*address, listener.address)
         {
             return Err(config.error("listener.listen", "http.listen has the same address"));
         }
-        Ok(Self { config, http, listener })
+        Ok(Self { retention: retention::rules(&config)?, config, http, listener })
     }
 
     pub(super) fn region(&self) -> &Location {
@@ -84,6 +86,7 @@ impl Settings {
     /// Refuses a change to a key that only a restart can apply.
     pub(super) fn check_reload_of(&self, running: &Self) -> Result<(), Error> {
         let http = |it: &Self| it.http.as_ref().map(|(address, _)| *address);
+        let has_tls = |it: &Self| it.http.as_ref().is_some_and(|http| http.1.tls.is_some());
         let advertise = |it: &Self| it.config.http.as_ref().and_then(|http| http.advertise.clone());
         let address = |it: &Self| it.listener.as_ref().map(|listener| listener.address);
         let limits = |it: &Self| it.listener.as_ref().map(|listener| listener.limits.clone());
@@ -94,6 +97,7 @@ impl Settings {
             ("limits.bookie_cache", "it", new.bookie_cache != old.bookie_cache),
             ("limits.entry_cache", "it", new.entry_cache != old.entry_cache),
             ("http.listen", "it", http(self) != http(running)),
+            ("http.cert", "whether HTTP uses TLS", has_tls(self) != has_tls(running)),
             ("http.advertise", "it", advertise(self) != advertise(running)),
             ("listener.listen", "it", address(self) != address(running)),
             ("listener", "its limits", limits(self) != limits(running)),
@@ -102,6 +106,13 @@ impl Settings {
             Err(self.config.error(key, format!("a reload cannot change {what}; restart georepl")))
         })
     }
+}
+
+/// Whether two listeners cannot both be bound.
+fn overlap(a: SocketAddr, b: SocketAddr) -> bool {
+    let covers =
+        |a: SocketAddr, b: SocketAddr| a.ip().is_unspecified() && (a.is_ipv6() || b.is_ipv4());
+    a.port() == b.port() && a.port() != 0 && (a == b || covers(a, b) || covers(b, a))
 }
 
 fn http(config: &Config, table: &HttpTable) -> Result<(SocketAddr, http::Settings), Error> {
@@ -121,7 +132,19 @@ fn http(config: &Config, table: &HttpTable) -> Result<(SocketAddr, http::Setting
         let why = "an address beyond loopback needs a token; set http.token or http.monitor_token";
         return Err(config.error("http.listen", why));
     }
-    let is_url = |url: &String| url.starts_with("http://") || url.starts_with("https://");
+    settings.tls = match (&table.cert, &table.key) {
+        (None, None) => None,
+        (Some(cert), Some(key)) => {
+            let tls = http::Tls::new(cert.0.clone(), key.0.clone());
+            Some(tls.map_err(|why| config.error("http.cert", why))?)
+        }
+        (cert, _) => {
+            let key = if cert.is_some() { "http.key" } else { "http.cert" };
+            return Err(config.error(key, "missing; TLS needs cert and key"));
+        }
+    };
+    let is_url =
+        |url: &String| ["http://", "https://"].iter().any(|it| normalized(url).starts_with(it));
     if !table.advertise.iter().all(is_url) {
         return Err(config.error("http.advertise", "expected a URL such as \"http://host:7680\""));
     }

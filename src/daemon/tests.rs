@@ -24,7 +24,7 @@ fn load(text: impl AsRef<[u8]>) -> Result<Settings, String> {
 fn editors_variants_mean_the_same() {
     let crlf = MINIMAL.replace('\n', "\r\n");
     for text in [MINIMAL, &crlf, &format!("\u{feff}{crlf}"), MINIMAL.trim_end()] {
-        let Settings { config, http, listener } = load(text).unwrap();
+        let Settings { config, http, listener, .. } = load(text).unwrap();
         assert_eq!(config.region.0.to_string(), "data/west");
         assert_eq!((http.unwrap().0.port(), listener.is_none()), (7680, true));
         assert_eq!(config.rules[0].to.0, ["east"]);
@@ -79,6 +79,21 @@ fn error_names_key_and_line_and_never_a_secret() {
         (9, "[[rule]]\nmatch = '*'\nto = []", "line 11: rule[2].to: expected the name"),
         (9, "[[rule]]\nmatch = '*'\nto = 'est'", "line 11: rule[2].to: unknown remote est"),
         (9, "[[rule]]\nmatch = '*'\nto = 'a://b?s3cret'", "line 11: rule[2].to: expected the NAME"),
+        (
+            5,
+            "bytes_per_second = '80mb/s'",
+            "line 5: remote.east.bytes_per_second: expected a positive",
+        ),
+        (3, "cert = 'env:C'", "line 2: http.key: missing"),
+        (9, "start = 2025-01-31", "line 9: rule[1].start: expected \"earliest\""),
+        (9, "[retention]\nsize = 512", "line 10: retention.size: expected a limit with its unit"),
+        (9, "[[retention.rule]]\nmatch = '*'", "line 9: retention.rule[1]: set time or size"),
+        (9, "[[retention.rule]]\nmatch = 'a/b'\ntime = '1d'", "line 10: retention.rule[1].match: "),
+        (
+            9,
+            "[listener]\nlisten = '0.0.0.0:7680'\nallow_plaintext = true\nallow.a = '*'",
+            "line 10: listener.listen: http.listen has",
+        ),
         (9, "[remote.north]", "line 9: remote.north: missing key `url`"),
         (9, "[remote.west]\nurl = 'w'", "line 9: remote.west: the region has this name too"),
         (9, "[remote.'a b']\nurl = 'w'", "line 9: remote.a b: a cluster name consists of"),
@@ -124,6 +139,46 @@ fn units_are_applied() {
     assert_eq!(settings.memory_bytes(), 3 << 29);
     let limits = settings.listener.unwrap().limits;
     assert_eq!((limits.frame_bytes, limits.topics), (6_000_000, 7));
+}
+
+#[test]
+fn common_spellings_are_read() {
+    let text = MINIMAL.replace("georepl://", "GEOREPL://")
+        + "start = 2025-01-31 13:00:00+01:00\nbytes_per_second = '80MiB/s'\n[limits]\nmemory = '512mb'";
+    let settings = load(text).unwrap();
+    let (rule, noon) = (&settings.config.rules[0], "2025-01-31T12:00:00Z".parse().unwrap());
+    assert_eq!(rule.start.unwrap().0, noon);
+    assert_eq!(
+        (rule.bytes_per_second.unwrap().bytes().get(), settings.memory_bytes()),
+        (80 << 20, 512_000_000)
+    );
+}
+
+#[test]
+fn check_refuses_what_cannot_work() {
+    let (directory, authority) =
+        (tempfile::tempdir().unwrap(), georepl_tests::certificates::Authority::new());
+    let at = directory.path().display();
+    std::fs::write(format!("{at}/ca"), authority.pem()).unwrap();
+    let check = |region: &str, (cert, key): (String, String)| {
+        std::fs::write(format!("{at}/own"), cert + &key).unwrap();
+        let files = format!("ca=file:{at}/ca&cert=file:{at}/own&key=file:{at}/own");
+        let text = format!(
+            "region = '{at}/{region}'\nremote.east.url = 'georepl+tls://localhost?{files}'"
+        );
+        format!("{:?}", check::warnings(&load(text).unwrap()).map_err(|it| it.to_string()))
+    };
+    for (region, identity, expected) in [
+        ("west", authority.issue(&["west"]), "Ok([])"),
+        ("west", authority.issue(&["urn:georepl:west"]), "Ok([])"),
+        ("west", authority.issue(&["north"]), "remote.east.cert: the certificate is for [north]"),
+        ("west", authority.issue_expired(&["west"]), "remote.east.cert: the certificate expired"),
+        ("us west", authority.issue(&["west"]), "region: invalid region name"),
+        ("ca/west", authority.issue(&["west"]), "is a file"),
+    ] {
+        let found = check(region, identity);
+        assert!(found.contains(expected), "{found}");
+    }
 }
 
 proptest::proptest! {

@@ -34,6 +34,8 @@ pub(crate) enum Scope {
 #[derive(Clone, Default)]
 pub(crate) struct Tokens {
     digests: Vec<(Scope, [u8; 32])>,
+    /// A scope stays protected although all its tokens are commented out.
+    configured: Vec<Scope>,
     /// The flag that sets the token, if the process has no configuration file.
     flag: Option<&'static str>,
 }
@@ -56,25 +58,24 @@ impl Tokens {
         secret: Option<&Secret>,
         loopback: bool,
     ) -> std::result::Result<Self, String> {
-        let mut tokens = Self { digests: Vec::new(), flag: Some(flag) };
+        let mut tokens = Self { flag: Some(flag), ..Self::default() };
         secret.map(|secret| tokens.add(Scope::Monitor, secret, loopback)).transpose()?;
         Ok(tokens)
     }
 
-    /// Accepts each line of the secret as a token.
+    /// Accepts each line of the secret as a token, except for comments.
     pub(crate) fn add(
         &mut self,
         scope: Scope,
         secret: &Secret,
         loopback: bool,
     ) -> std::result::Result<(), String> {
-        let lines = secret.expose().lines().map(str::trim);
-        let tokens: Vec<_> = lines.filter(|line| !line.is_empty()).collect();
         let create = "create one with: openssl rand -hex 32";
-        if tokens.is_empty() {
+        if secret.expose().trim().is_empty() {
             return Err(format!("the token is empty; {create}"));
         }
-        for token in tokens {
+        self.configured.push(scope);
+        for token in secret.expose().split(['\n', '\r']).filter_map(token_in) {
             if !token.bytes().all(|byte| byte.is_ascii_graphic()) {
                 return Err(format!("a token must be printable ASCII without spaces; {create}"));
             }
@@ -89,12 +90,17 @@ impl Tokens {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.digests.is_empty()
+        self.configured.is_empty()
+    }
+
+    /// The scopes whose secret has only comments.
+    pub(crate) fn revoked(&self) -> impl Iterator<Item = Scope> {
+        self.configured.iter().copied().filter(|scope| self.digests.iter().all(|it| it.0 != *scope))
     }
 
     /// `loopback` says whether the listener is bound to a loopback address.
     pub(super) fn check(&self, needed: Scope, headers: &HeaderMap, loopback: bool) -> Result<()> {
-        let has = |scope| self.digests.iter().any(|(granted, _)| *granted == scope);
+        let has = |scope| self.configured.contains(&scope);
         if needed == Scope::Monitor && loopback && is_direct(headers) && !has(Scope::Monitor) {
             return Ok(());
         }
@@ -124,6 +130,15 @@ impl Tokens {
             Err(ApiError::new(StatusCode::FORBIDDEN, "forbidden", message))
         }
     }
+}
+
+/// A line without its comment. `cat` leaves the byte order mark of each file.
+fn token_in(line: &str) -> Option<&str> {
+    let line = line.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}');
+    let is_comment =
+        |text: &str| ["#", ";", "//"].iter().any(|it| text.trim_start().starts_with(it));
+    let token = line.split_once([' ', '\t']).filter(|it| is_comment(it.1)).map_or(line, |it| it.0);
+    Some(token).filter(|it| !it.is_empty() && !is_comment(it))
 }
 
 /// Refuses what a browser sends on behalf of another site.

@@ -1,26 +1,31 @@
 //! Publishes and reads messages as JSON.
 
 use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Json;
-use axum::body::{Body, HttpBody};
+use axum::body::Body;
 use axum::extract::{Path, Query};
 use axum::http::StatusCode;
+use axum::{Extension, Json};
 use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
 use bytes::Bytes;
 use georepl::admin::resolve_position;
 use georepl::cursor::{
     Entry, ManagedCursor, Position, ReadEntriesError, ReadLimits, ReadRefused, StartAt,
 };
-use georepl::replicator::message::Message;
+use georepl::replicator::message::{Frame, Message};
 use georepl::replicator::{EmbeddedTopics, PublishError};
+use georepl::storage::net::Ticket;
 use georepl::{Admin, Error};
-use serde::{Deserialize, Serialize};
+use serde::de::{Error as _, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::error::{ApiError, Result};
 use super::state::{App, TopicPath};
+use super::upload;
 
 const PRODUCER: &str = "georepl-http";
 /// The messages of one publish request, and the entries of one read.
@@ -36,9 +41,37 @@ struct Incoming {
     payload_base64: Option<String>,
     key: Option<String>,
     key_base64: Option<String>,
-    #[serde(default)]
-    properties: BTreeMap<String, String>,
+    properties: Option<BTreeMap<String, String>>,
     event_time: Option<u64>,
+}
+
+/// An array of messages, which is refused as soon as it is too long.
+struct Batch(Vec<Incoming>);
+
+impl<'de> Deserialize<'de> for Batch {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> std::result::Result<Self, D::Error> {
+        deserializer.deserialize_seq(Self(Vec::new()))
+    }
+}
+
+impl<'de> Visitor<'de> for Batch {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an array of messages")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(mut self, mut items: A) -> std::result::Result<Self, A::Error> {
+        while let Some(message) = items.next_element()? {
+            if self.0.len() == BATCH_MAX as usize {
+                return Err(A::Error::custom(format_args!(
+                    "send 1 to {BATCH_MAX} messages, and not more"
+                )));
+            }
+            self.0.push(message);
+        }
+        Ok(self)
+    }
 }
 
 #[derive(Default, Serialize)]
@@ -76,21 +109,13 @@ pub(super) struct Page {
 pub(super) async fn publish(
     app: App,
     Path(path): Path<TopicPath>,
+    Extension(ticket): Extension<Arc<Ticket>>,
     body: Body,
 ) -> Result<Json<Published>> {
-    let (region, name, limit) =
-        (app.admin()?.try_region()?, path.name()?, app.settings().body_bytes_max);
-    let too_large = || {
-        ApiError::too_large(format!(
-            "the body exceeds {limit} bytes; send fewer messages, or raise http.max_body_size"
-        ))
-    };
-    let bytes = body.size_hint().exact().unwrap_or(limit as u64);
-    let bytes =
-        u32::try_from(bytes).ok().filter(|it| *it as usize <= limit).ok_or_else(too_large)?;
-    let _buffer = app.publish_buffer.acquire_many(bytes).await;
-    // The other cause of an error is a broken connection, and then no client sees the response.
-    let frames = parse(&axum::body::to_bytes(body, limit).await.map_err(|_| too_large())?)?;
+    let (region, name) = (app.admin()?.try_region()?, path.name()?);
+    let (body, _reservation) = upload::read(&app, &ticket, body).await?;
+    let frames = parse(&body)?;
+    drop(body);
     if region.misplaced().is_some() {
         return Err(ApiError::unavailable(
             "the region's files were moved or removed; restore them",
@@ -118,8 +143,15 @@ pub(super) async fn publish(
 /// Encodes a JSON object, or an array of them, as stored messages.
 fn parse(body: &[u8]) -> Result<Vec<Bytes>> {
     let body = body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body);
+    if body.starts_with(b"\x1f\x8b") {
+        return Err(ApiError::invalid("the body is compressed; send it without gzip"));
+    }
+    if body.iter().take(4).any(|it| *it == 0) || str::from_utf8(body).is_err() {
+        let why = "the body is not UTF-8; convert it, and send binary data as payload_base64";
+        return Err(ApiError::invalid(why));
+    }
     let messages = match body.trim_ascii_start().first() {
-        Some(b'[') => serde_json::from_slice(body),
+        Some(b'[') => serde_json::from_slice(body).map(|batch: Batch| batch.0),
         _ => serde_json::from_slice(body).map(|message: Incoming| vec![message]),
     };
     let messages = messages.map_err(|error| {
@@ -127,7 +159,7 @@ fn parse(body: &[u8]) -> Result<Vec<Bytes>> {
             r#"{error}; send a message such as {{"payload": "text"}}, or an array of them"#
         ))
     })?;
-    if !(1..=BATCH_MAX as usize).contains(&messages.len()) {
+    if messages.is_empty() {
         return Err(ApiError::invalid(format!("send 1 to {BATCH_MAX} messages")));
     }
     let encode = |(index, message): (u64, Incoming)| match message.into_message() {
@@ -141,7 +173,7 @@ impl Incoming {
     fn into_message(self) -> std::result::Result<Message, String> {
         let bytes = |name, text: Option<String>, base64: Option<String>| match (text, base64) {
             (Some(_), Some(_)) => Err(format!("give {name} or {name}_base64, not both")),
-            (None, Some(base64)) => match STANDARD.decode(base64) {
+            (None, Some(base64)) => match decode_base64(&base64) {
                 Ok(bytes) => Ok(Some(Bytes::from(bytes))),
                 Err(error) => Err(format!("{name}_base64 is not base64: {error}")),
             },
@@ -150,13 +182,25 @@ impl Incoming {
         let payload = bytes("payload", self.payload, self.payload_base64)?;
         let mut message = Message::now(payload.ok_or("give payload or payload_base64")?);
         message.key = bytes("key", self.key, self.key_base64)?;
-        (message.properties, message.event_time_ms) = (self.properties, self.event_time);
+        (message.properties, message.event_time_ms) =
+            (self.properties.unwrap_or_default(), self.event_time);
         Ok(message)
     }
 }
 
+/// Accepts both alphabets, line breaks and missing padding.
+fn decode_base64(text: &str) -> std::result::Result<Vec<u8>, base64::DecodeError> {
+    let symbols = text.trim_end().trim_end_matches('=').bytes().filter(|it| !b"\r\n".contains(it));
+    STANDARD_NO_PAD.decode(Vec::from_iter(symbols.map(|it| match it {
+        b'-' => b'+',
+        b'_' => b'/',
+        it => it,
+    })))
+}
+
 pub(super) async fn read(
     app: App,
+    Extension(ticket): Extension<Arc<Ticket>>,
     Path(path): Path<TopicPath>,
     Query(query): Query<ReadQuery>,
 ) -> Result<Json<Page>> {
@@ -176,6 +220,7 @@ pub(super) async fn read(
     // An empty page is a better response than a timeout.
     let wait = wait.min(app.settings().request_timeout / 2);
     let give_up = async {
+        ticket.set_idle();
         let _ = tokio::time::timeout(wait, app.drain_started()).await;
     };
     let (topic, limits) = (path.name()?, ReadLimits { entries, bytes: READ_BYTES });
@@ -250,6 +295,8 @@ fn describe(entry: Entry) -> Vec<Outgoing> {
         Ok(utf8) => (text, utf8.into()),
         Err(_) => (base64, STANDARD.encode(bytes).into()),
     };
+    let frame = Frame::parse(entry.payload.clone()).ok();
+    let source_position = frame.as_ref().and_then(|it| it.facts().ok()?.source_position());
     let message = |message: Message| {
         let mut fields = vec![
             bytes(["payload", "payload_base64"], &message.payload),
@@ -259,6 +306,7 @@ fn describe(entry: Entry) -> Vec<Outgoing> {
         fields.extend(message.key.map(|key| bytes(["key", "key_base64"], &key)));
         fields.extend(message.event_time_ms.map(|time| ("event_time", time.into())));
         fields.extend(message.origin.map(|origin| ("replicated_from", origin.into())));
+        fields.extend(source_position.map(|at| ("source_position", at.to_string().into())));
         outgoing(fields)
     };
     match Message::decode(entry.payload.clone()) {

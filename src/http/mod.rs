@@ -16,6 +16,8 @@ mod probe;
 mod routes;
 mod server;
 mod state;
+mod tls;
+mod upload;
 
 pub(crate) use self::auth::{Scope, Tokens};
 pub(crate) use self::history::{Condition, Sample};
@@ -23,6 +25,7 @@ pub(crate) use self::host::Host;
 pub(crate) use self::metrics::install_recorder;
 pub(crate) use self::server::Server;
 pub(crate) use self::state::{Role, Settings};
+pub(crate) use self::tls::Tls;
 
 #[cfg(test)]
 mod tests;

@@ -9,6 +9,7 @@ use axum::http::{HeaderValue, Method, StatusCode};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, post, put};
+use georepl::storage::net::Ticket;
 
 use super::auth::{Scope, check_same_origin};
 use super::error::{ApiError, Result};
@@ -103,6 +104,7 @@ async fn guard(
         let challenge = if scope == Scope::Monitor { r#"Basic realm="georepl""# } else { "Bearer" };
         return Ok(([(WWW_AUTHENTICATE, challenge)], refusal).into_response());
     }
+    request.extensions().get::<Arc<Ticket>>().inspect(|it| it.trust());
     if scope != Scope::Monitor && *state.draining.borrow() {
         return Err(ApiError::unavailable("the process is shutting down"));
     }

@@ -1,12 +1,15 @@
 //! Accepts connections, and bounds their number and their idle time.
 
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use futures::FutureExt;
 use georepl::Error;
 use georepl::storage::autorecovery::AutoRecovery;
+use georepl::storage::net::{Admission, Stream, Ticket};
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -14,15 +17,15 @@ use hyper_util::service::TowerToHyperService;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::host::Host;
 use super::monitor::Monitor;
 use super::routes;
 use super::state::{Role, Settings, State};
 
-/// Further clients wait in the listen queue. It is well below the usual limit of 1,024 open files.
-const CONNECTIONS_MAX: usize = 512;
+/// A further client takes the place of an idle one. It is well below the usual limit of 1,024 open files.
+pub(super) const CONNECTIONS_MAX: usize = 512;
 /// How long a connection may be idle, or take to send a request's headers.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 const HEADER_BYTES_MAX: usize = 64 << 10;
@@ -96,21 +99,31 @@ impl Server {
     pub(crate) async fn close(mut self, timeout: Duration) {
         self.drain();
         self.closing.send_replace(true);
-        let _ = tokio::time::timeout(timeout, self.listener.join_next()).await;
+        let _ = self::timeout(timeout, self.listener.join_next()).await;
     }
 }
 
 async fn accept(socket: TcpListener, state: Arc<State>, mut closing: watch::Receiver<bool>) {
     let (router, mut connections) = (routes::router(&state), JoinSet::new());
+    let admission = Admission::new(CONNECTIONS_MAX);
+    let next = async || Ok::<_, io::Error>((socket.accept().await?.0, admission.admit().await));
     loop {
         let accepted = tokio::select! {
-            accepted = socket.accept(), if connections.len() < CONNECTIONS_MAX => accepted,
-            Some(_) = connections.join_next() => continue,
+            accepted = next() => accepted,
             _ = closing.changed() => break,
         };
+        while connections.try_join_next().is_some() {}
         match accepted {
-            Ok((stream, _)) => {
-                connections.spawn(serve(stream, router.clone(), state.clone(), closing.clone()));
+            Ok((stream, ticket)) => {
+                let ticket = Arc::new(ticket);
+                let served =
+                    serve(stream, (router.clone(), ticket.clone()), state.clone(), closing.clone());
+                connections.spawn(async move {
+                    tokio::select! {
+                        () = Box::pin(served) => {}
+                        () = ticket.evicted() => {}
+                    }
+                });
             }
             Err(error) => {
                 tracing::warn!("cannot accept an HTTP connection: {error}");
@@ -124,16 +137,28 @@ async fn accept(socket: TcpListener, state: Arc<State>, mut closing: watch::Rece
 
 async fn serve(
     stream: TcpStream,
-    router: Router,
+    (router, ticket): (Router, Arc<Ticket>),
     state: Arc<State>,
     mut closing: watch::Receiver<bool>,
 ) {
     // Only latency depends on it.
     let _ = stream.set_nodelay(true);
+    let stream: Box<dyn Stream> = match state.settings().tls.clone() {
+        None => Box::new(stream),
+        Some(tls) => tokio::select! {
+            accepted = timeout(HEADER_TIMEOUT, tls.accept(stream)) => match accepted {
+                Ok(Ok(stream)) => stream,
+                _ => return,
+            },
+            _ = closing.changed() => return,
+        },
+    };
     let (router, requested) = (TowerToHyperService::new(router), Notify::new());
-    let service = service_fn(|request| {
+    let service = service_fn(|mut request: hyper::Request<_>| {
         requested.notify_one();
-        router.call(request)
+        ticket.set_busy();
+        request.extensions_mut().insert(ticket.clone());
+        router.call(request).inspect(|_| ticket.set_idle())
     });
     let mut builder = http1::Builder::new();
     builder.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);

@@ -13,6 +13,7 @@ use super::auth::Tokens;
 use super::error::{ApiError, Result};
 use super::monitor::Monitor;
 use super::probe::Probe;
+use super::tls::Tls;
 
 /// The bodies of all publish requests in progress, together.
 const PUBLISH_BUFFER_BYTES: usize = 256 << 20;
@@ -21,6 +22,7 @@ const PUBLISH_BUFFER_BYTES: usize = 256 << 20;
 #[derive(Clone)]
 pub(crate) struct Settings {
     pub(crate) tokens: Tokens,
+    pub(crate) tls: Option<Arc<Tls>>,
     pub(crate) body_bytes_max: usize,
     pub(crate) request_timeout: Duration,
 }
@@ -34,7 +36,12 @@ impl Default for Settings {
     fn default() -> Self {
         // The largest message fits in base64.
         let body_bytes_max = 8 << 20;
-        Self { tokens: Tokens::default(), body_bytes_max, request_timeout: Duration::from_secs(60) }
+        Self {
+            tokens: Tokens::default(),
+            tls: None,
+            body_bytes_max,
+            request_timeout: Duration::from_secs(60),
+        }
     }
 }
 

@@ -9,7 +9,7 @@ use super::common::Output;
 use super::ledger::LedgerRegionArg;
 use super::topic::scaled;
 use crate::config::Reference;
-use crate::config::file::FromText;
+use crate::config::file::{ByteRate, FromText};
 use crate::control::protocol::Bound;
 use crate::control::protocol::RepairLimits;
 
@@ -44,6 +44,12 @@ Examples:
         /// The bearer token for /metrics, as file:PATH or env:NAME. Required beyond loopback
         #[arg(long, value_name = "SECRET", requires = "http")]
         http_token: Option<Reference>,
+        /// The HTTP server's certificate (PEM), as file:PATH or env:NAME. Enables TLS
+        #[arg(long, value_name = "SECRET", requires_all = ["http", "http_key"])]
+        http_cert: Option<Reference>,
+        /// Its private key (PEM)
+        #[arg(long, value_name = "SECRET", requires = "http_cert")]
+        http_key: Option<String>,
         #[command(flatten)]
         limits: LimitArgs,
     },
@@ -145,8 +151,6 @@ fn seconds(text: &str) -> Result<u64, &'static str> {
     }
 }
 
-fn rate(text: &str) -> Result<NonZeroU64, &'static str> {
-    let units = [("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", 1 << 30), ("", 1)];
-    let bytes = scaled(text, &units).and_then(Bound::limit).and_then(NonZeroU64::new);
-    bytes.ok_or("expected a positive number of bytes, or one with KiB, MiB or GiB, such as 50MiB")
+fn rate(text: &str) -> Result<NonZeroU64, String> {
+    ByteRate::from_text(text).map(|it| it.0)
 }

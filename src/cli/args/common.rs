@@ -13,6 +13,7 @@ use crate::control::protocol::{Consent, Renames, Run, Until};
 pub(crate) struct RegionArg {
     /// A directory, a BookKeeper cluster such as zk://host:2181/ledgers (append #NAME to create a
     /// region there), or a Pulsar source such as 'pulsar://host:6650?admin=http://host:8080#west'
+    /// [env: GEOREPL_REGION]
     #[arg(long, value_name = "REGION", value_parser = location())]
     pub(crate) region: Location,
 }

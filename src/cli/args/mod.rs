@@ -4,7 +4,9 @@ mod autorecovery;
 mod common;
 mod cutover;
 mod demo;
+mod help;
 mod ledger;
+mod names;
 mod peer;
 mod quarantine;
 mod region;
@@ -14,18 +16,22 @@ mod settings;
 mod topic;
 mod verify;
 
+use std::path::PathBuf;
+
 use clap::{Parser, Subcommand};
 
 pub(crate) use self::autorecovery::{DecommissionArgs, RecoveryCommand, Target};
 pub(crate) use self::common::{Confirmation, Output, ReplicationArgs, consent, until};
 pub(crate) use self::cutover::CutoverArgs;
 pub(crate) use self::demo::{Damage, DemoArgs, FarSide, Side};
+pub(crate) use self::help::command;
 pub(crate) use self::ledger::{EntryForm, LedgerCommand};
+pub(crate) use self::names::expand;
 pub(crate) use self::peer::ListenArgs;
 pub(crate) use self::quarantine::{QuarantineCommand, QuarantinedEntry};
 pub(crate) use self::region::{BookieCommand, CheckArgs, RegionCommand, ReplicateArgs};
 pub(crate) use self::remote::{PauseArgs, RemoteCommand};
-pub(crate) use self::run::RunArgs;
+pub(crate) use self::run::{ReloadArgs, RunArgs};
 pub(crate) use self::topic::{OneTopic, TopicCommand};
 pub(crate) use self::verify::VerifyArgs;
 
@@ -44,10 +50,24 @@ pub(crate) enum Command {
     Demo(DemoArgs),
     /// Run a region, its replication rules and its listeners from a configuration file.
     ///
-    /// SIGHUP reloads the file; an invalid one changes nothing. Ctrl-C or SIGTERM drains the
+    /// georepl reload or SIGHUP reloads the file; an invalid one changes nothing. Ctrl-C or SIGTERM drains the
     /// replications and exits. Other commands reach this process with --region.
     #[command(after_help = run::EXAMPLES)]
     Run(RunArgs),
+    /// Print a shell's completion script.
+    #[command(after_help = "Examples:
+  georepl completions bash > ~/.local/share/bash-completion/completions/georepl
+  georepl completions fish > ~/.config/fish/completions/georepl.fish")]
+    Completions {
+        /// The shell
+        shell: clap_complete::Shell,
+    },
+    /// Write a man page for each command into a directory.
+    #[command(after_help = "Examples:\n  georepl man /usr/local/share/man/man1")]
+    Man {
+        /// The directory; created if needed
+        directory: PathBuf,
+    },
     #[command(flatten)]
     OnRegion(RegionCommand),
 }
@@ -56,6 +76,9 @@ const OVERVIEW: &str = "\
 A region is a set of topics, stored in a directory or on a BookKeeper cluster. Move, copy or restore
 a directory only while no process owns it; georepl status shows the owner. RUST_LOG=info enables
 logging.
+
+With --config FILE or GEOREPL_CONFIG, the region is that of a daemon's configuration, and --to takes
+the name of one of its remotes. GEOREPL_REGION also sets the region.
 
 Examples:
   seq 1000 | georepl publish --region data/west orders

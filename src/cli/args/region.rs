@@ -19,7 +19,7 @@ use super::remote::{PauseArgs, RemoteCommand};
 use super::settings::{MatchArg, SettingsArgs, seek_target};
 use super::topic::TopicCommand;
 use super::verify::{self, VerifyArgs};
-use crate::config::{Location, Pulsar, Remote, directory};
+use crate::config::{Location, Remote, directory};
 use crate::control::protocol::{Move, Start};
 
 #[derive(Subcommand)]
@@ -85,6 +85,14 @@ Examples:
         #[command(flatten)]
         listen: ListenArgs,
     },
+    /// Make a running daemon read its configuration file again.
+    ///
+    /// Waits for the result. Exits with 2 if the file is invalid, which changes nothing, and with 3 if
+    /// no daemon is running.
+    #[command(
+        after_help = "Examples:\n  georepl reload --config /etc/georepl/georepl.toml\n  georepl reload --region data/west"
+    )]
+    Reload(super::ReloadArgs),
     /// Replicate topics from a region or Apache Pulsar to a region or Apache Pulsar.
     ///
     /// Exits when the current backlog is replicated, unless --follow is given. Creates a remote
@@ -124,7 +132,9 @@ Pulsar address.")]
     /// interrupted and run again.
     #[command(after_help = cutover::EXAMPLES)]
     Cutover(CutoverArgs),
-    /// Check whether a Pulsar cluster is ready for replication.
+    /// Check whether a Pulsar cluster or a peer is ready for replication.
+    ///
+    /// For a peer it checks the certificates, both names and the allow list.
     ///
     /// With a Pulsar source it also checks that cluster's permissions, TTL, backlog quota and
     /// subscription expiry.
@@ -135,6 +145,7 @@ Pulsar address.")]
 Examples:
   georepl check --to pulsar://east.example:6650
   georepl check --to pulsar://east.example:6650 orders payments
+  georepl check --config georepl.toml --to east
   georepl check --from data/west --to 'pulsar://east.example?admin=http://east.example:8080#east'
 
 A Pulsar address is URL?OPTION&OPTION#CLUSTER. Without #CLUSTER, georepl asks a broker for the
@@ -143,7 +154,7 @@ name. A SECRET is file:PATH or env:NAME.
   oauth2-issuer=URL        get tokens from this OAuth2 issuer instead
   oauth2-credentials=SECRET  JSON with client_id and client_secret; also oauth2-audience=TEXT,
                            oauth2-scope=A+B, and oauth2-ca=SECRET for an https issuer
-  ca=SECRET                CA certificates (PEM) for verifying brokers; needed for pulsar+ssl://
+  ca=SECRET                CA certificates (PEM) for verifying brokers [default: the system's]
   cert=SECRET, key=SECRET  client certificate and private key (PEM)
   admin=URL                admin API, for checking policies and creating topics
   order=strict             one entry in flight, so that none overtakes a rejected entry
@@ -176,10 +187,14 @@ Examples:
     #[command(after_help = "\
 Examples:
   georepl status --region data/west
-  georepl status --region data/west orders --json")]
+  georepl status --region data/west orders --json
+  georepl status --config georepl.toml --watch")]
     Status {
         #[command(flatten)]
         at: RegionArg,
+        /// Show it again every 2 s until interrupted. With --json, print one line each time
+        #[arg(long)]
+        watch: bool,
         /// Topics to show [default: all]
         #[arg(value_name = "TOPIC", value_parser = topic)]
         topics: Vec<String>,
@@ -338,9 +353,9 @@ pub(crate) struct ReplicateArgs {
 
 #[derive(Args)]
 pub(crate) struct CheckArgs {
-    /// Pulsar cluster, such as pulsar://host:6650
-    #[arg(long, value_name = "ADDRESS", required_unless_present = "from")]
-    pub(crate) to: Option<Pulsar>,
+    /// A Pulsar cluster such as pulsar://host:6650, or a peer such as georepl://host:7650
+    #[arg(long, value_name = "ADDRESS", required_unless_present = "from", value_parser = OsStringValueParser::new().try_map(Remote::read))]
+    pub(crate) to: Option<Remote>,
     /// Source. With a region, message sizes and schemas are checked too. A Pulsar source can be
     /// checked without --to
     #[arg(long, value_name = "REGION", value_parser = location())]

@@ -1,8 +1,10 @@
-//! The `run` command.
+//! The `run` and `reload` commands.
 
 use std::path::PathBuf;
 
 use clap::Args;
+
+use super::common::{Output, RegionArg};
 
 pub(super) const EXAMPLES: &str = r#"Examples:
   georepl run --config georepl.toml --check
@@ -20,10 +22,21 @@ A minimal file:
 
 #[derive(Args)]
 pub(crate) struct RunArgs {
-    /// Configuration file (TOML)
+    /// Configuration file (TOML) [env: GEOREPL_CONFIG]
     #[arg(long, value_name = "FILE")]
     pub(crate) config: PathBuf,
-    /// Validate the file and the secrets that it refers to, and exit
+    /// Validate the file and the secrets and certificates that it refers to, and exit
     #[arg(long)]
     pub(crate) check: bool,
+}
+
+#[derive(Args)]
+pub(crate) struct ReloadArgs {
+    #[command(flatten)]
+    pub(crate) at: RegionArg,
+    /// The daemon's configuration file, instead of --region. A Pulsar source needs it [env: GEOREPL_CONFIG]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) config: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) output: Output,
 }

@@ -7,6 +7,7 @@ use clap::Args;
 use georepl::manager::{self, Pattern};
 
 use super::common::MapArg;
+use crate::config::file::{ByteRate, FromText};
 use crate::control::protocol::{InitialPosition, Move, PolicyFlags, ReplicateSettings};
 
 #[derive(Args)]
@@ -43,13 +44,13 @@ pub(crate) struct SettingsArgs {
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     ttl: Option<Duration>,
     /// Maximum bytes per second for each topic, such as 10MiB
-    #[arg(long, value_name = "SIZE", value_parser = size)]
+    #[arg(long, value_name = "SIZE", value_parser = byte_rate)]
     byte_rate: Option<u64>,
     /// Maximum messages per second for all topics together
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     remote_rate: Option<u64>,
     /// Maximum bytes per second for all topics together
-    #[arg(long, value_name = "SIZE", value_parser = size)]
+    #[arg(long, value_name = "SIZE", value_parser = byte_rate)]
     remote_byte_rate: Option<u64>,
     /// Close a topic's session and cursor after this time without messages; 0s keeps them open
     /// [default: 60s]
@@ -131,6 +132,10 @@ pub(super) fn seek_target(text: &str) -> Result<Move, String> {
 pub(super) fn glob(text: &str) -> Result<String, georepl::Error> {
     Pattern::new(text)?;
     Ok(crate::config::full_pattern(text))
+}
+
+fn byte_rate(text: &str) -> Result<u64, String> {
+    size(text).or_else(|_| ByteRate::from_text(text).map(|it| it.0.get()))
 }
 
 fn size(text: &str) -> Result<u64, &'static str> {

@@ -23,11 +23,22 @@ use crate::control::{ATTACH_TIMEOUT, Exit, Failure, say};
 
 pub(super) async fn run(command: RecoveryCommand, interrupt: Interrupt) -> Result<Health, Failure> {
     let (on, request) = match command {
-        RecoveryCommand::Run { on, once, check, repair_placement, http, http_token, limits } => {
+        RecoveryCommand::Run {
+            on,
+            once,
+            check,
+            repair_placement,
+            http,
+            http_token,
+            http_cert,
+            http_key,
+            limits,
+        } => {
             let request =
                 RecoveryRequest::Run { once, check, repair_placement, limits: limits.into() };
             if let Some(address) = http {
-                let (location, http) = (&on.at.region, (address, http_token));
+                let (location, http) =
+                    (&on.at.region, (address, http_token, http_cert.zip(http_key)));
                 return Box::pin(monitored::run(location, options(&request), http, interrupt))
                     .await;
             }

@@ -16,8 +16,27 @@ use crate::control::{Exit, Failure};
 pub(super) async fn run(args: CheckArgs, mut interrupt: Interrupt) -> Result<Health, Failure> {
     let CheckArgs { from, to, topics, patterns, policies, map, output } = args;
     let (map, policies) = (Renames::from(map), PolicyFlags::from(policies));
+    let usage = |why| Failure::new(Exit::Usage, why);
+    let to = match to {
+        Some(Remote::Peer(to)) => {
+            if policies.policies {
+                Remote::Peer(to.clone()).check_policies(true).map_err(usage)?;
+            }
+            let from = from.ok_or_else(|| {
+                usage("a peer admits a region by its name; add --from or --config")
+            })?;
+            let command = Command::CheckPeer { to: to.absolute(), map, topics, patterns };
+            return print_response(&from, command, &output, interrupt, show::findings).await;
+        }
+        Some(Remote::Region(_)) => {
+            return Err(usage(
+                "check needs pulsar://host:6650, pulsar+ssl://host:6651 or a peer's georepl:// address; check a region with georepl status",
+            ));
+        }
+        Some(Remote::Pulsar(to)) => Some(to),
+        None => None,
+    };
     if policies.policies {
-        let usage = |why| Failure::new(Exit::Usage, why);
         let to = to.clone().filter(|_| matches!(from, Some(Location::Pulsar(_))));
         let to =
             to.ok_or_else(|| usage("check --policies needs Pulsar clusters as --from and --to"))?;

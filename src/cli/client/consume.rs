@@ -3,9 +3,11 @@
 use std::fmt::Write as _;
 use std::io::{self, Write};
 
+use bytes::Bytes;
 use futures::FutureExt;
 use georepl::Absent;
 use georepl::cursor::Position;
+use georepl::replicator::message::{Frame, Message};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -27,6 +29,8 @@ enum Form {
     /// Its bytes alone.
     Raw,
     Json,
+    /// JSON with the metadata of a stored message.
+    Message,
     /// Position, and its bytes in hexadecimal.
     Hexadecimal,
 }
@@ -150,6 +154,11 @@ impl Printer {
                 Response::Progress(progress) => {
                     self.start = Start::deserialize(&progress["from"]).ok();
                     self.wanted = progress["wanted"].as_u64();
+                    // An older owner sends only the payload.
+                    if let Form::Json | Form::Message = self.form {
+                        self.form =
+                            if progress["stored"] == true { Form::Message } else { Form::Json };
+                    }
                     Ok(())
                 }
                 Response::Done(report) => {
@@ -168,7 +177,7 @@ impl Printer {
 
     /// The request for the rest of the original range. `None` if `latest` was not resolved yet.
     fn remainder(&self, request: ConsumeRequest) -> Option<ConsumeRequest> {
-        let ConsumeRequest { topic, from, count, until } = request;
+        let ConsumeRequest { topic, from, count, until, stored } = request;
         let from = match (self.last, from) {
             (Some(last), _) => Start::after(last),
             (None, from) => match self.start.unwrap_or(from) {
@@ -179,7 +188,7 @@ impl Printer {
         let wanted = self.wanted.filter(|_| until == Until::End);
         let count = wanted.into_iter().chain(count).min();
         let count = count.map(|count| count.saturating_sub(self.entries));
-        Some(ConsumeRequest { topic, from, count, until })
+        Some(ConsumeRequest { topic, from, count, until, stored })
     }
 }
 
@@ -199,17 +208,49 @@ fn put(out: &mut impl Write, entry: &ConsumedEntry, form: Form) -> io::Result<()
             out.write_all(b"\n")
         }
         Form::Raw => out.write_all(payload),
-        Form::Json => {
-            let position = position.to_string();
-            // A payload that is not UTF-8 is printed in hexadecimal.
-            let entry = match std::str::from_utf8(payload) {
-                Ok(text) => json!({ "position": position, "payload": text }),
-                Err(_) => json!({ "position": position, "payload_hex": hexadecimal(payload) }),
-            };
+        Form::Json | Form::Message => {
+            let message = matches!(form, Form::Message).then(|| describe(payload)).flatten();
+            let mut entry = message.unwrap_or_else(|| with_bytes(json!({}), "payload", payload));
+            entry["position"] = position.to_string().into();
             writeln!(out, "{entry}")
         }
         Form::Hexadecimal => writeln!(out, "{position} {}", hexadecimal(payload)),
     }
+}
+
+/// `None` if the entry is no message.
+fn describe(entry: &Bytes) -> Option<Value> {
+    let content = |message: &Message| {
+        let mut fields = json!({ "properties": message.properties });
+        if let Some(time) = message.event_time_ms {
+            fields["event_time"] = time.into();
+        }
+        let fields = message.key.iter().fold(fields, |fields, key| with_bytes(fields, "key", key));
+        with_bytes(fields, "payload", &message.payload)
+    };
+    let frame = Frame::parse(entry.clone()).ok()?;
+    let Ok(metadata) = frame.metadata() else {
+        return Some(with_bytes(json!({}), "payload", &frame.payload()));
+    };
+    let mut fields = match Message::decode(entry.clone()).as_deref() {
+        Ok([message]) if metadata.num_messages_in_batch.is_none() => content(message),
+        Ok(batch) => json!({ "messages": Value::from_iter(batch.iter().map(content)) }),
+        Err(error) => json!({ "error": error.to_string() }),
+    };
+    fields["publish_time"] = metadata.publish_time.into();
+    fields["origin"] = metadata.replicated_from.into();
+    fields["source_position"] =
+        frame.facts().ok().and_then(|it| it.source_position()).map(|it| it.to_string()).into();
+    Some(with_bytes(fields, "payload", &frame.payload()))
+}
+
+/// Bytes that are not UTF-8 are printed in hexadecimal.
+fn with_bytes(mut fields: Value, name: &str, bytes: &[u8]) -> Value {
+    match str::from_utf8(bytes) {
+        Ok(text) => fields[name] = text.into(),
+        Err(_) => fields[format!("{name}_hex")] = hexadecimal(bytes).into(),
+    }
+    fields
 }
 
 fn hexadecimal(bytes: &[u8]) -> String {

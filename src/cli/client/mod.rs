@@ -9,16 +9,17 @@ mod input;
 mod ledger;
 mod monitored;
 mod publish;
+mod reload;
 mod relocate;
 mod remote;
 mod renew;
 mod replicate;
 mod serve;
 mod show;
+mod status;
 mod verify;
 
 use georepl::Absent;
-use serde_json::Value;
 
 use self::connection::{call, print_response};
 use self::input::Input;
@@ -28,7 +29,6 @@ use super::args::{
 };
 use super::exit::Health;
 use super::interrupt::Interrupt;
-use crate::config::Location;
 use crate::control::Failure;
 use crate::control::protocol::{Command, ConsumeRequest, Move, Settle};
 
@@ -39,7 +39,8 @@ pub(crate) async fn run(command: RegionCommand, interrupt: Interrupt) -> Result<
             publish::run(&at.region, topic, Input::open(&input, text)?, &output, interrupt).await
         }
         On::Consume { at, topic, from, follow, count, output } => {
-            let request = ConsumeRequest { topic, from, count, until: until(follow) };
+            let request =
+                ConsumeRequest { topic, from, count, until: until(follow), stored: output.json };
             consume::run(&at.region, request, &output, interrupt).await
         }
         On::Serve { at, listen } => serve::run(&at.region, &listen, interrupt).await,
@@ -47,9 +48,13 @@ pub(crate) async fn run(command: RegionCommand, interrupt: Interrupt) -> Result<
         On::Replicate(args) => replicate::run(args, interrupt).await,
         On::Check(args) => check::run(args, interrupt).await,
         On::Cutover(args) => cutover::run(args, interrupt).await,
-        On::Status { at, topics, matching, output } => {
+        On::Reload(args) => reload::run(args, interrupt).await,
+        On::Status { at, watch, topics, matching, output } => {
             let command = Command::Status { topics }.matching(matching.patterns);
-            status(&at.region, command, &output, interrupt).await
+            match watch {
+                true => status::watch(&at.region, command, &output, interrupt).await,
+                false => status::run(&at.region, command, &output, interrupt).await,
+            }
         }
         On::Quorums { at, set, output } => {
             let absent = if set.is_some() { Absent::Create } else { Absent::Refuse };
@@ -91,20 +96,6 @@ pub(crate) async fn run(command: RegionCommand, interrupt: Interrupt) -> Result<
         }
         On::Clear { of, confirm } => move_cursor(of, Move::Clear, &confirm, interrupt).await,
     }
-}
-
-async fn status(
-    location: &Location,
-    command: Command,
-    output: &Output,
-    interrupt: Interrupt,
-) -> Result<Health, Failure> {
-    let mut report = call(location, Absent::Refuse, command, interrupt).await?;
-    // This process owned the region only for this command.
-    if report["process"] == std::process::id() {
-        report["process"] = Value::Null;
-    }
-    show::print(&report, output, show::status)
 }
 
 async fn move_cursor(

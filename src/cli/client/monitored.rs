@@ -12,17 +12,21 @@ use crate::cli::exit::Health;
 use crate::cli::interrupt::Interrupt;
 use crate::config::{Location, Reference};
 use crate::control::{Exit, Failure, Owner, become_owner, say};
-use crate::http::{Role, Server, Settings, Tokens, install_recorder};
+use crate::http::{Role, Server, Settings, Tls, Tokens, install_recorder};
 
 const TOKEN_FLAG: &str = "--http-token";
 
 pub(super) async fn run(
     location: &Location,
     options: Options,
-    (address, token): (SocketAddr, Option<Reference>),
+    (address, token, identity): (SocketAddr, Option<Reference>, Option<(Reference, String)>),
     mut interrupt: Interrupt,
 ) -> Result<Health, Failure> {
-    let settings = Settings { tokens: tokens(address, token)?, ..Settings::default() };
+    // Not parsed by clap, whose error would repeat a key that was pasted by mistake.
+    let invalid = |why| georepl::Error::invalid(format!("--http-key: {why}"));
+    let tls =
+        identity.map(|(cert, key)| Tls::new(cert, key.parse().map_err(invalid)?)).transpose()?;
+    let settings = Settings { tokens: tokens(address, token)?, tls, ..Settings::default() };
     install_recorder();
     // The server starts first, so that it answers health checks while the storage connects.
     let mut server = Server::bind_as(Role::AutoRecovery, address, settings).await?;

@@ -20,7 +20,7 @@ pub(super) async fn run(
         owner = become_owner(location, Region::builder()) => owner?,
         () = interrupt.wait() => return Ok(Health::Healthy),
     };
-    owner.admin().require_region()?;
+    let region = owner.region()?;
     let listener = OptionFuture::from(config.map(|config| owner.listen_for_peers(config))).await;
     let listener = match listener.transpose() {
         Ok(listener) => listener,
@@ -33,6 +33,7 @@ pub(super) async fn run(
     let misplaced = tokio::select! {
         () = interrupt.wait() => None,
         misplaced = owner.misplaced() => Some(misplaced),
+        never = Box::pin(region.enforce_retention(|_| true)) => match never {},
     };
     if let Some(listener) = listener {
         listener.close().await;

@@ -52,7 +52,10 @@ impl Document {
             Ok(value) => Ok((value, document)),
             Err(error) => {
                 let key = error.span().and_then(|span| document.innermost(&span));
-                let message = reword(error.message());
+                let mut message = reword(error.message());
+                if key.is_some_and(|key| key.path == "retention.rule") {
+                    message = message.replace("[[rule]]", "[[retention.rule]]");
+                }
                 Err(document.at(key.map(|key| key.line), key.map(|key| &*key.path), message))
             }
         }

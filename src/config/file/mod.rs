@@ -14,8 +14,7 @@ use georepl::manager::Start;
 use serde::Deserialize;
 
 use self::document::Document;
-use self::values::List;
-pub(crate) use self::values::{FromText, Size, Text};
+pub(crate) use self::values::{ByteRate, FromText, Limit, List, Size, Text};
 use super::{Location, Reference, Remote};
 
 #[derive(Debug, Deserialize)]
@@ -35,6 +34,7 @@ pub(crate) struct Config {
     #[serde(default)]
     pub(crate) limits: LimitsTable,
     pub(crate) autorecovery: Option<RecoveryTable>,
+    pub(crate) retention: Option<RetentionTable>,
     #[serde(skip)]
     document: Document,
 }
@@ -60,6 +60,8 @@ pub(crate) enum LogFormat {
 pub(crate) struct HttpTable {
     pub(crate) listen: Text<SocketAddr>,
     pub(crate) advertise: Option<String>,
+    pub(crate) cert: Option<Text<Reference>>,
+    pub(crate) key: Option<Text<Reference>>,
     pub(crate) token: Option<Text<Reference>>,
     pub(crate) message_token: Option<Text<Reference>>,
     pub(crate) monitor_token: Option<Text<Reference>>,
@@ -100,7 +102,7 @@ pub(crate) struct RemoteTable {
     #[serde(default)]
     pub(crate) permissions: bool,
     pub(crate) messages_per_second: Option<NonZeroU64>,
-    pub(crate) bytes_per_second: Option<Text<Size>>,
+    pub(crate) bytes_per_second: Option<Text<ByteRate>>,
     pub(crate) window_entries: Option<NonZeroU32>,
     pub(crate) window_size: Option<Text<Size>>,
     pub(crate) receipt_timeout: Option<Text<Duration>>,
@@ -121,7 +123,7 @@ pub(crate) struct RuleTable {
     pub(crate) ttl: Option<Text<Duration>>,
     pub(crate) quarantine_after: Option<NonZeroU32>,
     pub(crate) messages_per_second: Option<NonZeroU64>,
-    pub(crate) bytes_per_second: Option<Text<Size>>,
+    pub(crate) bytes_per_second: Option<Text<ByteRate>>,
     pub(crate) idle_timeout: Option<Text<Duration>>,
 }
 
@@ -138,12 +140,30 @@ pub(crate) struct LimitsTable {
 #[serde(deny_unknown_fields)]
 pub(crate) struct RecoveryTable {
     pub(crate) enabled: Option<bool>,
-    pub(crate) bytes_per_second: Option<Text<Size>>,
+    pub(crate) bytes_per_second: Option<Text<ByteRate>>,
     pub(crate) concurrency: Option<NonZeroUsize>,
     pub(crate) open_ledger_grace: Option<Text<Duration>>,
     pub(crate) check_interval: Option<Text<Duration>>,
     pub(crate) check_every_entry: Option<bool>,
     pub(crate) repair_placement: Option<bool>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct RetentionTable {
+    pub(crate) time: Option<Text<Limit<Duration>>>,
+    pub(crate) size: Option<Text<Limit<Size>>>,
+    #[serde(default, rename = "rule")]
+    pub(crate) rules: Vec<RetentionRuleTable>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct RetentionRuleTable {
+    #[serde(rename = "match")]
+    pub(crate) patterns: List,
+    pub(crate) time: Option<Text<Limit<Duration>>>,
+    pub(crate) size: Option<Text<Limit<Size>>>,
 }
 
 impl Config {
@@ -156,6 +176,17 @@ impl Config {
     pub(crate) fn parse(path: &Path, bytes: &[u8]) -> Result<Self, Error> {
         let (config, document) = Document::parse(path, bytes)?;
         Ok(Self { document, ..config })
+    }
+
+    /// The remotes and then the region, each with its name in metrics and errors.
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = (String, Remote)> {
+        let source = match &self.region.0 {
+            Location::Pulsar(pulsar) => ("source".to_owned(), Remote::Pulsar((**pulsar).clone())),
+            region => ("region".to_owned(), Remote::Region(region.clone())),
+        };
+        let remotes =
+            self.remotes.iter().map(|(name, it)| (format!("remote.{name}"), it.url.0.clone()));
+        remotes.chain([source])
     }
 
     /// An error that names the file, the key and its line.

@@ -5,7 +5,9 @@ use std::net::SocketAddr;
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-use serde::de::{Deserialize, Deserializer, Error, SeqAccess, Visitor};
+use serde::de::value::MapAccessDeserializer;
+use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
+use toml::value::Datetime;
 
 use crate::config::{Location, Reference, Remote};
 
@@ -16,6 +18,8 @@ pub(crate) struct Text<T>(pub(crate) T);
 pub(crate) trait FromText: Sized {
     /// Completes "expected ...".
     const EXPECTED: &str;
+    /// Whether it may be one of TOML's own times.
+    const TAKES_TIME: bool = false;
 
     /// An error must not repeat the text, which may be a secret.
     fn from_text(text: &str) -> Result<Self, String>;
@@ -33,7 +37,7 @@ impl<'de, T: FromText> Deserialize<'de> for Text<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         struct Scalar<T>(std::marker::PhantomData<T>);
 
-        impl<T: FromText> Visitor<'_> for Scalar<T> {
+        impl<'de, T: FromText> Visitor<'de> for Scalar<T> {
             type Value = T;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -46,6 +50,14 @@ impl<'de, T: FromText> Deserialize<'de> for Text<T> {
 
             fn visit_i64<E: Error>(self, number: i64) -> Result<T, E> {
                 T::from_number(number).ok_or_else(|| E::custom(expected::<T>()))
+            }
+
+            /// The parser presents a time without quotes as a map.
+            fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<T, A::Error> {
+                match Datetime::deserialize(MapAccessDeserializer::new(map)) {
+                    Ok(time) if T::TAKES_TIME => self.visit_str(&time.to_string()),
+                    _ => Err(A::Error::custom(expected::<T>())),
+                }
             }
         }
 
@@ -64,16 +76,28 @@ impl FromText for Duration {
     }
 }
 
-/// A positive number of bytes.
+/// A positive number of bytes, or of bytes per second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Size(pub(crate) NonZeroU64);
+pub(crate) struct Size<const IS_RATE: bool = false>(pub(crate) NonZeroU64);
 
-impl FromText for Size {
+pub(crate) type ByteRate = Size<true>;
+
+impl<const IS_RATE: bool> FromText for Size<IS_RATE> {
     const EXPECTED: &str = r#"a positive size, such as "64MiB" or "500kB""#;
 
     fn from_text(text: &str) -> Result<Self, String> {
-        // `Mb` could mean megabits.
-        let size = text.parse::<bytesize::ByteSize>().ok().filter(|_| !text.ends_with('b'));
+        let text = text.trim();
+        let per_second = text.strip_suffix("/s").filter(|_| IS_RATE);
+        let size = per_second.unwrap_or(text).trim_end();
+        let is_bits =
+            size.ends_with('b') && (per_second.is_some() || size.contains(char::is_uppercase));
+        if is_bits || ["bit", "bits", "bps"].iter().any(|it| size.ends_with(it)) {
+            return Err(format!(
+                "{}; a lower-case b can mean bits, so write B for bytes",
+                expected::<Self>()
+            ));
+        }
+        let size = size.parse::<bytesize::ByteSize>().ok();
         size.and_then(|size| NonZeroU64::new(size.0)).map(Self).ok_or_else(expected::<Self>)
     }
 
@@ -82,9 +106,30 @@ impl FromText for Size {
     }
 }
 
-impl Text<Size> {
+impl<const IS_RATE: bool> Text<Size<IS_RATE>> {
     pub(crate) fn bytes(self) -> NonZeroU64 {
         self.0.0
+    }
+}
+
+/// A limit of a retention.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Limit<T>(pub(crate) Option<T>);
+
+impl<T: FromText> FromText for Limit<T> {
+    const EXPECTED: &str = r#"a limit with its unit, such as "7d" or "10GiB", or "unlimited""#;
+
+    fn from_text(text: &str) -> Result<Self, String> {
+        if ["forever", "unlimited"].iter().any(|it| text.eq_ignore_ascii_case(it)) {
+            return Ok(Self(None));
+        }
+        // Pulsar's retention is in minutes and megabytes, so a bare number is ambiguous.
+        if !text.contains(char::is_alphabetic) {
+            return Err(expected::<Self>());
+        }
+        T::from_text(text)
+            .map(|it| Self(Some(it)))
+            .map_err(|why| format!(r#"{why}, or "unlimited""#))
     }
 }
 
@@ -130,7 +175,8 @@ impl FromText for Remote {
 }
 
 impl FromText for georepl::manager::Start {
-    const EXPECTED: &str = r#""earliest", "latest", or a time such as "2025-01-31T12:00:00Z""#;
+    const EXPECTED: &str = r#""earliest", "latest", or a time with seconds and a time zone, such as "2025-01-31T12:00:00Z""#;
+    const TAKES_TIME: bool = true;
 
     fn from_text(text: &str) -> Result<Self, String> {
         text.parse().map_err(|_| expected::<Self>())

@@ -2,6 +2,7 @@
 
 mod access;
 mod api;
+mod limits;
 mod page;
 mod recovery;
 

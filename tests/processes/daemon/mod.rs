@@ -1,11 +1,14 @@
 //! `georepl run`.
 
+mod commands;
 mod deploy;
 mod lifecycle;
 mod mesh;
 mod offline;
 mod reasons;
 mod reports;
+mod retention;
+mod tls;
 
 use georepl_tests::daemon::{Daemon, HTTP};
 

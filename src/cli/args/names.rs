@@ -1,0 +1,192 @@
+//! Fills in the region and a remote's address from a configuration file or the environment.
+
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+use clap::Command;
+use georepl::{Error, Region};
+
+use crate::config::file::Config;
+use crate::config::{Location, Remote};
+
+/// The flag with which a command takes its region.
+pub(super) fn source_flag(command: &Command) -> Option<&'static str> {
+    let has = |id| command.get_arguments().any(|it| it.get_id() == id);
+    if has("region") { Some("--region") } else { (has("from") && has("to")).then_some("--from") }
+}
+
+/// The arguments after the subcommand's name.
+struct Flags(Vec<OsString>);
+
+impl Flags {
+    /// The indexes of a flag with its value, and that value.
+    fn find(&self, flag: &str) -> Option<(std::ops::Range<usize>, OsString)> {
+        self.0.iter().take_while(|it| *it != "--").enumerate().find_map(|(at, arg)| {
+            match arg.as_bytes().strip_prefix(flag.as_bytes())? {
+                [] => Some((
+                    at..self.0.len().min(at + 2),
+                    self.0.get(at + 1).cloned().unwrap_or_default(),
+                )),
+                [b'=', value @ ..] => Some((at..at + 1, OsStr::from_bytes(value).into())),
+                _ => None,
+            }
+        })
+    }
+
+    fn has(&self, flag: &str) -> bool {
+        self.find(flag).is_some()
+    }
+
+    fn add(&mut self, flag: &str, value: impl AsRef<OsStr>) {
+        self.0.insert(0, OsString::from_iter([flag.as_ref(), "=".as_ref(), value.as_ref()]));
+    }
+}
+
+/// The process's arguments with what they leave out. A flag outranks the environment.
+pub(crate) fn expand(
+    mut command: &Command,
+    mut args: Vec<OsString>,
+) -> Result<Vec<OsString>, Error> {
+    let mut depth = args.len().min(1);
+    while let Some(next) = args.get(depth).and_then(|it| command.find_subcommand(it)) {
+        (command, depth) = (next, depth + 1);
+    }
+    let mut flags = Flags(args.split_off(depth));
+    if !(flags.has("--help") || flags.has("-h")) {
+        fill(command, &mut flags)?;
+    }
+    Ok([args, flags.0].concat())
+}
+
+fn fill(command: &Command, flags: &mut Flags) -> Result<(), Error> {
+    let variable = |name| std::env::var_os(name).filter(|it| !it.is_empty());
+    let given = flags.find("--config").map(|it| it.1);
+    if given.as_ref().is_some_and(|it| it.is_empty()) {
+        return Err(Error::invalid("--config needs the path of a file"));
+    }
+    let path = given.clone().or_else(|| variable("GEOREPL_CONFIG")).map(PathBuf::from);
+    if let (None, Some(path), "run" | "reload") = (&given, &path, command.get_name())
+        && command.get_arguments().any(|it| it.get_id() == "config")
+    {
+        flags.add("--config", path);
+    }
+    let Some(source) = source_flag(command) else { return Ok(()) };
+    let to = flags.find("--to").filter(|_| source == "--from");
+    // `check` needs no source for a Pulsar address.
+    let is_complete = flags.has(source)
+        || flags.has("--metadata")
+        || (command.get_name() == "check"
+            && given.is_none()
+            && to
+                .as_ref()
+                .is_some_and(|it| matches!(Remote::read(it.1.clone()), Ok(Remote::Pulsar(_)))));
+    let region = variable("GEOREPL_REGION").filter(|_| given.is_none());
+    let is_name = |it: &str| !it.is_empty() && !it.contains('/') && !it.starts_with('.');
+    let name = to.and_then(|(at, it)| Some((at, it.into_string().ok().filter(|it| is_name(it))?)));
+    let is_needed = given.is_some() || name.is_some() || !(is_complete || region.is_some());
+    let file = path
+        .filter(|_| is_needed)
+        .map(|path| Config::read(&path).map(|config| File { path, config }))
+        .transpose()?;
+    if let Some((file, (at, name))) = file.as_ref().zip(name) {
+        // Only these invocations had no meaning without a configuration.
+        let is_new = given.is_some() || !is_complete;
+        if let Some(address) = file.remote(&name, is_new)? {
+            flags.0.drain(at);
+            flags.add("--to", address);
+            let table = &file.config.remotes[&name];
+            if !flags.has("--map") {
+                table.map.0.iter().for_each(|it| flags.add("--map", it));
+            }
+            if table.create_topics
+                && command.get_name() == "replicate"
+                && !flags.has("--create-topics")
+            {
+                flags.0.insert(0, "--create-topics".into());
+            }
+        }
+    }
+    match (region, file) {
+        _ if is_complete => {}
+        (Some(region), _) => flags.add(source, region),
+        (None, Some(file)) => flags.add(source, file.locate("region", &file.config.region.0)?),
+        (None, None) => {}
+    }
+    Ok(())
+}
+
+struct File {
+    path: PathBuf,
+    config: Config,
+}
+
+impl File {
+    /// The address of a remote. `None` if the name is that of a directory.
+    fn remote(&self, name: &str, is_new: bool) -> Result<Option<PathBuf>, Error> {
+        let (file, exists) = (self.path.display(), Path::new(name).exists());
+        let Some(table) = self.config.remotes.get(name) else {
+            let known = Vec::from_iter(self.config.remotes.keys().map(String::as_str)).join(", ");
+            // The address parser explains a host without its scheme, and repeats no secret.
+            return match is_new && !exists && Region::check_name(name).is_ok() {
+                true => Err(Error::invalid(format!(
+                    "{file} has no remote {name}; use one of [{known}], an address, or ./{name} for a new directory"
+                ))),
+                false => Ok(None),
+            };
+        };
+        let key = format!("remote.{name}.url");
+        if let Some(other) = table.url.0.name().filter(|it| *it != name) {
+            return Err(self
+                .config
+                .error(&key, format!("the address names the cluster {other}, not {name}")));
+        }
+        if exists && !is_new {
+            return Ok(None);
+        }
+        let address = match &table.url.0 {
+            Remote::Pulsar(to) => to.with_name(name).to_string().into(),
+            Remote::Peer(to) => to.with_name(name).to_string().into(),
+            Remote::Region(to @ Location::Cluster(it)) if it.name().is_none() => {
+                format!("{to}#{name}").into()
+            }
+            Remote::Region(to) => self.locate(&key, to)?,
+        };
+        if matches!(table.url.0, Remote::Region(Location::Directory(_)))
+            && !Region::name_in(&address).map_or_else(|| address.ends_with(name), |it| it == name)
+        {
+            return Err(self.config.error(
+                &key,
+                format!("the directory has no region {name}; start the daemon, which creates it"),
+            ));
+        }
+        if Region::name_in(name.as_ref()).is_some()
+            && address.canonicalize().ok() != Path::new(name).canonicalize().ok()
+        {
+            return Err(Error::invalid(format!(
+                "{name} is both a remote in {file} and a region in this directory; write ./{name} or the remote's address"
+            )));
+        }
+        Ok(Some(address))
+    }
+
+    /// A relative path in the file is meant for the daemon's working directory, which is unknown.
+    fn locate(&self, key: &str, location: &Location) -> Result<PathBuf, Error> {
+        let path = match location {
+            Location::Directory(path) if path.is_relative() => path,
+            _ => return Ok(location.clone().into()),
+        };
+        let beside = self.path.parent().unwrap_or_else(|| Path::new("")).join(".");
+        let is_here = beside.canonicalize().ok() == Path::new(".").canonicalize().ok();
+        let candidates = [Path::new(".").join(path), beside.join(path)];
+        match candidates.each_ref().map(|it| Region::name_in(it).is_some()) {
+            _ if is_here => Ok(path.clone()),
+            [true, false] => Ok(path.clone()),
+            [false, true] => Ok(beside.join(path)),
+            _ => Err(self.config.error(
+                key,
+                "the path is relative, and it is not clear to which directory; make it absolute, or run this in the file's directory",
+            )),
+        }
+    }
+}

@@ -1,0 +1,82 @@
+//! The `status` command.
+
+use std::io::{self, IsTerminal, Write};
+use std::time::{Duration, SystemTime};
+
+use futures::FutureExt;
+use georepl::Absent;
+use serde_json::{Value, json};
+
+use super::connection::call;
+use super::show;
+use crate::cli::args::Output;
+use crate::cli::exit::Health;
+use crate::cli::interrupt::Interrupt;
+use crate::config::Location;
+use crate::control::Failure;
+use crate::control::protocol::Command;
+
+const WATCH_INTERVAL: Duration = Duration::from_secs(2);
+const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
+
+pub(super) async fn run(
+    location: &Location,
+    command: Command,
+    output: &Output,
+    interrupt: Interrupt,
+) -> Result<Health, Failure> {
+    show::print(&read(location, command, interrupt).await?, output, show::status)
+}
+
+async fn read(
+    location: &Location,
+    command: Command,
+    interrupt: Interrupt,
+) -> Result<Value, Failure> {
+    let mut report = call(location, Absent::Refuse, command, interrupt).await?;
+    // This process owned the region only for this command.
+    if report["process"] == std::process::id() {
+        report["process"] = Value::Null;
+    }
+    Ok(report)
+}
+
+/// Returns the last result. It owns the region only during a round, so that a daemon can restart.
+pub(super) async fn watch(
+    location: &Location,
+    command: Command,
+    output: &Output,
+    mut interrupt: Interrupt,
+) -> Result<Health, Failure> {
+    let mut report = Ok(read(location, command.clone(), interrupt.clone()).await?);
+    loop {
+        let (mut text, now) = (Vec::new(), humantime::format_rfc3339_seconds(SystemTime::now()));
+        let health = match &report {
+            Ok(report) => show::status(&mut text, &show::parse(report)?),
+            Err(failure) => writeln!(text, "{failure}").map(|()| Health::Unhealthy),
+        };
+        let (health, text) =
+            (health.expect("writing to memory succeeds"), String::from_utf8_lossy(&text));
+        let mut out = io::stdout();
+        let written = match &report {
+            Ok(report) if output.json => writeln!(out, "{report}"),
+            Err(Failure { message, .. }) if output.json => {
+                writeln!(out, "{}", json!({ "healthy": false, "error": message }))
+            }
+            _ if out.is_terminal() => write!(out, "{CLEAR_SCREEN}{now}\n{text}"),
+            _ => writeln!(out, "{now}\n{text}"),
+        };
+        match written {
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(health),
+            written => written
+                .map_err(|error| Failure::failed(format!("cannot write the report: {error}")))?,
+        }
+        if tokio::time::timeout(WATCH_INTERVAL, interrupt.wait()).await.is_ok() {
+            return Ok(health);
+        }
+        report = read(location, command.clone(), interrupt.clone()).await;
+        if interrupt.wait().now_or_never().is_some() {
+            return Ok(health);
+        }
+    }
+}

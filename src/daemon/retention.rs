@@ -1,0 +1,44 @@
+//! Turns the `[retention]` table into the region's default retention.
+
+use std::time::Duration;
+
+use georepl::Error;
+use georepl::cursor::Retention;
+use georepl::manager::Pattern;
+
+use crate::config::file::{Config, Limit, Size, Text};
+use crate::config::full_pattern;
+
+/// The first matching pattern applies.
+pub(super) fn rules(config: &Config) -> Result<Vec<(Pattern, Retention)>, Error> {
+    let Some(table) = &config.retention else { return Ok(Vec::new()) };
+    let mut rules = Vec::new();
+    for (number, rule) in (1..).zip(&table.rules) {
+        let error =
+            |key: &str, why: &str| config.error(&format!("retention.rule[{number}]{key}"), why);
+        if rule.time.is_none() && rule.size.is_none() {
+            return Err(error("", r#"set time or size, or time = "unlimited" to keep everything"#));
+        }
+        if rule.patterns.0.is_empty() {
+            return Err(error(".match", "expected at least one pattern"));
+        }
+        for glob in &rule.patterns.0 {
+            Pattern::new(glob).map_err(|why| error(".match", &why.to_string()))?;
+            let pattern = Pattern::new(&full_pattern(glob))?;
+            // The topics that it misses would get another retention, and lose messages.
+            if let Some(mistake) = pattern.likely_mistake() {
+                return Err(error(".match", &format!("{glob:?} would match no topic; {mistake}")));
+            }
+            rules.push((pattern, retention(rule.time, rule.size)));
+        }
+    }
+    rules.push((Pattern::new("*")?, retention(table.time, table.size)));
+    Ok(rules)
+}
+
+fn retention(time: Option<Text<Limit<Duration>>>, size: Option<Text<Limit<Size>>>) -> Retention {
+    Retention {
+        time: time.and_then(|it| it.0.0),
+        bytes: size.and_then(|it| it.0.0).map(|it| it.0.get()),
+    }
+}

@@ -1,0 +1,114 @@
+//! The commands that take their region and remotes from a daemon's configuration.
+
+use std::fs;
+use std::io::{BufRead, BufReader};
+use std::net::TcpStream;
+use std::process::{Command, Stdio};
+
+use georepl_tests::daemon::topic_path;
+use serde_json::{Value, json};
+
+use super::{config, to_east};
+use crate::{Site, georepl, lines};
+
+impl Site {
+    /// A command in another directory than the daemon's, with west's file in the environment.
+    fn configured(&self, line: &str) -> Command {
+        let mut command = georepl(&Vec::from_iter(line.split(' ')));
+        command.current_dir(self.beside("")).env("XDG_RUNTIME_DIR", self.beside("west"));
+        command.env("GEOREPL_CONFIG", self.beside("west").join("georepl.toml"));
+        command
+    }
+}
+
+/// Standard output and standard error.
+#[track_caller]
+fn output(command: &mut Command, code: i32) -> String {
+    let output = command.output().expect("the binary runs");
+    assert_eq!(output.status.code(), Some(code), "{output:?}");
+    String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into()
+}
+
+#[test]
+fn remote_is_checked_and_verified_by_its_name() {
+    let site = Site::new();
+    let east = site.daemon(
+        "east",
+        "[listener]\nlisten = '127.0.0.1:0'\nallow.west = 'orders'\nhandshake_timeout = '1h'\n",
+    );
+    let _idle = Vec::from_iter((0..260).map(|_| TcpStream::connect(east.listener()).unwrap()));
+    let west = site.daemon("west", &to_east(east.listener(), "orders"));
+    let run = |line, code| output(&mut site.configured(line), code);
+    west.publish("private", &lines(0..1));
+    run("check --to east orders", 0);
+    assert!(run("check --to east", 1).contains("west may not write"));
+    assert_eq!(east.http().send("GET /v1/topics").json(), json!([]));
+
+    let message = json!({"payload": "a", "key": "k", "properties": {"app": "shop"}});
+    let path = format!("{}/messages", topic_path("orders"));
+    let published = west.http().send_body(&format!("POST {path}"), message).json();
+    east.read("orders", 1);
+    run("verify --to east orders --ignore-backlog", 0);
+    let consume = &mut site.configured("consume orders --json");
+    let copy: Value =
+        serde_json::from_str(&output(consume.env("GEOREPL_REGION", site.region_of("east")), 0))
+            .unwrap();
+    let fields = ["payload", "key", "properties", "origin", "source_position"].map(|it| &copy[it]);
+    assert_eq!(
+        json!(fields),
+        json!(["a", "k", {"app": "shop"}, "west", published["positions"][0]])
+    );
+    assert_eq!(
+        east.http().send(&format!("GET {path}")).json()["messages"][0]["source_position"],
+        copy["source_position"]
+    );
+
+    assert!(run("replicate --to eats orders", 2).contains("has no remote eats"));
+    assert!(run("verify --to east orders", 0).contains("from west to east"));
+    fs::create_dir(site.beside("north")).unwrap();
+    output(site.configured("replicate --to north private --from").arg(site.region_of("west")), 0);
+    assert_eq!(run("consume --region north private", 0).lines().count(), 1);
+}
+
+#[test]
+fn reload_reports_the_daemons_result() {
+    let source = "source = 'pulsar://127.0.0.1:1?admin=http://127.0.0.1:1#west'\n".to_owned();
+    for text in [config("west", ""), source] {
+        let site = Site::new();
+        let mut west =
+            georepl_tests::daemon::Daemon::start(crate::BINARY, &site.beside("west"), &text);
+        let run = |code| output(&mut site.configured("reload"), code);
+        assert!(run(0).contains(&format!("process {} has reloaded", west.id())));
+        fs::write(site.beside("west").join("georepl.toml"), format!("log.format = 'json'\n{text}"))
+            .unwrap();
+        assert!(run(2).contains("a reload cannot change it"));
+        west.stop("TERM");
+        assert!(run(3).contains("no daemon"));
+    }
+}
+
+#[test]
+fn watch_shows_new_topics_and_lets_the_daemon_restart() {
+    let site = Site::new();
+    let mut west = site.daemon("west", "");
+    let mut watch =
+        site.configured("status --watch --json").stdout(Stdio::piped()).spawn().unwrap();
+    let mut rounds = BufReader::new(watch.stdout.take().unwrap()).lines().map(Result::unwrap);
+    assert!(!rounds.next().unwrap().contains("orders"));
+    west.stop("TERM");
+    assert!(rounds.any(|it| it.contains(r#""process":null"#)));
+    let west = site.daemon("west", "");
+    west.publish("orders", &lines(0..1));
+    assert!(rounds.any(|it| it.contains("orders")));
+    drop(rounds);
+    assert!(watch.wait().unwrap().success());
+}
+
+#[test]
+fn completions_and_man_pages_have_the_nested_commands() {
+    let site = Site::new();
+    assert!(output(&mut site.configured("completions bash"), 0).contains("--quarantine-after"));
+    output(&mut site.configured("man pages"), 0);
+    let page = fs::read_to_string(site.beside("pages/georepl-topic-retention.1")).unwrap();
+    assert!(page.contains("config") && page.contains("Examples"), "{page}");
+}

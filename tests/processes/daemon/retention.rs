@@ -1,0 +1,59 @@
+//! Retention of quiet, received and unopened topics.
+
+use georepl_tests::daemon::{Daemon, until};
+
+use super::{config, to_east};
+use crate::{Site, assert_ok, lines, run};
+
+const LISTENER: &str = "[listener]\nlisten = '127.0.0.1:0'\n";
+const SHORT: &str =
+    "[retention]\ntime = '1s'\n[[retention.rule]]\nmatch = 'audit'\ntime = 'unlimited'\n";
+
+fn wait_until_empty(daemon: &Daemon, topic: &str) {
+    until(topic, || daemon.read(topic, 0).is_empty().then_some(()));
+}
+
+#[test]
+fn receiver_trims_a_quiet_topic_and_still_knows_what_it_has_received() {
+    let site = Site::new();
+    let mut east = site.east();
+    let mut west = site.daemon("west", &to_east(east.listener(), "*"));
+    for topic in ["audit", "orders"] {
+        west.publish(topic, &lines(0..50));
+        east.read(topic, 50);
+    }
+    east.reload(&config("east", &format!("{LISTENER}{SHORT}")));
+    wait_until_empty(&east, "orders");
+    assert_eq!(east.read("audit", 0), lines(0..50));
+
+    west.stop("KILL");
+    east.stop("KILL");
+    let east = site.east();
+    let west = site.daemon("west", &to_east(east.listener(), "*"));
+    west.publish("orders", &lines(50..53));
+    assert_eq!(east.read("orders", 3), lines(50..53));
+}
+
+#[test]
+fn unopened_topic_is_trimmed_unless_it_has_its_own_retention_or_a_rule_needs_it() {
+    let site = Site::new();
+    let mut west = site.daemon("west", "");
+    for topic in ["needed", "own", "unopened"] {
+        west.publish(topic, &lines(0..5));
+    }
+    assert_ok(&run(&[
+        "topic",
+        "retention",
+        "--region",
+        &site.region_of("west"),
+        "own",
+        "--time",
+        "7d",
+    ]));
+    west.stop("TERM");
+
+    let absent = to_east("127.0.0.1:1".parse().unwrap(), "needed");
+    let west = site.daemon("west", &format!("{SHORT}{absent}"));
+    wait_until_empty(&west, "unopened");
+    assert_eq!([west.read("needed", 0), west.read("own", 0)], [lines(0..5), lines(0..5)]);
+}
