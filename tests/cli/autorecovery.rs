@@ -123,7 +123,7 @@ fn mistakes_are_refused_with_a_remedy() {
         (&["bookie", "decommission", "nobody", "--yes"], 1, "georepl bookie list"),
         (&["autorecovery", "trigger"], 1, "--once"),
         (&["autorecovery", "delay", "soon"], 2, "such as 10m"),
-        (&["autorecovery", "run", "--rate", "0"], 2, "such as 50MiB"),
+        (&["autorecovery", "run", "--rate", "0"], 2, "a positive size"),
     ] {
         assert_refused(&site.on_west(args), code, remedy);
     }

@@ -77,7 +77,7 @@ fn unknown_scheme_is_refused_by_name_and_creates_nothing() {
         "demo --east",
         "demo --data",
     ] {
-        for scheme in ["tcp", "file", "ZK", " pulsar", "metadata-store:zk"] {
+        for scheme in ["tcp", "file", "ZKS", " pulsar", "metadata-store:zk"] {
             let mut command = georepl(&command.split(' ').collect::<Vec<_>>());
             command.arg(format!("{scheme}://")).current_dir(&directory);
             assert_refused(&command.output().unwrap(), 2, &format!("scheme {scheme:?}"));

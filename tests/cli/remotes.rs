@@ -144,7 +144,7 @@ fn start_and_seek_take_times() {
 fn ttl_and_rates_reach_the_replicator() {
     let site = Site::new();
     site.publish(&["one", "two"]);
-    assert_refused(&replicate(&site, &["orders", "--byte-rate", "0"]), 2, "above zero");
+    assert_refused(&replicate(&site, &["orders", "--byte-rate", "0"]), 2, "a positive size");
     let expired =
         replicate(&site, &["orders", "--ttl", "1ms", "--memory-budget", "1MiB", "--json"]);
     assert_eq!(column(&expired, "expired"), json!([2]));

@@ -157,7 +157,7 @@ async fn address_options_reach_the_issuer_and_errors_show_no_secret() {
 
 #[tokio::test]
 async fn secrets_do_not_leave_tls() {
-    let (mut west, _broker, issuer) = start().await;
+    let (mut west, _broker, _issuer) = start().await;
     let refusal = |west: &West| {
         PulsarRemote::with_options(west.east.clone(), west.options.clone()).unwrap_err().to_string()
     };

@@ -30,7 +30,7 @@ pub(super) async fn run(args: CheckArgs, mut interrupt: Interrupt) -> Result<Hea
         }
         Some(Remote::Region(_)) => {
             return Err(usage(
-                "check needs pulsar://host:6650, pulsar+ssl://host:6651 or a peer's georepl:// address; check a region with georepl status",
+                "use pulsar://host:6650, pulsar+ssl://host:6651 or a peer's georepl:// address as --to; georepl status checks a region",
             ));
         }
         Some(Remote::Pulsar(to)) => Some(to),

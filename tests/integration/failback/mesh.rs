@@ -336,6 +336,12 @@ async fn backlog_that_the_restorer_has_trimmed_is_not_skipped() {
 
 #[tokio::test(start_paused = true)]
 async fn origin_that_both_sides_have_trimmed_continues() {
+    continue_after_trims("").await;
+    continue_after_trims("e4 ").await;
+}
+
+/// The restore has only the `retained` message.
+async fn continue_after_trims(retained: &str) {
     let (west, east, north) = (small("west"), small("east"), small("north"));
     publish(&north, "n1").await;
     publish_all(&east, "e1").await;
@@ -348,11 +354,14 @@ async fn origin_that_both_sides_have_trimmed_continues() {
     }
     trim(&east).await;
     trim(&north).await;
+    if !retained.is_empty() {
+        publish(&east, retained.trim()).await;
+    }
     let west = small("west");
     copy(&east, &west, Options::new().restore()).await;
     publish(&north, "n2").await;
     assert_eq!(copy(&north, &west, Options::new()).await, 1);
-    assert_eq!(payloads(&west).await, "e2 e3 n2");
+    assert_eq!(payloads(&west).await, format!("{retained}n2"));
 }
 
 #[tokio::test(start_paused = true)]
