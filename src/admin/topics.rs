@@ -66,7 +66,8 @@ impl Admin {
     }
 
     /// Changes how long a topic keeps acknowledged entries, and deletes what has expired. A dry run
-    /// with an empty `change` returns the current retention.
+    /// with an empty `change` returns the current retention. A topic's own retention takes nothing over
+    /// from [`Region::set_default_retention`](crate::Region::set_default_retention), which may change.
     ///
     /// # Errors
     /// [`ErrorKind::Unconfirmed`] if entries would be deleted, or [`ErrorKind::NotFound`].
@@ -77,7 +78,8 @@ impl Admin {
         mode: Mode,
     ) -> Result<RetentionChange, Error> {
         let ledger = self.topic_for(topic, mode).await?;
-        let mut retention = ledger.retention();
+        let mut retention =
+            ledger.own_retention().await.unwrap_or(self.try_region()?.ledgers().retention);
         change(&mut retention);
         let deleted = ledger.expired(&retention);
         if deleted.entries > 0 {

@@ -129,14 +129,14 @@ async fn execute(
             let check = Box::pin(peer::check(admin, &to, map.parse()?, &topics));
             cancellable(inbox, outbox, &progress, check).await?
         }
-        Command::Reload => {
+        Command::Reload { config } => {
             let (region, process) = (owner.name(), std::process::id());
             let no_daemon = || {
                 Failure::failed(format!(
                     "process {process} owns region {region}, and is not a running georepl run"
                 ))
             };
-            owner.reloader.get().ok_or_else(no_daemon)?().await?;
+            owner.reloader.get().ok_or_else(no_daemon)?(config).await?;
             report(OwnerInfo { region: region.to_owned(), process, purpose: owner.purpose })
         }
         Command::CheckSource { to, policies, map, topics, patterns } => {
@@ -241,8 +241,14 @@ async fn retention(
     bytes: Option<Bound>,
     mode: Mode,
 ) -> Result<Retained, Error> {
-    let mode = if seconds.or(bytes).is_some() { mode } else { Mode::DryRun };
+    let is_change = seconds.or(bytes).is_some();
+    let (mode, mut default) = (if is_change { mode } else { Mode::DryRun }, None);
+    if !is_change {
+        let ledger = admin.inspect_topic(&topic).await?;
+        default = ledger.own_retention().await.is_none().then(|| ledger.retention());
+    }
     let change = |retention: &mut Retention| {
+        *retention = default.unwrap_or(*retention);
         retention.time = seconds.map_or(retention.time, |it| it.limit().map(Duration::from_secs));
         retention.bytes = bytes.map_or(retention.bytes, Bound::limit);
     };
@@ -252,6 +258,7 @@ async fn retention(
         topic,
         seconds: retention.time.map(|time| time.as_secs()),
         bytes: retention.bytes,
+        default: default.is_some(),
         done: mode != Mode::DryRun,
         deleted_ledgers: deleted.ledgers,
         deleted_entries: deleted.entries,

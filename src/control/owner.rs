@@ -33,9 +33,9 @@ pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// the remote region, which then needs the same handler.
 pub(super) type Handler = fn(Arc<Owner>, Box<dyn Duplex>) -> BoxFuture<'static, ()>;
 
-/// Reads a daemon's configuration file again.
+/// Reads a daemon's configuration file again, if that is the file which the client means.
 pub(crate) type Reloader =
-    Box<dyn Fn() -> BoxFuture<'static, Result<(), georepl::Error>> + Send + Sync>;
+    Box<dyn Fn(Option<PathBuf>) -> BoxFuture<'static, Result<(), georepl::Error>> + Send + Sync>;
 
 /// A region that this process owns and serves on its socket.
 pub(crate) struct Owner {

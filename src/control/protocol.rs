@@ -31,7 +31,9 @@ impl Request {
     /// A request has the oldest version that can express it, so that an older owner serves it.
     pub(crate) fn new(command: Command) -> Self {
         let georepl = match &command {
-            Command::StorePolicies(_) | Command::Reload | Command::CheckPeer { .. } => VERSION,
+            Command::StorePolicies(_) | Command::Reload { .. } | Command::CheckPeer { .. } => {
+                VERSION
+            }
             Command::Replicate(request) if request.settings.policies != PolicyFlags::default() => {
                 VERSION
             }
@@ -82,8 +84,10 @@ pub(crate) enum Command {
         topics: Vec<String>,
         patterns: Vec<String>,
     },
-    /// Only for a daemon.
-    Reload,
+    /// Only for a daemon. It refuses another file than its own.
+    Reload {
+        config: Option<std::path::PathBuf>,
+    },
     /// Only for a Pulsar source, which has no socket.
     CheckSource {
         to: Option<Pulsar>,
@@ -568,6 +572,9 @@ pub(crate) struct Retained {
     pub(crate) topic: String,
     pub(crate) seconds: Option<u64>,
     pub(crate) bytes: Option<u64>,
+    /// The topic has none of its own, so this is the default of the process that owns the region.
+    #[serde(default)]
+    pub(crate) default: bool,
     /// Whether it was changed.
     pub(crate) done: bool,
     pub(crate) deleted_ledgers: u64,

@@ -19,7 +19,7 @@ pub(super) fn admit(admin: &Admin, command: &Command) -> Result<(), Error> {
         | Command::Verify { .. }
         | Command::CheckSource { .. }
         | Command::CheckPeer { .. }
-        | Command::Reload
+        | Command::Reload { .. }
         | Command::Cutover(_)
         | Command::Status { .. }
         | Command::Why { .. }

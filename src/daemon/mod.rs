@@ -43,7 +43,7 @@ pub(crate) async fn run(path: &Path, shutdown: impl Future<Output = ()>) -> Resu
     };
     let (reloads, requests) = mpsc::channel(1);
     let mut service = Service::new(settings, log, owner.clone(), http, reloads);
-    if let Err(failure) = owner.serve_reloads(service.reloader(), &daemon_directory(path)) {
+    if let Err(failure) = owner.serve_reloads(service.reloader(path), &daemon_directory(path)) {
         tracing::warn!("georepl reload cannot reach this process, so use SIGHUP: {failure}");
     }
     let failure = tokio::select! {

@@ -25,15 +25,35 @@ pub(super) fn rules(config: &Config) -> Result<Vec<(Pattern, Retention)>, Error>
         for glob in &rule.patterns.0 {
             Pattern::new(glob).map_err(|why| error(".match", &why.to_string()))?;
             let pattern = Pattern::new(&full_pattern(glob))?;
-            // The topics that it misses would get another retention, and lose messages.
-            if let Some(mistake) = pattern.likely_mistake() {
-                return Err(error(".match", &format!("{glob:?} would match no topic; {mistake}")));
+            if let Some(mistake) = mistake(glob, &pattern, &rules) {
+                return Err(error(".match", &format!("{glob:?} is refused; {mistake}")));
             }
             rules.push((pattern, retention(rule.time, rule.size)));
         }
     }
     rules.push((Pattern::new("*")?, retention(table.time, table.size)));
     Ok(rules)
+}
+
+/// The topics that a pattern misses by mistake would get another retention, and lose messages.
+fn mistake(glob: &str, pattern: &Pattern, earlier: &[(Pattern, Retention)]) -> Option<String> {
+    let full = pattern.to_string();
+    if glob != "*" && !glob.contains('/') {
+        return Some(format!(
+            "write public/default/{glob} for topics there, or TENANT/NAMESPACE/*"
+        ));
+    }
+    if full.trim_start_matches("persistent:/").contains("//") {
+        return Some("it has an empty tenant or namespace".into());
+    }
+    if let Some((other, _)) = earlier.iter().find(|it| it.0.matches(&full)) {
+        return Some(format!(
+            "{other} comes first and matches the same topics; put this one before it"
+        ));
+    }
+    let dot =
+        if glob.ends_with(".*") { ", and `.?*` for a dot with any text after it" } else { "" };
+    pattern.likely_mistake().map(|it| format!("{it}{dot}"))
 }
 
 fn retention(time: Option<Text<Limit<Duration>>>, size: Option<Text<Limit<Size>>>) -> Retention {

@@ -71,11 +71,20 @@ impl Service {
         Self { settings, owner, log, host, http, listener, remotes, recovery, tasks }
     }
 
-    pub(super) fn reloader(&self) -> Reloader {
-        let host = self.host.clone();
-        Box::new(move || {
-            let host = host.clone();
-            Box::pin(async move { host.reload().await })
+    pub(super) fn reloader(&self, path: &Path) -> Reloader {
+        let (host, own) =
+            (self.host.clone(), std::path::absolute(path).unwrap_or_else(|_| path.into()));
+        Box::new(move |meant| {
+            let (host, own) = (host.clone(), own.clone());
+            Box::pin(async move {
+                if meant.is_some_and(|it| it.canonicalize().ok() != own.canonicalize().ok()) {
+                    let own = own.display();
+                    return Err(Error::invalid(format!(
+                        "the daemon reads {own}; change that file, and reload it"
+                    )));
+                }
+                host.reload().await
+            })
         })
     }
 

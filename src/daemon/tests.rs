@@ -94,6 +94,21 @@ fn error_names_key_and_line_and_never_a_secret() {
             "[listener]\nlisten = '0.0.0.0:7680'\nallow_plaintext = true\nallow.a = '*'",
             "line 10: listener.listen: http.listen has",
         ),
+        (
+            9,
+            "[[retention.rule]]\nmatch = 'audit'\ntime = '1d'",
+            "line 10: retention.rule[1].match: ",
+        ),
+        (
+            9,
+            "[[retention.rule]]\nmatch = '/a/*'\ntime = '1d'",
+            "line 10: retention.rule[1].match: ",
+        ),
+        (
+            9,
+            "[[retention.rule]]\nmatch = ['*', 'a/*']\nsize = '1GB'",
+            "line 10: retention.rule[1].match: ",
+        ),
         (9, "[remote.north]", "line 9: remote.north: missing key `url`"),
         (9, "[remote.west]\nurl = 'w'", "line 9: remote.west: the region has this name too"),
         (9, "[remote.'a b']\nurl = 'w'", "line 9: remote.a b: a cluster name consists of"),

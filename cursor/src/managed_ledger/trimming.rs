@@ -307,6 +307,13 @@ impl ManagedLedger {
         self.0.state.lock().retention = record.noted.retention(retention);
     }
 
+    /// The retention that is stored with the topic, if it has one.
+    #[doc(hidden)]
+    pub async fn own_retention(&self) -> Option<Retention> {
+        let record = self.0.record.lock().await;
+        record.noted.retention.as_ref().map(|_| record.noted.retention(Retention::FOREVER))
+    }
+
     /// Whether only georepl's own cursors keep an expired ledger, or keep an aged one from rolling over.
     #[doc(hidden)]
     pub fn waits_for_own_cursors(&self) -> bool {

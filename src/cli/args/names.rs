@@ -68,6 +68,8 @@ fn fill(command: &Command, flags: &mut Flags) -> Result<(), Error> {
     let path = given.clone().or_else(|| variable("GEOREPL_CONFIG")).map(PathBuf::from);
     if let (None, Some(path), "run" | "reload") = (&given, &path, command.get_name())
         && command.get_arguments().any(|it| it.get_id() == "config")
+        && !(source_flag(command).is_some()
+            && (flags.has("--region") || variable("GEOREPL_REGION").is_some()))
     {
         flags.add("--config", path);
     }
@@ -85,9 +87,11 @@ fn fill(command: &Command, flags: &mut Flags) -> Result<(), Error> {
     let is_name = |it: &str| !it.is_empty() && !it.contains('/') && !it.starts_with('.');
     let name = to.and_then(|(at, it)| Some((at, it.into_string().ok().filter(|it| is_name(it))?)));
     let is_needed = given.is_some() || name.is_some() || !(is_complete || region.is_some());
+    // The daemon must learn of a failed reload, for its log and its metric.
+    let read = if command.get_name() == "reload" { Config::read_region } else { Config::read };
     let file = path
         .filter(|_| is_needed)
-        .map(|path| Config::read(&path).map(|config| File { path, config }))
+        .map(|path| read(&path).map(|config| File { path, config }))
         .transpose()?;
     if let Some((file, (at, name))) = file.as_ref().zip(name) {
         // Only these invocations had no meaning without a configuration.
@@ -96,8 +100,11 @@ fn fill(command: &Command, flags: &mut Flags) -> Result<(), Error> {
             flags.0.drain(at);
             flags.add("--to", address);
             let table = &file.config.remotes[&name];
-            if !flags.has("--map") {
-                table.map.0.iter().for_each(|it| flags.add("--map", it));
+            for rename in &table.map.0 {
+                let is_given = |it: &OsString| *it == **rename || *it == *format!("--map={rename}");
+                if !flags.0.iter().any(is_given) {
+                    flags.add("--map", rename);
+                }
             }
             if table.create_topics
                 && command.get_name() == "replicate"
@@ -141,7 +148,8 @@ impl File {
                 .config
                 .error(&key, format!("the address names the cluster {other}, not {name}")));
         }
-        if exists && !is_new {
+        let is_region = Region::name_in(name.as_ref()).is_some();
+        if is_region && !is_new {
             return Ok(None);
         }
         let address = match &table.url.0 {
@@ -160,11 +168,11 @@ impl File {
                 format!("the directory has no region {name}; start the daemon, which creates it"),
             ));
         }
-        if Region::name_in(name.as_ref()).is_some()
+        if (is_region || (exists && !is_new))
             && address.canonicalize().ok() != Path::new(name).canonicalize().ok()
         {
             return Err(Error::invalid(format!(
-                "{name} is both a remote in {file} and a region in this directory; write ./{name} or the remote's address"
+                "{name} is both a remote in {file} and a directory here; write ./{name} or the remote's address"
             )));
         }
         Ok(Some(address))
@@ -176,16 +184,15 @@ impl File {
             Location::Directory(path) if path.is_relative() => path,
             _ => return Ok(location.clone().into()),
         };
-        let beside = self.path.parent().unwrap_or_else(|| Path::new("")).join(".");
-        let is_here = beside.canonicalize().ok() == Path::new(".").canonicalize().ok();
-        let candidates = [Path::new(".").join(path), beside.join(path)];
-        match candidates.each_ref().map(|it| Region::name_in(it).is_some()) {
-            _ if is_here => Ok(path.clone()),
-            [true, false] => Ok(path.clone()),
-            [false, true] => Ok(beside.join(path)),
+        let beside = self.path.parent().unwrap_or_else(|| Path::new("")).join(path);
+        let found = [path, &beside].map(|it| Region::name_in(it).and(it.canonicalize().ok()));
+        match found {
+            [Some(here), other] if other.as_ref().is_none_or(|it| *it == here) => Ok(here),
+            [None, Some(beside)] => Ok(beside),
             _ => Err(self.config.error(
                 key,
-                "the path is relative, and it is not clear to which directory; make it absolute, or run this in the file's directory",
+                "the path is relative, and leads to no single region from here or from the file's \
+                 directory; make it absolute, or start the daemon and run this in its working directory",
             )),
         }
     }

@@ -28,7 +28,7 @@ pub(crate) enum TopicCommand {
     ///
     /// An entry expires when it is older than --time, or when the entries after it reach --size.
     /// Expired entries are deleted in whole ledgers, and the current ledger stays. The setting is
-    /// stored with the topic.
+    /// stored with the topic, and replaces both limits of a daemon's default.
     #[command(after_help = "\
 Examples:
   georepl topic retention --region data/west orders
@@ -80,7 +80,7 @@ pub(crate) struct OneTopic {
 fn seconds(text: &str) -> Result<Bound, String> {
     let units = [("s", 1), ("m", 60), ("h", 3_600), ("d", 86_400), ("w", 604_800)];
     match text {
-        "forever" => Ok(Bound::None),
+        "forever" | "unlimited" => Ok(Bound::None),
         "0" => Ok(Bound::AtMost(0)),
         text => match scaled(text, &units) {
             Some(Bound::AtMost(seconds)) if seconds > SECONDS_MAX => {

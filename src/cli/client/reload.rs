@@ -16,8 +16,8 @@ pub(super) async fn run(
     ReloadArgs { at, config, output }: ReloadArgs,
     mut interrupt: Interrupt,
 ) -> Result<Health, Failure> {
-    let directory = match (&at.region, config) {
-        (Location::Pulsar(_), Some(path)) => daemon_directory(&path),
+    let directory = match (&at.region, &config) {
+        (Location::Pulsar(_), Some(path)) => daemon_directory(path),
         (Location::Pulsar(_), None) => {
             return Err(Failure::new(
                 Exit::Usage,
@@ -35,7 +35,9 @@ pub(super) async fn run(
             ),
         ));
     };
-    let sent = client::send(&at.region, Box::new(stream), &Request::new(Command::Reload)).await;
+    let config = config.map(std::path::absolute).transpose().map_err(Failure::failed)?;
+    let sent =
+        client::send(&at.region, Box::new(stream), &Request::new(Command::Reload { config })).await;
     let (mut inbox, _outbox) = sent.map_err(|error| match error {
         ClientError::Failed(failure) => failure,
         lost => Failure::new(Exit::Unreachable, lost),

@@ -547,7 +547,8 @@ pub(super) fn moved(out: &mut dyn Write, report: &CursorMove) -> Shown {
 }
 
 pub(super) fn retained(out: &mut dyn Write, report: &Retained) -> Shown {
-    let Retained { topic, seconds, bytes, done, deleted_ledgers, deleted_entries } = report;
+    let Retained { topic, seconds, bytes, default, done, deleted_ledgers, deleted_entries } =
+        report;
     let time = seconds.map_or_else(|| "forever".to_owned(), |time| format!("for {time} s"));
     let bytes = bytes.map_or_else(String::new, |bytes| format!(", up to {bytes} bytes"));
     let deleted = if *done { "deleted" } else { "would be deleted" };
@@ -556,6 +557,12 @@ pub(super) fn retained(out: &mut dyn Write, report: &Retained) -> Shown {
         "{topic}: acknowledged entries are retained {time}{bytes}; \
          {deleted_entries} entries in {deleted_ledgers} ledgers {deleted}"
     )?;
+    if *default {
+        writeln!(
+            out,
+            "the topic has no retention of its own; while a daemon runs, its [retention] applies"
+        )?;
+    }
     Ok(Health::Healthy)
 }
 

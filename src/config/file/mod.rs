@@ -173,6 +173,17 @@ impl Config {
         Self::parse(path, &std::fs::read(path).map_err(unreadable)?)
     }
 
+    /// As [`read`](Self::read), but an invalid file yields its line with the region if that is valid.
+    pub(crate) fn read_region(path: &Path) -> Result<Self, Error> {
+        Self::read(path).or_else(|error| {
+            let text = std::fs::read(path).unwrap_or_default();
+            let mut lines = text
+                .split_inclusive(|it| *it == b'\n')
+                .take_while(|it| !it.trim_ascii().starts_with(b"["));
+            lines.find_map(|line| Self::parse(path, line).ok()).ok_or(error)
+        })
+    }
+
     pub(crate) fn parse(path: &Path, bytes: &[u8]) -> Result<Self, Error> {
         let (config, document) = Document::parse(path, bytes)?;
         Ok(Self { document, ..config })

@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader};
 use std::net::TcpStream;
 use std::process::{Command, Stdio};
 
-use georepl_tests::daemon::topic_path;
+use georepl_tests::daemon::{topic_path, until};
 use serde_json::{Value, json};
 
 use super::{config, to_east};
@@ -82,6 +82,15 @@ fn reload_reports_the_daemons_result() {
         fs::write(site.beside("west").join("georepl.toml"), format!("log.format = 'json'\n{text}"))
             .unwrap();
         assert!(run(2).contains("a reload cannot change it"));
+        fs::write(site.beside("west").join("georepl.toml"), format!("{text}[typo")).unwrap();
+        run(2);
+        until("both failures", || {
+            west.log().into_iter().filter(|it| it.contains("reload failed")).nth(1)
+        });
+        fs::write(site.beside("west").join("other.toml"), &text).unwrap();
+        assert!(
+            !site.configured("reload --config west/other.toml").output().unwrap().status.success()
+        );
         west.stop("TERM");
         assert!(run(3).contains("no daemon"));
     }

@@ -1,13 +1,14 @@
 //! Retention of quiet, received and unopened topics.
 
 use georepl_tests::daemon::{Daemon, until};
+use serde_json::{Value, json};
 
 use super::{config, to_east};
 use crate::{Site, assert_ok, lines, run};
 
 const LISTENER: &str = "[listener]\nlisten = '127.0.0.1:0'\n";
 const SHORT: &str =
-    "[retention]\ntime = '1s'\n[[retention.rule]]\nmatch = 'audit'\ntime = 'unlimited'\n";
+    "[retention]\ntime = '1s'\n[[retention.rule]]\nmatch = '*/default/audit'\ntime = 'unlimited'\n";
 
 fn wait_until_empty(daemon: &Daemon, topic: &str) {
     until(topic, || daemon.read(topic, 0).is_empty().then_some(()));
@@ -56,4 +57,21 @@ fn unopened_topic_is_trimmed_unless_it_has_its_own_retention_or_a_rule_needs_it(
     let west = site.daemon("west", &format!("{SHORT}{absent}"));
     wait_until_empty(&west, "unopened");
     assert_eq!([west.read("needed", 0), west.read("own", 0)], [lines(0..5), lines(0..5)]);
+}
+
+#[test]
+fn own_retention_takes_no_limit_from_the_default() {
+    let site = Site::new();
+    let west = site.daemon("west", "retention.time = '1h'");
+    west.publish("orders", &lines(0..1));
+    let retention = |limits: &[&str]| {
+        let command =
+            ["topic", "retention", "--json", "--region", &site.region_of("west"), "orders"];
+        let report: Value =
+            serde_json::from_slice(&run(&[&command, limits].concat()).stdout).unwrap();
+        json!(["seconds", "bytes", "default"].map(|it| &report[it]))
+    };
+    assert_eq!(retention(&[]), json!([3600, null, true]));
+    retention(&["--size", "1KiB"]);
+    assert_eq!(retention(&[]), json!([null, 1024, false]));
 }

@@ -103,6 +103,13 @@ impl Guarded {
             );
         }
         let right = format!("--to {tls}?ca=file:ca.pem&{identity}&timeout=60 {topic}");
+        for (system, status) in [("ca.pem", 0), ("other/ca.pem", 1)] {
+            let mut check =
+                self.shell.command(&format!("check {}", right.replace("ca=file:ca.pem&", "")));
+            let output =
+                check.env("SSL_CERT_FILE", system).env_remove("SSL_CERT_DIR").output().unwrap();
+            assert_eq!(output.status.code(), Some(status), "{output:?}");
+        }
         let version_1 = right.replace("replicator.pem", "broker/replicator-v1.pem");
         assert!(self.shell.check(&version_1, 0, "failed").is_empty());
         assert_eq!(self.shell.check(&right, 0, "warning"), ["read-back"]);
