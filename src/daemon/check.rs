@@ -2,7 +2,7 @@
 //!
 //! A start and a reload do not refuse a certificate, because it may concern only one remote.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use georepl::manager::Pattern;
@@ -30,11 +30,20 @@ pub(crate) fn check(path: &Path) -> Result<String, Error> {
 /// Fails for what cannot work.
 pub(super) fn warnings(Settings { config, http, .. }: &Settings) -> Result<Vec<String>, Error> {
     let mut warnings = Vec::new();
-    for (number, rule) in (1..).zip(&config.rules) {
-        for glob in rule.patterns.0.iter().chain(&rule.except.0) {
-            if let Some(mistake) = Pattern::new(&full_pattern(glob))?.likely_mistake() {
-                warnings.push(format!("rule[{number}]: {glob:?} may match no topic; {mistake}"));
-            }
+    let of_rules = (1..).zip(&config.rules).flat_map(|(number, rule)| {
+        rule.patterns
+            .0
+            .iter()
+            .chain(&rule.except.0)
+            .map(move |glob| (format!("rule[{number}]"), glob))
+    });
+    let allowed = config.listener.iter().flat_map(|it| it.allow.iter().flatten());
+    let allowed = allowed.flat_map(|(peer, globs)| {
+        globs.0.iter().map(move |it| (format!("listener.allow.{peer}"), it))
+    });
+    for (key, glob) in of_rules.chain(allowed) {
+        if let Some(mistake) = Pattern::new(&full_pattern(glob))?.likely_mistake() {
+            warnings.push(format!("{key}: {glob:?} may match no topic; {mistake}"));
         }
     }
     let revoked = http.iter().flat_map(|it| it.1.tokens.revoked());
@@ -68,6 +77,15 @@ fn name_of(location: &Location) -> Option<String> {
     }
 }
 
+fn enclosing_region(path: &Path) -> Option<PathBuf> {
+    let existing = std::path::absolute(path)
+        .ok()?
+        .ancestors()
+        .skip(1)
+        .find_map(|it| it.canonicalize().ok())?;
+    existing.ancestors().find(|it| Region::name_in(it).is_some()).map(Into::into)
+}
+
 fn check_region(location: &Location, remote: Option<&str>) -> Result<Option<String>, String> {
     if let Some(name) = remote.map(String::from).or_else(|| name_of(location)) {
         Region::check_name(&name).map_err(|error| error.to_string())?;
@@ -83,6 +101,10 @@ fn check_region(location: &Location, remote: Option<&str>) -> Result<Option<Stri
             _ if path.ancestors().any(Path::is_file) => {
                 Err(format!("{location} is a file or lies below one; name a directory"))
             }
+            (None, _) if let Some(outer) = enclosing_region(path) => Err(format!(
+                "{location} is inside the region in {}; put it beside that",
+                outer.display()
+            )),
             (None, _) if !is_unused(path) => Ok(Some(format!(
                 "{location} is not empty and has no region that this user can read; a new region needs an empty directory"
             ))),
@@ -107,6 +129,7 @@ fn check_certificate(config: &Config, certificate: &Configured) -> Result<Option
         let role = match remote.map(|it| &it.url.0) {
             Some(Remote::Peer(_)) => Role::PeerClient,
             _ if key == "listener.cert" => Role::PeerListener,
+            _ if key == "http.cert" => Role::Http,
             _ => Role::Other,
         };
         if let Some(doubt) =
@@ -122,6 +145,7 @@ fn check_certificate(config: &Config, certificate: &Configured) -> Result<Option
 enum Role {
     PeerClient,
     PeerListener,
+    Http,
     Other,
 }
 
@@ -138,7 +162,7 @@ fn check_own(
     if role == Role::Other {
         return Ok(None);
     }
-    if certificate.is_ca() {
+    if certificate.is_ca() && role != Role::Http {
         return Err(
             "peers refuse a CA's certificate; issue one with basicConstraints=CA:FALSE".into()
         );
@@ -150,6 +174,9 @@ fn check_own(
     };
     if !is_usable {
         return Err(format!("the certificate lacks extendedKeyUsage={needed}; issue one with it"));
+    }
+    if role == Role::Http {
+        return Ok(None);
     }
     let Some(alternatives) = certificate.subject_alternative_name().ok().flatten() else {
         return Err(

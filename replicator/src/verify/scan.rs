@@ -59,17 +59,21 @@ pub trait CopyReader: Send + Sync {
 /// Scans a topic up to its current end. It uses no cursor, so it does not delay trimming.
 pub fn scan_topic(topic: ManagedLedger) -> Scan<Stored> {
     let (start, end) = (topic.start(), topic.end());
-    let batches = stream::try_unfold(start, move |from| {
+    let batches = stream::try_unfold(None, move |from: Option<Offset>| {
         let topic = topic.clone();
         async move {
-            if from >= end {
-                return Ok(None);
-            }
-            let (mut items, next) = Box::pin(read(&topic, from, end)).await?;
-            if from == start && items.first().is_some_and(follows_trimmed_entries) {
+            let (mut items, next) = match from.unwrap_or(start) {
+                at if at < end => Box::pin(read(&topic, at, end)).await?,
+                _ => (Vec::new(), end),
+            };
+            // A topic that was trimmed until it was empty has no entry that shows it.
+            if from.is_none()
+                && (items.first().is_some_and(follows_trimmed_entries)
+                    || topic.trimmed_entries().await > 0)
+            {
                 items.insert(0, Item::Trimmed);
             }
-            Ok(Some((items, next)))
+            Ok((!items.is_empty() || next < end).then_some((items, Some(next))))
         }
     });
     batches.boxed()

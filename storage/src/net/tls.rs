@@ -104,12 +104,10 @@ impl TlsClient {
         identity: Option<TlsIdentity<'_>>,
     ) -> Result<Self, TlsError> {
         static SYSTEM: OnceLock<RootCertStore> = OnceLock::new();
-        let load = || {
-            let mut roots = RootCertStore::empty();
-            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-            roots
+        let mut all = match SYSTEM.get() {
+            Some(roots) => roots.clone(),
+            None => system_roots().inspect(|it| drop(SYSTEM.set(it.clone())))?,
         };
-        let mut all = SYSTEM.get_or_init(load).clone();
         all.extend(roots_pem.map(roots).transpose()?.into_iter().flat_map(|it| it.roots));
         if all.is_empty() {
             return Err(unusable(
@@ -223,6 +221,19 @@ impl fmt::Debug for TlsServer {
 /// Named here, so that nothing depends on what else the process has installed.
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
+}
+
+fn system_roots() -> Result<RootCertStore, TlsError> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    // That crate passes over a file that is missing or starts with a byte order mark.
+    if let Some(path) = std::env::var_os("SSL_CERT_FILE").filter(|it| !it.is_empty()) {
+        let unreadable =
+            |error| unusable(format!("cannot read SSL_CERT_FILE {}: {error}", path.display()));
+        let pem = std::fs::read(&path).map_err(unreadable)?;
+        roots.add_parsable_certificates(certificates("SSL_CERT_FILE", &pem)?);
+    }
+    Ok(roots)
 }
 
 fn roots(pem: &[u8]) -> Result<RootCertStore, TlsError> {

@@ -27,6 +27,11 @@ fn receiver_trims_a_quiet_topic_and_still_knows_what_it_has_received() {
     wait_until_empty(&east, "orders");
     assert_eq!(east.read("audit", 0), lines(0..50));
 
+    let (from, to) = (site.region_of("west"), format!("georepl://{}", east.listener()));
+    let verified = run(&["verify", "--json", "--from", &from, "--to", &to, "orders"]);
+    let report: Value = serde_json::from_slice(&verified.stdout).unwrap();
+    assert_eq!(report["topics"][0]["trimmed_at_remote"], 50, "{report}");
+
     west.stop("KILL");
     east.stop("KILL");
     let east = site.east();
