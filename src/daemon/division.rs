@@ -12,14 +12,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
-use georepl::storage::MetadataError;
+use georepl::storage::{Expected, MetadataError};
 use georepl::{Manager, Region, TopicHeld};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
+use super::retention::{Rules, digest};
 use crate::control::autorecovery::host_name;
 
+pub(super) const OTHER_RETENTION: &str = "the region's daemons have different [retention] tables, so none applies its own; give them the same";
 const FOLDER: &str = "daemons";
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const CONCURRENT_RELEASES: usize = 64;
@@ -31,6 +33,9 @@ struct Member {
     process: u32,
     host: String,
     http: Option<String>,
+    /// The digest of its default retention, unless that keeps everything.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    retention: Option<String>,
 }
 
 impl Member {
@@ -44,6 +49,8 @@ pub(super) struct Division {
     region: Arc<Region>,
     id: String,
     own: Member,
+    /// The configured default retention.
+    retention: Mutex<Rules>,
     members: Arc<Mutex<BTreeMap<String, Member>>>,
     share: Mutex<Arc<Share>>,
 }
@@ -87,13 +94,13 @@ impl Division {
     pub(super) fn new(manager: Manager, region: Arc<Region>, http: Option<String>) -> Self {
         manager.set_topic_filter(|_| false);
         let id = format!("{:016x}", fastrand::u64(..));
-        let own = Member { process: std::process::id(), host: host_name(), http };
+        let own = Member { process: std::process::id(), host: host_name(), http, retention: None };
         let share = Mutex::new(Arc::new(Share { id: id.clone(), ..Share::default() }));
         let members = Arc::<Mutex<BTreeMap<_, Member>>>::default();
         // A command such as `publish` replicates nothing while it owns a topic.
         let daemons = members.clone();
         region.set_replicating_owners(move |owner| daemons.lock().values().any(|it| it.is(owner)));
-        Self { manager, region, id, own, members, share }
+        Self { manager, region, id, own, retention: Mutex::default(), members, share }
     }
 
     /// Whether the topic is this daemon's.
@@ -101,10 +108,32 @@ impl Division {
         self.share.lock().contains(topic)
     }
 
+    /// It applies while all daemons have the same, because otherwise the hash would choose.
+    pub(super) fn set_retention(&self, rules: Rules) {
+        *self.retention.lock() = rules;
+    }
+
+    pub(super) fn has_other_retention(&self) -> bool {
+        BTreeSet::from_iter(self.members.lock().values().map(|it| &it.retention)).len() > 1
+    }
+
     pub(super) async fn run(self: Arc<Self>) {
-        let mut failed = false;
+        let (mut failed, mut applied, mut differed) = (false, None, false);
         loop {
-            let updated = self.update().await;
+            let mut rules = self.retention.lock().clone();
+            let updated = self.update(digest(&rules)).await;
+            let differs = self.has_other_retention();
+            if differs && !differed {
+                tracing::warn!("{OTHER_RETENTION}");
+            }
+            differed = differs;
+            if differs || updated.is_err() {
+                rules.clear();
+            }
+            if digest(&rules) != applied {
+                applied = digest(&rules);
+                self.region.set_default_retention(rules).await;
+            }
             if let (Err(error), false) = (&updated, failed) {
                 tracing::warn!("cannot list the region's daemons; will retry: {error}");
             }
@@ -113,8 +142,9 @@ impl Division {
         }
     }
 
-    async fn update(&self) -> Result<(), MetadataError> {
-        let (region, daemons) = (&self.region, self.join().await?);
+    async fn update(&self, retention: Option<String>) -> Result<(), MetadataError> {
+        let (region, daemons) =
+            (&self.region, self.join(Member { retention, ..self.own.clone() }).await?);
         metrics::gauge!("georepl_daemons").set(daemons.len() as f64);
         let current = self.share.lock().clone();
         let (next, leaving) = current.next(daemons, region.leased_topics());
@@ -141,23 +171,22 @@ impl Division {
     }
 
     /// Lists the daemons. It creates this one's key if that is missing, as after a session expiry.
-    async fn join(&self) -> Result<BTreeSet<String>, MetadataError> {
+    async fn join(&self, own: Member) -> Result<BTreeSet<String>, MetadataError> {
         let store = self.region.store();
+        let value = serde_json::to_vec(&own).expect("it consists of text and numbers");
         let mut ids = BTreeSet::from_iter(store.children(FOLDER).await?);
         if ids.insert(self.id.clone()) {
-            let own = serde_json::to_vec(&self.own).expect("it consists of text and numbers");
-            store.create_ephemeral(&key(&self.id), own.into()).await?;
+            store.create_ephemeral(&key(&self.id), value.clone().into()).await?;
         }
-        let mut members = self.members.lock().clone();
-        members.retain(|id, _| ids.contains(id));
+        let mut members = BTreeMap::new();
         for id in &ids {
-            if !members.contains_key(id)
-                && let Some(found) = store.get(&key(id)).await?
-            {
-                members
-                    .insert(id.clone(), serde_json::from_slice(&found.value).unwrap_or_default());
+            let Some(found) = store.get(&key(id)).await? else { continue };
+            if *id == self.id && found.value != value {
+                store.put(&key(id), value.clone().into(), Expected::Version(found.version)).await?;
             }
+            members.insert(id.clone(), serde_json::from_slice(&found.value).unwrap_or_default());
         }
+        members.insert(self.id.clone(), own);
         *self.members.lock() = members;
         Ok(ids)
     }
@@ -225,7 +254,12 @@ mod tests {
     #[test]
     fn stored_value_and_assignment_are_stable() {
         let stored = r#"{"process":7,"host":"h","http":"http://h:7680"}"#;
-        let member = Member { process: 7, host: "h".into(), http: Some("http://h:7680".into()) };
+        let member = Member {
+            process: 7,
+            host: "h".into(),
+            http: Some("http://h:7680".into()),
+            retention: None,
+        };
         assert_eq!(serde_json::to_string(&member).unwrap(), stored);
         assert_eq!(serde_json::from_str::<Member>(stored).unwrap(), member);
         let share = share("a", "a b c");

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::arrivals::ArrivalGauges;
-use super::division::Division;
+use super::division::{Division, OTHER_RETENTION};
 use super::resources::Resources;
 use crate::http::{Host, Sample};
 
@@ -71,6 +71,8 @@ impl Host for DaemonHost {
         warnings.extend(
             refusal.map(|(_, why)| format!("A peer was refused in the last 5 minutes: {why}")),
         );
+        let differs = self.division.as_ref().is_some_and(|it| it.has_other_retention());
+        warnings.extend(differs.then(|| format!("Retention: {OTHER_RETENTION}")));
         warnings.extend(self.resources.warnings());
         warnings
     }

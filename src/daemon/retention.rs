@@ -5,12 +5,26 @@ use std::time::Duration;
 use georepl::Error;
 use georepl::cursor::Retention;
 use georepl::manager::Pattern;
+use serde_json::json;
 
 use crate::config::file::{Config, Limit, Size, Text};
 use crate::config::full_pattern;
 
 /// The first matching pattern applies.
-pub(super) fn rules(config: &Config) -> Result<Vec<(Pattern, Retention)>, Error> {
+pub(super) type Rules = Vec<(Pattern, Retention)>;
+
+/// Daemons of different versions compare it. `None` if the rules keep everything.
+pub(super) fn digest(rules: &Rules) -> Option<String> {
+    let limits = |it: &Retention| (it.time.map(|it| it.as_millis()), it.bytes);
+    let text =
+        json!(Vec::from_iter(rules.iter().map(|it| (it.0.to_string(), limits(&it.1))))).to_string();
+    rules
+        .iter()
+        .any(|it| it.1 != Retention::FOREVER)
+        .then(|| format!("{:08x}", crc32c::crc32c(text.as_bytes())))
+}
+
+pub(super) fn rules(config: &Config) -> Result<Rules, Error> {
     let Some(table) = &config.retention else { return Ok(Vec::new()) };
     let mut rules = Vec::new();
     for (number, rule) in (1..).zip(&table.rules) {
@@ -60,5 +74,18 @@ fn retention(time: Option<Text<Limit<Duration>>>, size: Option<Text<Limit<Size>>
     Retention {
         time: time.and_then(|it| it.0.0),
         bytes: size.and_then(|it| it.0.0).map(|it| it.0.get()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn digest_is_stable() {
+        let week = Retention { time: Some(Duration::from_secs(604_800)), bytes: None };
+        let of = |retention| digest(&vec![(Pattern::new("*").unwrap(), retention)]);
+        let expected = format!("{:08x}", crc32c::crc32c(br#"[["*",[604800000,null]]]"#));
+        assert_eq!([of(week), of(Retention::FOREVER)], [Some(expected), None]);
     }
 }

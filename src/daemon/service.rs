@@ -167,8 +167,11 @@ impl Service {
 
     /// It follows the rules, which keep a topic's entries until it has their cursors.
     async fn set_retention(&self) {
-        if let Some(region) = self.manager().source_region() {
-            region.set_default_retention(self.settings.retention.clone()).await;
+        let rules = self.settings.retention.clone();
+        match (&self.host.division, self.manager().source_region()) {
+            (Some(division), _) => division.set_retention(rules),
+            (None, Some(region)) => region.set_default_retention(rules).await,
+            (None, None) => {}
         }
     }
 

@@ -4,8 +4,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use georepl::cursor::{EntryCache, Retention};
-use georepl::manager::Pattern;
+use georepl::cursor::EntryCache;
 use georepl::peer::{Access, ListenerConfig, PeerTls};
 use georepl::replicator::MemoryBudget;
 use georepl::storage::DurableConfig;
@@ -23,7 +22,7 @@ pub(super) struct Settings {
     pub(super) config: Config,
     pub(super) http: Option<(SocketAddr, http::Settings)>,
     pub(super) listener: Option<ListenerConfig>,
-    pub(super) retention: Vec<(Pattern, Retention)>,
+    pub(super) retention: retention::Rules,
 }
 
 impl Settings {

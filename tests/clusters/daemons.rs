@@ -61,6 +61,16 @@ fn daemons_divide_the_topics_and_take_over_from_a_killed_one() {
     second.reload(&config);
     until("the same rules", || (!has_warning()).then_some(()));
 
+    let short = format!("{config}[[retention.rule]]\nmatch = '*/default/brief'\ntime = '1s'\n");
+    second.reload(&short);
+    let differs = |it: &Daemon| it.http().send("GET /v1/overview").body.contains("[retention]");
+    until("the warnings", || (differs(&first) && differs(&second)).then_some(()));
+    second.publish("brief", &lines(0, 3));
+    first.reload(&short);
+    until("the trim", || second.read("brief", 0).is_empty().then_some(()));
+    assert!(!differs(&second));
+    second.http().send(&format!("DELETE {}?force=true", topic_path("brief"))).json();
+
     // A process that is no daemon replicates nothing.
     let user = User::new();
     let mut owner = Process::start(&mut user.georepl(&["serve", "--region", &address]));

@@ -85,6 +85,7 @@ fn fill(command: &Command, flags: &mut Flags) -> Result<(), Error> {
                 .is_some_and(|it| matches!(Remote::read(it.1.clone()), Ok(Remote::Pulsar(_)))));
     let region = variable("GEOREPL_REGION").filter(|_| given.is_none());
     let is_name = |it: &str| !it.is_empty() && !it.contains('/') && !it.starts_with('.');
+    let address = to.as_ref().and_then(|it| Remote::read(it.1.clone()).ok());
     let name = to.and_then(|(at, it)| Some((at, it.into_string().ok().filter(|it| is_name(it))?)));
     let is_needed = given.is_some() || name.is_some() || !(is_complete || region.is_some());
     // The daemon must learn of a failed reload, for its log and its metric.
@@ -93,6 +94,13 @@ fn fill(command: &Command, flags: &mut Flags) -> Result<(), Error> {
         .filter(|_| is_needed)
         .map(|path| read(&path).map(|config| File { path, config }))
         .transpose()?;
+    if let (Some(file), Some(Remote::Region(Location::Directory(path))), None) =
+        (&file, &address, &name)
+        && command.get_name() == "replicate"
+        && !is_complete
+    {
+        file.refuse_namesake(path)?;
+    }
     if let Some((file, (at, name))) = file.as_ref().zip(name) {
         // Only these invocations had no meaning without a configuration.
         let is_new = given.is_some() || !is_complete;
@@ -129,6 +137,23 @@ struct File {
 }
 
 impl File {
+    /// A region with a remote's name would move that remote's cursors.
+    fn refuse_namesake(&self, directory: &Path) -> Result<(), Error> {
+        let name =
+            Region::name_in(directory).or_else(|| Some(directory.file_name()?.to_str()?.into()));
+        match name.and_then(|it| self.config.remotes.get_key_value(&it)) {
+            Some((name, table))
+                if !matches!(table.url.0, Remote::Region(Location::Directory(_))) =>
+            {
+                Err(Error::invalid(format!(
+                    "a region named {name} would take the cursors of the remote {name} in {}; use a directory of another name",
+                    self.path.display()
+                )))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// The address of a remote. `None` if the name is that of a directory.
     fn remote(&self, name: &str, is_new: bool) -> Result<Option<PathBuf>, Error> {
         let (file, exists) = (self.path.display(), Path::new(name).exists());
@@ -172,7 +197,7 @@ impl File {
             && address.canonicalize().ok() != Path::new(name).canonicalize().ok()
         {
             return Err(Error::invalid(format!(
-                "{name} is both a remote in {file} and a directory here; write ./{name} or the remote's address"
+                "{name} is both a remote in {file} and a directory here; run this in another directory, or give the remote's address"
             )));
         }
         Ok(Some(address))

@@ -63,6 +63,7 @@ fn remote_is_checked_and_verified_by_its_name() {
         copy["source_position"]
     );
 
+    assert!(run("replicate --to ./east orders", 2).contains("would take the cursors"));
     assert!(run("replicate --to eats orders", 2).contains("has no remote eats"));
     assert!(run("verify --to east orders", 0).contains("from west to east"));
     fs::create_dir(site.beside("north")).unwrap();
