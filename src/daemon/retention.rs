@@ -52,9 +52,11 @@ pub(super) fn rules(config: &Config) -> Result<Rules, Error> {
 /// The topics that a pattern misses by mistake would get another retention, and lose messages.
 fn mistake(glob: &str, pattern: &Pattern, earlier: &[(Pattern, Retention)]) -> Option<String> {
     let full = pattern.to_string();
+    let dot =
+        if glob.ends_with(".*") { ", and `.?*` for a dot with any text after it" } else { "" };
     if glob != "*" && !glob.contains('/') {
         return Some(format!(
-            "write public/default/{glob} for topics there, or TENANT/NAMESPACE/*"
+            "write public/default/{glob} for topics there, or TENANT/NAMESPACE/*{dot}"
         ));
     }
     if full.trim_start_matches("persistent:/").contains("//") {
@@ -65,8 +67,6 @@ fn mistake(glob: &str, pattern: &Pattern, earlier: &[(Pattern, Retention)]) -> O
             "{other} comes first and matches the same topics; put this one before it"
         ));
     }
-    let dot =
-        if glob.ends_with(".*") { ", and `.?*` for a dot with any text after it" } else { "" };
     pattern.likely_mistake().map(|it| format!("{it}{dot}"))
 }
 

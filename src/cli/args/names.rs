@@ -210,7 +210,8 @@ impl File {
             _ => return Ok(location.clone().into()),
         };
         let beside = self.path.parent().unwrap_or_else(|| Path::new("")).join(path);
-        let found = [path, &beside].map(|it| Region::name_in(it).and(it.canonicalize().ok()));
+        let found =
+            [path, &beside].map(|it| Region::name_in(it).and_then(|_| it.canonicalize().ok()));
         match found {
             [Some(here), other] if other.as_ref().is_none_or(|it| *it == here) => Ok(here),
             [None, Some(beside)] => Ok(beside),
