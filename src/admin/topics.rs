@@ -66,7 +66,7 @@ impl Admin {
     }
 
     /// Changes how long a topic keeps acknowledged entries, and deletes what has expired. A dry run
-    /// with an empty `change` returns the current retention. A topic's own retention takes nothing over
+    /// with an empty `change` returns the topic's own retention, or else the builder's. It takes no limit
     /// from [`Region::set_default_retention`](crate::Region::set_default_retention), which may change.
     ///
     /// # Errors

@@ -88,7 +88,7 @@ pub(crate) enum Command {
     Reload {
         config: Option<std::path::PathBuf>,
     },
-    /// Only for a Pulsar source, which has no socket.
+    /// Only for a Pulsar source, on which each command works directly.
     CheckSource {
         to: Option<Pulsar>,
         #[serde(flatten)]
@@ -103,7 +103,7 @@ pub(crate) enum Command {
         patterns: Vec<String>,
         command: Box<Self>,
     },
-    /// Only for a Pulsar source, which has no socket.
+    /// Only for a Pulsar source, on which each command works directly.
     Cutover(CutoverRequest),
     Receive(SessionRequest),
     Verify {

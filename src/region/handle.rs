@@ -42,7 +42,7 @@ use crate::error::Error;
 ///
 /// Entries of deleted ledgers are dropped by its bookies after deletions and at its opening. Ledgers that a process left
 /// which ended while it created them are deleted some seconds later. If the retention of an open
-/// topic has a time, open topics are trimmed from time to time.
+/// topic has a time, open topics are trimmed from time to time. [`Region::enforce_retention`] also trims the others.
 ///
 /// ```
 /// # use georepl::{Region, replicator::EmbeddedTopics};

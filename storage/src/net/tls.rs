@@ -226,7 +226,7 @@ fn provider() -> Arc<CryptoProvider> {
 fn system_roots() -> Result<RootCertStore, TlsError> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    // That crate passes over a file that is missing or starts with a byte order mark.
+    // That crate skips a file that is missing or starts with a byte order mark.
     if let Some(path) = std::env::var_os("SSL_CERT_FILE").filter(|it| !it.is_empty()) {
         let unreadable =
             |error| unusable(format!("cannot read SSL_CERT_FILE {}: {error}", path.display()));

@@ -95,7 +95,7 @@ impl Live {
         if id.is_some() && self.back.1.source.as_ref() == id { &self.received } else { &[] }
     }
 
-    /// Gives a deletion that may be under way the time to show.
+    /// Waits first, so that a deletion in progress becomes visible.
     pub(super) async fn presence(&self) -> Result<Presence, PulsarError> {
         sleep(DELETION_TIME).await;
         let mut presence = Presence::Whole;
