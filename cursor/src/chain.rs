@@ -180,8 +180,12 @@ impl Chain {
     /// When the chain does not have `first`.
     pub fn trim(&mut self, first: LedgerId) {
         let at = self.links.binary_search_by_key(&first, |link| link.info.ledger);
-        let at = at.expect("a ledger of the chain stays");
-        for link in self.links.drain(..at) {
+        self.trim_oldest(at.expect("a ledger of the chain stays"));
+    }
+
+    /// Removes so many ledgers. Only a terminated topic may lose all.
+    pub(crate) fn trim_oldest(&mut self, ledgers: usize) {
+        for link in self.links.drain(..ledgers) {
             self.bytes -= link.info.bytes;
             self.trimmed = link.end();
             self.trimmed_bytes = link.bytes_end();
@@ -189,6 +193,12 @@ impl Chain {
             self.trimmed_place =
                 (entries > 0).then_some(Place { ledger, entries }).or(self.trimmed_place);
         }
+    }
+
+    /// Records where a terminated topic ended, if trimming has left it no ledger.
+    #[cfg(feature = "io")]
+    pub(crate) fn restore_end(&mut self, end: Option<Place>) {
+        self.trimmed_place = end.filter(|_| self.links.is_empty());
     }
 
     /// Whether trimming has taken out exactly the entries before this place.
@@ -247,17 +257,20 @@ impl Chain {
     }
 
     /// The place at an offset, as it is stored: behind the entry before it, or before the first
-    /// entry of the first ledger. None in a chain without ledgers.
+    /// entry of the first ledger. None in a chain that never had a ledger.
     pub fn place_of(&self, offset: Offset) -> Option<Place> {
         let before = offset.get().checked_sub(1).and_then(|at| self.position_of(Offset::new(at)));
         let first = self.links.first().map(|link| Place { ledger: link.info.ledger, entries: 0 });
-        before.map(Place::after).or(first)
+        before.map(Place::after).or(first).or(self.trimmed_place)
     }
 
     /// Where a stored place lies. In a ledger that is missing between two others there was nothing.
     pub fn locate(&self, place: Place) -> Located {
         let at = self.links.partition_point(|link| link.info.ledger < place.ledger);
         match self.links.get(at) {
+            None if self.trimmed_place > Some(Place { entries: 0, ..place }) => {
+                Located::Trimmed(self.end())
+            }
             // Behind all there is lies only what is empty.
             None if place.entries == 0 => Located::At(self.end()),
             None => Located::Beyond(self.end()),

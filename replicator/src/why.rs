@@ -449,6 +449,12 @@ impl fmt::Display for Why {
             Wake::Operator if *reason == Reason::Stopped(StopReason::Drained) => {
                 write!(f, "nothing is left to do")
             }
+            Wake::Operator
+                if *backlog == 0
+                    && matches!(reason, Reason::Stopped(StopReason::RemoteTerminated(_))) =>
+            {
+                write!(f, "no entry is waiting")
+            }
             Wake::Operator => write!(f, "operator action needed"),
             Wake::Timer(after) => write!(f, "retrying in {:.1} s", after.as_secs_f64()),
             Wake::Remote(after) => {

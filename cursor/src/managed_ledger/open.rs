@@ -165,6 +165,7 @@ impl StoredTopic {
             pushed.map_err(|error| OpenError::OutOfOrder { topic: topic.clone(), error })?;
             closed_at_ms.insert(listed.ledger, end.closed_at_ms);
         }
+        chain.restore_end(record.terminated);
         if self.cursors.is_some() {
             recorded.noted.deleting.clear();
         }

@@ -289,10 +289,24 @@ impl ManagedLedger {
     /// # Errors
     /// [`ChangeError`]; without an answer of the store, it may be changed or not.
     pub async fn set_retention(&self, retention: Retention) -> Result<(), ChangeError> {
-        let (inner, property) = (&self.0, retention.to_property()?);
+        self.store_retention(Some(retention.to_property()?), retention).await
+    }
+
+    /// Removes the topic's own retention, so that `default` applies.
+    #[doc(hidden)]
+    pub async fn remove_retention(&self, default: Retention) -> Result<(), ChangeError> {
+        self.store_retention(None, default).await
+    }
+
+    async fn store_retention(
+        &self,
+        property: Option<String>,
+        retention: Retention,
+    ) -> Result<(), ChangeError> {
+        let inner = &self.0;
         let mut record = inner.record.lock().await;
         let listed = inner.listed_if_open()?;
-        let noted = Noted { retention: Some(property), ..record.noted.clone() };
+        let noted = Noted { retention: property, ..record.noted.clone() };
         let put = record.put_noting(&inner.store, listed, noted).await;
         if put.is_ok() {
             inner.state.lock().retention = retention;
@@ -348,9 +362,9 @@ impl ManagedLedger {
         let floor = self.0.backlog_start();
         let state = self.0.state.lock();
         // An owner would first create a ledger after the last one of a view.
-        let last_stays = !self.is_read_only()
-            || matches!(state.intake, Intake::Refused(Refusal::Terminated { .. }))
-            || state.chain.ledgers().next_back().is_some_and(|last| last.entries == 0);
+        let last_stays = !state.is_terminated()
+            && (!self.is_read_only()
+                || state.chain.ledgers().next_back().is_some_and(|last| last.entries == 0));
         let ledgers = state.expired_but(usize::from(last_stays), floor, retention, now_ms());
         let entries = state.chain.ledgers().take(ledgers).map(|info| info.entries).sum();
         Expired { ledgers: ledgers as u64, entries }
@@ -448,10 +462,7 @@ impl ManagedLedger {
 
     /// Whether it was terminated.
     pub fn is_terminated(&self) -> bool {
-        let state = self.0.state.lock();
-        // Not before its end is recorded.
-        matches!(state.intake, Intake::Refused(Refusal::Terminated { .. }))
-            && state.current.is_none()
+        self.0.state.lock().is_terminated()
     }
 }
 
@@ -507,7 +518,6 @@ impl Inner {
                 return Ok(0);
             }
             let kept = listed.split_off(gone);
-            let first = kept[0].ledger;
             let deleted = listed.iter().map(|listed| listed.ledger);
             let entries =
                 listed.iter().filter_map(|listed| listed.end.as_ref()).map(|end| end.entries).sum();
@@ -515,8 +525,10 @@ impl Inner {
             self.changed(put)?;
             let start = {
                 let mut state = self.state.lock();
-                state.chain.trim(first);
-                state.closed_at_ms = state.closed_at_ms.split_off(&first);
+                state.chain.trim_oldest(gone);
+                for listed in &listed {
+                    state.closed_at_ms.remove(&listed.ledger);
+                }
                 state.chain.start()
             };
             for (_, cursor) in self.registered_by_name() {
@@ -631,10 +643,15 @@ impl Inner {
 }
 
 impl State {
+    /// Not before its end is recorded.
+    fn is_terminated(&self) -> bool {
+        matches!(self.intake, Intake::Refused(Refusal::Terminated { .. })) && self.current.is_none()
+    }
+
     /// How many of the oldest ledgers nobody needs: every cursor has acknowledged them, and they are too old, or what
     /// follows them is enough.
     fn expired(&self, floor: Offset, retention: &Retention, now_ms: u64) -> usize {
-        self.expired_but(1, floor, retention, now_ms)
+        self.expired_but(usize::from(!self.is_terminated()), floor, retention, now_ms)
     }
 
     /// The same, if the newest `kept` ledgers must stay.

@@ -213,8 +213,9 @@ impl Inner {
 
     async fn keep_with(&self, cursor: &ManagedCursor, to_end: bool) -> Result<(), MarkDeleteError> {
         let (place, known, is_settled) = {
+            let is_terminated = self.ledger.is_terminated();
             let state = self.state.lock();
-            let is_settled = state.failed.is_none()
+            let is_settled = (is_terminated || state.failed.is_none())
                 && state.epoch == self.ledger.write_epoch()
                 && state.sources.values().all(|it| it.in_doubt.is_empty());
             (state.kept_up_to(self.ledger.end()), state.known(), is_settled)
