@@ -113,7 +113,8 @@ pub(super) async fn publish(
     body: Body,
 ) -> Result<Json<Published>> {
     let (region, name) = (app.admin()?.try_region()?, path.name()?);
-    let (body, _reservation) = upload::read(&app, &ticket, body).await?;
+    let (body, _reservation) =
+        upload::read(&app.publish_buffer, app.settings().body_bytes_max, &ticket, body).await?;
     let frames = parse(&body)?;
     drop(body);
     if region.misplaced().is_some() {

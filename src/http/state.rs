@@ -7,16 +7,14 @@ use georepl::cursor::check_topic_name;
 use georepl::{Admin, TopicHeld};
 use parking_lot::Mutex;
 use serde::Deserialize;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 
 use super::auth::Tokens;
 use super::error::{ApiError, Result};
 use super::monitor::Monitor;
 use super::probe::Probe;
 use super::tls::Tls;
-
-/// The bodies of all publish requests in progress, together.
-const PUBLISH_BUFFER_BYTES: usize = 256 << 20;
+use super::upload;
 
 /// The settings that can change while the server runs.
 #[derive(Clone)]
@@ -29,7 +27,7 @@ pub(crate) struct Settings {
 
 impl Settings {
     /// The upper bound of `body_bytes_max`.
-    pub(crate) const BODY_BYTES_LIMIT: usize = PUBLISH_BUFFER_BYTES / 2;
+    pub(crate) const BODY_BYTES_LIMIT: usize = upload::POOL_BYTES;
 }
 
 impl Default for Settings {
@@ -65,8 +63,7 @@ pub(super) struct State {
     pub(super) monitor: OnceLock<Arc<Monitor>>,
     pub(super) probe: Arc<Probe>,
     pub(super) draining: watch::Sender<bool>,
-    /// One permit per byte.
-    pub(super) publish_buffer: Semaphore,
+    pub(super) publish_buffer: upload::Buffer,
 }
 
 /// The path segments that name a topic.
@@ -98,7 +95,7 @@ impl State {
             settings: Mutex::new(Arc::new(settings)),
             monitor: OnceLock::new(),
             draining: watch::Sender::new(false),
-            publish_buffer: Semaphore::new(PUBLISH_BUFFER_BYTES),
+            publish_buffer: upload::Buffer::default(),
         }
     }
 

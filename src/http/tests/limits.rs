@@ -36,12 +36,22 @@ fn upload(bytes: usize) -> String {
 #[test]
 fn stalled_uploads_keep_neither_a_small_nor_a_large_message_out() {
     let fixture = Fixture::new();
-    let (small, _large) = (hold(&fixture, 40, &upload(1)), hold(&fixture, 40, &upload(70_000)));
+    let (small, large) = (hold(&fixture, 40, &upload(1)), hold(&fixture, 40, &upload(70_000)));
     for size in [1, 200_000] {
         let body = json!({ "payload": "x".repeat(size) });
         fixture.admin.send_body(&format!("POST {ORDERS}/messages"), body).json();
     }
     assert!(any_waits(&small), "the publisher has waited for their timeout");
+    assert!(large.chunks(1).all(any_waits), "the publisher has waited for their memory");
+}
+
+#[test]
+fn uploads_that_fill_the_buffer_and_stall_are_ended_for_another() {
+    let fixture = Fixture::new();
+    let stalled = hold(&fixture, 24, &upload(6 << 20));
+    let body = json!({ "payload": "x".repeat(3 << 20) });
+    fixture.admin.send_body(&format!("POST {ORDERS}/messages"), body).json();
+    georepl_tests::daemon::until("a 503", || (!stalled.chunks(1).all(any_waits)).then_some(()));
 }
 
 #[test]
