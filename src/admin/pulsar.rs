@@ -7,6 +7,7 @@ use georepl_replicator::pulsar::{Aspect, Finding, Grade, Needs, PulsarRemote, pa
 
 use super::Admin;
 use crate::error::Error;
+use crate::manager::NameMap;
 use crate::manager::pulsar::partition_counts;
 use crate::source::Mode;
 
@@ -25,6 +26,18 @@ impl Admin {
         name: Option<&str>,
         topics: &[String],
     ) -> Result<Vec<Finding>, Error> {
+        self.check_renamed(cluster, name, &NameMap::default(), topics).await
+    }
+
+    /// [`check_pulsar`](Self::check_pulsar) for a remote at which the topics have other names.
+    #[doc(hidden)]
+    pub async fn check_renamed(
+        &self,
+        cluster: &PulsarRemote,
+        name: Option<&str>,
+        names: &NameMap,
+        topics: &[String],
+    ) -> Result<Vec<Finding>, Error> {
         let all = self.topics().await?;
         let counts = partition_counts(&all);
         let measure = async |topic: String| {
@@ -40,7 +53,7 @@ impl Admin {
         let (mut needs, mut unreadable) = (Vec::new(), Vec::new());
         for result in self.for_topics(topics, measure).await? {
             match result {
-                Ok(topic) => needs.push(topic),
+                Ok(it) => needs.push(Needs { topic: names.apply(&it.topic), ..it }),
                 Err(finding) => unreadable.push(finding),
             }
         }

@@ -1,6 +1,6 @@
 //! Lists, trims, terminates and deletes topics, and sets their retention.
 
-use georepl_cursor::{Expired, Position, Retention};
+use georepl_cursor::{Expired, ManagedLedger, Position, Retention};
 
 use super::Admin;
 use crate::error::{Error, ErrorKind};
@@ -81,16 +81,41 @@ impl Admin {
         let mut retention =
             ledger.own_retention().await.unwrap_or(self.try_region()?.ledgers().retention);
         change(&mut retention);
+        self.replace_retention(&ledger, topic, Some(retention), mode).await
+    }
+
+    /// Removes a topic's own retention, so that the region's default applies again.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Unconfirmed`] if entries would be deleted, or [`ErrorKind::NotFound`].
+    pub async fn remove_retention(
+        &self,
+        topic: &str,
+        mode: Mode,
+    ) -> Result<RetentionChange, Error> {
+        self.replace_retention(&self.topic_for(topic, mode).await?, topic, None, mode).await
+    }
+
+    async fn replace_retention(
+        &self,
+        ledger: &ManagedLedger,
+        topic: &str,
+        own: Option<Retention>,
+        mode: Mode,
+    ) -> Result<RetentionChange, Error> {
+        let region = self.try_region()?;
+        let retention = own.unwrap_or_else(|| region.retention_of(ledger.name()));
         let deleted = ledger.expired(&retention);
         if deleted.entries > 0 {
             mode.guard(format!("{} entries of {topic} would be deleted", deleted.entries))?;
         }
         if mode.applies() {
-            let region = self.try_region()?;
-            region
-                .set_retention(&self.open_topic(topic).await?, retention)
-                .await
-                .map_err(Error::other)?;
+            let open = self.open_topic(topic).await?;
+            let changed = match own {
+                Some(own) => region.set_retention(&open, own).await,
+                None => region.remove_retention(&open).await,
+            };
+            changed.map_err(Error::other)?;
             tracing::warn!(
                 topic,
                 ?retention,

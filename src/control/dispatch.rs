@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use georepl::admin::{Admin, BookieState, Mode, Quorums, RetentionChange};
-use georepl::cursor::Retention;
+use georepl::admin::{Admin, BookieState, Quorums};
 use georepl::manager::SubscriptionStore;
 use georepl::replicator::Source;
 use georepl::storage::QuorumSizes;
@@ -20,12 +19,12 @@ use super::framing::{Duplex, Inbox, Outbox};
 use super::ledgers::LedgerServer;
 use super::owner::Owner;
 use super::protocol::{
-    Bound, Changed, Command, Move, OwnerInfo, Purpose, Retained, Run, Settle, Settled,
-    StatsOrError, position,
+    Changed, Command, Move, OwnerInfo, Purpose, Run, Settle, Settled, StatsOrError, position,
 };
 use super::request::{self, Accepted, ProgressSender, cancellable, report, with_progress};
 use super::{
-    autorecovery, consume, copies, peer, publish, pulsar, replicate, session, source, verify,
+    autorecovery, consume, copies, peer, publish, pulsar, replicate, retention, session, source,
+    verify,
 };
 use crate::config::Location;
 
@@ -79,6 +78,7 @@ async fn execute(
             process: std::process::id(),
             purpose: owner.purpose,
         }),
+        Command::HandOver => report(owner.request_handover()),
         Command::Matching { .. } => {
             return Err(Failure::failed("invalid request: nested patterns"));
         }
@@ -120,8 +120,9 @@ async fn execute(
             Box::pin(autorecovery::run(owner.region()?.client(), request, inbox, outbox, shutdown))
                 .await?
         }
-        Command::Check { to, topics } => {
-            let check = Box::pin(pulsar::check(admin, &to, &topics));
+        Command::Check { to, topics, map, patterns } => {
+            let topics = replicate::named_or_matching(admin, topics, &patterns).await?;
+            let check = Box::pin(pulsar::check(admin, &to, map.parse()?, &topics));
             cancellable(inbox, outbox, &progress, check).await?
         }
         Command::CheckPeer { to, map, topics, patterns } => {
@@ -198,7 +199,10 @@ async fn execute(
         }
         Command::Topics => report(admin.topics().await?),
         Command::Retention { topic, seconds, bytes, run, consent } => {
-            report(retention(admin, topic, seconds, bytes, run.mode(consent)).await?)
+            report(retention::set(admin, topic, seconds, bytes, run.mode(consent)).await?)
+        }
+        Command::RemoveRetention { topic, run, consent } => {
+            report(retention::remove(admin, topic, run.mode(consent)).await?)
         }
         Command::TrimTopic { topic } => {
             let mut what = format!("deleted {} ledgers", admin.trim(&topic).await?);
@@ -231,36 +235,4 @@ async fn all_stats(admin: &Admin) -> Result<BTreeMap<String, StatsOrError>, Erro
         Err(error) => (topic, StatsOrError::Error { error: error.to_string() }),
     });
     Ok(stats.collect())
-}
-
-/// A request that changes nothing only reports the retention.
-async fn retention(
-    admin: &Admin,
-    topic: String,
-    seconds: Option<Bound>,
-    bytes: Option<Bound>,
-    mode: Mode,
-) -> Result<Retained, Error> {
-    let is_change = seconds.or(bytes).is_some();
-    let (mode, mut default) = (if is_change { mode } else { Mode::DryRun }, None);
-    if !is_change {
-        let ledger = admin.inspect_topic(&topic).await?;
-        default = ledger.own_retention().await.is_none().then(|| ledger.retention());
-    }
-    let change = |retention: &mut Retention| {
-        *retention = default.unwrap_or(*retention);
-        retention.time = seconds.map_or(retention.time, |it| it.limit().map(Duration::from_secs));
-        retention.bytes = bytes.map_or(retention.bytes, Bound::limit);
-    };
-    let RetentionChange { retention, deleted, .. } =
-        admin.update_retention(&topic, change, mode).await?;
-    Ok(Retained {
-        topic,
-        seconds: retention.time.map(|time| time.as_secs()),
-        bytes: retention.bytes,
-        default: default.is_some(),
-        done: mode != Mode::DryRun,
-        deleted_ledgers: deleted.ledgers,
-        deleted_entries: deleted.entries,
-    })
 }

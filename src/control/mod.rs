@@ -22,6 +22,7 @@ mod pulsar;
 mod remote;
 mod replicate;
 mod request;
+pub(crate) mod retention;
 mod serving;
 mod session;
 mod socket;

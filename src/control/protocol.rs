@@ -31,7 +31,12 @@ impl Request {
     /// A request has the oldest version that can express it, so that an older owner serves it.
     pub(crate) fn new(command: Command) -> Self {
         let georepl = match &command {
-            Command::StorePolicies(_) | Command::Reload { .. } | Command::CheckPeer { .. } => {
+            Command::StorePolicies(_)
+            | Command::Reload { .. }
+            | Command::CheckPeer { .. }
+            | Command::HandOver
+            | Command::RemoveRetention { .. } => VERSION,
+            Command::Check { map, patterns, .. } if !(map.is_empty() && patterns.is_empty()) => {
                 VERSION
             }
             Command::Replicate(request) if request.settings.policies != PolicyFlags::default() => {
@@ -68,6 +73,8 @@ pub(crate) enum Command {
     /// Asks for the [`OwnerInfo`].
     #[serde(rename = "holder")]
     Owner,
+    /// Asks a command to release the region to a daemon. The response says whether it will.
+    HandOver,
     /// The messages follow as data frames. `so_far` is what earlier owners have published.
     Publish {
         so_far: Published,
@@ -77,6 +84,10 @@ pub(crate) enum Command {
     Check {
         to: Pulsar,
         topics: Vec<String>,
+        #[serde(default, skip_serializing_if = "Renames::is_empty")]
+        map: Renames,
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        patterns: Vec<String>,
     },
     CheckPeer {
         to: Peer,
@@ -184,6 +195,11 @@ pub(crate) enum Command {
         run: Run,
         consent: Consent,
     },
+    RemoveRetention {
+        topic: String,
+        run: Run,
+        consent: Consent,
+    },
     Quarantine {
         topic: String,
         remote: String,
@@ -212,6 +228,11 @@ impl Command {
         if patterns.is_empty() { self } else { Self::Matching { patterns, command: self.into() } }
     }
 
+    /// Whether its client continues with the next owner when this one shuts down.
+    pub(crate) fn is_resumable(&self) -> bool {
+        matches!(self, Self::Publish { .. } | Self::Consume(_) | Self::Replicate(_))
+    }
+
     /// Whether it is an operator's change, which ends when the metadata store has it.
     pub(crate) fn changes_metadata(&self) -> bool {
         if let Self::Matching { command, .. } = self {
@@ -223,6 +244,7 @@ impl Command {
                 | Self::Settle { .. }
                 | Self::RemoveRemote { .. }
                 | Self::Retention { .. }
+                | Self::RemoveRetention { .. }
                 | Self::TrimTopic { .. }
                 | Self::TerminateTopic { .. }
                 | Self::DeleteTopic { .. }
@@ -315,6 +337,10 @@ pub(crate) struct ReplicateSettings {
 pub(crate) struct Renames(pub(crate) Vec<String>);
 
 impl Renames {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     pub(crate) fn parse(&self) -> Result<NameMap, georepl::Error> {
         NameMap::new(self.0.iter().map(|text| text.parse()).collect::<Result<Vec<_>, _>>()?)
     }

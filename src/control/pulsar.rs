@@ -101,9 +101,10 @@ fn creating(
 pub(super) async fn check(
     admin: &Admin,
     to: &Pulsar,
+    names: NameMap,
     topics: &[String],
 ) -> Result<Vec<Finding>, Error> {
-    admin.check_pulsar(&client(admin, to, &NameMap::default())?, to.name(), topics).await
+    admin.check_renamed(&client(admin, to, &names)?, to.name(), &names, topics).await
 }
 
 fn client(admin: &Admin, to: &Pulsar, names: &NameMap) -> Result<PulsarRemote, Error> {

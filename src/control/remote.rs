@@ -14,13 +14,14 @@ use georepl::manager::{
 };
 use georepl::replicator::verify::{Copied, CopyReader, Scan, VerifyError};
 use georepl::replicator::{
-    EmbeddedRemote, Limits, OpenError, OpenedSession, Opening, RemoteProducer, SessionEvents,
-    Source,
+    EmbeddedRemote, Limits, OpenError, OpenedSession, Opening, Outgoing, Prepared, RemoteProducer,
+    RemoteSession, SessionEvents, Source,
 };
 use georepl::{Absent, Error, ErrorKind, Region};
 use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
 use tokio::sync::Mutex;
+use tokio::task::JoinSet;
 
 use super::attach::{ATTACH_TIMEOUT, Attached, connect_or_open, identify};
 use super::client::ask;
@@ -195,6 +196,9 @@ impl RemoteRegion {
             }
         };
         let (location, ownership) = (location.clone(), Arc::new(Mutex::new(ownership)));
+        if let Ownership::ThisProcess(owner) = &*ownership.lock().await {
+            offer_handover(owner, &ownership);
+        }
         Ok(Arc::new(Self { name, location, handler, ownership }))
     }
 
@@ -249,7 +253,7 @@ impl RemoteRegion {
         let handler = self.handler;
         // A separate task keeps the opened region for the next caller if this one times out.
         let lookup = tokio::spawn(async move {
-            let mut ownership = ownership.lock().await;
+            let (shared, mut ownership) = (&ownership, ownership.lock().await);
             match &*ownership {
                 Ownership::ThisProcess(owner) => {
                     owner.writable().map_err(|failure| Failure::new(Exit::Usage, failure))?;
@@ -265,12 +269,60 @@ impl RemoteRegion {
                 Attached::Remote(stream) => Ok(Route::Socket(stream)),
                 Attached::Local(owner) => {
                     let region = owner.region()?.clone();
+                    offer_handover(&owner, shared);
                     *ownership = Ownership::ThisProcess(owner);
                     Ok(Route::InProcess(region))
                 }
             }
         });
         lookup.await.unwrap_or_else(|error| Err(Failure::failed(error)))
+    }
+}
+
+/// Releases the remote region when its own daemon starts. The sessions then reconnect to that.
+fn offer_handover(owner: &Owner, ownership: &Arc<Mutex<Ownership>>) {
+    let (asked, ownership) = (owner.offer_handover(), Arc::downgrade(ownership));
+    tokio::spawn(async move {
+        let Some(ownership) = asked.await.then(|| ownership.upgrade()).flatten() else { return };
+        let mut ownership = ownership.lock().await;
+        match std::mem::replace(&mut *ownership, Ownership::OtherProcess) {
+            Ownership::ThisProcess(owner) => {
+                if let Err(failure) = Box::pin(owner.release()).await {
+                    tracing::warn!("the remote region did not close cleanly: {failure}");
+                }
+            }
+            other => *ownership = other,
+        }
+    });
+}
+
+/// A session keeps its region open, so it ends when the region is handed over.
+struct LocalSession {
+    session: Box<dyn RemoteSession>,
+    _watcher: JoinSet<()>,
+}
+
+impl LocalSession {
+    async fn open(
+        (region, asked): (Arc<Region>, impl Future<Output = bool> + Send + 'static),
+        opening: Opening,
+        events: SessionEvents,
+    ) -> Result<OpenedSession, OpenError> {
+        let opened = EmbeddedRemote::new(region).open(opening, events.clone()).await?;
+        let mut watcher = JoinSet::new();
+        watcher.spawn(async move {
+            if asked.await {
+                events.lost("the remote region's daemon is starting");
+            }
+        });
+        let session = Box::new(Self { session: opened.session, _watcher: watcher });
+        Ok(OpenedSession { session, ..opened })
+    }
+}
+
+impl RemoteSession for LocalSession {
+    fn submit(&mut self, batch: Vec<Outgoing<Prepared>>) {
+        self.session.submit(batch);
     }
 }
 
@@ -290,7 +342,17 @@ impl RemoteProducer for RemoteRegion {
             _ => OpenError::Unreachable(failure.message.into()),
         };
         match self.verified_route().await.map_err(failed)? {
-            Route::InProcess(region) => EmbeddedRemote::new(region).open(opening, events).await,
+            Route::InProcess(region) => {
+                let asked = match &*self.ownership.lock().await {
+                    Ownership::ThisProcess(owner)
+                        if owner.region().is_ok_and(|it| Arc::ptr_eq(it, &region)) =>
+                    {
+                        owner.offer_handover()
+                    }
+                    _ => return Err(OpenError::Unreachable("the region was released".into())),
+                };
+                LocalSession::open((region, asked), opening, events).await
+            }
             Route::Socket(stream) => session::open(&self.location, stream, opening, events).await,
         }
     }

@@ -5,26 +5,27 @@ use std::time::{Duration, Instant};
 
 use georepl::RegionBuilder;
 
-use super::attach::{ATTACH_TIMEOUT, Attached, connect_or_open, identify};
+use super::attach::{ATTACH_TIMEOUT, Attached, HANDOVER_TIMEOUT, connect_or_open, identify};
+use super::client::ask;
 use super::dispatch::serve;
 use super::failure::{Failure, say};
 use super::owner::Owner;
-use super::protocol::{OwnerInfo, Purpose};
+use super::protocol::{Command, OwnerInfo, Purpose};
+use super::socket;
 use crate::config::Location;
 
 /// How long to wait for a process that owns the region for one command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Opens or creates the region. Waits for a process that owns it for one command.
+/// Opens or creates the region. A command that owns it either hands it over or is waited for.
 pub(crate) async fn become_owner(
     location: &Location,
     builder: RegionBuilder,
 ) -> Result<Arc<Owner>, Failure> {
-    let (start, mut waiting_for) = (Instant::now(), None);
+    let (mut start, mut waiting_for, mut timeout) = (Instant::now(), None, ATTACH_TIMEOUT);
     loop {
-        let attach =
-            connect_or_open(location, builder.clone(), ATTACH_TIMEOUT, Purpose::Serve, serve);
+        let attach = connect_or_open(location, builder.clone(), timeout, Purpose::Serve, serve);
         let stream = match Box::pin(attach).await? {
             Attached::Local(owner) => return Ok(owner),
             Attached::Remote(stream) => stream,
@@ -33,6 +34,12 @@ pub(crate) async fn become_owner(
             if purpose == Purpose::Serve {
                 let message = format!("{location} is already served by process {process}");
                 return Err(Failure::failed(message));
+            }
+            if waiting_for != Some(process) {
+                start = Instant::now();
+            }
+            if request_handover(location).await {
+                timeout = HANDOVER_TIMEOUT;
             }
             if start.elapsed() > COMMAND_TIMEOUT {
                 return Err(Failure::failed(format!(
@@ -49,4 +56,12 @@ pub(crate) async fn become_owner(
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Whether the owner will release the region. An older version refuses the request.
+async fn request_handover(location: &Location) -> bool {
+    let Ok(Some(stream)) = socket::connect(&location.socket_directory()).await else {
+        return false;
+    };
+    matches!(ask(location, stream, Command::HandOver).await, Ok(Some(true)))
 }

@@ -17,6 +17,7 @@ use georepl::{Manager, Region, TopicHeld};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
+use tokio::sync::watch;
 
 use super::retention::{Rules, digest};
 use crate::control::autorecovery::host_name;
@@ -50,7 +51,7 @@ pub(super) struct Division {
     id: String,
     own: Member,
     /// The configured default retention.
-    retention: Mutex<Rules>,
+    retention: watch::Sender<Rules>,
     members: Arc<Mutex<BTreeMap<String, Member>>>,
     share: Mutex<Arc<Share>>,
 }
@@ -100,7 +101,7 @@ impl Division {
         // A command such as `publish` replicates nothing while it owns a topic.
         let daemons = members.clone();
         region.set_replicating_owners(move |owner| daemons.lock().values().any(|it| it.is(owner)));
-        Self { manager, region, id, own, retention: Mutex::default(), members, share }
+        Self { manager, region, id, own, retention: watch::Sender::default(), members, share }
     }
 
     /// Whether the topic is this daemon's.
@@ -110,7 +111,7 @@ impl Division {
 
     /// It applies while all daemons have the same, because otherwise the hash would choose.
     pub(super) fn set_retention(&self, rules: Rules) {
-        *self.retention.lock() = rules;
+        self.retention.send_replace(rules);
     }
 
     pub(super) fn has_other_retention(&self) -> bool {
@@ -119,8 +120,9 @@ impl Division {
 
     pub(super) async fn run(self: Arc<Self>) {
         let (mut failed, mut applied, mut differed) = (false, None, false);
+        let mut configured = self.retention.subscribe();
         loop {
-            let mut rules = self.retention.lock().clone();
+            let mut rules = configured.borrow_and_update().clone();
             let updated = self.update(digest(&rules)).await;
             let differs = self.has_other_retention();
             if differs && !differed {
@@ -138,7 +140,7 @@ impl Division {
                 tracing::warn!("cannot list the region's daemons; will retry: {error}");
             }
             failed = updated.is_err();
-            tokio::time::sleep(POLL_INTERVAL).await;
+            let _ = tokio::time::timeout(POLL_INTERVAL, configured.changed()).await;
         }
     }
 

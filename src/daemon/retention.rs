@@ -1,10 +1,11 @@
 //! Turns the `[retention]` table into the region's default retention.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use georepl::Error;
 use georepl::cursor::Retention;
 use georepl::manager::Pattern;
+use georepl::{Error, Region};
 use serde_json::json;
 
 use crate::config::file::{Config, Limit, Size, Text};
@@ -47,6 +48,21 @@ pub(super) fn rules(config: &Config) -> Result<Rules, Error> {
     }
     rules.push((Pattern::new("*")?, retention(table.time, table.size)));
     Ok(rules)
+}
+
+/// A misspelt pattern leaves its topics to a later rule, which may delete their messages.
+pub(super) async fn warn_of_unmatched(region: Arc<Region>, mut rules: Rules) {
+    rules.pop();
+    if rules.is_empty() {
+        return;
+    }
+    // `enforce_retention` reports a listing that fails.
+    let Ok(topics) = region.topics().await else { return };
+    for (pattern, _) in rules {
+        if !topics.is_empty() && !topics.iter().any(|it| pattern.matches(&full_pattern(it))) {
+            tracing::warn!("retention.rule: {pattern} matches no topic yet; check its spelling");
+        }
+    }
 }
 
 /// The topics that a pattern misses by mistake would get another retention, and lose messages.

@@ -168,6 +168,9 @@ impl Service {
     /// It follows the rules, which keep a topic's entries until it has their cursors.
     async fn set_retention(&self) {
         let rules = self.settings.retention.clone();
+        if let Some(region) = self.manager().source_region() {
+            tokio::spawn(super::retention::warn_of_unmatched(region.clone(), rules.clone()));
+        }
         match (&self.host.division, self.manager().source_region()) {
             (Some(division), _) => division.set_retention(rules),
             (None, Some(region)) => region.set_default_retention(rules).await,

@@ -3,19 +3,19 @@
 //! The arguments are query parameters. An unknown one is an error, so that a misspelt `dry_run`
 //! changes nothing.
 
-use std::time::Duration;
-
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{FromRequest, Path, Query, Request};
-use georepl::admin::{Mode, RetentionChange};
-use georepl::cursor::{Position, Retention, StartAt};
+use georepl::admin::Mode;
+use georepl::cursor::{Position, StartAt};
 use georepl::manager::Start;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::error::{ApiError, Result};
 use super::state::{App, TopicPath};
+use crate::control::protocol::{Bound, Retained};
+use crate::control::retention;
 
 type Reply = Result<Json<Value>>;
 
@@ -165,26 +165,23 @@ pub(super) async fn retention(
 ) -> Reply {
     let mut bound = |name| {
         arguments.optional(name, "a number or `unlimited`", |text| match text {
-            "unlimited" => Some(None),
-            _ => text.parse::<u64>().ok().map(Some),
+            "unlimited" => Some(Bound::None),
+            _ => text.parse().ok().map(Bound::AtMost),
         })
     };
     let (seconds, bytes) = (bound("seconds")?, bound("bytes")?);
     let (topic, mode) = (path.name()?, arguments.mode()?);
-    let change = |retention: &mut Retention| {
-        retention.time = seconds.map_or(retention.time, |it| it.map(Duration::from_secs));
-        retention.bytes = bytes.unwrap_or(retention.bytes);
-    };
-    let RetentionChange { retention, deleted, .. } =
-        app.on_topic(&topic, app.admin()?.update_retention(&topic, change, mode)).await?;
-    reply(json!({
-        "topic": topic,
-        "done": mode != Mode::DryRun,
-        "seconds": retention.time.map(|time| time.as_secs()),
-        "bytes": retention.bytes,
-        "deleted_ledgers": deleted.ledgers,
-        "deleted_entries": deleted.entries,
-    }))
+    let set = retention::set(app.admin()?, topic.clone(), seconds, bytes, mode);
+    reply(Retained { done: mode != Mode::DryRun, ..app.on_topic(&topic, set).await? })
+}
+
+pub(super) async fn remove_retention(
+    app: App,
+    Path(path): Path<TopicPath>,
+    arguments: Arguments,
+) -> Reply {
+    let (topic, mode) = (path.name()?, arguments.mode()?);
+    reply(app.on_topic(&topic, retention::remove(app.admin()?, topic.clone(), mode)).await?)
 }
 
 pub(super) async fn pause(

@@ -78,7 +78,7 @@ fn region_routes(state: &Arc<State>) -> Router<Arc<State>> {
         .route(&topic(""), delete(admin::delete))
         .route(&topic("/trim"), post(admin::trim))
         .route(&topic("/terminate"), post(admin::terminate))
-        .route(&topic("/retention"), put(admin::retention))
+        .route(&topic("/retention"), put(admin::retention).delete(admin::remove_retention))
         .route(&replication("/pause"), post(admin::pause))
         .route(&replication("/resume"), post(admin::resume))
         .route(&replication("/seek"), post(admin::seek))

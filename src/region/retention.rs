@@ -1,13 +1,17 @@
 //! The retention of topics without their own, and the trimming of topics that nothing has opened.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
-use georepl_cursor::{Retention, StoredTopic};
+use futures::future::join_all;
+use georepl_cursor::{ChangeError, Retention, StoredTopic};
+use georepl_replicator::EmbeddedTopic;
 use tokio::time::{Instant, timeout};
 
 use super::handle::Region;
 use super::holds::normalized;
+use super::topics::Place;
 use super::trimming::{aged_after, interval, note_time, trim_aged};
 use crate::error::Error;
 use crate::pattern::Pattern;
@@ -21,22 +25,41 @@ impl Region {
     /// first, because only they keep the entries of a topic that has no cursor yet.
     pub async fn set_default_retention(&self, rules: Vec<(Pattern, Retention)>) {
         self.default_retention.send_replace(rules);
-        // A topic that is opening may have read the earlier rules.
-        for place in self.topics.places() {
-            let Some(topic) = place.lock().await.clone() else { continue };
-            let ledger = topic.ledger();
-            ledger.set_default_retention(self.retention_of(ledger.name())).await;
-            note_time(&self.aging, aged_after(ledger.retention()));
-            ledger.trim_if_due();
-        }
+        // A topic that is opening may have read the earlier rules. It must not delay the others.
+        let apply = |place: Arc<Place>| {
+            let (mut rules, aging) = (self.default_retention.subscribe(), self.aging.clone());
+            let otherwise = self.settings.ledgers.retention;
+            tokio::spawn(async move {
+                let Some(topic) = place.lock().await.clone() else { return };
+                let ledger = topic.ledger();
+                rules.mark_changed();
+                while rules.has_changed().unwrap_or(false) {
+                    let found = first_match(&rules.borrow_and_update(), ledger.name());
+                    ledger.set_default_retention(found.unwrap_or(otherwise)).await;
+                }
+                note_time(&aging, aged_after(ledger.retention()));
+                ledger.trim_if_due();
+            })
+        };
+        let _ = timeout(APPLY_TIMEOUT, join_all(self.topics.places().into_iter().map(apply))).await;
     }
 
-    pub(super) fn retention_of(&self, topic: &str) -> Retention {
-        let (rules, topic) = (self.default_retention.borrow(), normalized(&topic.into()));
-        rules
-            .iter()
-            .find(|it| it.0.matches(&topic))
-            .map_or(self.settings.ledgers.retention, |it| it.1)
+    pub(crate) fn retention_of(&self, topic: &str) -> Retention {
+        first_match(&self.default_retention.borrow(), topic)
+            .unwrap_or(self.settings.ledgers.retention)
+    }
+
+    /// Removes a topic's own retention, and trims it by the default.
+    pub(crate) async fn remove_retention(&self, topic: &EmbeddedTopic) -> Result<(), ChangeError> {
+        let (ledger, mut rules) = (topic.ledger(), self.default_retention.subscribe());
+        ledger.remove_retention(self.retention_of(ledger.name())).await?;
+        while rules.has_changed().unwrap_or(false) {
+            rules.mark_unchanged();
+            ledger.set_default_retention(self.retention_of(ledger.name())).await;
+        }
+        note_time(&self.aging, aged_after(ledger.retention()));
+        topic.release_expired().await;
+        ledger.trim().await.map(drop)
     }
 
     /// Opens and trims each topic that has expired ledgers, until the future is dropped. A region
@@ -50,14 +73,17 @@ impl Region {
                 pause = RETRY_DELAY;
                 Vec::new()
             });
+            let mut failed = Vec::new();
             for topic in &topics {
                 match Box::pin(self.open_if_expired(topic, accepts(topic))).await {
                     Ok(time) => pause = time.map_or(pause, |it| pause.min(interval(it))),
-                    Err(error) => {
-                        tracing::debug!(topic, "cannot apply the retention: {error}");
-                        pause = pause.min(RETRY_DELAY);
-                    }
+                    Err(error) => failed.push((topic, error)),
                 }
+            }
+            if let Some((topic, error)) = failed.first() {
+                let topics = failed.len();
+                tracing::warn!(topic, topics, "cannot apply the retention; will retry: {error}");
+                pause = pause.min(RETRY_DELAY);
             }
             trim_aged(&self.topics, &self.aging).await;
             let _ = timeout(pause.max(PAUSE_PER_SCAN * start.elapsed()), changes.changed()).await;
@@ -85,4 +111,11 @@ impl Region {
     }
 }
 
+fn first_match(rules: &[(Pattern, Retention)], topic: &str) -> Option<Retention> {
+    let topic = normalized(&topic.into());
+    rules.iter().find(|it| it.0.matches(&topic)).map(|it| it.1)
+}
+
 const RETRY_DELAY: Duration = Duration::from_secs(60);
+/// How long a change waits for topics that are opening or whose metadata is being written.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(2);

@@ -4,7 +4,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
-use georepl_cursor::{ROLLOVER_AGE, Retention};
+use georepl_cursor::{ChangeError, ROLLOVER_AGE, Retention};
 use tokio::sync::watch;
 
 use super::topics::Topics;
@@ -80,8 +80,10 @@ pub(super) async fn trim_aged(topics: &Topics, aging: &Aging) {
     let trimmed = stream::iter(due).for_each_concurrent(TRIM_AT_ONCE, async |topic| {
         topic.release_expired().await;
         topic.ledger().roll_over_aged();
-        if let Err(error) = topic.ledger().trim().await {
-            tracing::debug!(topic = topic.ledger().name(), "trimming failed: {error}");
+        match topic.ledger().trim().await {
+            // The topic was closed, or has a new owner.
+            Ok(_) | Err(ChangeError::Refused(_)) => {}
+            Err(error) => tracing::warn!(topic = topic.ledger().name(), "cannot trim: {error}"),
         }
     });
     trimmed.await;

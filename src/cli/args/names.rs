@@ -48,11 +48,15 @@ pub(crate) fn expand(
     mut command: &Command,
     mut args: Vec<OsString>,
 ) -> Result<Vec<OsString>, Error> {
+    // `--config` may also come before the subcommand.
+    let leading = Flags(args.iter().skip(1).cloned().collect()).find("--config");
+    let leading = leading.filter(|it| it.0.start == 0 && it.0.end + 1 < args.len());
+    let config = leading.map_or_else(Vec::new, |it| args.drain(1..=it.0.end).collect());
     let mut depth = args.len().min(1);
     while let Some(next) = args.get(depth).and_then(|it| command.find_subcommand(it)) {
         (command, depth) = (next, depth + 1);
     }
-    let mut flags = Flags(args.split_off(depth));
+    let mut flags = Flags([config, args.split_off(depth)].concat());
     if !(flags.has("--help") || flags.has("-h")) {
         fill(command, &mut flags)?;
     }

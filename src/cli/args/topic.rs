@@ -33,7 +33,8 @@ pub(crate) enum TopicCommand {
 Examples:
   georepl topic retention --region data/west orders
   georepl topic retention --region data/west orders --time 7d --size 10GiB --dry-run
-  georepl topic retention --region data/west orders --time forever --size unlimited")]
+  georepl topic retention --region data/west orders --time forever --size unlimited
+  georepl topic retention --region data/west orders --default")]
     Retention {
         #[command(flatten)]
         one: OneTopic,
@@ -43,6 +44,9 @@ Examples:
         /// Retention size: bytes; a number with KiB, MiB, GiB or TiB; or unlimited [default: unchanged]
         #[arg(long, value_name = "SIZE", value_parser = bytes)]
         size: Option<Bound>,
+        /// Remove the topic's own retention, so that a daemon's default applies
+        #[arg(long, conflicts_with_all = ["time", "size"])]
+        default: bool,
         #[command(flatten)]
         confirm: Confirmation,
     },

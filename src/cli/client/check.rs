@@ -46,15 +46,14 @@ pub(super) async fn run(args: CheckArgs, mut interrupt: Interrupt) -> Result<Hea
         let command = Command::CheckSource { to, policies, map, topics, patterns };
         return print_response(from, command, &output, interrupt, show::findings).await;
     }
-    let Some(to) = to.filter(|_| map.0.is_empty() && patterns.is_empty()) else {
-        let message =
-            "unless --from is a Pulsar cluster, check needs --to and takes no --map or --match";
-        return Err(Failure::new(Exit::Usage, message));
-    };
+    let to = to.ok_or_else(|| usage("check needs --to, unless --from is a Pulsar cluster"))?;
+    if from.is_none() && !(map.is_empty() && patterns.is_empty()) {
+        return Err(usage("--map and --match apply to a source's topics; add --from"));
+    }
     let report = match from {
         // The owner would do the replication, so its environment and network are what counts.
         Some(from) => {
-            let command = Command::Check { to: to.clone().absolute(), topics };
+            let command = Command::Check { to: to.clone().absolute(), topics, map, patterns };
             call(&from, Absent::Refuse, command, interrupt).await?
         }
         None => {

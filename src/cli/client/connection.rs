@@ -89,7 +89,19 @@ pub(super) async fn with_connection<R>(
                 let location = location.clone();
                 let mut connection =
                     Connection { location, inbox, outbox, interrupt, interrupted: false };
-                break (exchange(&mut connection).await, owner);
+                let hand_over = async {
+                    if let Some(owner) = owner.as_ref().filter(|_| request.command.is_resumable())
+                        && owner.offer_handover().await
+                    {
+                        owner.end_streams();
+                    }
+                    std::future::pending().await
+                };
+                let outcome = tokio::select! {
+                    outcome = exchange(&mut connection) => outcome,
+                    never = hand_over => never,
+                };
+                break (outcome, owner);
             }
             Err(ClientError::Failed(failure)) => break (Err(failure), owner),
             Err(error) if owner.is_some() || start.elapsed() > timeout => {
@@ -100,7 +112,7 @@ pub(super) async fn with_connection<R>(
         }
     };
     let Some(owner) = owner else { return outcome };
-    let closed = owner.close().await;
+    let closed = owner.release().await;
     outcome.and_then(|value| closed.map(|()| value))
 }
 

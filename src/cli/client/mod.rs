@@ -115,9 +115,18 @@ async fn topic(command: TopicCommand, interrupt: Interrupt) -> Result<Health, Fa
             let command = Command::Topics.matching(patterns);
             return print_response(&at.region, command, &output, interrupt, show::topics).await;
         }
-        TopicCommand::Retention { one: OneTopic { at, topic, output }, time, size, confirm } => {
+        TopicCommand::Retention {
+            one: OneTopic { at, topic, output },
+            time,
+            size,
+            default,
+            confirm,
+        } => {
             let (run, consent) = (confirm.run(), confirm.consent());
-            let command = Command::Retention { topic, seconds: time, bytes: size, run, consent };
+            let command = match default {
+                true => Command::RemoveRetention { topic, run, consent },
+                false => Command::Retention { topic, seconds: time, bytes: size, run, consent },
+            };
             return print_response(&at.region, command, &output, interrupt, show::retained).await;
         }
         TopicCommand::Trim(OneTopic { at, topic, output }) => {

@@ -41,6 +41,7 @@ fn remote_is_checked_and_verified_by_its_name() {
     let run = |line, code| output(&mut site.configured(line), code);
     west.publish("private", &lines(0..1));
     run("check --to east orders", 0);
+    run("--config west/georepl.toml topic list", 0);
     assert!(run("check --to east", 1).contains("west may not write"));
     assert_eq!(east.http().send("GET /v1/topics").json(), json!([]));
 

@@ -7,6 +7,7 @@ mod mesh;
 mod offline;
 mod reasons;
 mod reports;
+mod restart;
 mod retention;
 mod tls;
 

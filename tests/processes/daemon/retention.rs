@@ -4,7 +4,7 @@ use georepl_tests::daemon::{Daemon, until};
 use serde_json::{Value, json};
 
 use super::{config, to_east};
-use crate::{Site, assert_ok, lines, run};
+use crate::{Site, assert_ok, lines, on, publish, report, run};
 
 const LISTENER: &str = "[listener]\nlisten = '127.0.0.1:0'\n";
 const SHORT: &str =
@@ -79,4 +79,60 @@ fn own_retention_takes_no_limit_from_the_default() {
     assert_eq!(retention(&[]), json!([3600, null, true]));
     retention(&["--size", "1KiB"]);
     assert_eq!(retention(&[]), json!([null, 1024, false]));
+}
+
+#[test]
+fn topic_returns_to_the_default_only_with_consent() {
+    let site = Site::new();
+    let mut west = site.daemon("west", "");
+    west.publish("orders", &lines(0..5));
+    let retention = |flags: &[&str]| {
+        on(&site.region_of("west"), &[&["topic", "retention", "orders"], flags].concat())
+    };
+    assert_ok(&retention(&["--time", "7d"]));
+    west.stop("TERM");
+    let west = site.daemon("west", SHORT);
+    west.publish("orders", &lines(5..6));
+    until("entries that the default deletes", || {
+        let found = report(&retention(&["--default", "--dry-run", "--json"]));
+        (found["deleted_entries"] == 5).then_some(())
+    });
+    assert!(!retention(&["--default"]).status.success());
+    assert_eq!(west.read("orders", 6), lines(0..6));
+    assert_ok(&retention(&["--default", "--yes"]));
+    wait_until_empty(&west, "orders");
+    assert_eq!(report(&retention(&["--json"]))["default"], true);
+    assert!(west.log().concat().contains("audit matches no topic"));
+}
+
+#[test]
+fn terminated_topic_expires_at_both_ends_and_stays_healthy() {
+    let site = Site::new();
+    let mut east = site.east();
+    let mut west = site.daemon("west", &to_east(east.listener(), "*"));
+    west.publish("orders", &lines(0..5));
+    east.read("orders", 5);
+    until("the acknowledgement", || west.replications().pop().filter(|it| it["backlog"] == 0));
+    west.stop("TERM");
+    let regions = ["west", "east"].map(|it| site.region_of(it));
+    for region in &regions {
+        assert_ok(&on(region, &["topic", "terminate", "orders", "--yes"]));
+    }
+    // The second round opens the topics without a ledger.
+    for _ in 0..2 {
+        east.stop("KILL");
+        east = site.daemon("east", &format!("{LISTENER}{SHORT}"));
+        west = site.daemon("west", &format!("{SHORT}{}", to_east(east.listener(), "*")));
+        wait_until_empty(&west, "orders");
+        wait_until_empty(&east, "orders");
+        for region in &regions {
+            assert_ok(&on(region, &["status"]));
+            assert_ok(&on(region, &["why"]));
+        }
+        assert!(!west.log().concat().contains("lost"), "{:?}", west.log());
+        west.stop("KILL");
+    }
+    let to = format!("georepl://{}", east.listener());
+    assert_ok(&run(&["replicate", "--from", &regions[0], "--to", &to, "orders"]));
+    assert!(!publish(&regions[0], &lines(5..6)).status.success());
 }

@@ -1,0 +1,53 @@
+//! A daemon restarts while other processes use its region.
+
+use std::io::{BufRead, BufReader, Write};
+use std::process::Stdio;
+
+use crate::{Site, georepl, lines, text};
+
+#[test]
+fn commands_that_took_the_region_over_hand_it_back_and_continue() {
+    let site = Site::new();
+    let mut west = site.daemon("west", "");
+    west.publish("orders", &lines(0..1));
+    let start = |args: &[&str]| {
+        let mut command = georepl(&[args, &["--region", &site.region_of("west")]].concat());
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap()
+    };
+    let mut consumer = start(&["consume", "orders", "--follow", "--count", "5"]);
+    let mut publisher = start(&["publish", "orders"]);
+    let mut consumed = BufReader::new(consumer.stdout.take().unwrap()).lines().map(Result::unwrap);
+    assert_eq!(consumed.next(), lines(0..1).pop());
+    let mut pass = |n| {
+        publisher.stdin.as_mut().unwrap().write_all(text(&lines(n..n + 1)).as_bytes()).unwrap();
+        assert_eq!(consumed.next(), lines(n..n + 1).pop());
+    };
+    for n in [1, 3] {
+        west.stop("TERM");
+        pass(n);
+        west = site.daemon("west", "");
+        pass(n + 1);
+    }
+    assert!(publisher.wait().unwrap().success() && consumer.wait().unwrap().success());
+    assert_eq!(west.read("orders", 5), lines(0..5));
+}
+
+#[test]
+fn daemon_that_opened_a_remote_directory_hands_it_to_that_regions_daemon() {
+    let site = Site::new();
+    let mut east = site.daemon("east", "");
+    let url = site.region_of("east");
+    let rule = format!("[remote.east]\nurl = '{url}'\n[[rule]]\nmatch = '*'\nto = 'east'\n");
+    let west = site.daemon("west", &rule);
+    for n in [0, 20] {
+        east.stop("TERM");
+        west.publish("orders", &lines(n..n + 10));
+        georepl_tests::daemon::until("west to open east", || {
+            let found = west.replications();
+            found.first().is_some_and(|it| it["backlog"] == 0).then_some(())
+        });
+        east = site.daemon("east", "");
+        west.publish("orders", &lines(n + 10..n + 20));
+        assert_eq!(east.read("orders", n + 20), lines(0..n + 20));
+    }
+}
