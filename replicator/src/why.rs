@@ -444,16 +444,13 @@ impl fmt::Display for Why {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { reason, since, wake, backlog } = self;
         let behind = counted(*backlog, "entry", "entries");
+        if let (0, Reason::Stopped(StopReason::RemoteTerminated(message))) = (backlog, reason) {
+            return write!(f, "{behind} behind: at the remote, {message}; nothing is left to do");
+        }
         write!(f, "{behind} behind: {reason}, for {:.1} s; ", since.as_secs_f64())?;
         match wake {
             Wake::Operator if *reason == Reason::Stopped(StopReason::Drained) => {
                 write!(f, "nothing is left to do")
-            }
-            Wake::Operator
-                if *backlog == 0
-                    && matches!(reason, Reason::Stopped(StopReason::RemoteTerminated(_))) =>
-            {
-                write!(f, "no entry is waiting")
             }
             Wake::Operator => write!(f, "operator action needed"),
             Wake::Timer(after) => write!(f, "retrying in {:.1} s", after.as_secs_f64()),

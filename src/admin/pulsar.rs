@@ -39,6 +39,7 @@ impl Admin {
         topics: &[String],
     ) -> Result<Vec<Finding>, Error> {
         let all = self.topics().await?;
+        names.check_all(if topics.is_empty() { &all } else { topics })?;
         let counts = partition_counts(&all);
         let measure = async |topic: String| {
             let partitions = partition_of(&topic).and_then(|(root, _)| counts.get(root).copied());

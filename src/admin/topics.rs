@@ -105,7 +105,7 @@ impl Admin {
     ) -> Result<RetentionChange, Error> {
         let region = self.try_region()?;
         let retention = own.unwrap_or_else(|| region.retention_of(ledger.name()));
-        let deleted = ledger.expired(&retention);
+        let deleted = ledger.expired_by_cursors(&retention);
         if deleted.entries > 0 {
             mode.guard(format!("{} entries of {topic} would be deleted", deleted.entries))?;
         }

@@ -1,5 +1,6 @@
 //! Connects to a region's owner process, or makes this process the owner.
 
+use std::fs::{File, TryLockError};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -55,6 +56,10 @@ pub(super) async fn connect_or_open(
         if let Some(stream) = socket::connect(&location.socket_directory()).await? {
             return Ok(Attached::Remote(stream));
         }
+        if purpose == Purpose::Command && start.elapsed() < timeout && is_awaited(location) {
+            tokio::time::sleep(RETRY_DELAY).await;
+            continue;
+        }
         match open(location, builder.clone(), purpose).await {
             Ok((region, lock_file)) => {
                 region.missing().iter().for_each(say);
@@ -72,6 +77,19 @@ pub(super) async fn connect_or_open(
             Err(OpenFailure::Other(failure)) => return Err(failure),
         }
     }
+}
+
+/// Makes commands leave the region to this daemon, until the lock on its directory is dropped.
+pub(super) fn take_precedence(location: &Location) -> Option<File> {
+    File::open(location.socket_directory()).ok().filter(|it| it.try_lock().is_ok())
+}
+
+fn is_awaited(location: &Location) -> bool {
+    let directory = location.socket_directory();
+    // Opening a pipe would block.
+    directory.is_dir()
+        && File::open(directory)
+            .is_ok_and(|it| matches!(it.try_lock_shared(), Err(TryLockError::WouldBlock)))
 }
 
 /// Asks the owner who it is. `None` if it is exiting.

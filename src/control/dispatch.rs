@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use georepl::admin::{Admin, BookieState, Quorums};
+use georepl::admin::{Admin, BookieState, Mode, Quorums};
 use georepl::manager::SubscriptionStore;
 use georepl::replicator::Source;
 use georepl::storage::QuorumSizes;
@@ -14,7 +14,7 @@ use georepl::{Absent, Error, Region};
 use serde_json::{Value, json};
 
 use super::attach::{Attached, connect_or_open};
-use super::failure::Failure;
+use super::failure::{Exit, Failure};
 use super::framing::{Duplex, Inbox, Outbox};
 use super::ledgers::LedgerServer;
 use super::owner::Owner;
@@ -202,7 +202,12 @@ async fn execute(
             report(retention::set(admin, topic, seconds, bytes, run.mode(consent)).await?)
         }
         Command::RemoveRetention { topic, run, consent } => {
-            report(retention::remove(admin, topic, run.mode(consent)).await?)
+            let mode = run.mode(consent);
+            if mode == Mode::Guarded && owner.reloader.get().is_none() {
+                let why = "no daemon is running, so it is unknown what its default deletes; start it first, or confirm with --yes";
+                return Err(Failure::new(Exit::Refused, why));
+            }
+            report(retention::remove(admin, topic, mode).await?)
         }
         Command::TrimTopic { topic } => {
             let mut what = format!("deleted {} ledgers", admin.trim(&topic).await?);

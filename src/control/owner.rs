@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use georepl::admin::Admin;
@@ -26,8 +26,6 @@ use crate::config::{Location, Pulsar};
 const FAILURE_PERIOD: Duration = Duration::from_secs(8);
 /// How long a shutdown waits for commands in progress.
 pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long a process that has handed its region over leaves it to the daemon.
-const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(3);
 /// The delay before another attempt to reach an owner or to accept a connection.
 pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(20);
 
@@ -165,7 +163,7 @@ impl Owner {
         if let Some(listener) = self.listener.lock().take() {
             listener.abort();
         }
-        self.end_streams();
+        self.closing.send_replace(true);
         let mut connections = std::mem::take(&mut *self.connections.lock());
         let drained = async { while connections.join_next().await.is_some() {} };
         if tokio::time::timeout(DRAIN_TIMEOUT, drained).await.is_err() {
@@ -174,11 +172,6 @@ impl Owner {
         self.admin.manager().shutdown().await;
         let Ok(region) = self.region() else { return Ok(()) };
         region.close().await.map_err(Failure::failed)
-    }
-
-    /// Makes the streaming commands end with [`Exit::Ended`].
-    pub(crate) fn end_streams(&self) {
-        self.closing.send_replace(true);
     }
 
     /// Lets a daemon ask for the region while the future lives. It resolves to false if this owner
@@ -191,22 +184,6 @@ impl Owner {
     /// Whether this process will release the region.
     pub(super) fn request_handover(&self) -> bool {
         self.handover.send(true).is_ok() || *self.handover.borrow()
-    }
-
-    /// Closes the region. If a daemon has asked for it, waits until that one has had time to lock it.
-    pub(crate) async fn release(self: Arc<Self>) -> Result<(), Failure> {
-        self.close().await?;
-        let (is_asked, directory) = (*self.handover.borrow(), self.location.socket_directory());
-        // The lock lasts until the region is dropped.
-        drop(self);
-        let start = Instant::now();
-        while is_asked
-            && start.elapsed() < SUCCESSOR_TIMEOUT
-            && socket::connect(&directory).await?.is_none()
-        {
-            tokio::time::sleep(RETRY_DELAY).await;
-        }
-        Ok(())
     }
 
     /// Resolves when the shutdown begins.

@@ -56,6 +56,7 @@ pub(super) async fn check(
     };
     let topics =
         if named.is_empty() { admin.topics().await? } else { admin.partitions_of(named).await? };
+    names.check_all(&topics)?;
     let mut findings = vec![Checked::new(
         None,
         "login",

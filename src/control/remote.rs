@@ -287,7 +287,7 @@ fn offer_handover(owner: &Owner, ownership: &Arc<Mutex<Ownership>>) {
         let mut ownership = ownership.lock().await;
         match std::mem::replace(&mut *ownership, Ownership::OtherProcess) {
             Ownership::ThisProcess(owner) => {
-                if let Err(failure) = Box::pin(owner.release()).await {
+                if let Err(failure) = Box::pin(owner.close()).await {
                     tracing::warn!("the remote region did not close cleanly: {failure}");
                 }
             }

@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 
 use georepl::RegionBuilder;
 
-use super::attach::{ATTACH_TIMEOUT, Attached, HANDOVER_TIMEOUT, connect_or_open, identify};
+use super::attach::{
+    ATTACH_TIMEOUT, Attached, HANDOVER_TIMEOUT, connect_or_open, identify, take_precedence,
+};
 use super::client::ask;
 use super::dispatch::serve;
 use super::failure::{Failure, say};
@@ -23,7 +25,8 @@ pub(crate) async fn become_owner(
     location: &Location,
     builder: RegionBuilder,
 ) -> Result<Arc<Owner>, Failure> {
-    let (mut start, mut waiting_for, mut timeout) = (Instant::now(), None, ATTACH_TIMEOUT);
+    let (start, mut waiting_for, mut timeout) = (Instant::now(), None, ATTACH_TIMEOUT);
+    let mut precedence = None;
     loop {
         let attach = connect_or_open(location, builder.clone(), timeout, Purpose::Serve, serve);
         let stream = match Box::pin(attach).await? {
@@ -35,8 +38,8 @@ pub(crate) async fn become_owner(
                 let message = format!("{location} is already served by process {process}");
                 return Err(Failure::failed(message));
             }
-            if waiting_for != Some(process) {
-                start = Instant::now();
+            if precedence.is_none() {
+                precedence = take_precedence(location);
             }
             if request_handover(location).await {
                 timeout = HANDOVER_TIMEOUT;

@@ -49,6 +49,12 @@ pub(super) fn warnings(Settings { config, http, .. }: &Settings) -> Result<Vec<S
     let revoked = http.iter().flat_map(|it| it.1.tokens.revoked());
     warnings
         .extend(revoked.map(|it| format!("http.{}: it has only comments, and no token", it.key())));
+    if let Some(path) = std::env::var_os("SSL_CERT_FILE").filter(|it| !it.is_empty())
+        && let Err(error) = std::fs::File::open(&path)
+    {
+        let path = path.display();
+        warnings.push(format!("cannot read SSL_CERT_FILE {path}, so TLS needs `ca=`: {error}"));
+    }
     for (key, address) in config.addresses() {
         if let Remote::Region(location) = address {
             let doubt = check_region(&location, key.strip_prefix("remote."));

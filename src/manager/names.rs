@@ -103,6 +103,12 @@ impl NameMap {
         self.0.iter().filter(is_unmatched).map(describe).collect()
     }
 
+    /// Refuses topics that would share a name at the remote.
+    #[doc(hidden)]
+    pub fn check_all(&self, topics: &[String]) -> Result<(), Error> {
+        topics.iter().try_for_each(|topic| self.check(topic))
+    }
+
     /// Refuses a topic that would share its name at the remote with another one.
     pub(super) fn check(&self, topic: &str) -> Result<(), Error> {
         let (renamed, other) = (self.apply(topic), self.revert(&self.apply(topic)));

@@ -17,6 +17,7 @@ use super::trimming::Recorded;
 use super::{
     Confirmations, Current, Door, Ending, Inner, Intake, ManagedLedger, Progress, State, now_ms,
 };
+use crate::chain::LedgerState;
 use crate::position::Offset;
 use crate::records::{ListedEnd, ListedLedger};
 
@@ -381,7 +382,14 @@ impl Inner {
                 return Err(CloseError::Fenced { topic: topic() });
             }
         }
-        self.state.lock().current = None;
+        let mut state = self.state.lock();
+        state.current = None;
+        // Retention may now delete the last ledger too.
+        let last = state.chain.ledgers().next_back();
+        if let Some(last) = last.filter(|it| terminated && it.state == LedgerState::Open) {
+            state.chain.close_last();
+            state.closed_at_ms.insert(last.ledger, now_ms());
+        }
         Ok(())
     }
 

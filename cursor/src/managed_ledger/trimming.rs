@@ -358,7 +358,9 @@ impl ManagedLedger {
         self.0.let_go();
     }
 
-    fn expired_by_cursors(&self, retention: &Retention) -> Expired {
+    /// [`expired`](Self::expired) without the trim guard, which only delays a trim.
+    #[doc(hidden)]
+    pub fn expired_by_cursors(&self, retention: &Retention) -> Expired {
         let floor = self.0.backlog_start();
         let state = self.0.state.lock();
         // An owner would first create a ledger after the last one of a view.

@@ -5,6 +5,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use clap::Command;
+use georepl::manager::Rename;
 use georepl::{Error, Region};
 
 use crate::config::file::Config;
@@ -50,12 +51,14 @@ pub(crate) fn expand(
 ) -> Result<Vec<OsString>, Error> {
     // `--config` may also come before the subcommand.
     let leading = Flags(args.iter().skip(1).cloned().collect()).find("--config");
-    let leading = leading.filter(|it| it.0.start == 0 && it.0.end + 1 < args.len());
+    let leading = leading.filter(|it| it.0.start == 0);
     let config = leading.map_or_else(Vec::new, |it| args.drain(1..=it.0.end).collect());
     let mut depth = args.len().min(1);
     while let Some(next) = args.get(depth).and_then(|it| command.find_subcommand(it)) {
         (command, depth) = (next, depth + 1);
     }
+    // Without a subcommand, the parser should report what stands in its place.
+    let config = if command.has_subcommands() { Vec::new() } else { config };
     let mut flags = Flags([config, args.split_off(depth)].concat());
     if !(flags.has("--help") || flags.has("-h")) {
         fill(command, &mut flags)?;
@@ -113,6 +116,8 @@ fn fill(command: &Command, flags: &mut Flags) -> Result<(), Error> {
             flags.add("--to", address);
             let table = &file.config.remotes[&name];
             for rename in &table.map.0 {
+                let key = format!("remote.{name}.map");
+                rename.parse::<Rename>().map_err(|why| file.config.error(&key, why))?;
                 let is_given = |it: &OsString| *it == **rename || *it == *format!("--map={rename}");
                 if !flags.0.iter().any(is_given) {
                     flags.add("--map", rename);

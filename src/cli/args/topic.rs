@@ -38,10 +38,10 @@ Examples:
     Retention {
         #[command(flatten)]
         one: OneTopic,
-        /// Retention time: a number with s, m, h, d or w; 0; or forever [default: unchanged]
+        /// Retention time: a number with s, m, h, d or w; 0; or forever [default: the topic's own, or forever]
         #[arg(long, value_name = "TIME", value_parser = seconds)]
         time: Option<Bound>,
-        /// Retention size: bytes; a number with KiB, MiB, GiB or TiB; or unlimited [default: unchanged]
+        /// Retention size: bytes; a number with KiB, MiB, GiB or TiB; or unlimited [default: the topic's own, or unlimited]
         #[arg(long, value_name = "SIZE", value_parser = bytes)]
         size: Option<Bound>,
         /// Remove the topic's own retention, so that a daemon's default applies

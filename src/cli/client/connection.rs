@@ -3,10 +3,13 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::future::OptionFuture;
 use georepl::Absent;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
 
 use super::show;
 use crate::cli::args::Output;
@@ -69,7 +72,7 @@ pub(super) async fn with_connection<R>(
     let (request, start) = (Request::new(command), Instant::now());
     let (outcome, owner) = loop {
         let (client, server) = tokio::io::duplex(DUPLEX_BYTES);
-        let (stream, owner): (Box<dyn Duplex>, Option<Arc<Owner>>) =
+        let (stream, owner): (Box<dyn Duplex>, Option<LocalOwner>) =
             match (&request.command, location) {
                 // A cluster's ledgers need no region.
                 (Command::Ledger(_) | Command::AutoRecovery(_), Location::Cluster(cluster)) => {
@@ -80,7 +83,7 @@ pub(super) async fn with_connection<R>(
                     Attached::Remote(stream) => (Box::new(stream), None),
                     Attached::Local(owner) => {
                         owner.serve(Box::new(server));
-                        (Box::new(client), Some(owner))
+                        (Box::new(client), Some(LocalOwner::new(owner, &request.command)))
                     }
                 },
             };
@@ -89,19 +92,7 @@ pub(super) async fn with_connection<R>(
                 let location = location.clone();
                 let mut connection =
                     Connection { location, inbox, outbox, interrupt, interrupted: false };
-                let hand_over = async {
-                    if let Some(owner) = owner.as_ref().filter(|_| request.command.is_resumable())
-                        && owner.offer_handover().await
-                    {
-                        owner.end_streams();
-                    }
-                    std::future::pending().await
-                };
-                let outcome = tokio::select! {
-                    outcome = exchange(&mut connection) => outcome,
-                    never = hand_over => never,
-                };
-                break (outcome, owner);
+                break (exchange(&mut connection).await, owner);
             }
             Err(ClientError::Failed(failure)) => break (Err(failure), owner),
             Err(error) if owner.is_some() || start.elapsed() > timeout => {
@@ -112,8 +103,35 @@ pub(super) async fn with_connection<R>(
         }
     };
     let Some(owner) = owner else { return outcome };
-    let closed = owner.release().await;
+    let closed = owner.close().await;
     outcome.and_then(|value| closed.map(|()| value))
+}
+
+/// This process as the region's owner. It has a task, because a command may block on its output
+/// while a daemon asks for the region. The region stays locked until that task drops it.
+struct LocalOwner {
+    done: oneshot::Sender<()>,
+    closed: JoinHandle<Result<(), Failure>>,
+}
+
+impl LocalOwner {
+    fn new(owner: Arc<Owner>, command: &Command) -> Self {
+        let asked = OptionFuture::from(command.is_resumable().then(|| owner.offer_handover()));
+        let (done, finished) = oneshot::channel();
+        let closed = tokio::spawn(async move {
+            tokio::select! {
+                _ = finished => {}
+                Some(true) = asked => {}
+            }
+            owner.close().await
+        });
+        Self { done, closed }
+    }
+
+    async fn close(self) -> Result<(), Failure> {
+        drop(self.done);
+        self.closed.await.map_err(Failure::failed)?
+    }
 }
 
 impl Connection {

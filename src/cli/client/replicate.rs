@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal};
+use std::time::SystemTime;
 
 use georepl::Absent;
 use georepl::manager::Progress;
@@ -14,7 +15,9 @@ use crate::cli::args::{ReplicateArgs, until};
 use crate::cli::exit::Health;
 use crate::cli::interrupt::Interrupt;
 use crate::config::{Location, Remote};
-use crate::control::protocol::{Command, ReplicateRequest, ReplicateSettings, Replicated};
+use crate::control::protocol::{
+    Command, InitialPosition, ReplicateRequest, ReplicateSettings, Replicated,
+};
 use crate::control::{ATTACH_TIMEOUT, Exit, Failure, HANDOVER_TIMEOUT, say};
 
 pub(super) async fn run(args: ReplicateArgs, interrupt: Interrupt) -> Result<Health, Failure> {
@@ -45,7 +48,8 @@ pub(super) async fn run(args: ReplicateArgs, interrupt: Interrupt) -> Result<Hea
         to.check_policies(has_any).map_err(|why| Failure::new(Exit::Usage, why))?;
     }
     let create_topics = create_topics || (settings.restore && has_admin);
-    let request =
+    let started = SystemTime::now();
+    let mut request =
         ReplicateRequest { to, topics, until, quarantine_after, rate, create_topics, settings };
     let (mut timeout, mut logged) = (ATTACH_TIMEOUT, BTreeMap::new());
     // What earlier owners have replicated.
@@ -74,6 +78,10 @@ pub(super) async fn run(args: ReplicateArgs, interrupt: Interrupt) -> Result<Hea
             result => break result?,
         }
         timeout = HANDOVER_TIMEOUT;
+        // The next owner must not skip what was published since, as in a topic that is new.
+        if request.settings.start == InitialPosition::Latest {
+            request.settings.start = InitialPosition::Time(started);
+        }
         if let Ok(mut part) = Replicated::deserialize(latest) {
             earlier.iter().for_each(|earlier| part.include(earlier));
             earlier = Some(part);

@@ -176,7 +176,9 @@ impl Config {
     /// As [`read`](Self::read), but an invalid file yields its line with the region if that is valid.
     pub(crate) fn read_region(path: &Path) -> Result<Self, Error> {
         Self::read(path).or_else(|error| {
-            let text = std::fs::read(path).unwrap_or_default();
+            let mut text = std::fs::read(path).unwrap_or_default();
+            // These are all that UTF-16 adds to ASCII.
+            text.retain(|it| ![0, 0xfe, 0xff].contains(it));
             let mut lines = text
                 .split_inclusive(|it| *it == b'\n')
                 .take_while(|it| !it.trim_ascii().starts_with(b"["));

@@ -233,6 +233,13 @@ fn system_roots() -> Result<RootCertStore, TlsError> {
         let pem = std::fs::read(&path).map_err(unreadable)?;
         roots.add_parsable_certificates(certificates("SSL_CERT_FILE", &pem)?);
     }
+    let directories = std::env::var_os("SSL_CERT_DIR").unwrap_or_default();
+    for file in std::env::split_paths(&directories).flat_map(std::fs::read_dir).flatten().flatten()
+    {
+        let pem = file.path().is_file().then(|| std::fs::read(file.path()).ok()).flatten();
+        let found = pem.and_then(|pem| certificates("SSL_CERT_DIR", &pem).ok());
+        roots.add_parsable_certificates(found.unwrap_or_default());
+    }
     Ok(roots)
 }
 

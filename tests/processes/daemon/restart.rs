@@ -1,9 +1,11 @@
 //! A daemon restarts while other processes use its region.
 
 use std::io::{BufRead, BufReader, Write};
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 
-use crate::{Site, georepl, lines, text};
+use georepl_tests::daemon::until;
+
+use crate::{Site, assert_ok, georepl, lines, on, publish, stdout, text};
 
 #[test]
 fn commands_that_took_the_region_over_hand_it_back_and_continue() {
@@ -16,6 +18,8 @@ fn commands_that_took_the_region_over_hand_it_back_and_continue() {
     };
     let mut consumer = start(&["consume", "orders", "--follow", "--count", "5"]);
     let mut publisher = start(&["publish", "orders"]);
+    // They compete with the daemon for the region.
+    let others = [(); 4].map(|()| start(&["consume", "orders", "--follow", "--count", "5"]));
     let mut consumed = BufReader::new(consumer.stdout.take().unwrap()).lines().map(Result::unwrap);
     assert_eq!(consumed.next(), lines(0..1).pop());
     let mut pass = |n| {
@@ -30,6 +34,32 @@ fn commands_that_took_the_region_over_hand_it_back_and_continue() {
     }
     assert!(publisher.wait().unwrap().success() && consumer.wait().unwrap().success());
     assert_eq!(west.read("orders", 5), lines(0..5));
+    for other in others {
+        assert_eq!(stdout(&other.wait_with_output().unwrap()), text(&lines(0..5)));
+    }
+}
+
+#[test]
+fn replication_from_latest_sends_what_was_published_between_two_owners() {
+    let site = Site::new();
+    let mut west = site.daemon("west", "");
+    west.publish("old", &lines(0..1));
+    let (from, to) = (site.region_of("west"), site.east.as_str());
+    let args = ["replicate", "--from", &from, "--to", to, "--all", "--follow", "--start", "latest"];
+    let mut follower = georepl(&args).spawn().unwrap();
+    until("the replication", || west.replications().pop().filter(|it| it["state"] == "ok"));
+    let signal = |name: &str| {
+        assert_ok(&Command::new("kill").args([name, &follower.id().to_string()]).output().unwrap());
+    };
+    signal("-STOP");
+    west.stop("TERM");
+    assert_ok(&publish(&from, &lines(0..3)));
+    signal("-CONT");
+    until("the new topic", || {
+        let copies = on(to, &["consume", "orders"]);
+        (stdout(&copies) == text(&lines(0..3))).then_some(())
+    });
+    follower.kill().and_then(|()| follower.wait()).unwrap();
 }
 
 #[test]
@@ -42,7 +72,7 @@ fn daemon_that_opened_a_remote_directory_hands_it_to_that_regions_daemon() {
     for n in [0, 20] {
         east.stop("TERM");
         west.publish("orders", &lines(n..n + 10));
-        georepl_tests::daemon::until("west to open east", || {
+        until("west to open east", || {
             let found = west.replications();
             found.first().is_some_and(|it| it["backlog"] == 0).then_some(())
         });

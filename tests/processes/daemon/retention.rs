@@ -4,7 +4,7 @@ use georepl_tests::daemon::{Daemon, until};
 use serde_json::{Value, json};
 
 use super::{config, to_east};
-use crate::{Site, assert_ok, lines, on, publish, report, run};
+use crate::{Site, assert_ok, lines, on, publish, refusal, report, run};
 
 const LISTENER: &str = "[listener]\nlisten = '127.0.0.1:0'\n";
 const SHORT: &str =
@@ -135,4 +135,27 @@ fn terminated_topic_expires_at_both_ends_and_stays_healthy() {
     let to = format!("georepl://{}", east.listener());
     assert_ok(&run(&["replicate", "--from", &regions[0], "--to", &to, "orders"]));
     assert!(!publish(&regions[0], &lines(5..6)).status.success());
+}
+
+#[test]
+fn shorter_retention_needs_consent_for_a_topic_that_the_daemon_has_not_opened() {
+    let (site, topics) = (Site::new(), ["a", "b", "c", "d", "e", "f"]);
+    let mut west = site.daemon("west", "");
+    topics.iter().for_each(|topic| west.publish(topic, &lines(0..5)));
+    west.stop("TERM");
+    let _west = site.daemon("west", "");
+    for topic in topics {
+        let refused = on(&site.region_of("west"), &["topic", "retention", topic, "--time", "0"]);
+        assert!(refusal(&refused, 4).contains("5 entries"));
+    }
+}
+
+#[test]
+fn topic_that_is_terminated_while_it_is_open_expires() {
+    let site = Site::new();
+    let west = site.daemon("west", "");
+    west.publish("orders", &lines(0..5));
+    assert_ok(&on(&site.region_of("west"), &["topic", "terminate", "orders", "--yes"]));
+    west.reload(&config("west", SHORT));
+    wait_until_empty(&west, "orders");
 }
