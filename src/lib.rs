@@ -33,7 +33,7 @@ pub use manager::Manager;
 pub use region::{
     Absent, CloseRegionError, ClusterError, FailedBookie, Memory, Misplaced, MissingBookie,
     MoveBookieError, MovedBookie, OpenRegionError, Region, RegionBuilder, RenewRegionBookieError,
-    SetQuorumsError, TopicHeld,
+    SetQuorumsError, TopicHeld, TopicReader,
 };
 
 /// The readme's example is compiled and run with the tests.

@@ -5,6 +5,7 @@ use georepl_cursor::{Expired, ManagedLedger, Position, Retention};
 use super::Admin;
 use crate::error::{Error, ErrorKind};
 use crate::manager::{Cause, Replication};
+use crate::region::Hold;
 use crate::source::{Depth, Mode};
 
 /// A topic's retention after a change, and what the change deletes.
@@ -77,45 +78,58 @@ impl Admin {
         change: impl FnOnce(&mut Retention),
         mode: Mode,
     ) -> Result<RetentionChange, Error> {
+        let hold = self.hold(topic)?;
         let ledger = self.topic_for(topic, mode).await?;
         let mut retention =
             ledger.own_retention().await.unwrap_or(self.try_region()?.ledgers().retention);
         change(&mut retention);
-        self.replace_retention(&ledger, topic, Some(retention), mode).await
+        self.replace_retention((&ledger, hold), topic, Some(retention), mode).await
     }
 
     /// Removes a topic's own retention, so that the region's default applies again.
     ///
     /// # Errors
-    /// [`ErrorKind::Unconfirmed`] if entries would be deleted, or [`ErrorKind::NotFound`].
+    /// [`ErrorKind::Unconfirmed`] if entries would be deleted or no default is in force, or
+    /// [`ErrorKind::NotFound`].
     pub async fn remove_retention(
         &self,
         topic: &str,
         mode: Mode,
     ) -> Result<RetentionChange, Error> {
-        self.replace_retention(&self.topic_for(topic, mode).await?, topic, None, mode).await
+        let hold = self.hold(topic)?;
+        self.replace_retention((&self.topic_for(topic, mode).await?, hold), topic, None, mode).await
+    }
+
+    /// Opening a topic must not trim it by the retention that is about to be replaced.
+    fn hold(&self, topic: &str) -> Result<Hold, Error> {
+        Ok(self.try_region()?.holds().hold(&topic.into(), None))
     }
 
     async fn replace_retention(
         &self,
-        ledger: &ManagedLedger,
+        (ledger, hold): (&ManagedLedger, Hold),
         topic: &str,
         own: Option<Retention>,
         mode: Mode,
     ) -> Result<RetentionChange, Error> {
         let region = self.try_region()?;
         let retention = own.unwrap_or_else(|| region.retention_of(ledger.name()));
-        let deleted = ledger.expired_by_cursors(&retention);
+        let mut deleted = ledger.expired_by_cursors(&retention);
         if deleted.entries > 0 {
             mode.guard(format!("{} entries of {topic} would be deleted", deleted.entries))?;
         }
+        // A daemon may be stopped, or may have suspended its default.
+        if own.is_none() && retention == Retention::FOREVER && ledger.start() < ledger.end() {
+            mode.guard(format!(
+                "no default retention is in force now, and one that applies later may delete entries of {topic}"
+            ))?;
+        }
+        if region.holds().awaits_cursor(ledger) {
+            deleted = Expired::default();
+        }
         if mode.applies() {
             let open = self.open_topic(topic).await?;
-            let changed = match own {
-                Some(own) => region.set_retention(&open, own).await,
-                None => region.remove_retention(&open).await,
-            };
-            changed.map_err(Error::other)?;
+            region.replace_retention(&open, own, Some(hold)).await.map_err(Error::other)?;
             tracing::warn!(
                 topic,
                 ?retention,

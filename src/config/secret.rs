@@ -70,7 +70,10 @@ impl Reference {
             Self::Environment(name) => std::env::var(name).map_err(|error| match error {
                 // Its message has the value.
                 VarError::NotUnicode(_) => format!("the {what} in ${name} is not UTF-8"),
-                error => format!("cannot read the {what} from ${name}: {error}"),
+                error => format!(
+                    "cannot read the {what} from ${name}: {error} in process {}; a region's owner reads the secrets of its commands, so set it there or use file:",
+                    std::process::id()
+                ),
             }),
         };
         text.map(Secret).map_err(Error::invalid)

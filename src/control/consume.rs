@@ -1,10 +1,9 @@
 //! The `consume` command. It reads a topic without a durable cursor.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use georepl::TopicReader;
 use georepl::admin::resolve_position;
-use georepl::cursor::{
-    Entry, ManagedCursor, Offset, Position, ReadEntriesError, ReadFailed, ReadLimits, ReadRefused,
-};
+use georepl::cursor::{Entry, Position, ReadLimits};
 use georepl::replicator::message::Frame as Message;
 
 use super::failure::Failure;
@@ -26,92 +25,67 @@ pub(super) async fn run(
     inbox: &mut Inbox,
     outbox: &mut Outbox,
 ) -> Result<Consumed, Failure> {
-    let region = owner.region()?;
-    let mut ledger = owner.admin.inspect_topic(&request.topic).await?;
-    let mut end = ledger.end();
+    let (region, topic) = (owner.region()?, &request.topic);
+    let is_resumed = matches!(request.from, Start::After { .. });
+    let ledger = match owner.admin.inspect_topic(topic).await {
+        // The earlier owner may have crashed, and its ownership lease has not expired yet.
+        Err(error) if is_resumed && region.other_owner(topic).await.is_some() => {
+            region.follow_topic(topic).await.ok().flatten().ok_or(error)?
+        }
+        ledger => ledger?,
+    };
     // A resume position may have been deleted, but one that the user named must exist.
     if let Start::Position { ledger: id, entry } = request.from {
         resolve_position(&ledger, position(id, entry))?;
     }
-    let mut from = match request.from {
+    let from = match request.from {
         Start::Latest => ledger.last_confirmed().map_or(Start::Earliest, Start::after),
         from => from,
     };
-    let mut cursor = ManagedCursor::reader(&ledger, from.at()).map_err(Failure::failed)?;
+    let reader = TopicReader::new(region, ledger, from.at())?;
+    let mut reader = if request.until == Until::End { reader } else { reader.following() };
     let mut consumed = Consumed { topic: request.topic, entries: 0, last: None, left: 0 };
+    let count = request.count.unwrap_or(u64::MAX);
     // The client needs the range to resume with another owner.
-    let wanted = (request.until == Until::End)
-        .then(|| end.since(cursor.read_position()).min(request.count.unwrap_or(u64::MAX)));
+    let wanted = (request.until == Until::End).then(|| reader.backlog().min(count));
     let mut start = serde_json::json!({ "from": from, "wanted": wanted });
     if request.stored {
         start["stored"] = true.into();
     }
     outbox.send(&Reply::Progress(start)).await?;
-    let ending = || owner.shut_down("run the command again");
-    let (mut outdated, mut retried_at) = (false, None);
     loop {
-        let left = request.count.map_or(u64::MAX, |count| count - consumed.entries);
-        let backlog = end.since(cursor.read_position());
         let wanted = match request.until {
-            Until::End => left.min(backlog),
-            Until::Stopped => left,
+            Until::End => (count - consumed.entries).min(reader.backlog()),
+            Until::Stopped => count - consumed.entries,
         };
+        if reader.take_missed() && request.until == Until::End {
+            return Err(Failure::failed(format!(
+                "retention has trimmed {} during the read, so the output may be incomplete",
+                consumed.topic
+            )));
+        }
         if wanted == 0 {
             return Ok(consumed);
         }
         let entries = u32::try_from(wanted).unwrap_or(u32::MAX).min(READ_ENTRIES);
-        let limits = ReadLimits { entries, bytes: READ_BYTES };
-        let exhausted = backlog == 0 && ledger.is_read_only() && !ledger.is_terminated();
         let read = tokio::select! {
             biased;
             // The client resumes after the last entry that it received.
-            () = owner.closing() => return Err(ending()),
+            () = owner.closing() => return Err(owner.shut_down("run the command again")),
             () = inbox.end() => {
                 // With `--follow`, an interruption is the normal end.
                 consumed.left = if request.until == Until::End { wanted } else { 0 };
                 return Ok(consumed);
             }
-            newer = region.follow_topic(&consumed.topic), if exhausted || outdated => {
-                let last = ledger.position_of(Offset::new(end.get().saturating_sub(1)));
-                let newer = newer.map_err(Failure::failed)?;
-                let deleted = || Failure::failed(format!("topic {} was deleted", consumed.topic));
-                ledger = newer.ok_or_else(deleted)?;
-                cursor = ManagedCursor::reader(&ledger, from.at()).map_err(Failure::failed)?;
-                end = match request.until {
-                    Until::End => last.and_then(|at| ledger.offset_of(at)).map_or(Offset::ZERO, |at| at.plus(1)),
-                    Until::Stopped => ledger.end(),
-                };
-                outdated = false;
-                continue;
-            }
-            read = cursor.read_entries_or_wait(limits), if !outdated => read,
+            read = reader.next(ReadLimits { entries, bytes: READ_BYTES }) => read,
         };
-        let entries = match read {
-            Ok(entries) => entries,
-            Err(
-                ReadEntriesError::Terminated
-                | ReadEntriesError::Refused(ReadRefused::Terminated { .. }),
-            ) => return Ok(consumed),
-            // An owner may have trimmed the topic since the view was opened.
-            Err(ReadEntriesError::Failed(ReadFailed { lost: Some(at), .. }))
-                if ledger.is_read_only() && retried_at != Some(at) =>
-            {
-                (outdated, retried_at) = (true, Some(at));
-                continue;
-            }
-            Err(ReadEntriesError::Failed(ReadFailed { message, lost: Some(at) })) => {
-                // If the whole ledger is lost, skip all of it.
-                let lost = ledger.read_at(at).await.err().and_then(|error| error.lost());
-                let last = lost.map_or(at.entry, |lost| lost.last);
-                let next = Position::new(at.ledger, last.next());
-                let message = format!("{message}; continue after it with --from {next}");
-                return Err(Failure::failed(message));
-            }
-            Err(error) => return Err(Failure::failed(error)),
-        };
+        let read = read.map_err(|error| match reader.after_lost() {
+            Some(next) => Failure::failed(format!("{error}; continue after it with --from {next}")),
+            None => Failure::failed(error),
+        });
+        let Some(entries) = read? else { return Ok(consumed) };
         for entry in entries {
             consumed.entries += 1;
-            from = Start::after(entry.position);
             consumed.last = Some(entry.position.to_string());
             let data = if request.stored {
                 encode_at(entry.position, &entry.payload)

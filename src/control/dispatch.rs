@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use georepl::admin::{Admin, BookieState, Mode, Quorums};
+use georepl::admin::{Admin, BookieState, Quorums};
 use georepl::manager::SubscriptionStore;
 use georepl::replicator::Source;
 use georepl::storage::QuorumSizes;
@@ -14,7 +14,7 @@ use georepl::{Absent, Error, Region};
 use serde_json::{Value, json};
 
 use super::attach::{Attached, connect_or_open};
-use super::failure::{Exit, Failure};
+use super::failure::Failure;
 use super::framing::{Duplex, Inbox, Outbox};
 use super::ledgers::LedgerServer;
 use super::owner::Owner;
@@ -27,6 +27,9 @@ use super::{
     verify,
 };
 use crate::config::Location;
+
+/// How long a shutdown waits for `consume` to take its output.
+const READER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Connects to the region's owner process, or makes this process the owner. Waits up to `timeout`
 /// for an owner that is starting or exiting.
@@ -44,6 +47,8 @@ pub(super) fn serve(owner: Arc<Owner>, stream: Box<dyn Duplex>) -> BoxFuture<'st
         let accepted = request::accept(stream, || owner.in_place()).await;
         let Some(Accepted { command, mut inbox, mut outbox }) = accepted else { return };
         let is_change = command.changes_metadata();
+        let is_read = matches!(command, Command::Consume(_));
+        let respond = async {
         let outcome = tokio::select! {
             outcome = execute(&owner, command, &mut inbox, &mut outbox) => outcome,
             failure = owner.metadata_fails(), if is_change => Err(Failure::failed(format!(
@@ -51,6 +56,13 @@ pub(super) fn serve(owner: Arc<Owner>, stream: Box<dyn Duplex>) -> BoxFuture<'st
             ))),
         };
         request::respond(&mut outbox, outcome).await;
+        };
+        // A reader that has paused must not keep the region locked. It resumes with the next owner.
+        let overdue = owner.closing().then(|()| tokio::time::sleep(READER_TIMEOUT));
+        tokio::select! {
+            () = respond => {}
+            () = overdue, if is_read => {}
+        }
     }
     .boxed()
 }
@@ -202,12 +214,7 @@ async fn execute(
             report(retention::set(admin, topic, seconds, bytes, run.mode(consent)).await?)
         }
         Command::RemoveRetention { topic, run, consent } => {
-            let mode = run.mode(consent);
-            if mode == Mode::Guarded && owner.reloader.get().is_none() {
-                let why = "no daemon is running, so it is unknown what its default deletes; start it first, or confirm with --yes";
-                return Err(Failure::new(Exit::Refused, why));
-            }
-            report(retention::remove(admin, topic, mode).await?)
+            report(retention::remove(admin, topic, run.mode(consent)).await?)
         }
         Command::TrimTopic { topic } => {
             let mut what = format!("deleted {} ledgers", admin.trim(&topic).await?);

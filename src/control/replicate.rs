@@ -6,7 +6,7 @@ mod selection;
 
 use std::collections::HashSet;
 use std::convert::Infallible;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use futures::{StreamExt, stream};
 use georepl::admin::{Admin, PolicyFinding, PolicyOutcome};
@@ -40,6 +40,11 @@ pub(super) async fn run(
     let mut seen = HashSet::new();
     request.topics.retain(|topic| seen.insert(topic.clone()));
     let manager = owner.admin.manager();
+    // A replication holds its topic only once the remote is known.
+    let awaited = [&request.topics, &request.settings.patterns].into_iter().flatten();
+    let awaited = awaited.filter_map(|it| Pattern::new(it).ok()).collect();
+    let (hold, start) =
+        (manager.source_region().map(|it| it.hold_trimming(awaited)), SystemTime::now());
     let prepare = async {
         let names = request.settings.map.parse()?;
         if let Some(source) = manager.pulsar_source() {
@@ -56,8 +61,16 @@ pub(super) async fn run(
     let (selection, target) = tokio::select! {
         prepared = Box::pin(prepare) => prepared?,
         () = inbox.end() => return Err(Failure::failed(NOT_STARTED)),
-        () = owner.closing() => return Err(owner.shut_down("run the command again")),
+        () = owner.closing() => {
+            // Closing a topic trims it, and the next owner continues this command.
+            std::mem::forget(hold);
+            return Err(owner.shut_down("run the command again"));
+        }
     };
+    let has_waited = start.elapsed().is_ok_and(|it| it >= CONNECT_RETRY_DELAY);
+    if has_waited && hold.is_some() && request.settings.start == InitialPosition::Latest {
+        request.settings.start = InitialPosition::Time(start);
+    }
     let remote = request.remote_rate().into_iter().fold(target.remote.clone(), Remote::rate);
     let budget = request.settings.memory_budget.map(Limit::MemoryBudget);
     let rate = request.remote_rate().map(|rate| Limit::RemoteRate(remote.name().to_owned(), rate));
@@ -69,6 +82,7 @@ pub(super) async fn run(
         () = inbox.end() => Some(Failure::failed("interrupted while starting; run the command again")),
         () = owner.closing() => Some(owner.shut_down("run the command again")),
     };
+    drop(hold);
     let outcome = match cancelled {
         Some(failure) => {
             group.stop().await;

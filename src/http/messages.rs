@@ -12,14 +12,11 @@ use axum::{Extension, Json};
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
 use bytes::Bytes;
-use georepl::admin::resolve_position;
-use georepl::cursor::{
-    Entry, ManagedCursor, Position, ReadEntriesError, ReadLimits, ReadRefused, StartAt,
-};
+use georepl::cursor::{Entry, Position, ReadLimits, StartAt};
 use georepl::replicator::message::{Frame, Message};
 use georepl::replicator::{EmbeddedTopics, PublishError};
 use georepl::storage::net::Ticket;
-use georepl::{Admin, Error};
+use georepl::{Admin, Error, TopicReader};
 use serde::de::{Error as _, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -232,58 +229,26 @@ pub(super) async fn read(
 async fn read_page(
     admin: &Admin,
     topic: &str,
-    mut from: StartAt,
+    from: StartAt,
     limits: ReadLimits,
     give_up: impl Future<Output = ()>,
 ) -> std::result::Result<Page, Error> {
-    let region = admin.try_region()?;
-    let (mut ledger, mut page) = (admin.inspect_topic(topic).await?, Page::default());
-    match from {
-        StartAt::Earliest => {}
-        StartAt::Latest => from = ledger.last_confirmed().map_or(StartAt::Earliest, after),
-        StartAt::Position(at) => match resolve_position(&ledger, at) {
-            Ok(_) => {}
-            Err(_) if ledger.is_trimmed(at) => page.trimmed = ledger.may_have_missed(at),
-            Err(error) => return Err(error),
+    let mut reader = TopicReader::open(admin.try_region()?, topic, from).await?.following();
+    let is_empty = reader.backlog() == 0;
+    let read = tokio::select! {
+        biased;
+        read = reader.next(limits) => read?,
+        () = give_up, if is_empty => Some(Vec::new()),
+    };
+    Ok(Page {
+        next: match reader.position() {
+            StartAt::Position(next) => next.to_string(),
+            StartAt::Earliest | StartAt::Latest => "earliest".to_owned(),
         },
-    }
-    let mut give_up = std::pin::pin!(give_up);
-    let entries = loop {
-        let cursor = ManagedCursor::reader(&ledger, from).map_err(Error::other)?;
-        let is_empty = ledger.end().since(cursor.read_position()) == 0;
-        // A read-only view never grows.
-        let is_exhausted = is_empty && ledger.is_read_only() && !ledger.is_terminated();
-        tokio::select! {
-            biased;
-            read = cursor.read_entries_or_wait(limits), if !is_exhausted => match read {
-                Ok(entries) => break entries,
-                Err(ReadEntriesError::Terminated | ReadEntriesError::Refused(ReadRefused::Terminated { .. })) => {
-                    page.terminated = true;
-                    break Vec::new();
-                }
-                // The topic may have been deleted during the wait.
-                Err(error) => {
-                    admin.inspect_topic(topic).await?;
-                    return Err(Error::other(error));
-                }
-            },
-            () = &mut give_up, if is_empty => break Vec::new(),
-            newer = region.follow_topic(topic), if is_exhausted => {
-                let deleted = || Error::new(georepl::ErrorKind::NotFound, "the topic was deleted");
-                ledger = newer.map_err(Error::other)?.ok_or_else(deleted)?;
-            }
-        }
-    };
-    page.next = match entries.last().map_or(from, |last| after(last.position)) {
-        StartAt::Position(next) => next.to_string(),
-        StartAt::Earliest | StartAt::Latest => "earliest".to_owned(),
-    };
-    page.messages = entries.into_iter().flat_map(describe).collect();
-    Ok(page)
-}
-
-fn after(position: Position) -> StartAt {
-    StartAt::Position(Position::new(position.ledger, position.entry.next()))
+        trimmed: reader.take_missed(),
+        terminated: read.is_none(),
+        messages: read.into_iter().flatten().flat_map(describe).collect(),
+    })
 }
 
 /// An entry's messages. An entry that cannot be unpacked is returned as stored, with the reason.

@@ -449,10 +449,7 @@ impl Region {
         topic: &EmbeddedTopic,
         retention: Retention,
     ) -> Result<(), ChangeError> {
-        topic.ledger().set_retention(retention).await?;
-        note_time(&self.aging, aged_after(retention));
-        topic.release_expired().await;
-        topic.ledger().trim().await.map(drop)
+        self.replace_retention(topic, Some(retention), None).await
     }
 
     /// Waits until the region's own bookies have dropped what was deleted so far. They do that by themselves while the region

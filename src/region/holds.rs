@@ -1,13 +1,14 @@
 //! Keeps a topic from being trimmed until it has the replication cursors that it needs.
 //!
 //! Only a cursor makes retention keep an entry, and a manager creates cursors some time after a
-//! topic has opened. Every trim therefore asks [`Holds`] first. A topic is held in three cases:
+//! topic has opened. Every trim therefore asks [`Holds`] first. A topic is held in four cases:
 //!
 //! | Case | Ends when |
 //! |---|---|
 //! | A rule or a started replication names a remote | The remote has its cursor |
 //! | The rules have a policy | The policy has answered, and its remotes have their cursors |
 //! | A topic watch has not handled the topic yet | Its caller asks for the next change |
+//! | It matches a [`PatternHold`], as of a command that does not know its remote's name yet | That is dropped |
 //!
 //! The rules are also [stored](super::stored_rules), so the first two cases apply after a restart
 //! and in every other process.
@@ -22,6 +23,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::stored_rules::StoredRules;
+use crate::pattern::Pattern;
 
 /// Replication cursors have Pulsar's names.
 pub(crate) const CURSOR_PREFIX: &str = "pulsar.repl.";
@@ -42,6 +44,7 @@ struct State {
     routes: HashMap<Arc<str>, Vec<String>>,
     /// Each [`Hold`] has a clone of the value.
     holds: BTreeMap<Key, Arc<Notify>>,
+    patterns: Vec<Arc<[Pattern]>>,
     /// The topics whose trim was refused.
     refused: HashMap<Arc<str>, WeakManagedLedger>,
 }
@@ -61,21 +64,37 @@ pub(crate) struct Hold {
     opened: Option<Arc<Notify>>,
 }
 
+/// Holds the matching topics until it is dropped.
+pub(super) struct PatternHold(Holds, Arc<[Pattern]>);
+
 impl State {
     fn holds_of(&self, topic: &Arc<str>) -> impl Iterator<Item = (&Key, &Arc<Notify>)> {
         self.holds.range((topic.clone(), None)..).take_while(move |(key, _)| key.0 == *topic)
     }
 
-    fn may_trim(&self, topic: &Arc<str>, cursors: &[String]) -> bool {
-        let has_cursor =
-            |remote: &str| cursors.iter().any(|it| it.strip_prefix(CURSOR_PREFIX) == Some(remote));
-        let (stored, routes) = (&self.stored.1, self.routes.get(topic));
-        let mut by_rules = self.applied.iter().chain([stored]).flat_map(|it| it.remotes_of(topic));
-        let by_policy = || routes.is_some_and(|remotes| remotes.iter().all(|it| has_cursor(it)));
-        by_rules.all(has_cursor)
-            && (!self.applied.as_ref().unwrap_or(stored).policy || by_policy())
-            && self.holds_of(topic).all(|(key, _)| key.1.as_deref().is_some_and(has_cursor))
+    fn is_held(&self, topic: &Arc<str>) -> bool {
+        self.holds_of(topic).any(|(key, _)| key.1.is_none())
+            || self.patterns.iter().flat_map(|it| it.iter()).any(|it| it.matches(topic))
     }
+
+    fn awaits_cursor(&self, topic: &Arc<str>, cursors: &[String]) -> bool {
+        let by_rules =
+            self.applied.iter().chain([&self.stored.1]).flat_map(|it| it.remotes_of(topic));
+        let by_holds = self.holds_of(topic).filter_map(|(key, _)| key.1.as_deref());
+        !by_rules.chain(by_holds).all(|remote| has_cursor(cursors, remote))
+    }
+
+    fn may_trim(&self, topic: &Arc<str>, cursors: &[String]) -> bool {
+        let routes = self.routes.get(topic);
+        let by_policy = || routes.is_some_and(|all| all.iter().all(|it| has_cursor(cursors, it)));
+        !self.awaits_cursor(topic, cursors)
+            && !self.is_held(topic)
+            && (!self.applied.as_ref().unwrap_or(&self.stored.1).policy || by_policy())
+    }
+}
+
+fn has_cursor(cursors: &[String], remote: &str) -> bool {
+    cursors.iter().any(|it| it.strip_prefix(CURSOR_PREFIX) == Some(remote))
 }
 
 impl Holds {
@@ -84,6 +103,18 @@ impl Holds {
         let key = (normalized(topic), remote);
         let opened = Some(self.0.lock().holds.entry(key.clone()).or_default().clone());
         Hold { holds: self.clone(), key, opened }
+    }
+
+    pub(super) fn hold_matching(&self, patterns: Vec<Pattern>) -> PatternHold {
+        let hold = PatternHold(self.clone(), patterns.into());
+        self.0.lock().patterns.push(hold.1.clone());
+        hold
+    }
+
+    /// Whether a remote's missing cursor keeps the topic's entries.
+    pub(crate) fn awaits_cursor(&self, ledger: &ManagedLedger) -> bool {
+        let cursors = ledger.cursors();
+        self.0.lock().awaits_cursor(&normalized(&ledger.name().into()), &cursors)
     }
 
     /// Forgets the policy's answers, and replaces this process's rules if there are new ones.
@@ -131,7 +162,7 @@ impl Holds {
                 return true;
             }
             let is_first = state.refused.insert(topic.clone(), ledger.downgrade()).is_none();
-            if is_first && state.applied.is_none() && state.holds_of(&topic).next().is_none() {
+            if is_first && state.applied.is_none() && state.holds_of(&topic).next().is_none() && !state.is_held(&topic) {
                 tracing::warn!(
                     topic = &*topic,
                     "the topic is not trimmed, because the region's replication rules have not been \
@@ -200,6 +231,12 @@ impl Drop for Hold {
                 state.holds.remove(&self.key);
             }
         });
+    }
+}
+
+impl Drop for PatternHold {
+    fn drop(&mut self) {
+        self.0.change(None, |state| state.patterns.retain(|it| !Arc::ptr_eq(it, &self.1)));
     }
 }
 

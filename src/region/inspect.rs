@@ -116,6 +116,6 @@ impl Region {
     }
 }
 
-fn is_live(ledger: &ManagedLedger) -> bool {
+pub(super) fn is_live(ledger: &ManagedLedger) -> bool {
     !matches!(ledger.refusal(), Some(Refusal::Fenced { .. } | Refusal::Closed { .. }))
 }

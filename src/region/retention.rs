@@ -10,7 +10,7 @@ use georepl_replicator::EmbeddedTopic;
 use tokio::time::{Instant, timeout};
 
 use super::handle::Region;
-use super::holds::normalized;
+use super::holds::{Hold, normalized};
 use super::topics::Place;
 use super::trimming::{aged_after, interval, note_time, trim_aged};
 use crate::error::Error;
@@ -20,6 +20,10 @@ use crate::pattern::Pattern;
 const PAUSE_PER_SCAN: u32 = 10;
 
 impl Region {
+    /// How long the clients of an earlier owner get to hold their topics again, before a new owner trims them.
+    #[doc(hidden)]
+    pub const RESUME_TIME: Duration = Duration::from_secs(2);
+
     /// Sets the retention of the topics that have none of their own. The first matching pattern
     /// applies, and otherwise the builder's retention. It is not stored. Apply the replication rules
     /// first, because only they keep the entries of a topic that has no cursor yet.
@@ -49,23 +53,39 @@ impl Region {
             .unwrap_or(self.settings.ledgers.retention)
     }
 
-    /// Removes a topic's own retention, and trims it by the default.
-    pub(crate) async fn remove_retention(&self, topic: &EmbeddedTopic) -> Result<(), ChangeError> {
+    /// Sets or removes a topic's own retention, ends the hold, and trims the topic.
+    pub(crate) async fn replace_retention(
+        &self,
+        topic: &EmbeddedTopic,
+        own: Option<Retention>,
+        hold: Option<Hold>,
+    ) -> Result<(), ChangeError> {
         let (ledger, mut rules) = (topic.ledger(), self.default_retention.subscribe());
-        ledger.remove_retention(self.retention_of(ledger.name())).await?;
+        match own {
+            Some(own) => ledger.set_retention(own).await?,
+            None => ledger.remove_retention(self.retention_of(ledger.name())).await?,
+        }
         while rules.has_changed().unwrap_or(false) {
             rules.mark_unchanged();
             ledger.set_default_retention(self.retention_of(ledger.name())).await;
         }
         note_time(&self.aging, aged_after(ledger.retention()));
         topic.release_expired().await;
+        drop(hold);
         ledger.trim().await.map(drop)
+    }
+
+    /// Keeps the matching topics from being trimmed until the result is dropped.
+    #[doc(hidden)]
+    pub fn hold_trimming(&self, patterns: Vec<Pattern>) -> impl Send + use<> {
+        self.holds.hold_matching(patterns)
     }
 
     /// Opens and trims each topic that has expired ledgers, until the future is dropped. A region
     /// trims only its open topics by itself. `accepts` selects the topics that this process may own.
     pub async fn enforce_retention(&self, accepts: impl Fn(&str) -> bool) -> Infallible {
         let mut changes = self.default_retention.subscribe();
+        tokio::time::sleep(Self::RESUME_TIME).await;
         loop {
             let (start, mut pause) = (Instant::now(), interval(Duration::MAX));
             let topics = self.topics().await.unwrap_or_else(|error| {

@@ -42,7 +42,7 @@ fn retention_is_stored_with_the_topic_and_deletes_what_every_cursor_has_acknowle
     assert_eq!(Site::consumed(&site.east), ["one", "two", "three", "four"]);
     assert_eq!(report(&retention(&["--time", "forever", "--json"]))["seconds"], Value::Null);
     assert_refused(&retention(&["--time", "7"]), 2, "such as 7d");
-    assert_refused(&retention(&["--size", "10GB"]), 2, "such as 10GiB");
+    assert_refused(&retention(&["--size", "10Gb"]), 2, "write B for bytes");
     let ages = ["--time", "30000000000000w", "--size", "1GiB"];
     assert_refused(&retention(&ages), 2, "use forever");
 }

@@ -1,8 +1,11 @@
 //! The `topic` commands.
 
+use std::time::Duration;
+
 use clap::{Args, Subcommand};
 
 use super::common::{Confirmation, Output, RegionArg, topic};
+use crate::config::file::{FromText, Size};
 use crate::control::protocol::Bound;
 
 #[derive(Subcommand)]
@@ -41,7 +44,7 @@ Examples:
         /// Retention time: a number with s, m, h, d or w; 0; or forever [default: the topic's own, or forever]
         #[arg(long, value_name = "TIME", value_parser = seconds)]
         time: Option<Bound>,
-        /// Retention size: bytes; a number with KiB, MiB, GiB or TiB; or unlimited [default: the topic's own, or unlimited]
+        /// Retention size: bytes; a number with a unit, such as 10GiB; or unlimited [default: the topic's own, or unlimited]
         #[arg(long, value_name = "SIZE", value_parser = bytes)]
         size: Option<Bound>,
         /// Remove the topic's own retention, so that a daemon's default applies
@@ -86,7 +89,7 @@ fn seconds(text: &str) -> Result<Bound, String> {
     match text {
         "forever" | "unlimited" => Ok(Bound::None),
         "0" => Ok(Bound::AtMost(0)),
-        text => match scaled(text, &units) {
+        text => match scaled(text, &units).or_else(|| whole_seconds(text)) {
             Some(Bound::AtMost(seconds)) if seconds > SECONDS_MAX => {
                 Err(format!("the maximum is {SECONDS_MAX}s; use forever for more"))
             }
@@ -100,10 +103,22 @@ fn bytes(text: &str) -> Result<Bound, String> {
     let units = [("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", 1 << 30), ("TiB", 1 << 40), ("", 1)];
     match text {
         "unlimited" => Ok(Bound::None),
-        text => scaled(text, &units).ok_or_else(|| {
-            "expected a number of bytes, or one with KiB, MiB, GiB or TiB, such as 10GiB, or unlimited".into()
-        }),
+        text => match scaled(text, &units) {
+            Some(bound) => Ok(bound),
+            None if <Size>::from_text(text).is_ok_and(|it| it.0.get() == u64::MAX) => {
+                Err("the size is too large; use unlimited".into())
+            }
+            None => <Size>::from_text(text)
+                .map(|it| Bound::AtMost(it.0.get()))
+                .map_err(|why| format!("{why}; or unlimited")),
+        },
     }
+}
+
+/// As in the configuration file.
+fn whole_seconds(text: &str) -> Option<Bound> {
+    let time = Duration::from_text(text).ok().filter(|it| it.subsec_nanos() == 0)?;
+    Some(Bound::AtMost(time.as_secs()))
 }
 
 /// The longest retention: its milliseconds are stored as 64 bits.
@@ -128,12 +143,13 @@ mod tests {
         assert_eq!([seconds("forever"), bytes("unlimited")], [Ok(Bound::None), Ok(Bound::None)]);
         assert_eq!([seconds("0"), seconds("90s"), seconds("2w")], [0, 90, 1_209_600].map(at_most));
         assert_eq!([bytes("0"), bytes("17"), bytes("3KiB")], [0, 17, 3_072].map(at_most));
-        for bad in ["", "7", "d", "-1d", "+1d", "1.5h", "1 d", "7D", "99999999999999999999d"] {
+        assert_eq!([seconds("1h 30m"), seconds("90min"), bytes("5.4kB")], [5_400; 3].map(at_most));
+        for bad in ["", "7", "d", "-1d", "+1d", "1500ms", "7D", "99999999999999999999d"] {
             assert!(seconds(bad).is_err(), "{bad}");
         }
         assert_eq!(seconds(&format!("{SECONDS_MAX}s")), at_most(SECONDS_MAX));
         assert!(seconds("30000000000000w").unwrap_err().contains("use forever"));
-        for bad in ["", "KiB", "-1", "+1", "10GB", "1.5MiB", "18446744073709551615KiB"] {
+        for bad in ["", "KiB", "-1", "10Gb", "18446744073709551615KiB"] {
             assert!(bytes(bad).is_err(), "{bad}");
         }
     }

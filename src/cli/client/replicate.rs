@@ -55,7 +55,7 @@ pub(super) async fn run(args: ReplicateArgs, interrupt: Interrupt) -> Result<Hea
     // What earlier owners have replicated.
     let mut earlier: Option<Replicated> = None;
     let (mut report, interrupted) = loop {
-        let (mut accepted, mut latest) = (false, Value::Null);
+        let (mut accepted, mut latest, mut is_interrupted) = (false, Value::Null, false);
         let exchange = async |connection: &mut Connection| {
             accepted = true;
             let on_progress = |progress: Value| {
@@ -66,11 +66,17 @@ pub(super) async fn run(args: ReplicateArgs, interrupt: Interrupt) -> Result<Hea
                 log_stalls(&progress, follow, &mut logged);
                 latest = progress;
             };
-            Ok((connection.report_with(on_progress).await?, connection.is_interrupted()))
+            let report = connection.report_with(on_progress).await;
+            is_interrupted = connection.is_interrupted();
+            Ok((report?, is_interrupted))
         };
         let (command, interrupt) = (Command::Replicate(request.clone()), interrupt.clone());
         match with_connection(&from, Absent::Refuse, timeout, command, interrupt, exchange).await {
             Err(failure) if failure.exit == Exit::Ended => {}
+            // The signal came while it was resuming, so the earlier owners' report is the last.
+            Err(_) if follow && is_interrupted && earlier.is_some() => {
+                break (serde_json::to_value(earlier.take()).map_err(Failure::failed)?, true);
+            }
             // Only `--follow` outlasts a killed owner. Otherwise a crash loop would never end.
             Err(failure) if failure.exit == Exit::Gone && accepted && follow => {
                 say(format_args!("{failure}; resuming with the next owner, or in this process"));

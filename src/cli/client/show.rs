@@ -557,6 +557,9 @@ pub(super) fn retained(out: &mut dyn Write, report: &Retained) -> Shown {
         "{topic}: acknowledged entries are retained {time}{bytes}; \
          {deleted_entries} entries in {deleted_ledgers} ledgers {deleted}"
     )?;
+    if seconds.is_some() {
+        writeln!(out, "the other entries follow when their ledger has been closed for that long")?;
+    }
     if *default {
         writeln!(
             out,

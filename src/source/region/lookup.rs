@@ -5,7 +5,7 @@ use std::sync::Arc;
 use georepl_cursor::{ManagedCursor, ManagedLedger, OpenCursorError, StartAt};
 use georepl_replicator::EmbeddedTopic;
 
-use crate::error::{Error, ErrorKind};
+use crate::error::Error;
 use crate::region::{CURSOR_PREFIX, Region};
 use crate::source::{Mode, never_replicated};
 
@@ -20,7 +20,7 @@ pub(super) fn remote_of(cursor: &str) -> Option<&str> {
 
 /// Opens an existing topic and takes ownership of it, again if ownership was lost.
 pub(crate) async fn open_topic(region: &Region, name: &str) -> Result<EmbeddedTopic, Error> {
-    region.open_existing(name).await?.ok_or_else(|| no_such_topic(region, name))
+    region.open_existing(name).await?.ok_or_else(|| region.no_such_topic(name))
 }
 
 /// A dry run does not take ownership of the topic.
@@ -31,14 +31,8 @@ pub(crate) async fn topic_for(
 ) -> Result<ManagedLedger, Error> {
     match mode.applies() {
         true => Ok(open_topic(region, name).await?.ledger().clone()),
-        false => region.inspect(name).await?.ok_or_else(|| no_such_topic(region, name)),
+        false => region.inspect(name).await?.ok_or_else(|| region.no_such_topic(name)),
     }
-}
-
-fn no_such_topic(region: &Region, name: &str) -> Error {
-    let region = region.name();
-    let message = format!("there is no topic {name} in region {region}; see georepl topic list");
-    Error::new(ErrorKind::NotFound, message)
 }
 
 /// Opens the remote's cursor, or creates it at `start`.

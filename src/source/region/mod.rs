@@ -126,6 +126,14 @@ impl TopicSource for RegionSource {
         mode: Mode,
         replicator: Option<&Replicator>,
     ) -> Result<CursorMove, Error> {
+        // Opening a topic may trim it, and a refused move must change nothing.
+        if mode == Mode::Guarded && self.0.open_handle(topic).await.is_none() {
+            let view = lookup::topic_for(&self.0, topic, Mode::DryRun).await?;
+            super::moves::guard(
+                &moves::run(&view, remote, (how, Mode::DryRun), replicator).await?,
+                mode,
+            )?;
+        }
         moves::run(&lookup::topic_for(&self.0, topic, mode).await?, remote, (how, mode), replicator)
             .await
     }

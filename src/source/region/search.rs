@@ -4,24 +4,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use georepl_cursor::{ManagedLedger, Offset, Position, ReadError, StartAt};
 use georepl_replicator::message::Frame;
-use georepl_storage::EntryId;
 
 use crate::error::Error;
-
-/// The offset of an entry. The position just after a ledger's last entry means the next entry.
-///
-/// # Errors
-/// [`InvalidInput`](crate::ErrorKind::InvalidInput) if the topic has no such entry.
-pub fn resolve_position(topic: &ManagedLedger, at: Position) -> Result<Offset, Error> {
-    let after = |entry| Some(topic.offset_of(Position::new(at.ledger, EntryId(entry)))?.plus(1));
-    let previous = at.entry.get().checked_sub(1);
-    topic.offset_of(at).or_else(|| previous.and_then(after)).ok_or_else(|| {
-        let first = topic.position_of(topic.start()).filter(|_| topic.is_trimmed(at));
-        let deleted = first
-            .map_or_else(String::new, |first| format!(" any more; its first entry is {first}"));
-        Error::invalid(format!("topic {} has no entry {at}{deleted}", topic.name()))
-    })
-}
+pub use crate::region::resolve_position;
 
 /// A position that means `offset` however the topic grows.
 pub(crate) fn position_at(topic: &ManagedLedger, offset: Offset) -> StartAt {

@@ -81,3 +81,25 @@ fn daemon_that_opened_a_remote_directory_hands_it_to_that_regions_daemon() {
         assert_eq!(east.read("orders", n + 20), lines(0..n + 20));
     }
 }
+
+#[test]
+fn topic_is_kept_for_a_follower_that_has_not_reached_its_peer_yet() {
+    let (site, retention) = (Site::new(), "retention.time = '1s'");
+    let mut east = site.east();
+    let address = east.listener();
+    east.stop("TERM");
+    let mut west = site.daemon("west", "");
+    west.publish("orders", &lines(0..5));
+    let (from, to) = (site.region_of("west"), format!("georepl://{address}"));
+    let mut follower = georepl(&["replicate", "--from", &from, "--to", &to, "orders", "--follow"])
+        .spawn()
+        .unwrap();
+    until("the wait", || stdout(&on(&from, &["why"])).contains("127.0.0.1").then_some(()));
+    west.stop("TERM");
+    let west = site.daemon("west", retention);
+    west.publish("twin", &lines(0..5));
+    until("the expiry of another topic", || west.read("twin", 0).is_empty().then_some(()));
+    assert_eq!(west.read("orders", 0), lines(0..5));
+    follower.kill().and_then(|()| follower.wait()).unwrap();
+    until("the end of the hold", || west.read("orders", 0).is_empty().then_some(()));
+}
