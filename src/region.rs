@@ -45,8 +45,7 @@ pub use owners::TopicHeld;
 pub use quorums::SetQuorumsError;
 pub use reader::{TopicReader, resolve_position};
 pub use relocation::{MoveBookieError, MovedBookie};
-pub(crate) use rules::now_ms;
-pub(crate) use stored_rules::{StoredRule, StoredRules};
+pub(crate) use stored_rules::{StoredRule, StoredRules, now_ms};
 
 #[cfg(test)]
 mod tests;

@@ -26,7 +26,8 @@ pub(super) async fn run(
     outbox: &mut Outbox,
 ) -> Result<Consumed, Failure> {
     let (region, topic) = (owner.region()?, &request.topic);
-    let is_resumed = matches!(request.from, Start::After { .. });
+    // A view of another owner's topic ends at the LAC, so only a follower may use one.
+    let is_resumed = matches!(request.from, Start::After { .. }) && request.until == Until::Stopped;
     let ledger = match owner.admin.inspect_topic(topic).await {
         // The earlier owner may have crashed, and its ownership lease has not expired yet.
         Err(error) if is_resumed && region.other_owner(topic).await.is_some() => {
@@ -52,17 +53,15 @@ pub(super) async fn run(
     if request.stored {
         start["stored"] = true.into();
     }
-    outbox.send(&Reply::Progress(start)).await?;
+    outbox.send(&Reply::Progress(start.clone())).await?;
     loop {
         let wanted = match request.until {
             Until::End => (count - consumed.entries).min(reader.backlog()),
             Until::Stopped => count - consumed.entries,
         };
-        if reader.take_missed() && request.until == Until::End {
-            return Err(Failure::failed(format!(
-                "retention has trimmed {} during the read, so the output may be incomplete",
-                consumed.topic
-            )));
+        if reader.take_missed() {
+            start["trimmed"] = true.into();
+            outbox.send(&Reply::Progress(start.clone())).await?;
         }
         if wanted == 0 {
             return Ok(consumed);

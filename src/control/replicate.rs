@@ -2,6 +2,7 @@
 //! client leaves.
 
 mod group;
+mod hold;
 mod selection;
 
 use std::collections::HashSet;
@@ -17,6 +18,7 @@ use serde_json::json;
 use wildmatch::WildMatch;
 
 use self::group::{Group, not_started};
+use self::hold::Hold;
 use self::selection::Selection;
 use super::failure::{Exit, Failure};
 use super::framing::{Inbox, Outbox};
@@ -40,11 +42,8 @@ pub(super) async fn run(
     let mut seen = HashSet::new();
     request.topics.retain(|topic| seen.insert(topic.clone()));
     let manager = owner.admin.manager();
-    // A replication holds its topic only once the remote is known.
-    let awaited = [&request.topics, &request.settings.patterns].into_iter().flatten();
-    let awaited = awaited.filter_map(|it| Pattern::new(it).ok()).collect();
     let (hold, start) =
-        (manager.source_region().map(|it| it.hold_trimming(awaited)), SystemTime::now());
+        (manager.source_region().map(|it| Hold::new(it, &request)), SystemTime::now());
     let prepare = async {
         let names = request.settings.map.parse()?;
         if let Some(source) = manager.pulsar_source() {
@@ -58,13 +57,17 @@ pub(super) async fn run(
         warn_of_unmatched_subscriptions(manager, &request, outbox).await?;
         Ok::<_, Failure>((selection, connect(owner, &request, outbox).await?))
     };
-    let (selection, target) = tokio::select! {
-        prepared = Box::pin(prepare) => prepared?,
-        () = inbox.end() => return Err(Failure::failed(NOT_STARTED)),
-        () = owner.closing() => {
-            // Closing a topic trims it, and the next owner continues this command.
-            std::mem::forget(hold);
-            return Err(owner.shut_down("run the command again"));
+    let prepared = tokio::select! {
+        prepared = Box::pin(prepare) => prepared,
+        never = Box::pin(Hold::renew(hold.as_ref())) => match never {},
+        () = inbox.end() => Err(Failure::failed(NOT_STARTED)),
+        () = owner.closing() => Err(owner.shut_down("run the command again")),
+    };
+    let (selection, target) = match prepared {
+        Ok(prepared) => prepared,
+        Err(failure) => {
+            Box::pin(Hold::end(hold, failure.exit == Exit::Ended)).await;
+            return Err(failure);
         }
     };
     let has_waited = start.elapsed().is_ok_and(|it| it >= CONNECT_RETRY_DELAY);
@@ -82,7 +85,7 @@ pub(super) async fn run(
         () = inbox.end() => Some(Failure::failed("interrupted while starting; run the command again")),
         () = owner.closing() => Some(owner.shut_down("run the command again")),
     };
-    drop(hold);
+    Box::pin(Hold::end(hold, cancelled.as_ref().is_some_and(|it| it.exit == Exit::Ended))).await;
     let outcome = match cancelled {
         Some(failure) => {
             group.stop().await;

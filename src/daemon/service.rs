@@ -110,14 +110,6 @@ impl Service {
         self.tasks.spawn(stalls::log(move || host.samples()));
         self.set_limits(&self.settings);
         self.tasks.spawn(self.host.resources.clone().run());
-        if let Some(region) = self.manager().source_region().filter(|_| config.retention.is_some())
-        {
-            let hold = region.hold_trimming(vec![georepl::manager::Pattern::new("*")?]);
-            self.tasks.spawn(async move {
-                tokio::time::sleep(georepl::Region::RESUME_TIME).await;
-                drop(hold);
-            });
-        }
         self.manager().apply(rules).await?;
         self.set_retention().await;
         if let Some(region) = self.manager().source_region().cloned() {

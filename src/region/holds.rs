@@ -8,7 +8,7 @@
 //! | A rule or a started replication names a remote | The remote has its cursor |
 //! | The rules have a policy | The policy has answered, and its remotes have their cursors |
 //! | A topic watch has not handled the topic yet | Its caller asks for the next change |
-//! | It matches a [`PatternHold`], as of a command that does not know its remote's name yet | That is dropped |
+//! | A command does not know its remote's name yet | Its [`PatternHold`] is dropped, and its stored wait has ended |
 //!
 //! The rules are also [stored](super::stored_rules), so the first two cases apply after a restart
 //! and in every other process.
@@ -22,7 +22,7 @@ use georepl_storage::{MetadataError, MetadataStore, Version};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::stored_rules::StoredRules;
+use super::stored_rules::{StoredRules, now_ms};
 use crate::pattern::Pattern;
 
 /// Replication cursors have Pulsar's names.
@@ -74,14 +74,19 @@ impl State {
 
     fn is_held(&self, topic: &Arc<str>) -> bool {
         self.holds_of(topic).any(|(key, _)| key.1.is_none())
-            || self.patterns.iter().flat_map(|it| it.iter()).any(|it| it.matches(topic))
+    }
+
+    fn awaits_remote(&self, topic: &str) -> bool {
+        self.patterns.iter().flat_map(|it| it.iter()).any(|it| it.matches(topic))
+            || self.stored.1.is_awaited(topic, now_ms())
     }
 
     fn awaits_cursor(&self, topic: &Arc<str>, cursors: &[String]) -> bool {
         let by_rules =
             self.applied.iter().chain([&self.stored.1]).flat_map(|it| it.remotes_of(topic));
         let by_holds = self.holds_of(topic).filter_map(|(key, _)| key.1.as_deref());
-        !by_rules.chain(by_holds).all(|remote| has_cursor(cursors, remote))
+        self.awaits_remote(topic)
+            || !by_rules.chain(by_holds).all(|remote| has_cursor(cursors, remote))
     }
 
     fn may_trim(&self, topic: &Arc<str>, cursors: &[String]) -> bool {
@@ -162,7 +167,7 @@ impl Holds {
                 return true;
             }
             let is_first = state.refused.insert(topic.clone(), ledger.downgrade()).is_none();
-            if is_first && state.applied.is_none() && state.holds_of(&topic).next().is_none() && !state.is_held(&topic) {
+            if is_first && state.applied.is_none() && state.holds_of(&topic).next().is_none() && !state.awaits_remote(&topic) {
                 tracing::warn!(
                     topic = &*topic,
                     "the topic is not trimmed, because the region's replication rules have not been \

@@ -27,8 +27,8 @@ pub struct TopicReader<'a> {
     /// `None` while it follows the topic.
     end: Option<Offset>,
     has_missed: bool,
-    /// The entry that a view has failed to read, and whether that view is still in use.
-    failed: Option<(Position, bool)>,
+    /// Where a view has failed to read, and whether that view is still in use.
+    failed: Option<(StartAt, bool)>,
     after_lost: Option<Position>,
 }
 
@@ -94,10 +94,14 @@ impl<'a> TopicReader<'a> {
         self.after_lost
     }
 
-    /// The next entries. `None` at the end, which a following reader reaches only in a terminated topic. Cancel-safe.
+    /// The next entries, or none after a trim has passed it. `None` at the end, which a following reader reaches only in a terminated topic. Cancel-safe.
     pub async fn next(&mut self, mut limits: ReadLimits) -> Result<Option<Vec<Entry>>, Error> {
         loop {
-            let backlog = self.backlog();
+            let (backlog, at) = (self.backlog(), self.cursor.read_position());
+            if at > self.next.1 {
+                (self.has_missed, self.next.1) = (true, at);
+                return Ok(Some(Vec::new()));
+            }
             match self.end {
                 Some(_) if backlog == 0 => return Ok(None),
                 Some(_) => {
@@ -125,10 +129,10 @@ impl<'a> TopicReader<'a> {
                     | ReadEntriesError::Refused(ReadRefused::Terminated { .. }),
                 ) => return Ok(None),
                 // An owner may have trimmed the topic since the view was opened.
-                Err(ReadEntriesError::Failed(ReadFailed { lost: Some(at), .. }))
-                    if is_view && self.failed.is_none_or(|(before, _)| before != at) =>
+                Err(ReadEntriesError::Failed(_))
+                    if is_view && self.failed.is_none_or(|(before, _)| before != self.next.0) =>
                 {
-                    self.failed = Some((at, true));
+                    self.failed = Some((self.next.0, true));
                 }
                 Err(ReadEntriesError::Failed(ReadFailed { message, lost: Some(at) })) => {
                     // If the whole ledger is lost, skip all of it.

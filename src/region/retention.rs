@@ -20,10 +20,6 @@ use crate::pattern::Pattern;
 const PAUSE_PER_SCAN: u32 = 10;
 
 impl Region {
-    /// How long the clients of an earlier owner get to hold their topics again, before a new owner trims them.
-    #[doc(hidden)]
-    pub const RESUME_TIME: Duration = Duration::from_secs(2);
-
     /// Sets the retention of the topics that have none of their own. The first matching pattern
     /// applies, and otherwise the builder's retention. It is not stored. Apply the replication rules
     /// first, because only they keep the entries of a topic that has no cursor yet.
@@ -77,7 +73,7 @@ impl Region {
 
     /// Keeps the matching topics from being trimmed until the result is dropped.
     #[doc(hidden)]
-    pub fn hold_trimming(&self, patterns: Vec<Pattern>) -> impl Send + use<> {
+    pub fn hold_trimming(&self, patterns: Vec<Pattern>) -> impl Send + Sync + use<> {
         self.holds.hold_matching(patterns)
     }
 
@@ -85,7 +81,6 @@ impl Region {
     /// trims only its open topics by itself. `accepts` selects the topics that this process may own.
     pub async fn enforce_retention(&self, accepts: impl Fn(&str) -> bool) -> Infallible {
         let mut changes = self.default_retention.subscribe();
-        tokio::time::sleep(Self::RESUME_TIME).await;
         loop {
             let (start, mut pause) = (Instant::now(), interval(Duration::MAX));
             let topics = self.topics().await.unwrap_or_else(|error| {

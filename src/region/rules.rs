@@ -6,12 +6,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::handle::Region;
 use super::holds::{Holds, normalized};
-use super::stored_rules::StoredRules;
-
-pub(crate) fn now_ms() -> u64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(now.as_millis()).unwrap_or(u64::MAX)
-}
+use super::stored_rules::{StoredRules, now_ms};
+use crate::error::Error;
 
 impl Region {
     pub(crate) const fn holds(&self) -> &Holds {
@@ -35,9 +31,18 @@ impl Region {
         self.update_rules(remove).await
     }
 
+    /// Keeps the matching topics from being trimmed for this time, by any process. A later call for the same patterns
+    /// and address replaces it.
+    #[doc(hidden)]
+    pub async fn hold_for(&self, wait: (&[String], &str), time: Duration) -> Result<(), Error> {
+        let now = now_ms();
+        let until = now.saturating_add(time.as_millis().try_into().unwrap_or(u64::MAX));
+        self.update_rules(|rules| rules.set_awaited(wait, until, now)).await.map_err(Error::other)
+    }
+
     /// Whether a manager has left rules with the region.
     pub(crate) async fn has_stored_rules(&self) -> Result<bool, Arc<str>> {
-        Ok(self.in_time(StoredRules::read(&*self.store)).await?.0.is_some())
+        Ok(self.in_time(StoredRules::read(&*self.store)).await?.1.has_rules())
     }
 
     /// The remotes that the stored rules name for a topic.

@@ -3,6 +3,7 @@
 //! It tells every later process which cursors a topic needs before it may be trimmed.
 
 use std::collections::BTreeSet;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use georepl_storage::{Expected, MetadataError, MetadataStore, Version};
 use serde::{Deserialize, Serialize};
@@ -16,6 +17,11 @@ const CORRECTION_MS: u64 = 86_400_000;
 /// Beyond so many replaced rules no further ones are kept, which bounds the record's size.
 const REPLACED_MAX: usize = 2_000;
 
+pub(crate) fn now_ms() -> u64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(now.as_millis()).unwrap_or(u64::MAX)
+}
+
 /// Which topics are replicated to which remotes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StoredRules {
@@ -25,6 +31,19 @@ pub(crate) struct StoredRules {
     /// They may have held a backlog for a topic that still has no cursor.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     replaced: Vec<Replaced>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    awaited: Vec<Awaited>,
+}
+
+/// Topics that a command will replicate once it has reached the remote and learned its name.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Awaited {
+    #[serde(rename = "match")]
+    patterns: Vec<String>,
+    /// The remote's address.
+    to: String,
+    /// In Unix milliseconds. The command renews it.
+    until: u64,
 }
 
 /// Rules that were in force until a time in Unix milliseconds.
@@ -71,7 +90,30 @@ fn sends_after(rules: &[StoredRule], topic: &str, remote: &str) -> Option<u64> {
 
 impl StoredRules {
     pub(crate) const fn new(policy: bool, rules: Vec<StoredRule>) -> Self {
-        Self { policy, rules, replaced: Vec::new() }
+        Self { policy, rules, replaced: Vec::new(), awaited: Vec::new() }
+    }
+
+    /// Whether a manager has stored anything.
+    pub(super) const fn has_rules(&self) -> bool {
+        self.policy || !self.rules.is_empty() || !self.replaced.is_empty()
+    }
+
+    pub(super) fn is_awaited(&self, topic: &str, now_ms: u64) -> bool {
+        let mut patterns =
+            self.awaited.iter().filter(|it| it.until > now_ms).flat_map(|it| &it.patterns);
+        patterns.any(|it| Pattern::unchecked(it).matches(topic))
+    }
+
+    /// Records a command's wait, or ends it if `until` has passed.
+    pub(super) fn set_awaited(
+        &mut self,
+        (patterns, to): (&[String], &str),
+        until: u64,
+        now_ms: u64,
+    ) {
+        self.awaited.retain(|it| it.patterns != patterns || it.to != to);
+        self.awaited.push(Awaited { patterns: patterns.to_vec(), to: to.into(), until });
+        self.awaited.retain(|it| it.until > now_ms);
     }
 
     pub(super) fn remotes_of(&self, topic: &str) -> impl Iterator<Item = &str> {
@@ -183,6 +225,17 @@ mod tests {
         assert_eq!(remotes(&rules, "shop/audit-partition-2"), "north");
         assert_eq!(rules.encode(), FORMAT_1.as_bytes());
         assert!(StoredRules::decode(FORMAT_1.replace(":1,", ":2,").as_bytes()).policy);
+    }
+
+    #[test]
+    fn stored_wait_holds_its_topics_until_it_expires_or_ends() {
+        let stored = r#"{"format":1,"policy":false,"rules":[],"awaited":[{"match":["a*"],"to":"georepl://h:1","until":9}]}"#;
+        let mut rules = StoredRules::decode(stored.as_bytes());
+        let found =
+            [("ab", 8), ("ab", 9), ("b", 8)].map(|(topic, now)| rules.is_awaited(topic, now));
+        assert_eq!((found, rules.encode()), ([true, false, false], stored.into()));
+        rules.set_awaited((&["a*".into()], "georepl://h:1"), 5, 5);
+        assert_eq!(rules, StoredRules::default());
     }
 
     #[test]

@@ -107,11 +107,22 @@ struct Printer {
     start: Option<Start>,
     wanted: Option<u64>,
     last: Option<Position>,
+    /// The entries of the original range that are not printed yet.
+    missing: Option<u64>,
+    is_trimmed: bool,
 }
 
 impl Printer {
     fn new(form: Form) -> Self {
-        Self { form, entries: 0, start: None, wanted: None, last: None }
+        Self {
+            form,
+            entries: 0,
+            start: None,
+            wanted: None,
+            last: None,
+            missing: None,
+            is_trimmed: false,
+        }
     }
 
     fn reset(&mut self) {
@@ -148,12 +159,18 @@ impl Printer {
                 Response::Data(data) => {
                     let entry = decode_entry(data).map_err(Failure::failed)?;
                     self.entries += 1;
+                    self.missing = self.missing.map(|it| it.saturating_sub(1));
                     self.last = Some(entry.position);
                     put(&mut out, &entry, self.form)
                 }
                 Response::Progress(progress) => {
                     self.start = Start::deserialize(&progress["from"]).ok();
                     self.wanted = progress["wanted"].as_u64();
+                    self.missing = self.missing.or(self.wanted);
+                    if progress["trimmed"] == true {
+                        self.is_trimmed = true;
+                        say("warning: retention may have deleted messages before they were read");
+                    }
                     // An older owner sends only the payload.
                     if let Form::Json | Form::Message = self.form {
                         self.form =
@@ -166,6 +183,11 @@ impl Printer {
                         return written(error);
                     }
                     let interrupted = connection.is_interrupted();
+                    if !interrupted && self.missing.is_some_and(|it| it > 0 || self.is_trimmed) {
+                        return Err(Failure::failed(
+                            "the output is incomplete, because the topic was trimmed or deleted during the read",
+                        ));
+                    }
                     return Ok(if interrupted { Printed::Some(report) } else { Printed::All });
                 }
             };

@@ -1,10 +1,13 @@
 //! Retention of quiet, received and unopened topics.
 
+use std::io::Read;
+use std::process::Stdio;
+
 use georepl_tests::daemon::{Daemon, until};
 use serde_json::{Value, json};
 
 use super::{config, to_east};
-use crate::{Site, assert_ok, lines, on, publish, refusal, report, run};
+use crate::{Site, assert_ok, georepl, lines, on, publish, refusal, report, run, stderr};
 
 const LISTENER: &str = "[listener]\nlisten = '127.0.0.1:0'\n";
 const SHORT: &str =
@@ -158,4 +161,25 @@ fn topic_that_is_terminated_while_it_is_open_expires() {
     assert_ok(&on(&site.region_of("west"), &["topic", "terminate", "orders", "--yes"]));
     west.reload(&config("west", SHORT));
     wait_until_empty(&west, "orders");
+}
+
+#[test]
+fn consume_fails_if_retention_deletes_the_rest_of_its_range() {
+    let site = Site::new();
+    let mut west = site.daemon("west", "");
+    let padded = Vec::from_iter(lines(0..4_000).into_iter().map(|it| it.repeat(100)));
+    west.publish("orders", &padded);
+    west.stop("TERM");
+    let west = site.daemon("west", "");
+    let mut consumer = georepl(&["consume", "orders", "--region", &site.region_of("west")]);
+    let mut consumer = consumer.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    consumer.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+    west.reload(&config("west", SHORT));
+    wait_until_empty(&west, "orders");
+    let output = consumer.wait_with_output().unwrap();
+    assert!(
+        output.status.code() == Some(1) && stderr(&output).contains("incomplete"),
+        "{}",
+        stderr(&output)
+    );
 }
