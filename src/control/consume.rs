@@ -26,11 +26,13 @@ pub(super) async fn run(
     outbox: &mut Outbox,
 ) -> Result<Consumed, Failure> {
     let (region, topic) = (owner.region()?, &request.topic);
-    // A view of another owner's topic ends at the LAC, so only a follower may use one.
-    let is_resumed = matches!(request.from, Start::After { .. }) && request.until == Until::Stopped;
+    let is_resumed = matches!(request.from, Start::After { .. });
+    let mut waits = request.until == Until::Stopped;
     let ledger = match owner.admin.inspect_topic(topic).await {
         // The earlier owner may have crashed, and its ownership lease has not expired yet.
         Err(error) if is_resumed && region.other_owner(topic).await.is_some() => {
+            // The view ends at the LAC, which may be before the rest of the range.
+            waits |= request.count.is_some();
             region.follow_topic(topic).await.ok().flatten().ok_or(error)?
         }
         ledger => ledger?,
@@ -44,26 +46,24 @@ pub(super) async fn run(
         from => from,
     };
     let reader = TopicReader::new(region, ledger, from.at())?;
-    let mut reader = if request.until == Until::End { reader } else { reader.following() };
+    let mut reader = if waits { reader.following() } else { reader };
     let mut consumed = Consumed { topic: request.topic, entries: 0, last: None, left: 0 };
     let count = request.count.unwrap_or(u64::MAX);
     // The client needs the range to resume with another owner.
-    let wanted = (request.until == Until::End).then(|| reader.backlog().min(count));
+    let available = |reader: &TopicReader<'_>| if waits { u64::MAX } else { reader.backlog() };
+    let wanted = (request.until == Until::End).then(|| available(&reader).min(count));
     let mut start = serde_json::json!({ "from": from, "wanted": wanted });
     if request.stored {
         start["stored"] = true.into();
     }
     outbox.send(&Reply::Progress(start.clone())).await?;
     loop {
-        let wanted = match request.until {
-            Until::End => (count - consumed.entries).min(reader.backlog()),
-            Until::Stopped => count - consumed.entries,
-        };
+        let wanted = (count - consumed.entries).min(available(&reader));
         if reader.take_missed() {
             start["trimmed"] = true.into();
             outbox.send(&Reply::Progress(start.clone())).await?;
         }
-        if wanted == 0 {
+        if wanted == 0 || (request.until == Until::End && start["trimmed"] == true && waits) {
             return Ok(consumed);
         }
         let entries = u32::try_from(wanted).unwrap_or(u32::MAX).min(READ_ENTRIES);

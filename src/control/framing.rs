@@ -87,6 +87,7 @@ pub(crate) struct Inbox {
     frames: FramedRead<BufReader<ReadHalf<Box<dyn Duplex>>>, LengthDelimitedCodec>,
     /// The pieces of an incomplete message.
     pieces: BytesMut,
+    is_cancelled: bool,
 }
 
 /// The sending half of a connection.
@@ -125,7 +126,7 @@ fn framed(
     let mut writing = FramedWrite::new(writing, codec());
     writing.set_backpressure_boundary(WRITE_BYTES);
     let frames = FramedRead::new(reading, codec());
-    (Inbox { frames, pieces: BytesMut::new() }, Outbox(writing))
+    (Inbox { frames, pieces: BytesMut::new(), is_cancelled: false }, Outbox(writing))
 }
 
 impl Inbox {
@@ -173,7 +174,17 @@ impl Inbox {
 
     /// Waits until the peer ends or disconnects. Cancel-safe.
     pub(crate) async fn end(&mut self) {
-        while let Ok(Some(Frame::Json(_) | Frame::Data(_))) = self.next().await {}
+        self.is_cancelled = loop {
+            match self.next().await {
+                Ok(Some(Frame::Json(_) | Frame::Data(_))) => {}
+                last => break matches!(last, Ok(Some(Frame::End))),
+            }
+        };
+    }
+
+    /// Whether [`end`](Self::end) has ended by the peer's request, and not by its death.
+    pub(super) const fn is_cancelled(&self) -> bool {
+        self.is_cancelled
     }
 }
 

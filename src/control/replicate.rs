@@ -42,8 +42,8 @@ pub(super) async fn run(
     let mut seen = HashSet::new();
     request.topics.retain(|topic| seen.insert(topic.clone()));
     let manager = owner.admin.manager();
-    let (hold, start) =
-        (manager.source_region().map(|it| Hold::new(it, &request)), SystemTime::now());
+    let (region, start) = (manager.source_region(), SystemTime::now());
+    let (mut hold, mut created) = (Hold::new(region.map(|it| &**it), &request), Vec::new());
     let prepare = async {
         let names = request.settings.map.parse()?;
         if let Some(source) = manager.pulsar_source() {
@@ -52,26 +52,39 @@ pub(super) async fn run(
         if request.settings.restore || request.settings.forward {
             owner.admin.create_missing_topics().await?;
         }
-        let selection = select(&owner.admin, &mut request, outbox).await?;
+        let mut selection = select(&owner.admin, &mut request, outbox).await?;
         warn(outbox, names.unmatched(&request.topics)).await?;
         warn_of_unmatched_subscriptions(manager, &request, outbox).await?;
-        Ok::<_, Failure>((selection, connect(owner, &request, outbox).await?))
+        // A new topic is not trimmed until the selection has handled it, even if it does not match.
+        let watch = async {
+            while request.until == Until::Stopped && region.is_some() {
+                created.extend(Selection::next_of(selection.as_mut()).await.unwrap_or_default());
+            }
+            std::future::pending().await
+        };
+        let target = tokio::select! {
+            biased;
+            target = Box::pin(connect(owner, &request, outbox)) => target?,
+            never = watch => never,
+        };
+        Ok::<_, Failure>((selection, target))
     };
     let prepared = tokio::select! {
         prepared = Box::pin(prepare) => prepared,
-        never = Box::pin(Hold::renew(hold.as_ref())) => match never {},
+        never = Box::pin(hold.renew()) => match never {},
         () = inbox.end() => Err(Failure::failed(NOT_STARTED)),
         () = owner.closing() => Err(owner.shut_down("run the command again")),
     };
     let (selection, target) = match prepared {
         Ok(prepared) => prepared,
         Err(failure) => {
-            Box::pin(Hold::end(hold, failure.exit == Exit::Ended)).await;
+            let is_killed = failure.message == NOT_STARTED && !inbox.is_cancelled();
+            Box::pin(hold.end(failure.exit == Exit::Ended || is_killed)).await;
             return Err(failure);
         }
     };
     let has_waited = start.elapsed().is_ok_and(|it| it >= CONNECT_RETRY_DELAY);
-    if has_waited && hold.is_some() && request.settings.start == InitialPosition::Latest {
+    if has_waited && region.is_some() && request.settings.start == InitialPosition::Latest {
         request.settings.start = InitialPosition::Time(start);
     }
     let remote = request.remote_rate().into_iter().fold(target.remote.clone(), Remote::rate);
@@ -85,7 +98,10 @@ pub(super) async fn run(
         () = inbox.end() => Some(Failure::failed("interrupted while starting; run the command again")),
         () = owner.closing() => Some(owner.shut_down("run the command again")),
     };
-    Box::pin(Hold::end(hold, cancelled.as_ref().is_some_and(|it| it.exit == Exit::Ended))).await;
+    if cancelled.is_none() {
+        group.add_created(created);
+    }
+    hold.started(remote.name());
     let outcome = match cancelled {
         Some(failure) => {
             group.stop().await;
@@ -93,10 +109,12 @@ pub(super) async fn run(
         }
         None => tokio::select! {
             outcome = group.follow(owner, inbox, outbox) => outcome,
+            never = Box::pin(hold.renew()) => match never {},
             never = Box::pin(follow_namespaces(&owner.admin, &remote, &request)) => match never {},
         },
     };
     drop(overrides);
+    Box::pin(hold.end(!inbox.is_cancelled())).await;
     let (mut report, is_done) = (group.report(), group.is_done());
     let finish = async {
         outcome?;

@@ -44,7 +44,6 @@ pub(super) async fn check(
     source.log_in().await?;
     let topics =
         if named.is_empty() { admin.topics().await? } else { admin.partitions_of(named).await? };
-    names.check_all(&topics)?;
     let mut findings = source.check_name(to.and_then(Pulsar::name)).await;
     let unmatched = names.unmatched(&topics).into_iter();
     findings.extend(unmatched.map(|it| Checked::new(None, "map", (Grade::Warning, it))));

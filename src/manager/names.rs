@@ -106,7 +106,7 @@ impl NameMap {
     /// Refuses topics that would share a name at the remote.
     #[doc(hidden)]
     pub fn check_all(&self, topics: &[String]) -> Result<(), Error> {
-        topics.iter().try_for_each(|topic| self.check(topic))
+        topics.iter().try_for_each(|topic| self.check(topic)).map_err(Error::other)
     }
 
     /// Refuses a topic that would share its name at the remote with another one.

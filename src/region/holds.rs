@@ -8,7 +8,7 @@
 //! | A rule or a started replication names a remote | The remote has its cursor |
 //! | The rules have a policy | The policy has answered, and its remotes have their cursors |
 //! | A topic watch has not handled the topic yet | Its caller asks for the next change |
-//! | A command does not know its remote's name yet | Its [`PatternHold`] is dropped, and its stored wait has ended |
+//! | A command has a [`PatternHold`] or a stored wait for it | The remote has its cursor, or the command has ended |
 //!
 //! The rules are also [stored](super::stored_rules), so the first two cases apply after a restart
 //! and in every other process.
@@ -76,16 +76,20 @@ impl State {
         self.holds_of(topic).any(|(key, _)| key.1.is_none())
     }
 
-    fn awaits_remote(&self, topic: &str) -> bool {
+    fn awaits_command(&self, topic: &str, cursors: &[String]) -> bool {
         self.patterns.iter().flat_map(|it| it.iter()).any(|it| it.matches(topic))
-            || self.stored.1.is_awaited(topic, now_ms())
+            || self
+                .stored
+                .1
+                .awaited_for(topic, now_ms())
+                .any(|it| it.is_none_or(|it| !has_cursor(cursors, it)))
     }
 
     fn awaits_cursor(&self, topic: &Arc<str>, cursors: &[String]) -> bool {
         let by_rules =
             self.applied.iter().chain([&self.stored.1]).flat_map(|it| it.remotes_of(topic));
         let by_holds = self.holds_of(topic).filter_map(|(key, _)| key.1.as_deref());
-        self.awaits_remote(topic)
+        self.awaits_command(topic, cursors)
             || !by_rules.chain(by_holds).all(|remote| has_cursor(cursors, remote))
     }
 
@@ -167,7 +171,7 @@ impl Holds {
                 return true;
             }
             let is_first = state.refused.insert(topic.clone(), ledger.downgrade()).is_none();
-            if is_first && state.applied.is_none() && state.holds_of(&topic).next().is_none() && !state.awaits_remote(&topic) {
+            if is_first && state.applied.is_none() && state.holds_of(&topic).next().is_none() && !state.awaits_command(&topic, &cursors) {
                 tracing::warn!(
                     topic = &*topic,
                     "the topic is not trimmed, because the region's replication rules have not been \

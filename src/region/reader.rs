@@ -96,9 +96,10 @@ impl<'a> TopicReader<'a> {
 
     /// The next entries, or none after a trim has passed it. `None` at the end, which a following reader reaches only in a terminated topic. Cancel-safe.
     pub async fn next(&mut self, mut limits: ReadLimits) -> Result<Option<Vec<Entry>>, Error> {
+        let had_missed = self.has_missed;
         loop {
             let (backlog, at) = (self.backlog(), self.cursor.read_position());
-            if at > self.next.1 {
+            if at > self.next.1 || (self.has_missed && !had_missed) {
                 (self.has_missed, self.next.1) = (true, at);
                 return Ok(Some(Vec::new()));
             }

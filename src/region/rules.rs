@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::handle::Region;
 use super::holds::{Holds, normalized};
-use super::stored_rules::{StoredRules, now_ms};
+use super::stored_rules::{StoredRules, Wait, now_ms};
 use crate::error::Error;
 
 impl Region {
@@ -34,7 +34,7 @@ impl Region {
     /// Keeps the matching topics from being trimmed for this time, by any process. A later call for the same patterns
     /// and address replaces it.
     #[doc(hidden)]
-    pub async fn hold_for(&self, wait: (&[String], &str), time: Duration) -> Result<(), Error> {
+    pub async fn hold_for(&self, wait: Wait<'_>, time: Duration) -> Result<(), Error> {
         let now = now_ms();
         let until = now.saturating_add(time.as_millis().try_into().unwrap_or(u64::MAX));
         self.update_rules(|rules| rules.set_awaited(wait, until, now)).await.map_err(Error::other)

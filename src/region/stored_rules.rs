@@ -35,16 +35,22 @@ pub(crate) struct StoredRules {
     awaited: Vec<Awaited>,
 }
 
-/// Topics that a command will replicate once it has reached the remote and learned its name.
+/// The topics of a running `replicate --follow`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Awaited {
     #[serde(rename = "match")]
     patterns: Vec<String>,
     /// The remote's address.
     to: String,
+    /// Its name, once the command knows it. A topic with its cursor is no longer held.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    name: Option<String>,
     /// In Unix milliseconds. The command renews it.
     until: u64,
 }
+
+/// A command's patterns, its remote's address, and that remote's name if it is known.
+pub(super) type Wait<'a> = (&'a [String], &'a str, Option<&'a str>);
 
 /// Rules that were in force until a time in Unix milliseconds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -98,21 +104,22 @@ impl StoredRules {
         self.policy || !self.rules.is_empty() || !self.replaced.is_empty()
     }
 
-    pub(super) fn is_awaited(&self, topic: &str, now_ms: u64) -> bool {
-        let mut patterns =
-            self.awaited.iter().filter(|it| it.until > now_ms).flat_map(|it| &it.patterns);
-        patterns.any(|it| Pattern::unchecked(it).matches(topic))
+    /// The remotes for which commands want the topic. `None` is one whose name is not known yet.
+    pub(super) fn awaited_for(
+        &self,
+        topic: &str,
+        now_ms: u64,
+    ) -> impl Iterator<Item = Option<&str>> {
+        let matches = |glob: &String| Pattern::unchecked(glob).matches(topic);
+        let current = self.awaited.iter().filter(move |it| it.until > now_ms);
+        current.filter(move |it| it.patterns.iter().any(matches)).map(|it| it.name.as_deref())
     }
 
     /// Records a command's wait, or ends it if `until` has passed.
-    pub(super) fn set_awaited(
-        &mut self,
-        (patterns, to): (&[String], &str),
-        until: u64,
-        now_ms: u64,
-    ) {
+    pub(super) fn set_awaited(&mut self, (patterns, to, name): Wait<'_>, until: u64, now_ms: u64) {
         self.awaited.retain(|it| it.patterns != patterns || it.to != to);
-        self.awaited.push(Awaited { patterns: patterns.to_vec(), to: to.into(), until });
+        let (patterns, to, name) = (patterns.to_vec(), to.into(), name.map(Into::into));
+        self.awaited.push(Awaited { patterns, to, name, until });
         self.awaited.retain(|it| it.until > now_ms);
     }
 
@@ -156,6 +163,7 @@ impl StoredRules {
 
     /// Removes a remote from these topics, or from all if none is given.
     pub(super) fn remove_remote(&mut self, remote: &str, topics: &[String]) {
+        self.awaited.retain(|it| it.name.as_deref() != Some(remote) || !topics.is_empty());
         for rules in self.replaced.iter_mut().map(|it| &mut it.rules).chain([&mut self.rules]) {
             rules.retain(|rule| rule.to != remote || !topics.is_empty());
             for rule in rules.iter_mut().filter(|rule| rule.to == remote) {
@@ -231,10 +239,10 @@ mod tests {
     fn stored_wait_holds_its_topics_until_it_expires_or_ends() {
         let stored = r#"{"format":1,"policy":false,"rules":[],"awaited":[{"match":["a*"],"to":"georepl://h:1","until":9}]}"#;
         let mut rules = StoredRules::decode(stored.as_bytes());
-        let found =
-            [("ab", 8), ("ab", 9), ("b", 8)].map(|(topic, now)| rules.is_awaited(topic, now));
+        let found = [("ab", 8), ("ab", 9), ("b", 8)]
+            .map(|(topic, now)| rules.awaited_for(topic, now).eq([None]));
         assert_eq!((found, rules.encode()), ([true, false, false], stored.into()));
-        rules.set_awaited((&["a*".into()], "georepl://h:1"), 5, 5);
+        rules.set_awaited((&["a*".into()], "georepl://h:1", None), 5, 5);
         assert_eq!(rules, StoredRules::default());
     }
 

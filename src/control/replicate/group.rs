@@ -190,7 +190,7 @@ impl<'a> Group<'a> {
         self.members.push(Member { topic, options, started, earlier: Progress::default() });
     }
 
-    fn add_created(&mut self, created: Vec<String>) {
+    pub(super) fn add_created(&mut self, created: Vec<String>) {
         let for_new_topic = self.options.for_new_topic();
         for topic in created {
             match self.index.get(&topic) {

@@ -1,8 +1,10 @@
-//! Keeps retention from deleting a command's topics while it does not know its remote's name.
+//! Keeps retention from deleting a command's topics before they have their cursors.
 //!
-//! From then on each replication holds its own topic. A command that follows also stores its wait
-//! with the region, so that the next owner and other daemons respect it.
+//! A replication holds its own topic, but only in this process and once the remote's name is known.
+//! A command that follows therefore stores a lease with the region, which the next owner and other
+//! daemons respect.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use georepl::Region;
@@ -10,47 +12,57 @@ use georepl::manager::Pattern;
 
 use crate::control::protocol::{ReplicateRequest, Until};
 
-/// A stored wait outlasts a killed command by this time.
+/// The lease outlasts a killed command by this time.
 const LIFETIME: Duration = Duration::from_secs(60);
-/// Most commands reach their remote sooner, and store nothing.
-const FIRST_DELAY: Duration = Duration::from_millis(200);
+/// Most commands reach their remote sooner, and never store a lease without its name.
+const NAMELESS_DELAY: Duration = Duration::from_millis(200);
 
 pub(super) struct Hold<'a> {
-    region: &'a Region,
+    /// `None` if the command stores no lease.
+    region: Option<&'a Region>,
     patterns: Vec<String>,
     to: String,
-    follows: bool,
-    _in_memory: Box<dyn Send + Sync>,
+    name: Option<String>,
+    in_memory: Option<Box<dyn Send + Sync>>,
 }
 
 impl<'a> Hold<'a> {
-    pub(super) fn new(region: &'a Region, request: &ReplicateRequest) -> Self {
+    pub(super) fn new(region: Option<&'a Region>, request: &ReplicateRequest) -> Self {
         let patterns = [&request.topics[..], &request.settings.patterns].concat();
-        let hold = region.hold_trimming(patterns.iter().flat_map(|it| Pattern::new(it)).collect());
-        let (to, follows) = (request.to.label(), request.until == Until::Stopped);
-        Self { region, patterns, to, follows, _in_memory: Box::new(hold) }
+        let parsed = patterns.iter().flat_map(|it| Pattern::new(it)).collect();
+        let in_memory = region.map(|it| Box::new(it.hold_trimming(parsed)) as _);
+        let region = region.filter(|_| request.until == Until::Stopped);
+        Self { region, patterns, to: request.to.label(), name: None, in_memory }
     }
 
-    /// Renews the stored wait until the future is dropped.
-    pub(super) async fn renew(hold: Option<&Self>) -> std::convert::Infallible {
-        let Some(hold) = hold else { return std::future::pending().await };
-        tokio::time::sleep(FIRST_DELAY).await;
+    /// From now on, it holds only the topics that lack this remote's cursor.
+    pub(super) fn started(&mut self, remote: &str) {
+        (self.name, self.in_memory) = (Some(remote.into()), None);
+    }
+
+    /// Renews the lease until the future is dropped.
+    pub(super) async fn renew(&self) -> Infallible {
+        if self.region.is_none() {
+            return std::future::pending().await;
+        }
+        if self.name.is_none() {
+            tokio::time::sleep(NAMELESS_DELAY).await;
+        }
         loop {
-            hold.store(LIFETIME).await;
+            self.store(LIFETIME).await;
             tokio::time::sleep(LIFETIME / 4).await;
         }
     }
 
-    /// Ends the hold, unless the next owner will continue the command.
-    pub(super) async fn end(hold: Option<Self>, is_handed_over: bool) {
-        if let Some(hold) = hold {
-            hold.store(if is_handed_over { LIFETIME } else { Duration::ZERO }).await;
-        }
+    /// Ends the lease, unless the command may continue with another owner or be started again.
+    pub(super) async fn end(self, may_continue: bool) {
+        self.store(if may_continue { LIFETIME } else { Duration::ZERO }).await;
     }
 
     async fn store(&self, time: Duration) {
-        if self.follows
-            && let Err(error) = self.region.hold_for((&self.patterns, &self.to), time).await
+        let wait = (&self.patterns[..], &*self.to, self.name.as_deref());
+        if let Some(region) = self.region
+            && let Err(error) = region.hold_for(wait, time).await
         {
             tracing::warn!("cannot store which topics wait for {}: {error}", self.to);
         }

@@ -100,6 +100,7 @@ fn topic_is_kept_for_a_follower_that_has_not_reached_its_peer_yet() {
     west.publish("twin", &lines(0..5));
     until("the expiry of another topic", || west.read("twin", 0).is_empty().then_some(()));
     assert_eq!(west.read("orders", 0), lines(0..5));
-    follower.kill().and_then(|()| follower.wait()).unwrap();
+    assert_ok(&Command::new("kill").arg(follower.id().to_string()).output().unwrap());
+    follower.wait().unwrap();
     until("the end of the hold", || west.read("orders", 0).is_empty().then_some(()));
 }
