@@ -11,7 +11,7 @@
 //! | A command has a [`PatternHold`] or a stored wait for it | The remote has its cursor, or the command has ended |
 //!
 //! The rules are also [stored](super::stored_rules), so the first two cases apply after a restart
-//! and in every other process.
+//! and in every other process. So does a stored wait.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;

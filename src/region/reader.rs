@@ -68,11 +68,6 @@ impl<'a> TopicReader<'a> {
         Self { end: None, ..self }
     }
 
-    /// The topic, or the current view of it.
-    pub const fn ledger(&self) -> &ManagedLedger {
-        &self.ledger
-    }
-
     /// Where another reader would continue. It is never `Latest`.
     pub const fn position(&self) -> StartAt {
         self.next.0
@@ -94,7 +89,8 @@ impl<'a> TopicReader<'a> {
         self.after_lost
     }
 
-    /// The next entries, or none after a trim has passed it. `None` at the end, which a following reader reaches only in a terminated topic. Cancel-safe.
+    /// The next entries, or none after a trim has passed it. `None` at the end, which a following reader reaches only in a
+    /// terminated topic. Cancel-safe.
     pub async fn next(&mut self, mut limits: ReadLimits) -> Result<Option<Vec<Entry>>, Error> {
         let had_missed = self.has_missed;
         loop {

@@ -23,6 +23,8 @@ impl Region {
     /// Sets the retention of the topics that have none of their own. The first matching pattern
     /// applies, and otherwise the builder's retention. It is not stored. Apply the replication rules
     /// first, because only they keep the entries of a topic that has no cursor yet.
+    ///
+    /// It waits at most 2 s for a topic that is opening or writing its metadata. That topic follows later.
     pub async fn set_default_retention(&self, rules: Vec<(Pattern, Retention)>) {
         self.default_retention.send_replace(rules);
         // A topic that is opening may have read the earlier rules. It must not delay the others.

@@ -74,7 +74,13 @@ pub(super) async fn run(args: ReplicateArgs, interrupt: Interrupt) -> Result<Hea
         match with_connection(&from, Absent::Refuse, timeout, command, interrupt, exchange).await {
             Err(failure) if failure.exit == Exit::Ended => {}
             // The signal came while it was resuming, so the earlier owners' report is the last.
-            Err(_) if follow && is_interrupted && earlier.is_some() => {
+            // Any other failure, as of the close, must not become a normal end.
+            Err(failure)
+                if follow
+                    && is_interrupted
+                    && earlier.is_some()
+                    && failure.message.starts_with("interrupted ") =>
+            {
                 break (serde_json::to_value(earlier.take()).map_err(Failure::failed)?, true);
             }
             // Only `--follow` outlasts a killed owner. Otherwise a crash loop would never end.
