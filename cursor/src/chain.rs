@@ -195,10 +195,10 @@ impl Chain {
         }
     }
 
-    /// Records where a terminated topic ended, if trimming has left it no ledger.
+    /// Records where the trimmed entries ended. In a terminated topic without ledgers, that is its end.
     #[cfg(feature = "io")]
-    pub(crate) fn restore_end(&mut self, end: Option<Place>) {
-        self.trimmed_place = end.filter(|_| self.links.is_empty());
+    pub(crate) fn restore_trimmed(&mut self, trimmed: Option<Place>, terminated: Option<Place>) {
+        self.trimmed_place = if self.links.is_empty() { terminated } else { trimmed };
     }
 
     /// Whether trimming has taken out exactly the entries before this place.

@@ -346,7 +346,7 @@ impl ManagedLedger {
     }
 
     /// Whether trimming may have deleted an entry at or after this position. A reader that had read every deleted entry
-    /// has missed none, but that is known only until the topic is reopened.
+    /// has missed none. That is not known if a version up to 0.1.1 did the last trim.
     pub fn may_have_missed(&self, next: Position) -> bool {
         self.is_trimmed(next) && !self.with_chain(|it| it.is_trimmed_up_to(Place::before(next)))
     }

@@ -244,6 +244,10 @@ mod tests {
         assert_eq!((found, rules.encode()), ([true, false, false], stored.into()));
         rules.set_awaited((&["a*".into()], "georepl://h:1", None), 5, 5);
         assert_eq!(rules, StoredRules::default());
+
+        let named = stored.replace(r#""until""#, r#""name":"east","until""#);
+        let rules = StoredRules::decode(named.as_bytes());
+        assert!(rules.awaited_for("ab", 8).eq([Some("east")]) && rules.encode() == named);
     }
 
     #[test]

@@ -165,7 +165,7 @@ impl StoredTopic {
             pushed.map_err(|error| OpenError::OutOfOrder { topic: topic.clone(), error })?;
             closed_at_ms.insert(listed.ledger, end.closed_at_ms);
         }
-        chain.restore_end(record.terminated);
+        chain.restore_trimmed(recorded.noted.trimmed_end, record.terminated);
         if self.cursors.is_some() {
             recorded.noted.deleting.clear();
         }
@@ -346,7 +346,7 @@ impl Inner {
         };
         let error = match listed {
             Err(error) => OpenError::OutOfOrder { topic: self.topic.clone(), error },
-            Ok(listed) => match record.put_deleting(&self.store, listed, empty, 0).await {
+            Ok(listed) => match record.put_deleting(&self.store, listed, empty, &[]).await {
                 Ok(()) => {
                     self.state.lock().outage.empty_ledgers.clear();
                     return Ok(());

@@ -108,6 +108,8 @@ pub(super) struct Noted {
     retention: Option<String>,
     /// The entries that trimming has deleted.
     trimmed: u64,
+    /// The place after the last of them, if it is known.
+    pub(super) trimmed_end: Option<Place>,
 }
 
 /// Whether it is known what became of the last deletion.
@@ -125,6 +127,16 @@ const DELETING: &str = "georepl.deleting";
 /// The property with the topic's own retention.
 const RETENTION: &str = "georepl.retention";
 const TRIMMED: &str = "georepl.trimmed";
+const TRIMMED_END: &str = "georepl.trimmed-end";
+
+/// Parses `LEDGER ENTRIES FIRST`. An older version may have trimmed more and kept the property, so it counts only
+/// while the record starts with the ledger `FIRST`.
+fn trimmed_end_in(property: &str, record: &TopicRecord) -> Option<Place> {
+    let numbers: Vec<u64> = property.split(' ').map(|it| it.parse().ok()).collect::<Option<_>>()?;
+    let [ledger, entries, first] = numbers[..] else { return None };
+    (record.ledgers.first()?.ledger.get() == first)
+        .then_some(Place { ledger: LedgerId(ledger), entries })
+}
 
 /// Ledgers that are noted as to be deleted. A number that is none can only be somebody else's: it is left alone.
 fn deleting_in(noted: Option<&str>) -> impl Iterator<Item = LedgerId> {
@@ -147,8 +159,9 @@ impl Recorded {
         let deleting = deleting_in(properties.remove(DELETING).as_deref()).collect();
         let retention = properties.remove(RETENTION);
         let trimmed = properties.remove(TRIMMED).and_then(|it| it.parse().ok()).unwrap_or(0);
-        let noted =
-            Noted { properties, terminated: record.terminated, deleting, retention, trimmed };
+        let trimmed_end = properties.remove(TRIMMED_END).and_then(|it| trimmed_end_in(&it, record));
+        let terminated = record.terminated;
+        let noted = Noted { properties, terminated, deleting, retention, trimmed, trimmed_end };
         let token = format!("{:016x}", fastrand::u64(..));
         Self { own, noted, deletion: Deletion::Decided, token }
     }
@@ -192,6 +205,10 @@ impl Recorded {
         if noted.trimmed > 0 {
             properties.insert(TRIMMED.into(), noted.trimmed.to_string());
         }
+        if let Some((Place { ledger, entries }, first)) = noted.trimmed_end.zip(ledgers.first()) {
+            let end = format!("{} {entries} {}", ledger.get(), first.ledger.get());
+            properties.insert(TRIMMED_END.into(), end);
+        }
         TopicRecord { ledgers, terminated: noted.terminated, properties }.encode()
     }
 
@@ -201,10 +218,16 @@ impl Recorded {
         store: &Store,
         kept: Vec<ListedLedger>,
         deleted: impl IntoIterator<Item = LedgerId>,
-        trimmed: u64,
+        trimmed: &[ListedLedger],
     ) -> Result<(), MetadataError> {
         let mut noted = self.noted.clone();
-        noted.trimmed = noted.trimmed.saturating_add(trimmed);
+        for &ListedLedger { ledger, end } in trimmed {
+            let entries = end.map_or(0, |it| it.entries);
+            noted.trimmed = noted.trimmed.saturating_add(entries);
+            if entries > 0 {
+                noted.trimmed_end = Some(Place { ledger, entries });
+            }
+        }
         let all: BTreeSet<_> = noted.deleting.into_iter().chain(deleted).collect();
         noted.deleting = all.into_iter().collect();
         // Before the put, which may be dropped, or not be answered.
@@ -254,7 +277,7 @@ impl ManagedLedger {
         let changes: Vec<_> = changes.into_iter().collect();
         if let Some((name, _)) = changes
             .iter()
-            .find(|(name, _)| [OWNER, DELETING, RETENTION, TRIMMED].contains(&&**name))
+            .find(|(name, _)| [OWNER, DELETING, RETENTION, TRIMMED, TRIMMED_END].contains(&&**name))
         {
             return Err(ChangeError::ReservedProperty { name: name.clone() });
         }
@@ -491,7 +514,7 @@ impl Inner {
             state.listed()
         };
         let deleted = listed.into_iter().map(|listed| listed.ledger);
-        let put = record.put_deleting(&self.store, Vec::new(), deleted, 0).await;
+        let put = record.put_deleting(&self.store, Vec::new(), deleted, &[]).await;
         self.changed(put)?;
         // Nor is its end to be recorded any more, if that was not possible.
         self.state.lock().current = None;
@@ -521,9 +544,7 @@ impl Inner {
             }
             let kept = listed.split_off(gone);
             let deleted = listed.iter().map(|listed| listed.ledger);
-            let entries =
-                listed.iter().filter_map(|listed| listed.end.as_ref()).map(|end| end.entries).sum();
-            let put = record.put_deleting(&self.store, kept, deleted, entries).await;
+            let put = record.put_deleting(&self.store, kept, deleted, &listed).await;
             self.changed(put)?;
             let start = {
                 let mut state = self.state.lock();
@@ -677,5 +698,21 @@ impl State {
             expired += 1;
         }
         expired
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn trimmed_end_is_ignored_after_an_older_version_has_trimmed_more() {
+        let parse = |property, first| {
+            let ledgers = vec![ListedLedger { ledger: LedgerId(first), end: None }];
+            let record = TopicRecord { ledgers, terminated: None, properties: BTreeMap::new() };
+            trimmed_end_in(property, &record)
+        };
+        assert_eq!(parse("4 100 7", 7), Some(Place { ledger: LedgerId(4), entries: 100 }));
+        assert_eq!([parse("4 100 7", 9), parse("4 100", 7), parse("4 x 7", 7)], [None; 3]);
     }
 }

@@ -3,7 +3,7 @@
 use std::io::Read;
 use std::process::Stdio;
 
-use georepl_tests::daemon::{Daemon, until};
+use georepl_tests::daemon::{Daemon, topic_path, until};
 use serde_json::{Value, json};
 
 use super::{config, to_east};
@@ -182,4 +182,25 @@ fn consume_fails_if_retention_deletes_the_rest_of_its_range() {
         "{}",
         stderr(&output)
     );
+}
+
+#[test]
+fn reader_at_the_end_of_an_expired_topic_has_missed_nothing_after_a_restart() {
+    let site = Site::new();
+    let mut west = site.daemon("west", "");
+    west.publish("orders", &lines(0..5));
+    let read = |daemon: &Daemon, query: &str| {
+        daemon.http().send(&format!("GET {}/messages?{query}", topic_path("orders"))).json()
+    };
+    let next = ["limit=4", "limit=5"].map(|it| read(&west, it)["next"].clone());
+    west.reload(&config("west", SHORT));
+    wait_until_empty(&west, "orders");
+    for signal in ["TERM", "KILL"] {
+        west.stop(signal);
+        west = site.daemon("west", "");
+        west.publish("orders", &lines(5..6));
+        let trimmed =
+            |it: &Value| read(&west, &format!("from={}", it.as_str().unwrap()))["trimmed"] == true;
+        assert_eq!(next.each_ref().map(trimmed), [true, false]);
+    }
 }
