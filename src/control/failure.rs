@@ -29,11 +29,20 @@ pub(crate) enum Exit {
 pub(crate) struct Failure {
     pub(crate) exit: Exit,
     pub(crate) message: String,
+    /// The only cause is that the client cancelled the command or left.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_interruption: bool,
 }
 
 impl Failure {
     pub(crate) fn new(exit: Exit, message: impl ToString) -> Self {
-        Self { exit, message: message.to_string() }
+        Self { exit, message: message.to_string(), is_interruption: false }
+    }
+
+    /// `when` continues the word "interrupted".
+    pub(crate) fn interrupted(when: &str) -> Self {
+        let message = format!("interrupted {when}; run the command again");
+        Self { is_interruption: true, ..Self::failed(message) }
     }
 
     pub(crate) fn failed(message: impl ToString) -> Self {

@@ -31,7 +31,6 @@ use super::startup::{CONCURRENT_TOPICS, NotReady, first_success};
 
 const CONNECT_RETRY_DELAY: Duration = Duration::from_secs(1);
 const NAMESPACE_INTERVAL: Duration = Duration::from_secs(60);
-const NOT_STARTED: &str = "interrupted before anything was replicated; run the command again";
 
 pub(super) async fn run(
     owner: &Owner,
@@ -72,13 +71,13 @@ pub(super) async fn run(
     let prepared = tokio::select! {
         prepared = Box::pin(prepare) => prepared,
         never = Box::pin(hold.renew()) => match never {},
-        () = inbox.end() => Err(Failure::failed(NOT_STARTED)),
+        () = inbox.end() => Err(Failure::interrupted("before anything was replicated")),
         () = owner.closing() => Err(owner.shut_down("run the command again")),
     };
     let (selection, target) = match prepared {
         Ok(prepared) => prepared,
         Err(failure) => {
-            let is_killed = failure.message == NOT_STARTED && !inbox.is_cancelled();
+            let is_killed = failure.is_interruption && !inbox.is_cancelled();
             Box::pin(hold.end(failure.exit == Exit::Ended || is_killed)).await;
             return Err(failure);
         }
@@ -95,7 +94,7 @@ pub(super) async fn run(
     let cancelled = tokio::select! {
         biased;
         () = group.start(&request.topics) => None,
-        () = inbox.end() => Some(Failure::failed("interrupted while starting; run the command again")),
+        () = inbox.end() => Some(Failure::interrupted("while starting")),
         () = owner.closing() => Some(owner.shut_down("run the command again")),
     };
     if cancelled.is_none() {
@@ -120,7 +119,7 @@ pub(super) async fn run(
         outcome?;
         tokio::select! {
             finished = Box::pin(finish_policies(&owner.admin, &remote, &request, is_done)) => finished,
-            () = inbox.end(), if is_done => Err(Failure::failed("interrupted before the policies were complete; run the command again")),
+            () = inbox.end(), if is_done => Err(Failure::interrupted("before the policies were complete")),
         }
     };
     let policies = finish.await;
@@ -271,7 +270,7 @@ async fn connect(
 ) -> Result<Target, Failure> {
     let (manager, to) = (owner.admin.manager(), request.to.label());
     loop {
-        let not_ready = match open_any(owner, &request.topics).await {
+        let not_ready = match open_any(owner, request).await {
             Ok(()) => match Target::connect(owner, request).await {
                 Ok(target) => return Ok(target),
                 Err(not_ready) => {
@@ -304,7 +303,12 @@ async fn connect(
 }
 
 /// Succeeds as soon as one topic opens. The remote is not touched before that.
-async fn open_any(owner: &Owner, topics: &[String]) -> Result<(), NotReady> {
+async fn open_any(owner: &Owner, request: &ReplicateRequest) -> Result<(), NotReady> {
+    let ReplicateRequest { topics, until, settings, .. } = request;
+    // Other daemons may own the first matches, and that must not delay the later ones.
+    if *until == Until::Stopped && !settings.patterns.is_empty() && owner.region().is_ok() {
+        return Ok(());
+    }
     let open = async |name: String| Ok(owner.admin.require_topic(&name).await?);
     let Err(failure) = first_success(topics, open).await else { return Ok(()) };
     if owner.admin.manager().has_pulsar_source() {

@@ -208,7 +208,7 @@ async fn topic_that_is_being_opened_does_not_hold_up_an_interruption() {
     let mut client = Client::replicate(&west, &east, &TOPICS[..1], Until::End).await;
     client.interrupt().await;
     let Reply::Failed(failure) = client.answer().await else { panic!("it cannot be done") };
-    assert_eq!(failure.exit, Exit::Failed);
+    assert_eq!((failure.exit, failure.is_interruption), (Exit::Failed, true));
     assert!(failure.message.starts_with("interrupted before anything was replicated"), "{failure}");
     assert!(!east.exists(), "the other region is not touched");
     bookies.iter().for_each(|bookie| transport.heal(bookie));

@@ -120,3 +120,31 @@ fn daemons_divide_the_topics_and_take_over_from_a_killed_one() {
     topics.iter().for_each(|topic| assert_eq!(east.read(topic, 1_001), lines(0, 1_001)));
     assert!(third.stop("TERM").success());
 }
+
+#[test]
+fn follower_gets_the_expired_topics_that_another_daemon_owned() {
+    let rig = Rig::up(&["--bookies", "3", "--no-autorecovery"]);
+    let (address, home) = (format!("{}#real", rig.uri()), tempfile::tempdir().unwrap());
+    let start = |name: &str, config: &str| Daemon::start(BINARY, &home.path().join(name), config);
+    let east =
+        start("east", &format!("region = 'east'\n{HTTP}[listener]\nlisten = '127.0.0.1:0'\n"));
+    let config = format!("region = '{address}'\n{HTTP}");
+    let mut other = start("other", &config);
+    other.publish("held-first", &lines(0, 5));
+
+    // The only match belongs to the other daemon.
+    let (user, to) = (User::new(), format!("georepl://{}", east.listener()));
+    let mut owner = Process::start(&mut user.georepl(&["serve", "--region", &address]));
+    owner.says("serving the region");
+    let follow = ["replicate", "--from", &address, "--to", &to, "--match", "held-*", "--follow"];
+    let mut follower = Process::start(&mut user.georepl(&follow));
+    follower.says("held-first");
+    user.publish(&address, "held-later", &lines(0, 5));
+    assert_eq!(east.read("held-later", 5), lines(0, 5));
+
+    other.publish("free", &lines(0, 5));
+    other.reload(&format!("{config}[retention]\ntime = '1s'\n"));
+    until("the trim", || other.read("free", 0).is_empty().then_some(()));
+    assert!(other.stop("TERM").success());
+    assert_eq!(east.read("held-first", 5), lines(0, 5));
+}

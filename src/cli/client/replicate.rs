@@ -1,6 +1,6 @@
 //! The client of `replicate`. It resumes with the next owner when the source's owner exits.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IsTerminal};
 use std::time::SystemTime;
 
@@ -49,9 +49,11 @@ pub(super) async fn run(args: ReplicateArgs, interrupt: Interrupt) -> Result<Hea
     }
     let create_topics = create_topics || (settings.restore && has_admin);
     let started = SystemTime::now();
+    let outlasts_failures = follow && (topics.len() > 1 || !settings.patterns.is_empty());
     let mut request =
         ReplicateRequest { to, topics, until, quarantine_after, rate, create_topics, settings };
     let (mut timeout, mut logged) = (ATTACH_TIMEOUT, BTreeMap::new());
+    let mut failures = BTreeSet::new();
     // What earlier owners have replicated.
     let mut earlier: Option<Replicated> = None;
     let (mut report, interrupted) = loop {
@@ -64,6 +66,9 @@ pub(super) async fn run(args: ReplicateArgs, interrupt: Interrupt) -> Result<Hea
                     .filter_map(Value::as_str)
                     .for_each(|it| say(format_args!("warning: {it}")));
                 log_stalls(&progress, follow, &mut logged);
+                if outlasts_failures {
+                    log_failures(&progress, &mut failures);
+                }
                 latest = progress;
             };
             let report = connection.report_with(on_progress).await;
@@ -76,10 +81,7 @@ pub(super) async fn run(args: ReplicateArgs, interrupt: Interrupt) -> Result<Hea
             // The signal came while it was resuming, so the earlier owners' report is the last.
             // Any other failure, as of the close, must not become a normal end.
             Err(failure)
-                if follow
-                    && is_interrupted
-                    && earlier.is_some()
-                    && failure.message.starts_with("interrupted ") =>
+                if follow && is_interrupted && earlier.is_some() && failure.is_interruption =>
             {
                 break (serde_json::to_value(earlier.take()).map_err(Failure::failed)?, true);
             }
@@ -129,6 +131,18 @@ pub(super) async fn run(args: ReplicateArgs, interrupt: Interrupt) -> Result<Hea
         return Ok(Health::Unhealthy);
     }
     Ok(health.max(show::interrupted(backlog)))
+}
+
+/// Names each topic once that fails without a retry, as when another process owns it.
+fn log_failures(progress: &Value, logged: &mut BTreeSet<String>) {
+    for it in progress["topics"].as_array().into_iter().flatten() {
+        let Some(topic) = it["topic"].as_str() else { continue };
+        match it["failed"].as_str().filter(|_| it["retrying"] != true) {
+            Some(why) if logged.insert(topic.into()) => say(format_args!("{topic}: {why}")),
+            Some(_) => {}
+            None => drop(logged.remove(topic)),
+        }
+    }
 }
 
 /// What was last logged for a topic.
