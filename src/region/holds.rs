@@ -171,7 +171,14 @@ impl Holds {
                 return true;
             }
             let is_first = state.refused.insert(topic.clone(), ledger.downgrade()).is_none();
-            if is_first && state.applied.is_none() && state.holds_of(&topic).next().is_none() && !state.awaits_command(&topic, &cursors) {
+            if !is_first || state.holds_of(&topic).next().is_some() {
+            } else if state.awaits_command(&topic, &cursors) {
+                tracing::info!(
+                    topic = &*topic,
+                    "the topic is not trimmed, because replicate --follow awaits it; if that command \
+                     was killed, run it again and stop it, or wait 24 h"
+                );
+            } else if state.applied.is_none() {
                 tracing::warn!(
                     topic = &*topic,
                     "the topic is not trimmed, because the region's replication rules have not been \

@@ -12,8 +12,9 @@ use georepl::manager::Pattern;
 
 use crate::control::protocol::{ReplicateRequest, Until};
 
-/// The lease outlasts a killed command by this time.
-const LIFETIME: Duration = Duration::from_secs(60);
+/// It must outlast an outage of the metadata store, during which no command can renew its lease.
+const LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(15);
 /// Most commands reach their remote sooner, and never store a lease without its name.
 const NAMELESS_DELAY: Duration = Duration::from_millis(200);
 
@@ -50,13 +51,16 @@ impl<'a> Hold<'a> {
         }
         loop {
             self.store(LIFETIME).await;
-            tokio::time::sleep(LIFETIME / 4).await;
+            tokio::time::sleep(RENEWAL_INTERVAL).await;
         }
     }
 
     /// Ends the lease, unless the command may continue with another owner or be started again.
     pub(super) async fn end(self, may_continue: bool) {
-        self.store(if may_continue { LIFETIME } else { Duration::ZERO }).await;
+        // Equal commands share a lease, so one in another process needs time to renew it.
+        let is_shared = self.region.is_some_and(|it| it.socket().is_none());
+        let rest = if is_shared { 4 * RENEWAL_INTERVAL } else { Duration::ZERO };
+        self.store(if may_continue { LIFETIME } else { rest }).await;
     }
 
     async fn store(&self, time: Duration) {
