@@ -30,7 +30,7 @@ pub(crate) fn directory(text: OsString) -> Result<PathBuf, Malformed> {
 /// Whether the directory is missing or empty. Only then can a region be created in it.
 pub(crate) fn is_unused(path: &Path) -> bool {
     match path.read_dir() {
-        Ok(mut files) => files.next().is_none(),
+        Ok(mut files) => files.all(|it| it.is_ok_and(|it| it.file_name() == "lost+found")),
         Err(error) => matches!(error.kind(), ErrorKind::NotFound | ErrorKind::InvalidFilename),
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! A start and a reload do not refuse a certificate, because it may concern only one remote.
 
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 use std::time::SystemTime;
 
 use georepl::manager::Pattern;
@@ -56,12 +56,7 @@ pub(super) fn warnings(Settings { config, http, .. }: &Settings) -> Result<Vec<S
         warnings.push(format!("cannot read SSL_CERT_FILE {path}, so TLS needs `ca=`: {error}"));
     }
     for (key, address) in config.addresses() {
-        if let Remote::Region(location) = address {
-            let doubt = check_region(&location, key.strip_prefix("remote."));
-            warnings.extend(
-                doubt.map_err(|why| config.error(&key, why))?.map(|it| format!("{key}: {it}")),
-            );
-        }
+        warnings.extend(check_address(config, &key, &address)?);
     }
     for certificate in certificates::configured(config) {
         let key = &certificate.key;
@@ -70,6 +65,26 @@ pub(super) fn warnings(Settings { config, http, .. }: &Settings) -> Result<Vec<S
         warnings.extend(doubt.map(|it| format!("{key}: {it}")));
     }
     Ok(warnings)
+}
+
+/// Fails for a region that cannot work, and returns a warning for a doubtful one.
+pub(super) fn check_address(
+    config: &Config,
+    key: &str,
+    address: &Remote,
+) -> Result<Option<String>, Error> {
+    let Remote::Region(location) = address else { return Ok(None) };
+    let remote = key.strip_prefix("remote.");
+    if let (Some(_), Location::Directory(path), Location::Directory(own)) =
+        (remote, location.clone().absolute(), config.region.0.clone().absolute())
+        && path.starts_with(own)
+        && !path.components().any(|it| it == Component::ParentDir)
+    {
+        let why = format!("{location} is or lies in the daemon's own region; put it beside that");
+        return Err(config.error(key, why));
+    }
+    let doubt = check_region(location, remote).map_err(|why| config.error(key, why))?;
+    Ok(doubt.map(|it| format!("{key}: {it}")))
 }
 
 /// The name that a region has or will get, if that shows without a connection.

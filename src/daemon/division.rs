@@ -119,16 +119,17 @@ impl Division {
     }
 
     pub(super) async fn run(self: Arc<Self>) {
-        let (mut failed, mut applied, mut differed) = (false, None, false);
+        let (mut failed, mut applied, mut polls_differing) = (false, None, 0_u32);
         let mut configured = self.retention.subscribe();
         loop {
             let mut rules = configured.borrow_and_update().clone();
             let updated = self.update(digest(&rules)).await;
             let differs = self.has_other_retention();
-            if differs && !differed {
+            // A daemon joins before it has read its table, and daemons reload one after the other.
+            polls_differing = if differs { polls_differing.saturating_add(1) } else { 0 };
+            if polls_differing == 3 {
                 tracing::warn!("{OTHER_RETENTION}");
             }
-            differed = differs;
             if differs || updated.is_err() {
                 rules.clear();
             }

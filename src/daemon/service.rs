@@ -145,6 +145,12 @@ impl Service {
     async fn replace_settings(&mut self, path: &Path) -> Result<Applied, Error> {
         let settings = Settings::load(path)?;
         settings.check_reload_of(&self.settings)?;
+        // A remote that was already configured must not prevent other changes.
+        for added in settings.config.addresses() {
+            if !self.settings.config.addresses().any(|it| it == added) {
+                super::check::check_address(&settings.config, &added.0, &added.1)?;
+            }
+        }
         let filter = logging::filter(&settings.config)?;
         let rules = self.remotes.rules(&settings.config, &self.owner).await?;
         self.manager().check(&rules)?;

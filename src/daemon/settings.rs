@@ -17,6 +17,8 @@ use crate::http::{self, Scope};
 
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 
+const ENTRY_CACHE_BYTES: u64 = 32 << 20;
+
 /// A valid configuration.
 pub(super) struct Settings {
     pub(super) config: Config,
@@ -62,16 +64,19 @@ impl Settings {
     }
 
     pub(super) fn builder(&self) -> RegionBuilder {
-        let mut disk = DurableConfig::default();
-        if let Some(size) = self.config.limits.bookie_cache {
-            disk.cache_bytes = size.bytes().get().try_into().unwrap_or(usize::MAX);
-        }
+        let disk = DurableConfig { cache_bytes: self.bookie_cache(), ..DurableConfig::default() };
         // The daemon runs AutoRecovery itself, so that a reload can change it.
         let builder = Region::builder().disk(disk).auto_recovery(None);
-        match self.config.limits.entry_cache {
-            Some(size) => builder.entry_cache(EntryCache::new(size.bytes().get())),
-            None => builder,
-        }
+        builder.entry_cache(EntryCache::new(self.entry_cache()))
+    }
+
+    fn bookie_cache(&self) -> usize {
+        let size = self.config.limits.bookie_cache.and_then(|it| it.bytes().get().try_into().ok());
+        size.unwrap_or_else(|| DurableConfig::default().cache_bytes)
+    }
+
+    fn entry_cache(&self) -> u64 {
+        self.config.limits.entry_cache.map_or(ENTRY_CACHE_BYTES, |it| it.bytes().get())
     }
 
     pub(super) fn shutdown_timeout(&self) -> Duration {
@@ -89,12 +94,12 @@ impl Settings {
         let advertise = |it: &Self| it.config.http.as_ref().and_then(|http| http.advertise.clone());
         let address = |it: &Self| it.listener.as_ref().map(|listener| listener.address);
         let limits = |it: &Self| it.listener.as_ref().map(|listener| listener.limits.clone());
-        let (new, old) = (&self.config.limits, &running.config.limits);
+        let region = |it: &Self| it.region().clone().absolute();
         let changes = [
-            ("region", "it", self.region() != running.region()),
+            ("region", "it", region(self) != region(running)),
             ("log.format", "it", self.config.log.format != running.config.log.format),
-            ("limits.bookie_cache", "it", new.bookie_cache != old.bookie_cache),
-            ("limits.entry_cache", "it", new.entry_cache != old.entry_cache),
+            ("limits.bookie_cache", "it", self.bookie_cache() != running.bookie_cache()),
+            ("limits.entry_cache", "it", self.entry_cache() != running.entry_cache()),
             ("http.listen", "it", http(self) != http(running)),
             ("http.cert", "whether HTTP uses TLS", has_tls(self) != has_tls(running)),
             ("http.advertise", "it", advertise(self) != advertise(running)),

@@ -320,12 +320,12 @@ fn refuse_inside_another(path: &Path) -> Result<(), OpenRegionError> {
     }
 }
 
-/// A directory that is to become a region must be empty but for what a beginning leaves that was cut off.
+/// A new region's directory may have only the files of an interrupted creation, and a volume's `lost+found`.
 fn refuse_foreign(path: &Path) -> Result<(), OpenRegionError> {
     let entries = fs::read_dir(path).map_err(|error| disk(path, "list", error))?;
     for entry in entries {
         let name = entry.map_err(|error| disk(path, "list", error))?.file_name();
-        if ![MANIFEST_UNFINISHED, LOCK].iter().any(|known| name == *known) {
+        if ![MANIFEST_UNFINISHED, LOCK, "lost+found"].iter().any(|known| name == *known) {
             let found = name.to_string_lossy().into_owned();
             return Err(OpenRegionError::NotARegion { directory: path.to_owned(), found });
         }

@@ -69,6 +69,9 @@ fn show(out: &mut dyn Write, report: &Verified, ignore_backlog: bool) -> io::Res
                  holds them back"
             ));
         }
+        if it.matched == 0 && it.backlog > 0 && topics.len() > 1 {
+            note("if no rule sends this topic there, select the others by name or with --match");
+        }
         if it.transactional > 0 {
             let count = it.transactional;
             note(&format!("{count} transactional entries are not in {to}; they may be aborted"));

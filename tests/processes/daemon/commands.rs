@@ -123,3 +123,26 @@ fn completions_and_man_pages_have_the_nested_commands() {
     let page = fs::read_to_string(site.beside("pages/georepl-topic-retention.1")).unwrap();
     assert!(page.contains("config") && page.contains("Examples"), "{page}");
 }
+
+#[test]
+fn daemon_starts_on_a_new_volume_and_reload_agrees_with_check() {
+    let site = Site::new();
+    let region = site.region_of("west");
+    fs::create_dir_all(format!("{region}/lost+found")).unwrap();
+    let _west = site.daemon("west", "");
+    crate::assert_ok(&crate::publish(&site.region_of("north"), &lines(0..1)));
+    let remote = |url: String| format!("[remote.east]\nurl = '{url}'\n");
+    for (text, code) in [
+        ("[limits]\nbookie_cache = '4MiB'\nentry_cache = '32MiB'\n".into(), 0),
+        (remote(site.region_of("north")), 2),
+        (remote(format!("{region}/east")), 2),
+    ] {
+        fs::write(site.beside("west").join("georepl.toml"), config("west", &text)).unwrap();
+        for command in ["run --check --config west/georepl.toml", "reload"] {
+            output(
+                site.configured(command).env("GEOREPL_TEST_TOKEN", "a-token-for-the-check"),
+                code,
+            );
+        }
+    }
+}
