@@ -247,7 +247,9 @@ mod tests {
 
         let named = stored.replace(r#""until""#, r#""name":"east","until""#);
         let rules = StoredRules::decode(named.as_bytes());
-        assert!(rules.awaited_for("ab", 8).eq([Some("east")]) && rules.encode() == named);
+        assert!(
+            rules.awaited_for("ab", 8).eq([Some("east")]) && rules.encode() == named.as_bytes()
+        );
     }
 
     #[test]
