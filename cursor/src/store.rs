@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use georepl_storage::{Expected, MetadataError, MetadataStore, Version, Versioned};
+use georepl_storage::{Expected, LedgerId, MetadataError, MetadataStore, Version, Versioned};
 
 use crate::names::{InvalidName, check_key};
 
@@ -60,6 +60,11 @@ impl Store {
 
     pub(crate) async fn children(&self, key: &str) -> Result<Vec<String>, MetadataError> {
         self.in_time(key, self.store.children(key)).await
+    }
+
+    pub(crate) async fn allocate_ledger_id(&self) -> Result<LedgerId, MetadataError> {
+        self.check_writable("ledgers")?;
+        self.in_time("ledgers", self.store.allocate_ledger_id()).await
     }
 
     async fn in_time<T>(

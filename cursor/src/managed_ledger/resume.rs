@@ -130,7 +130,13 @@ impl Inner {
             self.wake_cursors();
         }
         self.check_capacity(&record)?;
-        let next = self.create_ledger().await.map_err(|error| self.write_failed(error))?;
+        let next = match self.create_ledger().await {
+            Ok(next) => next,
+            Err(error) => {
+                self.release_last_ledger().await;
+                return Err(self.write_failed(error));
+            }
+        };
         self.list_ledger(&mut record, next).await.map_err(|error| match error {
             OpenError::Metadata(error) => self.refusal_for(&error),
             other => self.write_failed(other),
@@ -146,6 +152,26 @@ impl Inner {
             self.let_go();
         }
         Ok(())
+    }
+
+    /// Lets trimming delete an expired last ledger, which may be what fills the disk. An unused ID
+    /// takes its place as an empty ledger. The caller has locked the record.
+    async fn release_last_ledger(self: &Arc<Self>) {
+        let floor = self.backlog_start();
+        let is_expired = {
+            let state = self.state.lock();
+            let expired = state.expired_but(0, floor, &state.retention, now_ms());
+            expired == state.chain.ledgers().len()
+                && state.chain.ledgers().next_back().is_some_and(|last| last.entries > 0)
+        };
+        if is_expired && let Ok(ledger) = self.store.allocate_ledger_id().await {
+            let mut state = self.state.lock();
+            if state.chain.push_closed(ledger, 0, 0).is_ok() {
+                state.closed_at_ms.insert(ledger, now_ms());
+            }
+            drop(state);
+            self.let_go();
+        }
     }
 }
 

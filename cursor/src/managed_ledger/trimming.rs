@@ -678,7 +678,13 @@ impl State {
     }
 
     /// The same, if the newest `kept` ledgers must stay.
-    fn expired_but(&self, kept: usize, floor: Offset, retention: &Retention, now_ms: u64) -> usize {
+    pub(super) fn expired_but(
+        &self,
+        kept: usize,
+        floor: Offset,
+        retention: &Retention,
+        now_ms: u64,
+    ) -> usize {
         let mut bytes_left = self.chain.bytes();
         let mut end = self.chain.start();
         let ledgers = self.chain.ledgers();

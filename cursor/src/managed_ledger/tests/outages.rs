@@ -47,6 +47,35 @@ async fn topic_without_enough_writable_bookies_is_read_acknowledged_and_trimmed(
 }
 
 #[tokio::test(start_paused = true)]
+async fn expired_last_ledger_is_deleted_while_no_bookie_is_writable() {
+    for reopens in [false, true] {
+        let region = Region::new();
+        let positions = append(&region.topic().await, 2).await;
+        set_mode(&region, 3, Mode::ReadOnly);
+        let mut topic = region.topic().await;
+        let cursor = ManagedCursor::open(&topic, "c", StartAt::Earliest).await.unwrap();
+        topic.set_retention(Retention::NONE).await.unwrap();
+        for (position, entries) in positions.into_iter().zip([2, 0]) {
+            cursor.mark_delete(position).await.unwrap();
+            for _ in 0..2 {
+                topic.resumed().await.unwrap_err();
+            }
+            topic.trim().await.unwrap();
+            assert_eq!(topic.end().since(topic.start()), entries);
+        }
+        if reopens {
+            topic.close().await.unwrap();
+            topic = region.topic().await;
+        }
+        set_mode(&region, 3, Mode::Writable);
+        append(&topic, 1).await;
+        let cursor = ManagedCursor::open(&topic, "c", StartAt::Earliest).await.unwrap();
+        assert_eq!((cursor.backlog(), cursor.recovery_notes()), (1, &[][..]));
+        assert_eq!(contents(&topic).await, payloads(1));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn appends_resume_after_an_outage_and_failed_ledgers_do_not_pile_up() {
     let region = Region::new();
     let topic = region.topic().await;
