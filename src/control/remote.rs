@@ -3,8 +3,6 @@
 //! The owner of a remote region can exit at any time. Each new session therefore looks for the owner
 //! again, and this process becomes the owner if there is none.
 
-use std::fs;
-use std::path::Path;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -81,7 +79,8 @@ impl Target {
         let (remote, region) = match &request.to {
             config::Remote::Region(location) => {
                 // Do not create a region only to refuse it.
-                if !matches!(location, Location::Directory(directory) if !is_empty(directory)) {
+                if !matches!(location, Location::Directory(directory) if !config::is_unused(directory))
+                {
                     request.to.likely_name().map(check).transpose()?;
                 }
                 // Retrying cannot fix an unusable socket path, such as a symlink loop.
@@ -126,7 +125,7 @@ impl Target {
             }
             config::Remote::Region(location) => {
                 if let Location::Directory(directory) = location
-                    && is_empty(directory)
+                    && config::is_unused(directory)
                 {
                     let created = Box::pin(Region::builder().name(name).open(directory)).await;
                     created.map_err(Failure::failed)?.close().await.map_err(Failure::failed)?;
@@ -452,10 +451,6 @@ async fn attach(
 ) -> Result<Attached, Failure> {
     let builder = Region::builder().absent(absent);
     Box::pin(connect_or_open(location, builder, ATTACH_TIMEOUT, Purpose::Command, handler)).await
-}
-
-fn is_empty(directory: &Path) -> bool {
-    fs::read_dir(directory).map_or_else(|_| !directory.exists(), |mut files| files.next().is_none())
 }
 
 #[cfg(test)]

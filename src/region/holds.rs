@@ -22,7 +22,7 @@ use georepl_storage::{MetadataError, MetadataStore, Version};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::stored_rules::{StoredRules, now_ms};
+use super::stored_rules::{Awaited, StoredRules, now_ms};
 use crate::pattern::Pattern;
 
 /// Replication cursors have Pulsar's names.
@@ -76,20 +76,43 @@ impl State {
         self.holds_of(topic).any(|(key, _)| key.1.is_none())
     }
 
-    fn awaits_command(&self, topic: &str, cursors: &[String]) -> bool {
+    fn has_pattern(&self, topic: &str) -> bool {
         self.patterns.iter().flat_map(|it| it.iter()).any(|it| it.matches(topic))
-            || self
-                .stored
-                .1
-                .awaited_for(topic, now_ms())
-                .any(|it| it.is_none_or(|it| !has_cursor(cursors, it)))
+    }
+
+    fn stored_wait(&self, topic: &str, cursors: &[String]) -> Option<&Awaited> {
+        let mut waits = self.stored.1.awaited_for(topic, now_ms());
+        waits.find(|it| it.name.as_ref().is_none_or(|it| !has_cursor(cursors, it)))
+    }
+
+    /// Logs a hold that nothing in this process is about to end.
+    fn explain(&self, topic: &Arc<str>, cursors: &[String]) {
+        if self.is_held(topic) || self.has_pattern(topic) {
+            return;
+        }
+        let mut starting = self.holds_of(topic).map(|(key, _)| key.1.as_deref());
+        match self.stored_wait(topic, cursors) {
+            Some(wait) if starting.any(|it| it == wait.name.as_deref()) => {}
+            Some(Awaited { patterns, to, .. }) => tracing::warn!(
+                topic = &**topic,
+                "the topic is not trimmed, because replicate --follow awaits {patterns:?} for {to}; \
+                 if that command was killed, run it again and stop it, or wait 24 h"
+            ),
+            None if self.applied.is_some() || starting.next().is_some() => {}
+            None => tracing::warn!(
+                topic = &**topic,
+                "the topic is not trimmed, because the region's replication rules have not been \
+                 applied to it; start the daemon or manager, or run georepl remote remove"
+            ),
+        }
     }
 
     fn awaits_cursor(&self, topic: &Arc<str>, cursors: &[String]) -> bool {
         let by_rules =
             self.applied.iter().chain([&self.stored.1]).flat_map(|it| it.remotes_of(topic));
         let by_holds = self.holds_of(topic).filter_map(|(key, _)| key.1.as_deref());
-        self.awaits_command(topic, cursors)
+        self.has_pattern(topic)
+            || self.stored_wait(topic, cursors).is_some()
             || !by_rules.chain(by_holds).all(|remote| has_cursor(cursors, remote))
     }
 
@@ -170,20 +193,8 @@ impl Holds {
                 state.refused.remove(&topic);
                 return true;
             }
-            let is_first = state.refused.insert(topic.clone(), ledger.downgrade()).is_none();
-            if !is_first || state.holds_of(&topic).next().is_some() {
-            } else if state.awaits_command(&topic, &cursors) {
-                tracing::info!(
-                    topic = &*topic,
-                    "the topic is not trimmed, because replicate --follow awaits it; if that command \
-                     was killed, run it again and stop it, or wait 24 h"
-                );
-            } else if state.applied.is_none() {
-                tracing::warn!(
-                    topic = &*topic,
-                    "the topic is not trimmed, because the region's replication rules have not been \
-                     applied to it; start the daemon or manager, or run georepl remote remove"
-                );
+            if state.refused.insert(topic.clone(), ledger.downgrade()).is_none() {
+                state.explain(&topic, &cursors);
             }
             false
         });

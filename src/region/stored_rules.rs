@@ -37,14 +37,14 @@ pub(crate) struct StoredRules {
 
 /// The topics of a running `replicate --follow`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Awaited {
+pub(super) struct Awaited {
     #[serde(rename = "match")]
-    patterns: Vec<String>,
+    pub(super) patterns: Vec<String>,
     /// The remote's address.
-    to: String,
+    pub(super) to: String,
     /// Its name, once the command knows it. A topic with its cursor is no longer held.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    name: Option<String>,
+    pub(super) name: Option<String>,
     /// In Unix milliseconds. The command renews it.
     until: u64,
 }
@@ -104,15 +104,11 @@ impl StoredRules {
         self.policy || !self.rules.is_empty() || !self.replaced.is_empty()
     }
 
-    /// The remotes for which commands want the topic. `None` is one whose name is not known yet.
-    pub(super) fn awaited_for(
-        &self,
-        topic: &str,
-        now_ms: u64,
-    ) -> impl Iterator<Item = Option<&str>> {
+    /// The commands that want the topic.
+    pub(super) fn awaited_for(&self, topic: &str, now_ms: u64) -> impl Iterator<Item = &Awaited> {
         let matches = |glob: &String| Pattern::unchecked(glob).matches(topic);
         let current = self.awaited.iter().filter(move |it| it.until > now_ms);
-        current.filter(move |it| it.patterns.iter().any(matches)).map(|it| it.name.as_deref())
+        current.filter(move |it| it.patterns.iter().any(matches))
     }
 
     /// Records a command's wait, or ends it if `until` has passed.
@@ -163,7 +159,14 @@ impl StoredRules {
 
     /// Removes a remote from these topics, or from all if none is given.
     pub(super) fn remove_remote(&mut self, remote: &str, topics: &[String]) {
-        self.awaited.retain(|it| it.name.as_deref() != Some(remote) || !topics.is_empty());
+        for it in self
+            .awaited
+            .iter_mut()
+            .filter(|it| it.to == remote || it.name.as_deref() == Some(remote))
+        {
+            it.patterns.retain(|it| !topics.is_empty() && !topics.contains(it));
+        }
+        self.awaited.retain(|it| !it.patterns.is_empty());
         for rules in self.replaced.iter_mut().map(|it| &mut it.rules).chain([&mut self.rules]) {
             rules.retain(|rule| rule.to != remote || !topics.is_empty());
             for rule in rules.iter_mut().filter(|rule| rule.to == remote) {
@@ -240,16 +243,20 @@ mod tests {
         let stored = r#"{"format":1,"policy":false,"rules":[],"awaited":[{"match":["a*"],"to":"georepl://h:1","until":9}]}"#;
         let mut rules = StoredRules::decode(stored.as_bytes());
         let found = [("ab", 8), ("ab", 9), ("b", 8)]
-            .map(|(topic, now)| rules.awaited_for(topic, now).eq([None]));
+            .map(|(topic, now)| rules.awaited_for(topic, now).count() == 1);
         assert_eq!((found, rules.encode()), ([true, false, false], stored.into()));
         rules.set_awaited((&["a*".into()], "georepl://h:1", None), 5, 5);
         assert_eq!(rules, StoredRules::default());
 
         let named = stored.replace(r#""until""#, r#""name":"east","until""#);
-        let rules = StoredRules::decode(named.as_bytes());
-        assert!(
-            rules.awaited_for("ab", 8).eq([Some("east")]) && rules.encode() == named.as_bytes()
+        let mut rules = StoredRules::decode(named.as_bytes());
+        assert_eq!(
+            (rules.awaited[0].name.as_deref(), rules.encode()),
+            (Some("east"), named.into())
         );
+        rules.set_awaited((&["b".into(), "c".into()], "east", Some("east")), 9, 5);
+        rules.remove_remote("east", &["b".into()]);
+        assert_eq!(["ab", "b", "c"].map(|it| rules.awaited_for(it, 8).count()), [1, 0, 1]);
     }
 
     #[test]
