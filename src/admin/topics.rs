@@ -130,6 +130,10 @@ impl Admin {
         if mode.applies() {
             let open = self.open_topic(topic).await?;
             region.replace_retention(&open, own, Some(hold)).await.map_err(Error::other)?;
+            // The forecast may include ledgers that something still holds.
+            let left = open.ledger().expired_by_cursors(&retention);
+            deleted.ledgers = deleted.ledgers.saturating_sub(left.ledgers);
+            deleted.entries = deleted.entries.saturating_sub(left.entries);
             tracing::warn!(
                 topic,
                 ?retention,

@@ -53,9 +53,11 @@ pub(super) async fn connect_or_open(
     }
     let start = Instant::now();
     loop {
-        if let Some(stream) = socket::connect(&location.socket_directory()).await? {
-            return Ok(Attached::Remote(stream));
-        }
+        // Another user's socket may be left from a killed process. Only the lock can tell.
+        let denied = match socket::connect(&location.socket_directory()).await {
+            Ok(Some(stream)) => return Ok(Attached::Remote(stream)),
+            connected => connected.err(),
+        };
         if purpose == Purpose::Command && start.elapsed() < timeout && is_awaited(location) {
             tokio::time::sleep(RETRY_DELAY).await;
             continue;
@@ -65,6 +67,10 @@ pub(super) async fn connect_or_open(
                 region.missing().iter().for_each(say);
                 let owner = Owner::listen(region, location, lock_file, purpose, handler)?;
                 return Ok(Attached::Local(owner));
+            }
+            Err(failure) if let Some(denied) = denied => {
+                let OpenFailure::Locked(why) = failure else { return Err(denied) };
+                return Err(Failure { message: format!("{denied}; {why}"), ..denied });
             }
             // The owner may be starting or exiting.
             Err(OpenFailure::Locked(_)) if start.elapsed() < timeout => {

@@ -219,8 +219,7 @@ async fn execute(
         Command::TrimTopic { topic } => {
             let mut what = format!("deleted {} ledgers", admin.trim(&topic).await?);
             if admin.bookies().iter().any(|it| it.state == BookieState::ReadOnly) {
-                what += "; a bookie is still read-only; a trim never deletes the current ledger, so \
-                         restart the region's process to close that, and trim again";
+                what += "; a bookie is still read-only; free disk space, or shorten a retention";
             }
             report(Changed { topic, what })
         }

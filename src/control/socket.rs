@@ -3,7 +3,7 @@
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use georepl::Region;
@@ -62,9 +62,6 @@ pub(super) fn bind(socket: &Path) -> io::Result<UnixListener> {
     DirBuilder::new().mode(0o700).create(private)?;
     let listener = UnixListener::bind(short(&staging)?.path(&staging))?;
     fs::set_permissions(&staging, Permissions::from_mode(0o600))?;
-    // Root's command must not lock the region's user out. Other users cannot change the owner.
-    let owner = socket.parent().and_then(|it| it.metadata().ok()).map(|it| it.uid());
-    let _ = std::os::unix::fs::chown(&staging, owner, None);
     fs::rename(&staging, socket)?;
     fs::remove_dir(private)?;
     Ok(listener)

@@ -13,7 +13,7 @@
 //! The rules are also [stored](super::stored_rules), so the first two cases apply after a restart
 //! and in every other process. So does a stored wait.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -47,6 +47,8 @@ struct State {
     patterns: Vec<Arc<[Pattern]>>,
     /// The topics whose trim was refused.
     refused: HashMap<Arc<str>, WeakManagedLedger>,
+    /// Those of them whose hold has been logged.
+    explained: HashSet<Arc<str>>,
 }
 
 /// A topic's full name, and the remote whose cursor it needs. Without one it is held in any case.
@@ -85,26 +87,27 @@ impl State {
         waits.find(|it| it.name.as_ref().is_none_or(|it| !has_cursor(cursors, it)))
     }
 
-    /// Logs a hold that nothing in this process is about to end.
-    fn explain(&self, topic: &Arc<str>, cursors: &[String]) {
+    /// Logs a hold that nothing in this process is about to end, and returns whether it did.
+    fn explain(&self, topic: &Arc<str>, cursors: &[String]) -> bool {
         if self.is_held(topic) || self.has_pattern(topic) {
-            return;
+            return false;
         }
         let mut starting = self.holds_of(topic).map(|(key, _)| key.1.as_deref());
         match self.stored_wait(topic, cursors) {
-            Some(wait) if starting.any(|it| it == wait.name.as_deref()) => {}
+            Some(wait) if starting.any(|it| it == wait.name.as_deref()) => return false,
             Some(Awaited { patterns, to, .. }) => tracing::warn!(
                 topic = &**topic,
                 "the topic is not trimmed, because replicate --follow awaits {patterns:?} for {to}; \
                  if that command was killed, run it again and stop it, or wait 24 h"
             ),
-            None if self.applied.is_some() || starting.next().is_some() => {}
+            None if self.applied.is_some() || starting.next().is_some() => return false,
             None => tracing::warn!(
                 topic = &**topic,
                 "the topic is not trimmed, because the region's replication rules have not been \
                  applied to it; start the daemon or manager, or run georepl remote remove"
             ),
         }
+        true
     }
 
     fn awaits_cursor(&self, topic: &Arc<str>, cursors: &[String]) -> bool {
@@ -191,10 +194,12 @@ impl Holds {
             let (cursors, mut state) = (ledger.cursors(), holds.0.lock());
             if state.may_trim(&topic, &cursors) {
                 state.refused.remove(&topic);
+                state.explained.remove(&topic);
                 return true;
             }
-            if state.refused.insert(topic.clone(), ledger.downgrade()).is_none() {
-                state.explain(&topic, &cursors);
+            state.refused.insert(topic.clone(), ledger.downgrade());
+            if !state.explained.contains(&topic) && state.explain(&topic, &cursors) {
+                state.explained.insert(topic.clone());
             }
             false
         });

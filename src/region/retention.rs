@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use georepl_cursor::{ChangeError, Retention, StoredTopic};
+use georepl_cursor::{ChangeError, ManagedLedger, Retention, StoredTopic};
 use georepl_replicator::EmbeddedTopic;
 use tokio::time::{Instant, timeout};
 
@@ -113,14 +113,19 @@ impl Region {
             return Ok(None);
         }
         let stored = StoredTopic::read(topic, self.client.clone(), self.store()).await;
-        let retention =
-            stored.map_err(Error::other)?.map(|it| it.retention(self.retention_of(topic)));
+        let stored = stored.map_err(Error::other)?;
+        let retention = stored.as_ref().map(|it| it.retention(self.retention_of(topic)));
         let Some(retention) = retention.filter(|it| *it != Retention::FOREVER) else {
             return Ok(None);
         };
+        // After a crash, the last ledger starts to age only when an owner has closed it.
+        let is_unclosed = retention.time.is_some() && stored.is_some_and(|it| it.has_open_ledger());
+        let is_due = |it: ManagedLedger| {
+            it.expired(&retention).ledgers > 0 || (is_unclosed && it.start() < it.end())
+        };
         if may_own
             && self.other_owner(topic).await.is_none()
-            && self.inspect(topic).await?.is_some_and(|it| it.expired(&retention).ledgers > 0)
+            && self.inspect(topic).await?.is_some_and(is_due)
         {
             self.open_existing(topic).await?;
         }

@@ -40,6 +40,9 @@ pub(crate) struct StoredRules {
 pub(super) struct Awaited {
     #[serde(rename = "match")]
     pub(super) patterns: Vec<String>,
+    /// The topics from which an operator has removed the remote.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    except: Vec<String>,
     /// The remote's address.
     pub(super) to: String,
     /// Its name, once the command knows it. A topic with its cursor is no longer held.
@@ -108,14 +111,14 @@ impl StoredRules {
     pub(super) fn awaited_for(&self, topic: &str, now_ms: u64) -> impl Iterator<Item = &Awaited> {
         let matches = |glob: &String| Pattern::unchecked(glob).matches(topic);
         let current = self.awaited.iter().filter(move |it| it.until > now_ms);
-        current.filter(move |it| it.patterns.iter().any(matches))
+        current.filter(move |it| it.patterns.iter().any(matches) && !it.except.iter().any(matches))
     }
 
     /// Records a command's wait, or ends it if `until` has passed.
     pub(super) fn set_awaited(&mut self, (patterns, to, name): Wait<'_>, until: u64, now_ms: u64) {
         self.awaited.retain(|it| it.patterns != patterns || it.to != to);
         let (patterns, to, name) = (patterns.to_vec(), to.into(), name.map(Into::into));
-        self.awaited.push(Awaited { patterns, to, name, until });
+        self.awaited.push(Awaited { patterns, except: Vec::new(), to, name, until });
         self.awaited.retain(|it| it.until > now_ms);
     }
 
@@ -165,6 +168,7 @@ impl StoredRules {
             .filter(|it| it.to == remote || it.name.as_deref() == Some(remote))
         {
             it.patterns.retain(|it| !topics.is_empty() && !topics.contains(it));
+            it.except.extend_from_slice(topics);
         }
         self.awaited.retain(|it| !it.patterns.is_empty());
         for rules in self.replaced.iter_mut().map(|it| &mut it.rules).chain([&mut self.rules]) {
@@ -254,7 +258,7 @@ mod tests {
             (rules.awaited[0].name.as_deref(), rules.encode()),
             (Some("east"), named.into())
         );
-        rules.set_awaited((&["b".into(), "c".into()], "east", Some("east")), 9, 5);
+        rules.set_awaited((&["b*".into(), "c".into()], "east", Some("east")), 9, 5);
         rules.remove_remote("east", &["b".into()]);
         assert_eq!(["ab", "b", "c"].map(|it| rules.awaited_for(it, 8).count()), [1, 0, 1]);
     }

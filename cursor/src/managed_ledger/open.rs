@@ -83,6 +83,12 @@ impl StoredTopic {
         Recorded::new(own, &self.record).noted.retention(default)
     }
 
+    /// Whether its owner has not recorded the last ledger's close, from which that ledger's age counts.
+    #[doc(hidden)]
+    pub fn has_open_ledger(&self) -> bool {
+        self.record.ledgers.last().is_some_and(|it| it.end.is_none())
+    }
+
     /// Opens a read-only view. The view creates and deletes nothing, and does not see later changes. Its only write is
     /// the recovery of a ledger that was left open. Read its cursors with
     /// [`ManagedCursor::inspect`](crate::ManagedCursor::inspect).

@@ -83,6 +83,13 @@ impl ManagedLedger {
         }
     }
 
+    /// The epoch, if appends have failed and all their outcomes are known. The topic's end is then fixed in that epoch.
+    #[doc(hidden)]
+    pub fn stalled_epoch(&self) -> Option<u64> {
+        let state = self.0.state.lock();
+        (state.is_resuming() && state.current.is_none()).then(|| self.write_epoch())
+    }
+
     pub(crate) async fn closing(&self) {
         self.0.closing().await;
     }

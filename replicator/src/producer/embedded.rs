@@ -134,6 +134,8 @@ struct State {
     failed: Option<OpenError>,
     /// The log's write epoch that the index and the watermarks are valid for. Sessions of earlier epochs are over.
     epoch: u64,
+    /// An epoch without appends, for which the watermarks cover the whole log although the topic has failed.
+    settled_epoch: Option<u64>,
 }
 
 /// What comes in from one source.

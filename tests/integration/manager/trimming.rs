@@ -192,3 +192,30 @@ async fn held_topic_is_reported_and_removing_the_remote_releases_it() {
     assert!(world.admin.why(&[]).await.unwrap().is_empty());
     world.close().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn receiver_without_writable_bookies_is_trimmed_and_stores_nothing_twice() {
+    use georepl::storage::{BookieRegistry, RegisteredBookie, bookie_rules};
+
+    let (world, east) = (World::new(), Arc::new(builder().name("east").in_memory()));
+    let registry = &east.memory().unwrap().registry;
+    let set_mode = |mode| {
+        let bookies = registry.bookies().borrow().clone();
+        bookies.iter().for_each(|it| registry.register(RegisteredBookie { mode, ..it.clone() }));
+    };
+    let received = east.topic(ORDERS).await.unwrap();
+    let ledger = received.ledger();
+    set_mode(bookie_rules::Mode::ReadOnly);
+    world.fill(ORDERS).await;
+    let replication =
+        world.manager.start(ORDERS, &Remote::region(east.clone()), Options::new()).unwrap();
+    let admin = Admin::new(Manager::new(east.clone()));
+    until(async || {
+        admin.trim(ORDERS).await.unwrap();
+        ledger.end().get() > 0 && ledger.start() == ledger.end()
+    })
+    .await;
+    set_mode(bookie_rules::Mode::Writable);
+    replication.drained().await.unwrap();
+    assert_eq!(ledger.end().get(), MESSAGES as u64);
+}

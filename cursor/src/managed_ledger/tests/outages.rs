@@ -71,7 +71,8 @@ async fn expired_last_ledger_is_deleted_while_no_bookie_is_writable() {
         append(&topic, 1).await;
         let cursor = ManagedCursor::open(&topic, "c", StartAt::Earliest).await.unwrap();
         assert_eq!((cursor.backlog(), cursor.recovery_notes()), (1, &[][..]));
-        assert_eq!(contents(&topic).await, payloads(1));
+        let limits = crate::ReadLimits { entries: 9, bytes: 1 << 20 };
+        assert_eq!(cursor.read_entries(limits).await.unwrap().len(), 1);
     }
 }
 

@@ -155,7 +155,11 @@ impl EmbeddedTopic {
         if !(keeper.begun() && ledger.waits_for_own_cursors()) {
             return;
         }
-        if let Err(error) = self.0.keep_to(true).await {
+        let keep = async {
+            self.0.settle().await.map_err(OpenTopicError::from)?;
+            self.0.keep_to(true).await
+        };
+        if let Err(error) = Box::pin(keep).await {
             tracing::warn!(
                 topic = ledger.name(),
                 "cannot checkpoint the watermarks for a trim: {error}"
@@ -215,8 +219,9 @@ impl Inner {
         let (place, known, is_settled) = {
             let is_terminated = self.ledger.is_terminated();
             let state = self.state.lock();
-            let is_settled = (is_terminated || state.failed.is_none())
-                && state.epoch == self.ledger.write_epoch()
+            let epoch = self.ledger.write_epoch();
+            let is_current = (is_terminated || state.failed.is_none()) && state.epoch == epoch;
+            let is_settled = (is_current || state.settled_epoch == Some(epoch))
                 && state.sources.values().all(|it| it.in_doubt.is_empty());
             (state.kept_up_to(self.ledger.end()), state.known(), is_settled)
         };

@@ -145,6 +145,29 @@ impl Inner {
         }
         Ok(())
     }
+
+    /// As [`catch_up`](Self::catch_up) while the log cannot resume, so that a trim can free a full disk. The topic
+    /// stays failed. Cancel-safe.
+    pub(super) async fn settle(&self) -> Result<(), ReadError> {
+        let ledger = &self.ledger;
+        let Some(stalled) = ledger.stalled_epoch() else { return Ok(()) };
+        let (from, end, known) = {
+            let mut state = self.state.lock();
+            if state.epoch >= stalled || state.settled_epoch == Some(stalled) {
+                return Ok(());
+            }
+            state.fail(open_error(&self.interrupted()));
+            let end = ledger.end();
+            (state.kept_up_to(end).max(ledger.start()), end, state.known())
+        };
+        let replayed = replay(ledger, from, end, known).await?;
+        let mut state = self.state.lock();
+        if ledger.write_epoch() == stalled {
+            let (epoch, unkept, failed) = (state.epoch, state.unkept, state.failed.take());
+            *state = State { epoch, unkept, failed, settled_epoch: Some(stalled), ..replayed };
+        }
+        Ok(())
+    }
 }
 
 /// Applies the entries `from..end` to what is known of the sources.
