@@ -192,7 +192,9 @@ impl Admin {
         }
         let region = self.source().region();
         if let Some(region) = region {
-            let topics = if self.patterns.is_empty() { topics } else { &plan.changed };
+            // A named topic that is not changed keeps its hold.
+            let is_whole = topics.is_empty() && self.patterns.is_empty();
+            let topics = if is_whole { topics } else { &plan.changed };
             region.remove_from_rules(remote, topics).await.map_err(Error::other)?;
         }
         let removed = self.carry_out(plan, |topic| self.remove_cursor(topic, remote)).await;

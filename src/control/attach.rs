@@ -69,7 +69,10 @@ pub(super) async fn connect_or_open(
                 return Ok(Attached::Local(owner));
             }
             Err(failure) if let Some(denied) = denied => {
-                let OpenFailure::Locked(why) = failure else { return Err(denied) };
+                let why = match failure {
+                    OpenFailure::Locked(why) => why.to_string(),
+                    OpenFailure::Other(failure) => failure.message,
+                };
                 return Err(Failure { message: format!("{denied}; {why}"), ..denied });
             }
             // The owner may be starting or exiting.

@@ -84,7 +84,10 @@ impl Target {
                     request.to.likely_name().map(check).transpose()?;
                 }
                 // Retrying cannot fix an unusable socket path, such as a symlink loop.
-                socket::connect(&location.socket_directory()).await.map_err(NotReady::Fatal)?;
+                let directory = location.socket_directory();
+                if !Region::socket_in(&directory).exists() {
+                    socket::connect(&directory).await.map_err(NotReady::Fatal)?;
+                }
                 let region =
                     RemoteRegion::connect(location, Absent::Create, source.handler).await?;
                 (region.as_remote(), Some(region))

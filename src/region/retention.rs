@@ -68,6 +68,10 @@ impl Region {
             ledger.set_default_retention(self.retention_of(ledger.name())).await;
         }
         note_time(&self.aging, aged_after(ledger.retention()));
+        // On a full disk, an attempt to resume releases the last ledger. The first may have begun.
+        for _ in 0..2 {
+            let _ = timeout(APPLY_TIMEOUT, ledger.resumed()).await;
+        }
         topic.release_expired().await;
         drop(hold);
         ledger.trim().await.map(drop)

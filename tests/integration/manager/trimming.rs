@@ -219,3 +219,19 @@ async fn receiver_without_writable_bookies_is_trimmed_and_stores_nothing_twice()
     replication.drained().await.unwrap();
     assert_eq!(ledger.end().get(), MESSAGES as u64);
 }
+
+#[tokio::test(start_paused = true)]
+async fn removal_keeps_the_hold_of_a_topic_that_it_does_not_change() {
+    let world = World::with(builder().in_memory());
+    world.publish(ORDERS, "one").await;
+    let once = Options::new().until_drained();
+    world.manager.start(ORDERS, &world.east.remote, once).unwrap().finished().await;
+    let wait = (&["*".to_owned()][..], "east", Some("east"));
+    world.manager.region().hold_for(wait, HOUR).await.unwrap();
+    let payments = world.fill(PAYMENTS).await;
+    let named = [ORDERS, PAYMENTS].map(String::from);
+    let removed = world.admin.remove_remote("east", &named, Mode::Force).await.unwrap();
+    assert_eq!(removed.changed, [ORDERS]);
+    payments.trim().await.unwrap();
+    assert_eq!(payments.start().get(), 0);
+}
