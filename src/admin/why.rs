@@ -180,6 +180,11 @@ impl Admin {
         if let Some(region) = self.source().region().filter(|_| !is_applied) {
             remotes.extend(region.remotes_by_rules(topic).await.map_err(Error::other)?);
         }
+        if let Some((region, ledger)) = self.source().region().zip(record.ledger.as_ref())
+            && ledger.retention() != Retention::FOREVER
+        {
+            remotes.extend(region.holds().awaited_remotes(topic));
+        }
         remotes.retain(|remote| !record.replications.contains_key(remote));
         for remote in remotes {
             let stored = match &record.ledger {

@@ -68,16 +68,16 @@ pub(super) async fn connect_or_open(
                 let owner = Owner::listen(region, location, lock_file, purpose, handler)?;
                 return Ok(Attached::Local(owner));
             }
+            // The owner may be starting or exiting.
+            Err(OpenFailure::Locked(_)) if start.elapsed() < timeout => {
+                tokio::time::sleep(RETRY_DELAY).await
+            }
             Err(failure) if let Some(denied) = denied => {
                 let why = match failure {
                     OpenFailure::Locked(why) => why.to_string(),
                     OpenFailure::Other(failure) => failure.message,
                 };
                 return Err(Failure { message: format!("{denied}; {why}"), ..denied });
-            }
-            // The owner may be starting or exiting.
-            Err(OpenFailure::Locked(_)) if start.elapsed() < timeout => {
-                tokio::time::sleep(RETRY_DELAY).await
             }
             Err(OpenFailure::Locked(why)) => {
                 let message = format!("{why}; it is not listening on the region's socket");

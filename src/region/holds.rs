@@ -146,6 +146,12 @@ impl Holds {
         hold
     }
 
+    /// The named remotes of the stored waits for a topic.
+    pub(crate) fn awaited_remotes(&self, topic: &str) -> Vec<String> {
+        let (topic, state) = (normalized(&topic.into()), self.0.lock());
+        state.stored.1.awaited_for(&topic, now_ms()).filter_map(|it| it.name.clone()).collect()
+    }
+
     /// Whether a remote's missing cursor keeps the topic's entries.
     pub(crate) fn awaits_cursor(&self, ledger: &ManagedLedger) -> bool {
         let cursors = ledger.cursors();

@@ -87,8 +87,18 @@ struct Record {
 impl StoredRule {
     fn matches(&self, topic: &str) -> bool {
         let matches = |glob: &String| Pattern::unchecked(glob).matches(topic);
-        matches(&self.pattern) && !self.except.iter().any(matches)
+        matches(&self.pattern) && !is_excepted(&self.except, topic)
     }
+}
+
+/// Marks an exception that is one topic's name, and not a pattern.
+const EXACT: char = '=';
+
+fn is_excepted(except: &[String], topic: &str) -> bool {
+    except.iter().any(|it| match it.strip_prefix(EXACT) {
+        Some(name) => name == topic,
+        None => Pattern::unchecked(it).matches(topic),
+    })
 }
 
 /// The time after which the first matching rule sends a topic's entries.
@@ -111,7 +121,7 @@ impl StoredRules {
     pub(super) fn awaited_for(&self, topic: &str, now_ms: u64) -> impl Iterator<Item = &Awaited> {
         let matches = |glob: &String| Pattern::unchecked(glob).matches(topic);
         let current = self.awaited.iter().filter(move |it| it.until > now_ms);
-        current.filter(move |it| it.patterns.iter().any(matches) && !it.except.iter().any(matches))
+        current.filter(move |it| it.patterns.iter().any(matches) && !is_excepted(&it.except, topic))
     }
 
     /// Records a command's wait, or ends it if `until` has passed.
@@ -162,19 +172,21 @@ impl StoredRules {
 
     /// Removes a remote from these topics, or from all if none is given.
     pub(super) fn remove_remote(&mut self, remote: &str, topics: &[String]) {
+        let exact = |topic: &String| format!("{EXACT}{topic}");
         for it in self
             .awaited
             .iter_mut()
             .filter(|it| it.to == remote || it.name.as_deref() == Some(remote))
         {
-            it.patterns.retain(|it| !topics.is_empty() && !topics.contains(it));
-            it.except.extend_from_slice(topics);
+            it.patterns.retain(|_| !topics.is_empty());
+            it.except.extend(topics.iter().map(exact));
         }
         self.awaited.retain(|it| !it.patterns.is_empty());
         for rules in self.replaced.iter_mut().map(|it| &mut it.rules).chain([&mut self.rules]) {
             rules.retain(|rule| rule.to != remote || !topics.is_empty());
             for rule in rules.iter_mut().filter(|rule| rule.to == remote) {
-                let matching = Vec::from_iter(topics.iter().filter(|it| rule.matches(it)).cloned());
+                let matching =
+                    Vec::from_iter(topics.iter().filter(|it| rule.matches(it)).map(exact));
                 rule.except.extend(matching);
             }
         }
@@ -287,7 +299,7 @@ mod tests {
             let since = ["shop/new", "shop/old", "bank/new"].map(|it| stored.since(it, "east"));
             assert_eq!(since, [1, 2, 2].map(Some));
         }
-        let encoded = r#"{"format":1,"policy":false,"rules":[{"match":"*","except":[],"to":"east","since":2}],"replaced":[{"until":2,"rules":[{"match":"shop/*","except":["shop/old"],"to":"east","since":1}]}]}"#;
+        let encoded = r#"{"format":1,"policy":false,"rules":[{"match":"*","except":[],"to":"east","since":2}],"replaced":[{"until":2,"rules":[{"match":"shop/*","except":["=shop/old"],"to":"east","since":1}]}]}"#;
         assert_eq!(stored.encode(), encoded.as_bytes());
         let mut other = latest("bank/*", 4);
         other.rules[0].since = None;

@@ -47,8 +47,9 @@ async fn region_refuses_a_second_root_and_replicates_with_a_bookie_down() {
     let status = user.run(&["status", "--region", &west]);
     assert_eq!(status.status.code(), Some(1));
     assert!(String::from_utf8_lossy(&status.stdout).contains("georepl quorums"));
-    user.answer(&["topic", "retention", "orders", "--size", "0", "--yes", "--region", &west]);
-    assert_eq!(user.consumed(&west, "orders"), lines(50, 100));
+    let trim = ["topic", "retention", "orders", "--size", "0", "--yes", "--region", &west];
+    assert_eq!(user.report(&trim)["deleted_entries"], 100);
+    assert_eq!(user.consumed(&west, "orders"), lines(0, 0));
     user.answer(&["quorums", "--set", "2,2,2", "--region", &west]);
     user.publish(&west, "orders", &lines(100, 101));
 }

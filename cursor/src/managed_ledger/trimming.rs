@@ -386,9 +386,9 @@ impl ManagedLedger {
     pub fn expired_by_cursors(&self, retention: &Retention) -> Expired {
         let floor = self.0.backlog_start();
         let state = self.0.state.lock();
-        // An owner would first create a ledger after the last one of a view.
+        // An owner would first create a ledger after the last one of a view, or of a topic that is resuming.
         let last_stays = !state.is_terminated()
-            && (!self.is_read_only()
+            && (!(self.is_read_only() || state.is_resuming())
                 || state.chain.ledgers().next_back().is_some_and(|last| last.entries == 0));
         let ledgers = state.expired_but(usize::from(last_stays), floor, retention, now_ms());
         let entries = state.chain.ledgers().take(ledgers).map(|info| info.entries).sum();

@@ -226,7 +226,7 @@ async fn removal_keeps_the_hold_of_a_topic_that_it_does_not_change() {
     world.publish(ORDERS, "one").await;
     let once = Options::new().until_drained();
     world.manager.start(ORDERS, &world.east.remote, once).unwrap().finished().await;
-    let wait = (&["*".to_owned()][..], "east", Some("east"));
+    let wait = (&["*".to_owned()][..], "east", None);
     world.manager.region().hold_for(wait, HOUR).await.unwrap();
     let payments = world.fill(PAYMENTS).await;
     let named = [ORDERS, PAYMENTS].map(String::from);
