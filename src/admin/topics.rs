@@ -59,8 +59,7 @@ impl Admin {
     /// [`ErrorKind::NotFound`], or the storage fails.
     pub async fn trim(&self, topic: &str) -> Result<u64, Error> {
         let open = self.open_topic(topic).await?;
-        open.release_expired().await;
-        let ledgers = open.ledger().trim().await.map_err(Error::other)?;
+        let ledgers = crate::Region::trim(&open).await.map_err(Error::other)?;
         tracing::warn!(topic, ledgers, "an operator trimmed the topic");
         self.try_region()?.return_space().await;
         Ok(ledgers)

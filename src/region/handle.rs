@@ -28,7 +28,7 @@ use super::holds::Holds;
 use super::owners::Claimed;
 use super::tenure::Tenure;
 use super::topics::Topics;
-use super::trimming::{Aging, aged_after, note_time, trim_periodically};
+use super::trimming::{Aging, note_time, trim_periodically};
 use super::{binding, cluster, orphans, repair};
 use crate::error::Error;
 
@@ -579,7 +579,7 @@ impl Region {
             match &opened {
                 Ok(Some(topic)) => {
                     events.opened(&name, &holds);
-                    note_time(&aging, aged_after(topic.ledger().retention()));
+                    note_time(&aging, topic.ledger().retention().rollover_age());
                     *place = Some(topic.clone());
                 }
                 // Lets other processes try. A request that timed out may have created the lease; another owner's stays.

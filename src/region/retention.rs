@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout};
 use super::handle::Region;
 use super::holds::{Hold, normalized};
 use super::topics::Place;
-use super::trimming::{aged_after, interval, note_time, trim_aged};
+use super::trimming::{interval, note_time, trim_aged};
 use crate::error::Error;
 use crate::pattern::Pattern;
 
@@ -39,7 +39,7 @@ impl Region {
                     let found = first_match(&rules.borrow_and_update(), ledger.name());
                     ledger.set_default_retention(found.unwrap_or(otherwise)).await;
                 }
-                note_time(&aging, aged_after(ledger.retention()));
+                note_time(&aging, ledger.retention().rollover_age());
                 ledger.trim_if_due();
             })
         };
@@ -67,14 +67,22 @@ impl Region {
             rules.mark_unchanged();
             ledger.set_default_retention(self.retention_of(ledger.name())).await;
         }
-        note_time(&self.aging, aged_after(ledger.retention()));
-        // On a full disk, an attempt to resume releases the last ledger. The first may have begun.
-        for _ in 0..2 {
-            let _ = timeout(APPLY_TIMEOUT, ledger.resumed()).await;
-        }
-        topic.release_expired().await;
+        note_time(&self.aging, ledger.retention().rollover_age());
+        prepare_trim(topic).await;
         drop(hold);
         ledger.trim().await.map(drop)
+    }
+
+    /// Trims a topic, including a last ledger that its retention does not keep. Returns the number of deleted ledgers.
+    pub(crate) async fn trim(topic: &EmbeddedTopic) -> Result<u64, ChangeError> {
+        let ledger = topic.ledger();
+        let before = ledger.internal_stats().ledgers;
+        ledger.roll_over_expired().await;
+        prepare_trim(topic).await;
+        // A rollover starts a trim of its own, so this one may find nothing.
+        ledger.trim().await?;
+        let first = ledger.internal_stats().ledgers.first().map(|it| it.ledger_id);
+        Ok(before.iter().take_while(|it| first.is_none_or(|id| it.ledger_id < id)).count() as u64)
     }
 
     /// Keeps the matching topics from being trimmed until the result is dropped.
@@ -133,8 +141,17 @@ impl Region {
         {
             self.open_existing(topic).await?;
         }
-        Ok(Some(aged_after(retention).unwrap_or(RETRY_DELAY * 4)))
+        Ok(Some(retention.rollover_age().unwrap_or(RETRY_DELAY * 4)))
     }
+}
+
+/// Releases the expired ledgers that only a failed write or georepl's own cursors keep.
+async fn prepare_trim(topic: &EmbeddedTopic) {
+    // On a full disk, an attempt to resume releases the last ledger. The first may have begun.
+    for _ in 0..2 {
+        let _ = timeout(APPLY_TIMEOUT, topic.ledger().resumed()).await;
+    }
+    topic.release_expired().await;
 }
 
 fn first_match(rules: &[(Pattern, Retention)], topic: &str) -> Option<Retention> {

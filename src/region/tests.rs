@@ -694,6 +694,26 @@ async fn bookie_that_failed_is_named_and_comes_back_by_itself() {
 }
 
 #[tokio::test]
+async fn trim_deletes_an_acknowledged_open_ledger_only_if_the_retention_keeps_nothing() {
+    let (zero, day) = (Some(Duration::ZERO), Some(Duration::from_secs(86_400)));
+    for (time, bytes, deleted) in [(zero, None, 1), (day, Some(0), 1), (day, Some(1), 0)] {
+        let retention = Retention { time, bytes };
+        let ledgers = ManagedLedgerConfig { retention, ..ManagedLedgerConfig::default() };
+        let east = Region::builder().name("east").ledgers(ledgers).in_memory();
+        let topic = east.topic(TOPIC).await.unwrap();
+        let cursor = ManagedCursor::open(topic.ledger(), "c", StartAt::Earliest).await.unwrap();
+        topic.publish(message(0)).await.unwrap();
+        assert_eq!(Region::trim(&topic).await.unwrap(), 0, "the cursor has a backlog");
+        cursor.clear_backlog().await.unwrap();
+        assert_eq!(Region::trim(&topic).await.unwrap(), deleted, "{retention:?}");
+        assert_eq!(payloads(&topic).await.len() as u64, 1 - deleted);
+        assert_eq!(retention.rollover_age(), if deleted == 1 { Some(ROLLOVER_AGE) } else { day });
+        topic.publish(message(1)).await.unwrap();
+        assert_eq!(cursor.backlog(), 1);
+    }
+}
+
+#[tokio::test]
 async fn idle_topic_lets_its_last_ledger_go_when_that_is_old() {
     let ledgers = ManagedLedgerConfig {
         retention: Retention { time: Some(Duration::from_millis(1)), bytes: None },

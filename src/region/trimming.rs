@@ -4,18 +4,13 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
-use georepl_cursor::{ChangeError, ROLLOVER_AGE, Retention};
+use georepl_cursor::ChangeError;
 use tokio::sync::watch;
 
 use super::topics::Topics;
 
 /// The shortest retention time of the open topics, if any has one.
 pub(super) type Aging = Arc<watch::Sender<Option<Duration>>>;
-
-/// The age at which a periodic trim has work. With a retention time of 0, only the last ledger waits for it.
-pub(super) fn aged_after(retention: Retention) -> Option<Duration> {
-    retention.time.map(|time| if time.is_zero() { ROLLOVER_AGE } else { time })
-}
 
 pub(super) fn note_time(aging: &Aging, time: Option<Duration>) {
     aging.send_if_modified(|shortest| {
@@ -69,7 +64,7 @@ pub(super) async fn trim_aged(topics: &Topics, aging: &Aging) {
         };
         let Some(topic) = &*topic else { continue };
         let retention = topic.ledger().retention();
-        shortest = shorter(shortest, aged_after(retention));
+        shortest = shorter(shortest, retention.rollover_age());
         topic.ledger().roll_over_aged();
         if topic.ledger().expired(&retention).ledgers > 0 || topic.ledger().waits_for_own_cursors()
         {

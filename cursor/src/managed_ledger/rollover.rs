@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::append::Replies;
 use super::error::{CloseError, Refusal};
 use super::open::known_end;
-use super::trimming::Recorded;
+use super::trimming::{Recorded, Retention};
 use super::{
     Confirmations, Current, Door, Ending, Inner, Intake, ManagedLedger, Progress, State, now_ms,
 };
@@ -70,9 +70,8 @@ impl ManagedLedger {
 }
 
 impl ManagedLedger {
-    /// Begins another ledger if the last one has entries that nobody needs any more and is as old as the retention time, or
-    /// [`ROLLOVER_AGE`] if there is none: the last ledger of a topic never goes, so an idle topic would keep it for ever.
-    /// Time alone does not bring it about.
+    /// Rolls over a fully acknowledged last ledger that is as old as the retention time, so that an idle topic can be
+    /// trimmed. With a time or size of 0, the age is [`ROLLOVER_AGE`]. The owner must call this periodically.
     pub fn roll_over_aged(&self) {
         let inner = &self.0;
         let floor = inner.floor();
@@ -85,23 +84,51 @@ impl ManagedLedger {
             drop(inner.start_rollover());
         }
     }
+
+    /// Rolls over a fully acknowledged last ledger of any age, if the retention keeps nothing. Waits for the attempt.
+    #[doc(hidden)]
+    pub async fn roll_over_expired(&self) {
+        let floor = self.0.backlog_start();
+        let rollover = {
+            let mut state = self.0.state.lock();
+            let is_due = state.retention.keeps_nothing() && state.is_idle(floor);
+            let Some(current) = state.current.as_mut().filter(|_| is_due) else { return };
+            current.progress = Progress::RollingOver;
+            self.0.start_rollover()
+        };
+        let _ = rollover.await;
+    }
+}
+
+impl Retention {
+    fn keeps_nothing(&self) -> bool {
+        self.time == Some(Duration::ZERO) || self.bytes == Some(0)
+    }
+
+    /// The age at which an idle topic rolls over. It is never 0, or each entry would get its own ledger.
+    #[doc(hidden)]
+    pub fn rollover_age(&self) -> Option<Duration> {
+        let time = self.time.filter(|time| !time.is_zero());
+        time.into_iter().chain(self.keeps_nothing().then_some(ROLLOVER_AGE)).min()
+    }
 }
 
 impl State {
     pub(super) fn is_aged(&self, floor: Offset, now_ms: u64) -> bool {
-        let (Some(time), Some(current)) = (self.retention.time, &self.current) else {
+        let (Some(age_max), Some(current)) = (self.retention.rollover_age(), &self.current) else {
             return false;
         };
-        // With no time at all each entry would have a ledger of its own.
-        let age_max = if time.is_zero() { ROLLOVER_AGE } else { time };
         let age_ms = now_ms.saturating_sub(current.created_at_ms);
-        let open = self.chain.ledgers().next_back();
+        self.is_idle(floor) && u128::from(age_ms) >= age_max.as_millis()
+    }
+
+    /// Whether the last ledger is open, has entries, and has none in flight or after `floor`.
+    fn is_idle(&self, floor: Offset) -> bool {
         matches!(self.intake, Intake::Open)
-            && current.progress == Progress::Writing
+            && self.current.as_ref().is_some_and(|it| it.progress == Progress::Writing)
             && self.queue.len() == 0
-            && open.is_some_and(|info| info.entries > 0)
+            && self.chain.ledgers().next_back().is_some_and(|info| info.entries > 0)
             && floor >= self.chain.end()
-            && u128::from(age_ms) >= age_max.as_millis()
     }
 }
 

@@ -23,8 +23,8 @@ pub(crate) enum TopicCommand {
     },
     /// Delete ledgers that all cursors have acknowledged and whose retention has expired.
     ///
-    /// The default retention is unlimited; see georepl topic retention. The current ledger is never
-    /// deleted.
+    /// The default retention is unlimited; see georepl topic retention. The open ledger is deleted
+    /// only if the retention's time or size is 0.
     #[command(after_help = "Examples:\n  georepl topic trim --region data/west orders")]
     Trim(OneTopic),
     /// Show or set how long a topic keeps acknowledged entries.

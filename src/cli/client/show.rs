@@ -557,7 +557,12 @@ pub(super) fn retained(out: &mut dyn Write, report: &Retained) -> Shown {
         "{topic}: acknowledged entries are retained {time}{bytes}; \
          {deleted_entries} entries in {deleted_ledgers} ledgers {deleted}"
     )?;
-    if seconds.is_some() {
+    if *seconds == Some(0) || report.bytes == Some(0) {
+        writeln!(
+            out,
+            "acknowledged entries in the open ledger follow later; `georepl topic trim` deletes them now"
+        )?;
+    } else if seconds.is_some() {
         writeln!(out, "the other entries follow when their ledger has been closed for that long")?;
     }
     if *default {
