@@ -180,8 +180,9 @@ impl Admin {
         if let Some(region) = self.source().region().filter(|_| !is_applied) {
             remotes.extend(region.remotes_by_rules(topic).await.map_err(Error::other)?);
         }
+        // Without the daemon, its default retention is unknown.
         if let Some((region, ledger)) = self.source().region().zip(record.ledger.as_ref())
-            && ledger.retention() != Retention::FOREVER
+            && (ledger.retention() != Retention::FOREVER || !self.manager.has_rules())
         {
             remotes.extend(region.holds().awaited_remotes(topic));
         }

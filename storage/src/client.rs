@@ -151,6 +151,14 @@ impl LedgerClient {
         &self.core.config
     }
 
+    /// The number of registered bookies that accept writes.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn writable_bookies(&self) -> usize {
+        let bookies = self.registry.bookies().borrow().clone();
+        bookies.iter().filter(|it| it.mode == crate::bookie_rules::Mode::Writable).count()
+    }
+
     pub(crate) const fn core(&self) -> &Arc<Core> {
         &self.core
     }

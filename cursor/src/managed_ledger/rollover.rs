@@ -77,6 +77,7 @@ impl ManagedLedger {
         let floor = inner.floor();
         let mut state = inner.state.lock();
         if state.is_aged(floor, now_ms())
+            && !inner.would_stop_appends(&state)
             && let Some(current) = &mut state.current
         {
             current.progress = Progress::RollingOver;
@@ -91,7 +92,9 @@ impl ManagedLedger {
         let floor = self.0.backlog_start();
         let rollover = {
             let mut state = self.0.state.lock();
-            let is_due = state.retention.keeps_nothing() && state.is_idle(floor);
+            let is_due = state.retention.keeps_nothing()
+                && state.is_idle(floor)
+                && !self.0.would_stop_appends(&state);
             let Some(current) = state.current.as_mut().filter(|_| is_due) else { return };
             current.progress = Progress::RollingOver;
             self.0.start_rollover()
@@ -162,6 +165,11 @@ impl Intake {
 }
 
 impl Inner {
+    /// Whether enough bookies are writable for the open ledger, but too few for a new one.
+    fn would_stop_appends(&self, state: &State) -> bool {
+        (state.sizes.ack()..state.sizes.ensemble()).contains(&self.client.writable_bookies())
+    }
+
     pub(super) async fn create_ledger(self: &Arc<Self>) -> Result<LedgerWriter, CreateError> {
         let sizes = self.state.lock().sizes;
         self.ledgers().create(sizes, Arc::new(Confirmations(Arc::downgrade(self)))).await

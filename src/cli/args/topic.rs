@@ -30,8 +30,8 @@ pub(crate) enum TopicCommand {
     /// Show or set how long a topic keeps acknowledged entries.
     ///
     /// An entry expires when it is older than --time, or when the entries after it reach --size.
-    /// Expired entries are deleted in whole ledgers, and the current ledger stays. The setting is
-    /// stored with the topic, and replaces both limits of a daemon's default.
+    /// Expired entries are deleted in whole ledgers. The setting is stored with the topic, and replaces
+    /// both limits of a daemon's default.
     #[command(after_help = "\
 Examples:
   georepl topic retention --region data/west orders

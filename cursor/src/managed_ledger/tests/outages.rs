@@ -167,3 +167,18 @@ async fn default_entry_limit_waits_ten_minutes_on_a_store_with_a_size_limit() {
     tokio::time::advance(Duration::from_secs(600)).await;
     assert_eq!(append(&topic, 2).await[1].ledger, LedgerId(1));
 }
+
+#[tokio::test(start_paused = true)]
+async fn idle_topic_keeps_a_writable_ledger_that_it_cannot_replace() {
+    let region = Region::new();
+    let topic = region.topic().await;
+    topic.set_retention(Retention::NONE).await.unwrap();
+    append(&topic, 1).await;
+    set_mode(&region, 1, Mode::ReadOnly);
+    topic.roll_over_expired().await;
+    topic.append("x".into()).await.unwrap();
+    set_mode(&region, 1, Mode::Writable);
+    topic.roll_over_expired().await;
+    topic.trim().await.unwrap();
+    assert_eq!(topic.start(), topic.end());
+}
