@@ -178,11 +178,10 @@ impl Admin {
         // The topic may have been created since the daemon stopped.
         let is_applied = self.manager.has_rules() && !self.manager.has_other_rules();
         if let Some(region) = self.source().region().filter(|_| !is_applied) {
-            remotes.extend(region.remotes_by_rules(topic).await.map_err(Error::other)?);
+            remotes.extend(region.holding_remotes(topic).await.map_err(Error::other)?);
         }
-        // Without the daemon, its default retention is unknown.
         if let Some((region, ledger)) = self.source().region().zip(record.ledger.as_ref())
-            && (ledger.retention() != Retention::FOREVER || !self.manager.has_rules())
+            && ledger.retention() != Retention::FOREVER
         {
             remotes.extend(region.holds().awaited_remotes(topic));
         }

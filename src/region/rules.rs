@@ -45,10 +45,12 @@ impl Region {
         Ok(self.in_time(StoredRules::read(&*self.store)).await?.1.has_rules())
     }
 
-    /// The remotes that the stored rules name for a topic.
-    pub(crate) async fn remotes_by_rules(&self, topic: &str) -> Result<BTreeSet<String>, Arc<str>> {
+    /// The remotes for which the stored rules, or the hold of a `replicate --follow`, keep a topic.
+    pub(crate) async fn holding_remotes(&self, topic: &str) -> Result<BTreeSet<String>, Arc<str>> {
         let (_, rules) = self.in_time(StoredRules::read(&*self.store)).await?;
-        Ok(rules.remotes_of(&normalized(&topic.into())).map(str::to_owned).collect())
+        let topic = normalized(&topic.into());
+        let awaited = rules.awaited_for(&topic, now_ms()).filter_map(|it| it.name.as_deref());
+        Ok(rules.remotes_of(&topic).chain(awaited).map(str::to_owned).collect())
     }
 
     /// From when on the rules have held a topic's entries for the remote. The topic may have been

@@ -151,12 +151,13 @@ impl LedgerClient {
         &self.core.config
     }
 
-    /// The number of registered bookies that accept writes.
+    /// The number of registered bookies, and how many of them accept writes.
     #[must_use]
     #[doc(hidden)]
-    pub fn writable_bookies(&self) -> usize {
+    pub fn bookie_counts(&self) -> (usize, usize) {
         let bookies = self.registry.bookies().borrow().clone();
-        bookies.iter().filter(|it| it.mode == crate::bookie_rules::Mode::Writable).count()
+        let writable = bookies.iter().filter(|it| it.mode == crate::bookie_rules::Mode::Writable);
+        (bookies.len(), writable.count())
     }
 
     pub(crate) const fn core(&self) -> &Arc<Core> {

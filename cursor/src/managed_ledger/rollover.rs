@@ -165,9 +165,11 @@ impl Intake {
 }
 
 impl Inner {
-    /// Whether enough bookies are writable for the open ledger, but too few for a new one.
+    /// Whether the open ledger can be written, but bookies are missing for a new one. A read-only
+    /// bookie is not missing: the open ledger may be what fills its disk.
     fn would_stop_appends(&self, state: &State) -> bool {
-        (state.sizes.ack()..state.sizes.ensemble()).contains(&self.client.writable_bookies())
+        let (registered, writable) = self.client.bookie_counts();
+        writable >= state.sizes.ack() && registered < state.sizes.ensemble()
     }
 
     pub(super) async fn create_ledger(self: &Arc<Self>) -> Result<LedgerWriter, CreateError> {

@@ -148,7 +148,7 @@ impl TopicSource for RegionSource {
         let (cursors, properties) = (ledger.cursors(), ledger.properties().await);
         if !is_running
             && !remotes(cursors.iter(), properties.keys()).contains(remote)
-            && !self.0.remotes_by_rules(topic).await.map_err(Error::other)?.contains(remote)
+            && !self.0.holding_remotes(topic).await.map_err(Error::other)?.contains(remote)
         {
             return Err(never_replicated(topic, remote));
         }

@@ -174,11 +174,13 @@ async fn idle_topic_keeps_a_writable_ledger_that_it_cannot_replace() {
     let topic = region.topic().await;
     topic.set_retention(Retention::NONE).await.unwrap();
     append(&topic, 1).await;
-    set_mode(&region, 1, Mode::ReadOnly);
+    let bookie = region.registry.bookies().borrow()[0].clone();
+    region.registry.unregister(&bookie.id);
     topic.roll_over_expired().await;
     topic.append("x".into()).await.unwrap();
-    set_mode(&region, 1, Mode::Writable);
+    region.registry.register(RegisteredBookie { mode: Mode::ReadOnly, ..bookie });
     topic.roll_over_expired().await;
+    topic.resumed().await.unwrap_err();
     topic.trim().await.unwrap();
     assert_eq!(topic.start(), topic.end());
 }
