@@ -20,7 +20,7 @@ use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
-use georepl_cursor::{ManagedCursor, ManagedLedger, Offset, Progress, StartAt};
+use georepl_cursor::{ManagedCursor, ManagedLedger, Offset, StartAt};
 use georepl_replicator::failback;
 use georepl_replicator::metrics::ReplicationState;
 use georepl_replicator::source::LogSource;
@@ -42,7 +42,7 @@ use super::{Cause, Retries, Start, monitor, repeats, restore, stall};
 use crate::error::{Error, ErrorKind};
 use crate::region::{Hold, Region};
 use crate::source::TopicSource;
-use crate::source::region::{LATE_START, lookup, loss, pause, search, stops};
+use crate::source::region::{lookup, loss, pause, search, stops};
 
 const RESTART: Backoff =
     Backoff { first: Duration::from_secs(1), longest: Duration::from_secs(15) };
@@ -423,10 +423,6 @@ impl Supervisor {
             false => self.first_start(region).await?.resolve(&topic).await?,
         };
         let cursor = lookup::open_cursor(&topic, remote.name(), start).await?;
-        if start != StartAt::Earliest && cursor.mark_delete_offset() > topic.start() {
-            let note = |progress: &mut Progress| _ = progress.others.insert(LATE_START.into(), 1);
-            cursor.store(&note).await.map_err(Error::other)?;
-        }
         if paused {
             cursor.close().await.map_err(Error::other)?;
             replication.set_quarantine(cursor.progress().kept.len());

@@ -53,6 +53,19 @@ impl Region {
         Ok(rules.remotes_of(&topic).chain(awaited).map(str::to_owned).collect())
     }
 
+    /// The start time of the rule that holds a topic for the remote. `None` if all entries are due.
+    pub(crate) async fn held_since(
+        &self,
+        (topic, remote): (&str, &str),
+    ) -> Result<Option<SystemTime>, Arc<str>> {
+        let (_, rules) = self.in_time(StoredRules::read(&*self.store)).await?;
+        let topic = normalized(&topic.into());
+        let is_awaited =
+            rules.awaited_for(&topic, now_ms()).any(|it| it.name.as_deref() == Some(remote));
+        let since = rules.since(&topic, remote).filter(|since| *since > 0 && !is_awaited);
+        Ok(since.map(|since| UNIX_EPOCH + Duration::from_millis(since + 1)))
+    }
+
     /// From when on the rules have held a topic's entries for the remote. The topic may have been
     /// created while no manager was running. For a rule's own replication, that is `None` unless it
     /// is before the rule's start.

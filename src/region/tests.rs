@@ -706,7 +706,7 @@ async fn trim_deletes_an_acknowledged_open_ledger_only_if_the_retention_keeps_no
         assert_eq!(Region::trim(&topic).await.unwrap(), 0, "the cursor has a backlog");
         cursor.clear_backlog().await.unwrap();
         assert_eq!(Region::trim(&topic).await.unwrap(), deleted, "{retention:?}");
-        assert_eq!(topic.ledger().start().get(), deleted as u64);
+        assert_eq!(topic.ledger().start().get(), deleted);
         assert_eq!(retention.rollover_age(), if deleted == 1 { Some(ROLLOVER_AGE) } else { day });
         topic.publish(message(1)).await.unwrap();
         assert_eq!(cursor.backlog(), 1);

@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
-use georepl_cursor::{ManagedCursor, ManagedLedger, OpenCursorError, StartAt};
+use georepl_cursor::{ManagedCursor, ManagedLedger, OpenCursorError, Progress, StartAt};
 use georepl_replicator::EmbeddedTopic;
+use georepl_replicator::source::LogSource;
 
+use super::LATE_START;
 use crate::error::Error;
 use crate::region::{CURSOR_PREFIX, Region};
 use crate::source::{Mode, never_replicated};
@@ -41,7 +43,12 @@ pub(crate) async fn open_cursor(
     remote: &str,
     start: StartAt,
 ) -> Result<Arc<ManagedCursor>, Error> {
-    ManagedCursor::open(ledger, &cursor_name(remote), start).await.map_err(advised)
+    let cursor = ManagedCursor::open(ledger, &cursor_name(remote), start).await.map_err(advised)?;
+    if start != StartAt::Earliest && cursor.mark_delete_offset() > ledger.start() {
+        let note = |progress: &mut Progress| _ = progress.others.insert(LATE_START.into(), 1);
+        cursor.store(&note).await.map_err(Error::other)?;
+    }
+    Ok(cursor)
 }
 
 pub(crate) fn has_cursor(ledger: &ManagedLedger, remote: &str) -> bool {

@@ -152,6 +152,15 @@ impl TopicSource for RegionSource {
         {
             return Err(never_replicated(topic, remote));
         }
+        // Only a cursor keeps the backlog after a hold ends. A running replication creates its own.
+        if paused && !is_running && !lookup::has_cursor(&ledger, remote) {
+            let start = match self.0.held_since((topic, remote)).await.map_err(Error::other)? {
+                Some(time) => search::position_at(&ledger, search::search(&ledger, time).await?),
+                None => StartAt::Earliest,
+            };
+            let cursor = lookup::open_cursor(&ledger, remote, start).await?;
+            cursor.close().await.map_err(Error::other)?;
+        }
         pause::record(&ledger, remote, paused).await
     }
 

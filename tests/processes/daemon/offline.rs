@@ -145,6 +145,8 @@ fn held_topic_can_be_paused_and_history_before_a_late_start_counts_when_it_is_cl
     let west = West::new("");
     west.publish("new", &lines(0..4));
     west.run("pause new --remote east");
+    let why = stdout(&on(&west.region, &["why", "new"]));
+    assert!(why.contains("paused"), "{why}");
     let mut daemon = west.start("");
     until("the pause", || daemon.replications().into_iter().find(|it| it["reason"] == "paused"));
     assert!(daemon.stop("TERM").success());
