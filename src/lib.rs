@@ -31,9 +31,15 @@ pub use admin::Admin;
 pub use error::{Error, ErrorKind};
 pub use manager::Manager;
 pub use region::{
-    Absent, CloseRegionError, ClusterError, FailedBookie, Memory, Misplaced, MissingBookie,
-    MoveBookieError, MovedBookie, OpenRegionError, Region, RegionBuilder, RenewRegionBookieError,
-    SetQuorumsError, TopicHeld, TopicReader,
+    Absent, CloseRegionError, ClusterError, MissingBookie, OpenRegionError, Region, RegionBuilder,
+    SetQuorumsError, TopicReader,
+};
+
+// Public for the other crates, the tests and released programs, but not in the reference.
+#[doc(hidden)]
+pub use region::{
+    FailedBookie, Memory, Misplaced, MoveBookieError, MovedBookie, RenewRegionBookieError,
+    TopicHeld,
 };
 
 /// The readme's example is compiled and run with the tests.

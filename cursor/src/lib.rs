@@ -62,8 +62,6 @@ mod claim;
 mod cursor;
 
 #[cfg(feature = "io")]
-pub use claim::{Claim, LedgerSample, Owner, claim, sample_ledgers};
-#[cfg(feature = "io")]
 pub use cursor::{
     ACKED_RANGES_MAX, DeleteError, ManagedCursor, MarkDeleteError, OpenCursorError,
     ReadEntriesError, ReadSink,
@@ -71,26 +69,49 @@ pub use cursor::{
 #[cfg(feature = "io")]
 pub use entry_cache::EntryCache;
 #[cfg(feature = "io")]
-pub use listing::{topic_exists, topics, topics_assuming};
+pub use listing::{topic_exists, topics};
 #[cfg(feature = "io")]
 pub use managed_ledger::{
-    AppendBatch, AppendError, AppendPermit, BacklogFull, BacklogQuota, BeyondQuota, ChangeError,
-    CloseError, Entry, Expired, Lost, ManagedLedger, ManagedLedgerConfig, OpenError, ROLLOVER_AGE,
-    ReadError, Refusal, Retention, StoredTopic, WeakManagedLedger,
+    AppendError, BacklogFull, BacklogQuota, BeyondQuota, ChangeError, CloseError, Entry, Expired,
+    Lost, ManagedLedger, ManagedLedgerConfig, OpenError, ROLLOVER_AGE, ReadError, Refusal,
+    Retention,
 };
 #[cfg(feature = "io")]
-pub use names::{InvalidName, NAME_BYTES_MAX, OWN_CURSORS, check_topic_name, full_name, key_name};
+pub use names::{InvalidName, NAME_BYTES_MAX, OWN_CURSORS, check_topic_name};
 #[cfg(feature = "io")]
-pub use snapshots::{LoadError, PersistError, RECORD_RANGES_MAX, SNAPSHOTS_PER_LEDGER_MAX};
+pub use snapshots::{LoadError, PersistError};
 
 pub use acked::Acked;
 
-pub use chain::{Chain, LedgerInfo, LedgerOutOfOrder, LedgerState, Located, Segment};
+pub use chain::LedgerOutOfOrder;
 pub use machine::{
     Generation, Machine, MarkDeleteRefused, Output, READS_IN_FLIGHT_MAX, ReadFailed, ReadId,
     ReadLimits, ReadOutcome, ReadRefused, ReadStart, Rewound,
 };
-pub use position::{Offset, ParsePositionError, Place, Position, StartAt};
+pub use position::{Offset, Position, StartAt};
 pub use progress::{InvalidProperty, KEPT_MAX, Kept, Loss, Progress, Published};
-pub use records::{CursorRecord, ListedEnd, ListedLedger, RecordError, Snapshot, TopicRecord};
+pub use records::RecordError;
+
+// Public for the other crates, the tests and released programs, but not in the reference.
+#[doc(hidden)]
+pub use chain::{Chain, LedgerInfo, LedgerState, Located, Segment};
+#[cfg(feature = "io")]
+#[doc(hidden)]
+pub use claim::{Claim, LedgerSample, Owner, claim, sample_ledgers};
+#[cfg(feature = "io")]
+#[doc(hidden)]
+pub use listing::topics_assuming;
+#[cfg(feature = "io")]
+#[doc(hidden)]
+pub use managed_ledger::{AppendBatch, AppendPermit, StoredTopic, WeakManagedLedger};
+#[cfg(feature = "io")]
+#[doc(hidden)]
+pub use names::{full_name, key_name};
+#[doc(hidden)]
+pub use position::{ParsePositionError, Place};
+#[doc(hidden)]
+pub use records::{CursorRecord, ListedEnd, ListedLedger, Snapshot, TopicRecord};
+#[cfg(feature = "io")]
+#[doc(hidden)]
+pub use snapshots::{RECORD_RANGES_MAX, SNAPSHOTS_PER_LEDGER_MAX};
 pub use stats::{CursorInternalStats, LedgerInternalStats, ManagedLedgerInternalStats};

@@ -487,6 +487,7 @@ impl<E> Machine<E> {
     }
 
     /// The single entries behind mark-delete that are acknowledged.
+    #[doc(hidden)]
     pub fn acked(&self) -> &Acked {
         &self.acked
     }
@@ -536,6 +537,7 @@ impl<E> Machine<E> {
     ///
     /// # Panics
     /// When outputs, which carry the old number, were not drained.
+    #[doc(hidden)]
     pub fn renumber(&mut self, generation: Generation) {
         assert!(self.outputs.is_empty(), "outputs name the old generation");
         self.generation = generation;

@@ -235,6 +235,7 @@ impl ManagedLedger {
     /// # Errors
     /// [`AppendError::Refused`] when the topic takes no appends, also while waiting;
     /// [`AppendError::BacklogFull`].
+    #[doc(hidden)]
     pub async fn reserve(&self, bytes: u64) -> Result<AppendPermit, AppendError> {
         let mut epoch = self.write_epoch();
         if epoch % 2 == 1 {
@@ -260,6 +261,7 @@ impl ManagedLedger {
 
     /// Appends a batch, one entry per payload, with a permit for its whole size. Returns at once;
     /// batches get their places in the order of the calls.
+    #[doc(hidden)]
     pub fn append_batch(&self, permit: AppendPermit, payloads: Vec<Bytes>) -> AppendBatch {
         let (reply, receiver) = oneshot::channel();
         let checked = self.0.check_batch(&permit, &payloads);

@@ -22,6 +22,7 @@ pub struct ReplicatorConfig {
     /// What becomes of an entry that cannot be published. Default: it blocks.
     pub poison: Poison,
     /// Who hears of the markers that came from the remote. Default: nobody.
+    #[doc(hidden)]
     pub markers: Option<Arc<dyn MarkerHook>>,
 }
 

@@ -172,6 +172,7 @@ impl Replicator {
     ///
     /// # Errors
     /// [`NewReplicatorError`].
+    #[doc(hidden)]
     pub async fn new(
         config: ReplicatorConfig,
         cursor: Arc<ManagedCursor>,

@@ -31,6 +31,7 @@ pub mod message;
 #[doc(hidden)]
 pub mod position_text;
 
+#[doc(hidden)]
 pub mod filter;
 mod session;
 
@@ -92,40 +93,58 @@ pub mod conformance;
 
 #[cfg(feature = "io")]
 pub use budget::{MemoryBudget, MemoryShare, MemoryUsage};
-pub use change::{Change, Command, CommandRefused, Poison};
+pub use change::{CommandRefused, Poison};
 pub use config::{ConfigError, ReplicatorConfig};
 #[cfg(feature = "io")]
-pub use driver::{BuildError, Ended, Leftover, NewReplicatorError, Replicator, ReplicatorBuilder};
-pub use filter::{MarkerHook, PassReason};
+pub use driver::{BuildError, Ended, Leftover, Replicator, ReplicatorBuilder};
 pub use georepl_storage::Backoff;
 pub use limits::{Limits, LimitsError};
-pub use machine::{
-    Accounting, Held, Input, Machine, MemoryDemand, Output, SendPermit, State, Stop,
-};
+pub use machine::{Accounting, State};
 #[cfg(feature = "io")]
 #[doc(hidden)]
 pub use partition::partition_of;
-pub use port::{CursorPort, RemotePort, run};
 pub use producer::target;
 #[cfg(feature = "io")]
 pub use producer::{
-    CHECKPOINT_BYTES, CHECKPOINT_ENTRIES, EmbeddedRemote, EmbeddedTopic, EmbeddedTopicConfig,
-    EmbeddedTopics, EventSink, FaultCounts, FaultyRemote, InvalidSource, KEEPER, LogRemote,
-    LogWriter, OpenTopicError, OpenedSession, Opening, Prepared, PublishError, ReleaseOrder,
-    RemoteFaults, RemoteProducer, RemoteSession, SessionEvent, SessionEvents, WallClock,
-    WithSchemas,
+    EmbeddedRemote, EmbeddedTopic, EmbeddedTopicConfig, EmbeddedTopics, InvalidSource, LogRemote,
+    LogWriter, OpenTopicError, OpenedSession, Opening, Prepared, PublishError, RemoteProducer,
+    RemoteSession, SessionEvents,
 };
 #[cfg(feature = "io")]
 pub use rate::{Rate, RateLimiter};
 #[cfg(feature = "io")]
-pub use schema::{EmbeddedSchemas, Schema, SchemaError, SchemaSource};
+pub use schema::{Schema, SchemaError, SchemaSource};
 pub use session::{
-    Incarnation, Irregularities, OpenError, Outgoing, Receipt, Refusal, Revision, SessionId,
-    Source, Watermark,
+    Incarnation, OpenError, Outgoing, Receipt, Refusal, Revision, SessionId, Source, Watermark,
 };
 #[cfg(feature = "io")]
 pub use stats::ReplicatorStats;
 pub use why::{
     Diagnosis, Reason, RewindReason, RewindReasons, StopReason, TransactionEnd, Wait, Wake, Why,
 };
+
+// Public for the other crates, the tests and released programs, but not in the reference.
+#[doc(hidden)]
+pub use change::{Change, Command};
+#[cfg(feature = "io")]
+#[doc(hidden)]
+pub use driver::NewReplicatorError;
+#[doc(hidden)]
+pub use filter::{MarkerHook, PassReason};
+#[doc(hidden)]
+pub use machine::{Held, Input, Machine, MemoryDemand, Output, SendPermit, Stop};
+#[doc(hidden)]
+pub use port::{CursorPort, RemotePort, run};
+#[cfg(feature = "io")]
+#[doc(hidden)]
+pub use producer::{
+    CHECKPOINT_BYTES, CHECKPOINT_ENTRIES, EventSink, FaultCounts, FaultyRemote, KEEPER,
+    ReleaseOrder, RemoteFaults, SessionEvent, WallClock, WithSchemas,
+};
+#[cfg(feature = "io")]
+#[doc(hidden)]
+pub use schema::EmbeddedSchemas;
+#[doc(hidden)]
+pub use session::Irregularities;
+#[doc(hidden)]
 pub use window::{Content, Delivered, Settled, Window};

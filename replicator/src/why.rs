@@ -120,6 +120,7 @@ pub struct RewindReasons(u8);
 
 impl RewindReasons {
     /// Adds a reason. One burst of failures, one set, one rewind.
+    #[doc(hidden)]
     pub fn insert(&mut self, reason: RewindReason) {
         self.0 |= 1 << reason as u8;
     }

@@ -49,6 +49,9 @@ use crate::pattern::Pattern;
 use crate::region::Region;
 use crate::source::TopicSource;
 use crate::source::region::lookup;
+
+// Public for the other crates, the tests and released programs, but not in the reference.
+#[doc(hidden)]
 pub use crate::source::region::search::resolve_position;
 pub use crate::source::{Arrival, CursorMove, Mode};
 
@@ -107,6 +110,7 @@ impl Admin {
     ///
     /// # Errors
     /// [`InvalidInput`](crate::ErrorKind::InvalidInput) if the source is a Pulsar cluster.
+    #[doc(hidden)]
     pub fn require_region(&self) -> Result<(), Error> {
         self.try_region().map(drop)
     }

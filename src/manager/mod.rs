@@ -50,7 +50,6 @@ use georepl_replicator::{MemoryUsage, SchemaSource};
 use parking_lot::Mutex;
 
 use self::context::Context;
-pub use self::discovery::TopicWatch;
 pub(crate) use self::losses::Cause;
 pub use self::losses::Dropped;
 use self::losses::Losses;
@@ -73,11 +72,16 @@ pub use self::start::Start;
 #[cfg(feature = "pulsar")]
 pub(crate) use self::subscriptions::{Handover, Records, Run};
 #[cfg(feature = "pulsar")]
-pub use self::subscriptions::{
-    PolicyRecord, RunUpdate, SchemaHistory, SubscriptionPositions, SubscriptionStore,
-};
+pub use self::subscriptions::{PolicyRecord, RunUpdate, SchemaHistory};
 use crate::error::Error;
 pub use crate::pattern::Pattern;
+
+// Public for the other crates, the tests and released programs, but not in the reference.
+#[doc(hidden)]
+pub use self::discovery::TopicWatch;
+#[cfg(feature = "pulsar")]
+#[doc(hidden)]
+pub use self::subscriptions::{SubscriptionPositions, SubscriptionStore};
 use crate::region::Region;
 use crate::source::region::{RegionSource, lookup, stops};
 use crate::source::{Arrival, Link, TopicSource};
@@ -242,6 +246,7 @@ impl Manager {
     }
 
     /// Follows the region's topics, for a caller that starts replications itself.
+    #[doc(hidden)]
     pub fn watch_topics(&self) -> TopicWatch {
         TopicWatch::new(self.0.context.clone(), self.0.scan_interval.clone())
     }

@@ -86,6 +86,7 @@ impl Options {
 
     /// These options for a topic that was created after its replication was requested. All its
     /// entries are new, so [`Start::Latest`] becomes [`Start::Earliest`].
+    #[doc(hidden)]
     pub fn for_new_topic(self) -> Self {
         match self.start {
             Start::Latest | Start::Replicator => self.start(Start::Earliest),
@@ -133,6 +134,7 @@ impl Options {
     ///
     /// # Errors
     /// [`InvalidInput`](crate::ErrorKind::InvalidInput), with the remedy.
+    #[doc(hidden)]
     pub fn check(&self, is_pulsar: bool) -> Result<(), Error> {
         Err(Error::invalid(match self {
             Self { start: Start::Replicator, .. } if !is_pulsar => Start::NEEDS_PULSAR,

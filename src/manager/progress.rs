@@ -59,6 +59,7 @@ pub struct Progress {
 
 impl Progress {
     /// Adds the counters of an earlier run.
+    #[doc(hidden)]
     pub fn include(&mut self, earlier: &Self) {
         self.published += earlier.published;
         self.duplicate += earlier.duplicate;

@@ -139,6 +139,7 @@ impl Remote {
     /// Sets where a remote that is not Pulsar stores the positions of [`subscriptions`](Self::subscriptions).
     #[cfg(feature = "pulsar")]
     #[must_use]
+    #[doc(hidden)]
     pub fn subscription_store(self, store: Arc<dyn SubscriptionStore>) -> Self {
         Self { destination: Some(Destination::Store(store)), ..self }
     }

@@ -32,6 +32,7 @@ impl Region {
     }
 
     /// The other process that owns the topic. `None` also if the store does not respond.
+    #[doc(hidden)]
     pub async fn other_owner(&self, topic: &str) -> Option<TopicHeld> {
         let Tenure::Claims(owners) = &self.tenure else { return None };
         match owners.check_free(topic).await {

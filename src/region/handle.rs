@@ -247,22 +247,26 @@ impl Region {
     }
 
     /// Where the process that holds the region may serve others; none without a directory.
+    #[doc(hidden)]
     pub fn socket(&self) -> Option<PathBuf> {
         self.disk().map(|disk| directory::socket_in(disk.directory()))
     }
 
     /// Where the region of this directory is served, if it is.
+    #[doc(hidden)]
     pub fn socket_in(directory: &Path) -> PathBuf {
         directory::socket_in(directory)
     }
 
     /// The file in this directory that is locked while its region is held. It is the same one as long as the directory
     /// is neither renamed nor replaced.
+    #[doc(hidden)]
     pub fn lock_in(directory: &Path) -> PathBuf {
         directory::lock_in(directory)
     }
 
     /// The name of the region in this directory, which need not be open. `None` if it has no readable region. Blocks.
+    #[doc(hidden)]
     pub fn name_in(directory: &Path) -> Option<String> {
         Some(directory::read_manifest(directory).ok()??.name)
     }
@@ -277,6 +281,7 @@ impl Region {
     }
 
     /// What of the region is no longer where it was opened. While something is, its bookies acknowledge nothing.
+    #[doc(hidden)]
     pub fn misplaced(&self) -> Option<Misplaced> {
         self.disk().and_then(HeldDisk::gone)
     }
@@ -294,23 +299,27 @@ impl Region {
     }
 
     /// The bookies that serve now.
+    #[doc(hidden)]
     pub fn registered(&self) -> Arc<[RegisteredBookie]> {
         self.registry.bookies().borrow().clone()
     }
 
     /// The region's own bookies that were opened and serve no more, because their disk failed or their files do not lie
     /// where they were opened, for which this looks. They are tried again every few seconds.
+    #[doc(hidden)]
     pub fn failed(&self) -> Vec<FailedBookie> {
         let failed = |(bookie, reason)| FailedBookie { bookie, reason };
         self.embedded.iter().flat_map(|store| store.failed()).map(failed).collect()
     }
 
     /// The bookies of a region in memory; none of any other.
+    #[doc(hidden)]
     pub fn memory(&self) -> Option<&Memory> {
         self.memory.as_ref()
     }
 
     /// The way to the bookies, for faults on it.
+    #[doc(hidden)]
     pub fn transport(&self) -> &FaultTransport {
         &self.transport
     }
@@ -337,6 +346,7 @@ impl Region {
     }
 
     /// The schemas of its topics. On BookKeeper they include those that Pulsar stored.
+    #[doc(hidden)]
     pub fn schema_store(&self) -> EmbeddedSchemas {
         let schemas = EmbeddedSchemas::new(self.store());
         match self.embedded {

@@ -63,6 +63,7 @@ impl Region {
     ///
     /// # Errors
     /// [`MoveBookieError`].
+    #[doc(hidden)]
     pub fn move_bookie(
         directory: &Path,
         bookie: &BookieId,

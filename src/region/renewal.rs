@@ -23,6 +23,7 @@ impl Region {
     ///
     /// # Panics
     /// Outside a tokio runtime, and if threads cannot be started.
+    #[doc(hidden)]
     pub async fn renew_bookie(
         directory: impl Into<PathBuf>,
         bookie: &BookieId,

@@ -125,6 +125,7 @@ pub use writer::LedgerWriter;
 impl LedgerClient {
     /// A client of these bookies and this store.
     #[must_use]
+    #[doc(hidden)]
     pub fn new(
         transport: Arc<dyn BookieTransport>,
         store: Arc<dyn MetadataStore>,
@@ -260,6 +261,7 @@ impl LedgerClient {
     ///
     /// # Errors
     /// As [`recover`](Self::recover).
+    #[doc(hidden)]
     pub async fn recover_reporting(
         &self,
         ledger: LedgerId,
@@ -274,6 +276,7 @@ impl LedgerClient {
     ///
     /// # Errors
     /// As [`recover`](Self::recover).
+    #[doc(hidden)]
     pub async fn recover_assuming_intact(
         &self,
         ledger: LedgerId,
@@ -326,6 +329,7 @@ impl LedgerClient {
     ///
     /// # Errors
     /// [`CheckError`]; that copies are missing is none.
+    #[doc(hidden)]
     pub async fn check(
         &self,
         ledger: LedgerId,
@@ -339,6 +343,7 @@ impl LedgerClient {
     ///
     /// # Errors
     /// [`MetadataError`].
+    #[doc(hidden)]
     pub async fn marked(&self) -> Result<Vec<LedgerId>, MetadataError> {
         marks::all(&self.core).await
     }
@@ -347,6 +352,7 @@ impl LedgerClient {
     ///
     /// # Errors
     /// [`RecordError`].
+    #[doc(hidden)]
     pub async fn metadata(&self, ledger: LedgerId) -> Result<LedgerMetadata, RecordError> {
         Ok(self.core.known_record(ledger).await?.0)
     }

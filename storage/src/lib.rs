@@ -22,6 +22,7 @@
 mod backoff;
 mod time;
 
+#[doc(hidden)]
 pub mod send_limit;
 
 mod id;
@@ -45,6 +46,7 @@ mod disk;
 
 mod metadata;
 
+#[doc(hidden)]
 pub mod lease;
 
 mod transport;
@@ -100,63 +102,78 @@ pub mod autorecovery;
 mod storage;
 
 #[cfg(feature = "io")]
+#[doc(hidden)]
 pub mod fault;
 
 pub use crate::{
     backoff::Backoff,
-    bookie::rules as bookie_rules,
     config::{ClientConfig, RecoveryStart},
-    entry::{DigestKey, DigestType, Digester, Entry, EntryError, MasterKey, Password},
+    entry::{DigestType, EntryError, Password},
     error::Advice,
-    fragments::{Fragment, FragmentEnd, fragments, is_closed},
     id::{BookieId, EntryId, Instance, LedgerId},
-    metadata::{
-        FormatError, FormatVersion, InvalidMetadata, InvalidTransition, LedgerEnd, LedgerMetadata,
-        LedgerState, LengthIs, RecordAnswer, RecordRequest, Version, decode as decode_metadata,
-        encode as encode_metadata,
-    },
-    placement::{NotEnoughBookies, Placement, choose_ensemble},
-    quorum::{
-        AckQuorum, AckSet, Coverage, ENSEMBLE_SIZE_MAX, InvalidQuorumSizes, LacAnswers, LacQuorum,
-        QuorumSizes, Slot, SlotSet,
-    },
-    registry::RegisteredBookie,
+    metadata::{FormatError, InvalidMetadata, InvalidTransition, LedgerEnd, Version},
+    placement::{NotEnoughBookies, Placement},
+    quorum::{ENSEMBLE_SIZE_MAX, InvalidQuorumSizes, QuorumSizes},
     replica::{Answers, ReplicaError},
-    shortfall::Shortfall,
-    time::Time,
-    transport::{
-        AddKind, BookieError, Evidence, Request, RequestBody, RequestId, Response, ResponseBody,
-    },
-    write::{CloseError, ClosedElsewhere, WriterStats},
+    transport::BookieError,
+    write::{CloseError, ClosedElsewhere},
 };
 #[cfg(feature = "io")]
 pub use crate::{
-    bookie::{
-        DeleteLedgersError, DurableBookies, DurableConfig, LAC_WAITS_MAX, MemoryBookies,
-        OpenBookieError, RenewBookieError,
-    },
-    check::{CheckError, CheckReport, CopyRun, CopyState, FragmentReport},
+    bookie::{DurableConfig, OpenBookieError},
     client::{CreateError, LedgerClient, LedgerOptions, LedgerWriter, OpenError},
-    disk::{DirectoryDisk, Disk, FileId, OpenFileError, Presence, Remedy},
-    mailbox::{Mailbox, MailboxClosed},
-    marks::Mark,
-    metadata::{
-        ClusterIdentity, Expected, LocalMetadataStore, MemoryMetadataStore, MetadataError,
-        MetadataStore, Versioned, WriterLeases, ledger_key,
-    },
+    disk::{OpenFileError, Remedy},
+    metadata::{Expected, MetadataError, MetadataStore, Versioned},
     read::{LacError, LacUnknown, LedgerEntry, LedgerReader, ReadError, RecordError, Tail},
-    registry::{BookieRegistry, MemoryBookieRegistry},
-    storage::{CollectError, EmbeddedError, EmbeddedStore, Storage},
-    time::Clock,
-    transport::{BookieTransport, CompletionSink},
+    storage::{EmbeddedError, Storage},
     write::AppendSink,
 };
 #[cfg(feature = "zookeeper")]
 pub use crate::{
     metadata::{
-        ConnectError, DigestAuth, InvalidMetadataServiceUri, LedgerLayout, MetadataServiceUri,
-        UnsupportedLayout, ZooKeeperConfig, ZooKeeperMetadata,
+        ConnectError, DigestAuth, LedgerLayout, MetadataServiceUri, UnsupportedLayout,
+        ZooKeeperConfig,
     },
-    registry::{InvalidRacks, ZooKeeperRegistry, registered_address},
     storage::{BookKeeperConfig, BookKeeperConnector},
+};
+
+// Public for the other crates, the tests and released programs, but not in the reference.
+#[cfg(feature = "io")]
+#[doc(hidden)]
+pub use crate::{
+    bookie::{DeleteLedgersError, DurableBookies, LAC_WAITS_MAX, MemoryBookies, RenewBookieError},
+    check::{CheckError, CheckReport, CopyRun, CopyState, FragmentReport},
+    disk::{DirectoryDisk, Disk, FileId, Presence},
+    mailbox::{Mailbox, MailboxClosed},
+    marks::Mark,
+    metadata::{
+        ClusterIdentity, LocalMetadataStore, MemoryMetadataStore, WriterLeases, ledger_key,
+    },
+    registry::{BookieRegistry, MemoryBookieRegistry},
+    storage::{CollectError, EmbeddedStore},
+    time::Clock,
+    transport::{BookieTransport, CompletionSink},
+};
+#[doc(hidden)]
+pub use crate::{
+    bookie::rules as bookie_rules,
+    entry::{DigestKey, Digester, Entry, MasterKey},
+    fragments::{Fragment, FragmentEnd, fragments, is_closed},
+    metadata::{
+        FormatVersion, LedgerMetadata, LedgerState, LengthIs, RecordAnswer, RecordRequest,
+        decode as decode_metadata, encode as encode_metadata,
+    },
+    placement::choose_ensemble,
+    quorum::{AckQuorum, AckSet, Coverage, LacAnswers, LacQuorum, Slot, SlotSet},
+    registry::RegisteredBookie,
+    shortfall::Shortfall,
+    time::Time,
+    transport::{AddKind, Evidence, Request, RequestBody, RequestId, Response, ResponseBody},
+    write::WriterStats,
+};
+#[cfg(feature = "zookeeper")]
+#[doc(hidden)]
+pub use crate::{
+    metadata::{InvalidMetadataServiceUri, ZooKeeperMetadata},
+    registry::{InvalidRacks, ZooKeeperRegistry, registered_address},
 };

@@ -127,6 +127,7 @@ impl Placement {
 
     /// Whether every write set spans two racks. Always true without racks, and for a write quorum of 1.
     #[must_use]
+    #[doc(hidden)]
     pub fn adheres(&self, sizes: QuorumSizes, ensemble: &[BookieId]) -> bool {
         !self.has_racks() || spread(sizes, &self.racks_of(ensemble)).violations.0 == 0
     }
@@ -135,6 +136,7 @@ impl Placement {
     ///
     /// # Errors
     /// [`NotEnoughBookies`].
+    #[doc(hidden)]
     pub fn choose_ensemble(
         &self,
         bookies: &[RegisteredBookie],
@@ -172,6 +174,7 @@ impl Placement {
     /// The candidate that spreads the ensemble best when it takes `slot`. Of equal ones it is the first, so shuffle
     /// them. The caller excludes members and bookies that are not writable. If the ensemble lies within one of Pulsar's
     /// bookie groups, the candidates of that group come first.
+    #[doc(hidden)]
     pub fn replacement<'b>(
         &self,
         sizes: QuorumSizes,
@@ -197,6 +200,7 @@ impl Placement {
 
     /// One replacement after which fewer write sets lack racks: the slot, and the candidate that takes it. Apply it and
     /// ask again until there is none. Candidates are as for [`replacement`](Self::replacement).
+    #[doc(hidden)]
     pub fn improvement<'b>(
         &self,
         sizes: QuorumSizes,

@@ -69,17 +69,20 @@ impl QuorumSizes {
     }
 
     /// All slots of an ensemble, in order.
+    #[doc(hidden)]
     pub fn slots(self) -> impl ExactSizeIterator<Item = Slot> + Clone {
         (0..self.ensemble).map(Slot)
     }
 
     /// The slots that hold `entry`: (entry + i) mod E for i below WQ, which is also the order to read them in.
+    #[doc(hidden)]
     pub fn write_set(self, entry: EntryId) -> impl ExactSizeIterator<Item = Slot> + Clone {
         self.window(self.first(entry))
     }
 
     /// Whether `slot` is in the write set of `entry`.
     #[must_use]
+    #[doc(hidden)]
     pub fn stores(self, slot: Slot, entry: EntryId) -> bool {
         // How far it comes behind the first, going round.
         slot.0 < self.ensemble
@@ -96,6 +99,7 @@ impl QuorumSizes {
     /// Whether a ledger can still be recovered without these slots: in every write set fewer than AQ of them are
     /// lost, so that what AQ bookies hold is held by one that is not.
     #[must_use]
+    #[doc(hidden)]
     pub fn survives(self, lost: SlotSet) -> bool {
         let lost_of = |first| self.window(first).filter(|slot| lost.contains(*slot)).count();
         (0..self.ensemble).all(|first| lost_of(first) < self.ack())

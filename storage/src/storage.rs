@@ -45,6 +45,7 @@ impl Storage {
 
     /// The same, by another way to the bookies: one that is around [`transport`](Self::transport).
     #[must_use]
+    #[doc(hidden)]
     pub fn client_through(
         &self,
         transport: Arc<dyn BookieTransport>,
@@ -63,6 +64,7 @@ impl Storage {
 
     /// The way to the bookies.
     #[must_use]
+    #[doc(hidden)]
     pub fn transport(&self) -> &Arc<dyn BookieTransport> {
         &self.transport
     }
@@ -75,6 +77,7 @@ impl Storage {
 
     /// The bookies.
     #[must_use]
+    #[doc(hidden)]
     pub fn registry(&self) -> &Arc<dyn BookieRegistry> {
         &self.registry
     }

@@ -219,6 +219,7 @@ pub enum Evidence {
 impl BookieError {
     /// What the refusal says about the entry that was asked for.
     #[must_use]
+    #[doc(hidden)]
     pub const fn evidence(self) -> Evidence {
         match self {
             Self::NoSuchLedger | Self::NoSuchEntry => Evidence::Absent,

@@ -34,6 +34,7 @@ impl WeakManagedLedger {
 
 impl ManagedLedger {
     /// A reference that does not keep the topic in memory.
+    #[doc(hidden)]
     pub fn downgrade(&self) -> WeakManagedLedger {
         WeakManagedLedger(Arc::downgrade(&self.0))
     }

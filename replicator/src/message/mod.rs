@@ -25,18 +25,24 @@ mod tests;
 
 #[cfg(feature = "io")]
 pub(crate) use facts::starts_sequence;
-pub use facts::{Facts, Marker, Outcome, Outline, TransactionId};
-pub use frame::{Frame, FrameError, compose, verify};
+pub use frame::FrameError;
 #[cfg(feature = "io")]
 pub(crate) use metadata::OriginTag;
-pub use metadata::{
-    BrokerEntryMetadata, Compression, EncryptionKey, MessageMetadata, Origin, Property,
-    SOURCE_POSITION_PROPERTY,
-};
+pub use metadata::{Property, SOURCE_POSITION_PROPERTY};
 #[cfg(feature = "io")]
 pub(crate) use plain::unix_time_ms;
 pub use plain::{DecodeError, Message};
-pub use splice::{Relay, Spliced, Splicer, with_schema_version};
 #[cfg(feature = "io")]
 pub(crate) use splice::{with_attached_schema, with_local_schema, without_schema_version};
+
+// Public for the other crates, the tests and released programs, but not in the reference.
+#[doc(hidden)]
+pub use facts::{Facts, Marker, Outcome, Outline, TransactionId};
+#[doc(hidden)]
+pub use frame::{Frame, compose, verify};
+#[doc(hidden)]
+pub use metadata::{BrokerEntryMetadata, Compression, EncryptionKey, MessageMetadata, Origin};
+#[doc(hidden)]
+pub use splice::{Relay, Spliced, Splicer, with_schema_version};
+#[doc(hidden)]
 pub use stamp::Unstamped;

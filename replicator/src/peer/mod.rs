@@ -21,9 +21,13 @@ mod wire;
 pub use self::access::Access;
 pub use self::client::{PeerConfig, PeerRemote};
 pub use self::error::PeerError;
-pub use self::listener::{Destination, ListenerConfig, ListenerLimits, PeerListener, PeerStatus};
+pub use self::listener::{ListenerConfig, ListenerLimits, PeerListener, PeerStatus};
 pub use self::tls::PeerTls;
 pub use self::wire::Compression;
 #[doc(hidden)]
 pub use self::wire::fuzz;
 pub use crate::endpoint::Secret;
+
+// Public for the other crates, the tests and released programs, but not in the reference.
+#[doc(hidden)]
+pub use self::listener::Destination;

@@ -51,6 +51,7 @@ pub struct EmbeddedTopicConfig {
     /// was published in the other. Default 5 MiB - 32 KiB.
     pub frame_bytes_max: usize,
     /// Where the timestamps of stored entries come from. Default the system's clock.
+    #[doc(hidden)]
     pub clock: WallClock,
 }
 
@@ -462,6 +463,7 @@ pub trait EmbeddedTopics: Send + Sync {
     }
 
     /// Where the schemas that other regions send are registered. By default they are not.
+    #[doc(hidden)]
     fn schemas(&self) -> Option<EmbeddedSchemas> {
         None
     }

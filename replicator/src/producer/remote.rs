@@ -200,6 +200,7 @@ pub struct Prepared {
 
 impl Prepared {
     /// A spliced entry.
+    #[doc(hidden)]
     pub fn new(spliced: Spliced) -> Self {
         let Spliced { head, payload, stored_checksum } = spliced;
         Self { head, payload, checksum: stored_checksum }
@@ -284,6 +285,7 @@ impl Routing {
 
 impl SessionEvents {
     /// The events of `session` go to `sink`.
+    #[doc(hidden)]
     pub fn new(session: SessionId, sink: Arc<dyn EventSink>) -> Self {
         Self { session, sink, routing: None, failback: Arc::default() }
     }
@@ -343,6 +345,7 @@ impl SessionEvents {
     }
 
     /// Entries came late, or may have come twice.
+    #[doc(hidden)]
     pub fn irregular(&self, counts: Irregularities) {
         if counts != Irregularities::default() {
             self.sink.session_event(self.session, SessionEvent::Irregular(counts));

@@ -198,6 +198,7 @@ impl Target {
     }
 
     /// Renames sessions, so that an exploration recognises situations that differ in nothing else.
+    #[doc(hidden)]
     pub fn renumber(&mut self, rename: &dyn Fn(SessionId) -> SessionId) {
         self.newest = rename(self.newest);
         if let Phase::Opening(session) | Phase::Open(session) = &mut self.phase {

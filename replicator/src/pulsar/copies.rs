@@ -31,6 +31,7 @@ impl PulsarRemote {
     ///
     /// # Errors
     /// [`PulsarError`].
+    #[doc(hidden)]
     pub async fn scan(&self, topic: &str) -> Result<Scan<Stored>, PulsarError> {
         self.scan_from(topic, ORIGIN).await
     }

@@ -26,6 +26,7 @@
 //! # }
 //! ```
 
+#[doc(hidden)]
 pub mod wire;
 
 mod error;
@@ -83,7 +84,7 @@ use tokio::sync::watch;
 use self::admin::Admin;
 #[doc(hidden)]
 pub use self::admin::NOT_LOGGED_IN;
-pub use self::check::{Aspect, Finding, Grade, Needs};
+pub use self::check::{Aspect, Finding, Grade};
 use self::cluster::{Cluster, partitions, shape};
 pub use self::config::{PulsarConfig, Tls};
 use self::connection::Connection;
@@ -94,16 +95,28 @@ use self::lane::Lane;
 pub use self::machine::Order;
 pub use self::oauth2::OAuth2;
 pub use self::options::PulsarOptions;
-pub use self::reader::Reader;
 use self::session::Session;
-pub use self::source::{PulsarCursor, PulsarSource};
+pub use self::source::PulsarSource;
 use self::subscription::Subscriber;
-pub use self::wire::{MessageId, Schema};
+pub use self::wire::Schema;
 pub use crate::endpoint::Secret;
 use crate::limits::Limits;
-pub use crate::partition::partition_of;
 use crate::producer::{OpenedSession, Opening, RemoteProducer, SessionEvents};
-pub use crate::schema::{EmbeddedSchemas, SchemaError, SchemaSource};
+pub use crate::schema::{SchemaError, SchemaSource};
+
+// Public for the other crates, the tests and released programs, but not in the reference.
+#[doc(hidden)]
+pub use self::check::Needs;
+#[doc(hidden)]
+pub use self::reader::Reader;
+#[doc(hidden)]
+pub use self::source::PulsarCursor;
+#[doc(hidden)]
+pub use self::wire::MessageId;
+#[doc(hidden)]
+pub use crate::partition::partition_of;
+#[doc(hidden)]
+pub use crate::schema::EmbeddedSchemas;
 use crate::session::{OpenError, SessionId, Source};
 
 const OTHER_ADMIN: &str = "the admin API has the topic, and the brokers do not; check that admin=URL belongs to the same cluster";
@@ -311,6 +324,7 @@ impl PulsarRemote {
     }
 
     /// What would fail if these topics were replicated. It sends no message, and creates no topic and no schema.
+    #[doc(hidden)]
     pub async fn check(&self, topics: &[Needs]) -> Vec<Finding> {
         check::run(&self.cluster, topics).await
     }
@@ -319,6 +333,7 @@ impl PulsarRemote {
     ///
     /// # Errors
     /// [`PulsarError`].
+    #[doc(hidden)]
     pub async fn reader(&self, topic: &str) -> Result<Reader, PulsarError> {
         let broker = self.broker(topic).await?;
         Reader::open(&mut Subscriber::new(&self.cluster, &broker, topic).await?, MessageId::NONE)

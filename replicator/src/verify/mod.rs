@@ -15,14 +15,21 @@ mod report;
 mod restored;
 mod scan;
 
-pub use self::comparison::Comparison;
-pub use self::encoding::{decode_copies, encode_copies};
 #[doc(hidden)]
 pub use self::passes::Passes;
 #[doc(hidden)]
 pub use self::record::Series;
-pub use self::record::{Copied, Digest, Expectation, Item, Original, VerifyError};
 pub use self::report::{Finding, FindingKind, Report};
 #[cfg(feature = "pulsar")]
 pub(crate) use self::restored::{OTHERS_MAX, RESTORED_MAX};
-pub use self::scan::{CopyReader, Scan, Stored, compare, copies, originals, scan_topic};
+pub use self::scan::CopyReader;
+
+// Public for the other crates, the tests and released programs, but not in the reference.
+#[doc(hidden)]
+pub use self::comparison::Comparison;
+#[doc(hidden)]
+pub use self::encoding::{decode_copies, encode_copies};
+#[doc(hidden)]
+pub use self::record::{Copied, Digest, Expectation, Item, Original, VerifyError};
+#[doc(hidden)]
+pub use self::scan::{Scan, Stored, compare, copies, originals, scan_topic};

@@ -40,11 +40,13 @@ impl Admin {
 
 impl Ledgers {
     /// The ledgers of any storage. It needs no region.
+    #[doc(hidden)]
     pub fn new(client: LedgerClient, store: Arc<dyn MetadataStore>) -> Self {
         Self { client, store, admin: None }
     }
 
     /// The client, for reading and writing entries.
+    #[doc(hidden)]
     pub fn client(&self) -> &LedgerClient {
         &self.client
     }
@@ -93,6 +95,7 @@ impl Ledgers {
     ///
     /// # Errors
     /// [`ErrorKind::NotFound`], or the metadata cannot be read.
+    #[doc(hidden)]
     pub async fn metadata(&self, ledger: LedgerId) -> Result<LedgerMetadata, Error> {
         let Some(stored) = self.store.get(&ledger_key(ledger)).await.map_err(Error::other)? else {
             let message = format!("there is no ledger {ledger}; see georepl ledger list");
@@ -126,6 +129,7 @@ impl Ledgers {
     /// # Errors
     /// [`ErrorKind::Unconfirmed`] if the ledger is open or `assume_intact` is not empty,
     /// [`ErrorKind::NotFound`], or too few bookies respond.
+    #[doc(hidden)]
     pub async fn recover(
         &self,
         ledger: LedgerId,

@@ -98,6 +98,7 @@ impl AutoRecovery {
     ///
     /// # Errors
     /// [`Error::Metadata`].
+    #[doc(hidden)]
     pub async fn list(
         &self,
         mut progress: impl FnMut(Progress) + Send,
@@ -198,6 +199,7 @@ impl AutoRecovery {
     ///
     /// # Errors
     /// [`Error::Metadata`].
+    #[doc(hidden)]
     pub async fn bookies(
         &self,
         mut progress: impl FnMut(Progress) + Send,

@@ -55,8 +55,14 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 pub use self::decommission::Decommission;
-pub use self::inspect::{BookieStatus, Status, UnderReplicated};
-pub use self::report::{Blocker, Error, Phase, Progress, Repaired, Report};
+pub use self::inspect::Status;
+pub use self::report::{Blocker, Error, Phase, Progress, Report};
+
+// Public for the other crates, the tests and released programs, but not in the reference.
+#[doc(hidden)]
+pub use self::inspect::{BookieStatus, UnderReplicated};
+#[doc(hidden)]
+pub use self::report::Repaired;
 use crate::client::LedgerClient;
 use crate::id::LedgerId;
 use crate::read::Core;

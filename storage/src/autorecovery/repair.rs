@@ -120,6 +120,7 @@ impl AutoRecovery {
     ///
     /// # Errors
     /// What keeps the ledger under-replicated. Its markers then remain.
+    #[doc(hidden)]
     pub async fn repair(&self, ledger: LedgerId) -> Result<Repaired, Blocker> {
         self.attempt(ledger, Task::default(), &mut History::default(), std::future::pending()).await
     }

@@ -30,6 +30,7 @@ impl LedgerClient {
     ///
     /// # Errors
     /// As [`delete`](Self::delete).
+    #[doc(hidden)]
     pub async fn delete_if(
         &self,
         ledger: LedgerId,
@@ -87,6 +88,7 @@ impl LedgerClient {
 
     /// Whether deleting this ledger has to wait for the lease of a writer in another process.
     #[must_use]
+    #[doc(hidden)]
     pub fn deletion_waits(&self, metadata: &LedgerMetadata) -> bool {
         DeletionStep::next(metadata, self.core.leases.holder()) != DeletionStep::Delete
     }

@@ -60,12 +60,14 @@ impl LedgerWriter {
 
     /// The newest record of the ledger that the writer knows.
     #[must_use]
+    #[doc(hidden)]
     pub fn metadata(&self) -> Arc<LedgerMetadata> {
         self.writing.report().record.0
     }
 
     /// What the writer has been through.
     #[must_use]
+    #[doc(hidden)]
     pub fn stats(&self) -> WriterStats {
         self.writing.report().stats
     }
@@ -74,6 +76,7 @@ impl LedgerWriter {
     /// the ledger must check in full. At most one range per bookie. The ledger is marked for them in the metadata store
     /// before its ensemble changes again and before it is closed, and [checks](crate::LedgerClient::check) read that.
     #[must_use]
+    #[doc(hidden)]
     pub fn shortfalls(&self) -> Vec<Shortfall> {
         self.writing.report().shortfalls
     }

@@ -93,6 +93,7 @@ pub trait MetadataStore: Send + Sync {
     }
 
     /// The leases for a new client's writers. The default treats every client as a separate process.
+    #[doc(hidden)]
     fn writer_leases(&self) -> WriterLeases {
         WriterLeases::shared(WriterLeases::DURATION)
     }
@@ -118,6 +119,7 @@ pub trait MetadataStore: Send + Sync {
     ///
     /// # Errors
     /// [`MetadataError`].
+    #[doc(hidden)]
     async fn newest_instance_at_creation(
         &self,
         _key: &str,
@@ -129,6 +131,7 @@ pub trait MetadataStore: Send + Sync {
     ///
     /// # Errors
     /// [`MetadataError`].
+    #[doc(hidden)]
     async fn newest_instance_at_change(
         &self,
         _key: &str,
@@ -140,6 +143,7 @@ pub trait MetadataStore: Send + Sync {
     ///
     /// # Errors
     /// [`MetadataError`].
+    #[doc(hidden)]
     async fn cluster_identity(&self) -> Result<Option<ClusterIdentity>, MetadataError> {
         Ok(None)
     }

@@ -11,5 +11,10 @@ mod tls;
 pub use self::admission::{Admission, Ticket};
 #[doc(hidden)]
 pub use self::connect::connect;
+pub use self::tls::{TlsClient, TlsError, TlsIdentity};
+
+// Public for the other crates, the tests and released programs, but not in the reference.
+#[doc(hidden)]
 pub use self::stream::Stream;
-pub use self::tls::{TlsClient, TlsError, TlsIdentity, TlsServer};
+#[doc(hidden)]
+pub use self::tls::TlsServer;

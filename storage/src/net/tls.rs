@@ -149,6 +149,7 @@ impl TlsClient {
     ///
     /// # Errors
     /// Those of the stream, and a certificate that is not trusted or has another name.
+    #[doc(hidden)]
     pub async fn connect(
         self,
         host: String,

@@ -130,6 +130,7 @@ impl LedgerReader {
 
     /// The newest record of the ledger that this reader has seen.
     #[must_use]
+    #[doc(hidden)]
     pub fn metadata(&self) -> Arc<LedgerMetadata> {
         self.record.lock().0.clone()
     }

@@ -22,6 +22,9 @@ pub(crate) use self::{
     driver::{Abandoned, run},
     unacknowledged::WriteBacks,
 };
+
+// Public for the other crates, the tests and released programs, but not in the reference.
+#[doc(hidden)]
 pub use machine::{Config, Input, Machine, Output};
 
 /// How far a recovery has come.

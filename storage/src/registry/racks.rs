@@ -18,6 +18,7 @@ impl Placement {
     ///
     /// # Errors
     /// [`InvalidRacks`].
+    #[doc(hidden)]
     pub fn from_pulsar_json(json: &[u8]) -> Result<Self, InvalidRacks> {
         let json = json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json);
         if json.trim_ascii().is_empty() {

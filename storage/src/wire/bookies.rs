@@ -31,6 +31,7 @@ pub struct TcpConfig {
     /// With it, every connection is encrypted before anything is sent.
     pub tls: Option<TlsClient>,
     /// With it, the client proves who it is on every connection.
+    #[doc(hidden)]
     pub auth: Option<Arc<dyn AuthPlugin>>,
 }
 

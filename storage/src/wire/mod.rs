@@ -16,30 +16,45 @@ mod resolve;
 #[cfg(feature = "io")]
 mod server;
 mod status;
+#[doc(hidden)]
 pub mod v2;
+#[doc(hidden)]
 pub mod v3;
 mod words;
 
 #[cfg(feature = "io")]
+pub use self::bookies::TcpConfig;
+#[cfg(feature = "io")]
+pub use crate::net::{TlsClient, TlsError, TlsIdentity};
+
+pub use self::connection::{Limits, Security};
+
+// Public for the other crates, the tests and released programs, but not in the reference.
+#[cfg(feature = "io")]
+#[doc(hidden)]
 pub use self::auth::{AuthExchange, AuthPlugin};
 #[cfg(feature = "io")]
-pub use self::bookies::{TcpBookies, TcpConfig};
-#[cfg(feature = "io")]
-pub use self::resolve::{BookieAddress, BookieResolver, IdsAreAddresses};
-#[cfg(feature = "io")]
-pub use self::server::BookieServer;
-#[cfg(feature = "io")]
-pub use crate::net::{Stream, TlsClient, TlsError, TlsIdentity, TlsServer};
-
-pub use self::connection::{
-    AuthStep, ENTRY_BYTES_MAX, Input, Limits, Lost, Machine, Output, Security,
-};
+#[doc(hidden)]
+pub use self::bookies::TcpBookies;
+#[doc(hidden)]
+pub use self::connection::{AuthStep, ENTRY_BYTES_MAX, Input, Lost, Machine, Output};
+#[doc(hidden)]
 pub use self::frame::{FRAME_BYTES_MAX, FrameError, Incoming, Outgoing};
+#[doc(hidden)]
 pub use self::message::{
     Added, AuthMessage, DecodeError, Durability, Found, Operation, Priority, Request, RequestFrame,
     ResponseBody, ResponseFrame,
 };
+#[cfg(feature = "io")]
+#[doc(hidden)]
+pub use self::resolve::{BookieAddress, BookieResolver, IdsAreAddresses};
+#[cfg(feature = "io")]
+#[doc(hidden)]
+pub use self::server::BookieServer;
 pub use self::status::Protocol;
+#[cfg(feature = "io")]
+#[doc(hidden)]
+pub use crate::net::{Stream, TlsServer};
 
 /// The plugin name under which a bookie that wants no proof answers every proof.
 pub const AUTH_DISABLED: &str = "AuthDisabledPlugin";
@@ -49,6 +64,7 @@ impl Protocol {
     ///
     /// # Panics
     /// If the request has no form in this protocol; see [`v2::can_say`].
+    #[doc(hidden)]
     pub fn encode_request(self, frame: &RequestFrame, out: &mut Outgoing) {
         match self {
             Self::V2 => v2::encode_request(frame, out),
@@ -60,6 +76,7 @@ impl Protocol {
     ///
     /// # Errors
     /// [`DecodeError`].
+    #[doc(hidden)]
     pub fn decode_request(self, frame: bytes::Bytes) -> Result<RequestFrame, DecodeError> {
         match self {
             Self::V2 => v2::decode_request(frame),
@@ -71,6 +88,7 @@ impl Protocol {
     ///
     /// # Panics
     /// If the answer is to a request that has no form in this protocol.
+    #[doc(hidden)]
     pub fn encode_response(self, frame: &ResponseFrame, out: &mut Outgoing) {
         match self {
             Self::V2 => v2::encode_response(frame, out),
@@ -82,6 +100,7 @@ impl Protocol {
     /// [`decode_response`](Self::decode_response) finds the same, at several times the cost.
     #[must_use]
     #[inline(always)]
+    #[doc(hidden)]
     pub fn added(self, frame: &[u8]) -> Option<Added> {
         match self {
             Self::V2 => v2::added(frame),
@@ -92,6 +111,7 @@ impl Protocol {
     /// As [`added`](Self::added), for the success of a read.
     #[must_use]
     #[inline(always)]
+    #[doc(hidden)]
     pub fn found(self, frame: &bytes::Bytes) -> Option<Found> {
         match self {
             Self::V2 => v2::found(frame),
@@ -103,6 +123,7 @@ impl Protocol {
     ///
     /// # Errors
     /// [`DecodeError`].
+    #[doc(hidden)]
     pub fn decode_response(self, frame: bytes::Bytes) -> Result<ResponseFrame, DecodeError> {
         match self {
             Self::V2 => v2::decode_response(frame),

@@ -25,6 +25,9 @@ pub(crate) use driver::{Writing, start};
 pub use error::{CloseError, ClosedElsewhere, Error, Failure};
 #[cfg(feature = "io")]
 pub(crate) use lease::LeaseGuard;
+
+// Public for the other crates, the tests and released programs, but not in the reference.
+#[doc(hidden)]
 pub use machine::{Config, Input, Machine, Output};
 
 /// What a writer waits for and puts up with.

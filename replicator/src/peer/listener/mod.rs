@@ -38,6 +38,7 @@ impl PeerListener {
     ///
     /// # Errors
     /// [`PeerError::Config`] if a setting is invalid, and [`PeerError::Refused`] if the address cannot be bound.
+    #[doc(hidden)]
     pub async fn bind(
         destination: Arc<dyn Destination>,
         config: ListenerConfig,

@@ -25,7 +25,14 @@ mod sync;
 pub use self::clients::Clients;
 #[doc(hidden)]
 pub use self::foreign::FirstSync;
+pub use self::report::Failover;
+
+// Public for the other crates, the tests and released programs, but not in the reference.
+#[doc(hidden)]
 pub use self::origin::TopicStart;
-pub use self::report::{Failover, Synced};
+#[doc(hidden)]
+pub use self::report::Synced;
+#[doc(hidden)]
 pub use self::subscriptions::{Positions, Subscriptions};
+#[doc(hidden)]
 pub use self::sync::SubscriptionSync;

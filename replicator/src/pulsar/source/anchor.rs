@@ -331,6 +331,7 @@ impl PulsarSource {
     ///
     /// # Errors
     /// [`CursorError`].
+    #[doc(hidden)]
     pub async fn place_at_time(&self, topic: &str, time: SystemTime) -> Result<Place, CursorError> {
         let since_epoch = time.duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
         self.place_at(topic, since_epoch.as_millis().try_into().unwrap_or(u64::MAX >> 1)).await

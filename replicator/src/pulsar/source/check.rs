@@ -195,6 +195,7 @@ impl PulsarRemote {
     }
 
     /// Checks whether the remote deletes a topic, with its copies, while georepl has no producer there.
+    #[doc(hidden)]
     pub async fn check_inactivity(&self, topic: &str) -> Checked {
         let policy =
             async { Admin::of(&self.cluster.config)?.policy(topic, "inactiveTopicPolicies").await };

@@ -61,6 +61,7 @@ impl PulsarSource {
     ///
     /// # Errors
     /// [`CursorError`].
+    #[doc(hidden)]
     pub async fn inspect(&self, topic: &str) -> Result<TopicState, CursorError> {
         let mut subscriptions = match self.subscriptions(topic).await {
             Err(CursorError::NotFound(_)) if self.is_partition(topic).await? => {

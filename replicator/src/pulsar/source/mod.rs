@@ -43,17 +43,12 @@ use parking_lot::Mutex;
 use tokio::sync::{OnceCell, Semaphore};
 
 use self::anchor::Anchor;
-pub use self::anchor::Begin;
 pub use self::check::Checked;
-pub use self::cursor::PulsarCursor;
 pub use self::error::CursorError;
 pub(super) use self::holes::Content;
-pub use self::inspect::{AnchorState, TopicState};
-pub use self::ledgers::Ledgers;
 pub(super) use self::ledgers::ORIGIN;
 #[doc(hidden)]
 pub use self::machine::Inspection;
-pub use self::machine::{Gap, GapKind, Machine, Question, Step, Survey};
 pub(super) use self::record::PROPERTY as RECORD_PROPERTY;
 use self::record::Stamp;
 pub(super) use self::rest::{
@@ -61,6 +56,18 @@ pub(super) use self::rest::{
 };
 #[doc(hidden)]
 pub use self::session::Omissions;
+
+// Public for the other crates, the tests and released programs, but not in the reference.
+#[doc(hidden)]
+pub use self::anchor::Begin;
+#[doc(hidden)]
+pub use self::cursor::PulsarCursor;
+#[doc(hidden)]
+pub use self::inspect::{AnchorState, TopicState};
+#[doc(hidden)]
+pub use self::ledgers::Ledgers;
+#[doc(hidden)]
+pub use self::machine::{Gap, GapKind, Machine, Question, Step, Survey};
 use self::session::{Session, without_broker_metadata};
 use super::admin::topic_path;
 use super::cluster::{Cluster, partitions};
@@ -203,6 +210,7 @@ impl PulsarSource {
     ///
     /// # Errors
     /// [`CursorError::Standby`] while another process owns the anchor, or another [`CursorError`].
+    #[doc(hidden)]
     pub async fn open(
         self: &Arc<Self>,
         topic: &str,
@@ -263,6 +271,7 @@ impl PulsarSource {
     ///
     /// # Errors
     /// [`PulsarError`].
+    #[doc(hidden)]
     pub async fn scan(&self, topic: &str) -> Result<(Scan<Stored>, Option<Position>), PulsarError> {
         self.scan_from(topic, ORIGIN).await
     }
@@ -398,6 +407,7 @@ impl PulsarSource {
     }
 
     /// The time between two polls of one topic.
+    #[doc(hidden)]
     pub fn survey_interval(&self) -> Duration {
         let cursors = u32::try_from(Arc::strong_count(&self.open_cursors)).unwrap_or(u32::MAX);
         SURVEY_INTERVAL_MIN.max(SURVEY_INTERVAL_PER_CURSOR * cursors)
