@@ -11,7 +11,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use georepl::async_trait;
 use georepl::cursor::StartAt;
 use georepl::replicator::message::Message;
 use georepl::replicator::source::{Log, LogCursor};
@@ -27,8 +27,16 @@ struct Line {
     checkpoint: Option<(String, Vec<u8>)>,
 }
 
-/// Key, properties, payload, publish time and origin.
-type Fields = (Option<Vec<u8>>, BTreeMap<String, String>, Vec<u8>, u64, Option<String>);
+/// Every field of a [`Message`].
+#[derive(Serialize, Deserialize)]
+struct Fields {
+    key: Option<Vec<u8>>,
+    properties: BTreeMap<String, String>,
+    payload: Vec<u8>,
+    publish_time: u64,
+    event_time: Option<u64>,
+    origin: Option<String>,
+}
 
 /// One topic. For brevity, reads are served from a copy in memory.
 pub(crate) struct FileLog {
@@ -58,8 +66,13 @@ impl FileLog {
     }
 
     fn write(&self, messages: Vec<Message>, checkpoint: Option<(String, Vec<u8>)>) {
-        let fields = |m: Message| {
-            (m.key.map(Vec::from), m.properties, m.payload.into(), m.publish_time_ms, m.origin)
+        let fields = |m: Message| Fields {
+            key: m.key.map(Vec::from),
+            properties: m.properties,
+            payload: m.payload.into(),
+            publish_time: m.publish_time_ms,
+            event_time: m.event_time_ms,
+            origin: m.origin,
         };
         let line = Line { messages: messages.into_iter().map(fields).collect(), checkpoint };
         let text = serde_json::json!(line).to_string() + "\n";
@@ -77,9 +90,10 @@ impl FileLog {
     fn apply(&self, line: Line) {
         self.checkpoints.lock().extend(line.checkpoint);
         let mut messages = self.messages.lock();
-        for (key, properties, payload, time, origin) in line.messages {
-            let mut m = Message::new(payload, time);
-            (m.key, m.properties, m.origin) = (key.map(Into::into), properties, origin);
+        for it in line.messages {
+            let mut m = Message::new(it.payload, it.publish_time);
+            (m.key, m.properties) = (it.key.map(Into::into), it.properties);
+            (m.event_time_ms, m.origin) = (it.event_time, it.origin);
             messages.push(m);
         }
         self.end.send_replace(messages.len() as u64);

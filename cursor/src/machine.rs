@@ -425,6 +425,13 @@ impl<E> Machine<E> {
         self.check_invariants();
     }
 
+    /// Lowers the end to `end`, for a source that had overestimated it. Reads in flight keep their range.
+    #[doc(hidden)]
+    pub fn lower_end(&mut self, end: Offset) {
+        self.end = end.clamp(self.reserved, self.end);
+        self.check_invariants();
+    }
+
     /// No entry will follow. What is there can still be read; a waiting read ends.
     pub fn terminate(&mut self) {
         if self.life == Life::Open {

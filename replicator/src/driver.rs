@@ -148,6 +148,7 @@ enum Event {
         resync: Resync,
     },
     RemoteProgress(SessionId),
+    Panicked(crate::callback::Panicked),
     Stored(Result<(), SourceError>),
     Fetched(Position, Result<Fetched, SourceError>),
     Command {
@@ -433,6 +434,11 @@ impl Task {
             Event::RemoteProgress(session) => {
                 let now = self.shared.clock.now();
                 return self.shared.machine.lock().remote_progressed(now, session);
+            }
+            // The task ends, and with it every command that waits.
+            Event::Panicked(panicked) => {
+                self.shared.machine.lock().fail(panicked.to_string().into());
+                return self.shared.events.close();
             }
             Event::Stored(stored) => self.stored(stored),
             Event::Fetched(position, fetched) => Input::Fetched(self.fetched(position, fetched)),

@@ -26,6 +26,10 @@
 
 // Each module imports only from the modules listed before it.
 
+#[cfg(feature = "io")]
+#[doc(hidden)]
+pub mod callback;
+
 pub mod message;
 
 #[doc(hidden)]

@@ -63,6 +63,16 @@ pub trait SchemaSource: fmt::Debug + Send + Sync {
     }
 }
 
+/// Looks a schema up in a task that must outlast a panic of the source.
+pub(crate) async fn look_up(
+    source: &dyn SchemaSource,
+    topic: &str,
+    version: &[u8],
+) -> Result<Option<Schema>, SchemaError> {
+    let found = crate::callback::run("SchemaSource::schema", || source.schema(topic, version));
+    found.await.map_err(|it| SchemaError { topic: topic.into(), reason: it.to_string() })?
+}
+
 /// A schema could not be read or stored.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("cannot read or store the schemas of {topic}: {reason}")]

@@ -116,8 +116,9 @@ impl Context {
         };
     }
 
-    pub(super) fn accepts(&self, topic: &str) -> bool {
-        let filter = self.filter.lock().clone();
-        filter.is_none_or(|accepts| accepts(topic))
+    pub(super) fn accepts(&self, topic: &str) -> Result<bool, Error> {
+        let Some(accepts) = self.filter.lock().clone() else { return Ok(true) };
+        georepl_replicator::callback::call("the topic filter", || accepts(topic))
+            .map_err(Error::other)
     }
 }

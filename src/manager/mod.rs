@@ -232,6 +232,9 @@ impl Manager {
     /// Restricts the rules to the topics that the filter accepts, so that several processes can
     /// divide a region on BookKeeper. The replications of other topics stop, but the region keeps
     /// those topics open. The filter must not block.
+    ///
+    /// If it panics for a topic, that topic's replications stay as they are. [`Applied::errors`] lists it, and the
+    /// manager retries.
     pub fn set_topic_filter(&self, accepts: impl Fn(&str) -> bool + Send + Sync + 'static) {
         *self.0.context.filter.lock() = Some(Arc::new(accepts));
         if let Some(reconciler) = &*self.0.reconciler.lock() {

@@ -116,7 +116,7 @@ impl Reconciler {
         let run = async move {
             tokio::select! {
                 () = task.run(received, freed) => {}
-                () = Box::pin(surveyed.survey.run(|topic| surveyed.accepts(topic))) => {}
+                () = Box::pin(surveyed.survey.run(|topic| surveyed.accepts(topic) == Ok(true))) => {}
                 () = Box::pin(survey_unmatched(&surveyed)) => {}
                 () = Box::pin(surveyed.losses.take_over(surveyed.source.region())) => {}
             }

@@ -138,22 +138,6 @@ pub use crate::{
 };
 
 // Public for the other crates, the tests and released programs, but not in the reference.
-#[cfg(feature = "io")]
-#[doc(hidden)]
-pub use crate::{
-    bookie::{DeleteLedgersError, DurableBookies, LAC_WAITS_MAX, MemoryBookies, RenewBookieError},
-    check::{CheckError, CheckReport, CopyRun, CopyState, FragmentReport},
-    disk::{DirectoryDisk, Disk, FileId, Presence},
-    mailbox::{Mailbox, MailboxClosed},
-    marks::Mark,
-    metadata::{
-        ClusterIdentity, LocalMetadataStore, MemoryMetadataStore, WriterLeases, ledger_key,
-    },
-    registry::{BookieRegistry, MemoryBookieRegistry},
-    storage::{CollectError, EmbeddedStore},
-    time::Clock,
-    transport::{BookieTransport, CompletionSink},
-};
 #[doc(hidden)]
 pub use crate::{
     bookie::rules as bookie_rules,
@@ -170,6 +154,22 @@ pub use crate::{
     time::Time,
     transport::{AddKind, Evidence, Request, RequestBody, RequestId, Response, ResponseBody},
     write::WriterStats,
+};
+#[cfg(feature = "io")]
+#[doc(hidden)]
+pub use crate::{
+    bookie::{DeleteLedgersError, DurableBookies, LAC_WAITS_MAX, MemoryBookies, RenewBookieError},
+    check::{CheckError, CheckReport, CopyRun, CopyState, FragmentReport},
+    disk::{DirectoryDisk, Disk, FileId, Presence},
+    mailbox::{Mailbox, MailboxClosed},
+    marks::Mark,
+    metadata::{
+        ClusterIdentity, LocalMetadataStore, MemoryMetadataStore, WriterLeases, ledger_key,
+    },
+    registry::{BookieRegistry, MemoryBookieRegistry},
+    storage::{CollectError, EmbeddedStore},
+    time::Clock,
+    transport::{BookieTransport, CompletionSink},
 };
 #[cfg(feature = "zookeeper")]
 #[doc(hidden)]

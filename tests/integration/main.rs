@@ -1,6 +1,7 @@
 //! The library crates together, on embedded storage.
 
 mod clocks_and_disk_limits;
+mod compacted_log;
 mod conformance;
 mod durability;
 mod failback;

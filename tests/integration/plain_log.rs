@@ -171,6 +171,71 @@ async fn log_that_lost_its_tail_or_reused_an_index_is_noticed() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn new_messages_at_the_indexes_of_a_lost_filtered_tail_are_replicated() {
+    for end in [3, 4, 5, 9] {
+        let mut pair = Pair::default();
+        let (cursor, replicator) = pair.start().await;
+        pair.publish(0..2);
+        let mut copy = Message::new("from east", 1);
+        copy.origin = Some("east".into());
+        pair.west.publish(vec![copy; 3]);
+        drained(&replicator).await;
+        cursor.close().await.unwrap();
+        let checkpoints = pair.west.state().checkpoints.clone();
+        pair.west = Arc::default();
+        pair.west.state().checkpoints = checkpoints;
+        pair.publish(0..end);
+        drained(&pair.start().await.1).await;
+        assert_eq!(pair.replicated(), Vec::from_iter(0..end));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn checkpoint_with_a_fingerprint_detects_another_message() {
+    for (third, backlog) in [(2, 0), (7, 3)] {
+        let pair = Pair::default();
+        let stored = include_bytes!("../fixtures/plain-log/source-fingerprint.bin");
+        pair.west.state().checkpoints.insert("east".into(), stored.into());
+        pair.publish(0..2);
+        pair.publish(third..third + 1);
+        assert_eq!(pair.cursor().await.backlog(), backlog);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn panic_in_a_log_is_reported_and_retried() {
+    for method in ["start", "read", "append", "bytes_from", "store_checkpoint"] {
+        let pair = Pair::default();
+        let (cursor, replicator) = pair.start().await;
+        pair.publish(0..1);
+        drained(&replicator).await;
+        [&pair.west, &pair.east].iter().for_each(|log| log.state().panics = Some(method));
+        pair.publish(1..3);
+        assert!(cursor.backlog_bytes() > 0);
+        sleep(Duration::from_secs(5)).await;
+        let why = replicator.why().to_string();
+        let stalls = ["start", "read", "append"].contains(&method);
+        assert_eq!(why.contains(&format!("::{method} panicked")), stalls, "{why}");
+        [&pair.west, &pair.east].iter().for_each(|log| log.state().panics = None);
+        drained(&replicator).await;
+        sleep(HOUR).await;
+        assert_eq!((pair.replicated(), cursor.retain_from()), (vec![0, 1, 2], 3), "{method}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn panic_in_a_source_stops_its_replicator() {
+    let pair = Pair::default();
+    let source = Arc::new(AlteredSource::new(pair.cursor().await, Change::SkipPanics));
+    let remote = Arc::new(LogRemote::new(pair.east.clone()));
+    let replicator = start(["west", "east"], Poison::Block, source, remote).await;
+    pair.west.state().corrupt = Some(0);
+    pair.publish(0..2);
+    assert!(timeout(HOUR, replicator.skip(1)).await.expect("it is answered").is_err());
+    assert!(replicator.why().to_string().contains("the source panicked"), "{}", replicator.why());
+}
+
+#[tokio::test(start_paused = true)]
 async fn lost_checkpoint_repeats_nothing_and_a_damaged_one_is_refused() {
     let pair = Pair::default();
     for round in 0..3 {

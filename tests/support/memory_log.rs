@@ -33,6 +33,8 @@ pub struct State {
     pub read_hangs: bool,
     /// The next writes fail, from the last one backwards. True means that the write is stored all the same.
     pub failing_writes: Vec<bool>,
+    /// The method that panics.
+    pub panics: Option<&'static str>,
     /// A violation of the traits' rules.
     pub defect: Option<Defect>,
 }
@@ -48,6 +50,45 @@ pub enum Defect {
     DropsCheckpoints,
     /// A read of several messages omits the first.
     SkipsAMessage,
+    /// Messages with an empty payload are not stored.
+    DropsEmptyPayloads,
+    /// Payloads are stored as text.
+    TextPayloads,
+    /// Payloads are cut at 64 KiB.
+    CutsPayloads,
+    /// Keys are stored as text.
+    TextKeys,
+    /// A missing key becomes an empty one.
+    InventsKeys,
+    /// An empty key becomes a missing one.
+    DropsEmptyKeys,
+    /// Properties without a value are not stored.
+    DropsEmptyProperties,
+    /// The publish time is not stored.
+    DropsPublishTime,
+    /// The event time is not stored.
+    DropsEventTime,
+}
+
+impl Defect {
+    /// Alters a message that is being stored. Returns whether it is kept.
+    fn store(self, it: &mut Message) -> bool {
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned().into();
+        match self {
+            Self::DropsOrigin => it.origin = None,
+            Self::DropsEmptyPayloads => return !it.payload.is_empty(),
+            Self::TextPayloads => it.payload = text(&it.payload),
+            Self::CutsPayloads => it.payload.truncate(64 << 10),
+            Self::TextKeys => it.key = it.key.as_deref().map(text),
+            Self::InventsKeys => it.key = Some(it.key.take().unwrap_or_default()),
+            Self::DropsEmptyKeys => it.key = it.key.take().filter(|key| !key.is_empty()),
+            Self::DropsEmptyProperties => it.properties.retain(|_, value| !value.is_empty()),
+            Self::DropsPublishTime => it.publish_time_ms = 0,
+            Self::DropsEventTime => it.event_time_ms = None,
+            Self::StampsOnRead | Self::DropsCheckpoints | Self::SkipsAMessage => {}
+        }
+        true
+    }
 }
 
 impl MemoryLog {
@@ -61,10 +102,13 @@ impl MemoryLog {
         self.push(&mut self.state(), messages);
     }
 
+    fn enter(&self, method: &str) {
+        let panics = self.state().panics;
+        assert_ne!(panics, Some(method), "the test wants a panic");
+    }
+
     fn push(&self, state: &mut State, mut messages: Vec<Message>) {
-        if state.defect == Some(Defect::DropsOrigin) {
-            messages.iter_mut().for_each(|message| message.origin = None);
-        }
+        messages.retain_mut(|message| state.defect.is_none_or(|it| it.store(message)));
         state.messages.extend(messages);
         self.end.send_replace(state.messages.len() as u64);
     }
@@ -90,15 +134,18 @@ impl Log for MemoryLog {
     }
 
     fn start(&self) -> u64 {
+        self.enter("start");
         self.state().start
     }
 
     fn bytes_from(&self, index: u64) -> u64 {
+        self.enter("bytes_from");
         self.state().messages[index as usize..].iter().map(|it| it.payload.len() as u64).sum()
     }
 
     async fn read(&self, indexes: Range<u64>, _: u64) -> io::Result<Vec<Message>> {
         tokio::task::yield_now().await;
+        self.enter("read");
         if std::mem::take(&mut self.state().read_hangs) {
             std::future::pending::<()>().await;
         }
@@ -123,6 +170,7 @@ impl Log for MemoryLog {
     }
 
     async fn store_checkpoint(&self, name: &str, checkpoint: Vec<u8>) -> io::Result<()> {
+        self.enter("store_checkpoint");
         self.write(name.to_owned(), checkpoint, Vec::new()).await
     }
 }
@@ -130,6 +178,7 @@ impl Log for MemoryLog {
 #[async_trait]
 impl LogWriter for MemoryLog {
     async fn append(&self, from: &Source, new: Vec<Message>, state: Vec<u8>) -> io::Result<()> {
+        self.enter("append");
         self.write(format!("from {}", from.cluster), state, new).await
     }
 

@@ -2,12 +2,11 @@
 
 use std::fmt;
 use std::ops::Range;
-use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
-use futures::FutureExt;
 use futures::future::BoxFuture;
 
+use crate::callback;
 use crate::message::Message;
 
 /// The checks that an implementation failed.
@@ -65,11 +64,11 @@ pub(super) use checks;
 pub(super) async fn run(checks: Vec<Check<'_>>, timeout: Duration) -> Result<(), Failures> {
     let mut failures = Vec::new();
     for (name, check) in checks {
-        let outcome = tokio::time::timeout(timeout, AssertUnwindSafe(check).catch_unwind()).await;
+        let outcome = tokio::time::timeout(timeout, callback::run("the check", || check)).await;
         let message = match outcome {
             Ok(Ok(Ok(()))) => continue,
             Ok(Ok(Err(error))) => error.to_string(),
-            Ok(Err(_)) => "panicked; see standard error for the message".to_owned(),
+            Ok(Err(panicked)) => panicked.to_string(),
             Err(_) => format!("timed out after {timeout:?}: a call or a completion is missing"),
         };
         failures.push(Failure { name, message });
@@ -85,11 +84,27 @@ pub(super) fn ensure(holds: bool, violation: impl FnOnce() -> String) -> Checked
     if holds { Ok(()) } else { Err(violation().into()) }
 }
 
+/// The numbers of the test messages that implementations tend to alter.
+pub(super) const UNUSUAL: Range<u64> = 1_000..1_009;
+
 /// The test message with this number.
 pub(super) fn message(number: u64) -> Message {
-    Message::new(format!("message {number}"), 1_700_000_000_000 + number)
+    let mut message = Message::new(format!("message {number}"), 1_700_000_000_000 + number)
         .with_key(format!("key {number}"))
-        .with_property("number", number.to_string())
+        .with_property("number", number.to_string());
+    let every_byte = || (0..=u8::MAX).cycle();
+    match number.wrapping_sub(UNUSUAL.start) {
+        0 => message.payload.clear(),
+        1 => message.payload = every_byte().take(100_000).collect(),
+        2 => message.key = Some(every_byte().take(256).collect()),
+        3 => message.key = None,
+        4 => message.key = Some("".into()),
+        5 => message.properties.clear(),
+        6 => message = message.with_property("empty", "").with_property("Größe", "a=b;\n\"c\""),
+        7 => message.event_time_ms = Some(1_600_000_000_000),
+        _ => {}
+    }
+    message
 }
 
 /// Compares messages with the test messages `numbers`. A broker may add properties.
@@ -99,12 +114,21 @@ pub(super) fn expect_messages(
     origin: Option<&str>,
 ) -> Checked {
     let expected: Vec<_> = numbers.into_iter().map(message).collect();
-    let payloads = |all: &[Message]| all.iter().map(|it| it.payload.clone()).collect::<Vec<_>>();
-    expect("the list of payloads", payloads(found), payloads(&expected))?;
+    let starts = |all: &[Message]| {
+        Vec::from_iter(all.iter().map(|it| it.payload.slice(..it.payload.len().min(16))))
+    };
+    expect("the list of payloads", starts(found), starts(&expected))?;
     for (found, expected) in found.iter().zip(&expected) {
-        let number = |message: &Message| message.properties.get("number").cloned();
+        let (length, expected_length) = (found.payload.len(), expected.payload.len());
+        ensure(found.payload == expected.payload, || {
+            format!("a binary payload of {expected_length} bytes has changed, and has {length}")
+        })?;
         expect("a key", &found.key, &expected.key)?;
-        expect("a property", number(found), number(expected))?;
+        for (name, value) in &expected.properties {
+            expect(&format!("the property {name}"), found.properties.get(name), Some(value))?;
+        }
+        expect("a publish time", found.publish_time_ms, expected.publish_time_ms)?;
+        expect("an event time", found.event_time_ms, expected.event_time_ms)?;
         expect("an origin", found.origin.as_deref(), origin)?;
     }
     Ok(())

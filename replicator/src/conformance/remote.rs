@@ -11,8 +11,8 @@ use georepl_storage::{EntryId, LedgerId};
 use tokio::sync::mpsc;
 
 use super::harness::{
-    Check, Checked, DEFAULT_TIMEOUT, Failures, checks, ensure, expect, expect_messages, message,
-    run,
+    Check, Checked, DEFAULT_TIMEOUT, Failures, UNUSUAL, checks, ensure, expect, expect_messages,
+    message, run,
 };
 use crate::message::{Frame, Message, Splicer};
 use crate::producer::{
@@ -52,6 +52,7 @@ pub fn check_remote(fixture: &dyn RemoteFixture) -> BoxFuture<'_, Result<(), Fai
     Box::pin(async move {
         let mut checks = checks![subject;
             entries_are_stored_in_order,
+            every_field_is_preserved,
             confirmed_entries_survive_a_restart,
         ];
         if fixture.open().await.keeps_watermark() {
@@ -84,6 +85,16 @@ async fn entries_are_stored_in_order(it: Subject<'_>) -> Checked {
     }
     session.expect_receipts(0..25, Receipt::Published).await?;
     it.expect_stored(0..25).await
+}
+
+async fn every_field_is_preserved(mut it: Subject<'_>) -> Checked {
+    let mut session = it.open(1).await?;
+    let mut batch = Vec::from_iter(UNUSUAL.map(|number| outgoing(WEST, number)));
+    batch[0].previous = None;
+    session.session.submit(batch);
+    session.expect_receipts(UNUSUAL, Receipt::Published).await?;
+    it.restart().await;
+    it.expect_stored(UNUSUAL).await
 }
 
 async fn confirmed_entries_survive_a_restart(mut it: Subject<'_>) -> Checked {

@@ -13,8 +13,8 @@ use georepl_cursor::{
 use tokio::sync::mpsc;
 
 use super::harness::{
-    Check, Checked, DEFAULT_TIMEOUT, Failures, checks, ensure, expect, expect_messages, message,
-    messages, run,
+    Check, Checked, DEFAULT_TIMEOUT, Failures, UNUSUAL, checks, ensure, expect, expect_messages,
+    message, messages, run,
 };
 use crate::message::Message;
 use crate::source::{Fetched, LogSource};
@@ -27,7 +27,7 @@ pub trait SourceFixture: Send + Sync {
     /// A later call is a restart after a crash: build a new source from what is stored, without closing the old one.
     async fn open(&self, topic: &str) -> Arc<dyn LogSource>;
 
-    /// Durably appends each message as one entry, with its key, properties and origin.
+    /// Durably appends each message as one entry, with all its fields.
     async fn append(&self, topic: &str, messages: Vec<Message>);
 
     /// How long one check may take.
@@ -44,6 +44,7 @@ pub fn check_source(fixture: &dyn SourceFixture) -> BoxFuture<'_, Result<(), Fai
     let checks = checks![|topic| Subject::open(fixture, topic);
         entries_are_read_in_order,
         origin_is_preserved,
+        every_field_is_preserved,
         reads_respect_their_limits,
         concurrent_reads_leave_no_gap,
         append_wakes_the_waiting_read,
@@ -77,6 +78,13 @@ async fn origin_is_preserved(mut it: Subject<'_>) -> Checked {
     replicated.origin = Some("elsewhere".into());
     it.fixture.append(&it.topic, vec![replicated]).await;
     expect_messages(&decode(&it.read(LIMITS).await?)?, 0..1, Some("elsewhere"))
+}
+
+async fn every_field_is_preserved(mut it: Subject<'_>) -> Checked {
+    it.append(UNUSUAL).await;
+    it.expect_next(UNUSUAL).await?;
+    it.restart().await?;
+    it.expect_next(UNUSUAL).await.map(drop)
 }
 
 async fn reads_respect_their_limits(mut it: Subject<'_>) -> Checked {

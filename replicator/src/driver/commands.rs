@@ -125,30 +125,40 @@ pub(super) fn change(shared: &Arc<Shared>, change: Change) {
     {
         tracing::warn!(%topic, remote = %remote_cluster, %entry, "a released entry has failed again, and returns to quarantine");
     }
-    let shared = Arc::clone(shared);
-    tokio::spawn(async move {
+    call_source(shared, move |shared| async move {
         let apply = |progress: &mut Progress| change.apply(progress);
         let stored = match change {
             Change::Seek { to, .. } => shared.source.seek(to, &apply).await,
             Change::Skip(entries) => shared.source.skip(entries).await,
             _ => shared.source.store(&apply).await,
         };
-        shared.events.push(Event::Stored(stored));
+        Event::Stored(stored)
     });
 }
 
 pub(super) fn persist(shared: &Arc<Shared>) {
-    let shared = Arc::clone(shared);
-    tokio::spawn(async move {
+    call_source(shared, move |shared| async move {
         let stored = shared.source.store(&|_| {}).await;
-        shared.events.push(Event::Stored(stored));
+        Event::Stored(stored)
     });
 }
 
 pub(super) fn fetch(shared: &Arc<Shared>, position: Position) {
+    call_source(shared, move |shared| async move {
+        let fetched = shared.source.fetch(position).await;
+        Event::Fetched(position, fetched)
+    });
+}
+
+/// Runs a call of the source in a task, and passes its result to the replicator. A panic stops the replicator, which would
+/// otherwise wait for that result for ever.
+pub(super) fn call_source<F: Future<Output = Event> + Send>(
+    shared: &Arc<Shared>,
+    call: impl FnOnce(Arc<Shared>) -> F + Send + 'static,
+) {
     let shared = Arc::clone(shared);
     tokio::spawn(async move {
-        let fetched = shared.source.fetch(position).await;
-        shared.events.push(Event::Fetched(position, fetched));
+        let event = crate::callback::run("the source", || call(shared.clone())).await;
+        shared.events.push(event.unwrap_or_else(Event::Panicked));
     });
 }

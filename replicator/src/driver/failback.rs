@@ -230,13 +230,12 @@ pub(super) fn store(shared: &Arc<Shared>, resync: Resync) {
     if resync.rewinds {
         tracing::warn!(%topic, %remote, "one side was restored; rewinding to send what the remote lacks");
     }
-    let shared = Arc::clone(shared);
-    tokio::spawn(async move {
+    super::commands::call_source(shared, move |shared| async move {
         let apply = |progress: &mut Progress| resync.apply(progress);
         let stored = match resync.rewinds {
             true => shared.source.seek(StartAt::Earliest, &apply).await,
             false => shared.source.store(&apply).await,
         };
-        shared.events.push(Event::Stored(stored));
+        Event::Stored(stored)
     });
 }

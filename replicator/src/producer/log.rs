@@ -14,15 +14,15 @@ use super::remote::{
     OpenedSession, Opening, Prepared, RemoteProducer, RemoteSession, SessionEvents,
 };
 use super::target::{self, Target, Verdict};
-use crate::checkpoint;
 use crate::message::{Message, Origin};
 use crate::session::{
     Incarnation, OpenError, Outgoing, Receipt, Refusal, Revision, SessionId, Source, Watermark,
 };
+use crate::{callback, checkpoint};
 
 /// Stores replicated messages. A [`LogRemote`] makes it a remote.
 ///
-/// Calls for one source do not overlap and are never cancelled.
+/// Calls for one source do not overlap and are never cancelled. A panic counts as a failed call.
 #[async_trait]
 pub trait LogWriter: Send + Sync + 'static {
     /// Appends `messages` to the topic `source.topic`, and replaces the source's checkpoint. `messages` may be empty.
@@ -199,7 +199,8 @@ impl Inbound {
     }
 
     async fn load(&self) -> io::Result<Target> {
-        let stored = self.writer.last_checkpoint(&self.source).await?;
+        let load = || self.writer.last_checkpoint(&self.source);
+        let stored = callback::run("LogWriter::last_checkpoint", load).await??;
         let stored: Option<Checkpoint> = stored.as_deref().map(checkpoint::decode).transpose()?;
         let Checkpoint { owner, session, incarnation, revision, watermark } =
             stored.unwrap_or_default();
@@ -225,7 +226,8 @@ impl Inbound {
                 checksum: last.checksum,
             }),
         };
-        self.writer.append(&self.source, messages, checkpoint::encode(&record)).await
+        let append = || self.writer.append(&self.source, messages, checkpoint::encode(&record));
+        callback::run("LogWriter::append", append).await?
     }
 }
 

@@ -132,7 +132,7 @@ impl Sender {
             let (schemas, topic) = (self.schemas.clone(), self.topic.clone());
             let this = Arc::downgrade(this);
             tokio::spawn(async move {
-                let schema = schemas.schema(&topic, &version).await;
+                let schema = crate::schema::look_up(&*schemas, &topic, &version).await;
                 Self::resume(&this, version, schema);
             });
         }

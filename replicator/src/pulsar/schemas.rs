@@ -13,6 +13,8 @@ use super::config::PulsarConfig;
 use super::connection::Connection;
 use super::error::{PulsarError, Remedy};
 use super::wire::{self, Packets, Schema, ServerError};
+use crate::callback;
+use crate::schema::{SchemaError, look_up};
 
 const INCOMPATIBLE: &str =
     "after a breaking change, set the remote's schemaCompatibilityStrategy to ALWAYS_COMPATIBLE";
@@ -172,8 +174,9 @@ async fn missing(
     let (mut theirs, mut missing) = (Vec::new(), Vec::new());
     let mut unread = latest_version(broker, topic).await?;
     for version in (0..=last).rev() {
-        let ours =
-            source.schema(topic, &version.to_be_bytes()).await.map_err(PulsarError::of_schemas)?;
+        let ours = look_up(&**source, topic, &version.to_be_bytes())
+            .await
+            .map_err(PulsarError::of_schemas)?;
         let Some(ours) = ours else { break };
         // A broker accepts the types `NONE` and `BYTES`, and stores nothing.
         if ours.kind <= 0 {
@@ -270,7 +273,11 @@ async fn register(
 
 async fn source_version(config: &PulsarConfig, topic: &str) -> Result<Option<u64>, PulsarError> {
     let Some(source) = &config.schemas else { return Ok(None) };
-    source.latest_version(topic).await.map_err(PulsarError::of_schemas)
+    let found =
+        callback::run("SchemaSource::latest_version", || source.latest_version(topic)).await;
+    let found =
+        found.unwrap_or_else(|it| Err(SchemaError { topic: topic.into(), reason: it.to_string() }));
+    found.map_err(PulsarError::of_schemas)
 }
 
 /// The schema that the remote has to know for messages of this version.
@@ -284,7 +291,7 @@ pub(super) async fn source_schema(
         return Err(PulsarError::Unfit(words.into()));
     }
     let schema = match &config.schemas {
-        Some(source) => source.schema(topic, version).await,
+        Some(source) => look_up(&**source, topic, version).await,
         None => Ok(None),
     };
     schema.map_err(PulsarError::of_schemas)?.ok_or_else(|| {

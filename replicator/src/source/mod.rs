@@ -8,10 +8,13 @@
 //!
 //! [`check_source`](crate::conformance::check_source) tests a source.
 
+mod holes;
 mod interface;
 mod log;
+mod log_cursor;
 mod managed;
 
 pub use interface::{Fetched, LogSource, ProgressUpdate, Scan, SourceError};
-pub use log::{Log, LogCursor};
+pub use log::Log;
+pub use log_cursor::LogCursor;
 pub(crate) use managed::timestamp_ms;

@@ -1,10 +1,9 @@
 //! Starts, stops and restarts the replications of one topic.
 
-use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::FutureExt;
+use georepl_replicator::callback;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
@@ -64,8 +63,10 @@ impl Topic {
     }
 
     pub(super) async fn reconcile(mut self, plan: Arc<Plan>, exists: bool) -> (Self, Applied) {
-        let is_ours = exists && plan.context.accepts(&self.name);
-        let targets = if is_ours { plan.targets(&self.name).await } else { Ok(Vec::new()) };
+        let accepted = if exists { plan.context.accepts(&self.name) } else { Ok(false) };
+        let is_ours = accepted == Ok(true);
+        let targets =
+            if is_ours { plan.targets(&self.name).await } else { accepted.map(|_| Vec::new()) };
         if let Some(region) = plan.context.source.region().filter(|_| plan.rules.policy.is_some()) {
             let decided = targets.as_ref().ok().filter(|_| is_ours);
             let remotes = decided.map(|all| all.iter().map(|it| it.0.name().to_owned()).collect());
@@ -144,13 +145,12 @@ impl Plan {
 
     async fn look_up(&self, topic: &str) -> Result<Vec<Route>, Error> {
         let Some(policy) = &self.rules.policy else { return Ok(Vec::new()) };
-        let lookup = async {
+        let lookup = || async {
             let _turn = self.lookups.acquire().await;
             policy.routes(topic).await
         };
-        match timeout(LOOKUP_TIMEOUT, AssertUnwindSafe(lookup).catch_unwind()).await {
-            Ok(Ok(routes)) => routes,
-            Ok(Err(_)) => Err(Error::other("it panicked")),
+        match timeout(LOOKUP_TIMEOUT, callback::run("Policy::routes", lookup)).await {
+            Ok(routes) => routes.map_err(Error::other)?,
             Err(_) => Err(Error::other(format!("no response in {} s", LOOKUP_TIMEOUT.as_secs()))),
         }
     }

@@ -283,6 +283,25 @@ async fn broken_remotes_fail_the_check_of_their_rule() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn logs_that_alter_messages_fail_both_suites() {
+    for defect in [
+        Defect::DropsEmptyPayloads,
+        Defect::TextPayloads,
+        Defect::CutsPayloads,
+        Defect::TextKeys,
+        Defect::InventsKeys,
+        Defect::DropsEmptyKeys,
+        Defect::DropsEmptyProperties,
+        Defect::DropsPublishTime,
+        Defect::DropsEventTime,
+    ] {
+        let logs = || Logs { defect: Some(defect), ..Logs::default() };
+        assert_fails(check_source(&logs()).await, "every_field_is_preserved");
+        assert_fails(check_remote(&logs()).await, "every_field_is_preserved");
+    }
+}
+
 /// The same ledgers behind a peer listener.
 struct BehindPeer(Ledgers, Mutex<Vec<PeerListener>>);
 

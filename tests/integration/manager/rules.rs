@@ -216,6 +216,36 @@ async fn topic_filter_applies_at_once() {
     until(async || world.running() == ["payments>east"]).await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn panic_in_the_topic_filter_affects_only_that_lookup() {
+    let world = World::new();
+    world.publish(ORDERS, "one").await;
+    world.replicate_all(Options::new()).await;
+    world.manager.set_topic_filter(|topic| topic != ORDERS || panic!("a bug"));
+    let errors = world.manager.refresh().await.errors;
+    assert!(
+        matches!(&errors[..], [(topic, it)] if topic == ORDERS && it.to_string().contains("filter panicked"))
+    );
+    for topic in [ORDERS, PAYMENTS] {
+        world.publish(topic, "two").await;
+    }
+    world.east.receives(ORDERS, &["one", "two"]).await;
+    world.east.receives(PAYMENTS, &["two"]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn short_patterns_match_full_and_literal_names() {
+    let (world, default) = (World::new(), "persistent://public/default/audit");
+    for topic in [ORDERS, PAYMENTS, default, "audit", "other"] {
+        world.publish(topic, "one").await;
+    }
+    let shop = Rule::new("shop/eu/*").except("shop/eu/payments").to("east");
+    let rules = world.remotes().rule(shop).rule(Rule::new("audit").to("east"));
+    world.manager.apply(rules).await.unwrap();
+    assert_eq!(world.running(), ["audit>east", &format!("{default}>east"), "orders>east"]);
+    assert_eq!(world.manager.unmatched(), [""; 0]);
+}
+
 enum Answer {
     Remotes(&'static [&'static str]),
     Error,

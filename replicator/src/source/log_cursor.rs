@@ -1,0 +1,594 @@
+//! A plain log as a source.
+//!
+//! The cursor's machine counts offsets, and [`Holes`] maps them to the log's indexes. A hole moves
+//! the start of every later read, so reads run one after the other once the log has shown one.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use std::{fmt, io};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use georepl_cursor::{
+    Acked, Entry, Machine, MarkDeleteRefused, Offset, Output, Position, Progress, ReadFailed,
+    ReadId, ReadLimits, ReadRefused, ReadSink, ReadStart, Rewound, StartAt,
+};
+use georepl_storage::{Backoff, EntryId, LedgerId};
+use parking_lot::{Mutex, MutexGuard};
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+
+use super::holes::Holes;
+use super::interface::{Fetched, LogSource, ProgressUpdate, SourceError};
+use super::log::{self, Found, Log};
+use crate::message::Message;
+use crate::{callback, checkpoint};
+
+/// One remote's position in a [`Log`]. The message at index `n` has the position `0:n`.
+///
+/// The cursor stores a checkpoint about 100 ms after an acknowledgement. After a crash, it reads the later messages again,
+/// and the replicator skips those that the remote has.
+///
+/// In a log with holes, the backlog and a skip count the missing indexes that the cursor has not reached yet.
+pub struct LogCursor {
+    log: Arc<dyn Log>,
+    name: Arc<str>,
+    end: watch::Receiver<u64>,
+    state: Mutex<State>,
+    /// Held during a write. True once the final checkpoint is stored.
+    writing: tokio::sync::Mutex<bool>,
+    /// Ends the task that follows the log.
+    dropped: watch::Sender<()>,
+    runtime: Handle,
+    this: Weak<Self>,
+}
+
+struct State {
+    machine: Machine<Entry>,
+    sinks: Vec<(ReadId, Arc<dyn ReadSink>)>,
+    owner: u64,
+    /// What the stored checkpoint needs of the log.
+    stored_floor: u64,
+    is_write_scheduled: bool,
+    log_end: u64,
+    holes: Holes,
+    /// Indexes per message in the last read. `None` until the log has shown a hole.
+    stride: Option<u64>,
+    /// The reads that have not started, and the one that they wait for.
+    queued: VecDeque<Fetch>,
+    running: Option<ReadId>,
+    last_acknowledged: Option<Fingerprint>,
+}
+
+struct Fetch {
+    id: ReadId,
+    count: u64,
+    max_bytes: u64,
+}
+
+/// Identifies a message. If the log has another one at this index, it has lost its tail.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+struct Fingerprint {
+    #[prost(uint64, tag = "1")]
+    index: u64,
+    #[prost(fixed32, tag = "2")]
+    checksum: u32,
+}
+
+#[derive(prost::Message)]
+struct Checkpoint {
+    #[prost(uint64, tag = "1")]
+    owner: u64,
+    #[prost(uint64, tag = "2")]
+    acknowledged: u64,
+    #[prost(btree_map = "string, int64", tag = "3")]
+    progress: BTreeMap<String, i64>,
+    #[prost(message, optional, tag = "4")]
+    last_acknowledged: Option<Fingerprint>,
+}
+
+const LEDGER: LedgerId = LedgerId(0);
+/// Part of every entry's checksum, so it must never change.
+const PRODUCER: &str = "georepl-log";
+const WRITE_DELAY: Backoff =
+    Backoff { first: Duration::from_millis(100), longest: Duration::from_secs(10) };
+
+impl LogCursor {
+    /// Opens the cursor `name`, usually the remote's name. A new cursor begins at `start`.
+    ///
+    /// Checkpoints have no fencing, so only one cursor per name may be open: [`close`](Self::close) the earlier one first.
+    ///
+    /// If the log has lost or replaced acknowledged messages, as in a crash without `fsync`, the cursor goes back to the
+    /// last message that it has replicated.
+    ///
+    /// # Errors
+    /// The checkpoint is damaged, or it or the log could not be read.
+    pub async fn open(log: Arc<dyn Log>, name: &str, start: StartAt) -> io::Result<Arc<Self>> {
+        let named = |error: io::Error| {
+            io::Error::new(error.kind(), format!("cannot open cursor {name}: {error}"))
+        };
+        let (end, state) = State::load(&*log, name, start).await.map_err(named)?;
+        let cursor = Arc::new_cyclic(|this| Self {
+            log,
+            name: name.into(),
+            end,
+            state: Mutex::new(state),
+            writing: tokio::sync::Mutex::new(false),
+            dropped: watch::Sender::new(()),
+            runtime: Handle::current(),
+            this: this.clone(),
+        });
+        tokio::spawn(follow(cursor.this.clone(), cursor.end.clone(), cursor.dropped.subscribe()));
+        Ok(cursor)
+    }
+
+    /// The first index that the log must keep for this cursor: the oldest message that is quarantined or not durably
+    /// acknowledged.
+    pub fn retain_from(&self) -> u64 {
+        let state = self.state.lock();
+        state.stored_floor.min(state.floor())
+    }
+
+    /// Ends all reads and stores a final checkpoint. Shut the replicator down first.
+    ///
+    /// # Errors
+    /// The checkpoint could not be stored. Call it again, or let the next cursor read some messages again.
+    pub async fn close(&self) -> Result<(), SourceError> {
+        self.step(|state| state.machine.close());
+        self.persist().await
+    }
+
+    /// Runs one step of the machine against the log's current end, and carries out its outputs.
+    fn step<R>(&self, step: impl FnOnce(&mut State) -> R) -> R {
+        let mut state = self.lock_at_end();
+        let result = step(&mut state);
+        self.carry_out(state);
+        result
+    }
+
+    fn lock_at_end(&self) -> MutexGuard<'_, State> {
+        let mut state = self.state.lock();
+        let end = *self.end.borrow();
+        if end < state.log_end && !state.machine.is_closed() {
+            tracing::error!(cursor = &*self.name, "the log shrank to {end} messages; closing");
+            state.machine.close();
+        } else if !state.machine.is_closed() {
+            state.log_end = end;
+            state.update_end();
+        }
+        state
+    }
+
+    fn carry_out(&self, mut state: MutexGuard<'_, State>) {
+        while let Some(output) = state.machine.poll_output() {
+            match output {
+                Output::Fetch { id, to, bytes } => {
+                    let count = to.since(id.from);
+                    state.queued.push_back(Fetch { id, count, max_bytes: bytes });
+                }
+                // Under the lock, which keeps the outcomes in order. A sink only enqueues.
+                Output::Complete { id, outcome } => {
+                    let at = state.sinks.iter().position(|(read, _)| *read == id);
+                    let (_, sink) = state.sinks.remove(at.expect("a read completes once"));
+                    sink.read_completed(id, outcome);
+                }
+            }
+        }
+        let fetches = Vec::from_iter(std::iter::from_fn(|| state.next_fetch()));
+        let end = state.log_end;
+        drop(state);
+        for (fetch, first, width) in fetches {
+            let this = self.shared();
+            self.runtime.spawn(async move {
+                let found = this.search(first, end, width, fetch.max_bytes).await;
+                let (from, entries) = (found.from, fetch.entries(found));
+                this.step(|state| state.fetched(fetch.id, from, entries));
+            });
+        }
+    }
+
+    async fn search(&self, first: u64, end: u64, width: u64, max_bytes: u64) -> Found {
+        let error = match log::start(&*self.log) {
+            Ok(start) if first >= start => {
+                return log::search(&*self.log, first..end, width, max_bytes).await;
+            }
+            Ok(start) => io::Error::other(format!(
+                "the log deleted messages {first} to {} before they were replicated; seek to the earliest message",
+                start - 1
+            )),
+            Err(error) => error,
+        };
+        Found { from: first, messages: Err(error), is_lost: false }
+    }
+
+    fn acknowledged_index(&self) -> u64 {
+        self.state.lock().acknowledged_index()
+    }
+
+    /// Applies a change and waits until it is durable.
+    async fn change<R>(&self, change: impl FnOnce(&mut State) -> R) -> Result<R, SourceError> {
+        let changed = self.step(|state| (!state.machine.is_closed()).then(|| change(state)));
+        let closed = || SourceError::closed(format!("cursor {} is closed; reopen it", self.name));
+        let result = changed.ok_or_else(closed)?;
+        self.persist().await.map(|()| result)
+    }
+
+    /// Writes in a task. If the caller could cancel a write, it might land after a later one.
+    async fn persist(&self) -> Result<(), SourceError> {
+        let this = self.shared();
+        let written = self.runtime.spawn(async move { this.write().await }).await;
+        written.unwrap_or_else(|error| Err(io::Error::other(error))).map_err(|error| {
+            SourceError::unavailable(format!("cannot persist cursor {}: {error}", self.name))
+        })
+    }
+
+    async fn write(&self) -> io::Result<()> {
+        let mut is_finished = self.writing.lock().await;
+        if *is_finished {
+            return Ok(());
+        }
+        let (mut record, last, floor, is_closed) = {
+            let mut state = self.state.lock();
+            let acknowledged = state.acknowledged_index();
+            state.machine.progress_mut().forget_discarded(|at| at < position(acknowledged));
+            let State { owner, last_acknowledged, machine, holes, .. } = &*state;
+            let last = machine.mark_delete_offset().get().checked_sub(1);
+            let record = Checkpoint {
+                owner: *owner,
+                acknowledged,
+                progress: machine.progress().to_properties(),
+                last_acknowledged: last_acknowledged.filter(|it| it.index < acknowledged),
+            };
+            (
+                record,
+                last.map(|it| holes.index(Offset::new(it))),
+                state.floor(),
+                machine.is_closed(),
+            )
+        };
+        // If that message cannot be read, an earlier one is the next best evidence.
+        if let Some(last) =
+            last.filter(|last| record.last_acknowledged.is_none_or(|it| it.index != *last))
+            && let Ok(Some(found)) = Fingerprint::read(&*self.log, last).await
+        {
+            record.last_acknowledged = Some(found);
+            self.state.lock().last_acknowledged = Some(found);
+        }
+        let store = || self.log.store_checkpoint(&self.name, checkpoint::encode(&record));
+        callback::run("Log::store_checkpoint", store).await??;
+        self.state.lock().stored_floor = floor;
+        *is_finished = is_closed;
+        Ok(())
+    }
+
+    fn shared(&self) -> Arc<Self> {
+        self.this.upgrade().expect("a cursor is only created in an Arc")
+    }
+}
+
+impl State {
+    async fn load(
+        log: &dyn Log,
+        name: &str,
+        start: StartAt,
+    ) -> io::Result<(watch::Receiver<u64>, Self)> {
+        let stored = callback::run("Log::load_checkpoint", || log.load_checkpoint(name)).await??;
+        let end = callback::call("Log::end", || log.end())?;
+        let log_end = *end.borrow();
+        let Checkpoint { owner, mut acknowledged, progress, mut last_acknowledged } = match stored {
+            Some(stored) => checkpoint::decode(&stored)?,
+            None => Checkpoint { acknowledged: index_of(log, start, log_end)?, ..<_>::default() },
+        };
+        let progress = Progress::from_properties(progress).map_err(checkpoint::invalid)?;
+        let has_lost_tail = match last_acknowledged {
+            _ if acknowledged > log_end => true,
+            Some(last) => Fingerprint::read(log, last.index).await?.is_some_and(|it| it != last),
+            None => false,
+        };
+        if has_lost_tail {
+            // New messages may have the indexes of filtered ones. If replicated ones are lost too, the next handshake
+            // reports that the remote is ahead.
+            let replicated = progress.last_published.map_or(0, |it| it.position.entry.get() + 1);
+            acknowledged = replicated.max(log::start(log)?).min(acknowledged).min(log_end);
+            last_acknowledged = None;
+            tracing::warn!(
+                cursor = name,
+                "the log has lost its tail; reading again from {acknowledged}"
+            );
+        }
+        let (from, to) = (Offset::new(acknowledged), Offset::new(log_end));
+        let mut state = Self {
+            machine: Machine::restored(from, Acked::default(), progress, to),
+            sinks: Vec::new(),
+            owner,
+            stored_floor: 0,
+            is_write_scheduled: false,
+            log_end,
+            holes: Holes::default(),
+            stride: None,
+            queued: VecDeque::new(),
+            running: None,
+            last_acknowledged,
+        };
+        state.stored_floor = state.floor();
+        Ok((end, state))
+    }
+
+    fn acknowledged_index(&self) -> u64 {
+        self.holes.index(self.machine.mark_delete_offset())
+    }
+
+    fn floor(&self) -> u64 {
+        let quarantined = self.machine.progress().kept.keys().next().map(|at| at.entry.get());
+        self.acknowledged_index().min(quarantined.unwrap_or(u64::MAX))
+    }
+
+    fn update_end(&mut self) {
+        match self.holes.end(self.log_end) {
+            end if end < self.machine.end() => self.machine.lower_end(end),
+            end => self.machine.appended(end),
+        }
+    }
+
+    /// A read that can start, with its first index and the number of indexes to ask for.
+    fn next_fetch(&mut self) -> Option<(Fetch, u64, u64)> {
+        let generation = self.machine.generation();
+        self.queued.retain(|it| it.id.generation == generation);
+        if self.stride.is_some() && self.running.is_some_and(|it| it.generation == generation) {
+            return None;
+        }
+        let fetch = self.queued.pop_front()?;
+        self.running = Some(fetch.id);
+        let stride = self.stride.filter(|_| fetch.count > 1).unwrap_or(1);
+        let (first, width) = (self.holes.index(fetch.id.from), fetch.count.saturating_mul(stride));
+        Some((fetch, first, width))
+    }
+
+    /// Completes a read that has found no message before the index `from`.
+    fn fetched(&mut self, id: ReadId, from: u64, entries: Result<Vec<Entry>, ReadFailed>) {
+        if id.generation != self.machine.generation() {
+            return;
+        }
+        self.running = None;
+        let indexes = Vec::from_iter(entries.iter().flatten().map(|it| it.position.entry.get()));
+        let (first, last) = (*indexes.first().unwrap_or(&from), *indexes.last().unwrap_or(&from));
+        let count = indexes.len().max(1) as u64;
+        let is_first_hole = self.stride.is_none() && last + 1 - self.holes.index(id.from) > count;
+        if self.stride.is_some() {
+            self.holes.assign(id.from, [first].into_iter().chain(indexes.into_iter().skip(1)));
+        }
+        if self.stride.is_some() || is_first_hole {
+            self.stride = Some((last + 1 - first).div_ceil(count));
+        }
+        // Other reads have assumed that there is no hole, or there is nothing left to deliver. The reader asks again.
+        if is_first_hole || entries.as_ref().is_ok_and(Vec::is_empty) {
+            self.machine.seek(self.machine.read_position());
+        } else {
+            self.machine.fetched(id, entries);
+        }
+    }
+}
+
+impl Fetch {
+    fn entries(&self, found: Found) -> Result<Vec<Entry>, ReadFailed> {
+        let lost = found.is_lost.then(|| position(found.from));
+        let messages =
+            found.messages.map_err(|it| ReadFailed { message: it.to_string().into(), lost })?;
+        let (mut entries, mut bytes) = (Vec::with_capacity(messages.len()), 0);
+        for (number, (index, message)) in (0..self.count).zip(messages) {
+            let payload = encode(index, &message);
+            bytes += payload.len() as u64;
+            if bytes > self.max_bytes && !entries.is_empty() {
+                break;
+            }
+            let offset = self.id.from.plus(number);
+            entries.push(Entry { position: position(index), offset, payload });
+        }
+        Ok(entries)
+    }
+}
+
+impl Fingerprint {
+    /// `None` if the message is deleted or corrupt.
+    async fn read(log: &dyn Log, index: u64) -> io::Result<Option<Self>> {
+        if index < log::start(log)? {
+            return Ok(None);
+        }
+        let found = log::search(log, index..index + 1, 1, u64::MAX).await;
+        let message = if found.is_lost { None } else { found.messages?.pop() };
+        Ok(message.map(|(_, it)| Self { index, checksum: crc32c::crc32c(&encode(index, &it)) }))
+    }
+}
+
+/// Wakes the waiting read when the log grows.
+async fn follow(
+    cursor: Weak<LogCursor>,
+    mut end: watch::Receiver<u64>,
+    mut dropped: watch::Receiver<()>,
+) {
+    loop {
+        tokio::select! {
+            Ok(()) = end.changed() => {}
+            _ = dropped.changed() => return,
+        }
+        let Some(cursor) = cursor.upgrade() else { return };
+        cursor.step(|_| {});
+    }
+}
+
+/// Persists the acknowledgements after a delay, and retries until that succeeds.
+async fn write_later(cursor: Weak<LogCursor>) {
+    for attempt in 1..=u32::MAX {
+        tokio::time::sleep(WRITE_DELAY.delay(attempt)).await;
+        let Some(cursor) = cursor.upgrade() else { return };
+        cursor.state.lock().is_write_scheduled = false;
+        let Err(error) = cursor.persist().await else { return };
+        tracing::warn!("{error}");
+        let mut state = cursor.state.lock();
+        if state.machine.is_closed() || std::mem::replace(&mut state.is_write_scheduled, true) {
+            return;
+        }
+    }
+}
+
+#[async_trait]
+impl LogSource for LogCursor {
+    fn keeps_paths(&self) -> bool {
+        false
+    }
+
+    fn is_overtaken(&self) -> bool {
+        log::start(&*self.log).is_ok_and(|start| self.acknowledged_index() < start)
+    }
+
+    async fn acquire(&self) -> Result<u64, SourceError> {
+        let acquire = |state: &mut State| {
+            state.owner += 1;
+            state.owner
+        };
+        self.change(acquire).await
+    }
+
+    async fn reacquire(&self, owner: u64) -> Result<Option<u64>, SourceError> {
+        // The number stays, so a retry after a failed write still finds its owner.
+        self.change(|state| (state.owner == owner).then_some(owner)).await
+    }
+
+    fn read(&self, limits: ReadLimits, sink: Arc<dyn ReadSink>) -> Result<ReadStart, ReadRefused> {
+        self.step(|state| {
+            let start = state.machine.read_or_wait(limits)?;
+            let (ReadStart::Dispatched(id) | ReadStart::Waiting(id)) = start;
+            state.sinks.push((id, sink));
+            Ok(start)
+        })
+    }
+
+    fn cancel_read(&self) -> bool {
+        self.step(|state| state.machine.cancel_pending_read())
+    }
+
+    fn rewind(&self) -> Rewound {
+        self.step(|state| state.machine.rewind())
+    }
+
+    fn pass_lost(&self, failed: ReadId) -> bool {
+        self.step(|state| state.machine.pass_over(failed))
+    }
+
+    fn acknowledge(
+        &self,
+        through: Offset,
+        published: Option<Position>,
+    ) -> Result<(), MarkDeleteRefused> {
+        let was_scheduled = self.step(|state| {
+            state.machine.mark_delete(through, published)?;
+            state.holes.forget_before(through.get().saturating_sub(1));
+            Ok(std::mem::replace(&mut state.is_write_scheduled, true))
+        })?;
+        if !was_scheduled {
+            self.runtime.spawn(write_later(self.this.clone()));
+        }
+        Ok(())
+    }
+
+    fn acknowledged(&self) -> Offset {
+        self.state.lock().machine.mark_delete_offset()
+    }
+
+    fn is_acknowledged(&self, at: Position) -> bool {
+        at < position(self.acknowledged_index())
+    }
+
+    fn progress(&self) -> Progress {
+        self.state.lock().machine.progress().clone()
+    }
+
+    async fn store(&self, update: ProgressUpdate<'_>) -> Result<(), SourceError> {
+        self.change(|state| update(state.machine.progress_mut())).await
+    }
+
+    async fn seek(&self, to: StartAt, update: ProgressUpdate<'_>) -> Result<(), SourceError> {
+        let index = index_of(&*self.log, to, u64::MAX).map_err(SourceError::unavailable)?;
+        let seek = |state: &mut State| {
+            update(state.machine.progress_mut());
+            let to = state.holes.seek(state.machine.mark_delete_offset(), index.min(state.log_end));
+            state.update_end();
+            state.machine.reset(to)
+        };
+        self.change(seek).await?.map(drop).map_err(SourceError::closed)
+    }
+
+    async fn skip(&self, entries: u64) -> Result<(), SourceError> {
+        let skip = |State { machine, holes, log_end, .. }: &mut State| {
+            machine.mark_delete(machine.place_after(entries).min(holes.end(*log_end)), None)
+        };
+        self.change(skip).await?.map_err(SourceError::closed)
+    }
+
+    async fn fetch(&self, at: Position) -> Result<Fetched, SourceError> {
+        let index = at.entry.get();
+        if at.ledger != LEDGER || index >= *self.end.borrow() {
+            return Ok(Fetched::Absent);
+        }
+        if index < log::start(&*self.log).map_err(SourceError::unavailable)? {
+            return Ok(Fetched::Trimmed);
+        }
+        let Found { messages, is_lost, .. } = self.search(index, index + 1, 1, u64::MAX).await;
+        match messages.map(|mut messages| messages.pop()) {
+            Ok(Some((_, message))) => Ok(Fetched::Entry(encode(index, &message))),
+            Ok(None) => Ok(Fetched::Trimmed),
+            Err(error) if is_lost => Ok(Fetched::Lost(error.to_string().into())),
+            Err(error) => Err(SourceError::unavailable(error)),
+        }
+    }
+
+    async fn last_position(&self) -> Result<Option<Position>, SourceError> {
+        Ok(self.end.borrow().checked_sub(1).map(position))
+    }
+
+    fn backlog(&self) -> u64 {
+        let (end, state) = (*self.end.borrow(), self.state.lock());
+        state.holes.end(end).get().saturating_sub(state.machine.mark_delete_offset().get())
+    }
+
+    fn backlog_bytes(&self) -> u64 {
+        let first = self.acknowledged_index().max(log::start(&*self.log).unwrap_or(0));
+        if first >= *self.end.borrow() {
+            return 0;
+        }
+        // The metric is an estimate, and must not say that the backlog is empty.
+        callback::call("Log::bytes_from", || self.log.bytes_from(first))
+            .unwrap_or_else(|_| self.backlog())
+    }
+
+    async fn timestamp_ms(&self, offset: Offset) -> Option<u64> {
+        let (first, end) = (self.state.lock().holes.index(offset), *self.end.borrow());
+        let messages = self.search(first, end, 1, 1).await.messages.ok()?;
+        Some(messages.first()?.1.publish_time_ms).filter(|time| *time > 0)
+    }
+}
+
+impl fmt::Debug for LogCursor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LogCursor").field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
+const fn position(index: u64) -> Position {
+    Position::new(LEDGER, EntryId(index))
+}
+
+fn encode(index: u64, message: &Message) -> Bytes {
+    message.encode(PRODUCER, index)
+}
+
+fn index_of(log: &dyn Log, at: StartAt, end: u64) -> io::Result<u64> {
+    Ok(match at {
+        StartAt::Earliest => log::start(log)?.min(end),
+        StartAt::Position(at) if at.ledger == LEDGER => {
+            at.entry.get().max(log::start(log)?).min(end)
+        }
+        StartAt::Position(_) | StartAt::Latest => end,
+    })
+}
