@@ -9,9 +9,7 @@ use std::sync::Arc;
 
 use georepl::cursor::{ManagedCursor, ReadLimits, StartAt};
 use georepl::manager::{Remote, Rule, Rules};
-use georepl::replicator::EmbeddedTopics;
-use georepl::replicator::message::Message;
-use georepl::{Manager, Region};
+use georepl::{Manager, Message, Region};
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
@@ -31,21 +29,20 @@ impl Broker {
     /// Replicates the namespace `shop/eu`, including topics that are created later.
     async fn replicate_to(&self, other: &Self) -> Result<()> {
         let remote = Remote::region(other.region.clone());
-        let rule = Rule::new("persistent://shop/eu/*").to(remote.name());
+        let rule = Rule::new("shop/eu/*").to(remote.name());
         self.manager.apply(Rules::new().remote(remote).rule(rule)).await?;
         Ok(())
     }
 
     /// Returns when the message is durable in this cluster.
     async fn publish(&self, topic: &str, message: Message) -> Result<()> {
-        let topic = self.region.topic(topic).await.map_err(|error| error.to_string())?;
-        topic.publish(message.encode("example", 0)).await?;
+        self.region.publish(topic, message).await?;
         Ok(())
     }
 
     /// Waits for the subscription's next entry, and acknowledges it durably.
     async fn receive(&self, topic: &str, subscription: &str) -> Result<Vec<Message>> {
-        let topic = self.region.topic(topic).await.map_err(|error| error.to_string())?;
+        let topic = self.region.open_topic(topic).await?;
         let cursor = ManagedCursor::open(topic.ledger(), subscription, StartAt::Earliest).await?;
         let mut messages = Vec::new();
         for entry in cursor.read_entries_or_wait(ReadLimits { entries: 1, bytes: 1 << 20 }).await? {

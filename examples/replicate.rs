@@ -7,9 +7,7 @@ use std::sync::Arc;
 
 use georepl::admin::Mode;
 use georepl::manager::{Options, Remote};
-use georepl::replicator::EmbeddedTopics;
-use georepl::replicator::message::{MessageMetadata, compose};
-use georepl::{Admin, Manager, Region};
+use georepl::{Admin, Manager, Message, Region};
 
 const TOPIC: &str = "persistent://public/default/orders";
 
@@ -21,10 +19,9 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let admin = Admin::new(manager.clone());
 
     // The second entry is not a valid message, so it blocks the third.
-    let topic = west.topic(TOPIC).await.map_err(|error| error.to_string())?;
-    topic.publish(compose(&MessageMetadata::default(), b"first")).await?;
-    topic.ledger().append("garbage".into()).await?;
-    topic.publish(compose(&MessageMetadata::default(), b"third")).await?;
+    west.publish(TOPIC, Message::now("first")).await?;
+    west.open_topic(TOPIC).await?.ledger().append("garbage".into()).await?;
+    west.publish(TOPIC, Message::now("third")).await?;
 
     let run = manager.start(TOPIC, &east, Options::new().until_drained())?.finished().await;
     println!("published {}, backlog {}", run.published, run.backlog);
@@ -38,7 +35,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     let replication = manager.start(TOPIC, &east, Options::new())?;
     replication.drained().await?;
-    println!("backlog {}", replication.progress().backlog);
+    println!("backlog {}", replication.snapshot().backlog);
 
     manager.shutdown().await;
     Ok(west.close().await?)

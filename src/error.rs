@@ -1,5 +1,6 @@
 //! The error of the operations on a region.
 
+use georepl_replicator::PublishError;
 use georepl_storage::Advice;
 
 /// Why an operation failed. The message names the cause and, where there is one, the remedy.
@@ -67,5 +68,45 @@ impl Error {
     /// The class of the error.
     pub fn kind(&self) -> ErrorKind {
         self.kind
+    }
+}
+
+/// Lets `?` convert the errors of the lower layers.
+macro_rules! convert {
+    ($($error:ty),+ $(,)?) => {$(
+        impl From<$error> for Error {
+            fn from(error: $error) -> Self {
+                Self::other(error)
+            }
+        }
+    )+};
+}
+pub(crate) use convert;
+
+convert![
+    std::io::Error,
+    georepl_storage::MetadataError,
+    georepl_cursor::AppendError,
+    georepl_cursor::ChangeError,
+    georepl_cursor::CloseError,
+    georepl_cursor::DeleteError,
+    georepl_cursor::MarkDeleteError,
+    georepl_cursor::OpenCursorError,
+    georepl_cursor::PersistError,
+    georepl_cursor::ReadEntriesError,
+    georepl_replicator::BuildError,
+    georepl_replicator::Ended,
+    georepl_replicator::message::DecodeError,
+    georepl_replicator::source::SourceError,
+];
+#[cfg(feature = "zookeeper")]
+convert![georepl_storage::ConnectError];
+
+impl From<PublishError> for Error {
+    fn from(error: PublishError) -> Self {
+        match error {
+            PublishError::Frame { .. } | PublishError::TooLarge { .. } => Self::invalid(error),
+            PublishError::Append(error) => error.into(),
+        }
     }
 }

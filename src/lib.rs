@@ -28,7 +28,15 @@ pub use georepl_replicator as replicator;
 pub use georepl_storage as storage;
 
 pub use admin::Admin;
+#[doc(no_inline)]
+pub use async_trait::async_trait;
+#[doc(no_inline)]
+pub use bytes::Bytes;
 pub use error::{Error, ErrorKind};
+#[doc(no_inline)]
+pub use georepl_cursor::{Position, StartAt};
+#[doc(no_inline)]
+pub use georepl_replicator::message::Message;
 pub use manager::Manager;
 pub use region::{
     Absent, CloseRegionError, ClusterError, MissingBookie, OpenRegionError, Region, RegionBuilder,
@@ -38,8 +46,8 @@ pub use region::{
 // Public for the other crates, the tests and released programs, but not in the reference.
 #[doc(hidden)]
 pub use region::{
-    FailedBookie, Memory, Misplaced, MoveBookieError, MovedBookie, RenewRegionBookieError,
-    TopicHeld,
+    FailedBookie, Memory, Messages, Misplaced, MoveBookieError, MovedBookie,
+    RenewRegionBookieError, TopicHeld,
 };
 
 /// The readme's example is compiled and run with the tests.

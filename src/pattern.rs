@@ -7,19 +7,31 @@ use wildmatch::WildMatch;
 
 use crate::error::Error;
 
-/// A glob for full topic names. `*` matches any text, including `/`, and `?` matches one character.
+/// A glob for topic names. `*` matches any text, including `/`, and `?` matches one character.
+///
+/// | Glob | Stands for |
+/// |---|---|
+/// | `persistent://shop/eu/*` | Itself |
+/// | `shop/eu/*` | `persistent://shop/eu/*` |
+/// | `orders` | `persistent://public/default/orders` |
+///
+/// A short form also matches a topic that is stored under that literal name.
 ///
 /// A pattern that matches a partitioned topic also matches its partitions.
 ///
 /// ```
-/// let pattern = georepl::manager::Pattern::new("persistent://shop/*/orders")?;
+/// let pattern = georepl::manager::Pattern::new("shop/*/orders")?;
 /// assert!(pattern.matches("persistent://shop/eu/orders"));
 /// assert!(pattern.matches("persistent://shop/eu/orders-partition-3"));
 /// assert!(!pattern.matches("persistent://shop/eu/orders-archive"));
 /// # Ok::<(), georepl::Error>(())
 /// ```
 #[derive(Clone)]
-pub struct Pattern(WildMatch);
+pub struct Pattern {
+    literal: WildMatch,
+    /// The full form, if the glob is a short one.
+    full: Option<WildMatch>,
+}
 
 impl Pattern {
     /// Parses a glob.
@@ -33,12 +45,33 @@ impl Pattern {
 
     /// Whether the pattern matches a topic's full name.
     pub fn matches(&self, topic: &str) -> bool {
-        self.0.matches(topic) || partition_of(topic).is_some_and(|(name, _)| self.0.matches(name))
+        let matches = |name| self.full.iter().chain([&self.literal]).any(|it| it.matches(name));
+        matches(topic) || partition_of(topic).is_some_and(|(name, _)| matches(name))
+    }
+
+    /// The full form of a topic name or a glob.
+    #[doc(hidden)]
+    pub fn expand(short: &str) -> String {
+        if short == "*" || short.contains("://") {
+            short.to_owned()
+        } else if short.contains('/') {
+            format!("persistent://{short}")
+        } else {
+            format!("persistent://public/default/{short}")
+        }
+    }
+
+    /// A glob that starts like every full name that the pattern matches.
+    pub(crate) fn full_glob(&self) -> String {
+        let glob = self.to_string();
+        let is_literal =
+            glob.split_once(['*', '?']).is_some_and(|it| "persistent://".starts_with(it.0));
+        if is_literal { glob } else { Self::expand(&glob) }
     }
 
     /// A pattern for all topics of the namespaces that this one can match.
     pub(crate) fn widened(&self) -> Self {
-        let glob = self.to_string();
+        let glob = self.full_glob();
         // The scheme, the tenant and the namespace. A `*` at the end also matches the topic.
         let parts = String::from_iter(glob.split_inclusive('/').take(4));
         let namespaces = &parts[..parts.rfind(['/', '*']).map_or(0, |it| it + 1)];
@@ -47,7 +80,7 @@ impl Pattern {
 
     /// What is probably wrong with a pattern that matches no topic, and how to write it instead.
     pub fn likely_mistake(&self) -> Option<&'static str> {
-        let glob = self.to_string();
+        let glob = self.full_glob();
         let path = glob.strip_prefix("persistent://");
         let is_regex = glob.contains(['^', '$', '|', '(', '[', '{', '\\'])
             || ["/.*", ".+"].iter().any(|it| glob.contains(it))
@@ -78,7 +111,7 @@ impl Pattern {
 
     /// A warning for a pattern that matches no topic.
     pub fn describe_unmatched(&self) -> String {
-        let is_short = self.to_string().starts_with("persistent://public/default/");
+        let is_short = self.full_glob().starts_with("persistent://public/default/");
         let usual = match is_short {
             true => {
                 "if it should, check its spelling; a name without `/` is in public/default, and `TENANT/*` selects a tenant"
@@ -89,7 +122,8 @@ impl Pattern {
     }
 
     pub(crate) fn unchecked(glob: &str) -> Self {
-        Self(WildMatch::new(glob))
+        let full = Some(Self::expand(glob)).filter(|it| it != glob);
+        Self { literal: WildMatch::new(glob), full: full.as_deref().map(WildMatch::new) }
     }
 
     pub(crate) fn check(&self) -> Result<(), Error> {
@@ -105,7 +139,7 @@ impl Pattern {
 
 impl fmt::Display for Pattern {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
+        self.literal.fmt(f)
     }
 }
 

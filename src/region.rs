@@ -16,6 +16,7 @@ mod holds;
 mod identity;
 mod inspect;
 mod instance;
+mod messages;
 mod orphans;
 mod owners;
 mod quorums;
@@ -41,6 +42,7 @@ pub use error::{
 pub(crate) use events::TopicEvent;
 pub use handle::{Memory, Region};
 pub(crate) use holds::{CURSOR_PREFIX, Hold, OTHER_RULES, Round};
+pub use messages::Messages;
 pub use owners::TopicHeld;
 pub use quorums::SetQuorumsError;
 pub use reader::{TopicReader, resolve_position};

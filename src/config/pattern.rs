@@ -2,11 +2,5 @@
 
 /// Completes a pattern as the command line completes a topic's name. `*` alone is every topic.
 pub(crate) fn full_pattern(pattern: &str) -> String {
-    if pattern == "*" || pattern.contains("://") {
-        pattern.to_owned()
-    } else if pattern.contains('/') {
-        format!("persistent://{pattern}")
-    } else {
-        format!("persistent://public/default/{pattern}")
-    }
+    georepl::manager::Pattern::expand(pattern)
 }

@@ -229,6 +229,29 @@ impl Manager {
         applied.await.unwrap_or_default()
     }
 
+    /// Waits until every replication has sent what its topic has now, including the topics that were
+    /// just created. It waits through outages, so put a timeout around it. Cancel-safe.
+    ///
+    /// # Errors
+    /// [`NotFound`](crate::ErrorKind::NotFound) if no topic is being replicated.
+    /// Otherwise the first of [`Applied::errors`], or as for [`Replication::drained`].
+    pub async fn drained(&self) -> Result<(), Error> {
+        let of_topic =
+            |topic: &str, error: Error| Error::new(error.kind(), format!("{topic}: {error}"));
+        if let Some((topic, error)) = self.refresh().await.errors.into_iter().next() {
+            return Err(of_topic(&topic, error));
+        }
+        let replications = self.replications();
+        if replications.is_empty() {
+            let why = [vec!["no topic is being replicated".to_owned()], self.unmatched()].concat();
+            return Err(Error::new(crate::ErrorKind::NotFound, why.join("; ")));
+        }
+        let drained = |it: Replication| async move {
+            it.drained().await.map_err(|error| of_topic(it.topic(), error))
+        };
+        futures::future::try_join_all(replications.into_iter().map(drained)).await.map(drop)
+    }
+
     /// Restricts the rules to the topics that the filter accepts, so that several processes can
     /// divide a region on BookKeeper. The replications of other topics stop, but the region keeps
     /// those topics open. The filter must not block.

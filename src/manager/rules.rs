@@ -64,7 +64,7 @@ impl Route {
 }
 
 impl Rule {
-    /// A rule for the topics whose full names match the glob.
+    /// A rule for the topics that match a [`Pattern`], such as `shop/eu/*`. Add its remotes with [`to`](Self::to).
     pub fn new(glob: &str) -> Self {
         let pattern = Pattern::unchecked(glob);
         Self { pattern, except: Vec::new(), to: Vec::new(), options: Options::new() }

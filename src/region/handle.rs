@@ -368,16 +368,17 @@ impl Region {
         topics(&*self.store).await
     }
 
-    /// The topic of that full name, if there is one. Unlike [`EmbeddedTopics::topic`] it makes none.
-    ///
-    /// # Errors
-    /// What is wrong, for people.
+    /// [`open_existing`](Self::open_existing) with only the error's message.
+    #[doc(hidden)]
     pub async fn existing_topic(&self, name: &str) -> Result<Option<EmbeddedTopic>, Arc<str>> {
         self.open_existing(name).await.map_err(message)
     }
 
-    /// As [`existing_topic`](Self::existing_topic), with the error's advice.
-    pub(crate) async fn open_existing(&self, name: &str) -> Result<Option<EmbeddedTopic>, Error> {
+    /// As [`open_topic`](Self::open_topic), but returns `None` instead of creating the topic.
+    ///
+    /// # Errors
+    /// The name is invalid, the storage fails, or another process owns the topic.
+    pub async fn open_existing(&self, name: &str) -> Result<Option<EmbeddedTopic>, Error> {
         match topic_exists(&*self.store, name).await.map_err(Error::other)? {
             true => self.topic_or(name, Absent::Refuse).await,
             false => Ok(None),
@@ -415,13 +416,17 @@ impl Region {
         }
     }
 
-    /// Deletes a topic that does not open, with its cursors. Nothing that it holds is recovered or read. It may be made
-    /// again.
-    ///
-    /// If the future is dropped, it goes on.
+    /// Deletes a topic that does not open, with its cursors, without recovering or reading its ledgers. It completes even
+    /// if the future is dropped.
     ///
     /// # Errors
-    /// What is wrong, for people; delete it again.
+    /// The storage fails, or another process owns the topic. Call it again.
+    pub async fn delete_unopened(&self, name: &str) -> Result<(), Error> {
+        self.delete_unopened_topic(name).await.map_err(Error::other)
+    }
+
+    /// [`delete_unopened`](Self::delete_unopened) with only the error's message.
+    #[doc(hidden)]
     pub async fn delete_unopened_topic(&self, name: &str) -> Result<(), Arc<str>> {
         let mut place = self.topics.hold(name).await.map_err(message)?;
         self.before_write().await?;
@@ -527,7 +532,11 @@ impl EmbeddedTopics for Region {
 }
 
 impl Region {
-    async fn topic_or(&self, name: &str, absent: Absent) -> Result<Option<EmbeddedTopic>, Error> {
+    pub(super) async fn topic_or(
+        &self,
+        name: &str,
+        absent: Absent,
+    ) -> Result<Option<EmbeddedTopic>, Error> {
         let mut place = self.topics.hold(name).await.map_err(Error::other)?;
         let failed = match &*place {
             None => None,

@@ -29,14 +29,15 @@ impl Region {
     /// topic does not exist. Cancel-safe.
     ///
     /// # Errors
-    /// A message with the cause, also if another process owns the topic.
-    pub async fn inspect_topic(&self, name: &str) -> Result<Option<ManagedLedger>, Arc<str>> {
-        self.inspect(name).await.map_err(message)
+    /// The name is invalid, the storage fails, or another process owns the topic.
+    pub async fn inspect(&self, name: &str) -> Result<Option<ManagedLedger>, Error> {
+        self.view(name, OwnedElsewhere::Fail).await
     }
 
-    /// As [`inspect_topic`](Self::inspect_topic), with the error's advice.
-    pub(crate) async fn inspect(&self, name: &str) -> Result<Option<ManagedLedger>, Error> {
-        self.view(name, OwnedElsewhere::Fail).await
+    /// [`inspect`](Self::inspect) with only the error's message.
+    #[doc(hidden)]
+    pub async fn inspect_topic(&self, name: &str) -> Result<Option<ManagedLedger>, Arc<str>> {
+        self.inspect(name).await.map_err(message)
     }
 
     /// The topic, if this process has it open.
@@ -54,6 +55,7 @@ impl Region {
     ///
     /// # Errors
     /// A message with the cause.
+    #[doc(hidden)]
     pub async fn follow_topic(&self, name: &str) -> Result<Option<ManagedLedger>, Arc<str>> {
         let opened = self.topic_opened.notified();
         if self

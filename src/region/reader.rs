@@ -1,4 +1,4 @@
-//! Reads a topic without a durable cursor, for `consume` and HTTP.
+//! Reads a topic without a durable cursor, for [`Messages`](super::Messages), `consume` and HTTP.
 //!
 //! A topic that is not open is read through a read-only view, which never grows. The reader
 //! replaces the view when it has read all of it, or when an owner has trimmed the topic meanwhile.
@@ -15,6 +15,7 @@ use georepl_storage::EntryId;
 use super::handle::Region;
 use super::inspect::is_live;
 use crate::error::{Error, ErrorKind};
+use crate::pattern::Pattern;
 
 /// Reads the entries of one topic in order.
 #[doc(hidden)]
@@ -77,6 +78,14 @@ impl<'a> TopicReader<'a> {
     pub fn backlog(&self) -> u64 {
         let end = self.end.unwrap_or_else(|| self.ledger.end());
         end.get().saturating_sub(self.cursor.read_position().get())
+    }
+
+    pub(super) fn topic(&self) -> &str {
+        self.ledger.name()
+    }
+
+    pub(super) const fn has_missed(&self) -> bool {
+        self.has_missed
     }
 
     /// Whether retention may have deleted unread entries since the last call.
@@ -175,9 +184,11 @@ impl<'a> TopicReader<'a> {
 
 impl Region {
     pub(crate) fn no_such_topic(&self, name: &str) -> Error {
-        let region = self.name();
-        let message =
-            format!("there is no topic {name} in region {region}; see georepl topic list");
+        let remedy = match Pattern::expand(name) {
+            full if full == name => "see georepl topic list".into(),
+            full => format!("use its full name, such as {full}"),
+        };
+        let message = format!("there is no topic {name} in region {}; {remedy}", self.name());
         Error::new(ErrorKind::NotFound, message)
     }
 }

@@ -22,6 +22,12 @@ impl Region {
     ///
     /// # Errors
     /// The topic did not close cleanly. Its next owner recovers it.
+    pub async fn release(&self, topic: &str) -> Result<(), crate::error::Error> {
+        self.release_topic(topic).await.map_err(crate::error::Error::other)
+    }
+
+    /// [`release`](Self::release) with only the error's message.
+    #[doc(hidden)]
     pub async fn release_topic(&self, topic: &str) -> Result<(), Arc<str>> {
         let mut place = self.topics.hold(topic).await.map_err(message)?;
         let (tenure, name) = (self.tenure.clone(), topic.to_owned());

@@ -417,7 +417,7 @@ pub(crate) async fn namespaces(
 ) -> Result<BTreeSet<String>, Error> {
     let (mut tenants, mut namespaces, mut lists_tenants) =
         (BTreeSet::new(), BTreeSet::new(), false);
-    for glob in patterns.iter().map(Pattern::to_string) {
+    for glob in patterns.iter().map(Pattern::full_glob) {
         let literal = glob.split(['*', '?']).next().unwrap_or_default();
         match literal.strip_prefix("persistent://").unwrap_or("").split('/').collect::<Vec<_>>()[..]
         {

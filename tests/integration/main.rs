@@ -7,6 +7,7 @@ mod durability;
 mod failback;
 mod imports;
 mod manager;
+mod messages;
 mod metrics;
 mod operations;
 mod peers;

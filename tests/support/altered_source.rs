@@ -34,6 +34,8 @@ pub enum Change {
     SeekDropsProgress,
     /// The backlog is always 0.
     HidesBacklog,
+    /// `skip` panics.
+    SkipPanics,
 }
 
 impl AlteredSource {
@@ -98,6 +100,7 @@ impl LogSource for AlteredSource {
     }
 
     async fn skip(&self, entries: u64) -> Result<(), SourceError> {
+        assert_ne!(self.change, Change::SkipPanics);
         self.inner.skip(entries).await
     }
 

@@ -47,6 +47,26 @@ async fn namespace_goes_to_two_remotes_with_its_later_topics_and_partitions() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn manager_is_drained_only_when_new_topics_have_arrived() {
+    let world = World::new();
+    let rule = Rule::new("shop/eu/*").to("east").to("north");
+    world.manager.apply(world.remotes().rule(rule)).await.unwrap();
+    assert_eq!(world.manager.drained().await.unwrap_err().kind(), ErrorKind::NotFound);
+    for topic in [ORDERS, PAYMENTS] {
+        world.publish(topic, "one").await;
+    }
+    tokio::spawn({
+        let manager = world.manager.clone();
+        async move { manager.drained().await }
+    })
+    .await
+    .unwrap()
+    .unwrap();
+    let published = world.manager.snapshot().into_iter().map(|it| it.counters.published);
+    assert_eq!(Vec::from_iter(published), [1; 4]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn invalid_rules_are_named_and_change_nothing() {
     let world = World::new();
     world.publish(ORDERS, "one").await;
