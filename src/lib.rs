@@ -39,15 +39,15 @@ pub use georepl_cursor::{Position, StartAt};
 pub use georepl_replicator::message::Message;
 pub use manager::Manager;
 pub use region::{
-    Absent, CloseRegionError, ClusterError, MissingBookie, OpenRegionError, Region, RegionBuilder,
-    SetQuorumsError, TopicReader,
+    Absent, CloseRegionError, ClusterError, Messages, MissingBookie, OpenRegionError, Region,
+    RegionBuilder, SetQuorumsError, TopicReader,
 };
 
 // Public for the other crates, the tests and released programs, but not in the reference.
 #[doc(hidden)]
 pub use region::{
-    FailedBookie, Memory, Messages, Misplaced, MoveBookieError, MovedBookie,
-    RenewRegionBookieError, TopicHeld,
+    FailedBookie, Memory, Misplaced, MoveBookieError, MovedBookie, RenewRegionBookieError,
+    TopicHeld,
 };
 
 /// The readme's example is compiled and run with the tests.

@@ -23,7 +23,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+#[doc(hidden)]
 pub use georepl_replicator::peer::*;
+#[doc(no_inline)]
+pub use georepl_replicator::peer::{
+    Access, Compression, ListenerConfig, ListenerLimits, PeerConfig, PeerError, PeerListener,
+    PeerRemote, PeerStatus, PeerTls, Secret,
+};
 use georepl_replicator::verify::{Copied, CopyReader, Scan, VerifyError};
 use georepl_replicator::{
     EmbeddedRemote, OpenError, OpenedSession, Opening, Outgoing, Prepared, RemoteProducer,

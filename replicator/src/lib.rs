@@ -101,6 +101,7 @@ pub use change::{CommandRefused, Poison};
 pub use config::{ConfigError, ReplicatorConfig};
 #[cfg(feature = "io")]
 pub use driver::{BuildError, Ended, Leftover, Replicator, ReplicatorBuilder};
+#[doc(no_inline)]
 pub use georepl_storage::Backoff;
 pub use limits::{Limits, LimitsError};
 pub use machine::{Accounting, State};

@@ -41,8 +41,10 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+#[doc(no_inline)]
 pub use georepl_replicator::Rate;
 use georepl_replicator::metrics::Metrics;
+#[doc(no_inline)]
 pub use georepl_replicator::metrics::ReplicationState as State;
 #[cfg(feature = "pulsar")]
 use georepl_replicator::pulsar::PulsarSource;

@@ -98,10 +98,13 @@ pub use self::options::PulsarOptions;
 use self::session::Session;
 pub use self::source::PulsarSource;
 use self::subscription::Subscriber;
+#[doc(no_inline)]
 pub use self::wire::Schema;
+pub use self::wire::ServerError;
 pub use crate::endpoint::Secret;
 use crate::limits::Limits;
 use crate::producer::{OpenedSession, Opening, RemoteProducer, SessionEvents};
+#[doc(no_inline)]
 pub use crate::schema::{SchemaError, SchemaSource};
 
 // Public for the other crates, the tests and released programs, but not in the reference.

@@ -29,6 +29,7 @@ pub use machine::{Config, Input, Machine, Output};
 
 /// How far a recovery has come.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[doc(hidden)]
 pub struct Progress {
     /// The last entry known to be part of the ledger; none before the bookies were asked, or if there is none.
     pub last_entry: Option<EntryId>,
@@ -41,6 +42,7 @@ pub struct Progress {
 
 /// A ledger that is closed now.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[doc(hidden)]
 pub struct Recovered {
     /// Its record.
     pub record: Arc<LedgerMetadata>,
@@ -52,6 +54,7 @@ pub struct Recovered {
 
 /// Who decided where a ledger ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[doc(hidden)]
 pub enum ClosedBy {
     /// Its writer or another recovery, before this one or during it. Also this one, if the answer of the store was
     /// lost.

@@ -57,6 +57,7 @@ pub use self::status::Protocol;
 pub use crate::net::{Stream, TlsServer};
 
 /// The plugin name under which a bookie that wants no proof answers every proof.
+#[doc(hidden)]
 pub const AUTH_DISABLED: &str = "AuthDisabledPlugin";
 
 impl Protocol {

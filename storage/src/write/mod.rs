@@ -32,6 +32,7 @@ pub use machine::{Config, Input, Machine, Output};
 
 /// What a writer waits for and puts up with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[doc(hidden)]
 pub struct Limits {
     /// How long a bookie may take to answer one add before it has failed for the ledger, and how often one that
     /// failed is asked whether it is better while nobody can take its place.
@@ -49,6 +50,7 @@ pub struct Limits {
 
 /// What a writer has been through.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[doc(hidden)]
 pub struct WriterStats {
     /// How often the ensemble changed.
     pub ensemble_changes: u64,

@@ -119,6 +119,7 @@ type AnchorKey = (String, String);
 /// How [`PulsarSource::open`] opens a cursor. Start from the default and assign fields.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct CursorOptions {
     /// Where a new anchor starts.
     pub start: Begin,
