@@ -1,18 +1,60 @@
 //! Geo-replication for message brokers.
 //!
-//! A topic is a chain of replicated ledgers on bookies ([`storage`]), read through cursors
-//! ([`cursor`]). A replicator publishes what a cursor reads to a remote cluster, and acknowledges
-//! only what is durable there ([`replicator`]).
+//! This example replicates a namespace from one region to two others, and reads it back:
 //!
-//! Start with these:
+//! ```
+//! use std::sync::Arc;
 //!
-//! | Item | Job |
+//! use georepl::manager::{Remote, Rule, Rules};
+//! use georepl::{Manager, Message, Region, StartAt};
+//!
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> Result<(), georepl::Error> {
+//! let region = |name| Arc::new(Region::builder().name(name).in_memory());
+//! let (west, east, north) = (region("west"), region("east"), region("north"));
+//!
+//! let manager = Manager::new(west.clone());
+//! let rules = Rules::new()
+//!     .remote(Remote::region(east.clone()))
+//!     .remote(Remote::region(north))
+//!     .rule(Rule::new("shop/eu/*").to("east").to("north"));
+//! manager.apply(rules).await?;
+//!
+//! let topic = "persistent://shop/eu/orders";
+//! west.publish(topic, Message::now("2 apples")).await?;
+//! manager.drained().await?;
+//!
+//! let mut messages = east.read(topic, StartAt::Earliest).await?;
+//! let (_position, message) = messages.next().await.expect("it has arrived")?;
+//! assert_eq!(message.payload, "2 apples");
+//! assert_eq!(message.origin.as_deref(), Some("west"));
+//!
+//! manager.shutdown().await;
+//! west.close().await?;
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! | To | Use |
 //! |---|---|
-//! | [`Region`] | Opens a set of topics in memory, in a directory or on BookKeeper |
-//! | [`Manager`] | Replicates the topics that its [`Rules`](manager::Rules) match to each [`Remote`](manager::Remote) |
-//! | [`Admin`] | Reports status and stall reasons; seeks, skips and deletes behind data-loss guards |
+//! | Store, publish and read topics in memory, in a directory or on BookKeeper | [`Region`], [`Message`] |
+//! | Replicate topics by rules, and monitor them | [`Manager`], [`Rules`](manager::Rules), [`Snapshot`](manager::Snapshot) |
+//! | Replicate to this process, another machine or Pulsar | [`Remote`](manager::Remote), `peer`, `manager::PulsarTarget` |
+//! | Find out why replication is stalled; seek, skip or delete | [`Admin`] |
+//! | Replicate from or to your own log | [`replicator::source`], [`LogWriter`](replicator::LogWriter) |
 //!
-//! The default features are `cli` (the binary), `peer` (replication over TCP), `zookeeper` (regions on BookKeeper) and `pulsar` (Pulsar as a source and as a remote).
+//! A topic is a chain of replicated ledgers on bookies ([`storage`]), and is read through cursors
+//! ([`cursor`]). A [`replicator`] publishes what a cursor reads to a remote cluster, and
+//! acknowledges an entry only when it is durable there. Everything needs a tokio runtime with timers.
+//!
+//! # Features
+//!
+//! All are on by default.
+//!
+//! - `peer`: replication between processes over TCP.
+//! - `pulsar`: Apache Pulsar as a source and as a remote.
+//! - `zookeeper`: regions on Apache BookKeeper.
+//! - `cli`: the `georepl` binary.
 
 pub mod admin;
 mod error;
@@ -50,7 +92,7 @@ pub use region::{
     TopicHeld,
 };
 
-/// The readme's example is compiled and run with the tests.
+// The tests compile every Rust snippet of the manual.
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 struct Readme;

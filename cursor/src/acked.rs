@@ -8,10 +8,10 @@ use roaring::RoaringBitmap;
 
 use crate::position::Offset;
 
-/// A set of places in a topic: one compressed bitmap for every 2^32 of them.
+/// The individually acknowledged entries of a cursor, as one compressed bitmap per 2^32 offsets.
 ///
-/// Kept free of what lies before mark-delete, so that its size is that of the holes and not of the topic. The number
-/// of its entries is maintained, never counted.
+/// The cursor removes the offsets before its mark-delete position, so the size depends on the
+/// acknowledgement holes and not on the topic. [`len`](Self::len) takes constant time.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Acked {
     bitmaps: BTreeMap<u32, RoaringBitmap>,
@@ -19,7 +19,7 @@ pub struct Acked {
 }
 
 impl Acked {
-    /// Adds an entry. False when it was there.
+    /// Adds an entry. Returns false if the set already had it.
     pub fn insert(&mut self, at: Offset) -> bool {
         let (high, low) = split(at);
         let added = self.bitmaps.entry(high).or_default().insert(low);
@@ -27,7 +27,7 @@ impl Acked {
         added
     }
 
-    /// Adds the entries `range`.
+    /// Adds a range of entries.
     pub fn insert_range(&mut self, range: Range<Offset>) {
         let mut at = range.start;
         while at < range.end {
@@ -50,17 +50,17 @@ impl Acked {
         self.len
     }
 
-    /// Whether there is none.
+    /// Whether the set is empty.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// Forgets every entry.
+    /// Removes all entries.
     pub fn clear(&mut self) {
         *self = Self::default();
     }
 
-    /// Forgets every entry before `end`.
+    /// Removes the entries before `end`.
     pub fn remove_before(&mut self, end: Offset) {
         if self.is_empty() {
             return;
@@ -78,7 +78,7 @@ impl Acked {
         }
     }
 
-    /// The first place from `from` on that is not in the set.
+    /// The first offset at or after `from` that is not in the set.
     pub fn end_of_run(&self, from: Offset) -> Offset {
         let mut at = from;
         loop {
@@ -95,7 +95,7 @@ impl Acked {
         }
     }
 
-    /// The first entry of the set at or behind `from`.
+    /// The first offset at or after `from` that is in the set.
     pub fn first_from(&self, from: Offset) -> Option<Offset> {
         let (high, low) = split(from);
         let in_first = self.bitmaps.get(&high).and_then(|bitmap| bitmap.range(low..).next());
@@ -105,7 +105,7 @@ impl Acked {
         })
     }
 
-    /// The entries as ranges, in order; none is empty, and no two touch.
+    /// The entries as ascending ranges. No range is empty or adjacent to another.
     pub fn ranges(&self) -> impl Iterator<Item = Range<Offset>> + '_ {
         let runs = self.bitmaps.iter().flat_map(|(&high, bitmap)| {
             let mut runs = bitmap.iter();

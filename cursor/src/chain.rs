@@ -36,7 +36,7 @@ pub enum LedgerState {
     Closed,
 }
 
-/// Ledgers must be chained in the order of their ids, which is the order of their creation.
+/// A topic's ledgers are not in ascending order of ID, which is the order of their creation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "ledger {next} is listed after ledger {last}, but ledger IDs must ascend; the topic's metadata or the \
@@ -45,7 +45,7 @@ pub enum LedgerState {
 pub struct LedgerOutOfOrder {
     /// The last ledger of the chain.
     pub last: LedgerId,
-    /// The one that was to follow.
+    /// The ledger that was to follow it.
     pub next: LedgerId,
 }
 

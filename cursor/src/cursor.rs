@@ -39,39 +39,14 @@ use crate::snapshots::{Found, LoadError, PersistError, Snapshots};
 use crate::stats::CursorInternalStats;
 use keeping::{Keeper, Stored};
 
-/// A durable reader of a topic: where it reads, and what it has acknowledged.
+/// A durable subscription to a topic. It has a read position, a mark-delete position and
+/// individually acknowledged entries.
 ///
-/// What is acknowledged is stored soon, and durable when a call that says so returns, or
-/// [`ManagedCursor::persist`] does. A crash loses at most acknowledgements that nobody was told are
-/// durable: their entries are delivered again.
+/// Acknowledgements are persisted in the background. They are durable once
+/// [`persist`](Self::persist) or another method that says so has returned. After a crash, entries
+/// whose acknowledgement was not yet durable are delivered again.
 ///
-/// ```
-/// # use std::sync::Arc;
-/// # use georepl_cursor::{ManagedCursor, ManagedLedger, ManagedLedgerConfig, ReadLimits, StartAt};
-/// # use georepl_storage::{
-/// #     BookieId, ClientConfig, LedgerClient, MemoryBookieRegistry, MemoryBookies,
-/// #     MemoryMetadataStore,
-/// # };
-/// # #[tokio::main(flavor = "current_thread")]
-/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let ids = ["b1", "b2", "b3"].map(BookieId::from);
-/// # let bookies = Arc::new(MemoryBookies::new(ids.clone()));
-/// # let store = Arc::new(MemoryMetadataStore::new());
-/// # let registry = Arc::new(MemoryBookieRegistry::new(ids));
-/// # let client = LedgerClient::new(bookies, store.clone(), registry, ClientConfig::default());
-/// # let name = "persistent://acme/eu/orders";
-/// # let topic = ManagedLedger::open(name, client, store, ManagedLedgerConfig::default()).await?;
-/// let cursor = ManagedCursor::open(&topic, "audit", StartAt::Earliest).await?;
-/// topic.append("first".into()).await?;
-///
-/// let limits = ReadLimits { entries: 100, bytes: 1 << 20 };
-/// let entries = cursor.read_entries_or_wait(limits).await?;
-/// assert_eq!(entries[0].payload, "first");
-/// cursor.mark_delete(entries[0].position).await?;
-/// assert_eq!(cursor.backlog(), 0);
-/// # Ok(())
-/// # }
-/// ```
+/// See the [crate documentation](crate) for an example.
 pub struct ManagedCursor {
     ledger: ManagedLedger,
     name: Arc<str>,
@@ -87,35 +62,36 @@ pub struct ManagedCursor {
     this: Weak<Self>,
 }
 
-/// Learns how a read ended.
+/// Receives the outcomes of a cursor's reads.
 ///
-/// Called exactly once per read that was taken, in the order in which reads end, by whichever
-/// thread ends it, without a lock of the cursor. It should only enqueue: other completions of the
-/// cursor wait for it. It must not panic.
+/// The cursor calls it exactly once for each accepted read, in the order of completion. The call
+/// runs on the thread that completes the read, without the cursor's lock. It should only enqueue,
+/// because other completions wait for it. It must not panic.
 pub trait ReadSink: Send + Sync {
-    /// The read `id` ended.
+    /// Reports the outcome of the read `id`.
     fn read_completed(&self, id: ReadId, outcome: ReadOutcome<Entry>);
 }
 
-/// Why a cursor could not be opened.
+/// The error of opening or removing a cursor.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OpenCursorError {
-    /// The name is none.
+    /// The name is invalid.
     #[error(transparent)]
     Name(#[from] InvalidName),
-    /// What is stored of the cursor could not be read, or not understood.
+    /// The cursor's stored state could not be read or decoded.
     #[error("cursor {cursor}: {error}")]
     Load {
         /// The cursor.
         cursor: Arc<str>,
-        /// Why.
+        /// The cause.
         #[source]
         error: LoadError,
     },
-    /// The topic is closed, or somebody else's by now.
+    /// The topic is closed, or has another owner.
     #[error(transparent)]
     Topic(#[from] ChangeError),
-    /// The state could not be stored. A conflict means that somebody else opened the cursor.
+    /// The state could not be persisted. A conflict means that another process has opened the
+    /// cursor.
     #[error(transparent)]
     Persist(#[from] PersistError),
     /// The topic is closed.
@@ -124,13 +100,13 @@ pub enum OpenCursorError {
         /// The cursor.
         cursor: Arc<str>,
     },
-    /// The record could not be removed.
+    /// The cursor's metadata could not be deleted.
     #[error(transparent)]
     Metadata(#[from] MetadataError),
 }
 
 impl OpenCursorError {
-    /// What to do about it.
+    /// Whether to retry, reopen or give up.
     pub const fn advice(&self) -> Advice {
         match self {
             Self::Name(_) => Advice::GiveUp,
@@ -183,9 +159,8 @@ enum Patience {
 }
 
 impl ManagedCursor {
-    /// Opens the cursor `name` of a topic, or creates it, and becomes its owner. There is one
-    /// object per topic and name: while it is open, opening again returns the same; while it is being closed, opening
-    /// waits for that.
+    /// Opens or creates the cursor `name` of a topic, and becomes its owner. If the cursor is
+    /// already open, this returns the same object. If it is being closed, this waits for the close.
     ///
     /// If the future is dropped, the cursor may have been created.
     ///
@@ -234,8 +209,8 @@ impl ManagedCursor {
         Ok(opened)
     }
 
-    /// A cursor without a record: it is gone with its last handle, and holds nothing back in the topic. What is
-    /// deleted under it counts as acknowledged.
+    /// Creates a non-durable cursor, like a Pulsar reader. It stores nothing, retains nothing, and
+    /// ends with its last handle. Trimmed entries count as acknowledged.
     ///
     /// # Errors
     /// [`OpenCursorError::LedgerClosed`].
@@ -252,13 +227,13 @@ impl ManagedCursor {
         Ok(reader)
     }
 
-    /// Removes the cursor `name` and all that is stored of it. One that is open is closed. There being none is a
-    /// success.
+    /// Closes the cursor `name` and deletes its stored state. Removing a cursor that does not exist
+    /// succeeds.
     ///
     /// If the future is dropped, call it again.
     ///
     /// # Errors
-    /// [`OpenCursorError`]; call it again.
+    /// [`OpenCursorError`]. Call it again.
     pub async fn remove(ledger: &ManagedLedger, name: &str) -> Result<(), OpenCursorError> {
         let (key, cursor) = (ledger.cursor_key(name)?, Arc::<str>::from(name));
         let _opening = ledger.opening().await;
@@ -317,11 +292,11 @@ impl ManagedCursor {
         self.this.clone()
     }
 
-    /// Starts a read at the read position, or waits there for the next entry. The sink learns how
-    /// it ends, possibly before this call returns.
+    /// Starts a read at the read position, or waits there for the next entry. `sink` gets the
+    /// outcome, possibly before this call returns.
     ///
     /// # Errors
-    /// [`ReadRefused`]; the sink is then not called.
+    /// [`ReadRefused`]. The sink is then not called.
     pub fn submit_read(
         &self,
         limits: ReadLimits,
@@ -330,55 +305,56 @@ impl ManagedCursor {
         self.submit(limits, sink, Patience::Wait)
     }
 
-    /// Takes the waiting read, if there is one: it ends with [`ReadOutcome::Cancelled`]. False
-    /// when none waits; a read that is in storage cannot be cancelled.
+    /// Cancels the read that waits for an entry, which completes with [`ReadOutcome::Cancelled`].
+    /// Returns false if no read waits. A read in flight cannot be cancelled.
     pub fn cancel_pending_read(&self) -> bool {
         self.step(|state| state.machine.cancel_pending_read())
     }
 
-    /// Puts the read position back to the first entry that is not acknowledged. Reads that are
-    /// waiting or in storage end with [`ReadOutcome::Superseded`].
+    /// Moves the read position back to the first unacknowledged entry. Reads that are waiting or in
+    /// flight complete with [`ReadOutcome::Superseded`].
     pub fn rewind(&self) -> Rewound {
         self.step(|state| state.machine.rewind())
     }
 
-    /// Moves the read position over an entry that is lost, at which the read `failed` has just failed (see
-    /// [`ReadFailed::lost`]). Nothing is acknowledged. False, and nothing moves, when somebody has moved the cursor or
-    /// read from it since: then another read meets the entry.
+    /// Moves the read position past the [lost](ReadFailed::lost) entry at which the read `failed`
+    /// has just failed. It acknowledges nothing. If the cursor has been moved or read since, it
+    /// returns false and does nothing; a later read then meets that entry.
     pub fn pass_over(&self, failed: ReadId) -> bool {
         self.step(|state| state.machine.pass_over(failed))
     }
 
-    /// Entries of the topic that are not acknowledged.
+    /// The number of unacknowledged entries.
     pub fn backlog(&self) -> u64 {
         let state = self.state.lock();
         let machine = &state.machine;
         self.ledger.end().since(machine.mark_delete_offset()) - machine.acked().len()
     }
 
-    /// The next entry to be delivered.
+    /// The offset of the next entry to deliver.
     pub fn read_position(&self) -> Offset {
         self.state.lock().machine.read_position()
     }
 
-    /// The first entry that is not acknowledged.
+    /// The offset of the first unacknowledged entry.
     pub fn mark_delete_offset(&self) -> Offset {
         self.state.lock().machine.mark_delete_offset()
     }
 
-    /// The last acknowledged entry; none when no entry of the topic is.
+    /// The mark-delete position: every entry up to it is acknowledged. `None` if that holds for no
+    /// entry of the topic.
     pub fn mark_delete_position(&self) -> Option<Position> {
         let last = self.mark_delete_offset().get().checked_sub(1)?;
         self.ledger.position_of(Offset::new(last))
     }
 
-    /// What a replicator keeps with the cursor.
+    /// The replicator state that is stored with the cursor.
     pub fn progress(&self) -> Progress {
         self.state.lock().machine.progress().clone()
     }
 
-    /// What had to be passed over when it was opened: snapshots that are damaged, entries that its
-    /// topic lost. For people; empty as a rule.
+    /// Messages about what opening the cursor had to skip, such as damaged snapshots or entries
+    /// that the topic has lost. It is usually empty.
     pub fn recovery_notes(&self) -> &[String] {
         &self.notes
     }
@@ -388,7 +364,7 @@ impl ManagedCursor {
         &self.name
     }
 
-    /// The topic it reads.
+    /// The cursor's topic.
     pub fn ledger(&self) -> &ManagedLedger {
         &self.ledger
     }

@@ -1,11 +1,35 @@
 //! Topics and durable cursors on top of ledgers, in the format of Apache Pulsar's managed ledger.
 //!
+//! ```
+//! use georepl_cursor::{ManagedCursor, ManagedLedger, ManagedLedgerConfig, ReadLimits, StartAt};
+//! use georepl_storage::{ClientConfig, Storage};
+//!
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # let directory = tempfile::tempdir()?;
+//! let storage = Storage::embedded(directory.path()).await?;
+//! let (client, store) = (storage.client(ClientConfig::default()), storage.store().clone());
+//! let name = "persistent://shop/eu/orders";
+//! let topic = ManagedLedger::open(name, client, store, ManagedLedgerConfig::default()).await?;
+//! let cursor = ManagedCursor::open(&topic, "audit", StartAt::Earliest).await?;
+//! topic.append("first".into()).await?;
+//!
+//! let entries = cursor.read_entries_or_wait(ReadLimits { entries: 100, bytes: 1 << 20 }).await?;
+//! assert_eq!(entries[0].payload, "first");
+//! cursor.mark_delete(entries[0].position).await?;
+//! assert_eq!(cursor.backlog(), 0);
+//! topic.close().await?;
+//! # Ok(())
+//! # }
+//! ```
+//!
 //! | To | Use |
 //! |---|---|
 //! | Open a topic, append, and set retention and backlog quota | [`ManagedLedger`], [`ManagedLedgerConfig`] |
 //! | Read, acknowledge (mark-delete) and rewind | [`ManagedCursor`], [`StartAt`] |
 //! | Address an entry | [`Position`], [`Offset`] |
-//! | List topics, or read one without owning it | [`topics`], [`StoredTopic`] |
+//! | List topics | [`topics`] |
+//! | Build a cursor on other storage | [`Machine`] |
 //!
 //! # Features
 //!

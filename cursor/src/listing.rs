@@ -7,7 +7,7 @@ use crate::names::{check_key, name_of, persistence_path, topic_key};
 
 /// The full names of all topics, sorted.
 ///
-/// It reads every record, so it takes long where there are many topics. Cancel-safe.
+/// It reads every topic's metadata, so it is slow with many topics. Cancel-safe.
 ///
 /// # Errors
 /// [`MetadataError`].

@@ -1,31 +1,33 @@
-//! The cursor: what is read, what is acknowledged, and which reads still count.
+//! The cursor's state machine. It tracks the read position, the acknowledgements and the reads in
+//! flight.
 //!
 //! ```text
 //!            acknowledged       delivered        dispatched        not read
 //!   0 ──────────────────┬────────────────┬──────────────────┬──────────────┬
 //!                  mark-delete     read position         reserved         end
-//!                       └── single entries behind it may be acknowledged too ──┘
+//!                       └── entries here may be acknowledged individually ──┘
 //!
 //!   read ──► Dispatched ── fetched ──► delivered in order (exactly one completion each)
 //!     └────► Waiting ── appended ──► Dispatched
 //!                └── cancel, rewind, close, terminate ──► completed without entries
 //! ```
 //!
-//! The machine has no clock, lock or I/O. Each method is one step; afterwards the caller drains
-//! [`Machine::poll_output`] until `None`: it starts every [`Output::Fetch`], answers each with
-//! exactly one [`Machine::fetched`], and passes every [`Output::Complete`] on, in that order.
+//! The machine has no clock, lock or I/O. Each method is one step, after which the driver calls
+//! [`Machine::poll_output`] until it returns `None`. The driver handles the outputs in order. It
+//! starts each [`Output::Fetch`] and responds with exactly one [`Machine::fetched`]. It passes each
+//! [`Output::Complete`] to the reader.
 //!
-//! Invariants, asserted where they could break:
+//! Assertions check these invariants:
 //!
 //! 1. mark-delete ≤ read position ≤ reserved ≤ end.
-//! 2. Dispatched reads are disjoint and in order, the last ends at `reserved`, and between two of
-//!    them lie only entries that are acknowledged.
-//! 3. At most one read waits, and only where there is nothing to read.
-//! 4. Every started read is completed exactly once.
-//! 5. An id that was dispatched is never used again: whatever takes a dispatched read back
-//!    raises the generation. A late fetch of an older generation therefore moves nothing.
-//!    Without this, a read that was overtaken by a rewind moves the read position past entries
-//!    nobody will publish: the acknowledgement hole of Apache Pulsar's pull request 20931.
+//! 2. Dispatched reads are disjoint and in order, and the last one ends at `reserved`. Only
+//!    acknowledged entries lie between two of them.
+//! 3. At most one read waits, and only when there is nothing to read.
+//! 4. Every started read completes exactly once.
+//! 5. A dispatched read's ID is never reused, because superseding a read raises the generation. A
+//!    late fetch of an older generation therefore moves nothing. Otherwise a read that a rewind has
+//!    overtaken would move the read position past unpublished entries. That is the acknowledgement
+//!    hole of Apache Pulsar's pull request 20931.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -36,7 +38,7 @@ use crate::acked::Acked;
 use crate::position::{Offset, Position};
 use crate::progress::Progress;
 
-/// Raised by everything that takes dispatched reads back.
+/// A counter that rises whenever reads in flight are superseded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Generation(u64);
 
@@ -47,34 +49,35 @@ impl Generation {
     }
 }
 
-/// Which read: its generation and its first entry. Dispatched reads of a generation are disjoint.
+/// Identifies a read by its generation and its first entry. The dispatched reads of one generation
+/// are disjoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReadId {
-    /// The generation it was issued under.
+    /// The generation in which the read started.
     pub generation: Generation,
-    /// Its first entry.
+    /// The offset of its first entry.
     pub from: Offset,
 }
 
-/// How much one read may return. A read that returns anything returns at least one entry.
+/// The size limits of one read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ReadLimits {
-    /// Entries, at least 1.
+    /// The maximum number of entries, at least 1.
     pub entries: u32,
-    /// Bytes of payload after which a read ends; a single larger entry is still returned.
+    /// The maximum payload size in bytes. A single larger entry is still returned.
     pub bytes: u64,
 }
 
-/// How a read that was taken goes on.
+/// The state of a read that the cursor has accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ReadStart {
-    /// Storage is reading it. It cannot be cancelled, only superseded.
+    /// The read is in flight. It can be superseded but not cancelled.
     Dispatched(ReadId),
-    /// It waits for the next entry.
+    /// The read waits for the next entry.
     Waiting(ReadId),
 }
 
-/// Why a read was not taken.
+/// The reason that a cursor refused a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum ReadRefused {
     /// Every entry was read, and this read does not wait.
@@ -83,7 +86,7 @@ pub enum ReadRefused {
     /// A cursor has at most one waiting read.
     #[error("another read is already waiting; cancel it first")]
     AlreadyWaiting,
-    /// [`READS_IN_FLIGHT_MAX`] reads are in storage.
+    /// The cursor already has [`READS_IN_FLIGHT_MAX`] reads in flight.
     #[error("{READS_IN_FLIGHT_MAX} reads are already in flight; wait for one to complete")]
     TooManyInFlight,
     /// The topic was terminated and everything was read.
@@ -98,7 +101,7 @@ pub enum ReadRefused {
 }
 
 impl ReadRefused {
-    /// What to do about it.
+    /// Whether to retry, reopen or give up.
     pub const fn advice(&self) -> Advice {
         match self {
             Self::NothingToRead | Self::AlreadyWaiting | Self::TooManyInFlight => Advice::Retry,
@@ -108,56 +111,56 @@ impl ReadRefused {
     }
 }
 
-/// Storage could not answer a read. The read position is where it was.
+/// A storage failure during a read. The read position has not moved.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 #[error("{message}")]
 pub struct ReadFailed {
-    /// What failed, for people.
+    /// The error message.
     pub message: Arc<str>,
-    /// The entry at the read position, if it is lost: none of its copies is good. It can be passed over with
-    /// [`Machine::pass_over`]. None when storage may answer at another time.
+    /// The entry at the read position, if it has no valid replica. [`Machine::pass_over`] skips it.
+    /// `None` if a retry may succeed.
     pub lost: Option<Position>,
 }
 
-/// How a read ended.
+/// The outcome of a read.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum ReadOutcome<E> {
-    /// The entries, in order, without those that were acknowledged meanwhile; fewer than asked for
-    /// when storage had fewer at hand, none when it answered without any (ask again later, not at
-    /// once).
+    /// The entries in order, except those that were acknowledged meanwhile. Storage may return
+    /// fewer than requested. If it returned none, retry after a delay.
     Entries(Vec<E>),
-    /// [`Machine::cancel_pending_read`] took it while it waited.
+    /// [`Machine::cancel_pending_read`] cancelled the read while it waited.
     Cancelled,
-    /// A rewind or an earlier read's failure took it back. It does not follow the rewind.
+    /// A rewind or an earlier read's failure superseded the read. It is not repeated at the new
+    /// position.
     Superseded,
-    /// The topic was terminated while it waited, at the end: its id names the end.
+    /// The topic was terminated while the read waited. The read's ID has the topic's end.
     Terminated,
     /// The cursor was closed.
     Closed,
-    /// Storage failed; the read position is where it was.
+    /// Storage failed. The read position has not moved.
     Failed(ReadFailed),
 }
 
-/// Where a rewind put the cursor.
+/// The state of a cursor after a rewind or a seek.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Rewound {
-    /// The generation that reads have from now on.
+    /// The generation of later reads.
     pub generation: Generation,
-    /// The next entry to read: the first that is not acknowledged.
+    /// The offset of the next entry to read. After a rewind it is the first unacknowledged one.
     pub read_position: Offset,
 }
 
-/// Why an acknowledgement was refused. Nothing changed.
+/// The reason that a cursor refused an acknowledgement. Nothing changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum MarkDeleteRefused {
-    /// Acknowledgements only move forward.
+    /// The mark-delete position cannot move backwards.
     #[error(
         "cannot move the mark-delete position back to offset {asked}: {acknowledged} entries are already acknowledged"
     )]
     Backwards {
-        /// Entries acknowledged so far.
+        /// The offset of the first unacknowledged entry.
         acknowledged: Offset,
-        /// What the call asked for.
+        /// The requested offset.
         asked: Offset,
     },
     /// There is no such entry yet.
@@ -165,9 +168,9 @@ pub enum MarkDeleteRefused {
         "cannot move the mark-delete position to offset {asked}: the topic has only {end} entries"
     )]
     BeyondEnd {
-        /// Entries in the topic.
+        /// The number of entries in the topic.
         end: Offset,
-        /// What the call asked for.
+        /// The requested offset.
         asked: Offset,
     },
     /// The cursor is closed.
@@ -176,7 +179,7 @@ pub enum MarkDeleteRefused {
 }
 
 impl MarkDeleteRefused {
-    /// What to do about it.
+    /// Whether to retry, reopen or give up.
     pub const fn advice(&self) -> Advice {
         match self {
             Self::Backwards { .. } | Self::BeyondEnd { .. } => Advice::GiveUp,
@@ -185,28 +188,28 @@ impl MarkDeleteRefused {
     }
 }
 
-/// What the machine wants done.
+/// An action for the machine's driver.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Output<E> {
-    /// Read the entries `from..to` from storage, and answer with [`Machine::fetched`] once.
+    /// Read the entries `id.from..to` from storage, and call [`Machine::fetched`] exactly once.
     Fetch {
-        /// Names the answer.
+        /// The ID to pass to `fetched`.
         id: ReadId,
-        /// One past the last entry wanted.
+        /// The offset after the last requested entry.
         to: Offset,
-        /// Stop after this many bytes, but not before one entry.
+        /// Stop after this many bytes, but return at least one entry.
         bytes: u64,
     },
-    /// Tell the reader how its read ended.
+    /// Pass a read's outcome to the reader.
     Complete {
-        /// Which read.
+        /// The read.
         id: ReadId,
-        /// How it ended.
+        /// Its outcome.
         outcome: ReadOutcome<E>,
     },
 }
 
-/// Reads that may be in storage at once.
+/// The limit for a cursor's reads in flight.
 pub const READS_IN_FLIGHT_MAX: usize = 16;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -230,7 +233,10 @@ enum Life {
     Closed,
 }
 
-/// One cursor over one topic. `E` is whatever storage returns for an entry.
+/// The state machine of one cursor, without I/O. `E` is the type of an entry in storage.
+///
+/// Use it to build a cursor on other storage. After each call, handle every
+/// [`poll_output`](Self::poll_output) in order.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Machine<E> {
     life: Life,
@@ -250,16 +256,15 @@ impl<E> Machine<E> {
     /// A cursor that has acknowledged everything before `mark_delete`, on a topic of `end` entries.
     ///
     /// # Panics
-    /// When `mark_delete` is beyond `end`.
+    /// If `mark_delete` is beyond `end`.
     pub fn new(mark_delete: Offset, end: Offset) -> Self {
         Self::restored(mark_delete, Acked::default(), Progress::default(), end)
     }
 
-    /// A cursor that has also acknowledged the single entries `acked`, with what whoever
-    /// acknowledges keeps with it.
+    /// As [`new`](Self::new), with stored individual acknowledgements and replicator state.
     ///
     /// # Panics
-    /// When `mark_delete` is beyond `end`.
+    /// If `mark_delete` is beyond `end`.
     pub fn restored(mark_delete: Offset, acked: Acked, progress: Progress, end: Offset) -> Self {
         assert!(mark_delete <= end, "a cursor starts within its topic");
         let mut machine = Self {
@@ -303,21 +308,21 @@ impl<E> Machine<E> {
         }
     }
 
-    /// Takes the waiting read, if there is one: it completes with [`ReadOutcome::Cancelled`].
-    /// False when none waits; a read that is in storage cannot be cancelled.
+    /// Cancels the read that waits for an entry, which completes with [`ReadOutcome::Cancelled`].
+    /// Returns false if no read waits. A read in flight cannot be cancelled.
     pub fn cancel_pending_read(&mut self) -> bool {
         self.end_waiting(ReadOutcome::Cancelled)
     }
 
-    /// Puts the read position back to the first entry that is not acknowledged. Every read that
-    /// is waiting or in storage completes with [`ReadOutcome::Superseded`] and counts no more.
+    /// Moves the read position back to the first unacknowledged entry. Reads that are waiting or in
+    /// flight complete with [`ReadOutcome::Superseded`].
     pub fn rewind(&mut self) -> Rewound {
         self.take_back(self.mark_delete);
         Rewound { generation: self.generation, read_position: self.reserved }
     }
 
-    /// Acknowledges every entry before `to`, and notes the last published position among them
-    /// (`None` leaves it as it was). Acknowledging what is acknowledged already is no error.
+    /// Acknowledges every entry before `to`, and records the last published position among them.
+    /// `None` keeps the recorded position. Repeating an acknowledgement is no error.
     pub fn mark_delete(
         &mut self,
         to: Offset,
@@ -339,8 +344,8 @@ impl<E> Machine<E> {
         Ok(())
     }
 
-    /// Acknowledges one entry, wherever it is. Mark-delete moves over it and what follows it if
-    /// nothing before it is left. Acknowledging what is acknowledged already is no error.
+    /// Acknowledges one entry. The mark-delete position advances if that closes the first hole.
+    /// Repeating an acknowledgement is no error.
     pub fn delete(&mut self, at: Offset) -> Result<(), MarkDeleteRefused> {
         if self.life == Life::Closed {
             return Err(MarkDeleteRefused::Closed);
@@ -357,19 +362,19 @@ impl<E> Machine<E> {
         Ok(())
     }
 
-    /// Moves the read position to `to`, or to the first entry behind mark-delete if that lies
-    /// further on. Reads that are waiting or in storage end with [`ReadOutcome::Superseded`].
+    /// Moves the read position to `to`, but not before the first unacknowledged entry. Reads that
+    /// are waiting or in flight complete with [`ReadOutcome::Superseded`].
     ///
     /// # Panics
-    /// When `to` is beyond the end.
+    /// If `to` is beyond the end.
     pub fn seek(&mut self, to: Offset) -> Rewound {
         assert!(to <= self.end, "a cursor stays within its topic");
         self.take_back(to.max(self.mark_delete));
         Rewound { generation: self.generation, read_position: self.reserved }
     }
 
-    /// Moves the read position over the entry at which the read `failed` has just failed. False, and nothing moves, when
-    /// somebody has moved the cursor or read from it since.
+    /// Moves the read position past the entry at which the read `failed` has just failed. If the
+    /// cursor has been moved or read since, it returns false and does nothing.
     pub fn pass_over(&mut self, failed: ReadId) -> bool {
         let next = Generation(failed.generation.0 + 1);
         let is_there = self.generation == next && self.reserved == failed.from;
@@ -381,11 +386,11 @@ impl<E> Machine<E> {
         is_there
     }
 
-    /// Acknowledges exactly the entries before `to`, and reads on from there: what was acknowledged
-    /// behind it is not any more. Reads end as by [`Machine::seek`].
+    /// Makes exactly the entries before `to` acknowledged, and reads from there. Reads complete as
+    /// for [`seek`](Self::seek).
     ///
     /// # Panics
-    /// When `to` is beyond the end.
+    /// If `to` is beyond the end.
     pub fn reset(&mut self, to: Offset) -> Result<Rewound, MarkDeleteRefused> {
         assert!(to <= self.end, "a cursor stays within its topic");
         if self.life == Life::Closed {
@@ -396,7 +401,7 @@ impl<E> Machine<E> {
         Ok(self.seek(to))
     }
 
-    /// The place behind the first `entries` entries that are not acknowledged, or the end.
+    /// The offset after the first `entries` unacknowledged entries, or the end.
     pub fn place_after(&self, entries: u64) -> Offset {
         let (mut at, mut left) = (self.mark_delete, entries);
         for run in self.acked.ranges() {
@@ -410,10 +415,10 @@ impl<E> Machine<E> {
         at.plus(left.min(self.end.since(at)))
     }
 
-    /// The topic has `end` entries now: a waiting read is dispatched.
+    /// Reports that the topic now has `end` entries. A waiting read is dispatched.
     ///
     /// # Panics
-    /// When the topic would shrink.
+    /// If the topic would shrink.
     pub fn appended(&mut self, end: Offset) {
         assert!(end >= self.end, "a topic never shrinks while it is open");
         self.end = end;
@@ -432,7 +437,8 @@ impl<E> Machine<E> {
         self.check_invariants();
     }
 
-    /// No entry will follow. What is there can still be read; a waiting read ends.
+    /// Reports that the topic is terminated. Its entries can still be read, and a waiting read
+    /// completes.
     pub fn terminate(&mut self) {
         if self.life == Life::Open {
             self.life = Life::Terminated;
@@ -440,12 +446,12 @@ impl<E> Machine<E> {
         }
     }
 
-    /// Whether it is closed.
+    /// Whether the cursor is closed.
     pub fn is_closed(&self) -> bool {
         self.life == Life::Closed
     }
 
-    /// Ends every read, and refuses what comes later.
+    /// Completes every read, and refuses later calls.
     pub fn close(&mut self) {
         if self.life == Life::Closed {
             return;
@@ -459,11 +465,11 @@ impl<E> Machine<E> {
         self.reserved = self.mark_delete;
     }
 
-    /// Storage answers an [`Output::Fetch`]. An answer that no longer counts is dropped: its read
-    /// was completed when it was taken back.
+    /// Passes the result of an [`Output::Fetch`]. The result of a superseded read is dropped,
+    /// because that read has already completed.
     ///
     /// # Panics
-    /// When storage returns more entries than were asked for.
+    /// If storage returns more entries than requested.
     pub fn fetched(&mut self, id: ReadId, answer: Result<Vec<E>, ReadFailed>) {
         if id.generation != self.generation {
             return;
@@ -483,12 +489,12 @@ impl<E> Machine<E> {
         self.check_invariants();
     }
 
-    /// The next thing to do, until `None`.
+    /// The next action. Call it until it returns `None`.
     pub fn poll_output(&mut self) -> Option<Output<E>> {
         self.outputs.pop_front()
     }
 
-    /// Entries that are not acknowledged. Arithmetic on three numbers, whatever the backlog.
+    /// The number of unacknowledged entries. It takes constant time.
     pub fn backlog(&self) -> u64 {
         self.end.since(self.mark_delete) - self.acked.len()
     }
@@ -499,22 +505,22 @@ impl<E> Machine<E> {
         &self.acked
     }
 
-    /// What whoever acknowledges keeps with the cursor.
+    /// The replicator state that is stored with the cursor.
     pub fn progress(&self) -> &Progress {
         &self.progress
     }
 
-    /// Changes what whoever acknowledges keeps with the cursor.
+    /// Gives access to change the replicator state.
     pub fn progress_mut(&mut self) -> &mut Progress {
         &mut self.progress
     }
 
-    /// The first entry that is not acknowledged.
+    /// The offset of the first unacknowledged entry.
     pub fn mark_delete_offset(&self) -> Offset {
         self.mark_delete
     }
 
-    /// The next entry to be delivered.
+    /// The offset of the next entry to deliver.
     pub fn read_position(&self) -> Offset {
         self.dispatched.front().map_or(self.reserved, |read| read.from)
     }
@@ -534,7 +540,7 @@ impl<E> Machine<E> {
         self.waiting.map(|_| self.next_id())
     }
 
-    /// Reads that storage works on.
+    /// The number of reads in flight.
     pub fn reads_in_flight(&self) -> usize {
         self.dispatched.len()
     }

@@ -77,37 +77,12 @@ use register::Registration;
 use resume::Outage;
 use trimming::Recorded;
 
-/// A topic that is open here. A clone is the same topic.
+/// An open topic: a chain of ledgers with its cursors. Clones share the topic.
 ///
-/// Dropping the last handle without [`ManagedLedger::close`] is safe: what was acknowledged is
-/// durable, but the last ledger stays open, and the next owner has to recover it.
+/// Dropping the last handle without [`close`](Self::close) loses no acknowledged entry. The last
+/// ledger stays open, and the next owner recovers it.
 ///
-/// ```
-/// # use std::sync::Arc;
-/// # use georepl_cursor::{ManagedLedger, ManagedLedgerConfig, Offset};
-/// # use georepl_storage::{
-/// #     BookieId, ClientConfig, LedgerClient, MemoryBookieRegistry, MemoryBookies,
-/// #     MemoryMetadataStore,
-/// # };
-/// # #[tokio::main(flavor = "current_thread")]
-/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// let ids = ["b1", "b2", "b3"].map(BookieId::from);
-/// let bookies = Arc::new(MemoryBookies::new(ids.clone()));
-/// let store = Arc::new(MemoryMetadataStore::new());
-/// let registry = Arc::new(MemoryBookieRegistry::new(ids));
-/// let client = LedgerClient::new(bookies, store.clone(), registry, ClientConfig::default());
-///
-/// let name = "persistent://acme/eu/orders";
-/// let topic = ManagedLedger::open(name, client, store, ManagedLedgerConfig::default()).await?;
-/// let position = topic.append("first".into()).await?;
-///
-/// let entries = topic.read(Offset::ZERO, topic.end(), 1 << 20).await?;
-/// assert_eq!(entries[0].position, position);
-/// assert_eq!(entries[0].payload, "first");
-/// topic.close().await?;
-/// # Ok(())
-/// # }
-/// ```
+/// See the [crate documentation](crate) for an example.
 #[derive(Clone)]
 pub struct ManagedLedger(Arc<Inner>);
 
@@ -254,7 +229,7 @@ impl ManagedLedger {
         }
     }
 
-    /// Why publishers wait or are refused, if the topic is at its backlog quota.
+    /// The backlog and the quota, if the quota currently blocks or refuses publishers.
     pub fn backlog_full(&self) -> Option<BacklogFull> {
         self.0.backlog_full()
     }
@@ -287,12 +262,12 @@ impl ManagedLedger {
         AppendBatch { first_offset, topic: self.0.topic.clone(), reply: receiver }
     }
 
-    /// Appends one entry, and waits until it is acknowledged.
+    /// Appends one entry, and waits until it is durable.
     ///
-    /// If the future is dropped the entry may be in the topic or not.
+    /// If the future is dropped, the entry may still be stored.
     ///
     /// # Errors
-    /// [`AppendError`]; it says whether the outcome is known.
+    /// [`AppendError`], which says whether the outcome is known.
     pub async fn append(&self, payload: Bytes) -> Result<Position, AppendError> {
         let permit = self.reserve(payload.len() as u64).await?;
         let positions = self.append_batch(permit, vec![payload]).await?;
@@ -304,17 +279,17 @@ impl ManagedLedger {
         &self.0.topic
     }
 
-    /// Whether both are handles of the same opening.
+    /// Whether both handles come from the same call of `open`.
     pub fn is_same(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
 
-    /// The number of acknowledged entries, which is the place behind the last of them.
+    /// The offset after the last confirmed entry.
     pub fn end(&self) -> Offset {
         self.0.end()
     }
 
-    /// Why the topic takes no appends; none while it takes them.
+    /// The reason that the topic refuses appends, or `None` if it accepts them.
     pub fn refusal(&self) -> Option<Refusal> {
         match &self.0.state.lock().intake {
             Intake::Open => None,
@@ -322,27 +297,27 @@ impl ManagedLedger {
         }
     }
 
-    /// The largest entry that is taken, in bytes.
+    /// The size of the largest entry that the topic accepts, in bytes.
     pub fn entry_bytes_max(&self) -> usize {
         self.0.config.entry_bytes_max
     }
 
-    /// The position of the last acknowledged entry; none while the topic is empty.
+    /// The position of the last confirmed entry, or `None` if the topic is empty.
     pub fn last_confirmed(&self) -> Option<Position> {
         self.0.state.lock().chain.last_confirmed()
     }
 
-    /// The place of an acknowledged entry; none when there is no such entry.
+    /// The offset of a confirmed entry, or `None` if there is no such entry.
     pub fn offset_of(&self, position: Position) -> Option<Offset> {
         self.0.state.lock().chain.offset_of(position)
     }
 
-    /// The position of the acknowledged entry at a place; none at and beyond the end.
+    /// The position of the confirmed entry at an offset, or `None` if there is no such entry.
     pub fn position_of(&self, offset: Offset) -> Option<Position> {
         self.0.state.lock().chain.position_of(offset)
     }
 
-    /// Whether the place of this entry was deleted from the topic. There may never have been one.
+    /// Whether the position is in the trimmed part of the topic. It may never have had an entry.
     pub fn is_trimmed(&self, position: Position) -> bool {
         self.with_chain(|chain| chain.locate(Place::after(position)).is_trimmed())
     }
@@ -353,7 +328,7 @@ impl ManagedLedger {
         self.is_trimmed(next) && !self.with_chain(|it| it.is_trimmed_up_to(Place::before(next)))
     }
 
-    /// The state of the topic and its cursors, for operators.
+    /// The state of the topic and its cursors, like `pulsar-admin topics stats-internal`.
     pub fn internal_stats(&self) -> ManagedLedgerInternalStats {
         // First the cursors, without the topic's lock: they use it.
         let opened_at = self.0.opened_at;
@@ -418,7 +393,7 @@ impl ManagedLedger {
         self.0.state.lock().sizes = sizes;
     }
 
-    /// The place of the first entry that was not deleted.
+    /// The offset of the first entry that has not been trimmed.
     pub fn start(&self) -> Offset {
         self.0.state.lock().chain.start()
     }

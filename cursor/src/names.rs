@@ -4,10 +4,10 @@ use std::fmt::Write;
 
 use georepl_storage::MetadataStore;
 
-/// A name that no record can be kept under.
+/// An invalid topic or cursor name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidName {
-    /// It is none.
+    /// The name is malformed.
     #[error(
         "invalid topic or cursor name {0:?}: use persistent://tenant/namespace/topic, or non-empty parts \
          joined by `/`, without control characters; on ZooKeeper, no part may be `.` or `..`, and tenants \
@@ -26,8 +26,7 @@ pub enum InvalidName {
     },
 }
 
-/// The longest name of a topic or a cursor, in bytes: names are in keys, records and messages to people, and a longer one
-/// is a mistake.
+/// The length limit of a topic or cursor name, in bytes. Names appear in keys, metadata and messages.
 pub const NAME_BYTES_MAX: usize = 1_024;
 
 fn bounded(name: &str) -> Result<(), InvalidName> {
@@ -37,7 +36,7 @@ fn bounded(name: &str) -> Result<(), InvalidName> {
     }
 }
 
-/// Whether a topic may have this name: `persistent://tenant/namespace/topic`, or names joined by `/`.
+/// Checks a topic name. The valid forms are `persistent://tenant/namespace/topic`, or names joined by `/`.
 ///
 /// # Errors
 /// [`InvalidName`].
@@ -92,8 +91,8 @@ pub(crate) fn name_of(path: &str) -> String {
     }
 }
 
-/// A cursor whose name begins so is a topic's own bookkeeping. What it has not acknowledged stays in
-/// the topic, and is nobody's backlog: a quota does not count it.
+/// The name prefix of georepl's internal cursors. They retain entries like any other cursor, but do
+/// not count towards a backlog quota.
 pub const OWN_CURSORS: &str = "georepl.";
 
 /// What the record of a ledger says under this name: the path of the topic that it was created for.

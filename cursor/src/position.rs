@@ -5,10 +5,11 @@ use std::str::FromStr;
 
 use georepl_storage::{EntryId, LedgerId};
 
-/// The address of one entry: ledger, then entry; ordered in that order.
+/// The ID of an entry in a topic, written `LEDGER:ENTRY`. Positions are ordered by ledger, then by
+/// entry.
 ///
-/// Positions are stored, sent and compared, never computed: which position follows another is
-/// known only to the chain of ledgers. "Nothing yet" is `Option::<Position>::None`.
+/// Only the topic knows which position follows another, because ledgers have different lengths. "No
+/// entry yet" is `None`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Position {
     /// The ledger.
@@ -87,35 +88,34 @@ impl fmt::Display for Place {
     }
 }
 
-/// How many entries of the topic lie before a place in it.
+/// The number of entries before a point in a topic.
 ///
-/// Offsets make distances arithmetic: the entry at offset n is the (n+1)-th of the topic, the
-/// read position and the mark-delete are offsets, and a backlog is a difference. They live only
-/// in memory, for as long as the topic is open; what is stored or sent is a [`Position`].
+/// The first entry has offset 0, and a backlog is the difference of two offsets. An offset is valid
+/// only in memory, while the topic is open. Store or send a [`Position`] instead.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Offset(u64);
 
 impl Offset {
-    /// The place of the first entry.
+    /// The offset of the first entry.
     pub const ZERO: Self = Self(0);
 
-    /// The place that `entries` entries precede.
+    /// The offset after `entries` entries.
     pub const fn new(entries: u64) -> Self {
         Self(entries)
     }
 
-    /// The number of entries before this place.
+    /// The number of entries before this offset.
     pub const fn get(self) -> u64 {
         self.0
     }
 
-    /// The place `entries` entries further on.
+    /// The offset `entries` entries later.
     #[must_use]
     pub const fn plus(self, entries: u64) -> Self {
         Self(self.0 + entries)
     }
 
-    /// The number of entries from `earlier` up to here; 0 when `earlier` is not earlier.
+    /// The number of entries from `earlier` to this offset, or 0 if `earlier` is not before it.
     pub const fn since(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0)
     }
@@ -127,14 +127,14 @@ impl fmt::Display for Offset {
     }
 }
 
-/// A place in a topic. A new cursor starts there; one that exists stays where it is.
+/// Where to start reading a topic. It applies to a new cursor; an existing one keeps its position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum StartAt {
-    /// Before the first entry that the topic has.
+    /// At the oldest retained entry.
     Earliest,
-    /// Behind the last entry that the topic has acknowledged to its publishers.
+    /// After the last confirmed entry.
     Latest,
-    /// Before this entry. If the topic does not have it, before the next one that it has.
+    /// At this entry, or at the next one if the topic lacks it.
     Position(Position),
 }
 

@@ -6,40 +6,44 @@ use georepl_storage::{EntryId, LedgerId};
 
 use crate::position::Position;
 
-/// Entries that may be noted at once, kept or given up. Each is some 40 bytes of every snapshot of its cursor.
+/// The limit for a cursor's quarantined and discarded entries. Each adds about 40 bytes to every snapshot.
 pub const KEPT_MAX: usize = 1_000;
 
-/// How far a replicator has come, beyond what is acknowledged. A cursor stores it and gives it no
-/// meaning, except that the topic keeps what is named there.
+/// The replicator state that a cursor stores with its mark-delete position. The cursor does not
+/// interpret it, but the topic retains the quarantined entries that it lists.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Progress {
-    /// Raised when earlier positions are sent again on purpose; 0 until something was sent.
+    /// The incarnation. It rises when earlier positions are sent again on purpose, and is 0 before
+    /// the first send.
     pub incarnation: u64,
-    /// Raised within an incarnation whenever it is noted that an entry was passed over or was sent out of its turn, before
-    /// any later one is sent. A remote that knows a higher one knows a later state of this record.
+    /// The revision within the incarnation. It rises when an entry is skipped or sent out of order,
+    /// before any later entry is sent. If a remote knows a higher revision, this state is outdated.
     pub revision: u64,
-    /// The last position that the remote is known to hold. In the current incarnation it is at or below mark-delete; until
-    /// something of that one is published it is of an earlier one, which the remote holds as well.
+    /// The last position that the remote is known to have. In the current incarnation it is at or
+    /// before the mark-delete position. Until that incarnation has published an entry, it is from
+    /// an earlier one, whose entries the remote also has.
     pub last_published: Option<Published>,
-    /// The remote has lost some of what is published, and nobody has decided about it since.
+    /// Set if the remote has lost published entries and no operator has acted on that yet.
     pub loss: Option<Loss>,
-    /// Entries that were passed over although the remote has not taken them, and what is to become
-    /// of them. They stay in the topic.
+    /// The quarantined entries, which were skipped although the remote does not have them. The
+    /// topic retains them.
     pub kept: BTreeMap<Position, Kept>,
-    /// Entries that were given up before they were acknowledged. They are never sent, and forgotten
-    /// when mark-delete is past them.
+    /// The entries that were discarded before they were acknowledged. They are never sent, and are
+    /// removed once the mark-delete position has passed them.
     pub discarded: BTreeSet<Position>,
-    /// The sessions of this cursor's owners come after those of this one, which a remote knew from a
-    /// later state of the source than the one it was put back to; 0 if there was none.
+    /// A session owner number that this cursor's sessions must exceed, or 0. It is set if the
+    /// source was restored from a backup and the remote knows a later owner.
     pub sessions_after: u64,
-    /// An incarnation that begins is above this one. It is above the current one if that cannot be gone on in: because a
-    /// remote has named it, or because of what a remote holds in the current one.
+    /// The number that the next incarnation must exceed. It is above the current incarnation if
+    /// that one cannot continue, because a remote has reported this number or because of what a
+    /// remote has in the current one.
     pub newest_incarnation: u64,
-    /// Properties that others have stored with mark-delete; kept as they are.
+    /// Other programs' cursor properties, which are kept unchanged.
     pub others: BTreeMap<String, i64>,
 }
 
-/// A position that a remote holds, and in which incarnation it was sent. What is sent in a later one is stored later.
+/// A position that a remote has, with the incarnation in which it was sent. The remote stores a
+/// later incarnation's entries after those of an earlier one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Published {
     /// The incarnation.
@@ -48,34 +52,35 @@ pub struct Published {
     pub position: Position,
 }
 
-/// What a remote had lost when it was asked last.
+/// A data loss at a remote, as of the last handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Loss {
-    /// What it still held.
+    /// The last position that the remote still had.
     pub left: Option<Published>,
 }
 
-/// What is to become of an entry that was passed over.
+/// The state of a quarantined entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Kept {
-    /// It lies in quarantine until somebody decides.
+    /// It waits for an operator to release or discard it.
     Quarantined,
-    /// It is to be sent before anything else.
+    /// It is released, and is sent before any other entry.
     Released,
-    /// The incarnation has begun for it: it may have been sent, and nothing else was.
+    /// A new incarnation has started for it. It may have been sent, and no other entry has.
     Sending,
-    /// As in quarantine; but it was being sent when a later incarnation began, and the remote may have it.
+    /// It is quarantined, but the remote may have it: it was being sent when a later incarnation
+    /// started.
     InDoubt,
 }
 
 impl Kept {
-    /// Whether it is to be sent.
+    /// Whether the entry is released or being sent.
     pub const fn is_released(self) -> bool {
         matches!(self, Self::Released | Self::Sending)
     }
 }
 
-/// A stored property that says something impossible.
+/// A stored cursor property with an invalid name or value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid mark-delete property {name} = {value}")]
 pub struct InvalidProperty {
@@ -103,43 +108,43 @@ const SENDING: u64 = 4;
 const IN_DOUBT: u64 = 5;
 
 impl Progress {
-    /// Entries that are noted.
+    /// The number of quarantined and discarded entries.
     pub fn noted(&self) -> usize {
         self.kept.len() + self.discarded.len()
     }
 
-    /// The last position that the remote is known to hold in the current incarnation.
+    /// The last position that the remote is known to have in the current incarnation.
     pub fn published(&self) -> Option<Position> {
         let current = |last: &Published| last.incarnation == self.incarnation;
         self.last_published.filter(current).map(|last| last.position)
     }
 
-    /// Notes that the remote holds an entry, in the current incarnation.
+    /// Records that the remote has an entry, in the current incarnation.
     pub fn note_published(&mut self, position: Position) {
         let published = Published { incarnation: self.incarnation, position };
         self.last_published = self.last_published.max(Some(published));
     }
 
-    /// Whether an entry is to be sent before anything else.
+    /// Whether a released entry waits to be sent.
     pub fn releases(&self) -> bool {
         self.kept.values().any(|kept| kept.is_released())
     }
 
-    /// The entry for which the incarnation has begun, if it is not known to have arrived.
+    /// The released entry for which the incarnation started, unless it is known to have arrived.
     pub fn sending(&self) -> Option<Position> {
         let mut kept = self.kept.iter();
         kept.find(|(_, kept)| **kept == Kept::Sending).map(|(position, _)| *position)
     }
 
-    /// Forgets the entries that were given up, from the first on, as long as mark-delete `is_past`
-    /// them: they are not delivered any more.
+    /// Removes the leading discarded entries for which `is_past` is true. Call it with a test
+    /// against the mark-delete position, because those entries are not delivered again.
     pub fn forget_discarded(&mut self, is_past: impl Fn(Position) -> bool) {
         while self.discarded.first().is_some_and(|first| is_past(*first)) {
             self.discarded.pop_first();
         }
     }
 
-    /// As properties that are stored with mark-delete.
+    /// Encodes the state as cursor properties.
     pub fn to_properties(&self) -> BTreeMap<String, i64> {
         let mut properties = self.others.clone();
         let mut set = |name: String, value: u64| {
@@ -187,11 +192,10 @@ impl Progress {
         properties
     }
 
-    /// From properties that were stored with mark-delete.
+    /// Decodes the state from cursor properties.
     ///
     /// # Errors
-    /// A property of ours that says something impossible, or that this version does not know: to
-    /// pass over it could lose an entry.
+    /// A georepl property is invalid, or unknown to this version. Ignoring it could lose an entry.
     pub fn from_properties(properties: BTreeMap<String, i64>) -> Result<Self, InvalidProperty> {
         let mut progress = Self::default();
         let (mut ledger, mut entry, mut published_in) = (None, None, None);

@@ -64,28 +64,28 @@ pub(crate) struct Found {
     pub(crate) notes: Vec<String>,
 }
 
-/// Why the state of a cursor could not be read. Nothing was changed.
+/// The error of loading a cursor's state. Nothing changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LoadError {
-    /// Its record or a snapshot is not understood.
+    /// The cursor's metadata or a snapshot could not be decoded.
     #[error(transparent)]
     Record(#[from] RecordError),
-    /// A property that its replicator has stored is not understood.
+    /// The replicator state could not be decoded.
     #[error(transparent)]
     Property(#[from] InvalidProperty),
     /// The metadata store failed.
     #[error(transparent)]
     Metadata(#[from] MetadataError),
-    /// The ledger with its snapshots could not be recovered.
+    /// The cursor ledger could not be recovered.
     #[error("cannot recover cursor ledger {ledger}: {error}")]
     Recovery {
         /// The ledger.
         ledger: LedgerId,
-        /// Why.
+        /// The cause.
         #[source]
         error: recover::Error,
     },
-    /// The ledger with its snapshots could not be opened.
+    /// The cursor ledger could not be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
     /// A snapshot could not be read.
@@ -93,14 +93,14 @@ pub enum LoadError {
     Read {
         /// The ledger.
         ledger: LedgerId,
-        /// Why.
+        /// The cause.
         #[source]
         error: ReadError,
     },
 }
 
 impl LoadError {
-    /// What to do about it.
+    /// Whether to retry, reopen or give up.
     pub const fn advice(&self) -> Advice {
         match self {
             Self::Record(_) | Self::Property(_) => Advice::GiveUp,
@@ -113,22 +113,22 @@ impl LoadError {
     }
 }
 
-/// Why the state of a cursor could not be written. The state in memory is as it was.
+/// The error of persisting a cursor's state. The state in memory is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PersistError {
-    /// Somebody else has taken the cursor, or deleted it. It is closed.
+    /// Another process has taken over or deleted the cursor. It is closed.
     #[error("cursor {cursor} was fenced or deleted by another owner; reopen it")]
     Fenced {
         /// The cursor.
         cursor: Arc<str>,
     },
-    /// The cursor was closed before it was stored.
+    /// The cursor was closed before its state was persisted.
     #[error("cursor {cursor} is closed; reopen it")]
     Closed {
         /// The cursor.
         cursor: Arc<str>,
     },
-    /// Too many entries are kept. Nothing was changed.
+    /// The quarantine would have too many entries. Nothing changed.
     #[error(
         "the quarantine of cursor {cursor} is full ({KEPT_MAX} entries); release or discard some"
     )]
@@ -136,18 +136,18 @@ pub enum PersistError {
         /// The cursor.
         cursor: Arc<str>,
     },
-    /// Neither bookies nor the metadata store took it. It is tried again as long as the cursor is open.
+    /// Both the bookies and the metadata store failed. The cursor retries while it is open.
     #[error("cannot persist cursor {cursor}: {reason}; the write will be retried")]
     Unavailable {
         /// The cursor.
         cursor: Arc<str>,
-        /// What failed last.
+        /// The last error.
         reason: Arc<str>,
     },
 }
 
 impl PersistError {
-    /// What to do about it.
+    /// Whether to retry, reopen or give up.
     pub const fn advice(&self) -> Advice {
         match self {
             Self::Fenced { .. } | Self::Closed { .. } => Advice::Reopen,

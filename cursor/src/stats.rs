@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// A topic.
+/// A topic's internal statistics, with Pulsar's field names.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ManagedLedgerInternalStats {
@@ -28,15 +28,15 @@ pub struct ManagedLedgerInternalStats {
     pub pending_add_entries_count: usize,
     /// `ledger:entry`; entry -1 while the topic is empty.
     pub last_confirmed_entry: String,
-    /// What the topic does with appends, in Pulsar's words.
+    /// The managed ledger's state, by Pulsar's name.
     pub state: String,
     /// Oldest first. As in Pulsar, the open ledger shows no entries here.
     pub ledgers: Vec<LedgerInternalStats>,
-    /// By name.
+    /// The cursors by name.
     pub cursors: BTreeMap<String, CursorInternalStats>,
 }
 
-/// One ledger of a topic.
+/// The statistics of one ledger of a topic.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct LedgerInternalStats {
@@ -48,29 +48,29 @@ pub struct LedgerInternalStats {
     pub size: u64,
 }
 
-/// One cursor.
+/// A cursor's internal statistics, with Pulsar's field names.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct CursorInternalStats {
-    /// Everything up to here is acknowledged; entry -1 when nothing is.
+    /// The mark-delete position. The entry is -1 if nothing is acknowledged.
     pub mark_delete_position: String,
     /// The next entry to be delivered.
     pub read_position: String,
     /// Whether a read waits for an entry.
     pub waiting_read_op: bool,
-    /// Reads in storage.
+    /// The number of reads in flight.
     pub pending_read_ops: usize,
-    /// The topic's `entriesAddedCounter` less the backlog: below zero while entries that were there
-    /// when the topic was opened are not acknowledged.
+    /// The topic's `entriesAddedCounter` minus the backlog. It is negative while entries from
+    /// before the topic was opened are unacknowledged.
     pub messages_consumed_counter: i64,
-    /// Single entries behind mark-delete that are acknowledged: the first hundred ranges of them.
+    /// The first 100 ranges of individually acknowledged entries.
     pub individually_deleted_messages: String,
-    /// How many such ranges there are.
+    /// The number of those ranges.
     pub total_non_contiguous_deleted_messages_range: u64,
-    /// From the first entry that is not acknowledged up to and including the read position,
-    /// which counts although there may be no entry yet.
+    /// The entries from the first unacknowledged one up to and including the read position. The
+    /// read position counts even if it has no entry yet.
     pub number_of_entries_since_first_not_acked_message: u64,
-    /// Always `Open`: a cursor that is closed is not listed.
+    /// Always `Open`, because closed cursors are not listed.
     pub state: String,
 }
 

@@ -7,16 +7,18 @@ use crate::filter::Scope;
 use crate::session::Incarnation;
 use crate::why::StopReason;
 
-/// What becomes of an entry that the remote refuses again and again, or that is not readable.
+/// The policy for an entry that is unreadable, or that the remote keeps refusing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Poison {
-    /// It holds up what follows until somebody acts. Nothing is ever passed over.
+    /// The entry blocks the topic until an operator acts. Nothing is skipped.
     #[default]
     Block,
-    /// It is passed over and kept for [`Command::Release`] or [`Command::Discard`], while there is
-    /// room: a topic's order is broken for that entry, and the others go on.
+    /// The entry is skipped and quarantined, unless the quarantine is full. Later entries continue,
+    /// so that entry loses its order. [`release`](crate::Replicator::release) sends it later, and
+    /// [`discard`](crate::Replicator::discard) drops it.
     Quarantine {
-        /// After so many refusals in a row, at least 1; at once when it is not readable.
+        /// The number of consecutive refusals, at least 1. An unreadable entry is quarantined at
+        /// once.
         after: u32,
     },
 }
@@ -35,19 +37,19 @@ pub enum Command {
     Discard(Position),
 }
 
-/// Why a command was not carried out. Nothing changed.
+/// The reason that a replicator refused a command. Nothing changed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum CommandRefused {
     /// The entry is not in quarantine.
     #[error("{0} is not in quarantine")]
     NotQuarantined(Position),
-    /// The replicator has ended for good and no longer owns its cursor.
+    /// The replicator has stopped permanently, and no longer owns its cursor.
     #[error("the replicator has stopped permanently: {0}; create a new one")]
     Ended(StopReason),
 }
 
 impl CommandRefused {
-    /// What to do about it.
+    /// Whether to retry, reopen or give up.
     pub const fn advice(&self) -> Advice {
         match self {
             Self::NotQuarantined(_) => Advice::GiveUp,

@@ -8,57 +8,57 @@ use crate::change::Poison;
 use crate::filter::MarkerHook;
 use crate::limits::{Limits, LimitsError};
 
-/// Which topic goes where, and within which bounds.
+/// The names and limits of one replicator.
 #[derive(Clone, Debug)]
 pub struct ReplicatorConfig {
-    /// The cluster the topic belongs to: the origin that its entries carry.
+    /// The source cluster's name, which replicated messages carry as their origin.
     pub local_cluster: Arc<str>,
-    /// The cluster it is replicated to, by which publishers select.
+    /// The remote cluster's name. A producer can restrict a message to clusters by name.
     pub remote_cluster: Arc<str>,
     /// The topic's full name.
     pub topic: Arc<str>,
-    /// Bounds and timeouts.
+    /// The window sizes and timeouts.
     pub limits: Limits,
-    /// What becomes of an entry that cannot be published. Default: it blocks.
+    /// The policy for an entry that cannot be published. Default: it blocks the topic.
     pub poison: Poison,
     /// Who hears of the markers that came from the remote. Default: nobody.
     #[doc(hidden)]
     pub markers: Option<Arc<dyn MarkerHook>>,
 }
 
-/// Why a replicator cannot be configured so.
+/// An invalid [`ReplicatorConfig`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
-    /// A bound is out of range.
+    /// A limit is out of range.
     #[error(transparent)]
     Limits(#[from] LimitsError),
-    /// A cluster is named as none can be.
+    /// A cluster name is invalid.
     #[error(
         "invalid {field} {name:?}: a cluster name must not be empty or contain `/` or control characters"
     )]
     Cluster {
-        /// Which of the two.
+        /// The name of the field.
         field: &'static str,
-        /// Its name.
+        /// The invalid name.
         name: Arc<str>,
     },
-    /// The topic is named as none can be.
+    /// The topic name is invalid.
     #[error("invalid topic {name:?}: a topic name must not be empty or contain control characters")]
     Topic {
-        /// Its name.
+        /// The invalid name.
         name: Arc<str>,
     },
 }
 
 impl ConfigError {
-    /// What to do about it.
+    /// Whether to retry, reopen or give up.
     pub const fn advice(&self) -> Advice {
         Advice::GiveUp
     }
 }
 
 impl ReplicatorConfig {
-    /// With the default limits.
+    /// A configuration with the default limits.
     pub fn new(
         local_cluster: impl Into<Arc<str>>,
         remote_cluster: impl Into<Arc<str>>,
@@ -74,10 +74,10 @@ impl ReplicatorConfig {
         }
     }
 
-    /// Checks names and bounds.
+    /// Checks the names and the limits.
     ///
     /// # Errors
-    /// [`ConfigError`] names the first that is wrong.
+    /// [`ConfigError`] for the first invalid setting.
     pub fn validate(&self) -> Result<(), ConfigError> {
         let clusters =
             [("local_cluster", &self.local_cluster), ("remote_cluster", &self.remote_cluster)];

@@ -1,7 +1,7 @@
-//! Runs a replicator: one task that owns its machine, its session and its clock.
+//! The replicator's driver: one task that owns the state machine, the session and the clock.
 //!
-//! Everything that happens is put into one mailbox; a turn takes what is there, hands it to the
-//! machine and carries the outputs out. An idle replicator is one parked task and no timer.
+//! Every event goes into one mailbox. Each iteration takes the waiting events, passes them to the
+//! machine, and executes its outputs. An idle replicator is one parked task without a timer.
 
 mod builder;
 mod commands;
@@ -71,16 +71,16 @@ impl NewReplicatorError {
     }
 }
 
-/// The replicator ended for good before the topic was drained.
+/// The replicator stopped permanently before the topic was drained.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the replicator has stopped permanently: {reason}")]
 pub struct Ended {
-    /// Why.
+    /// The cause.
     pub reason: StopReason,
 }
 
 impl Ended {
-    /// What to do about it: open the cursor again if need be, and make a new replicator.
+    /// Whether a new replicator can continue. It may need a reopened cursor.
     pub const fn advice(&self) -> Advice {
         match self.reason {
             StopReason::LaterIncarnation { .. } | StopReason::RemoteTerminated(_) => Advice::GiveUp,
@@ -89,15 +89,17 @@ impl Ended {
     }
 }
 
-/// What a shutdown left undone.
+/// The work that remains after a shutdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Leftover {
-    /// Entries that are not acknowledged; the next start continues with them.
+    /// The number of unacknowledged entries. The next start continues with them.
     pub backlog: u64,
 }
 
-/// A replicator and its task. Clones are handles to the same one; when the last is dropped the
-/// task ends, and what was sent and not acknowledged is settled by the next start.
+/// Replicates one topic to one remote, in its own task. Create it with [`builder`](Self::builder).
+///
+/// Clones are handles to the same replicator. Dropping the last one ends the task, and the next
+/// start resolves the entries that were sent but not acknowledged.
 #[derive(Clone)]
 pub struct Replicator {
     handle: Arc<Handle>,
@@ -162,14 +164,8 @@ enum Event {
 }
 
 impl Replicator {
-    /// A stopped replicator of `cursor` to `remote`, with a task on the current runtime. Takes the
-    /// cursor over: sessions of its earlier owners are refused from the first opening on. A
-    /// replicator of the same cursor that still runs ends then; shut it down first.
-    ///
-    /// If the future is dropped, the cursor may have been taken over and nothing else has
-    /// happened: call it again. Must be called within a runtime.
-    ///
-    /// [`Replicator::builder`] takes other sources and more settings.
+    /// A short form of [`Replicator::builder`] for a managed cursor. Prefer the builder, which takes
+    /// every source and setting, and describes the ownership rules.
     ///
     /// # Errors
     /// [`NewReplicatorError`].
@@ -188,55 +184,55 @@ impl Replicator {
         Ok(Self::builder(config).spawn(cursor, taken, remote))
     }
 
-    /// Starts it. No effect when it runs, or when it ended for good (see [`Replicator::why`]).
+    /// Starts replicating. It has no effect if the replicator is running or has [stopped
+    /// permanently](StopReason::may_restart).
     pub fn start(&self) {
         self.input(Input::Start);
     }
 
-    /// Stops it at once. It may be started again.
+    /// Stops at once, without waiting for receipts. It can be started again.
     pub fn stop(&self) {
         self.input(Input::Stop(Stop::Now));
     }
 
-    /// What the world sees.
+    /// The lifecycle state.
     pub fn state(&self) -> State {
         *self.shared().state.borrow()
     }
 
-    /// Follows the state.
+    /// A receiver for changes of the [`state`](Self::state).
     pub fn watch(&self) -> watch::Receiver<State> {
         self.shared().state.subscribe()
     }
 
-    /// Why nothing moves, or what it does just now.
+    /// The [`why`](crate::Diagnosis::why) field of [`diagnose`](Self::diagnose). Prefer that
+    /// method, which has every reason.
     pub fn why(&self) -> Why {
         self.diagnose().why
     }
 
     /// Resolves once the replicator has handled an event after this call, so that
-    /// [`Replicator::why`] may differ. Call it before `why`, and no change is missed. An idle
-    /// replicator handles no events. Cancel-safe.
+    /// [`diagnose`](Self::diagnose) may give another result. Call it before `diagnose` to miss no
+    /// change. An idle replicator handles no events. Cancel-safe.
     pub fn changed(&self) -> impl Future<Output = ()> + '_ {
         self.shared().turned.notified()
     }
 
-    /// What became of the entries that were read.
+    /// The counters of what happened to each entry that was read.
     pub fn accounting(&self) -> Accounting {
         self.shared().machine.lock().accounting()
     }
 
-    /// Waits until every entry that the topic holds at the call is acknowledged, which this
-    /// replicator does once the remote durably has it, and until none is released that is not sent;
-    /// what is published later is not waited for.
+    /// Waits until the remote durably has every entry that the topic has now, and no released entry
+    /// is unsent. It does not wait for later entries.
     ///
-    /// A replicator that is stopped or blocked may be started or unblocked, so it is waited for
-    /// without an end: put a timeout around the call, and ask [`Replicator::why`] when it strikes.
-    /// What somebody else acknowledges on the cursor is noticed at the replicator's next turn, and
-    /// one that is blocked has none: use [`Replicator::skip`].
-    /// Cancel-safe: a dropped call leaves nothing behind.
+    /// It also waits while the replicator is stopped or blocked, so put a timeout around it and
+    /// call [`diagnose`](Self::diagnose) when that expires. A blocked replicator does not notice
+    /// acknowledgements that other code makes on its cursor; use [`skip`](Self::skip) instead.
+    /// Cancel-safe.
     ///
     /// # Errors
-    /// [`Ended`], when it ended for good before that.
+    /// [`Ended`] if the replicator stops permanently first.
     pub async fn drained(&self) -> Result<(), Ended> {
         let shared = self.shared();
         let last = shared.last_position().await?;
@@ -257,9 +253,9 @@ impl Replicator {
         }
     }
 
-    /// Stops reading and sending, waits until what was sent is answered, for at most `deadline`,
-    /// and stops. What was asked for before it is done before it, so that it also undoes a start
-    /// that has not happened yet. Cancel-safe: a dropped call stops all the same.
+    /// Stops reading and sending, waits at most `deadline` for outstanding receipts, and stops.
+    /// Earlier requests are handled first, so it also undoes a start that is still queued. If the
+    /// future is dropped, the replicator still stops.
     pub async fn shutdown(&self, deadline: Duration) -> Leftover {
         let shared = self.shared();
         let (reply, stopped) = oneshot::channel();

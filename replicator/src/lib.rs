@@ -3,11 +3,51 @@
 //! A [`Replicator`] reads entries through a cursor and sends them to a remote. It advances the mark-delete position only
 //! after the remote has stored them.
 //!
+//! ```
+//! use std::sync::Arc;
+//!
+//! use georepl_cursor::{ManagedCursor, StartAt};
+//! use georepl_replicator::message::Message;
+//! use georepl_replicator::{RemoteProducer, Replicator, ReplicatorConfig};
+//! # use georepl_cursor::{ManagedLedger, ManagedLedgerConfig};
+//! # use georepl_replicator::{LogRemote, LogWriter, Source};
+//! # use georepl_storage::{ClientConfig, Storage};
+//! # struct Discard;
+//! # #[async_trait::async_trait]
+//! # impl LogWriter for Discard {
+//! #     async fn append(&self, _: &Source, _: Vec<Message>, _: Vec<u8>) -> std::io::Result<()> { Ok(()) }
+//! #     async fn last_checkpoint(&self, _: &Source) -> std::io::Result<Option<Vec<u8>>> { Ok(None) }
+//! # }
+//!
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # let directory = tempfile::tempdir()?;
+//! # let storage = Storage::embedded(directory.path()).await?;
+//! # let (client, store) = (storage.client(ClientConfig::default()), storage.store().clone());
+//! # let name = "persistent://shop/eu/orders";
+//! # let topic = ManagedLedger::open(name, client, store, ManagedLedgerConfig::default()).await?;
+//! # let east: Arc<dyn RemoteProducer> = Arc::new(LogRemote::new(Arc::new(Discard)));
+//! // `topic` is a `ManagedLedger`, and `east` is an `Arc<dyn RemoteProducer>`.
+//! let cursor = ManagedCursor::open(&topic, "pulsar.repl.east", StartAt::Earliest).await?;
+//! let config = ReplicatorConfig::new("west", "east", topic.name());
+//! let replicator = Replicator::builder(config).build(cursor, east).await?;
+//! replicator.start();
+//!
+//! topic.append(Message::now("2 apples").encode("checkout", 0)).await?;
+//! replicator.drained().await?;
+//! assert_eq!(replicator.accounting().published, 1);
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! [`source`] has a complete example with your own log on both sides. The `georepl` crate supervises
+//! the replicators of many topics.
+//!
 //! | To | Use |
 //! |---|---|
 //! | Start, stop, seek and skip | [`Replicator`], [`ReplicatorConfig`], [`Limits`] |
 //! | Share bandwidth and memory among replicators | [`RateLimiter`], [`MemoryBudget`] |
-//! | Find out why replication is stalled | [`Why`], [`Reason`], [`ReplicatorStats`] |
+//! | Find out why replication is stalled | [`Replicator::diagnose`], [`Reason`], [`ReplicatorStats`] |
 //! | Replicate to Apache Pulsar | `pulsar::PulsarRemote` |
 //! | Replicate to a region on another machine | `peer::PeerRemote`, `peer::PeerListener` |
 //! | Replicate to a region in this process | [`EmbeddedRemote`] |
@@ -19,12 +59,12 @@
 //!
 //! # Features
 //!
-//! - `io` (default): everything that needs tokio. Without it, only the state [`Machine`] and the message format are
+//! - `io` (default): everything that needs tokio. Without it, only the state machines and the message format are
 //!   built.
 //! - `peer` (default): the client and listener of the peer protocol.
 //! - `pulsar` (default): the Pulsar client.
 
-// Each module imports only from the modules listed before it.
+// The modules are listed roughly from the lowest layer to the highest.
 
 #[cfg(feature = "io")]
 #[doc(hidden)]

@@ -5,43 +5,44 @@ use std::time::Duration;
 
 use georepl_storage::{Advice, Backoff};
 
-/// Bounds and timeouts of one replicator. The defaults suit a link of up to 200 ms round trip.
+/// The window sizes and timeouts of one replicator. The defaults suit a round trip of up to 200 ms.
 ///
 /// The window is an upper bound. Within it, the replicator keeps in flight what the remote confirms
 /// in one round trip plus one second.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Limits {
-    /// Entries that may be read and not yet acknowledged. More hides a longer link and costs
-    /// memory, about 100 bytes each, and repeats after a lost link; fewer limits throughput to this
-    /// many entries a round trip. At least 1; default 131,072, which fills 1 Gb/s at 150 ms with
-    /// entries of 150 bytes.
+    /// The limit for entries that are read and not yet acknowledged, at least 1. Throughput is at
+    /// most this many entries per round trip. Each costs about 100 bytes, and is sent again after a
+    /// lost connection. Default: 131,072, which fills 1 Gb/s at 150 ms with entries of 150 bytes.
     pub window_entries: u32,
-    /// Their stored bytes; one entry larger than it still passes, alone. Default 64 MiB, which fills
+    /// The limit for their stored bytes. A larger entry is sent alone. Default: 64 MiB, which fills
     /// 1 Gb/s at 500 ms.
     pub window_bytes: u64,
-    /// Entries that are sent in a second, at most; a batch is one. Default: no limit.
+    /// The limit for entries sent per second. A batch counts as one. Default: no limit.
     pub entries_per_second: Option<NonZeroU32>,
-    /// Entries of one read. Default 500.
+    /// The limit for entries in one read. Default: 500.
     pub read_entries: u32,
-    /// Bytes of one read. Default 5 MiB.
+    /// The limit for bytes in one read. Default: 5 MiB.
     pub read_bytes: u64,
-    /// Reads in storage at once, 1 to 16. More hides slow storage. Default 2.
+    /// The number of concurrent reads, from 1 to 16. More reads hide the latency of slow storage.
+    /// Default: 2.
     pub reads_in_flight: u32,
-    /// How long storage may take over a read. Afterwards the read no longer counts, and the cursor
-    /// is rewound. Longer than storage's own timeouts. Default 30 s.
+    /// The timeout of a read, after which the cursor is rewound. It must exceed the storage's own
+    /// timeouts. Default: 30 s.
     pub read_timeout: Duration,
-    /// How long the remote may leave the first unanswered entry so, whatever it answers for later
-    /// ones, before the session is given up. A progress report of the remote restarts it. Each
-    /// consecutive expiry doubles it, up to four times this value. Default 30 s.
+    /// The timeout for the oldest outstanding receipt, after which the session ends. Receipts for
+    /// later entries do not restart it, but a progress report of the remote does. Each consecutive
+    /// expiry doubles it, up to four times this value. Default: 30 s.
     pub receipt_timeout: Duration,
-    /// How long the opening of a session may take. Restarts and doubles like `receipt_timeout`.
-    /// Default 10 s.
+    /// The timeout of a session's handshake. It restarts and doubles like `receipt_timeout`.
+    /// Default: 10 s.
     pub open_timeout: Duration,
-    /// Between attempts to open a session. Default 100 ms to 60 s.
+    /// The delay between attempts to open a session. Default: 100 ms to 60 s.
     pub open_backoff: Backoff,
-    /// Before a refused entry is sent again. Default 100 ms to 60 s.
+    /// The delay before a refused entry is sent again. Default: 100 ms to 60 s.
     pub refused_backoff: Backoff,
-    /// After a failed or empty read; the next asks for a single entry. Default 1 s to 60 s.
+    /// The delay after a failed or empty read. The next read requests a single entry. Default: 1 s
+    /// to 60 s.
     pub read_backoff: Backoff,
 }
 
@@ -66,7 +67,7 @@ impl Default for Limits {
     }
 }
 
-/// A bound that is out of range.
+/// A limit is out of range.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{name} is {value}; set it to {range}")]
 pub struct LimitsError {
@@ -76,17 +77,17 @@ pub struct LimitsError {
 }
 
 impl LimitsError {
-    /// What to do about it.
+    /// Whether to retry, reopen or give up.
     pub const fn advice(&self) -> Advice {
         Advice::GiveUp
     }
 }
 
 impl Limits {
-    /// Checks the ranges.
+    /// Checks that each limit is in range.
     ///
     /// # Errors
-    /// [`LimitsError`] names the first that is out of range.
+    /// [`LimitsError`] for the first that is not.
     pub fn validate(&self) -> Result<(), LimitsError> {
         let check = |name, value: u64, valid: bool, range| {
             if valid { Ok(()) } else { Err(LimitsError { name, value, range }) }

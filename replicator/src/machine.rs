@@ -1,52 +1,56 @@
-//! The replicator: reads, publishes, and acknowledges only what was published.
+//! The replicator's state machine. It reads and publishes entries, and acknowledges only those that
+//! were published.
 //!
 //! ```text
 //!             Start                        session open, cursor rewound
 //!   Stopped ─────────► Starting ───────────────────────────────────────► Started
 //!      ▲                  ▲  one procedure for the start and every failure  │
-//!      │                  └── refused, gap, link lost, timeouts, moved ◄────┤ (still Started
-//!      └────────────────────── Stop, Terminated and drained, cursor closed ─┘  to the world)
+//!      │                  └── refused, gap, link lost, timeouts, moved ◄────┤ (the public state
+//!      └────────────────────── Stop, Terminated and drained, cursor closed ─┘  stays Started)
 //! ```
 //!
-//! The procedure, [`Machine::begin_rewind`] to [`Machine::finish_rewind`]:
+//! The rewind procedure runs from [`Machine::begin_rewind`] to [`Machine::finish_rewind`]:
 //!
-//! 1. A reason enters `wait_for_cursor_rewinding`. While it has one, nothing is read or sent.
-//! 2. The waiting read is cancelled. A read in storage is drained, for at most `read_timeout`.
-//! 3. The old session is fenced: a newer one is opened. Its answer says what the remote holds of
-//!    everything sent before, and nothing sent before can land any more.
-//! 4. The cursor is rewound once: new generation, read position at the first unacknowledged entry.
-//! 5. The reasons are cleared and reading goes on.
+//! 1. A reason is added to `wait_for_cursor_rewinding`. While that has a reason, nothing is read or
+//!    sent.
+//! 2. The waiting read is cancelled. A read in flight is drained, for at most `read_timeout`.
+//! 3. A newer session is opened, which fences the old one. Its handshake reports what the remote
+//!    has stored, and no earlier send can take effect afterwards.
+//! 4. The cursor is rewound once, to the first unacknowledged entry, under a new generation.
+//! 5. The reasons are cleared, and reading continues.
 //!
-//! Every failure ends its session, so within one session a position is sent at most once and an
-//! answer can never be mistaken for the answer to another attempt.
+//! Every failure ends its session. A position is therefore sent at most once per session, and a
+//! receipt cannot be mistaken for that of another attempt.
 //!
 //! Two rewinds need no new session: [`Machine::reread`] releases memory, and a sweep
 //! (`flow/expiry.rs`) acknowledges expired entries while the remote is down.
 //!
-//! The cursor is not the replicator's own: an operator skips with it, another reader rewinds it or
-//! reads from it, another replicator takes it over. A read that does not begin where the window
-//! ends shows it, and is answered by the procedure too.
+//! Other code can move the cursor: an operator skips entries, another reader reads or rewinds, or
+//! another replicator takes it over. The machine detects that by a read that does not start where
+//! the window ends, and runs the same procedure.
 //!
-//! An operator's commands, and what the poison policy passes over, change the cursor's record. While
-//! a change is being stored there is no session, so nothing is sent before it is durable; then the
-//! procedure starts anew from the changed record. A released entry is sent in an incarnation of its
-//! own, after everything that the remote holds of the one before is acknowledged.
+//! An operator's commands and the poison policy change the cursor's stored state. No session is
+//! open while a change is being stored, so nothing is sent before it is durable. The procedure then
+//! starts again from the changed state. A released entry is sent in an incarnation of its own,
+//! after everything that the remote has of the previous incarnation is acknowledged.
 //!
-//! The driver's obligations: pass each input once; then drain [`Machine::poll_output`] until
-//! `None`, carrying each output out in order; answer [`Output::Read`], [`Output::CancelRead`] and
-//! [`Output::Rewind`] with their input before polling again; call [`Machine::handle`] with
-//! [`Input::Tick`] when [`Machine::wake_at`] has passed. [`crate::port::run`] does this. While
-//! entries are [`Machine::undecided`], find their outcomes and tell them by [`Input::Decided`].
+//! The driver passes in each input once. It then calls [`Machine::poll_output`] until it returns
+//! `None`, and executes the outputs in order. It responds to [`Output::Read`],
+//! [`Output::CancelRead`] and [`Output::Rewind`] before it polls again. It calls
+//! [`Machine::handle`] with [`Input::Tick`] once [`Machine::wake_at`] has passed.
+//! [`crate::port::run`] does this. While entries are [`Machine::undecided`], the driver finds their
+//! transactions' outcomes and reports them with [`Input::Decided`].
 //!
-//! Invariants, asserted where they could break:
+//! Assertions check these invariants:
 //!
 //! 1. Only a settled prefix of the window is acknowledged.
-//! 2. An entry is settled by this session's answer for exactly its position, by the watermark a
-//!    session opened with, by the filter or the TTL, or by a recorded reason. By nothing else.
-//! 3. Entries are sent in order, each once per session, each with the position sent before it.
-//! 4. Only a read that begins at the window's tail enters the window: no gap, no overlap.
+//! 2. Only these settle an entry: this session's receipt for exactly its position, the watermark of
+//!    a handshake, the filter, the TTL, or a recorded reason.
+//! 3. Entries are sent in order, each once per session, and each with the position of the previous
+//!    send.
+//! 4. Only a read that starts at the window's end enters the window, so there is no gap or overlap.
 //! 5. read = published + duplicate + filtered + quarantined + discarded + expired + rewound + open.
-//! 6. A stopped machine wants nothing: no timer, no read, no session.
+//! 6. A stopped machine has no timer, read or session.
 
 mod accounting;
 mod changes;

@@ -1,7 +1,9 @@
-//! Carries a machine's outputs out: the only place that calls the cursor and the remote.
+//! Executes the outputs of a replicator's machine. No other code calls the cursor and the remote
+//! for it.
 //!
-//! The driver and the exploration both run this, so what is explored is what ships. A broker with
-//! its own log implements `source::LogSource`, which the driver adapts to [`CursorPort`].
+//! The driver and the model checker both run this code, so the checked code is the code that ships.
+//! A broker with its own log implements `source::LogSource`, which the driver adapts to
+//! [`CursorPort`].
 
 use georepl_cursor::{
     MarkDeleteRefused, Offset, Position, ReadLimits, ReadRefused, ReadStart, Rewound,

@@ -34,11 +34,11 @@ pub struct Schema {
 /// The schema registry of the source cluster.
 #[async_trait]
 pub trait SchemaSource: fmt::Debug + Send + Sync {
-    /// The schema that messages of `topic` mean by `version`, if there is one. It is asked for once in a session, and the
-    /// call may be dropped.
+    /// The schema that `version` identifies in messages of `topic`, or `None` if there is none. It
+    /// is requested once per session, and the future may be dropped.
     ///
     /// # Errors
-    /// [`SchemaError`], if that cannot be told now. It is asked again in the next session.
+    /// [`SchemaError`] if the lookup failed. The next session repeats it.
     async fn schema(&self, topic: &str, version: &[u8]) -> Result<Option<Schema>, SchemaError>;
 
     /// The topic's newest version, if versions are consecutive 64-bit big-endian numbers. A Pulsar
@@ -77,9 +77,9 @@ pub(crate) async fn look_up(
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("cannot read or store the schemas of {topic}: {reason}")]
 pub struct SchemaError {
-    /// Whose.
+    /// The topic.
     pub topic: String,
-    /// What is wrong.
+    /// The cause.
     pub reason: String,
 }
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use georepl_cursor::{Position, Published};
 use georepl_storage::Advice;
 
-/// Whose entries are sent: a topic of a cluster, in one incarnation.
+/// The sender of replicated entries: a topic of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Source {
     /// The source cluster's name.
@@ -19,27 +19,27 @@ pub struct Source {
     pub topic: Arc<str>,
 }
 
-/// Raised when earlier positions are sent again on purpose, so that they are not taken for
-/// duplicates.
+/// A counter that rises when a source sends earlier positions again on purpose, as after a seek.
+/// The remote then does not take them for duplicates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Incarnation(pub u64);
 
-/// Raised within an incarnation before anything is sent that relies on what the source has noted: that it passed over an
-/// entry, or that a released one has arrived. A source that was put back to before such a note is told apart by it.
+/// A counter within an incarnation that lets a remote detect a source that was restored from a
+/// backup. The source raises it after recording that it has skipped an entry or that a released
+/// entry has arrived, and before any send that relies on that.
 ///
-/// A source raises it only after a session with the one before was opened, so of two histories of a source the one that the
-/// remote does not know cannot come to the same number.
+/// It rises only after a session with the previous revision has opened. Of two histories of a
+/// source, the one that the remote does not know therefore cannot reach the same number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Revision(pub u64);
 
-/// One connection of a source to a remote. Ids grow with every opening and are never used again:
-/// `owner` is the version that the cursor's record got when its owner took it, so that of two
-/// owners the later one wins; `counter` numbers the openings of that owner.
+/// The ID of one session from a source to a remote. IDs rise with every handshake and are never
+/// reused, and a later owner of the cursor has higher ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SessionId {
-    /// Which owner of the cursor.
+    /// The owner's number, which is the version of the cursor's metadata when it took ownership.
     pub owner: u64,
-    /// Which opening of that owner.
+    /// The number of the handshake for that owner.
     pub counter: u64,
 }
 
@@ -49,15 +49,16 @@ impl fmt::Display for SessionId {
     }
 }
 
-/// The last entry of a source that a remote holds: the highest position of the newest incarnation of which it holds any.
+/// The last entry that a remote has from a source: the highest position of the newest incarnation
+/// that it has entries of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Watermark {
     /// The incarnation in which it was sent.
     pub incarnation: Incarnation,
     /// The source's position.
     pub position: Position,
-    /// CRC32C of the entry's bytes at the source. A source that lost data and used the position
-    /// again for another entry is told apart by it.
+    /// The CRC32C of the entry's bytes at the source. It detects a source that has lost data and
+    /// reused the position for another entry.
     pub checksum: u32,
 }
 
@@ -67,35 +68,36 @@ impl From<Watermark> for Published {
     }
 }
 
-/// One entry on its way.
+/// An entry that is being sent.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Outgoing<E> {
-    /// The position sent before this one since the last rewind, or the watermark for the first.
+    /// The position of the previous send since the last rewind, or the watermark for the first
+    /// send.
     pub previous: Option<Position>,
     /// This entry's position.
     pub position: Position,
-    /// What is published.
+    /// The entry.
     pub entry: E,
 }
 
-/// Why a remote refused an entry.
+/// The reason that a remote refused an entry.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 #[error("{message}")]
 pub struct Refusal {
-    /// The remote's words, for people.
+    /// The remote's error message.
     pub message: Arc<str>,
 }
 
-/// The remote's answer to one send. It speaks only of what is durable.
+/// A remote's response to one send. It reports only durable state.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Receipt {
     /// The entry is stored.
     Published(Position),
-    /// The remote had passed this position before; nothing was stored.
+    /// The remote's watermark already covers this position. Nothing was stored.
     Duplicate(Position),
-    /// `previous` is beyond what the remote accepted; nothing was stored.
+    /// The remote has not accepted the entry at `previous`. Nothing was stored.
     Gap(Position),
-    /// The remote does not take this entry; nothing was stored.
+    /// The remote refuses this entry. Nothing was stored.
     Refused(Position, Refusal),
 }
 
@@ -108,22 +110,22 @@ pub struct Irregularities {
     pub unresolved_doubts: u64,
 }
 
-/// Why a session could not be opened.
+/// The error of opening a session.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum OpenError {
-    /// The remote is unreachable, or did not answer. Opening again may help.
+    /// The remote is unreachable or did not respond. A retry may succeed.
     #[error("the remote is unreachable: {0}")]
     Unreachable(Arc<str>),
-    /// The remote answers, and lets nothing in until something changes there: a quota, a permission, a policy.
+    /// The remote accepts nothing until a quota, a permission or a policy changes there.
     #[error("{0}")]
     NotWritable(Arc<str>),
-    /// The remote's topic was terminated, by the message: it takes no entry any more. Opening again never helps.
+    /// The remote topic is terminated, as the message explains. A retry cannot succeed.
     #[error("{0}")]
     Terminated(Arc<str>),
-    /// A later owner of the cursor opened a session. Opening again never helps.
+    /// A later owner of the cursor has opened a session. A retry cannot succeed.
     #[error("session {asked} was rejected: a later owner opened session {newest}")]
     LaterOwner {
-        /// The session asked for.
+        /// The requested session.
         asked: SessionId,
         /// The newest session the remote knows.
         newest: SessionId,
@@ -131,21 +133,21 @@ pub enum OpenError {
     /// The remote knows a later incarnation of the source.
     #[error("incarnation {} was rejected: the remote has seen incarnation {}", asked.0, newest.0)]
     LaterIncarnation {
-        /// The incarnation asked for.
+        /// The requested incarnation.
         asked: Incarnation,
         /// The newest incarnation the remote knows.
         newest: Incarnation,
-        /// What the remote holds, of that one or an earlier one.
+        /// The remote's watermark, from that incarnation or an earlier one.
         watermark: Option<Published>,
     },
     /// The remote knows a later revision of the source's incarnation.
     #[error("revision {} was rejected: the remote has seen revision {}", asked.0, newest.0)]
     LaterRevision {
-        /// The revision asked for.
+        /// The requested revision.
         asked: Revision,
         /// The newest revision the remote knows.
         newest: Revision,
-        /// What the remote holds of the incarnation.
+        /// The remote's watermark in this incarnation.
         watermark: Option<Position>,
     },
 }
@@ -158,7 +160,8 @@ impl OpenError {
         ["non-faulty bookies", "after a failed fsync"].iter().any(|it| message.contains(it))
     }
 
-    /// What to do about it. The replicator itself opens again as long as that may help.
+    /// Whether to retry, reopen or give up. A replicator retries by itself as long as that can
+    /// succeed.
     pub const fn advice(&self) -> Advice {
         match self {
             Self::Unreachable(_) | Self::NotWritable(_) => Advice::Retry,

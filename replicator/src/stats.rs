@@ -7,11 +7,12 @@ use georepl_storage::Time;
 use crate::machine::Accounting;
 use crate::metrics::Backlog;
 
-/// The figures of one replicator, with the JSON names of Pulsar's `topics stats`.
+/// A replicator's statistics, with the JSON names of Pulsar's `topics stats`.
 #[derive(Clone, Copy, Debug, PartialEq, serde::Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ReplicatorStats {
-    /// Entries acknowledged by the remote per second, since the figures before (a second at least).
+    /// Entries acknowledged by the remote per second, since the previous sample and over at least
+    /// one second.
     pub msg_rate_out: f64,
     /// Their stored bytes per second.
     pub msg_throughput_out: f64,

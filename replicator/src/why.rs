@@ -14,12 +14,12 @@ pub use diagnosis::{Diagnosis, Wait};
 /// How a [`Reason::RemoteNotWritable`] starts that ends by itself, within the remote's timeout.
 pub(crate) const READ_BACK: &str = "read-back";
 
-/// Why a replicator is stopped.
+/// The reason that a replicator is stopped.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum StopReason {
     /// It was never started.
     NotStarted,
-    /// It was told to stop.
+    /// A stop was requested.
     Requested,
     /// The topic is terminated and every entry of it is acknowledged.
     Drained,
@@ -29,19 +29,20 @@ pub enum StopReason {
     LaterOwner(SessionId),
     /// The remote knows a later incarnation of the source.
     LaterIncarnation {
-        /// That one.
+        /// That incarnation.
         newest: Incarnation,
-        /// What the remote holds, of that one or an earlier one.
+        /// The remote's watermark, from that incarnation or an earlier one.
         watermark: Option<Published>,
     },
-    /// The remote's topic takes no entry any more, by the remote's words.
+    /// The remote topic is terminated. This is the remote's message.
     RemoteTerminated(Arc<str>),
-    /// A part of it broke a promise; the message says which. A new replicator starts afresh.
+    /// A source, a remote or the replicator itself has violated its contract, as the message
+    /// explains. Create a new replicator to continue.
     Failed(Arc<str>),
 }
 
 impl StopReason {
-    /// Whether it may be started again.
+    /// Whether the replicator can be started again. Otherwise it has stopped permanently.
     pub fn may_restart(&self) -> bool {
         matches!(self, Self::NotStarted | Self::Requested)
     }
@@ -83,22 +84,22 @@ impl fmt::Display for StopReason {
     }
 }
 
-/// Why the cursor is to be rewound.
+/// A reason for rewinding the cursor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum RewindReason {
     /// The replicator starts.
     Start,
     /// The remote refused an entry.
     Refused,
-    /// The remote had not accepted what came before.
+    /// The remote lacked an entry's predecessor.
     Gap,
     /// The session ended.
     LinkLost,
-    /// The remote did not answer in time.
+    /// A receipt timed out.
     ReceiptTimeout,
-    /// Storage did not answer in time.
+    /// A read timed out.
     ReadTimeout,
-    /// Somebody else moved the cursor.
+    /// Other code has moved the cursor.
     CursorMoved,
 }
 
@@ -114,7 +115,8 @@ impl RewindReason {
     ];
 }
 
-/// `wait_for_cursor_rewinding`: while it is not empty, nothing is read and nothing is sent.
+/// The reasons for a pending rewind, like Pulsar's `waitForCursorRewinding`. While there is one,
+/// nothing is read or sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct RewindReasons(u8);
 
@@ -125,7 +127,7 @@ impl RewindReasons {
         self.0 |= 1 << reason as u8;
     }
 
-    /// Whether the reason is among them.
+    /// Whether the set has this reason.
     pub fn contains(self, reason: RewindReason) -> bool {
         self.0 & (1 << reason as u8) != 0
     }
@@ -149,105 +151,108 @@ impl fmt::Display for RewindReasons {
     }
 }
 
-/// The reasons, in the order in which they apply: the first that holds is the answer.
+/// What a replicator is doing or waiting for. It reports the first variant that applies.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Reason {
     /// It is not running.
     Stopped(StopReason),
-    /// It is stopping: what was sent is being settled.
+    /// It is stopping, and waits for outstanding receipts.
     Stopping,
     /// The remote lost entries that it had confirmed.
     RemoteBehind {
-        /// What the remote holds.
+        /// The remote's watermark.
         watermark: Option<Published>,
-        /// What it had confirmed.
+        /// The last entry that it had confirmed.
         last_published: Published,
     },
-    /// The remote holds what this source never wrote at that position: the source lost data.
+    /// The remote has an entry that this source does not have at that position, so the source has
+    /// lost data.
     RemoteAhead {
-        /// The position the remote names.
+        /// The position that the remote reports.
         watermark: Position,
     },
-    /// The remote holds what only a later state of the cursor can account for: the cursor was put back to an older one.
+    /// The remote's state is newer than the cursor can explain, so the cursor was restored to an
+    /// older state.
     CursorBehind {
-        /// What the remote holds.
+        /// The remote's watermark.
         watermark: Option<Position>,
-        /// What the cursor knows of it.
+        /// The last published position that the cursor has recorded.
         last_published: Option<Position>,
     },
-    /// There is no session. The last attempt's failure, if any, is named.
+    /// No session is open.
     Connecting {
-        /// Failures in a row.
+        /// The number of consecutive failed attempts.
         failures: u32,
-        /// What the last one was.
+        /// The last attempt's error.
         last: Option<Arc<str>>,
     },
-    /// The remote says that it takes no more for now, and why.
+    /// The remote accepts no entries for now.
     RemoteNotWritable {
-        /// Its words: the cause, and what to do about it.
+        /// The remote's message, with the cause and the remedy.
         message: Arc<str>,
     },
-    /// The cursor is being put back to the first entry that is not acknowledged.
+    /// The cursor is being rewound to the first unacknowledged entry.
     Rewinding(RewindReasons),
-    /// The remote refuses the first entry; it is tried again.
+    /// The remote refuses the next entry, which is being retried.
     Refused {
-        /// Which entry.
+        /// The entry.
         position: Position,
-        /// How often in a row.
+        /// The number of consecutive refusals.
         times: u32,
-        /// The remote's words.
+        /// The remote's message.
         message: Arc<str>,
     },
-    /// The first entry cannot be understood, and what cannot be published is not passed over.
+    /// The next entry is lost or cannot be decoded, and the policy is to block.
     Unreadable {
-        /// Which entry.
+        /// The entry.
         position: Position,
-        /// What is wrong with it.
+        /// The cause.
         message: Arc<str>,
     },
-    /// The entry would go to quarantine, but nothing more has room there.
+    /// The next entry should be quarantined, but the quarantine is full.
     QuarantineFull {
-        /// Which entry.
+        /// The entry.
         position: Position,
-        /// What is wrong with it.
+        /// The cause.
         message: Arc<str>,
     },
-    /// A change of the cursor is being stored, and nothing is sent before it is.
+    /// A change of the cursor is being persisted. Nothing is sent until it is durable.
     Storing {
-        /// Why it was not stored the last time.
+        /// The last attempt's error.
         failed: Option<Arc<str>>,
     },
-    /// An entry that was released from quarantine is being read, to be sent before anything else.
+    /// A released entry is being read, to be sent before any other.
     Releasing {
-        /// Which entry.
+        /// The entry.
         position: Position,
     },
-    /// Storage failed; the read is tried again.
+    /// A read failed, and is being retried.
     ReadFailed {
-        /// What failed.
+        /// The cause.
         message: Arc<str>,
     },
-    /// Entries were sent and their receipts are awaited.
+    /// Entries are waiting for their receipts.
     AwaitingReceipts {
-        /// How many.
+        /// Their number.
         entries: usize,
         /// The first of them.
         first: Position,
     },
     /// The next entry belongs to a transaction whose end has not been found in the topic.
     TransactionOpen {
-        /// Which entry.
+        /// The entry.
         position: Position,
-        /// How the search for that end stands.
+        /// The state of the search for that end.
         end: TransactionEnd,
     },
-    /// The next entry waits for its turn under the limit of the rate.
+    /// The next entry waits for the rate limit.
     RateLimited,
-    /// Storage reads.
+    /// A read is in flight.
     Reading,
-    /// Every entry was read; the next one wakes it.
+    /// It has read every entry, and waits for the next.
     WaitingForEntries,
-    /// None of the others: a defect. Counted, and 0 as far as is known.
+    /// No other reason applies, which is a bug in georepl. It is counted, and has not been
+    /// observed.
     Unexplained,
 }
 
@@ -350,16 +355,16 @@ impl fmt::Display for Reason {
     }
 }
 
-/// Why it is not known how a transaction has ended.
+/// The state of the search for a transaction's commit or abort marker.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum TransactionEnd {
-    /// The topic is being read for its marker. With why the last read failed, if it did.
+    /// The topic is being scanned for the marker. The value is the last read's error, if it failed.
     Sought(Option<Arc<str>>),
-    /// The topic has no marker so far.
+    /// The topic has no marker yet.
     Awaited,
-    /// The topic has none that can be read, and this entry cannot.
+    /// No marker was found, and the entry at this position is unreadable.
     Unreadable(Position),
-    /// The topic is terminated without one.
+    /// The topic is terminated without a marker.
     Never,
 }
 
@@ -387,22 +392,22 @@ impl fmt::Display for TransactionEnd {
     }
 }
 
-/// What will end the reason.
+/// The event that a replicator is waiting for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Wake {
-    /// Somebody who decides: start it, restore the remote, repair the entry.
+    /// An operator's action, such as a start, a restore of the remote, or a repair of the entry.
     Operator,
-    /// A timer, after this long at most.
+    /// A timer that expires within this time.
     Timer(Duration),
-    /// The remote's answer, or its timeout after this long.
+    /// The remote's response, or its timeout after this time.
     Remote(Duration),
-    /// Storage's answer, or its timeout after this long.
+    /// The storage's response, or its timeout after this time.
     Storage(Duration),
-    /// The end of a read that waited until an entry came: storage's own timeouts bound it.
+    /// The completion of a read that an append has woken. The storage's own timeouts limit it.
     Read,
     /// The next entry.
     Append,
-    /// Nothing: a defect.
+    /// Nothing, which is a bug in georepl.
     Nothing,
 }
 
@@ -428,14 +433,14 @@ fn remote_behind(
     write!(f, "; restore the remote, or seek to the next entry that it should receive")
 }
 
-/// The answer to "why does it not move".
+/// What a replicator is waiting for, and since when. It is a part of a [`Diagnosis`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Why {
     /// The first reason that applies.
     pub reason: Reason,
-    /// For how long.
+    /// How long the reason has applied.
     pub since: Duration,
-    /// What will end it.
+    /// The event that will end it.
     pub wake: Wake,
     /// Entries that are not acknowledged.
     pub backlog: u64,

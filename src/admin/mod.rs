@@ -101,7 +101,8 @@ impl Admin {
         &self.manager
     }
 
-    /// The region, as [`Manager::region`] returns it.
+    /// The region, as [`Manager::region`] returns it. Prefer [`try_region`](Self::try_region),
+    /// which fails for a Pulsar source.
     pub fn region(&self) -> &Arc<Region> {
         self.manager.region()
     }
@@ -118,7 +119,7 @@ impl Admin {
     /// The source region.
     ///
     /// # Errors
-    /// As for [`require_region`](Self::require_region).
+    /// [`InvalidInput`](crate::ErrorKind::InvalidInput) if the source is a Pulsar cluster.
     pub fn try_region(&self) -> Result<&Arc<Region>, Error> {
         self.source().region().ok_or_else(|| {
             Error::invalid(

@@ -143,7 +143,8 @@ impl Manager {
         }))
     }
 
-    /// The source region. For a Pulsar source it is an empty region in memory, with the cluster's name.
+    /// The source region. For a Pulsar source it is an empty region in memory, with the cluster's
+    /// name, so prefer [`source_region`](Self::source_region).
     pub fn region(&self) -> &Arc<Region> {
         let empty = || Arc::new(Region::builder().name(&**self.name()).in_memory());
         self.source().region().unwrap_or_else(|| self.0.placeholder.get_or_init(empty))

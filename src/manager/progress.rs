@@ -9,7 +9,9 @@ use serde::{Deserialize, Serialize};
 
 use super::assess::Assessment;
 
-/// What a replication has done since it was started, including before restarts.
+/// The summary of a replication that [`Replication::finished`](super::Replication::finished)
+/// returns and `georepl replicate` prints. The counters include earlier restarts. For monitoring,
+/// use [`Snapshot`].
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]

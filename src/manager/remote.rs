@@ -74,7 +74,9 @@ pub(super) trait Diagnostics: Send + Sync {
 }
 
 impl Remote {
-    /// A remote behind any producer. The name identifies its cursors, so it must not change.
+    /// A remote with your own producer, as in `Remote::new("east",
+    /// Arc::new(LogRemote::new(writer)))`. The name identifies the remote's cursors, so it must not
+    /// change.
     pub fn new(name: impl Into<Arc<str>>, producer: Arc<dyn RemoteProducer>) -> Self {
         Self {
             name: name.into(),

@@ -127,8 +127,8 @@ impl Replication {
         &self.0.remote
     }
 
-    /// The replicator's wait reason. `None` while no replicator runs, for example when the
-    /// replication is idle or paused; [`snapshot`](Self::snapshot) covers those states.
+    /// The running replicator's wait reason, or `None` while none runs. Prefer
+    /// [`snapshot`](Self::snapshot), which also covers idle, paused and failed replications.
     pub fn why(&self) -> Option<Why> {
         self.replicator().as_ref().map(Replicator::why)
     }

@@ -22,7 +22,7 @@ use super::owners::Owners;
 use super::tenure::Tenure;
 use super::{identity, quorums};
 
-/// Settings of a [`Region`] that is to be opened.
+/// The settings for opening a [`Region`]. See [`Region::builder`].
 #[derive(Clone, Debug)]
 pub struct RegionBuilder {
     name: Option<String>,
@@ -45,66 +45,68 @@ impl Default for RegionBuilder {
 }
 
 impl Region {
-    /// Opens the region in a directory, or begins one there, with default settings.
+    /// Opens or creates the region in a directory, with the default settings.
     ///
     /// # Errors
-    /// As [`RegionBuilder::open`], which says more.
+    /// As for [`RegionBuilder::open`].
     pub async fn open(directory: impl Into<PathBuf>) -> Result<Self, OpenRegionError> {
         Self::builder().open(directory).await
     }
 
-    /// Settings, and with them a region in memory or in a directory.
+    /// A builder for other settings, and for a region in memory or on BookKeeper.
     pub fn builder() -> RegionBuilder {
         RegionBuilder::default()
     }
 }
 
 impl RegionBuilder {
-    /// The region's name, which is its cluster's. One that is there and has another is refused. Default the name of its
-    /// directory; on Apache BookKeeper a region that is begun must be given one.
+    /// Sets the region's name, which is its cluster name. An existing region with another name is
+    /// refused. The default is the directory's name. A new region on BookKeeper needs a name.
     #[must_use]
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.name = Some(name.into());
         self
     }
 
-    /// How many bookies a new region has, at least the ensemble size of its ledgers. With more, that many may be lost
-    /// and entries are still written to a whole ensemble. Default 4.
+    /// Sets a new region's number of bookies, which must be at least the ensemble size. Each
+    /// further one lets writes continue on a full ensemble after the loss of a bookie. The default
+    /// is 4.
     #[must_use]
     pub fn bookies(mut self, bookies: usize) -> Self {
         self.bookies = bookies;
         self
     }
 
-    /// What to do if there is no region. Default begin one.
+    /// Sets what happens if the region does not exist. By default it is created.
     #[must_use]
     pub fn absent(mut self, absent: Absent) -> Self {
         self.absent = absent;
         self
     }
 
-    /// Settings of bookies on disk: the limit of their files, their cache, their queues.
+    /// Sets the file size limit, the cache and the queues of the bookies in a directory.
     #[must_use]
     pub fn disk(mut self, disk: DurableConfig) -> Self {
         self.disk = disk;
         self
     }
 
-    /// Settings of the ledger client. In a directory, a `read_run_entries` of 1, the default, means the whole ledger.
+    /// Sets the ledger client's settings. In a directory, the default `read_run_entries` of 1 reads
+    /// a whole ledger from one bookie.
     #[must_use]
     pub fn client(mut self, client: ClientConfig) -> Self {
         self.settings.client = client;
         self
     }
 
-    /// Settings of every topic's ledgers: quorums, retention, backlog quota.
+    /// Sets every topic's quorums, rollover, retention and backlog quota.
     #[must_use]
     pub fn ledgers(mut self, ledgers: ManagedLedgerConfig) -> Self {
         self.settings.ledgers = ledgers;
         self
     }
 
-    /// Settings of every topic.
+    /// Sets every topic's message size limit.
     #[must_use]
     pub fn topics(mut self, topics: EmbeddedTopicConfig) -> Self {
         self.settings.topics = topics;
@@ -119,8 +121,9 @@ impl RegionBuilder {
         self
     }
 
-    /// Starts garbage collection only when the first topic is opened for writing or a ledger is deleted. A process that
-    /// only [inspects](Region::inspect_topic) the region then deletes nothing. By default it starts at once.
+    /// Starts garbage collection only when the first topic is opened for writing or a ledger is
+    /// deleted. A process that only [reads](Region::read) the region then deletes nothing. By
+    /// default it starts at once.
     #[must_use]
     pub fn defer_cleanup(mut self) -> Self {
         self.settings.defer_cleanup = true;
@@ -138,10 +141,10 @@ impl RegionBuilder {
         self
     }
 
-    /// An empty region that is gone with its last handle.
+    /// Creates an empty region in memory. Its data ends with its last handle.
     ///
     /// # Panics
-    /// Outside a tokio runtime, and if it has a name that cannot be one.
+    /// Outside a tokio runtime, or if the name is invalid.
     #[must_use]
     pub fn in_memory(self) -> Region {
         let name = self.name.as_deref().unwrap_or("memory");
@@ -159,20 +162,20 @@ impl RegionBuilder {
         Region { memory: Some(memory), ..region }
     }
 
-    /// Opens the region in a directory, or creates one there. It is held until the last handle to the region, to its
-    /// topics and to their ledgers is dropped; meanwhile nobody else can open it.
+    /// Opens or creates the region in a directory. The directory stays locked until the last handle
+    /// to the region, its topics and their ledgers is dropped.
     ///
-    /// Bookies whose files cannot be opened are done without if enough are left for the ensemble of a ledger,
-    /// or if fewer than an ack quorum are missing, so that every entry has a replica:
-    /// [`Region::missing`] names them.
+    /// The region opens without bookies whose files are unusable, if enough remain for an ensemble,
+    /// or if fewer than an ack quorum are missing, so that every entry has a replica.
+    /// [`Region::missing`] lists them.
     ///
-    /// If the future is dropped, a new directory may be there, and be a region.
+    /// If the future is dropped, the region may have been created.
     ///
     /// # Errors
     /// [`OpenRegionError`].
     ///
     /// # Panics
-    /// Outside a tokio runtime, and if threads cannot be started.
+    /// Outside a tokio runtime, or if threads cannot be started.
     pub async fn open(mut self, directory: impl Into<PathBuf>) -> Result<Region, OpenRegionError> {
         let path = directory.into();
         let wanted = Wanted { name: self.name, bookies: self.bookies, absent: self.absent };
@@ -204,27 +207,26 @@ impl RegionBuilder {
         })
     }
 
-    /// Opens the region on a cluster, or begins one there. Several processes may have it open; each topic has one owner
-    /// at a time, the process that opened it first. Others get an error that names the owner ([`TopicHeld`](super::TopicHeld))
-    /// until it is closed, or its session has ended.
+    /// Opens or creates the region on a BookKeeper cluster. Several processes can have it open. The
+    /// first to open a topic owns it, until it closes the topic or its ZooKeeper session ends. The
+    /// others get an error that names the owner.
     ///
-    /// What a topic holds is where Apache Pulsar would keep it. A cluster that brokers of Pulsar serve is refused. Do not
-    /// start one while the region is open: of a topic, each would fence the other.
+    /// Topics are stored where Apache Pulsar would store them, so a cluster with Pulsar brokers is
+    /// refused. Do not start a broker while the region is open, because they would fence each
+    /// other's topics.
     ///
-    /// Settings of bookies have no effect. If the future is dropped, a region that was not there may be there.
+    /// The settings for embedded bookies have no effect. If the future is dropped, the region may
+    /// have been created.
     ///
     /// ```no_run
     /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-    /// use georepl::Region;
-    /// use georepl::replicator::EmbeddedTopics;
-    /// use georepl::replicator::message::{MessageMetadata, compose};
     /// use georepl::storage::{BookKeeperConfig, Storage};
+    /// use georepl::{Message, Region};
     ///
     /// let uri = "zk://zk1:2181,zk2:2181,zk3:2181/ledgers".parse()?;
     /// let storage = Storage::bookkeeper(BookKeeperConfig::new(uri)).await?;
     /// let west = Region::builder().name("west").on(&storage).await?;
-    /// let topic = west.topic("persistent://public/default/orders").await.map_err(|e| e.to_string())?;
-    /// topic.publish(compose(&MessageMetadata::default(), b"first")).await?;
+    /// west.publish("persistent://public/default/orders", Message::now("first")).await?;
     /// west.close().await?;
     /// # Ok(())
     /// # }

@@ -11,63 +11,64 @@ use serde::{Deserialize, Serialize};
 use super::binding::{self, Binding};
 use super::directory::{Absent, is_name};
 
-/// Why a region on a cluster could not be opened. Nothing of it was changed, unless its record was on its way there.
+/// The error of opening a region on BookKeeper. Nothing changed, unless the write that creates the
+/// region was in flight.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ClusterError {
-    /// There is none, and none was to be begun.
+    /// The region does not exist, and [`Absent::Refuse`](crate::Absent::Refuse) is set.
     #[error("the cluster has no region yet; run publish or serve to create one")]
     NotThere,
-    /// There is none, and one that is begun needs a name.
+    /// The region does not exist, and a new one needs a name.
     #[error(
         "the cluster has no region yet, and a new one needs a name (#NAME at the end of the address)"
     )]
     NoName,
-    /// The name is none.
+    /// The name is invalid.
     #[error("invalid region name `{name}`; use letters, digits, '.', '_' and '-'")]
     InvalidName {
         /// The name.
         name: String,
     },
-    /// It has another name.
+    /// The region has another name.
     #[error("the region on this cluster is {found}, not {expected}")]
     OtherName {
         /// Its name.
         found: String,
-        /// The name that was asked for.
+        /// The requested name.
         expected: String,
     },
-    /// Brokers of Apache Pulsar serve the topics of the cluster. Whoever opens a topic takes it from its owner.
+    /// Pulsar brokers use this cluster. Opening a topic would take it from its broker.
     #[error(
         "Pulsar brokers serve the topics of this cluster and would be fenced: {}; use another cluster, \
          or stop them; the ledger and autorecovery commands work beside brokers",
         .brokers.join(", ")
     )]
     Brokers {
-        /// What they are registered as.
+        /// The brokers' registered names.
         brokers: Vec<String>,
     },
-    /// What it says of itself cannot be understood, or it belongs to another BookKeeper cluster.
+    /// The region's metadata cannot be decoded, or belongs to another BookKeeper cluster.
     #[error("the region at this address cannot be used: {reason}")]
     Record {
-        /// What is wrong.
+        /// The cause.
         reason: String,
     },
-    /// It was begun by a version of this program with another format.
+    /// The region has a format that this version cannot read.
     #[error(
         "the region on this cluster has format {found}, but this version reads format {FORMAT}; use the \
          georepl version that wrote it"
     )]
     OtherFormat {
-        /// The format it says it has.
+        /// The region's format.
         found: u64,
     },
-    /// The metadata did not answer.
+    /// The metadata store failed.
     #[error(transparent)]
     Metadata(#[from] MetadataError),
 }
 
 impl ClusterError {
-    /// What to do about it.
+    /// Whether to retry, reopen or give up.
     pub const fn advice(&self) -> Advice {
         match self {
             Self::Metadata(_) => Advice::Retry,

@@ -21,10 +21,10 @@ use serde::{Deserialize, Serialize};
 
 use super::error::OpenRegionError;
 
-/// What to do where there is no region yet.
+/// What to do if a region does not exist.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Absent {
-    /// Begin an empty one.
+    /// Create an empty one.
     #[default]
     Create,
     /// Fail.

@@ -8,13 +8,13 @@ use georepl_storage::{
     Advice, BookieId, MetadataError, OpenBookieError, OpenFileError, RenewBookieError,
 };
 
-/// A bookie of a region that could not be opened; the region may serve without it.
+/// A bookie that could not be opened. The region may run without it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("bookie {bookie} is missing: {error}")]
 pub struct MissingBookie {
     /// The bookie.
     pub bookie: BookieId,
-    /// Why.
+    /// The cause.
     #[source]
     pub error: OpenBookieError,
 }
@@ -28,22 +28,22 @@ pub struct FailedBookie {
     pub reason: String,
 }
 
-/// Why a region could not be opened. Nothing of it was changed.
+/// The error of opening a region in a directory. Nothing changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OpenRegionError {
-    /// There is none, and none was to be begun.
+    /// The region does not exist, and [`Absent::Refuse`](crate::Absent::Refuse) is set.
     #[error("there is no region in {}; run publish or serve to create one", .directory.display())]
     NotThere {
         /// The directory.
         directory: PathBuf,
     },
-    /// The path leads to something else.
+    /// The path is not a directory.
     #[error("{} is not a directory; specify a region's directory", .directory.display())]
     NotADirectory {
         /// The path.
         directory: PathBuf,
     },
-    /// The directory is used for something else.
+    /// The directory has other files, and no region.
     #[error(
         "{} is not a region and is not empty (it contains {found}); use an empty or new directory",
         .directory.display()
@@ -54,46 +54,46 @@ pub enum OpenRegionError {
         /// One of the files in it.
         found: String,
     },
-    /// The region has lost its manifest: other files of a region are there.
+    /// The directory has a region's files, but no manifest.
     #[error(
         "{} is missing, but the region's {found} exists; restore the file from a backup of this region",
         .manifest.display()
     )]
     ManifestGone {
-        /// The file that is to say what the region is.
+        /// The manifest's path.
         manifest: PathBuf,
         /// One of the files in its directory.
         found: String,
     },
-    /// The region has lost its metadata: bookies of it are there.
+    /// The directory has a region's bookies, but no metadata.
     #[error(
         "{} is missing or empty, but {} exists; no ledger can be found without it; move it back, or \
          keep the region's directory and restore all of it from a backup; nothing was created in its place",
         .metadata.display(), .found.display()
     )]
     MetadataGone {
-        /// The file of the metadata.
+        /// The metadata file's path.
         metadata: PathBuf,
         /// The file of one of the bookies.
         found: PathBuf,
     },
-    /// Its manifest is of another region than its metadata.
+    /// The manifest and the metadata belong to different regions.
     #[error(
         "{} lists the bookies {}, but {} lists {}: one of the two files belongs to another region; restore \
          the right one; nothing was changed",
         .manifest.display(), .named.join(", "), .metadata.display(), .known.join(", ")
     )]
     OtherManifest {
-        /// The file that says what the region is.
+        /// The manifest's path.
         manifest: PathBuf,
-        /// The bookies that it names.
+        /// The bookies in the manifest.
         named: Vec<String>,
-        /// The file of the metadata.
+        /// The metadata file's path.
         metadata: PathBuf,
-        /// The bookies of the region whose metadata it is.
+        /// The bookies in the metadata.
         known: Vec<String>,
     },
-    /// Its directory would lie in that of another region.
+    /// The directory is inside another region's.
     #[error(
         "{} is inside another region's directory, {}; use a directory outside it",
         .directory.display(), .outer.display()
@@ -101,10 +101,10 @@ pub enum OpenRegionError {
     InsideAnother {
         /// The directory.
         directory: PathBuf,
-        /// The other region's.
+        /// The other region's directory.
         outer: PathBuf,
     },
-    /// Another process holds it, or another part of this one.
+    /// The region is already open, in another process or in this one.
     #[error(
         "the region in {} is in use by {}; stop that process first",
         .directory.display(),
@@ -113,10 +113,10 @@ pub enum OpenRegionError {
     InUse {
         /// The directory.
         directory: PathBuf,
-        /// The process, if it has said so.
+        /// The owner's process ID, if it has recorded one.
         pid: Option<u32>,
     },
-    /// It was begun by a version of this program with another format.
+    /// The region has a format that this version cannot read.
     #[error(
         "the region in {} has format {found}, but this version reads format {known}; use the georepl version that wrote it",
         .directory.display()
@@ -124,36 +124,37 @@ pub enum OpenRegionError {
     OtherFormat {
         /// The directory.
         directory: PathBuf,
-        /// The format it says it has.
+        /// The region's format.
         found: u64,
-        /// The one that is read.
+        /// The format that this version reads.
         known: u64,
     },
-    /// A file of it is not what was written.
+    /// A file of the region is corrupt.
     #[error("{} is damaged: {reason}; restore it from a backup", .file.display())]
     Damaged {
         /// The file.
         file: PathBuf,
-        /// What is wrong.
+        /// The cause.
         reason: String,
     },
-    /// It has another name.
+    /// The region has another name.
     #[error("the region in {} is {found}, not {expected}", .directory.display())]
     OtherName {
         /// The directory.
         directory: PathBuf,
         /// Its name.
         found: String,
-        /// The name that was asked for.
+        /// The requested name.
         expected: String,
     },
-    /// The name is none.
+    /// The name is invalid.
     #[error("invalid region name `{name}`; use letters, digits, '.', '_' and '-'")]
     InvalidName {
         /// The name.
         name: String,
     },
-    /// Its files may not be written, which whoever opens it does, if only to say so.
+    /// The region's files are not writable. Opening a region always writes, at least to its lock
+    /// file.
     #[error(
         "cannot lock {}: {reason}; opening a region needs write access; to inspect this one, copy its \
          directory with cp -rL while no process is using it, and open the copy",
@@ -162,26 +163,26 @@ pub enum OpenRegionError {
     NotWritable {
         /// The directory.
         directory: PathBuf,
-        /// The system's words.
+        /// The operating system's error.
         reason: String,
     },
-    /// The disk failed or refused.
+    /// An I/O operation failed.
     #[error("cannot {what} {}: {reason}", .path.display())]
     Disk {
         /// The file or directory.
         path: PathBuf,
-        /// What was tried.
+        /// The operation.
         what: &'static str,
-        /// The system's words.
+        /// The operating system's error.
         reason: String,
     },
-    /// The metadata cannot be used, and without it nothing can.
+    /// The metadata file cannot be used.
     #[error(transparent)]
     Metadata(#[from] OpenFileError),
-    /// The metadata did not tell whose it is.
+    /// The metadata could not be read to identify its region.
     #[error(transparent)]
     Record(#[from] MetadataError),
-    /// Too few bookies are left to write to.
+    /// Too few bookies could be opened.
     #[error(
         "region {region} has {opened} of the {needed} bookies that a ledger needs: {}",
         .missing.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
@@ -199,7 +200,7 @@ pub enum OpenRegionError {
 }
 
 impl OpenRegionError {
-    /// What to do about it.
+    /// Whether to retry, reopen or give up.
     pub const fn advice(&self) -> Advice {
         match self {
             Self::InUse { .. } | Self::Disk { .. } | Self::Record(_) => Advice::Retry,
@@ -245,7 +246,7 @@ pub enum RenewRegionBookieError {
     Bookie(#[from] RenewBookieError),
 }
 
-/// The last ledger of a topic could not be closed, so that its end is not recorded.
+/// A topic's last ledger could not be closed, so its end is not recorded.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot close topic {topic} of region {region}: {error}")]
 pub struct CloseRegionError {
@@ -256,7 +257,7 @@ pub struct CloseRegionError {
 }
 
 impl CloseRegionError {
-    /// What to do about it.
+    /// Whether to retry, reopen or give up.
     pub const fn advice(&self) -> Advice {
         self.error.advice()
     }

@@ -32,32 +32,35 @@ use super::trimming::{Aging, note_time, trim_periodically};
 use super::{binding, cluster, orphans, repair};
 use crate::error::Error;
 
-/// A region. Its topics are made when they are first asked for, and kept. After a storage outage a topic
-/// resumes by itself, and its handles and cursors stay valid. On a cluster, a topic that another process has had while
-/// this one was without a session is closed within some 5 s, which ends its cursors' waits.
-///
-/// What is acknowledged in a region on disk survives the process and a loss of power. Dropping the region without
-/// [`Region::close`] is safe, but the next opening has to recover the last ledger of each topic; the drop may block for
-/// as long as the disk takes over what was accepted.
-///
-/// Entries of deleted ledgers are dropped by its bookies after deletions and at its opening. Ledgers that a process left
-/// which ended while it created them are deleted some seconds later. If the retention of an open
-/// topic has a time, open topics are trimmed from time to time. [`Region::enforce_retention`] also trims the others.
+/// A named set of topics, stored in memory, in a directory or on BookKeeper. Its name is its
+/// cluster name in replication.
 ///
 /// ```
-/// # use georepl::{Region, replicator::EmbeddedTopics};
-/// # use georepl::replicator::message::{MessageMetadata, compose};
+/// # use georepl::{Message, Region};
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let temporary = tempfile::tempdir()?;
 /// # let directory = temporary.path().join("west");
 /// let west = Region::open(directory).await?;
-/// let topic = west.topic("persistent://public/default/orders").await.map_err(|e| e.to_string())?;
-/// topic.publish(compose(&MessageMetadata::default(), b"first")).await?;
+/// west.publish("persistent://public/default/orders", Message::now("first")).await?;
 /// west.close().await?;
 /// # Ok(())
 /// # }
 /// ```
+///
+/// A message that a region on disk has acknowledged survives a crash and a power loss. Dropping the
+/// region without [`close`](Self::close) is safe, but the next open has to recover each topic's
+/// last ledger. The drop may block until the disk has written the accepted entries.
+///
+/// A topic is created when it is first opened, and then stays open. After a storage outage it
+/// resumes by itself, and its handles and cursors stay valid. On BookKeeper, another process may
+/// take a topic over while this one has no session. The topic is then closed here within about 5 s,
+/// which ends its cursors' waits.
+///
+/// The bookies drop the entries of deleted ledgers after each deletion and when the region opens.
+/// Ledgers that a crash has orphaned during their creation are deleted some seconds later. Open
+/// topics with a retention time are trimmed periodically, and
+/// [`enforce_retention`](Self::enforce_retention) also trims the others.
 pub struct Region {
     pub(super) name: Arc<str>,
     pub(super) settings: Settings,
@@ -241,7 +244,7 @@ impl Region {
         result.map_err(|_| "the metadata store did not respond")?.map_err(message)
     }
 
-    /// The region's name, which is its cluster's.
+    /// The region's name, which is its cluster name.
     pub fn name(&self) -> &Arc<str> {
         &self.name
     }
@@ -335,12 +338,12 @@ impl Region {
         self.disk().map(|_| repair::directory_options()).unwrap_or_default()
     }
 
-    /// Opens read handles on the region's ledgers.
+    /// The client for the region's ledgers.
     pub fn client(&self) -> &LedgerClient {
         &self.client
     }
 
-    /// Where the records of the region's topics, cursors and ledgers are.
+    /// The metadata store with the region's topics, cursors and ledgers.
     pub fn store(&self) -> Arc<dyn MetadataStore> {
         self.store.clone()
     }
@@ -385,12 +388,12 @@ impl Region {
         }
     }
 
-    /// Deletes a topic that is open, with its cursors. It may be made again.
+    /// Deletes an open topic with its cursors. The name can be used again.
     ///
-    /// If the future is dropped, it goes on.
+    /// If the future is dropped, the deletion continues.
     ///
     /// # Errors
-    /// [`DeleteError`]; ask for the topic and delete it again.
+    /// [`DeleteError`]. Open the topic and delete it again.
     pub async fn delete_topic(&self, topic: &EmbeddedTopic) -> Result<(), DeleteError> {
         let place = self.topics.hold(topic.ledger().name()).await;
         let mut place = place.expect("a topic that was opened has a name");
@@ -453,12 +456,12 @@ impl Region {
         deleting.await.unwrap_or_else(|error| Err(message(error)))
     }
 
-    /// Gives an open topic a retention of its own, which is stored with it. What that lets go is deleted.
+    /// Stores a retention for an open topic, and deletes what has expired.
     ///
-    /// If the future is dropped, it may be changed or not.
+    /// If the future is dropped, the change may still be made.
     ///
     /// # Errors
-    /// [`ChangeError`]; call it again if its advice is to.
+    /// [`ChangeError`]. Call it again if the error advises a retry.
     pub async fn set_retention(
         &self,
         topic: &EmbeddedTopic,
@@ -467,8 +470,9 @@ impl Region {
         self.replace_retention(topic, Some(retention), None).await
     }
 
-    /// Waits until the region's own bookies have dropped what was deleted so far. They do that by themselves while the region
-    /// is open, so this is for who closes it next. What fails is logged, and tried again later. Cancel-safe.
+    /// Waits until the embedded bookies have dropped the ledgers that were deleted so far. They do
+    /// that in the background, so call it only before closing the region. Failures are logged and
+    /// retried later. Cancel-safe.
     pub async fn return_space(&self) {
         if let Some(store) = &self.embedded
             && let Err(error) = store.collect().await
@@ -477,11 +481,11 @@ impl Region {
         }
     }
 
-    /// Closes every topic: its appends are decided, its end is recorded, and what its cursors acknowledged is stored.
-    /// May be called again.
+    /// Closes every topic: it waits for pending appends, records the end, and persists the cursors.
+    /// It may be repeated.
     ///
     /// # Errors
-    /// [`CloseRegionError`] of the first topic that was not closed; all were tried.
+    /// [`CloseRegionError`] for the first topic that failed. The others are still closed.
     pub async fn close(&self) -> Result<(), CloseRegionError> {
         let mut tasks = std::mem::take(&mut *self.tasks.lock());
         let was_repairing = *self.writing.borrow() && self.writing.receiver_count() > 0;

@@ -25,7 +25,7 @@ enum OwnedElsewhere {
 
 impl Region {
     /// Returns a topic for reading: the live handle if the region has it open, and otherwise a
-    /// [read-only view](StoredTopic::inspect). Creates and deletes nothing, and needs no writable bookie. `None` if the
+    /// read-only view. Creates and deletes nothing, and needs no writable bookie. `None` if the
     /// topic does not exist. Cancel-safe.
     ///
     /// # Errors

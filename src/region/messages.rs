@@ -76,7 +76,7 @@ impl Region {
     }
 }
 
-/// A [`Stream`] of a topic's messages with their positions. See [`Region::read`] and [`Region::follow`].
+/// A `futures::Stream` of a topic's messages with their positions. See [`Region::read`] and [`Region::follow`].
 ///
 /// The messages of a batch share one position. To resume after `position`, start at
 /// `Position::new(position.ledger, position.entry.next())`.

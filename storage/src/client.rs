@@ -36,7 +36,7 @@ use crate::write::{self, AppendSink, LeaseGuard};
 /// somebody else or a lost answer, both rare.
 const ATTEMPTS_MAX: usize = 16;
 
-/// Creates, opens and deletes ledgers. A clone is the same client.
+/// Creates, opens, recovers and deletes ledgers. Clones share the client.
 #[derive(Clone)]
 pub struct LedgerClient {
     core: Arc<Core>,
@@ -44,43 +44,43 @@ pub struct LedgerClient {
     repair_timeout: Duration,
 }
 
-/// What a new ledger is to be.
+/// The settings of a new ledger.
 #[derive(Clone, Debug)]
 pub struct LedgerOptions {
     /// Ensemble size and quorums.
     pub sizes: QuorumSizes,
-    /// Whoever opens or recovers the ledger must know it. May be empty.
+    /// The password that a client needs to open or recover the ledger. It may be empty.
     pub password: Password,
-    /// How its entries are protected against damage.
+    /// The checksum of its entries.
     pub digest: DigestType,
-    /// Stored with the ledger for the application.
+    /// The application's custom metadata.
     pub custom: BTreeMap<String, Vec<u8>>,
 }
 
-/// Why a ledger could not be created.
+/// The error of creating a ledger.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CreateError {
-    /// Too few bookies take new entries.
+    /// Too few bookies are writable.
     #[error(transparent)]
     NotEnoughBookies(#[from] NotEnoughBookies),
-    /// The record would break a rule.
+    /// The ledger's metadata would be invalid.
     #[error(transparent)]
     Invalid(#[from] InvalidMetadata),
-    /// The metadata store failed. A ledger that nobody writes to may have been created.
+    /// The metadata store failed. An unused ledger may have been created.
     #[error(transparent)]
     Metadata(#[from] MetadataError),
-    /// Somebody else created every ledger id that was tried.
+    /// Every ledger ID that the client tried was already in use.
     #[error(
         "ledger {ledger} already exists; the metadata store is allocating ledger IDs that are in use"
     )]
     IdInUse {
-        /// The last id tried.
+        /// The last ID that it tried.
         ledger: LedgerId,
     },
 }
 
 impl CreateError {
-    /// What to do about it.
+    /// Whether to retry, reopen or give up.
     #[must_use]
     pub const fn advice(&self) -> Advice {
         match self {
@@ -91,25 +91,25 @@ impl CreateError {
     }
 }
 
-/// Why a ledger could not be opened.
+/// The error of opening a ledger.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OpenError {
-    /// The record could not be read.
+    /// The ledger's metadata could not be read.
     #[error(transparent)]
     Record(#[from] RecordError),
-    /// The password is not the ledger's.
+    /// The password is wrong.
     #[error("wrong password for ledger {ledger}")]
     Unauthorized {
         /// The ledger.
         ledger: LedgerId,
     },
-    /// Too few bookies answered.
+    /// Too few bookies responded.
     #[error(transparent)]
     Unknown(#[from] LacUnknown),
 }
 
 impl OpenError {
-    /// What to do about it.
+    /// Whether to retry, reopen or give up.
     #[must_use]
     pub const fn advice(&self) -> Advice {
         match self {
@@ -146,7 +146,7 @@ impl LedgerClient {
         Self { repair_timeout, ..self }
     }
 
-    /// The settings it was given.
+    /// The client's settings.
     #[must_use]
     pub fn config(&self) -> &ClientConfig {
         &self.core.config
@@ -169,10 +169,11 @@ impl LedgerClient {
         &*self.registry
     }
 
-    /// Creates a ledger and starts its task on the current runtime. `sink` learns what becomes of the appends.
+    /// Creates a ledger and starts its task on the current runtime. `sink` receives the outcomes of
+    /// the appends.
     ///
-    /// A lost answer of the store is settled by reading: the record carries a token that only this call knows.
-    /// If the future is dropped, an empty, open ledger may be left.
+    /// If the store's response is lost, the client reads the metadata back and recognises it by a
+    /// unique token. If the future is dropped, an empty open ledger may be left.
     ///
     /// # Errors
     /// [`CreateError`].
@@ -217,13 +218,14 @@ impl LedgerClient {
         Ok(LedgerWriter { client: self.clone(), ledger, writing, repaired: OnceCell::new() })
     }
 
-    /// Opens a ledger to read what is confirmed, without recovering it. Changes nothing on bookies or in the store.
+    /// Opens a ledger without recovery, to read its confirmed entries. It changes nothing on the
+    /// bookies or in the store.
     ///
-    /// A closed ledger has its exact end. For any other the bookies of the last ensemble are asked for the LAC.
-    /// Cancel-safe.
+    /// A closed ledger has its exact end. For any other, the client reads the last add confirmed
+    /// (LAC) from the last ensemble. Cancel-safe.
     ///
     /// # Errors
-    /// [`OpenError`]; that too few bookies answered is an error, never an empty ledger.
+    /// [`OpenError`]. If too few bookies respond, the result is an error and never an empty ledger.
     pub async fn open(
         &self,
         ledger: LedgerId,
@@ -236,17 +238,18 @@ impl LedgerClient {
         Ok(LedgerReader::open(self.core.clone(), ledger, password, record).await?)
     }
 
-    /// Finds out where a ledger ends, whoever wrote it and whether or not they are alive, closes it there, and opens it.
-    /// Its writer is fenced: it acknowledges nothing more. A closed ledger is just opened.
+    /// Fences a ledger, determines its end, closes it there, and opens it. Its writer acknowledges
+    /// nothing afterwards, even if it is still running. A closed ledger is only opened.
     ///
-    /// Every acknowledged entry is found, and so may be entries that were not acknowledged, but only right behind the
-    /// others. Cancel-safe: a recovery that is dropped or fails leaves the ledger in recovery, and may be repeated here
-    /// or elsewhere, also by several at once; all learn the same end.
+    /// The ledger then has every acknowledged entry, and possibly some unacknowledged ones directly
+    /// after them. The recovery that closes it also restores missing replicas, as
+    /// [`LedgerWriter::close`] does.
     ///
-    /// The recovery that closes the ledger also restores missing replicas, as [`LedgerWriter::close`] does.
+    /// Cancel-safe. A dropped or failed recovery leaves the ledger in recovery, and any client may
+    /// repeat it. Concurrent recoveries all get the same end.
     ///
     /// # Errors
-    /// [`recover::Error`]; on doubt a ledger is not closed.
+    /// [`recover::Error`]. A ledger whose end is uncertain is not closed.
     pub async fn recover(
         &self,
         ledger: LedgerId,

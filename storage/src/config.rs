@@ -4,57 +4,61 @@ use std::time::Duration;
 
 use crate::entry::DigestType;
 
-/// Settings of a ledger client. The defaults assume bookies within one data centre.
+/// The settings of a ledger client. The defaults assume bookies within one data centre.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientConfig {
-    /// How long one bookie may take to answer one add, read or LAC read before it counts as failed for it.
-    /// Longer: a hung bookie holds up reads and memory for longer. Shorter: a pause of a bookie's disk fails adds.
-    /// For adds and reads it restarts whenever the bookie [makes progress](crate::BookieTransport::since_last_add).
+    /// The timeout of one add, read or LAC read at one bookie. With a longer one, a hung bookie
+    /// delays reads and holds memory for longer. With a shorter one, a disk stall fails adds. For
+    /// adds and reads it restarts whenever the bookie makes progress.
     pub request_timeout: Duration,
-    /// How long a read waits for a replica before it asks the next one as well. Longer: a slow bookie holds up reads.
-    /// Shorter: an ordinary pause makes bookies read entries for nothing.
+    /// How long a read waits for a replica before it also tries the next one. With a longer delay,
+    /// a slow bookie delays reads. With a shorter one, ordinary stalls cause needless reads.
     pub speculative_read_delay: Duration,
-    /// How many entries in a row are read from one bookie, where every member of the ensemble has a copy of each, before
-    /// the next ones are read from the next bookie. More: bookies that are asked for
-    /// [several at once](crate::wire::Limits::batch_entries_max) answer in fewer messages. Less: a short read is spread
-    /// over more bookies. No run is shorter than a twelfth of the read.
+    /// The number of consecutive entries to read from one bookie before using the next, if every
+    /// member of the ensemble has every entry. Longer runs need fewer [batch
+    /// reads](crate::wire::Limits::batch_entries_max). Shorter ones spread a small read over more
+    /// bookies. A run is at least a twelfth of the read.
     pub read_run_entries: u32,
-    /// How often a reader that waits for more entries looks whether the ledger was closed or has moved to other
-    /// bookies. Longer: it learns of an end later. Shorter: idle ledgers load the metadata store.
+    /// How often a tailing reader checks whether the ledger has been closed or has a new ensemble.
+    /// A longer interval notices the end later. A shorter one loads the metadata store with idle
+    /// ledgers.
     pub tail_check_interval: Duration,
-    /// How long an entry may wait for its acknowledgement before the ledger's handle gives up.
-    /// It must exceed `request_timeout`, or slow bookies end ledgers that would have gone on.
+    /// How long an entry may wait for its ack quorum before the writer fails. It must exceed
+    /// `request_timeout`, or one slow bookie fails a ledger that could have continued.
     pub add_quorum_timeout: Duration,
-    /// How many bytes of acknowledged entries a ledger keeps for the sake of one bookie that has yet to answer. At the
-    /// limit, appends wait for a bookie that makes progress, and a silent one fails. More: a slow bookie costs memory. Less: a pause of one
-    /// bookie's disk, at full speed, changes the ensemble.
+    /// The limit for bytes of acknowledged entries that a writer keeps for one bookie that has not
+    /// responded yet. At the limit, appends wait for a bookie that makes progress, and a silent
+    /// bookie counts as failed. With a higher limit, a slow bookie costs more memory. With a lower
+    /// one, a disk stall at full speed changes the ensemble.
     pub bookie_backlog_bytes_max: u64,
-    /// How often one ledger may change its ensemble before its handle gives up. It bounds the record when bookies come
-    /// and go all the time; a new ledger starts with a short one.
+    /// The number of ensemble changes after which a writer fails. It bounds a ledger's metadata
+    /// when bookies flap.
     pub ensemble_changes_max: u64,
-    /// How long after an acknowledgement the bookies are told of it by itself, if no further entry has done so; none
-    /// for never. Readers that are not the writer's own see the last entry of an idle ledger after that. Shorter: more
-    /// requests for ledgers with pauses between entries. Once told, an idle ledger has no timer.
+    /// The delay after an acknowledgement at which the writer sends an explicit LAC, unless a later
+    /// entry has carried it. `None` sends none. Other clients' readers see an idle ledger's last
+    /// entry after this delay. A shorter one causes more requests for ledgers with sparse writes.
+    /// Once the LAC is sent, an idle ledger has no timer.
     pub explicit_lac_interval: Option<Duration>,
-    /// Where the recovery of a ledger begins to look for entries.
+    /// Where a ledger recovery starts to read.
     pub recovery_start: RecoveryStart,
-    /// What digests the entries of a ledger have whose record does not say: one in the first format, of BookKeeper 4.0.
-    /// With another than its writer's, all its entries are taken for corrupt.
+    /// The digest type of ledgers whose metadata has none, as in the format of BookKeeper 4.0. If
+    /// it is not the writer's type, every entry counts as corrupt.
     pub unrecorded_digest: DigestType,
-    /// How long one operation of the metadata store may take before its outcome counts as unknown.
+    /// The timeout of one metadata operation. After it, the outcome is unknown.
     pub metadata_timeout: Duration,
 }
 
-/// Where the recovery of a ledger begins to look for entries.
+/// Where a ledger recovery starts to read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum RecoveryStart {
-    /// Behind the last entry that the bookies or the record prove to be confirmed. Few entries are read and written
-    /// back. Right where all who recover the cluster's ledgers write back the bytes that they found.
+    /// After the last entry that the bookies or the metadata prove to be confirmed. It reads and
+    /// writes back few entries. It is correct if every client that recovers the cluster's ledgers
+    /// writes entries back unchanged.
     #[default]
     LastAddConfirmed,
-    /// At the first entry of the last ensemble, whatever bookies answer. For clusters in which Java clients recover
-    /// ledgers as well: they write entries back under a header of their own, with a LAC that other recoveries may cut,
-    /// so that a LAC found at a bookie proves nothing. The whole last fragment is read and written back.
+    /// At the first entry of the last ensemble, so the whole last fragment is read and written
+    /// back. Use it if Java clients also recover the ledgers. They write entries back with a new
+    /// header, whose LAC another recovery may truncate, so a bookie's LAC proves nothing.
     LastKey,
 }
 

@@ -44,34 +44,35 @@ pub struct Entry {
     body: Bytes,
 }
 
-/// Bytes that are not the entry they should be.
+/// A replica of an entry is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, Hash)]
 pub enum EntryError {
-    /// Fewer bytes than an entry without payload has.
+    /// It is shorter than an entry without a payload.
     #[error("the entry is truncated: it has {bytes} bytes and needs at least {needed}")]
     TooShort {
-        /// How many it has.
+        /// The minimum size in bytes.
         needed: usize,
-        /// How many there are.
+        /// The actual size.
         bytes: usize,
     },
-    /// A header field is negative where the format has no meaning for it.
+    /// A header field has an invalid negative value.
     #[error("the entry's {field} has the invalid value {value}")]
     Negative {
-        /// Name of the field.
+        /// The name of the field.
         field: &'static str,
-        /// What it says.
+        /// The stored value.
         value: i64,
     },
-    /// The bytes are not those the writer digested; or it digested them otherwise, or with another password.
+    /// The digest does not match. The entry is corrupt, or was written with another digest type or
+    /// password.
     #[error("{} digest mismatch: this replica is corrupt", .0.name())]
     Digest(DigestType),
-    /// A valid entry of another place.
+    /// It is valid, but has another ledger ID or entry ID.
     #[error("got entry {entry} of ledger {ledger} instead of the requested entry")]
     Misplaced {
         /// The ledger it belongs to.
         ledger: LedgerId,
-        /// Its id there.
+        /// Its entry ID.
         entry: EntryId,
     },
 }
@@ -327,12 +328,12 @@ fn signed(value: u64) -> i64 {
     i64::try_from(value).expect("ids and lengths stay below 2^63")
 }
 
-/// The password of a ledger. Never shown.
+/// The password of a ledger. `Debug` does not show it.
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
 pub struct Password(Bytes);
 
 impl Password {
-    /// The bytes, for the ledger's stored record.
+    /// The bytes, as they are stored in the ledger's metadata.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         &self.0

@@ -1,12 +1,13 @@
 //! What the caller of a failed operation should do.
 
-/// What to do about an error. Every operation's error has an `advice()`.
+/// How a caller should react to an error. Each operation's error type has an `advice()` method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Advice {
-    /// Nothing was changed, or doing it twice is harmless: the same call may be made again, after a pause.
+    /// Repeat the call after a delay. It changed nothing, or is idempotent.
     Retry,
-    /// The handle is at its end, or what was decided on is out of date: read or open afresh, then decide.
+    /// The handle is unusable, or its information is outdated. Reopen it or read again before you
+    /// continue.
     Reopen,
-    /// No repetition will help: the call itself, the data or the rights are wrong.
+    /// A retry cannot succeed, because the arguments, the data or the permissions are wrong.
     GiveUp,
 }

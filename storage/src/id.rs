@@ -3,24 +3,24 @@
 use std::fmt;
 use std::sync::Arc;
 
-/// The id of a ledger, unique in one metadata store and never used again. At most 2^63 - 1.
+/// The ID of a ledger, at most 2^63 - 1. It is unique in one metadata store and never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LedgerId(pub u64);
 
 impl LedgerId {
-    /// The id as a number.
+    /// The ID as a number.
     #[must_use]
     pub const fn get(self) -> u64 {
         self.0
     }
 
-    /// The last part of the keys under which something is stored of this ledger.
+    /// The last segment of the ledger's metadata keys.
     #[must_use]
     pub fn name(self) -> String {
         format!("L{:010}", self.0)
     }
 
-    /// The ledger with this [`name`](Self::name), if it is one.
+    /// Parses a [`name`](Self::name).
     #[must_use]
     pub fn of_name(name: &str) -> Option<Self> {
         let ledger = Self(name.strip_prefix('L')?.parse().ok()?);
@@ -34,9 +34,9 @@ impl fmt::Display for LedgerId {
     }
 }
 
-/// The place of an entry in its ledger: 0, 1, 2 and so on without a gap. At most 2^63 - 1.
+/// The index of an entry in its ledger. IDs are consecutive from 0, and at most 2^63 - 1.
 ///
-/// "No entry yet" is `Option::<EntryId>::None`; the -1 of stored and sent formats exists only in their codecs.
+/// "No entry yet" is `None`. The -1 of BookKeeper's formats appears only in the codecs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct EntryId(pub u64);
 
@@ -50,7 +50,7 @@ impl EntryId {
         Self(self.0 + 1)
     }
 
-    /// The entry before this one; none before the first.
+    /// The entry before this one, or `None` for the first.
     #[must_use]
     pub const fn checked_prev(self) -> Option<Self> {
         match self.0.checked_sub(1) {
@@ -59,13 +59,13 @@ impl EntryId {
         }
     }
 
-    /// The entry that follows `last`, which may be "none yet".
+    /// The entry after `last`, or the first entry if `last` is `None`.
     #[must_use]
     pub fn following(last: Option<Self>) -> Self {
         last.map_or(Self::FIRST, Self::next)
     }
 
-    /// The id as a number.
+    /// The ID as a number.
     #[must_use]
     pub const fn get(self) -> u64 {
         self.0
@@ -78,20 +78,20 @@ impl fmt::Display for EntryId {
     }
 }
 
-/// The id of a bookie. Clones share the text.
+/// The ID of a bookie. Clones share the text.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BookieId(Arc<str>);
 
 impl BookieId {
-    /// The id as text.
+    /// The ID as text.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
 }
 
-/// One life of a bookie under its id: the creation id of its cookie's record in the metadata store. A bookie that was
-/// wiped and set up again has the same id and another instance; one that was restarted has the same.
+/// A bookie's instance ID, which is the creation ID of its cookie in the metadata store. A wiped
+/// bookie keeps its [`BookieId`] and gets a new instance ID. A restart changes neither.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Instance(pub u64);
 

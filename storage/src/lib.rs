@@ -2,14 +2,48 @@
 //!
 //! Each entry is written to a quorum of bookies. The bookies are a BookKeeper cluster or run in this process.
 //!
+//! ```
+//! use std::sync::Arc;
+//!
+//! use georepl_storage::*;
+//!
+//! /// This example learns the outcome from `close` instead.
+//! struct Ignore;
+//!
+//! impl AppendSink for Ignore {
+//!     fn confirmed(&self, _: LedgerId, _: EntryId) {}
+//!     fn failed(&self, _: LedgerId, _: write::Error) {}
+//! }
+//!
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # let directory = tempfile::tempdir()?;
+//! let storage = Storage::embedded(directory.path()).await?;
+//! let client = storage.client(ClientConfig::default());
+//!
+//! let options = LedgerOptions {
+//!     sizes: QuorumSizes::new(3, 3, 2)?,
+//!     password: Password::default(),
+//!     digest: DigestType::Crc32c,
+//!     custom: Default::default(),
+//! };
+//! let writer = client.create(options, Arc::new(Ignore)).await?;
+//! let entry = writer.append(["first".into()])?;
+//! writer.close().await?;
+//!
+//! let reader = client.open(writer.id(), &Password::default()).await?;
+//! assert_eq!(reader.read(entry, entry).await?[0].payload, "first");
+//! # Ok(())
+//! # }
+//! ```
+//!
 //! | To | Use |
 //! |---|---|
 //! | Open storage in a directory or on BookKeeper | [`Storage`] |
-//! | Create, open, recover, check and delete ledgers | [`LedgerClient`], [`ClientConfig`], [`QuorumSizes`] |
+//! | Create, open, recover and delete ledgers | [`LedgerClient`], [`ClientConfig`], [`QuorumSizes`] |
 //! | Append and read | [`LedgerWriter`], [`LedgerReader`] |
 //! | Decide whether to retry an error | [`Advice`], [`Backoff`] |
-//! | Supply your own backend | [`BookieTransport`], [`MetadataStore`], [`BookieRegistry`] |
-//! | Inject faults in tests | [`fault`] |
+//! | Restore the replicas of a lost bookie | [`autorecovery`] |
 //!
 //! # Features
 //!
@@ -17,7 +51,7 @@
 //! - `zookeeper`: BookKeeper clusters, whose metadata is in ZooKeeper.
 //! - `zookeeper-tls`: TLS to ZooKeeper.
 
-// Each module imports only from the modules listed before it.
+// The modules are listed roughly from the lowest layer to the highest.
 
 mod backoff;
 mod time;

@@ -18,18 +18,18 @@ use crate::id::{BookieId, EntryId};
 use crate::quorum::QuorumSizes;
 use crate::registry::RegisteredBookie;
 
-/// Fewer bookies take new entries than an ensemble needs.
+/// There are too few writable bookies for an ensemble.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "not enough bookies: {needed} writable bookies are needed, {available} are available, and {read_only} \
      more are read-only; free disk space, start more bookies or use a smaller ensemble"
 )]
 pub struct NotEnoughBookies {
-    /// How many distinct bookies are needed.
+    /// The number of bookies that are needed.
     pub needed: usize,
-    /// How many there are.
+    /// The number of writable bookies.
     pub available: usize,
-    /// How many more there would be if they had space.
+    /// The number of read-only bookies.
     pub read_only: usize,
 }
 
@@ -79,10 +79,10 @@ const RACKS_PER_WRITE_SET: usize = 2;
 /// How many orders of the bookies are tried for an ensemble that adheres.
 const ATTEMPTS: usize = 8;
 
-/// The rack-aware placement policy: it spreads each write set over as many racks as possible.
+/// The rack-aware placement policy. It spreads each write set over as many racks as possible.
 ///
-/// Bookies without a rack share one default rack. Without any racks every choice is random. The policy never refuses a
-/// bookie: with too few racks it places the ledger anyway, and [`adheres`](Self::adheres) reports that.
+/// Bookies without a rack share one default rack. Without any racks, every choice is random. With
+/// too few racks, the policy still places the ledger.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Placement {
     racks: Option<Arc<BTreeMap<String, String>>>,

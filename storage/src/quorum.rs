@@ -17,17 +17,17 @@ pub struct QuorumSizes {
     ack: u8,
 }
 
-/// Sizes that make no ledger.
+/// An invalid combination of ensemble size and quorums.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "ensemble {ensemble}, write quorum {write}, ack quorum {ack}: need 64 >= ensemble >= write >= ack >= 1"
 )]
 pub struct InvalidQuorumSizes {
-    /// The ensemble size asked for.
+    /// The requested ensemble size.
     pub ensemble: usize,
-    /// The write quorum asked for.
+    /// The requested write quorum.
     pub write: usize,
-    /// The ack quorum asked for.
+    /// The requested ack quorum.
     pub ack: usize,
 }
 
@@ -44,25 +44,26 @@ impl QuorumSizes {
         Ok(Self { ensemble: small(ensemble), write: small(write), ack: small(ack) })
     }
 
-    /// E: how many bookies share the entries of a fragment.
+    /// The ensemble size E: the number of bookies that share a fragment's entries.
     #[must_use]
     pub const fn ensemble(self) -> usize {
         self.ensemble as usize
     }
 
-    /// WQ: how many bookies each entry is sent to.
+    /// The write quorum WQ: the number of bookies that get each entry.
     #[must_use]
     pub const fn write(self) -> usize {
         self.write as usize
     }
 
-    /// AQ: how many of them must hold it before it is acknowledged.
+    /// The ack quorum AQ: the number of them that must store an entry before it is acknowledged.
     #[must_use]
     pub const fn ack(self) -> usize {
         self.ack as usize
     }
 
-    /// WQ - AQ + 1: so many bookies of an entry's write set that never held it prove that no AQ of them did.
+    /// WQ - AQ + 1. If so many bookies of an entry's write set never had it, it was never
+    /// acknowledged.
     #[must_use]
     pub const fn absence(self) -> usize {
         self.write() - self.ack() + 1

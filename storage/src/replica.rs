@@ -6,26 +6,26 @@ use crate::entry::{Digester, Entry, EntryError};
 use crate::id::{BookieId, EntryId, LedgerId};
 use crate::transport::{BookieError, Evidence, ResponseBody};
 
-/// Why a replica of an entry could not be used.
+/// The error of one replica of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, Hash)]
 pub enum ReplicaError {
-    /// The bookie refused or did not answer.
+    /// The bookie returned an error or did not respond.
     #[error(transparent)]
     Bookie(#[from] BookieError),
-    /// What it sent is damaged or another entry.
+    /// The replica is corrupt, or is another entry.
     #[error("returned a corrupt replica: {0}")]
     Copy(#[from] EntryError),
-    /// It answered another question.
+    /// The response does not match the request.
     #[error("sent an unexpected response")]
     Unexpected,
-    /// It was wiped and set up again since it became a member, so that what it has not says nothing.
+    /// The bookie was wiped after it joined the ensemble, so its NoSuchEntry proves nothing.
     #[error("has a new instance ID, so it may have been wiped since it joined the ensemble")]
     OtherInstance,
 }
 
 impl ReplicaError {
-    /// Whether the replica was looked at and there is no good copy: one that is damaged, or none. Otherwise there may be
-    /// a good one, which could be had at another time.
+    /// Whether the replica is known to be corrupt or absent. Otherwise it may be valid, and a retry
+    /// may succeed.
     #[must_use]
     pub const fn is_definite(&self) -> bool {
         match self {
@@ -52,7 +52,7 @@ impl ReplicaError {
     }
 }
 
-/// What each bookie that was asked said, in the order of asking.
+/// The error of each bookie, in the order of the requests.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Answers(pub Vec<(BookieId, ReplicaError)>);
 

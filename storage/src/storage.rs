@@ -16,7 +16,8 @@ use crate::metadata::MetadataStore;
 use crate::registry::BookieRegistry;
 use crate::transport::BookieTransport;
 
-/// Where ledgers are kept: in a directory, or on Apache BookKeeper. Clones share files, connections and session.
+/// The bookies and the metadata store that hold ledgers, in a directory or on Apache BookKeeper.
+/// Clones share files, connections and the session.
 #[derive(Clone)]
 pub struct Storage {
     transport: Arc<dyn BookieTransport>,
@@ -35,9 +36,9 @@ enum Kind {
 }
 
 impl Storage {
-    /// A client of its ledgers. On Apache BookKeeper Java clients may recover them too, so that recoveries begin at the
-    /// last ensemble, whatever `config` says; and as many entries in a row are read from one bookie as are asked for at
-    /// once.
+    /// Creates a ledger client. On BookKeeper it overrides two settings of `config`. Recoveries
+    /// start at the last ensemble, because Java clients may recover the same ledgers. A run of
+    /// reads from one bookie is as long as a batch read.
     #[must_use]
     pub fn client(&self, config: ClientConfig) -> LedgerClient {
         self.client_through(self.transport.clone(), config)
@@ -69,7 +70,7 @@ impl Storage {
         &self.transport
     }
 
-    /// The metadata, in which topics and cursors are kept as well.
+    /// The metadata store, which also holds topics and cursors.
     #[must_use]
     pub fn store(&self) -> &Arc<dyn MetadataStore> {
         &self.store

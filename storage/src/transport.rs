@@ -152,13 +152,13 @@ pub enum ResponseBody {
     },
 }
 
-/// A bookie's refusal, or the want of an answer.
+/// A bookie's error response, or the lack of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum BookieError {
-    /// It has never acknowledged anything of the ledger.
+    /// The bookie has never acknowledged an entry of the ledger.
     #[error("has no such ledger")]
     NoSuchLedger,
-    /// It has never acknowledged the entry.
+    /// The bookie has never acknowledged the entry.
     #[error("has no such entry")]
     NoSuchEntry,
     /// The entry exceeds the client's frame size limit, or the bookie did not understand the request.
@@ -166,39 +166,39 @@ pub enum BookieError {
         "cannot transfer an entry above the frame size limit (set bookie-frame-size to its nettyMaxFrameSizeBytes), or got a malformed request"
     )]
     BadRequest,
-    /// Its disk failed.
+    /// The bookie's disk failed.
     #[error("had an I/O error")]
     Io,
-    /// It was given the entry, and what it has of it cannot be read any more. Bookies of Apache BookKeeper have no word
-    /// for it: over their protocol it is [`Io`](Self::Io).
+    /// The bookie stored the entry, but can no longer read it. BookKeeper's protocol has no such
+    /// code, and reports [`Io`](Self::Io).
     #[error("has a damaged replica of the entry")]
     Damaged,
-    /// The key is not the ledger's.
+    /// The master key is wrong.
     #[error("rejected the ledger's master key")]
     Unauthorized,
-    /// It did not look at the request, since the client has not proved who it is. A bookie that is spoken to in protocol 2
-    /// has one word for this and [`Unauthorized`](Self::Unauthorized).
+    /// The bookie requires authentication. Protocol v2 has one code for this and
+    /// [`Unauthorized`](Self::Unauthorized).
     #[error("requires authentication")]
     NotAuthenticated,
-    /// It does not speak the version of the protocol.
+    /// The bookie does not support the protocol version.
     #[error("does not support this protocol version")]
     BadVersion,
     /// The ledger is fenced; its writer must stop.
     #[error("has fenced the ledger")]
     Fenced,
-    /// It takes no new entries.
+    /// The bookie is read-only.
     #[error("is read-only")]
     ReadOnly,
-    /// It has too much to do.
+    /// The bookie is overloaded.
     #[error("is overloaded")]
     TooManyRequests,
-    /// It may have lost entries of the ledger and cannot say that it has none.
+    /// The bookie may have lost entries of the ledger, so it cannot confirm that one is absent.
     #[error("does not know the state of the ledger")]
     UnknownLedgerState,
-    /// It did not answer in time; the request may have been carried out.
+    /// The request timed out. The bookie may have executed it.
     #[error("timed out")]
     Timeout,
-    /// There is no connection to it; the request may have been carried out.
+    /// There is no connection. The bookie may have executed the request.
     #[error("is unreachable")]
     Unreachable,
 }

@@ -7,22 +7,23 @@ use georepl_storage::{Advice, LedgerClient, MetadataStore};
 use super::{ManagedCursor, OpenCursorError};
 use crate::managed_ledger::{ChangeError, ManagedLedger, ManagedLedgerConfig, OpenError, Purpose};
 
-/// Why a topic was not deleted, or not to the end. It is closed; delete it again, once it is open or as it is.
+/// The error of deleting a topic. The topic is closed and may be partly deleted. Delete it again,
+/// with or without opening it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DeleteError {
-    /// It was not taken over.
+    /// The topic could not be taken over.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// A cursor was not removed.
+    /// A cursor could not be removed.
     #[error(transparent)]
     Cursor(#[from] OpenCursorError),
-    /// The ledgers or the record were not removed.
+    /// The ledgers or the topic's metadata could not be deleted.
     #[error(transparent)]
     Topic(#[from] ChangeError),
 }
 
 impl DeleteError {
-    /// What to do about it.
+    /// Whether to retry, reopen or give up.
     pub const fn advice(&self) -> Advice {
         match self {
             Self::Open(error) => error.advice(),
@@ -33,11 +34,11 @@ impl DeleteError {
 }
 
 impl ManagedLedger {
-    /// Deletes the topic `name`, which is not open here, with its cursors. Whoever owned it is fenced. Nothing that it
-    /// holds is recovered or read, so it may be one that does not open.
+    /// Deletes a topic that this process has not opened, with its cursors, and fences its owner. It
+    /// recovers and reads nothing, so it works for a topic that fails to open.
     ///
-    /// If the future is dropped, part of it may be deleted: its ledgers first, so that what is left is an empty topic,
-    /// which can be opened.
+    /// If the future is dropped, the topic may be partly deleted. The ledgers go first, so what
+    /// remains is an empty topic that can be opened.
     ///
     /// # Errors
     /// [`DeleteError`].
@@ -54,10 +55,10 @@ impl ManagedLedger {
         topic.delete().await
     }
 
-    /// Deletes the topic: its cursors, its ledgers, its record, in this order, so that what is left by a crash is a topic
-    /// that can be opened and deleted again. Whoever owns it elsewhere keeps it.
+    /// Deletes the topic's cursors, then its ledgers, then its metadata. After a crash, the rest
+    /// can be opened and deleted again. A topic that another process has taken over is not deleted.
     ///
-    /// If the future is dropped, part of it may be deleted.
+    /// If the future is dropped, the topic may be partly deleted.
     ///
     /// # Errors
     /// [`DeleteError`].

@@ -17,8 +17,9 @@ use crate::snapshots::{PersistError, Snapshots};
 const WRITE_DELAY: Backoff =
     Backoff { first: Duration::from_millis(100), longest: Duration::from_secs(10) };
 
-/// Ranges of single acknowledged entries in one snapshot. With more, the lowest are kept: the others are delivered
-/// again after a restart. Each takes up to 50 bytes, so that a snapshot is an entry of at most 2.5 MB.
+/// The limit for ranges of individually acknowledged entries in one snapshot. The lowest are stored,
+/// and the others are delivered again after a restart. Each takes up to 50 bytes, so a snapshot has
+/// at most 2.5 MB.
 pub const ACKED_RANGES_MAX: usize = 50_000;
 
 /// What is stored of a cursor.
@@ -116,13 +117,13 @@ impl Stored {
 }
 
 impl ManagedCursor {
-    /// Waits until everything that was acknowledged, moved or noted before this call is durable.
+    /// Waits until all earlier acknowledgements, moves and changes of the progress are durable.
     ///
-    /// Cancel-safe: a dropped call leaves nothing behind, and the state is written all the same.
+    /// Cancel-safe: the state is written even if the future is dropped.
     ///
     /// # Errors
-    /// [`PersistError`]. Unless the cursor is closed or somebody else has taken it, it is written as soon as storage
-    /// takes it.
+    /// [`PersistError`]. The cursor keeps retrying the write, unless it is closed or has another
+    /// owner.
     pub async fn persist(&self) -> Result<(), PersistError> {
         let asked = self.state.lock().changes;
         let mut stored = self.stored.subscribe();
@@ -143,8 +144,8 @@ impl ManagedCursor {
         Err(stored.failure.clone().unwrap_or_else(closed))
     }
 
-    /// Everything before this is acknowledged, durably. Never ahead of [`ManagedCursor::mark_delete_offset`], except
-    /// while a reset moves the cursor back.
+    /// The offset before which all entries are durably acknowledged. It exceeds
+    /// [`mark_delete_offset`](Self::mark_delete_offset) only while a reset moves the cursor back.
     pub fn persisted_mark_delete_offset(&self) -> Offset {
         self.stored.borrow().mark_delete
     }
@@ -154,14 +155,14 @@ impl ManagedCursor {
         self.stored.borrow().holes
     }
 
-    /// Changes what a replicator keeps with the cursor, and waits until it is durable. `change` must not call the
-    /// cursor or its topic.
+    /// Changes the replicator state that is stored with the cursor, and waits until it is durable.
+    /// `change` must not call the cursor or its topic.
     ///
-    /// If the future is dropped, it is changed and will be stored.
+    /// If the future is dropped, the change is still made and persisted.
     ///
     /// # Errors
-    /// [`PersistError`]. Nothing is changed if the cursor is closed or too much would be kept; else it is changed in
-    /// memory.
+    /// [`PersistError`]. If the cursor is closed or the quarantine would be too large, nothing
+    /// changes. After other errors, the change is in memory.
     pub async fn store_progress(
         &self,
         change: impl FnOnce(&mut Progress),
@@ -181,12 +182,13 @@ impl ManagedCursor {
         self.persist().await
     }
 
-    /// Writes the cursor's record again, and returns its new version: of two owners the later one has the higher.
+    /// Rewrites the cursor's metadata and returns the new version. A later owner always gets a
+    /// higher version.
     ///
-    /// May be called again, also after the future was dropped.
+    /// It may be repeated, also after its future was dropped.
     ///
     /// # Errors
-    /// A version conflict when somebody else has taken the cursor; that is for ever.
+    /// A version conflict if another process has taken the cursor over. That is permanent.
     pub async fn take_ownership(&self) -> Result<u64, MetadataError> {
         let mut snapshots = self.snapshots()?.lock().await;
         let version = snapshots.touch().await?.0;
@@ -194,11 +196,11 @@ impl ManagedCursor {
         Ok(version)
     }
 
-    /// The same for the owner that took it with the version `taken`; none, and nothing is written, if the cursor was
-    /// taken since.
+    /// As [`take_ownership`](Self::take_ownership), for the owner that got the version `taken`. If
+    /// ownership has been taken since, it writes nothing and returns `None`.
     ///
     /// # Errors
-    /// As for [`ManagedCursor::take_ownership`].
+    /// As for `take_ownership`.
     pub async fn keep_ownership(&self, taken: u64) -> Result<Option<u64>, MetadataError> {
         let mut snapshots = self.snapshots()?.lock().await;
         if self.state.lock().owner != taken {
@@ -213,13 +215,15 @@ impl ManagedCursor {
         self.snapshots.as_ref().ok_or_else(|| MetadataError::NotFound { key: self.key.clone() })
     }
 
-    /// Ends every read with [`ReadOutcome::Closed`](crate::ReadOutcome::Closed), refuses what comes later, and stores
-    /// the state where the next opening finds it fast. Opening the cursor again makes a new object.
+    /// Closes the cursor. Reads complete with [`ReadOutcome::Closed`](crate::ReadOutcome::Closed),
+    /// and later calls are refused. The state is persisted in the form that opens fastest. Opening
+    /// the cursor again creates a new object.
     ///
-    /// May be called again. If the future is dropped the cursor is closed, and the state is stored all the same.
+    /// It may be repeated. If the future is dropped, the cursor still closes and persists its
+    /// state.
     ///
     /// # Errors
-    /// [`PersistError`]; the cursor is closed all the same, and the state is tried to be stored again by calling again.
+    /// [`PersistError`]. The cursor is closed. Call it again to retry the write.
     pub async fn close(&self) -> Result<(), PersistError> {
         self.end();
         if self.snapshots.is_none() {

@@ -11,20 +11,20 @@ use crate::position::{Offset, Place, Position};
 use crate::progress::Progress;
 use crate::snapshots::PersistError;
 
-/// Why an acknowledgement or a move did not succeed.
+/// The error of acknowledging entries or moving a cursor.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MarkDeleteError {
     /// The topic has no such entry. Nothing changed.
     #[error("the topic has no entry {0}")]
     NoSuchEntry(Position),
-    /// The cursor refused. Nothing changed.
+    /// The cursor refused the change. Nothing changed.
     #[error(transparent)]
     Refused(#[from] MarkDeleteRefused),
-    /// It is acknowledged in memory, and will be stored if that says so.
+    /// The change is in memory but not durable. The inner error says whether the write is retried.
     #[error(transparent)]
     NotStored(#[from] PersistError),
-    /// It is acknowledged in memory. Some single entries will be delivered again after a restart, because there are too
-    /// many ranges of them.
+    /// The change is in memory, but there are too many acknowledgement holes to persist. Some
+    /// individually acknowledged entries will be delivered again after a restart.
     #[error(
         "the cursor has more than {ACKED_RANGES_MAX} individually acknowledged ranges, and only the first \
          are persisted; acknowledge the entries before them"
@@ -33,7 +33,7 @@ pub enum MarkDeleteError {
 }
 
 impl MarkDeleteError {
-    /// What to do about it.
+    /// Whether to retry, reopen or give up.
     pub const fn advice(&self) -> Advice {
         match self {
             Self::NoSuchEntry(_) => Advice::GiveUp,
@@ -45,9 +45,9 @@ impl MarkDeleteError {
 }
 
 impl ManagedCursor {
-    /// Acknowledges every entry up to and including the one at `position`, durably.
+    /// Acknowledges every entry up to and including `position`, and waits until that is durable.
     ///
-    /// If the future is dropped the entries are acknowledged, and it will be stored.
+    /// If the future is dropped, the acknowledgement is still persisted.
     ///
     /// # Errors
     /// [`MarkDeleteError`].
@@ -58,9 +58,10 @@ impl ManagedCursor {
         Ok(self.persist().await?)
     }
 
-    /// Acknowledges single entries, in any order, durably: all of them, or none if the topic does not have one.
+    /// Acknowledges individual entries in any order, and waits until that is durable. If the topic
+    /// lacks one of them, none is acknowledged.
     ///
-    /// If the future is dropped the entries are acknowledged, and it will be stored.
+    /// If the future is dropped, the acknowledgement is still persisted.
     ///
     /// # Errors
     /// [`MarkDeleteError`].
@@ -73,10 +74,10 @@ impl ManagedCursor {
         }
     }
 
-    /// As [`ManagedCursor::delete`], but returns before it is durable; it is stored soon.
+    /// As [`delete`](Self::delete), but persists in the background.
     ///
     /// # Errors
-    /// [`MarkDeleteError`]; nothing changed.
+    /// [`MarkDeleteError`]. Nothing changed.
     pub fn accept_delete(&self, positions: &[Position]) -> Result<(), MarkDeleteError> {
         if positions.is_empty() {
             return Ok(());
@@ -103,8 +104,8 @@ impl ManagedCursor {
         })
     }
 
-    /// Acknowledges every entry before `through`, and notes the last published position among them; `None` leaves it
-    /// as it was. Returns before it is durable; it is stored soon.
+    /// Acknowledges every entry before `through`, and records the last published position among
+    /// them. `None` keeps the recorded position. It persists in the background.
     ///
     /// # Errors
     /// [`MarkDeleteRefused`].
@@ -119,8 +120,8 @@ impl ManagedCursor {
         })
     }
 
-    /// Acknowledges the next `entries` entries that are not acknowledged, or all if there are fewer, durably. Returns
-    /// how many.
+    /// Durably acknowledges up to `entries` of the next unacknowledged entries, and returns their
+    /// number.
     ///
     /// # Errors
     /// [`MarkDeleteError`].
@@ -135,7 +136,7 @@ impl ManagedCursor {
         Ok(skipped)
     }
 
-    /// Acknowledges every entry that the topic has now, durably. Returns how many were not acknowledged.
+    /// Durably acknowledges the whole backlog, and returns its number of entries.
     ///
     /// # Errors
     /// [`MarkDeleteError`].
@@ -143,8 +144,9 @@ impl ManagedCursor {
         self.skip(u64::MAX).await
     }
 
-    /// Reads on from somewhere else, without acknowledging anything: not before mark-delete. Reads that are waiting or
-    /// in storage end with [`ReadOutcome::Superseded`](crate::ReadOutcome::Superseded).
+    /// Moves the read position, but not before the mark-delete position. It acknowledges nothing.
+    /// Reads that are waiting or in flight complete with
+    /// [`ReadOutcome::Superseded`](crate::ReadOutcome::Superseded).
     pub fn seek(&self, to: StartAt) -> Rewound {
         self.step(|state| {
             let to = self.offset_at(to);
@@ -154,11 +156,11 @@ impl ManagedCursor {
         })
     }
 
-    /// Acknowledges exactly what lies before `to`, forwards or backwards, durably, and reads on from there. A place that
-    /// the topic does not have is the next one that it has. `progress` is changed with it; it must not call the cursor
-    /// or its topic.
+    /// Moves the cursor forwards or backwards, so that exactly the entries before `to` are durably
+    /// acknowledged. If the topic lacks that position, the next entry is used. `progress` is
+    /// applied in the same write, and must not call the cursor or its topic.
     ///
-    /// If the future is dropped the cursor may be moved, and then it will be stored.
+    /// If the future is dropped, the cursor may have moved. That move is then persisted.
     ///
     /// # Errors
     /// [`MarkDeleteError`].

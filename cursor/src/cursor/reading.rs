@@ -10,33 +10,33 @@ use super::{ManagedCursor, Patience, ReadSink};
 use crate::machine::{ReadFailed, ReadId, ReadLimits, ReadOutcome, ReadRefused, ReadStart};
 use crate::managed_ledger::Entry;
 
-/// Why a read ended without entries.
+/// The error of reading through a cursor.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadEntriesError {
-    /// It was not taken.
+    /// The cursor refused the read.
     #[error(transparent)]
     Refused(#[from] ReadRefused),
-    /// It was cancelled while it waited.
+    /// The read was cancelled while it waited.
     #[error("the read was cancelled")]
     Cancelled,
-    /// The cursor was rewound, or an earlier read failed; read again from where it is now.
+    /// The cursor was rewound, or an earlier read failed. Read again.
     #[error(
         "the read was discarded because the cursor moved; read again from its current position"
     )]
     Superseded,
-    /// The topic was terminated while it waited.
+    /// The topic was terminated while the read waited.
     #[error("the topic is terminated and has no more entries")]
     Terminated,
     /// The cursor was closed.
     #[error("the cursor was closed")]
     Closed,
-    /// Storage failed; the read position is where it was.
+    /// Storage failed. The read position has not moved.
     #[error(transparent)]
     Failed(#[from] ReadFailed),
 }
 
 impl ReadEntriesError {
-    /// What to do about it.
+    /// Whether to retry, reopen or give up.
     pub const fn advice(&self) -> Advice {
         match self {
             Self::Refused(refused) => refused.advice(),
@@ -48,10 +48,10 @@ impl ReadEntriesError {
 }
 
 impl ManagedCursor {
-    /// Reads at the read position; no entries when every entry was read.
+    /// Reads at the read position. The result is empty at the end of the topic.
     ///
-    /// If the future is dropped before it completes, the cursor is rewound, so that what the read
-    /// has taken, or may have taken, is delivered again.
+    /// If the future is dropped, the cursor is rewound, so that the entries of this read are
+    /// delivered again.
     ///
     /// # Errors
     /// [`ReadEntriesError`].
@@ -65,9 +65,9 @@ impl ManagedCursor {
 
     /// Reads at the read position, or waits there for the next entry.
     ///
-    /// If the future is dropped while it waits, the read is cancelled and nothing moves. If it is
-    /// dropped later, the cursor is rewound, so that what the read has taken is delivered again,
-    /// and so is whatever else is not acknowledged.
+    /// If the future is dropped while it waits, the read is cancelled and the cursor does not move.
+    /// If it is dropped later, the cursor is rewound, and all unacknowledged entries are delivered
+    /// again.
     ///
     /// # Errors
     /// [`ReadEntriesError`].

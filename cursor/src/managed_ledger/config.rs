@@ -6,35 +6,34 @@ use super::trimming::{BacklogQuota, Retention};
 
 pub(super) const LEDGER_ENTRIES_DEFAULT: u64 = 50_000;
 
-/// Settings of a topic.
+/// The settings of a topic.
 #[derive(Clone, Debug)]
 pub struct ManagedLedgerConfig {
-    /// Ensemble, write quorum and ack quorum of new ledgers. Default 3, 3, 2: an append is
-    /// acknowledged on two bookies and survives the loss of one.
+    /// The ensemble size, write quorum and ack quorum of new ledgers. Default: 3, 3, 2, so an
+    /// append is acknowledged by two bookies and survives the loss of one.
     pub sizes: QuorumSizes,
-    /// The password of the topic's ledgers; whoever opens one must know it. Default empty.
+    /// The password of the topic's ledgers. A client needs it to open them. Default: empty.
     pub password: Password,
-    /// Entries after which the next ledger is begun, at least 1; exact. More: fewer records in
-    /// the metadata store. Fewer: space is given back in smaller pieces. Default 50,000.
+    /// The exact number of entries at which a ledger rolls over, at least 1. Larger ledgers need
+    /// less metadata, and smaller ones free disk space sooner. Default: 50,000.
     ///
-    /// On a store with a size limit, such as ZooKeeper, the default applies only to a ledger that is 10 minutes old, or
-    /// that has 128 MiB while the topic lists at most 1,000 ledgers.
+    /// On a store with a size limit, such as ZooKeeper, the default applies only to a ledger that
+    /// is 10 minutes old, or that has 128 MiB while the topic lists at most 1,000 ledgers.
     pub ledger_entries_max: u64,
-    /// Bytes of payload after which the next ledger is begun; the entry that reaches it still
-    /// belongs to the ledger. Default 2 GiB.
+    /// The payload size at which a ledger rolls over. The entry that reaches it is the ledger's
+    /// last. Default: 2 GiB.
     pub ledger_bytes_max: u64,
-    /// Bytes of payload that may be reserved or unconfirmed at once. This bounds the memory of
-    /// appends; who finds it used up waits. More: longer pauses of the storage pass unnoticed.
-    /// Default 32 MiB.
+    /// The limit for payload bytes that are reserved or unconfirmed. It bounds the memory of
+    /// appends, which wait at the limit. A higher limit absorbs longer storage stalls. Default: 32
+    /// MiB.
     pub append_bytes_in_flight_max: u32,
-    /// The largest entry, in bytes. Default 5 MiB - 16 KiB: with what the bookies' protocol puts
-    /// around it, it fits their frame of 5 MiB.
+    /// The size of the largest entry, in bytes. Default: 5 MiB - 16 KiB, which fits a bookie's 5
+    /// MiB frame with its headers.
     pub entry_bytes_max: usize,
-    /// For how long entries stay that every cursor has acknowledged, in topics without a retention of
-    /// their own ([`ManagedLedger::set_retention`](crate::ManagedLedger::set_retention)). Default for
-    /// ever.
+    /// The retention of topics that have [none of their own](crate::ManagedLedger::set_retention).
+    /// Default: unlimited.
     pub retention: Retention,
-    /// How much may wait for the slowest cursor. Default as much as the disks take.
+    /// The limit for the slowest cursor's backlog. Default: none.
     pub backlog_quota: Option<BacklogQuota>,
 }
 

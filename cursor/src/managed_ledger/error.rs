@@ -11,40 +11,40 @@ use crate::names::InvalidName;
 use crate::position::{Offset, Position};
 use crate::records::RecordError;
 
-/// Why a topic could not be opened.
+/// The error of opening a topic.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OpenError {
-    /// The name is none.
+    /// The name is invalid.
     #[error(transparent)]
     Name(#[from] InvalidName),
-    /// The topic's record was not understood.
+    /// The topic's metadata could not be decoded.
     #[error("invalid metadata for topic {topic}: {error}")]
     Record {
         /// The topic.
         topic: Arc<str>,
-        /// Why.
+        /// The cause.
         #[source]
         error: RecordError,
     },
-    /// The record lists ledgers out of order.
+    /// The topic's metadata lists its ledgers out of order.
     #[error("invalid metadata for topic {topic}: {error}")]
     OutOfOrder {
         /// The topic.
         topic: Arc<str>,
-        /// Which.
+        /// The ledgers.
         #[source]
         error: LedgerOutOfOrder,
     },
-    /// Somebody else opened the topic at the same time, and won.
+    /// Another process opened the topic at the same time, and owns it.
     #[error("topic {topic} was opened by another owner; reopen it only to take ownership")]
     Fenced {
         /// The topic.
         topic: Arc<str>,
     },
-    /// A ledger that the last owner did not close could not be recovered.
+    /// A ledger that the previous owner left open could not be recovered.
     #[error(transparent)]
     Ledger(#[from] storage::recover::Error),
-    /// The last ledger is gone, and with it what nobody else knows: how many entries it had.
+    /// The last ledger no longer exists, so its number of entries is unknown.
     #[error(
         "ledger {ledger} of topic {topic} does not exist; it may have been deleted. The topic cannot be opened, only deleted"
     )]
@@ -73,7 +73,7 @@ impl OpenError {
         }
     }
 
-    /// What to do about it.
+    /// Whether to retry, reopen or give up.
     pub const fn advice(&self) -> Advice {
         match self {
             Self::Name(_)
@@ -89,41 +89,44 @@ impl OpenError {
     }
 }
 
-/// Why a topic takes no appends. The gravest reason stays until the topic is opened again, and of those alike the first:
-/// that entries are lost, that somebody else owns it, that a write failed, that it was ended here.
+/// The reason that a topic refuses appends. The topic reports the most serious one until it is
+/// reopened: lost entries, then another owner, then a failed write, then a close or termination.
+/// Among equal reasons it keeps the first.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// Somebody else owns the topic now.
+    /// Another process has taken the topic over.
     #[error("topic {topic} is fenced by another owner; reopen it to take ownership back")]
     Fenced {
         /// The topic.
         topic: Arc<str>,
     },
-    /// Somebody else owns the topic now, and has closed its last ledger before entries that were acknowledged here.
+    /// Another process has taken the topic over, and has closed its last ledger without some
+    /// entries that this process had acknowledged.
     #[error(
         "topic {topic} has lost entries: {elsewhere}; check for bookies that were wiped or rolled back"
     )]
     Lost {
         /// The topic.
         topic: Arc<str>,
-        /// The ledger, where it ends and where it should have ended.
+        /// The ledger, with its actual and its expected end.
         elsewhere: storage::ClosedElsewhere,
     },
-    /// Ledgers failed, or the next could not be created or listed. The topic retries by itself; reopening it works too.
+    /// A write failed, or the next ledger could not be created or added to the metadata. The topic
+    /// retries by itself. Reopening it also works.
     #[error("topic {topic} is temporarily not writable: {reason}")]
     WriteFailed {
         /// The topic.
         topic: Arc<str>,
-        /// What failed.
+        /// The cause.
         reason: Arc<str>,
     },
-    /// It was closed.
+    /// The topic is closed.
     #[error("topic {topic} is closed; reopen it")]
     Closed {
         /// The topic.
         topic: Arc<str>,
     },
-    /// It was terminated: it has its last entry.
+    /// The topic is terminated.
     #[error("topic {topic} is terminated and accepts no more entries")]
     Terminated {
         /// The topic.
@@ -142,7 +145,7 @@ impl Refusal {
         }
     }
 
-    /// What to do about it.
+    /// Whether to retry, reopen or give up.
     pub const fn advice(&self) -> Advice {
         match self {
             Self::Fenced { .. }
@@ -154,31 +157,31 @@ impl Refusal {
     }
 }
 
-/// Why what is recorded of a topic was not changed.
+/// The error of changing a topic's metadata.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
-    /// The topic is closed, or somebody else's. Nothing was changed.
+    /// The topic is closed, or has another owner. Nothing changed.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// The name is for the topic's own use. Nothing was changed.
+    /// The property name is reserved for georepl. Nothing changed.
     #[error("property {name} is reserved; choose another name")]
     ReservedProperty {
         /// The name.
         name: String,
     },
-    /// The time of a retention has more milliseconds than 64 bits hold. Nothing was changed.
+    /// The retention time in milliseconds does not fit in 64 bits. Nothing changed.
     #[error("a retention time of {} s is too long to store; use unlimited retention instead", .time.as_secs())]
     RetentionTooLong {
         /// The time.
         time: Duration,
     },
-    /// The metadata store did not answer.
+    /// The metadata store failed.
     #[error(transparent)]
     Metadata(#[from] MetadataError),
 }
 
 impl ChangeError {
-    /// What to do about it.
+    /// Whether to retry, reopen or give up.
     pub const fn advice(&self) -> Advice {
         match self {
             Self::Refused(refusal) => refusal.advice(),
@@ -189,7 +192,7 @@ impl ChangeError {
     }
 }
 
-/// A topic's slowest cursor is too far behind, and publishers wait or are refused.
+/// A topic is at its backlog quota, so publishers wait or are refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "backlog quota exceeded on topic {topic}: the backlog is {backlog} bytes and the quota is {bytes_max}; \
@@ -198,19 +201,19 @@ impl ChangeError {
 pub struct BacklogFull {
     /// The topic.
     pub topic: Arc<str>,
-    /// Bytes of payload that some cursor has not acknowledged.
+    /// The slowest cursor's backlog, in payload bytes.
     pub backlog: u64,
     /// The quota.
     pub bytes_max: u64,
 }
 
-/// Why an append failed.
+/// The error of an append.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AppendError {
-    /// The topic takes no appends. Nothing was written.
+    /// The topic refuses appends. Nothing was written.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// The append was under way when the topic stopped: each entry may be in it or not.
+    /// The append was in flight when the topic stopped. Each entry may or may not be stored.
     #[error(
         "the outcome of the append is unknown: {0}; check the end of the topic before you retry"
     )]
@@ -223,7 +226,7 @@ pub enum AppendError {
         /// The limit, `entry_bytes_max`.
         bytes_max: usize,
     },
-    /// The slowest cursor is too far behind, and the topic is set to refuse publishers then. Nothing was written.
+    /// The topic is at a backlog quota that refuses publishers. Nothing was written.
     #[error(transparent)]
     BacklogFull(#[from] BacklogFull),
     /// The batch is larger than what was reserved for it. Nothing was written.
@@ -231,18 +234,18 @@ pub enum AppendError {
     BeyondPermit {
         /// Its size.
         bytes: u64,
-        /// What was reserved.
+        /// The reserved size.
         reserved: u64,
     },
 }
 
 impl AppendError {
-    /// True when nothing was written; false when each entry may be in the topic or not.
+    /// True if nothing was written. False if each entry may or may not be stored.
     pub const fn outcome_known(&self) -> bool {
         !matches!(self, Self::OutcomeUnknown(_))
     }
 
-    /// What to do about it.
+    /// Whether to retry, reopen or give up.
     pub const fn advice(&self) -> Advice {
         match self {
             Self::Refused(refusal) | Self::OutcomeUnknown(refusal) => refusal.advice(),
@@ -252,7 +255,7 @@ impl AppendError {
     }
 }
 
-/// Why entries could not be read.
+/// The error of reading a topic's entries.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
     /// The topic is closed.
@@ -261,35 +264,35 @@ pub enum ReadError {
         /// The topic.
         topic: Arc<str>,
     },
-    /// There is no such entry, or not yet.
+    /// The topic has no confirmed entry at the position.
     #[error("topic {topic} has no entry {position}")]
     NoSuchEntry {
         /// The topic.
         topic: Arc<str>,
-        /// What was asked for.
+        /// The requested position.
         position: Position,
     },
-    /// The entry at the offset was deleted.
+    /// The entry at the offset was trimmed.
     #[error("offset {from} of topic {topic} was trimmed; the earliest offset is {start}")]
     Trimmed {
         /// The topic.
         topic: Arc<str>,
-        /// What was asked for.
+        /// The requested offset.
         from: Offset,
-        /// Where the topic begins.
+        /// The offset of the topic's first entry.
         start: Offset,
     },
-    /// There is no entry at the offset, or not yet.
+    /// The offset is at or beyond the topic's end.
     #[error("offset {from} is past the end of topic {topic}, which is at {end}")]
     BeyondEnd {
         /// The topic.
         topic: Arc<str>,
-        /// What was asked for.
+        /// The requested offset.
         from: Offset,
-        /// Where the topic ends.
+        /// The topic's end.
         end: Offset,
     },
-    /// A closed ledger is gone, and with it all its entries.
+    /// A closed ledger no longer exists, so all its entries are lost.
     #[error(
         "ledger {} does not exist; it may have been deleted. Entries {}:0 to {last} of topic {topic} are \
          lost; read from {}, or seek to that position",
@@ -298,7 +301,7 @@ pub enum ReadError {
     LedgerGone {
         /// The topic.
         topic: Arc<str>,
-        /// What was asked for.
+        /// The requested position.
         at: Position,
         /// The ledger's last entry.
         last: Position,
@@ -311,14 +314,14 @@ pub enum ReadError {
     Storage(#[from] storage::ReadError),
 }
 
-/// Entries of one ledger that are lost.
+/// A range of lost entries in one ledger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lost {
-    /// The one that was to be read.
+    /// The entry that was requested.
     pub at: Position,
-    /// The first that is known to be lost with it: all are, if their ledger is gone.
+    /// The first entry of the range. If the ledger no longer exists, the range has all its entries.
     pub first: storage::EntryId,
-    /// The last of them.
+    /// The last entry of the range.
     pub last: storage::EntryId,
 }
 
@@ -327,8 +330,8 @@ fn behind(last: &Position) -> Position {
 }
 
 impl ReadError {
-    /// What is lost, if that is why: each replica of the entry was looked at, and none has a good copy, or its ledger is
-    /// gone.
+    /// The lost entries, if the cause is data loss: every replica was checked and none is valid, or
+    /// the ledger no longer exists.
     pub fn lost(&self) -> Option<Lost> {
         match self {
             Self::LedgerGone { at, last, .. } => {
@@ -345,7 +348,7 @@ impl ReadError {
         }
     }
 
-    /// What to do about it.
+    /// Whether to retry, reopen or give up.
     pub const fn advice(&self) -> Advice {
         match self {
             Self::Closed { .. } => Advice::Reopen,
@@ -359,42 +362,44 @@ impl ReadError {
     }
 }
 
-/// Why closing a topic did not record its end. The topic is closed for appends and reads.
+/// The error of closing or terminating a topic: its end was not recorded. The topic is closed for
+/// appends and reads.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CloseError {
-    /// Somebody else owns the topic; its end is for them to decide.
+    /// Another process has taken the topic over, and determines its end.
     #[error("topic {topic} is fenced by another owner, which will recover its last ledger")]
     Fenced {
         /// The topic.
         topic: Arc<str>,
     },
-    /// Somebody else owns the topic, and has closed its last ledger before entries that were acknowledged here.
+    /// Another process has taken the topic over, and has closed its last ledger without some
+    /// entries that this process had acknowledged.
     #[error(
         "topic {topic} has lost entries: {elsewhere}; check for bookies that were wiped or rolled back"
     )]
     Lost {
         /// The topic.
         topic: Arc<str>,
-        /// The ledger, where it ends and where it should have ended.
+        /// The ledger, with its actual and its expected end.
         elsewhere: storage::ClosedElsewhere,
     },
-    /// It ended for another reason before it could be terminated.
+    /// The topic stopped for another reason before it could be terminated.
     #[error("cannot terminate the topic: {0}")]
     Refused(#[source] Refusal),
     /// The last ledger could not be closed.
     #[error(transparent)]
     Ledger(#[from] storage::CloseError),
-    /// The topic had begun to recover its last ledger, whose writer could not tell where it ends, and that did not
-    /// succeed yet.
+    /// The last ledger's writer did not know its end, and the recovery of that ledger has not
+    /// succeeded yet.
     #[error("cannot close the topic because recovery of its last ledger failed: {0}")]
     Recovery(#[from] storage::recover::Error),
-    /// The end could not be written into the topic's record.
+    /// The end could not be written to the topic's metadata.
     #[error(transparent)]
     Metadata(#[from] MetadataError),
 }
 
 impl CloseError {
-    /// What to do about it.
+    /// Whether to retry, reopen or give up.
     pub const fn advice(&self) -> Advice {
         match self {
             Self::Fenced { .. } => Advice::Reopen,

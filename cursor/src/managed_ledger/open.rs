@@ -287,7 +287,7 @@ impl ManagedLedger {
         Ok(topic)
     }
 
-    /// Whether this is a view opened from a [`StoredTopic`].
+    /// Whether this is a read-only view of a topic that this process has not opened.
     pub fn is_read_only(&self) -> bool {
         self.0.view.is_some()
     }

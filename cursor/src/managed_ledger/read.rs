@@ -16,11 +16,11 @@ use crate::position::{Offset, Position};
 /// An entry of a topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Its address, which stays the same for ever.
+    /// Its position, which never changes.
     pub position: Position,
-    /// Its place in the topic, for as long as the topic is open.
+    /// Its offset, which is valid while the topic is open.
     pub offset: Offset,
-    /// What was appended; shared, never copied.
+    /// The appended bytes. The buffer is shared, not copied.
     pub payload: Bytes,
 }
 
@@ -35,15 +35,14 @@ pub(super) struct Plan {
 }
 
 impl ManagedLedger {
-    /// Reads the entries `from..to`, or those of them that exist: at least one, and no more than
-    /// `bytes_max` of payload, except that a single larger entry is returned alone.
+    /// Reads the existing entries in `from..to`. It returns at least one entry, and otherwise at
+    /// most `bytes_max` of payload.
     ///
-    /// Entries are asked for in steps that fit the bytes by the average of their ledger. An entry
-    /// behind the first that cannot be read ends the read early; the next read meets it.
-    /// Cancel-safe.
+    /// It sizes its requests by each ledger's average entry size. If an entry after the first is
+    /// unreadable, the read ends before it, and the next read fails there. Cancel-safe.
     ///
     /// # Errors
-    /// [`ReadError`]; there being no entry at `from` is one.
+    /// [`ReadError`], also if there is no entry at `from`.
     pub async fn read(
         &self,
         from: Offset,
@@ -114,7 +113,7 @@ impl ManagedLedger {
     /// Reads one entry. Cancel-safe.
     ///
     /// # Errors
-    /// [`ReadError`]; there being no such entry is one.
+    /// [`ReadError`], also if there is no such entry.
     pub async fn read_at(&self, position: Position) -> Result<Entry, ReadError> {
         let missing = || ReadError::NoSuchEntry { topic: self.0.topic.clone(), position };
         let offset = self.offset_of(position).ok_or_else(missing)?;

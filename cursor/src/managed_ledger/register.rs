@@ -125,11 +125,12 @@ impl ManagedLedger {
         self.0.opening.lock().await
     }
 
-    /// Whether this is the topic's owner still, as far as the store can tell: only then may its cursors be touched.
-    /// One read there. Cancel-safe.
+    /// Checks with one read of the metadata store that this handle still owns the topic. Only the
+    /// owner may change the topic's cursors. Cancel-safe.
     ///
     /// # Errors
-    /// [`ChangeError`]: another has written the topic's record, the topic is closed, or the store does not answer.
+    /// [`ChangeError`] if another process has written the topic's metadata, the topic is closed, or
+    /// the store fails.
     pub async fn still_owned(&self) -> Result<(), ChangeError> {
         let inner = &self.0;
         {
@@ -168,7 +169,7 @@ impl ManagedLedger {
         }
     }
 
-    /// The names of the cursors that have a record.
+    /// The names of the durable cursors.
     pub fn cursors(&self) -> Vec<String> {
         let cursors = self.0.cursors.lock();
         let durable = cursors.iter().filter(|(_, cursor)| cursor.is_durable());

@@ -53,7 +53,7 @@ impl State {
 impl ManagedLedger {
     /// A number that changes when appends fail, and again when they resume. Within one epoch, an append succeeds only
     /// if all appends queued before it succeeded. A caller that tracks the topic's contents, for example to
-    /// deduplicate, reads the topic's end again when [`AppendPermit::epoch`](super::AppendPermit::epoch) changes.
+    /// deduplicate, reads the topic's end again when the epoch changes.
     pub fn write_epoch(&self) -> u64 {
         self.0.epoch.load(Ordering::Acquire)
     }

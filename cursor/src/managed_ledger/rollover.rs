@@ -29,13 +29,13 @@ const LEDGERS_FAILED_IN_ROW_MAX: u32 = 3;
 const DELETION_PATIENCE: Duration = Duration::from_secs(1);
 
 impl ManagedLedger {
-    /// Closes the topic: refuses appends, waits until those that were taken are decided, closes
-    /// the last ledger, records its exact end, and closes the cursors. Reads are refused after.
+    /// Closes the topic. It refuses new appends, waits for pending ones, closes the last ledger,
+    /// records its exact end, and closes the cursors. Later reads are refused.
     ///
-    /// May be called again, and must be if the future is dropped or the error advises it.
+    /// It may be repeated. Repeat it if the future was dropped or the error advises a retry.
     ///
     /// # Errors
-    /// [`CloseError`] when the end could not be recorded. Cursors are closed regardless.
+    /// [`CloseError`] if the end could not be recorded. The cursors are closed in any case.
     pub async fn close(&self) -> Result<(), CloseError> {
         let inner = &self.0;
         {
@@ -70,8 +70,10 @@ impl ManagedLedger {
 }
 
 impl ManagedLedger {
-    /// Rolls over a fully acknowledged last ledger that is as old as the retention time, so that an idle topic can be
-    /// trimmed. With a time or size of 0, the age is [`ROLLOVER_AGE`]. The owner must call this periodically.
+    /// Rolls the last ledger over if no cursor needs its entries and it is as old as the retention
+    /// time. With a time or size of 0, the age is [`ROLLOVER_AGE`]. Trimming never deletes the last
+    /// ledger, so an idle topic would otherwise keep it for ever. The topic has no timer, so call
+    /// this periodically.
     pub fn roll_over_aged(&self) {
         let inner = &self.0;
         let floor = inner.floor();
@@ -135,7 +137,7 @@ impl State {
     }
 }
 
-/// How old the last ledger of a topic becomes whose entries go as soon as they are acknowledged.
+/// The age at which an acknowledged last ledger rolls over, in a topic without a retention time.
 pub const ROLLOVER_AGE: Duration = Duration::from_secs(600);
 
 impl Intake {

@@ -20,19 +20,20 @@ use crate::position::{Offset, Place, Position};
 use crate::records::{ListedLedger, TopicRecord};
 use crate::store::Store;
 
-/// For how long ledgers stay that every cursor has acknowledged.
+/// How long a topic keeps ledgers that every cursor has acknowledged. A ledger expires when it
+/// exceeds either limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Retention {
-    /// Younger than this, from when they were closed; none without a limit.
+    /// The time since the ledger was closed. `None` is unlimited.
     pub time: Option<Duration>,
-    /// And as long as what follows them has fewer bytes of payload than this; none without a limit.
+    /// The payload bytes in the ledgers after it. `None` is unlimited.
     pub bytes: Option<u64>,
 }
 
 impl Retention {
-    /// Nothing is deleted.
+    /// Keeps everything.
     pub const FOREVER: Self = Self { time: None, bytes: None };
-    /// What every cursor has acknowledged is deleted.
+    /// Deletes a ledger as soon as every cursor has acknowledged it.
     pub const NONE: Self = Self { time: Some(Duration::ZERO), bytes: Some(0) };
 
     /// As a property of a topic: milliseconds, `/`, bytes; `-` without a limit.
@@ -56,29 +57,30 @@ impl Retention {
     }
 }
 
-/// What retention lets go of a topic.
+/// The part of a topic that retention allows to delete.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Expired {
-    /// Whole ledgers, the oldest.
+    /// The number of ledgers, counted from the oldest.
     pub ledgers: u64,
-    /// Entries in them.
+    /// The number of entries in them.
     pub entries: u64,
 }
 
-/// How many bytes may wait for the slowest cursor, and what becomes of publishers beyond it. Cursors of the topic's own
+/// A limit for the slowest cursor's backlog. georepl's internal cursors
 /// ([`OWN_CURSORS`](crate::OWN_CURSORS)) do not count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BacklogQuota {
-    /// Bytes of payload from what the slowest cursor has acknowledged up to the end.
+    /// The payload bytes from that cursor's mark-delete position to the end.
     pub bytes: u64,
-    /// What becomes of publishers.
+    /// What happens to publishers at the limit.
     pub beyond: BeyondQuota,
 }
 
-/// What becomes of publishers whose topic is at its quota. Nothing that was published is dropped.
+/// What happens to publishers when a topic is at its backlog quota. Published entries are never
+/// dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BeyondQuota {
-    /// They wait until the slowest cursor has moved on.
+    /// They wait until the slowest cursor advances.
     Hold,
     /// Their appends are refused.
     Refuse,
@@ -252,7 +254,7 @@ impl Noted {
 }
 
 impl ManagedLedger {
-    /// What is noted with the topic.
+    /// The properties in the topic's metadata.
     pub async fn properties(&self) -> BTreeMap<String, String> {
         self.0.record.lock().await.noted.properties.clone()
     }
@@ -263,12 +265,12 @@ impl ManagedLedger {
         self.0.record.lock().await.noted.trimmed
     }
 
-    /// Changes what is noted with the topic, all or nothing: `None` removes a name. Durable when it returns.
+    /// Changes the topic's properties atomically and durably. `None` removes a property.
     ///
-    /// If the future is dropped, it may be changed or not.
+    /// If the future is dropped, the change may still be made.
     ///
     /// # Errors
-    /// [`ChangeError`]; without an answer of the store, it may be changed or not.
+    /// [`ChangeError`]. If the store did not respond, the change may still be made.
     pub async fn set_properties(
         &self,
         changes: impl IntoIterator<Item = (String, Option<String>)>,
@@ -298,19 +300,19 @@ impl ManagedLedger {
         inner.changed(put)
     }
 
-    /// For how long entries stay that every cursor has acknowledged.
+    /// The retention that applies to the topic.
     pub fn retention(&self) -> Retention {
         self.0.state.lock().retention
     }
 
-    /// Gives the topic a retention of its own, which is stored with it and takes the place of
-    /// [`ManagedLedgerConfig::retention`](crate::ManagedLedgerConfig::retention), also in later openings. Durable when
-    /// it returns; what it lets go is deleted by the next [`trim`](Self::trim).
+    /// Durably stores a retention for this topic. It replaces
+    /// [`ManagedLedgerConfig::retention`](crate::ManagedLedgerConfig::retention), also after a
+    /// reopen. The next [`trim`](Self::trim) deletes what has expired.
     ///
-    /// If the future is dropped, it may be changed or not.
+    /// If the future is dropped, the change may still be made.
     ///
     /// # Errors
-    /// [`ChangeError`]; without an answer of the store, it may be changed or not.
+    /// [`ChangeError`]. If the store did not respond, the change may still be made.
     pub async fn set_retention(&self, retention: Retention) -> Result<(), ChangeError> {
         self.store_retention(Some(retention.to_property()?), retention).await
     }
@@ -395,13 +397,14 @@ impl ManagedLedger {
         Expired { ledgers: ledgers as u64, entries }
     }
 
-    /// Deletes the oldest ledgers that every cursor has acknowledged and that retention has let go. Returns how many. It
-    /// happens by itself when a cursor has moved on or a ledger is full; time alone does not bring it about.
+    /// Deletes the oldest ledgers that every cursor has acknowledged and that have expired, and
+    /// returns their number. The topic also trims when a cursor advances or a ledger rolls over,
+    /// but it has no timer.
     ///
-    /// If the future is dropped, it goes on.
+    /// If the future is dropped, the trim continues.
     ///
     /// # Errors
-    /// [`ChangeError`]; nothing is lost that a cursor needs.
+    /// [`ChangeError`]. No entry that a cursor needs is deleted.
     pub async fn trim(&self) -> Result<u64, ChangeError> {
         let inner = self.0.clone();
         let trimming = self.0.runtime.spawn(async move {
@@ -453,11 +456,11 @@ impl ManagedLedger {
         inner.changed(deleted)
     }
 
-    /// Ends the topic for ever: appends are refused, those that were taken are decided, and readers learn that nothing
-    /// follows. Returns the last entry. May be called again.
+    /// Terminates the topic permanently, and returns its last position. New appends are refused,
+    /// pending ones complete, and readers learn that no entry will follow. It may be repeated.
     ///
     /// # Errors
-    /// [`CloseError`]; call it again.
+    /// [`CloseError`]. Call it again.
     pub async fn terminate(&self) -> Result<Option<Position>, CloseError> {
         let inner = &self.0;
         {
@@ -485,7 +488,7 @@ impl ManagedLedger {
         Ok(self.last_confirmed())
     }
 
-    /// Whether it was terminated.
+    /// Whether the topic is terminated.
     pub fn is_terminated(&self) -> bool {
         self.0.state.lock().is_terminated()
     }

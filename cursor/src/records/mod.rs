@@ -17,30 +17,30 @@ pub use topic::{ListedEnd, ListedLedger, TopicRecord};
 
 use crate::position::Place;
 
-/// Why a stored record was not understood. Nothing was changed.
+/// The error of decoding a topic's or a cursor's metadata. Nothing changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
-    /// It is wrapped, as Pulsar wraps compressed records.
+    /// The metadata has the header of Pulsar's compressed format.
     #[error(
         "the metadata is compressed (magic bytes 47 78), which is not supported; disable managed ledger \
          and cursor info compression on the broker that wrote it"
     )]
     Compressed,
-    /// It is no protobuf message of the expected kind.
+    /// The metadata is not the expected protobuf message.
     #[error("the metadata is corrupt: {0}")]
     Damaged(String),
-    /// It uses something that would change its meaning and is not supported.
+    /// The metadata uses an unsupported feature that would change its meaning.
     #[error("the metadata uses {feature}, which georepl does not support; nothing was changed")]
     Unsupported {
-        /// What it uses.
+        /// The feature.
         feature: &'static str,
     },
-    /// A number is outside of its range.
+    /// A number is out of range.
     #[error("the metadata field {field} = {value} is out of range")]
     OutOfRange {
-        /// Which number.
+        /// The name of the field.
         field: &'static str,
-        /// What it is.
+        /// The stored value.
         value: i64,
     },
 }

@@ -58,7 +58,9 @@ impl BuildError {
 }
 
 impl Replicator {
-    /// Starts building a replicator with any [`LogSource`] or with optional settings.
+    /// Starts building a replicator. The source can be a
+    /// [`ManagedCursor`](georepl_cursor::ManagedCursor), a [`LogCursor`](crate::source::LogCursor)
+    /// or any other [`LogSource`].
     pub fn builder(config: ReplicatorConfig) -> ReplicatorBuilder {
         ReplicatorBuilder {
             config,

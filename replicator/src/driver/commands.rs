@@ -15,15 +15,15 @@ use crate::why::StopReason;
 use crate::window::Delivered;
 
 impl Replicator {
-    /// Goes on from another place, back or forth, running or not, in a new incarnation: behind the
-    /// place everything is sent again, also what the remote holds, and what lies before it is
-    /// passed over. It is what ends [`Reason::RemoteBehind`](crate::Reason::RemoteBehind),
-    /// [`Reason::RemoteAhead`](crate::Reason::RemoteAhead) and
-    /// [`Reason::CursorBehind`](crate::Reason::CursorBehind). Returns how many entries are passed over.
+    /// Moves the cursor forwards or backwards, whether or not the replicator runs, and returns the
+    /// number of skipped entries. It starts a new incarnation, so every entry from `to` on is sent,
+    /// even if the remote already has it. A seek resolves
+    /// [`RemoteBehind`](crate::Reason::RemoteBehind), [`RemoteAhead`](crate::Reason::RemoteAhead)
+    /// and [`CursorBehind`](crate::Reason::CursorBehind).
     ///
-    /// It returns when the change is durable; until then nothing is sent. If storage does not take
-    /// it, it is tried again without an end, and [`Replicator::why`] says so. If the future is
-    /// dropped it is carried out all the same.
+    /// It returns when the change is durable, and nothing is sent until then. A failed write is
+    /// retried indefinitely, and [`diagnose`](Self::diagnose) reports it. If the future is dropped,
+    /// the seek still happens.
     ///
     /// # Errors
     /// [`CommandRefused`].
@@ -31,9 +31,9 @@ impl Replicator {
         self.command(Command::Seek(to)).await
     }
 
-    /// Passes over the next `entries` entries that are not acknowledged, for instance over one that
-    /// the remote refuses, and returns how many there were. Those under way may be stored there all
-    /// the same. As [`Replicator::seek`] otherwise; the incarnation stays.
+    /// Skips up to `entries` unacknowledged entries, such as one that the remote refuses, and
+    /// returns their number. The remote may still store those that are in flight. It is persisted
+    /// like a [`seek`](Self::seek), but keeps the incarnation.
     ///
     /// # Errors
     /// [`CommandRefused`].
@@ -41,7 +41,7 @@ impl Replicator {
         self.command(Command::Skip(entries)).await
     }
 
-    /// Passes over everything that the topic has now. As [`Replicator::skip`].
+    /// [Skips](Self::skip) the whole backlog.
     ///
     /// # Errors
     /// [`CommandRefused`].
@@ -49,9 +49,9 @@ impl Replicator {
         self.skip(u64::MAX).await
     }
 
-    /// Sends an entry that lies in quarantine, before anything else. It returns when that is noted,
-    /// durably; the entry is sent when what is under way is settled, also after a restart, and
-    /// leaves the quarantine when the remote holds it. As [`Replicator::seek`] otherwise.
+    /// Releases a quarantined entry, and returns when that is durable, like a [`seek`](Self::seek).
+    /// The entry is sent as soon as the entries in flight are resolved, also after a restart. It
+    /// leaves the quarantine when the remote has it.
     ///
     /// # Errors
     /// [`CommandRefused`].
@@ -59,8 +59,8 @@ impl Replicator {
         self.command(Command::Release(position)).await.map(drop)
     }
 
-    /// Gives an entry up that lies in quarantine: it is never sent. As [`Replicator::seek`]
-    /// otherwise.
+    /// Discards a quarantined entry, so that it is never sent. It is persisted like a
+    /// [`seek`](Self::seek).
     ///
     /// # Errors
     /// [`CommandRefused`].
@@ -68,7 +68,7 @@ impl Replicator {
         self.command(Command::Discard(position)).await.map(drop)
     }
 
-    /// The entries that were passed over by the policy, and what is to become of them.
+    /// The quarantined entries and their states.
     pub fn quarantine(&self) -> BTreeMap<Position, Kept> {
         self.shared().machine.lock().progress().kept.clone()
     }

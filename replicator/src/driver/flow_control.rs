@@ -62,7 +62,7 @@ impl ReplicatorBuilder {
 }
 
 impl Replicator {
-    /// Like [`Replicator::why`], with the reasons that [`Reason`](crate::Reason) cannot express.
+    /// What the replicator is doing, or why it is stalled.
     pub fn diagnose(&self) -> Diagnosis {
         let shared = self.shared();
         shared.diagnose(&shared.machine.lock())

@@ -6,56 +6,58 @@ use crate::filter::PassReason;
 use crate::session::Irregularities;
 use crate::window::Settled;
 
-/// Counts over positions, exact at every step, and of what happened on the way.
+/// A replicator's counters. They are exact at every step, and count entries unless they say
+/// otherwise.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, serde::Serialize)]
 pub struct Accounting {
-    /// Entries delivered by the cursor; one that is read again after a rewind counts again.
+    /// Delivered by the cursor. An entry that is read again after a rewind counts again.
     pub read: u64,
-    /// Acknowledged because the remote stored them and said so.
+    /// Acknowledged after the remote's receipt.
     pub published: u64,
-    /// Acknowledged because the remote had passed them before: settled earlier.
+    /// Acknowledged because the remote already had them.
     pub duplicate: u64,
     /// Acknowledged because they had been replicated to this cluster.
     pub filtered_already_replicated: u64,
-    /// Acknowledged because they are not for this remote.
+    /// Acknowledged because they are not meant for this remote.
     pub filtered_not_for_this_remote: u64,
     /// Acknowledged because they mark the end of a transaction.
     pub filtered_transaction_marker: u64,
     /// Acknowledged because their transaction was aborted.
     pub filtered_aborted_transaction: u64,
-    /// Acknowledged and kept in quarantine.
+    /// Acknowledged and quarantined.
     pub quarantined: u64,
-    /// Acknowledged although it was not sent, because an operator had given it up in quarantine.
+    /// Acknowledged without being sent, because an operator had discarded them.
     pub discarded: u64,
     /// Acknowledged because they were older than the message TTL.
     pub expired: u64,
-    /// Taken back by a rewind, a stop or a change, to be read again.
+    /// Dropped from the window by a rewind, a stop or a command, to be read again.
     pub rewound: u64,
-    /// Read and not yet any of these.
+    /// Read, and still in the window.
     pub open: u64,
-    /// Acknowledged by an operator's seek or skip. They are not read, or were taken back before.
+    /// Acknowledged by an operator's seek or skip. They were not read, or had been rewound.
     pub skipped: u64,
-    /// Published out of quarantine.
+    /// Published from the quarantine.
     pub released: u64,
-    /// Published behind entries that follow them, because the remote had refused them and taken those.
+    /// Published after later entries, because the remote had refused them and accepted those.
     pub out_of_order: u64,
-    /// Times that entries were sent again although the remote may hold them, because that could not be found out.
+    /// How often entries were sent again although the remote may have had them, because that could
+    /// not be determined.
     pub unresolved_doubts: u64,
-    /// Stored bytes of what was published.
+    /// The stored bytes of the published entries.
     pub published_bytes: u64,
-    /// Entries given to the remote, every attempt.
+    /// Sends to the remote, including repeated ones.
     pub sends: u64,
-    /// Those of them that had been given to it before.
+    /// Repeated sends.
     pub sent_again: u64,
     /// Rewinds of the cursor.
     pub rewinds: u64,
-    /// Sessions opened or tried to.
+    /// Attempts to open a session.
     pub sessions: u64,
-    /// Sessions that ended by themselves, or were given up because a receipt stayed away.
+    /// Sessions that were lost, or that ended at a receipt timeout.
     pub links_lost: u64,
-    /// Sessions given up because an entry was refused.
+    /// Sessions that ended because the remote refused an entry.
     pub refusals: u64,
-    /// Sessions given up because the remote had not accepted what came before.
+    /// Sessions that ended because the remote lacked an entry's predecessor.
     pub gaps: u64,
     #[serde(skip)]
     highest_sent: Option<Position>,
@@ -69,7 +71,7 @@ impl Accounting {
         self.read == settled + passed_over + self.rewound + self.open
     }
 
-    /// Acknowledged because of what they are.
+    /// The sum of the `filtered_*` counters.
     pub fn filtered(&self) -> u64 {
         self.filtered_already_replicated
             + self.filtered_not_for_this_remote

@@ -16,12 +16,12 @@ use crate::session::{
 use crate::why::{Reason, TransactionEnd};
 use crate::window::Delivered;
 
-/// What the world sees.
+/// The lifecycle state of a replicator, as in Pulsar.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum State {
-    /// It was started and has not yet rewound the cursor under its first session.
+    /// It was started, and has not yet opened its first session and rewound the cursor.
     Starting,
-    /// It replicates, or says why it does not.
+    /// It is running. [`diagnose`](crate::Replicator::diagnose) says whether it makes progress.
     Started,
     /// It is not running.
     Stopped,

@@ -16,20 +16,20 @@ pub struct Frame {
     layout: Layout,
 }
 
-/// Bytes that are no frame, or a damaged one.
+/// An entry is not a valid Pulsar message frame.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    /// The entry ends inside a part.
+    /// The entry ends within a part of the frame.
     #[error("truncated message: the {part} needs {needed} bytes, but {available} are left")]
     Truncated {
         /// The part of the frame.
         part: &'static str,
-        /// The bytes it needs.
+        /// The size of that part.
         needed: usize,
-        /// The bytes that are there.
+        /// The remaining bytes.
         available: usize,
     },
-    /// The metadata or the payload is not what was written.
+    /// The metadata or the payload is corrupt.
     #[error(
         "checksum mismatch: the message has {stored:08x}, but its content gives {computed:08x}"
     )]
@@ -39,12 +39,12 @@ pub enum FrameError {
         /// The checksum of its bytes.
         computed: u32,
     },
-    /// A record of the frame is not the protobuf message it has to be.
+    /// A protobuf message in the frame cannot be decoded.
     #[error("cannot decode the {record}: {reason}")]
     Undecodable {
-        /// Which record.
+        /// The name of that message.
         record: &'static str,
-        /// What is wrong with it.
+        /// The cause.
         reason: String,
     },
 }
@@ -156,7 +156,7 @@ pub(super) fn checksum_and_metadata(frame: &[u8]) -> Result<(Option<u32>, &[u8])
     Layout::of(frame).map(|layout| (layout.checksum, &frame[layout.metadata..layout.payload]))
 }
 
-/// The frame of a new message: checksum, metadata, payload.
+/// Builds a frame with full control of Pulsar's metadata. Prefer [`Message::encode`](super::Message::encode).
 pub fn compose(metadata: &MessageMetadata, payload: &[u8]) -> Bytes {
     let length = metadata.encoded_len();
     let mut frame = BytesMut::with_capacity(HEADER_BYTES + length + payload.len());

@@ -1,17 +1,19 @@
-//! A stored entry as Apache Pulsar stores it, and how it is changed on its way to a remote.
+//! Messages, and their stored form.
+//!
+//! [`Message`] encodes and decodes entries. An entry is a frame in Apache Pulsar's format:
 //!
 //! ```text
 //!  ┌────────┬──────┬────────────┬ ┬────────┬────────┬──────┬──────────┬─────────┐
 //!  │ 0x0e02 │ size │   broker   │ │ 0x0e01 │ CRC32C │ size │ metadata │ payload │
 //!  │        │ u32  │ entry meta │ │        │  u32   │ u32  │          │         │
 //!  └────────┴──────┴────────────┴ ┴────────┴────────┴──────┴──────────┴─────────┘
-//!   optional: written by the       optional:                └─ [`MessageMetadata`]
+//!   optional: written by the       optional:                └─ MessageMetadata
 //!   broker that stored the entry   covers all that follows it
 //! ```
 //!
-//! All numbers are big-endian. A replicator reads a few [`Facts`] off the metadata and appends two
-//! fields to it ([`Splicer`]). Nothing is decoded and encoded again, so fields that this build does
-//! not know survive, and the payload (batch, compression, encryption) passes byte for byte.
+//! All numbers are big-endian. A replicator reads a few fields of the metadata and appends two. It
+//! does not re-encode the frame, so unknown fields survive. The payload passes byte for byte, also
+//! if it is batched, compressed or encrypted.
 
 mod checksum;
 mod facts;

@@ -36,7 +36,7 @@ pub struct Message {
     pub origin: Option<String>,
 }
 
-/// Why an entry could not be decoded into messages.
+/// The error of decoding an entry into messages.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum DecodeError {

@@ -42,13 +42,13 @@ use keeping::Keeper;
 /// Tells the time of day.
 pub type WallClock = Arc<dyn Fn() -> SystemTime + Send + Sync>;
 
-/// Settings of an [`EmbeddedTopic`].
+/// The settings of an [`EmbeddedTopic`].
 #[derive(Clone)]
 pub struct EmbeddedTopicConfig {
-    /// The largest frame that local publishers may give, in bytes. At least
-    /// [`EmbeddedTopic::ROOM_BYTES`] below the largest entry of the managed ledger. What comes from
-    /// other clusters is only limited by that entry, so that of two equal regions each takes what
-    /// was published in the other. Default 5 MiB - 32 KiB.
+    /// The size of the largest frame that a local producer may publish, in bytes. It must be at
+    /// least [`EmbeddedTopic::ROOM_BYTES`] below the managed ledger's largest entry. Only that
+    /// entry size limits replicated frames, so regions with equal settings accept each other's
+    /// messages. Default: 5 MiB - 32 KiB.
     pub frame_bytes_max: usize,
     /// Where the timestamps of stored entries come from. Default the system's clock.
     #[doc(hidden)]
@@ -69,38 +69,39 @@ impl fmt::Debug for EmbeddedTopicConfig {
     }
 }
 
-/// A topic of an embedded region. Clones are the same topic.
+/// An open topic of a region. It accepts messages from local producers and from other clusters.
+/// Clones share the topic.
 #[derive(Clone, Debug)]
 pub struct EmbeddedTopic(Arc<Inner>);
 
-/// Why messages were not published.
+/// The error of publishing messages.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PublishError {
-    /// A message is no frame. Nothing was written.
+    /// A message is not a valid frame. Nothing was written.
     #[error("message {index} of the batch is not a valid Pulsar message: {error}")]
     Frame {
-        /// Which message of the batch, from 0.
+        /// The message's index in the batch.
         index: usize,
-        /// What is wrong with it.
+        /// The cause.
         error: FrameError,
     },
     /// A message is too large. Nothing was written.
     #[error("message {index} of the batch has {bytes} bytes and exceeds the limit of {bytes_max}")]
     TooLarge {
-        /// Which message of the batch, from 0.
+        /// The message's index in the batch.
         index: usize,
         /// Its size.
         bytes: usize,
         /// The limit, `frame_bytes_max`.
         bytes_max: usize,
     },
-    /// The append failed; its error says whether the outcome is known.
+    /// The append failed. Its error says whether the outcome is known.
     #[error(transparent)]
     Append(#[from] AppendError),
 }
 
 impl PublishError {
-    /// What to do about it.
+    /// Whether to retry, reopen or give up.
     pub const fn advice(&self) -> Advice {
         match self {
             Self::Frame { .. } | Self::TooLarge { .. } => Advice::GiveUp,
@@ -159,31 +160,32 @@ struct Checked {
 }
 
 impl EmbeddedTopic {
-    /// What a frame may grow by until it is an entry of another region: by the origin and the
-    /// position that the splice adds, for clusters with names of up to 900 bytes, and by the stamp.
+    /// The bytes that replication may add to a frame: the origin, the source position and the
+    /// broker timestamp. It covers cluster names of up to 900 bytes.
     pub const ROOM_BYTES: usize = SPLICE_BYTES_MAX + Unstamped::ROOM_BYTES;
 
-    /// The log.
+    /// The topic's managed ledger.
     pub fn ledger(&self) -> &ManagedLedger {
         &self.0.ledger
     }
 
-    /// Publishes one message, a frame as [`compose`](crate::message::compose) makes it.
+    /// Publishes one frame from [`Message::encode`](crate::message::Message::encode), and waits
+    /// until it is durable.
     ///
     /// # Errors
-    /// As [`EmbeddedTopic::publish_batch`].
+    /// As for [`publish_batch`](Self::publish_batch).
     pub async fn publish(&self, frame: Bytes) -> Result<Position, PublishError> {
         let positions = self.publish_batch(vec![frame]).await?;
         Ok(*positions.first().expect("a batch of one entry has one position"))
     }
 
-    /// Publishes messages in the order given, and waits until all are durable.
+    /// Publishes frames in order, and waits until all are durable.
     ///
-    /// Waits while the topic's byte budget is used up. If the future is dropped, or the outcome is
-    /// unknown, the first of the messages may be in the topic, or all of them, or none.
+    /// It waits while the topic is at its limit of bytes in flight. If the future is dropped or the
+    /// outcome is unknown, any prefix of the batch may be stored.
     ///
     /// # Errors
-    /// [`PublishError`]. A frame that is damaged or too large keeps the whole batch out.
+    /// [`PublishError`]. If one frame is invalid or too large, none is stored.
     pub async fn publish_batch(&self, frames: Vec<Bytes>) -> Result<Vec<Position>, PublishError> {
         self.enqueue_batch(frames).await?.await
     }
@@ -447,13 +449,15 @@ fn check(
     Ok((frame, Frame::parse(head)?))
 }
 
-/// Finds the topics of an embedded region.
+/// Opens the topics of an [`EmbeddedRemote`]. `georepl::Region` implements it; to open a region's
+/// topic yourself, call `Region::open_topic`.
 #[async_trait]
 pub trait EmbeddedTopics: Send + Sync {
-    /// The topic of that full name, made if need be. A dropped future may leave it made.
+    /// Opens or creates the topic with this full name. If the future is dropped, the topic may have
+    /// been created.
     ///
     /// # Errors
-    /// What is wrong, for people.
+    /// A message with the cause.
     async fn topic(&self, name: &str) -> Result<EmbeddedTopic, Arc<str>>;
 
     /// As [`topic`](Self::topic), for a session. [`OpenError::NotWritable`] means that an operator has to act.
@@ -469,14 +473,14 @@ pub trait EmbeddedTopics: Send + Sync {
     }
 }
 
-/// An embedded region as a remote.
+/// A region in this process, as a remote.
 #[derive(Clone)]
 pub struct EmbeddedRemote {
     topics: Arc<dyn EmbeddedTopics>,
 }
 
 impl EmbeddedRemote {
-    /// Publishes to the topic of the source's name among `topics`.
+    /// A remote that publishes each source topic to the topic of the same name in `topics`.
     pub fn new(topics: Arc<dyn EmbeddedTopics>) -> Self {
         Self { topics }
     }

@@ -20,7 +20,7 @@ use crate::session::{
 };
 use crate::{callback, checkpoint};
 
-/// Stores replicated messages. A [`LogRemote`] makes it a remote.
+/// Stores replicated messages. A [`LogRemote`] makes it a remote. See the [example](crate::source#example).
 ///
 /// Calls for one source do not overlap and are never cancelled. A panic counts as a failed call.
 #[async_trait]

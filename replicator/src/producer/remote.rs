@@ -15,20 +15,22 @@ use crate::session::{
     Watermark,
 };
 
-/// A remote cluster.
+/// A remote cluster that a replicator publishes to.
 ///
-/// [`LogRemote`](crate::LogRemote) implements it for a log of plain messages, and
-/// [`check_remote`](crate::conformance::check_remote) tests an implementation.
+/// For a log of plain messages, implement [`LogWriter`](crate::LogWriter) instead, and wrap it in a
+/// [`LogRemote`](crate::LogRemote). [`check_remote`](crate::conformance::check_remote) tests an
+/// implementation.
 ///
-/// One of your own keeps a [`Target`](crate::target::Target) per source: it has the rules of sessions and watermarks.
-/// This one holds what it is sent in memory, where an append is durable at once.
+/// An implementation keeps one [`Target`](crate::target::Target) per source, which fences old
+/// sessions and detects duplicates. This example stores entries in memory, so an append is durable
+/// at once.
 ///
 /// ```
 /// use std::sync::{Arc, Mutex};
 ///
 /// use async_trait::async_trait;
 /// # use georepl_cursor::{ManagedCursor, ManagedLedger, ManagedLedgerConfig, StartAt};
-/// # use georepl_replicator::message::{Frame, MessageMetadata, compose};
+/// # use georepl_replicator::message::Message;
 /// # use georepl_replicator::{Replicator, ReplicatorConfig};
 /// use georepl_replicator::target::{self, Target, Verdict};
 /// use georepl_replicator::{
@@ -40,7 +42,7 @@ use crate::session::{
 /// #     MemoryMetadataStore,
 /// # };
 ///
-/// /// A remote for one source. Clones are the same one.
+/// /// A remote for one source. Clones share its state.
 /// #[derive(Clone)]
 /// struct Shelf(Arc<Mutex<Kept>>);
 ///
@@ -75,7 +77,7 @@ use crate::session::{
 /// impl RemoteSession for ShelfSession {
 ///     fn submit(&mut self, batch: Vec<Outgoing<Prepared>>) {
 ///         let mut receipts = Vec::new();
-///         // The check of the session, the rule and the append are one step under one lock.
+///         // The verdict and the append must be one step, under one lock.
 ///         let mut kept = self.shelf.0.lock().unwrap();
 ///         for Outgoing { previous, position, entry } in batch {
 ///             let session = self.events.session();
@@ -109,15 +111,15 @@ use crate::session::{
 /// let shelf = Shelf(Arc::new(Mutex::new(Kept { target, frames: Vec::new() })));
 /// let cursor = ManagedCursor::open(&topic, "pulsar.repl.shelf", StartAt::Earliest).await?;
 /// let config = ReplicatorConfig::new("west", "shelf", name);
-/// let replicator = Replicator::new(config, cursor, Arc::new(shelf.clone())).await?;
+/// let replicator = Replicator::builder(config).build(cursor, Arc::new(shelf.clone())).await?;
 /// replicator.start();
 ///
-/// topic.append(compose(&MessageMetadata::default(), b"first")).await?;
-/// topic.append(compose(&MessageMetadata::default(), b"second")).await?;
+/// topic.append(Message::now("first").encode("example", 0)).await?;
+/// topic.append(Message::now("second").encode("example", 0)).await?;
 /// replicator.drained().await?;
 ///
 /// let frames = std::mem::take(&mut shelf.0.lock().unwrap().frames);
-/// let payload = |frame: Vec<u8>| Frame::parse(frame.into()).map(|frame| frame.payload());
+/// let payload = |frame: Vec<u8>| Message::decode(frame.into()).map(|it| it[0].payload.clone());
 /// let payloads = frames.into_iter().map(payload).collect::<Result<Vec<_>, _>>()?;
 /// assert_eq!(payloads, ["first", "second"]);
 /// # Ok(())
@@ -127,55 +129,56 @@ use crate::session::{
 pub trait RemoteProducer: Send + Sync {
     /// Opens a session for a source.
     ///
-    /// It is answered when nothing that was sent in an older session of the source can land any
-    /// more, and names what the remote then holds. From the call on, older sessions may be over.
+    /// It must return only when no send of the source's older sessions can still take effect, and
+    /// then reports what the remote has. It may end older sessions as soon as it is called.
     ///
-    /// Cancel-safe: a dropped opening may still end older sessions, and nothing is ever sent in
-    /// its own. Open again with a higher id.
+    /// Cancel-safe: a dropped call may still end older sessions, and nothing is sent in its own.
+    /// The replicator opens again with a higher ID.
     ///
     /// # Errors
-    /// [`OpenError`]; [`OpenError::Terminated`] of a topic that takes no entry any more, for an opening that may succeed
-    /// later is asked for again and again.
+    /// [`OpenError`]. Return [`OpenError::Terminated`] for a topic that will never accept an entry,
+    /// because the replicator retries temporary errors indefinitely.
     async fn open(
         &self,
         opening: Opening,
         events: SessionEvents,
     ) -> Result<OpenedSession, OpenError>;
 
-    /// Whether the watermark of an opening is all that the remote holds. If not, it is only what is known for certain: the
-    /// remote is taken to hold what it has confirmed besides, and a loss of data there is not noticed.
+    /// Whether the handshake's watermark covers everything that the remote has. If not, the
+    /// watermark is a lower bound. The replicator then assumes that the remote also has what it has
+    /// confirmed, and cannot detect data loss there.
     fn keeps_watermark(&self) -> bool {
         true
     }
 }
 
-/// An open session. Dropping it closes it; what was submitted before may still land until the
-/// opening of a newer session is answered.
+/// An open session to a remote. Dropping it closes it. Entries that were already submitted may
+/// still be stored until a newer session has opened.
 ///
-/// It is used, and dropped, by the task of the replicator, which it must not keep waiting.
+/// The replicator's task calls and drops it, so it must not block.
 pub trait RemoteSession: Send {
-    /// Publishes entries in the order given. Never blocks: what may be outstanding is bounded by
-    /// the replicator's window. Each entry is answered by a receipt, or the session is lost.
+    /// Publishes entries in order, without blocking. The replicator's window limits how many are
+    /// outstanding. Report a receipt for each entry, or report the session as lost.
     fn submit(&mut self, batch: Vec<Outgoing<Prepared>>);
 }
 
-/// What is asked for by an opening.
+/// The request to open a session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Opening {
-    /// Whose entries will be sent.
+    /// The cluster and topic that will send.
     pub source: Source,
-    /// The session's id, higher than all before it.
+    /// The session's ID, which is higher than all earlier ones.
     pub session: SessionId,
     /// The source's incarnation.
     pub incarnation: Incarnation,
-    /// The revision of what the source has noted in it.
+    /// The source's revision in that incarnation.
     pub revision: Revision,
 }
 
-/// The answer to an opening.
+/// The result of a successful handshake.
 pub struct OpenedSession {
-    /// What the remote holds durably of the source: of its incarnation or, as long as that is nothing, of the newest
-    /// earlier one of which it holds anything.
+    /// The source's last entry that the remote durably has. If it has none of the current
+    /// incarnation, this is from the newest earlier one.
     pub watermark: Option<Watermark>,
     /// The session.
     pub session: Box<dyn RemoteSession>,
@@ -209,7 +212,7 @@ impl Prepared {
     /// Verifies the entry and decodes it into plain messages.
     ///
     /// # Errors
-    /// [`DecodeError`]; answer it with [`Receipt::Refused`].
+    /// [`DecodeError`]. Report it with [`Receipt::Refused`].
     pub fn messages(&self) -> Result<Vec<Message>, DecodeError> {
         Message::decode([&self.head[..], &self.payload].concat().into())
     }
@@ -243,7 +246,7 @@ pub trait EventSink: Send + Sync {
     fn session_progress(&self, _session: SessionId) {}
 }
 
-/// Where the events of one session go.
+/// Reports the events of one session to the replicator.
 #[derive(Clone)]
 pub struct SessionEvents {
     session: SessionId,
@@ -315,12 +318,12 @@ impl SessionEvents {
         std::mem::take(&mut self.failback.response.lock())
     }
 
-    /// Which session it is.
+    /// The session's ID.
     pub fn session(&self) -> SessionId {
         self.session
     }
 
-    /// The remote answers for entries.
+    /// Reports the remote's receipts.
     pub fn receipts(&self, receipts: Vec<Receipt>) {
         if !receipts.is_empty() {
             self.sink.session_event(self.session, SessionEvent::Receipts(receipts));
@@ -339,7 +342,7 @@ impl SessionEvents {
         self.sink.session_event(self.session, SessionEvent::Receipts(Vec::new()));
     }
 
-    /// What was sent waits until the remote takes more.
+    /// Reports that the remote accepts no entries for now, and why. Submitted entries keep waiting.
     pub fn not_writable(&self, message: impl Into<Arc<str>>) {
         self.sink.session_event(self.session, SessionEvent::NotWritable(message.into()));
     }
@@ -352,7 +355,7 @@ impl SessionEvents {
         }
     }
 
-    /// The session is over.
+    /// Reports that the session has ended, and why.
     pub fn lost(&self, message: impl Into<Arc<str>>) {
         self.sink.session_event(self.session, SessionEvent::Lost(message.into()));
     }

@@ -1,18 +1,18 @@
-//! The remote's side: which sends of a source are taken.
+//! The remote's state machine, which decides which sends it accepts.
 //!
-//! One [`Target`] stands for one source (cluster and topic, all its incarnations). The session
-//! check, the watermark rule and the decision to append are one step; the caller makes the append
-//! in the same step, so that appends are in the order of the decisions.
+//! One [`Target`] covers one source: a cluster and a topic, in all incarnations. It checks the
+//! session, applies the watermark rule and decides on the append in one step. The caller starts the
+//! append in the same step, so that appends are in the order of the decisions.
 //!
-//! | rule | without it |
+//! | Rule | What would happen without it |
 //! |---|---|
-//! | Sends are tested against the last *accepted* position. | A send that overtakes an append in progress is stored twice. |
-//! | Answers speak only of what is durable. | The source acknowledges what a crash here then loses. |
-//! | A failed append ends the session; its outcome is unknown. | Answered as refused, the entry is sent again and stored twice. |
-//! | Sends of the newest open session only. | A late send of an older session lands behind a filter decision that has changed. |
-//! | An opening is answered when every append accepted earlier is durable or failed. | The watermark it names moves afterwards, and the source sends again what then lands. |
-//! | A session's id is never taken twice, nor a lower one. | Two owners of a topic are both current. |
-//! | A revision of the source's record below the newest is refused. | A source that was put back to before it passed over an entry takes the entry for stored, since later ones are. |
+//! | A send is compared with the last *accepted* position. | A send that overtakes an append in progress is stored twice. |
+//! | Receipts and watermarks cover only durable entries. | The source acknowledges an entry that the remote then loses in a crash. |
+//! | A failed append ends the session, because its outcome is unknown. | The entry counts as refused, is sent again, and is stored twice. |
+//! | Only the newest open session may send. | A late send of an older session is stored after the filter's decision has changed. |
+//! | A handshake completes only when all accepted appends are durable or have failed. | The watermark moves afterwards, and the source sends those entries again. |
+//! | A session ID must be higher than every earlier one. | Two owners of a topic can both send. |
+//! | A revision below the newest is refused. | A source is restored to a time before it skipped an entry. It takes that entry for stored, because later ones are. |
 
 use std::collections::VecDeque;
 
@@ -20,38 +20,38 @@ use georepl_cursor::{Position, Published};
 
 use crate::session::{Incarnation, OpenError, Revision, SessionId, Watermark};
 
-/// What becomes of an opening.
+/// The result of [`Target::open`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Opening {
-    /// It is answered now, with what is durable.
+    /// The session is open, with this durable watermark.
     Answered(Option<Watermark>),
-    /// It is answered by [`Target::durable`], when nothing is in progress.
+    /// Appends are in progress. [`Target::durable`] completes the handshake after the last one.
     Waits,
-    /// It is refused.
+    /// The session is refused.
     Refused(OpenError),
 }
 
-/// What becomes of a send.
+/// The result of [`Target::offer`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Verdict {
-    /// Append it. It is accepted, and durable when [`Target::durable`] says so.
+    /// The entry is accepted. Append it, and call [`Target::durable`] when it is durable.
     Take,
-    /// It was passed before, durably: say so.
+    /// The remote's durable watermark already covers it. Respond with a duplicate receipt.
     Duplicate,
-    /// It was accepted in this session and is not durable yet: say nothing now.
+    /// This session has already sent it, and it is not durable yet. Do not respond.
     InProgress,
-    /// What was to come before it is missing.
+    /// Its predecessor is missing. Respond with a gap receipt.
     Gap,
-    /// It belongs to a session that is over or never was: say nothing.
+    /// Its session is not the open one. Do not respond.
     Stale,
 }
 
-/// An opening that is answered now.
+/// A handshake that had waited for appends, and is now complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Answered {
-    /// Which session is open now.
+    /// The session that is now open.
     pub session: SessionId,
-    /// What the remote holds of the source, in this incarnation or else in an earlier one.
+    /// The remote's watermark, from this incarnation or an earlier one.
     pub watermark: Option<Watermark>,
 }
 
@@ -62,7 +62,8 @@ enum Phase {
     Open(SessionId),
 }
 
-/// The sessions and the watermark of one source.
+/// A remote's state for one source: its newest session and its watermark. See
+/// [`RemoteProducer`](crate::RemoteProducer) for an example.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Target {
     newest: SessionId,
@@ -76,8 +77,8 @@ pub struct Target {
 }
 
 impl Target {
-    /// A source whose newest session was `newest`, whose newest incarnation is `incarnation`, in its `revision`, and of
-    /// which everything up to `watermark` is stored; that may be of an earlier incarnation.
+    /// Restores a source's state: its newest session, incarnation and revision, and the last stored
+    /// entry. The watermark may be from an earlier incarnation.
     pub fn new(
         newest: SessionId,
         incarnation: Incarnation,
@@ -95,7 +96,7 @@ impl Target {
         }
     }
 
-    /// A source asks for a session. From here on, sends of older sessions are stale.
+    /// Handles a request for a session. From now on, the sends of older sessions are stale.
     pub fn open(
         &mut self,
         session: SessionId,
@@ -127,7 +128,8 @@ impl Target {
         }
     }
 
-    /// A source sends the entry at `position`, whose bytes there have the CRC32C `checksum`.
+    /// Handles a send of the entry at `position`. `checksum` is the CRC32C of its bytes at the
+    /// source.
     pub fn offer(
         &mut self,
         session: SessionId,
@@ -153,8 +155,8 @@ impl Target {
         Verdict::Take
     }
 
-    /// The oldest `appends` appends in progress are durable. Returns the opening that waited for
-    /// the last of them.
+    /// Reports that the oldest `appends` appends in progress are durable. Returns the handshake
+    /// that waited for the last of them.
     pub fn durable(&mut self, appends: usize) -> Option<Answered> {
         for _ in 0..appends {
             let entry = self.in_progress.pop_front();
@@ -163,13 +165,13 @@ impl Target {
         self.answer()
     }
 
-    /// An append failed: whether it is stored is unknown. Whatever is open or being opened is over,
-    /// and this target takes nothing more; one that is made from the log goes on.
+    /// Reports a failed append, whose outcome is unknown. The session and any handshake end, and
+    /// this target accepts nothing more. Create a new one from what the log has.
     pub fn failed(&mut self) {
         self.phase = Phase::Closed;
     }
 
-    /// The session whose sends are taken.
+    /// The session that may send.
     pub fn open_session(&self) -> Option<SessionId> {
         match self.phase {
             Phase::Open(session) => Some(session),
@@ -177,12 +179,12 @@ impl Target {
         }
     }
 
-    /// The last durable entry, of the newest incarnation of which there is any.
+    /// The last durable entry of the newest incarnation that has one.
     pub fn watermark(&self) -> Option<Watermark> {
         self.durable
     }
 
-    /// The newest session that was asked for.
+    /// The newest session that was requested.
     pub fn newest(&self) -> SessionId {
         self.newest
     }

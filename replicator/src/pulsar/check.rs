@@ -37,16 +37,16 @@ pub struct Needs {
     pub schema_versions: BTreeSet<Bytes>,
 }
 
-/// One thing that was looked at.
+/// The result of one check of a Pulsar remote.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finding {
-    /// None if it is about the cluster.
+    /// The topic, or `None` if it is about the cluster.
     pub topic: Option<String>,
-    /// What about it.
+    /// What was checked.
     pub aspect: Aspect,
-    /// How it is.
+    /// The result.
     pub grade: Grade,
-    /// In words.
+    /// The explanation.
     pub detail: String,
 }
 
@@ -54,35 +54,35 @@ pub struct Finding {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Aspect {
-    /// Whether the host has an address, and a broker answers there.
+    /// Whether the host resolves and a broker responds.
     Connection,
     /// Certificates.
     Tls,
-    /// The token or the certificate as a login.
+    /// Authentication by token or certificate.
     Login,
-    /// Of the cluster, the namespace or the topic.
+    /// The name of the cluster, the namespace or the topic.
     Name,
-    /// Whether both sides have the same.
+    /// Whether both sides have the same partitions.
     Partitions,
-    /// Whether a producer is let in: by permission, quota and the state of the topic.
+    /// Whether permissions, the quota and the topic's state allow a producer.
     Produce,
-    /// Whether entries in doubt can be looked for.
+    /// Whether georepl can read the topic back to resolve sends without a receipt.
     ReadBack,
-    /// The limits of the broker and of the topic.
+    /// The message size limits of the broker and the topic.
     MessageSize,
-    /// Whether the source's schemas are taken.
+    /// Whether the remote accepts the source's schemas.
     Schema,
 }
 
-/// How a [`Finding`] is.
+/// The severity of a [`Finding`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Grade {
-    /// As it should be.
+    /// The check passed.
     Ok,
-    /// Replication works with a drawback, or it could not be found out.
+    /// Replication works with a drawback, or the check could not be completed.
     Warning,
-    /// Replication would stop at it.
+    /// Replication would fail.
     Failed,
 }
 

@@ -14,28 +14,33 @@ use crate::schema::SchemaSource;
 /// The settings of a [`PulsarRemote`](super::PulsarRemote).
 #[derive(Clone, Debug)]
 pub struct PulsarConfig {
-    /// `pulsar://host:6650` or `pulsar+ssl://host:6651`, of a broker or a proxy. Several hosts, with commas between, are tried
-    /// in turn.
+    /// `pulsar://host:6650` or `pulsar+ssl://host:6651`, of a broker or a proxy. Several hosts,
+    /// separated by commas, are tried in turn.
     pub service_url: String,
-    /// `http://host:8080` or `https://host:8443`. Only to create and check topics; replication does without.
+    /// The admin API: `http://host:8080` or `https://host:8443`. A remote needs it to create and
+    /// check topics, but not to replicate.
     pub admin_url: Option<String>,
-    /// The cluster's name; nothing is sent to one that calls itself otherwise. Default: the cluster is asked.
+    /// The cluster's name. Nothing is sent to a cluster with another name. Default: the name that
+    /// the cluster reports.
     pub cluster: Option<Arc<str>>,
-    /// The token to log in with. Without one, the certificate in [`PulsarConfig::tls`] is the login, if there is one.
+    /// The authentication token. Without one, the client certificate in [`tls`](Self::tls)
+    /// authenticates, if there is one.
     pub token: Option<Secret>,
     /// For `pulsar+ssl` and `https`. Default: the system's CA certificates.
     pub tls: Option<Tls>,
-    /// Whether an entry that is refused may arrive behind its successors.
+    /// Whether a refused entry may be stored after later ones.
     pub order: Order,
-    /// Without it, a message that has a schema is held back.
+    /// The source's schemas. Without them, a message that has a schema is not sent.
     pub schemas: Option<Arc<dyn SchemaSource>>,
-    /// For a connection and for each request; less than the replicator's `open_timeout`, so that it is told what failed.
-    /// Default 5 s.
+    /// The timeout for connecting and for each request. Keep it below the replicator's
+    /// `open_timeout`, so that errors name their cause. Default: 5 s.
     pub request_timeout: Duration,
-    /// A connection that is silent for so long is asked for a sign of life, and closed after as long again. Default 30 s.
+    /// The silence after which the client sends a ping. It closes the connection after the same
+    /// time again. Default: 30 s.
     pub keep_alive: Duration,
-    /// How long the topic is read back to find entries that are in doubt; what is not found by then is sent again, and may
-    /// arrive twice. Less than the replicator's `receipt_timeout`. Default 15 s.
+    /// The timeout for reading the topic back to find entries that got no receipt. Those that are
+    /// not found by then are sent again, and may be stored twice. Keep it below the replicator's
+    /// `receipt_timeout`. Default: 15 s.
     pub read_back_timeout: Duration,
 }
 
@@ -44,12 +49,12 @@ pub struct PulsarConfig {
 pub struct Tls {
     /// CA certificates for verifying the servers. An empty [`Secret::Text`] stands for the system's.
     pub authorities: Secret,
-    /// This client's certificate and its key, for servers that ask.
+    /// The client certificate and its key, for servers that require one.
     pub identity: Option<(Secret, Secret)>,
 }
 
 impl PulsarConfig {
-    /// For a cluster that asks for nothing, with the defaults.
+    /// The defaults, without authentication.
     pub fn new(service_url: impl Into<String>) -> Self {
         Self {
             service_url: service_url.into(),
@@ -65,10 +70,10 @@ impl PulsarConfig {
         }
     }
 
-    /// Checks what can be checked without a file or a connection.
+    /// Checks the settings without reading a file or connecting.
     ///
     /// # Errors
-    /// [`PulsarError::Config`] names the first setting that is wrong.
+    /// [`PulsarError::Config`] for the first invalid setting.
     pub fn validate(&self) -> Result<(), PulsarError> {
         let mut servers = BROKER.read(&self.service_url)?;
         if let Some(url) = &self.admin_url {

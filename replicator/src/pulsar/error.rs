@@ -4,51 +4,51 @@ use super::wire::ServerError;
 use crate::schema::SchemaError;
 use crate::session::OpenError;
 
-/// Why something could not be done at a Pulsar cluster.
+/// The error of an operation on a Pulsar cluster.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PulsarError {
-    /// A setting cannot be used, or a file that it names.
+    /// A setting is invalid, or a file that it names is unusable.
     #[error("{0}")]
     Config(String),
-    /// There is no connection, it has ended, or the other end is silent or does not speak the protocol.
+    /// The connection failed, was lost or timed out, or the server does not use Pulsar's protocol.
     #[error("{address}: {reason}")]
     Link {
         /// `host:port`.
         address: String,
-        /// What happened.
+        /// The cause.
         reason: String,
     },
-    /// One side does not accept the other's certificate.
+    /// One side rejected the other's certificate.
     #[error("TLS handshake with {address} failed: {reason}")]
     Tls {
         /// `host:port`.
         address: String,
-        /// What happened.
+        /// The cause.
         reason: String,
     },
-    /// A broker says no.
+    /// A broker returned an error.
     #[error("{message} ({code:?})")]
     Server {
-        /// Its code; one that is not known here is [`ServerError::UnknownError`].
+        /// Its error code. An unknown code becomes [`ServerError::UnknownError`].
         code: ServerError,
-        /// Its words.
+        /// Its message.
         message: String,
     },
-    /// The cluster or its topic is not as replication needs it; the words say what to change.
+    /// The cluster or the topic is not set up for replication. The message says what to change.
     #[error("{0}")]
     Unfit(String),
 }
 
-/// What a replicator does about an error.
+/// How a replicator reacts to a [`PulsarError`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Remedy {
-    /// The entry was not stored. It is held back and sent again, or goes to quarantine.
+    /// The entry was not stored. It is sent again, or quarantined.
     RetryEntry,
-    /// Another session is opened. Whether what was sent is stored is not known.
+    /// The replicator opens a new session. The outcome of the entries in flight is unknown.
     Reconnect,
-    /// Something has to change at the remote. That is said, and it is tried again and again.
+    /// Something has to change at the remote. The replicator reports that, and keeps retrying.
     Block,
-    /// It never helps to try again.
+    /// The replicator stops, because a retry cannot succeed.
     Stop,
 }
 
@@ -62,7 +62,7 @@ impl PulsarError {
         Self::Link { address: address.to_string(), reason: reason.to_string() }
     }
 
-    /// Whether a broker said this.
+    /// Whether a broker returned this error code.
     pub fn is(&self, wanted: ServerError) -> bool {
         matches!(self, Self::Server { code, .. } if *code == wanted)
     }
@@ -102,7 +102,7 @@ impl PulsarError {
         self.is(ServerError::ConsumerBusy) && self.to_string().contains("consumers limit")
     }
 
-    /// What a replicator does about it.
+    /// How a replicator reacts to the error.
     pub fn remedy(&self) -> Remedy {
         use ServerError as E;
         let code = match self {

@@ -1,29 +1,34 @@
-//! What is known of a topic at a Pulsar cluster, and what may be sent to it next.
+//! The state machine for one topic at a Pulsar remote. It tracks what the topic has, and decides
+//! what may be sent next.
 //!
-//! A broker has no chain. It refuses one entry and stores the next, and its deduplication is a high-water mark for each name
-//! of a producer:
+//! A broker does not check that an entry follows its predecessor. It can refuse one entry and store
+//! the next. Its deduplication keeps only the highest sequence ID per producer name:
 //!
 //! ```text
 //!   sent      3          4         the link or the process ends     3
-//!   broker    refused    stored                                     "duplicate"    3 is nowhere
-//!   heard     ─          ─
+//!   broker    refused    stored                                     "duplicate"    3 is not stored
+//!   receipt   ─          ─
 //! ```
 //!
-//! Nothing in that answer tells it from the one for an entry that was stored, so it is never believed. The rules:
+//! That response looks the same as the one for a stored entry, so the machine never trusts it. The
+//! rules are:
 //!
-//! 1. An entry is answered for by a receipt that names its source position and where it is stored, or by being read back from
-//!    the topic with its position and checksum. By nothing else.
-//! 2. What was sent and not answered, by this machine or by one before it, is in doubt: the topic is read back before more is
-//!    sent. Only repeats depend on how much that finds. If the first resent entry is not stored right after the end that was
-//!    read, the broker may have been writing the old sends, so the topic is read back once more.
-//! 3. An entry that the remote is known to hold is not sent again.
-//! 4. An entry with a successor at the remote, or one that was called a duplicate and not found, is sent under a repair
-//!    identity, whose mark is another one.
-//! 5. Nothing is sent behind an entry that may well be refused, or must not be overtaken, until it is answered.
-//! 6. At the first failure the session sends no more. Its answers count until the next one begins.
+//! 1. Only two things confirm an entry: a receipt with its source position and its stored position,
+//!    or reading it back from the topic with its position and checksum.
+//! 2. An entry that this machine or an earlier one has sent without a receipt has an unknown
+//!    outcome. The topic is read back before more is sent. An incomplete read-back can cause only
+//!    repeats. If the first resent entry is not stored right after the end that was read, the
+//!    broker may still have been writing old sends, so the topic is read back once more.
+//! 3. An entry that the remote is known to have is not sent again.
+//! 4. An entry is sent under a repair producer name, which has its own highest sequence ID, if the
+//!    remote has a later entry, or if the broker called it a duplicate and it was not found.
+//! 5. If an entry is likely to be refused, or must not be overtaken, nothing is sent after it until
+//!    it has a response.
+//! 6. A session sends nothing after its first failure. Its receipts count until the next session
+//!    starts.
 //!
-//! The driver calls [`Machine::begin`] for each session, [`Machine::offer`]s entries in their order, and does what the
-//! [`Verdict`] says.
+//! The driver calls [`Machine::begin`] for each session, passes the entries in order to
+//! [`Machine::offer`], and follows each [`Verdict`].
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
@@ -34,14 +39,14 @@ use georepl_cursor::Position;
 use super::wire::MessageId;
 use crate::session::{Incarnation, Irregularities, Receipt, Refusal, Watermark};
 
-/// What the order of a topic may cost.
+/// The trade-off between order and throughput at a Pulsar remote.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Order {
-    /// Entries are sent without waiting for each other. One that is refused while its successors are on their way arrives
-    /// behind them, and is counted as out of order.
+    /// Many entries are in flight. If one is refused while later ones are in flight, it is stored
+    /// after them and counts as out of order.
     #[default]
     Pipelined,
-    /// One entry at a time: the order is always kept, and a topic moves one entry in a round trip.
+    /// One entry is in flight. The order is always kept, at one entry per round trip.
     Strict,
 }
 

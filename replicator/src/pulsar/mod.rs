@@ -1,8 +1,9 @@
-//! An unmodified cluster of Apache Pulsar, 4.0.4 or later, as a remote.
+//! An unmodified Apache Pulsar cluster, 4.0.4 or later, as a remote or as a [`source`].
 //!
-//! Entries arrive as Pulsar's own replicator would have sent them. An entry is confirmed when a broker has said where it is
-//! stored, or when it was read back from the topic; a broker's word that it is a duplicate is never enough. The role needs
-//! the permission to produce, and the permission to consume for entries not to arrive twice after a lost link.
+//! Entries arrive as Pulsar's own replicator would send them. An entry is confirmed when a broker
+//! reports its stored position, or when it is read back from the topic. A broker's "duplicate"
+//! response is never enough. The role needs the `produce` permission. Without `consume`, entries
+//! can be stored twice after a lost connection.
 //!
 //! ```no_run
 //! use std::sync::Arc;
@@ -19,7 +20,7 @@
 //!
 //! let cursor = ManagedCursor::open(&orders, "pulsar.repl.east", StartAt::Earliest).await?;
 //! let config = ReplicatorConfig::new("west", "east", "persistent://public/default/orders");
-//! let replicator = Replicator::new(config, cursor, east).await?;
+//! let replicator = Replicator::builder(config).build(cursor, east).await?;
 //! replicator.start();
 //! replicator.drained().await?;
 //! # Ok(())
@@ -129,9 +130,10 @@ const CREATION_POLLS: usize = 8;
 const PARTITION: &str = "-partition-";
 const RESERVED_NAME: &str = "the admin API refuses a name that contains -partition-; rename the topic with --map, or let a client create it there automatically";
 
-/// A cluster of Apache Pulsar. One serves any number of topics, on a bounded number of connections to each broker.
+/// An Apache Pulsar cluster as a remote. One value serves all topics, over a limited number of
+/// connections per broker.
 ///
-/// All its calls are cancel-safe, and need a runtime with I/O and time.
+/// All its calls are cancel-safe, and need a runtime with I/O and timers.
 pub struct PulsarRemote {
     cluster: Arc<Cluster>,
     /// One for each topic that was ever replicated.
@@ -148,7 +150,7 @@ struct Sessions {
 }
 
 impl PulsarRemote {
-    /// Connects and logs in. Later connections are made as they are needed.
+    /// Connects and authenticates. Further connections are opened on demand.
     ///
     /// # Errors
     /// [`PulsarError`].
@@ -158,7 +160,8 @@ impl PulsarRemote {
         Ok(remote)
     }
 
-    /// As [`PulsarRemote::connect`], for who must start while the cluster is down: its replicators say so and try again.
+    /// As [`connect`](Self::connect), but connects on first use. Use it to start while the cluster
+    /// is down; the replicators report the outage and retry.
     ///
     /// # Errors
     /// [`PulsarError::Config`].
@@ -230,8 +233,8 @@ impl PulsarRemote {
         Limits { open_timeout, receipt_timeout, ..Limits::default() }
     }
 
-    /// The cluster's name. Unless it is configured it is asked for once, by making a producer of `topic`, which a broker may
-    /// create for that.
+    /// The cluster's name. Unless it is configured, the client finds it once by creating a producer
+    /// on `topic`. The broker may create the topic for that.
     ///
     /// # Errors
     /// [`PulsarError`].
@@ -245,7 +248,8 @@ impl PulsarRemote {
         Ok(own_name.get_or_init(|| name).clone())
     }
 
-    /// Creates a topic with so many partitions, 0 for none, through the admin API; unless it is there, with however many.
+    /// Creates a topic with `count` partitions through the admin API, or a non-partitioned one for
+    /// 0. An existing topic is left as it is, whatever its partition count.
     ///
     /// # Errors
     /// [`PulsarError`].

@@ -108,7 +108,7 @@ pub trait LogSource: Send + Sync + 'static {
     fn backlog_bytes(&self) -> u64;
 
     /// When the unacknowledged entry at `offset` was written, in milliseconds since 1970, for metrics. `None` if that is
-    /// unknown. See [`Frame::timestamp_ms`](crate::message::Frame::timestamp_ms).
+    /// unknown. Use the broker timestamp, or else the publish time.
     async fn timestamp_ms(&self, offset: Offset) -> Option<u64>;
 
     /// Whether retention has deleted the first unacknowledged entry, so that reads fail until an operator seeks.

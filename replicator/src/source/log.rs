@@ -11,6 +11,7 @@ use crate::callback;
 use crate::message::Message;
 
 /// An append-only log whose messages have ascending indexes. A [`LogCursor`](super::LogCursor) makes it a source.
+/// See the [example](super#example).
 ///
 /// Implement [`read`](Self::read) if the indexes are consecutive, or [`read_sparse`](Self::read_sparse) if some are
 /// missing, as in a compacted log. A panic in a method counts as a failed call.

@@ -1,11 +1,8 @@
-//! Compares a topic with its copy at a remote, by content and in constant memory.
+//! The result of comparing a topic with its copy at a remote. `georepl::Admin::verify` runs the comparison.
 //!
-//! Each replicated entry names its source cluster and position. [`originals`] reduces the source's
-//! entries to positions and digests, a [`CopyReader`] does the same at the remote, and [`compare`]
-//! feeds both to a [`Comparison`].
-//!
-//! These functions cover a cluster's own entries. `Admin::verify` of the `georepl` crate also compares
-//! the restored and forwarded ones, in further passes.
+//! Each replicated entry names its source cluster and position. Both sides reduce their entries to
+//! positions and digests, so the comparison is by content and needs constant memory. Restored and
+//! forwarded entries are compared in further passes.
 
 mod comparison;
 mod encoding;

@@ -26,7 +26,8 @@ pub type Stored = (Position, Bytes);
 const READ_ENTRIES: u64 = 1000;
 const READ_BYTES: u64 = 1 << 20;
 
-/// A remote that can list what it has received.
+/// A remote that can list what it has received. `georepl::Region`, `PeerRemote` and `PulsarRemote`
+/// implement it.
 #[async_trait]
 pub trait CopyReader: Send + Sync {
     /// Scans the copies from `source`, up to the topic's current end. Creates nothing; a topic that

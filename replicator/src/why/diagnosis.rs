@@ -39,7 +39,8 @@ impl Wait {
     }
 }
 
-/// Why a backlog does not move. It extends [`Why`].
+/// What a replicator is doing, or why it is stalled.
+/// [`Replicator::diagnose`](crate::Replicator::diagnose) returns it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Diagnosis {

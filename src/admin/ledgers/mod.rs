@@ -86,7 +86,7 @@ impl Ledgers {
     /// A report on one ledger's metadata.
     ///
     /// # Errors
-    /// As for [`metadata`](Self::metadata).
+    /// [`ErrorKind::NotFound`], or the metadata cannot be read.
     pub async fn info(&self, ledger: LedgerId) -> Result<LedgerInfo, Error> {
         Ok(LedgerInfo::new(ledger, &self.metadata(ledger).await?))
     }

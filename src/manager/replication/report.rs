@@ -11,7 +11,8 @@ use crate::source::{CursorRecord, Link, ReplicationRecord, Stop};
 const IDLE: &str = "idle; the replication resumes with the next entry";
 
 impl Replication {
-    /// The counters and the state in words.
+    /// The summary that [`finished`](Self::finished) returns, as of now. Prefer
+    /// [`snapshot`](Self::snapshot) for monitoring.
     pub fn progress(&self) -> Progress {
         self.0.state.borrow().progress(self.link())
     }

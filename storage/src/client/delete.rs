@@ -17,7 +17,7 @@ impl LedgerClient {
     /// Deleting a ledger that does not exist succeeds. If the future is dropped, call it again.
     ///
     /// The ledger's writer acknowledges nothing after this returns. If the writer is in another process and did not
-    /// close the ledger, the call waits for its [lease](crate::lease) to expire: 10 s by default.
+    /// close the ledger, the call waits for its writer lease to expire: 10 s by default.
     ///
     /// # Errors
     /// [`MetadataError`]. The outcome is then unknown, and the call may be repeated.

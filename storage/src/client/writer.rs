@@ -13,7 +13,7 @@ use crate::read::LedgerReader;
 use crate::shortfall::Shortfall;
 use crate::write::{self, CloseError, WriterStats, Writing};
 
-/// The one writer of a ledger. Dropping it stops the ledger's task and leaves the ledger open.
+/// The only writer of a ledger. Dropping it stops the ledger's task and leaves the ledger open.
 pub struct LedgerWriter {
     pub(super) client: LedgerClient,
     pub(super) ledger: LedgerId,
@@ -23,21 +23,21 @@ pub struct LedgerWriter {
 }
 
 impl LedgerWriter {
-    /// The ledger's id.
+    /// The ledger's ID.
     #[must_use]
     pub const fn id(&self) -> LedgerId {
         self.ledger
     }
 
-    /// Appends payloads, one entry each, and returns the id of the first; the others follow it. The sink is told when
-    /// they are acknowledged. An empty batch returns the id that the next entry will get.
+    /// Appends one entry per payload, with consecutive IDs, and returns the first ID. The sink
+    /// reports when they are acknowledged. An empty batch returns the next entry's ID.
     ///
-    /// Never blocks and never waits: what is appended is queued in memory and sent as fast as the bookies confirm it,
-    /// so the caller bounds the bytes it has unconfirmed. The iterator runs under the
-    /// ledger's lock and must not use the ledger.
+    /// It never blocks. Entries are queued in memory and sent as fast as the bookies confirm them,
+    /// so the caller must limit its unconfirmed bytes. The iterator runs under the ledger's lock
+    /// and must not use the ledger.
     ///
     /// # Errors
-    /// [`write::Error`] if the ledger takes no more entries; none of the batch was appended.
+    /// [`write::Error`] if the ledger accepts no more entries. None of the batch was appended.
     pub fn append(
         &self,
         payloads: impl IntoIterator<Item = Bytes>,
@@ -51,8 +51,9 @@ impl LedgerWriter {
         self.writing.inherit_send_limit(&previous.writing);
     }
 
-    /// Everything up to this entry is acknowledged. Once the ledger takes no more entries: or is known to be part of it,
-    /// because a [`reader`](Self::reader) of this writer has learnt what others found.
+    /// The last add confirmed (LAC): every entry up to it is acknowledged. After the writer has
+    /// stopped, it also covers entries that its [`reader`](Self::reader) has found to be in the
+    /// ledger.
     #[must_use]
     pub fn last_add_confirmed(&self) -> Option<EntryId> {
         self.writing.lac().get()
@@ -81,14 +82,15 @@ impl LedgerWriter {
         self.writing.report().shortfalls
     }
 
-    /// Whether there are [shortfalls](Self::shortfalls) that [`close`](Self::close) has not repaired.
+    /// Whether some entries lack replicas that [`close`](Self::close) has not restored.
     #[must_use]
     pub fn is_under_replicated(&self) -> bool {
         self.repaired.get().map_or_else(|| !self.shortfalls().is_empty(), |repaired| !repaired)
     }
 
-    /// A reader whose bound is this writer's LAC at every moment. It may outlive the writer: once that has ended, it
-    /// goes on like one that [opened](crate::LedgerClient::open) the ledger, and finds what a recovery found.
+    /// A reader that can always read up to this writer's LAC. After the writer has ended, it works
+    /// like one from [`open`](crate::LedgerClient::open), and sees the entries that a recovery has
+    /// found.
     #[must_use]
     pub fn reader(&self) -> LedgerReader {
         LedgerReader::of_writer(
@@ -99,14 +101,16 @@ impl LedgerWriter {
         )
     }
 
-    /// Closes the ledger: refuses further appends, waits until those before are decided, and writes the end into the
-    /// record. After a failed append too the ledger is closed at its last confirmed entry, unless it is fenced.
+    /// Closes the ledger. It refuses new appends, waits for pending ones, and writes the end to the
+    /// metadata. After a failed append it closes the ledger at the last confirmed entry, unless the
+    /// ledger is fenced.
     ///
     /// When it returns, every entry has its write quorum of replicas, or the ledger is marked for
-    /// [AutoRecovery](crate::autorecovery). The repair takes at most the [repair timeout](LedgerClient::with_repair_timeout).
+    /// [AutoRecovery](crate::autorecovery). The repair takes at most the [repair
+    /// timeout](LedgerClient::with_repair_timeout).
     ///
-    /// May be called again and by several at once; all learn the same end. If the future is dropped, appends stay
-    /// refused, and whether the ledger is closed is unknown until it is called again.
+    /// Repeated and concurrent calls all get the same end. If the future is dropped, appends stay
+    /// refused; call it again to learn whether the ledger is closed.
     ///
     /// # Errors
     /// [`CloseError`].

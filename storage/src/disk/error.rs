@@ -4,12 +4,12 @@ use std::fmt;
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
-/// What to do about a damaged file.
+/// The remedy for a damaged file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Remedy {
-    /// Go on without it, and renew the bookie if what it held has other replicas.
+    /// Continue without the file, and renew the bookie if its entries have other replicas.
     Replicas,
-    /// Restore a copy: there is nothing else to take its content from.
+    /// Restore the file from a backup, because its content has no other replica.
     Copy,
 }
 
@@ -29,58 +29,58 @@ impl fmt::Display for Remedy {
     }
 }
 
-/// Why a database file cannot be used.
+/// The error of opening a database file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OpenFileError {
-    /// Somebody else has it open.
+    /// Another process has the file open.
     #[error("{} is in use by another process; stop that process first", .file.display())]
     InUse {
         /// The file.
         file: PathBuf,
     },
-    /// There is none, or an empty one.
+    /// The file is missing or empty.
     #[error("{} is missing or empty; restore it", .file.display())]
     Gone {
         /// The file.
         file: PathBuf,
     },
-    /// It is not, or is no longer, what was written.
+    /// The file is corrupt.
     #[error("{} is damaged ({reason}); {remedy}", .file.display())]
     Damaged {
         /// The file.
         file: PathBuf,
-        /// What is wrong with it.
+        /// The cause.
         reason: String,
-        /// What to do about it.
+        /// The remedy.
         remedy: Remedy,
     },
-    /// It was written by a version of this program with another format.
+    /// The file has a format that this version cannot read.
     #[error("{} has format {found}, which this version does not read; use the georepl version that wrote it", .file.display())]
     OtherFormat {
         /// The file.
         file: PathBuf,
-        /// The format it says it has.
+        /// The file's format.
         found: String,
     },
-    /// It belongs to somebody else.
+    /// The file belongs to another bookie or store.
     #[error("{} belongs to {found}, not to {expected}; it was renamed or copied here", .file.display())]
     OtherOwner {
         /// The file.
         file: PathBuf,
-        /// Whose it is.
+        /// The owner that the file names.
         found: String,
-        /// Whose it should be.
+        /// The expected owner.
         expected: String,
     },
-    /// The disk failed or refused.
+    /// An I/O operation failed.
     #[error("{} cannot be opened: {reason}", .file.display())]
     Disk {
         /// The file.
         file: PathBuf,
-        /// The disk's error.
+        /// The operating system's error.
         reason: String,
     },
-    /// The system has no thread for it.
+    /// The file's thread could not be started.
     #[error("cannot start the thread for {}: {reason}", .file.display())]
     NoThread {
         /// The file.

@@ -17,27 +17,26 @@ use super::Password;
 /// The longest digest, in bytes.
 pub(crate) const DIGEST_BYTES_MAX: usize = 20;
 
-/// How the entries of a ledger are protected against damage. All are as long-lived as the ledger: its record names the
-/// type.
+/// The checksum of a ledger's entries. The ledger's metadata names the type, and it never changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum DigestType {
-    /// CRC32C (Castagnoli), four bytes: what new ledgers have, and the fastest.
+    /// CRC32C (Castagnoli), in 4 bytes. It is the default and the fastest.
     #[default]
     Crc32c,
-    /// CRC32 (IEEE 802.3), in eight bytes.
+    /// CRC32 (IEEE 802.3), in 8 bytes.
     Crc32,
-    /// HMAC with SHA-1, keyed with the ledger's password: twenty bytes. It shows forgery as well, to whoever knows the
-    /// password.
+    /// HMAC-SHA1 with the ledger's password, in 20 bytes. A reader that knows the password also
+    /// detects forged entries.
     Hmac,
-    /// None. Nothing but the transport protects the entries, and a damaged copy is taken for a good one.
+    /// No checksum. Only the transport protects the entries, and a corrupt replica counts as valid.
     Dummy,
 }
 
 impl DigestType {
-    /// All of them.
+    /// All types.
     pub const ALL: [Self; 4] = [Self::Crc32c, Self::Crc32, Self::Hmac, Self::Dummy];
 
-    /// The name that BookKeeper's records have for it.
+    /// The type's name in BookKeeper's metadata.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -48,13 +47,13 @@ impl DigestType {
         }
     }
 
-    /// The one that has this name in BookKeeper's records.
+    /// The type with this name in BookKeeper's metadata.
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|digest| digest.name() == name)
     }
 
-    /// How long its digests are, in bytes.
+    /// The size of a digest, in bytes.
     #[must_use]
     pub const fn size_bytes(self) -> usize {
         match self {

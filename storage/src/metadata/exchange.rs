@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use super::ledger::LedgerMetadata;
 
-/// The version of a value. Grows with each change; a key never has the same one twice while the store lives.
+/// The version of a metadata value. It rises with each change, and a key never has the same version
+/// twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Version(pub u64);
 

@@ -30,36 +30,36 @@ const HEADER: &[u8] = b"BookieMetadataFormatVersion\t";
 /// No version that was ever written has more digits.
 const VERSION_DIGITS_MAX: usize = 10;
 
-/// Stored bytes that are no record this code can read.
+/// The error of decoding a ledger's metadata.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FormatError {
     /// The bytes do not start like ledger metadata.
     #[error("invalid ledger metadata: the format header is missing")]
     NotMetadata,
-    /// A format version that is not supported.
+    /// The format version is not supported.
     #[error("unsupported ledger metadata format version {0}; versions 1 to 3 are supported")]
     UnsupportedVersion(String),
     /// The message cannot be decoded.
     #[error("invalid ledger metadata: {0}")]
     Malformed(String),
-    /// A digest that is not known.
+    /// The digest type is unknown.
     #[error("unsupported digest type {0}; types 1 to 4 are supported")]
     UnsupportedDigest(i32),
-    /// A number is outside its range.
+    /// A number is out of range.
     #[error("the ledger metadata's {field} is {value}, which is out of range")]
     OutOfRange {
-        /// Name of the field.
+        /// The name of the field.
         field: &'static str,
-        /// What it says.
+        /// The stored value.
         value: i64,
     },
     /// Two ensembles start at the same entry.
     #[error("two ensembles start at entry {0}")]
     DuplicateEnsemble(EntryId),
-    /// The quorum sizes fit no ledger.
+    /// The quorum sizes are invalid.
     #[error(transparent)]
     Sizes(#[from] InvalidQuorumSizes),
-    /// The record breaks another rule.
+    /// The metadata is inconsistent.
     #[error(transparent)]
     Invalid(#[from] InvalidMetadata),
 }

@@ -19,20 +19,21 @@
 use super::underreplication::{self, MARKERS};
 use crate::id::LedgerId;
 
-/// How BookKeeper spreads the records of ledgers over the tree, so that no znode has too many children.
+/// BookKeeper's ledger manager type. It spreads ledger metadata over a tree, so that no znode has
+/// too many children.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum LedgerLayout {
-    /// All in one place.
+    /// All ledgers are children of one znode.
     Flat,
-    /// By ten digits of the id, or by nineteen from 2^31 - 1 on. What BookKeeper does unless it is told otherwise.
+    /// A tree by 10 digits of the ID, or by 19 from 2^31 - 1 on. This is BookKeeper's default.
     Hierarchical,
-    /// By nineteen digits.
+    /// A tree by 19 digits.
     LongHierarchical,
-    /// By ten digits. Ids of more than 31 bits are never given out.
+    /// A tree by 10 digits. IDs have at most 31 bits.
     LegacyHierarchical,
 }
 
-/// The content of a `LAYOUT` node that cannot be worked with.
+/// The `LAYOUT` znode has unsupported content.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "unsupported ledger layout {0:?}; the flat, hierarchical, long hierarchical and legacy hierarchical \
@@ -44,7 +45,7 @@ impl LedgerLayout {
     const ALL: [Self; 4] =
         [Self::Flat, Self::Hierarchical, Self::LongHierarchical, Self::LegacyHierarchical];
 
-    /// Reads the content of the node `LAYOUT`: a format version, then a class or a name, a colon, and a version.
+    /// Parses the `LAYOUT` znode: a format version, then a class or a name, a colon, and a version.
     ///
     /// # Errors
     /// [`UnsupportedLayout`].

@@ -85,10 +85,10 @@ pub enum LedgerState {
     Closed(LedgerEnd),
 }
 
-/// Where a closed ledger ends.
+/// The end of a closed ledger.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct LedgerEnd {
-    /// The last entry; none if the ledger is empty.
+    /// The last entry, or `None` if the ledger is empty.
     pub last_entry: Option<EntryId>,
     /// Payload bytes of all its entries.
     pub length: u64,
@@ -104,25 +104,25 @@ pub enum LengthIs {
     LowerBound,
 }
 
-/// A record that breaks a rule, and which.
+/// An inconsistency in a ledger's metadata.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Hash)]
 pub enum InvalidMetadata {
     /// There is no ensemble for entry 0.
     #[error("the first ensemble must start at entry 0, not {first}")]
     FirstEnsemble {
-        /// Where the first one starts, or "none".
+        /// The first ensemble's first entry, or "none".
         first: String,
     },
-    /// An ensemble has another number of members than the ensemble size.
+    /// An ensemble's number of bookies differs from the ensemble size.
     #[error(
         "the ensemble from entry {from} has {members} bookies, but the ensemble size is {size}"
     )]
     EnsembleSize {
         /// First entry of the ensemble.
         from: EntryId,
-        /// How many members it has.
+        /// Its number of bookies.
         members: usize,
-        /// How many it must have.
+        /// The ensemble size.
         size: usize,
     },
     /// A fragment starts beyond the end of a closed ledger.
@@ -133,15 +133,15 @@ pub enum InvalidMetadata {
         /// Last entry of the ledger.
         last_entry: Option<EntryId>,
     },
-    /// An empty ledger with bytes in it.
+    /// An empty ledger has a length above 0.
     #[error("a closed ledger without entries must have length 0, not {length}")]
     LengthWithoutEntries {
-        /// The length in the record.
+        /// The recorded length.
         length: u64,
     },
 }
 
-/// A change that the state of the record does not allow.
+/// A change that the ledger's state does not allow.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Hash)]
 pub enum InvalidTransition {
     /// The ledger is closed.
@@ -150,20 +150,21 @@ pub enum InvalidTransition {
     /// The ledger is being recovered.
     #[error("the ledger is in recovery; its writer is fenced")]
     InRecovery,
-    /// A recovery may end only what is in recovery.
+    /// A recovery can close only a ledger that is in recovery.
     #[error(
         "the ledger is not in recovery; another client changed its metadata in violation of the protocol"
     )]
     NotInRecovery,
-    /// A new ensemble may not start before the last one: what lies before it is confirmed where it is.
+    /// A new ensemble must not start before the last one, because earlier entries are confirmed on
+    /// their bookies.
     #[error("an ensemble cannot start at entry {key}, before the last one at {last_key}")]
     KeyBeforeLast {
-        /// The start asked for.
+        /// The requested first entry.
         key: EntryId,
-        /// The start of the last ensemble.
+        /// The last ensemble's first entry.
         last_key: EntryId,
     },
-    /// The result would break a rule of the record.
+    /// The resulting metadata would be inconsistent.
     #[error(transparent)]
     Invalid(#[from] InvalidMetadata),
 }

@@ -5,10 +5,11 @@ use std::str::FromStr;
 
 use super::layout::LedgerLayout;
 
-/// Where a cluster of Apache BookKeeper keeps its metadata: `zk://host:port,host:port/chroot/ledgers`.
+/// The address of a BookKeeper cluster's metadata: `zk://host:port,host:port/chroot/ledgers`.
 ///
-/// The path is the root of the ledgers. BookKeeper's own form is read as well, in which the scheme may name the layout
-/// (`zk+hierarchical://`, `zk+null://` for any) and `;` stands between the servers.
+/// The path is the ledgers root. BookKeeper's own form is also accepted: `;` may separate the
+/// servers, and the scheme may name the layout, as in `zk+hierarchical://`. `zk+null://` accepts
+/// any layout.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct MetadataServiceUri {
     servers: Vec<String>,
@@ -31,13 +32,13 @@ impl MetadataServiceUri {
         &self.servers
     }
 
-    /// The path of the root of the ledgers: a slash and names, without a slash at the end.
+    /// The path of the ledgers root, with a leading slash and no trailing one.
     #[must_use]
     pub fn root(&self) -> &str {
         &self.root
     }
 
-    /// The layout that the cluster must have; none if it may have any.
+    /// The layout that the cluster must have, or `None` for any.
     #[must_use]
     pub const fn layout(&self) -> Option<LedgerLayout> {
         self.layout

@@ -8,27 +8,30 @@ use super::leases::WriterLeases;
 use crate::error::Advice;
 use crate::id::{Instance, LedgerId};
 
-/// A versioned key-value store, as ZooKeeper is one. The only place where decisions about a ledger are made.
+/// A versioned key-value store like ZooKeeper. Every decision about a ledger's state is a
+/// compare-and-set in it.
 ///
-/// Keys are paths of names joined by `/`; a value has at least one byte. Implementations need no timeouts of their own; callers have them, so every
-/// future may be dropped, after which the outcome of a change is unknown.
+/// Keys are paths with `/` as the separator, and values are not empty. An implementation needs no
+/// timeouts, because callers have them. Any future may therefore be dropped, and the outcome of its
+/// change is then unknown.
 ///
-/// A handle on a store is a session with it. Keys stay when the session ends that made them, but for ephemeral ones.
+/// Each handle is one session. Only ephemeral keys end with their session.
 ///
 /// A store that wraps another one must forward the provided methods too.
 #[async_trait]
 pub trait MetadataStore: Send + Sync {
-    /// The value under `key`, none if there is none. The answer may be older than the newest value.
+    /// The value of `key`, or `None` if the key does not exist. The result may be stale.
     ///
     /// # Errors
     /// [`MetadataError::Unavailable`].
     async fn get(&self, key: &str) -> Result<Option<Versioned>, MetadataError>;
 
-    /// Stores `value` if the key's version is the expected one, and returns its new version.
+    /// Stores `value` if the key has the expected version, and returns the new version.
     ///
     /// # Errors
-    /// [`MetadataError::VersionConflict`] and [`MetadataError::NotFound`]: nothing was changed.
-    /// [`MetadataError::Unavailable`] and [`MetadataError::NotAuthorized`]: it may have been changed, or may still be.
+    /// After [`MetadataError::VersionConflict`] or [`MetadataError::NotFound`], nothing changed.
+    /// After [`MetadataError::Unavailable`] or [`MetadataError::NotAuthorized`], the change may
+    /// have been made or may still be made.
     async fn put(
         &self,
         key: &str,
@@ -36,19 +39,20 @@ pub trait MetadataStore: Send + Sync {
         expected: Expected,
     ) -> Result<Version, MetadataError>;
 
-    /// Stores `value` under a key that is not there, for as long as the session of this handle lasts, and returns its
-    /// version: for owners and locks, which must not outlive their holder.
+    /// Creates a key that lasts as long as this handle's session, and returns its version. Use it
+    /// for locks that must not outlive their owner.
     ///
-    /// Until then it is a key like any other, to every session; a [`put`](Self::put) leaves it ephemeral. Nothing may be
-    /// kept below it. When the session ends it is gone without a word to its holder, so what it guards has to be
-    /// refused to a holder who does not know that yet, as a fence or a version does it.
+    /// Every session sees it as an ordinary key, and a [`put`](Self::put) leaves it ephemeral. It
+    /// must have no children. Its owner is not notified when the session ends, so protect the
+    /// locked resource with a fence or a version too.
     ///
     /// # Errors
-    /// [`MetadataError::VersionConflict`]: the key is there, and nothing was changed.
-    /// [`MetadataError::Unavailable`]: it may have been made, or may still be while the session lasts.
+    /// After [`MetadataError::VersionConflict`], the key existed and nothing changed. After
+    /// [`MetadataError::Unavailable`], it may have been created, or may still be while the session
+    /// lasts.
     async fn create_ephemeral(&self, key: &str, value: Bytes) -> Result<Version, MetadataError>;
 
-    /// Removes the key if its version is the expected one.
+    /// Deletes the key if it has the expected version.
     ///
     /// # Errors
     /// As for [`put`](Self::put).
@@ -60,14 +64,14 @@ pub trait MetadataStore: Send + Sync {
     /// [`MetadataError::Unavailable`].
     async fn children(&self, key: &str) -> Result<Vec<String>, MetadataError>;
 
-    /// A ledger id that was never given out before. It is used up even if nothing is created with it.
+    /// Allocates a new ledger ID. It is never reused, even if no ledger is created with it.
     ///
     /// # Errors
     /// [`MetadataError::Unavailable`].
     async fn allocate_ledger_id(&self) -> Result<LedgerId, MetadataError>;
 
-    /// A linearizable [`get`](Self::get): it sees every change that completed before the call. A store whose reads can
-    /// be stale must override it, because [writer leases](crate::lease) depend on it.
+    /// A linearizable [`get`](Self::get): it sees every change that completed before the call. A
+    /// store whose reads can be stale must override it, because writer leases depend on it.
     ///
     /// # Errors
     /// [`MetadataError::Unavailable`].
@@ -166,16 +170,16 @@ pub struct ClusterIdentity {
 pub struct Versioned {
     /// The value.
     pub value: Bytes,
-    /// Its version, for the change that follows.
+    /// Its version, for a later compare-and-set.
     pub version: Version,
 }
 
-/// What a change expects to find.
+/// The condition of a compare-and-set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Expected {
-    /// No such key.
+    /// The key does not exist.
     Absent,
-    /// The key at this version.
+    /// The key has this version.
     Version(Version),
 }
 
@@ -191,10 +195,10 @@ impl Expected {
     }
 }
 
-/// Why an operation of the metadata store failed.
+/// The error of a metadata operation.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MetadataError {
-    /// Somebody else has changed the key. Nothing was changed by this call.
+    /// Another client has changed the key. This call changed nothing.
     #[error(
         "version conflict on metadata key {key}: another client changed it; read it again and retry"
     )]
@@ -202,22 +206,23 @@ pub enum MetadataError {
         /// The key.
         key: String,
     },
-    /// There is no such key. Nothing was changed by this call.
+    /// The key does not exist. This call changed nothing.
     #[error("{key} does not exist")]
     NotFound {
         /// The key.
         key: String,
     },
-    /// No answer came. A change may have been made or may still be made; read before deciding.
+    /// The store did not respond. A change may have been made or may still be made, so read the key
+    /// before you continue.
     #[error("the metadata store is unavailable for {key}: {reason}; the outcome is unknown")]
     Unavailable {
         /// The key.
         key: String,
-        /// What is known of the cause.
+        /// The cause.
         reason: String,
     },
-    /// The store does not let this user do it. Nothing was changed by the attempt that was refused; one before it, whose
-    /// answer was lost, may have come through.
+    /// Permission was denied. The refused attempt changed nothing, but an earlier attempt whose
+    /// response was lost may have.
     #[error("permission denied for metadata key {key}; check the login and the key's ACL")]
     NotAuthorized {
         /// The key.
@@ -226,7 +231,7 @@ pub enum MetadataError {
 }
 
 impl MetadataError {
-    /// Whether a change may have been made or may still be made, so that the store must be read before deciding.
+    /// Whether the outcome of a change is unknown, so that the caller must read the key.
     #[must_use]
     pub const fn leaves_doubt(&self) -> bool {
         match self {
@@ -235,7 +240,7 @@ impl MetadataError {
         }
     }
 
-    /// What to do about it.
+    /// Whether to retry, reopen or give up.
     #[must_use]
     pub const fn advice(&self) -> Advice {
         match self {

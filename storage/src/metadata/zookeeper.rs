@@ -45,50 +45,50 @@ pub struct ZooKeeperMetadata {
     leases: WriterLeases,
 }
 
-/// Why the metadata of a cluster cannot be used.
+/// The error of connecting to a BookKeeper cluster's metadata.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConnectError {
-    /// ZooKeeper cannot be reached, or refuses.
+    /// ZooKeeper is unreachable, or refuses the connection.
     #[error("cannot connect to the metadata store at {uri}: {reason}")]
     Unreachable {
-        /// Where it should be.
+        /// The address of the metadata.
         uri: MetadataServiceUri,
-        /// What is known of the cause.
+        /// The cause.
         reason: String,
     },
-    /// ZooKeeper does not let this user read it.
+    /// ZooKeeper denies this user read access.
     #[error(
         "permission denied for the metadata at {uri}; check the login and the ACL of the ledgers root"
     )]
     NotAuthorized {
-        /// Where it is.
+        /// The address of the metadata.
         uri: MetadataServiceUri,
     },
-    /// There is no cluster of Apache BookKeeper.
+    /// There is no BookKeeper cluster at that path.
     #[error(
         "there is no BookKeeper cluster at {uri}; check the path, or create one with `bookkeeper shell initnewcluster`"
     )]
     NoCluster {
-        /// Where it should be.
+        /// The address of the metadata.
         uri: MetadataServiceUri,
     },
-    /// The cluster keeps its ledgers in an unknown way.
+    /// The cluster has an unsupported ledger layout.
     #[error("the metadata at {uri} cannot be used: {error}")]
     Layout {
-        /// Where it is.
+        /// The address of the metadata.
         uri: MetadataServiceUri,
-        /// What it says.
+        /// The stored layout.
         #[source]
         error: UnsupportedLayout,
     },
-    /// The cluster keeps its ledgers in another way than the address says.
+    /// The cluster's ledger layout differs from the one in the address.
     #[error(
         "the cluster at {uri} has a different ledger layout, {found:?}; use zk:// to detect the layout"
     )]
     OtherLayout {
-        /// Where it is.
+        /// The address of the metadata.
         uri: MetadataServiceUri,
-        /// How it is laid out.
+        /// The cluster's layout.
         found: LedgerLayout,
     },
 }

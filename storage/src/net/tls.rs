@@ -15,32 +15,32 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use super::pem::{certificates, private_key};
 use super::stream::Stream;
 
-/// Certificates or keys that cannot be used.
+/// An unusable certificate or key.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// Not PEM, or not what was expected in it.
+    /// The text is not PEM, or lacks the expected item.
     #[error("the {what} is not valid PEM: {reason}")]
     Pem {
-        /// What it should be.
+        /// The expected item.
         what: &'static str,
-        /// What is wrong.
+        /// The cause.
         reason: String,
     },
     /// There is no certificate in the text.
     #[error("the {0} contains no certificate")]
     Empty(&'static str),
-    /// Not a name that a certificate can have.
+    /// The server name is not valid for a certificate.
     #[error("invalid TLS server name {0:?}")]
     ServerName(String),
-    /// The parts do not fit together.
+    /// The certificates and the key do not match, or cannot be used together.
     #[error("invalid TLS configuration: {0}")]
     Unusable(String),
 }
 
-/// Who this side is: a certificate and its private key.
+/// A client certificate with its private key.
 #[derive(Clone, Copy)]
 pub struct TlsIdentity<'a> {
-    /// The certificate, and those between it and its authority, in PEM.
+    /// The certificate and its intermediate certificates, in PEM.
     pub chain_pem: &'a [u8],
     /// The private key, in PEM.
     pub key_pem: &'a [u8],
@@ -78,7 +78,8 @@ impl fmt::Debug for TlsIdentity<'_> {
     }
 }
 
-/// What a client needs for TLS. The name in a bookie's certificate is always checked.
+/// The TLS settings for connections to bookies. The name in a bookie's certificate is always
+/// verified.
 #[derive(Clone)]
 pub struct TlsClient {
     connector: TlsConnector,
@@ -86,7 +87,8 @@ pub struct TlsClient {
 }
 
 impl TlsClient {
-    /// Trusts bookies whose certificate an authority in `roots_pem` vouches for, and shows `identity` to those that ask.
+    /// Verifies bookies with the CA certificates in `roots_pem`, and presents `identity` if a
+    /// bookie requests a client certificate.
     ///
     /// # Errors
     /// [`TlsError`].
@@ -135,8 +137,8 @@ impl TlsClient {
         Ok(Self { connector: TlsConnector::from(Arc::new(config)), server_name: None })
     }
 
-    /// Expects this name in the certificate of every bookie, instead of the host that its address names. For clusters
-    /// whose bookies share a certificate.
+    /// Expects this name in every bookie's certificate, instead of the bookie's host. Use it if the
+    /// bookies share a certificate.
     ///
     /// # Errors
     /// [`TlsError::ServerName`].

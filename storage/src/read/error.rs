@@ -5,55 +5,57 @@ use crate::error::Advice;
 use crate::id::{EntryId, LedgerId, Shown};
 use crate::replica::Answers;
 
-/// Why entries could not be read.
+/// The error of reading a ledger's entries.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
     /// The range is empty or runs backwards.
     #[error("there are no entries from {first} to {last}")]
     EmptyRange {
-        /// First entry asked for.
+        /// The first requested entry.
         first: EntryId,
-        /// Last entry asked for.
+        /// The last requested entry.
         last: EntryId,
     },
-    /// The range ends beyond what is known to be confirmed, also by the newest record. No bookie was asked.
+    /// The range ends beyond the LAC, even after reading the metadata again. No bookie was
+    /// contacted.
     #[error("entry {last} of ledger {ledger} is past the last add confirmed (LAC), {}", Shown(*last_add_confirmed))]
     BeyondLac {
         /// The ledger.
         ledger: LedgerId,
-        /// Last entry asked for.
+        /// The last requested entry.
         last: EntryId,
-        /// What the reader knows to be confirmed.
+        /// The LAC that the reader knows.
         last_add_confirmed: Option<EntryId>,
     },
-    /// Every bookie that should hold a confirmed entry says that it never did, and the newest record names no others.
+    /// Every bookie of a confirmed entry's write set responded that it never had it, and the
+    /// current metadata names no other bookie.
     #[error("no bookie has the confirmed entry {entry} of ledger {ledger}: {answers}")]
     NoSuchEntry {
         /// The ledger.
         ledger: LedgerId,
         /// The entry.
         entry: EntryId,
-        /// What the bookies said.
+        /// Each bookie's response.
         answers: Answers,
     },
-    /// No copy could be read, but there may be one.
+    /// No replica could be read, but one may exist.
     #[error("cannot read any replica of entry {entry} of ledger {ledger}: {answers}")]
     Unreadable {
         /// The ledger.
         ledger: LedgerId,
         /// The entry.
         entry: EntryId,
-        /// What the bookies said.
+        /// Each bookie's response.
         answers: Answers,
     },
-    /// The record was needed to judge a failure and could not be read.
+    /// The ledger's metadata was needed to classify a failure, and could not be read.
     #[error(transparent)]
     Record(#[from] RecordError),
 }
 
 impl ReadError {
-    /// The entry that is lost, if that is why: each of its replicas was looked at, and none has a good copy. None if one
-    /// of them did not say, so that the entry may be readable at another time.
+    /// The lost entry, if every replica was checked and none is valid. `None` if a bookie did not
+    /// respond, because a retry may then succeed.
     #[must_use]
     pub fn lost(&self) -> Option<EntryId> {
         match self {
@@ -64,7 +66,7 @@ impl ReadError {
         }
     }
 
-    /// What to do about it.
+    /// Whether to retry, reopen or give up.
     #[must_use]
     pub const fn advice(&self) -> Advice {
         match self {
@@ -75,7 +77,7 @@ impl ReadError {
     }
 }
 
-/// Too few bookies answered to know a ledger's LAC.
+/// Too few bookies responded to determine a ledger's LAC.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "cannot read the last add confirmed (LAC) of ledger {ledger}, because too few bookies responded: {answers}"
@@ -83,23 +85,24 @@ impl ReadError {
 pub struct LacUnknown {
     /// The ledger.
     pub ledger: LedgerId,
-    /// What the bookies that failed said.
+    /// The errors of the bookies that failed.
     pub answers: Answers,
 }
 
-/// Why the LAC of a ledger could not be learned. It is then unknown, which is not "none".
+/// The error of reading a ledger's LAC. The LAC is then unknown, which does not mean that the
+/// ledger is empty.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LacError {
-    /// Too few bookies answered.
+    /// Too few bookies responded.
     #[error(transparent)]
     Unknown(#[from] LacUnknown),
-    /// The record could not be read.
+    /// The ledger's metadata could not be read.
     #[error(transparent)]
     Record(#[from] RecordError),
 }
 
 impl LacError {
-    /// What to do about it.
+    /// Whether to retry, reopen or give up.
     #[must_use]
     pub const fn advice(&self) -> Advice {
         match self {

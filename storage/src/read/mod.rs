@@ -32,12 +32,12 @@ pub use error::{LacError, LacUnknown, ReadError};
 pub use record::RecordError;
 pub(crate) use record::{Core, READ_AGAIN_AFTER};
 
-/// One entry that was read and checked.
+/// An entry whose digest has been verified.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LedgerEntry {
-    /// Its id.
+    /// Its ID.
     pub id: EntryId,
-    /// Its payload, shared with whatever buffer it arrived in.
+    /// Its payload, which shares the receive buffer.
     pub payload: Bytes,
 }
 
@@ -54,12 +54,12 @@ pub struct LedgerReader {
     stored: Mutex<Option<EntryId>>,
 }
 
-/// What a reader that waits at the end of its ledger is told.
+/// The result of waiting at the end of a ledger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tail {
-    /// Everything up to this entry is confirmed, and it is beyond what was known.
+    /// The LAC has advanced to this entry.
     Confirmed(EntryId),
-    /// The ledger is closed; nothing will come after this end, which may be known already.
+    /// The ledger is closed at this end, which the reader may already have reached.
     Closed(LedgerEnd),
 }
 
@@ -104,20 +104,20 @@ impl LedgerReader {
         Ok(Self { core, ledger, digester, record, lac, source: LacSource::Bookies, stored })
     }
 
-    /// The ledger's id.
+    /// The ledger's ID.
     #[must_use]
     pub const fn id(&self) -> LedgerId {
         self.ledger
     }
 
-    /// Everything up to this entry is known to be confirmed: the bound of reads.
+    /// The LAC that this reader knows. It can read up to that entry.
     #[must_use]
     pub fn last_add_confirmed(&self) -> Option<EntryId> {
         self.lac.get()
     }
 
-    /// What the bookies answered to the last LAC read; none also when they were not asked. It may be below what is
-    /// confirmed, so nothing but a diagnosis should use it.
+    /// The LAC that the bookies last returned, or `None`, also if they were not contacted. It may
+    /// be below the real LAC, so use it only for diagnosis.
     #[must_use]
     pub fn stored_lac(&self) -> Option<EntryId> {
         *self.stored.lock()
@@ -135,12 +135,13 @@ impl LedgerReader {
         self.record.lock().0.clone()
     }
 
-    /// Learns anew what is confirmed. On a closed ledger that is its last entry, exactly.
+    /// Refreshes the LAC. For a closed ledger it is exactly the last entry.
     ///
-    /// Changes nothing on bookies or in the store. Cancel-safe: what was learned until then stays.
+    /// It changes nothing on the bookies or in the store. Cancel-safe: the reader keeps what it has
+    /// learned.
     ///
     /// # Errors
-    /// [`LacError`]; the bound stays as it was.
+    /// [`LacError`]. The known LAC stays as it was.
     pub async fn read_last_add_confirmed(&self) -> Result<Option<EntryId>, LacError> {
         if !self.follows_writer() {
             let metadata = self.refresh().await?;
@@ -153,19 +154,19 @@ impl LedgerReader {
         Ok(self.lac.get())
     }
 
-    /// Waits until more than `beyond` is confirmed, or the ledger is closed.
+    /// Waits until the LAC is above `beyond`, or the ledger is closed.
     ///
-    /// The bookies of the last ensemble are asked to answer when their LAC moves; the writer's LAC reaches them with
-    /// its next entry, when it tells it by itself, or when the ledger is closed. Every
-    /// [`tail_check_interval`](crate::ClientConfig::tail_check_interval) the record is read for an end or other
-    /// bookies, and each bookie is asked again: that is all the traffic of an idle ledger, however the bookies answer.
-    /// A reader of the ledger's writer in this process asks no bookie and is told at once, until that writer ends.
+    /// It long-polls the bookies of the last ensemble. They get the writer's LAC with its next
+    /// entry, with an explicit LAC, or at the close. Every
+    /// [`tail_check_interval`](crate::ClientConfig::tail_check_interval) it reads the metadata and
+    /// polls each bookie again. An idle ledger causes no other traffic, however the bookies
+    /// respond. A writer's own reader contacts no bookie and is notified directly, until that
+    /// writer ends.
     ///
-    /// Waits for as long as it takes: the caller sets a limit by dropping the future. Cancel-safe; what was learned
-    /// until then stays.
+    /// It has no timeout. Cancel-safe: the reader keeps what it has learned.
     ///
     /// # Errors
-    /// [`RecordError`]; the ledger was deleted, or its record cannot be read at present.
+    /// [`RecordError`] if the ledger was deleted, or its metadata cannot be read.
     pub async fn wait_last_add_confirmed(
         &self,
         beyond: Option<EntryId>,
@@ -227,24 +228,23 @@ impl LedgerReader {
         }
     }
 
-    /// Reads the entries from `first` to `last`, both included, in order. Each copy is verified; a replica that
-    /// fails or lies is passed over for the next one of its write set, and one that does not answer within
-    /// [`speculative_read_delay`](crate::ClientConfig::speculative_read_delay) gets competition.
+    /// Reads the entries `first..=last` in order, and verifies each digest. If a replica fails or
+    /// is invalid, it reads the next one of the write set. It also reads the next one if a bookie
+    /// takes longer than [`speculative_read_delay`](crate::ClientConfig::speculative_read_delay).
     ///
-    /// Memory is needed for the whole range: the caller bounds it. Cancel-safe; reading changes nothing.
+    /// The whole range is held in memory, so the caller must limit it. Cancel-safe.
     ///
     /// # Errors
-    /// [`ReadError`]; of several entries that cannot be read it names the first.
+    /// [`ReadError`], which names the first unreadable entry.
     pub async fn read(&self, first: EntryId, last: EntryId) -> Result<Vec<LedgerEntry>, ReadError> {
         let (entries, rest) = self.read_range(first, last).await?;
         rest.map(|()| entries)
     }
 
-    /// As [`LedgerReader::read`], but an entry that cannot be read takes away nothing that lies before it: what comes
-    /// before it is returned, at least one entry.
+    /// As [`read`](Self::read), but returns the entries before the first unreadable one.
     ///
     /// # Errors
-    /// [`ReadError`], when the first entry cannot be read.
+    /// [`ReadError`] if the first entry is unreadable.
     pub async fn read_readable(
         &self,
         first: EntryId,

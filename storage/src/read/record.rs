@@ -83,7 +83,7 @@ fn decode(
     Ok((metadata, found.version))
 }
 
-/// Why the record of a ledger could not be read.
+/// The error of reading a ledger's metadata.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
     /// There is no such ledger, or it was deleted.
@@ -92,12 +92,12 @@ pub enum RecordError {
         /// The ledger.
         ledger: LedgerId,
     },
-    /// The record is damaged or of an unknown kind.
+    /// The metadata is corrupt or has an unknown format.
     #[error("the metadata of ledger {ledger} is unusable: {error}")]
     Format {
         /// The ledger.
         ledger: LedgerId,
-        /// What is wrong with it.
+        /// The cause.
         #[source]
         error: FormatError,
     },
@@ -107,7 +107,7 @@ pub enum RecordError {
 }
 
 impl RecordError {
-    /// What to do about it.
+    /// Whether to retry, reopen or give up.
     #[must_use]
     pub const fn advice(&self) -> Advice {
         match self {

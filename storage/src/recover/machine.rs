@@ -1,29 +1,35 @@
-//! The recovery of one ledger, without clock, bookies or store.
+//! The state machine that recovers one ledger. It has no clock or I/O.
 //!
 //! ```text
 //!   Marking ──────► Fencing ───────────► Scanning ────────────────► Measuring ────► Closing ──► closed
-//!   record is in    LAC reads that       reads that fence, decided  the length, if  record is
-//!   recovery        fence, to coverage   in order; write-backs to   nothing was     closed
-//!      │                │                AQ, privately              found              │
-//!      │                └── too few ──┐      └── doubt, AQ lost ──┐                    │
-//!      └── closed already: adopted    └──────► failed, the record stays in recovery    └── closed by another: adopted
+//!   metadata is     fencing LAC reads,   fencing reads, decided in  the length, if  metadata is
+//!   in recovery     until coverage       order; write-backs to AQ   nothing was     closed
+//!      │                │                unpublished ensembles      found              │
+//!      │                └── too few ──┐      └── unknown, AQ lost ──┐                  │
+//!      └── closed already: adopted    └──────► failed, the ledger stays in recovery    └── closed by another: adopted
 //! ```
 //!
 //! Invariants:
-//! 1. The frozen record, as it was when it was in recovery, names the bookies of every read that decides.
-//! 2. Entries are decided in order, each once. Nothing behind the first absent one is written back.
-//! 3. An entry is absent only by WQ - AQ + 1 distinct bookies that said so after their fence; never by doubt, and never
-//!    because its copies are damaged.
-//! 4. What is written back are the bytes that were found. It is confirmed in order, at AQ copies in the ensembles that
-//!    the closing record will name, and those are seen by nobody before. Only an entry that is lost has none to write
-//!    back; it is confirmed as it is.
-//! 5. The record is closed once, from in recovery, behind the last confirmed entry. Whoever closed it first is right.
-//! 6. At most one question to the store is outstanding.
 //!
-//! Any number of recoveries may run at once, and none owes the next anything when it stops half-way.
+//! 1. Every deciding read goes to the bookies in the frozen metadata, as it was when the ledger
+//!    entered recovery.
+//! 2. Entries are decided in order, each once. Nothing after the first absent entry is written
+//!    back.
+//! 3. An entry is absent only if WQ - AQ + 1 distinct bookies have responded so after they were
+//!    fenced. An unknown outcome or a corrupt replica never makes it absent.
+//! 4. A write-back has the bytes that were found. Write-backs are confirmed in order, at AQ
+//!    replicas in the ensembles that the closed metadata will name. No other client sees those
+//!    ensembles before the close. A lost entry has no bytes to write back, and is confirmed without
+//!    a write.
+//! 5. The ledger is closed once, from the recovery state, after the last confirmed entry. The first
+//!    close is final.
+//! 6. At most one metadata request is in flight.
 //!
-//! Obligations of the driver: answer every `Record` once; submit every `Submit`; feed all responses, however late; call
-//! `handle` with `Wake` at `wake_at`; on `Closed` and `Failed` stop.
+//! Any number of recoveries may run at once. One that stops part-way leaves nothing for the next to
+//! clean up.
+//!
+//! The driver must respond to each `Record` once, send each `Submit`, and pass in every response,
+//! however late. It calls `handle` with `Wake` at `wake_at`, and stops at `Closed` or `Failed`.
 
 mod scanning;
 

@@ -1,4 +1,5 @@
-//! Recovering a ledger: finding out where it ends, whoever wrote it, and closing it there.
+//! Ledger recovery: fencing a ledger, finding its last entry and closing it there. See
+//! [`LedgerClient::recover`](crate::LedgerClient::recover).
 
 #[cfg(feature = "io")]
 mod driver;
@@ -66,8 +67,7 @@ pub enum ClosedBy {
     },
 }
 
-/// Why a ledger could not be recovered. It is left in recovery, which is no obstacle to the next attempt, here or
-/// elsewhere.
+/// The error of recovering a ledger. The ledger stays in recovery, and any client may try again.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Hash)]
 pub enum Error {
     /// There is no such ledger, or it was deleted.
@@ -76,21 +76,21 @@ pub enum Error {
         /// The ledger.
         ledger: LedgerId,
     },
-    /// The record is damaged or of an unknown kind.
+    /// The metadata is corrupt or has an unknown format.
     #[error("the metadata of ledger {ledger} is unusable: {reason}")]
     Unusable {
         /// The ledger.
         ledger: LedgerId,
-        /// What is wrong with it.
+        /// The cause.
         reason: Arc<str>,
     },
-    /// The password is not the ledger's.
+    /// The password is wrong.
     #[error("wrong password for ledger {ledger}")]
     WrongPassword {
         /// The ledger.
         ledger: LedgerId,
     },
-    /// A bookie knows the ledger under another password than the record.
+    /// A bookie has another master key for the ledger than the metadata.
     #[error(
         "bookie {bookie} rejected the master key of ledger {ledger}; check the ledger's metadata and that bookie"
     )]
@@ -100,7 +100,7 @@ pub enum Error {
         /// The bookie that refused.
         bookie: BookieId,
     },
-    /// So few bookies could be fenced that the writer might go on without them.
+    /// Too few bookies were fenced, so the writer could still reach an ack quorum.
     #[error(
         "cannot fence enough bookies of ledger {ledger}: {answers}; {}",
         remedy(*ledger, answers, "retry the recovery when the bookies are back")
@@ -108,10 +108,11 @@ pub enum Error {
     Fencing {
         /// The ledger.
         ledger: LedgerId,
-        /// What the others said.
+        /// The other bookies' responses.
         answers: Answers,
     },
-    /// An entry may exist on bookies that cannot tell. The ledger is not cut on doubt.
+    /// An entry may exist on bookies that gave no definite response. The recovery does not truncate
+    /// the ledger there.
     #[error(
         "cannot determine whether entry {entry} of ledger {ledger} exists: {answers}; {}",
         remedy(*ledger, answers, "retry the recovery when the bookies are back")
@@ -121,10 +122,10 @@ pub enum Error {
         ledger: LedgerId,
         /// The entry.
         entry: EntryId,
-        /// The bookies that cause the doubt.
+        /// Those bookies' responses.
         answers: Answers,
     },
-    /// An entry was found, but too few bookies took it back.
+    /// An entry was found, but too few bookies accepted its write-back.
     #[error(
         "entry {entry} of ledger {ledger} was found but cannot be written back to its ack quorum: {answers}; {}",
         remedy(*ledger, answers, "start more bookies and retry the recovery")
@@ -134,20 +135,22 @@ pub enum Error {
         ledger: LedgerId,
         /// The entry.
         entry: EntryId,
-        /// Who refused it.
+        /// The errors of the bookies that failed.
         answers: Answers,
     },
-    /// The record has left recovery and is not closed, or its ensembles have changed: nobody may do that.
+    /// Another client has made an illegal change: the ledger left recovery without being closed, or
+    /// its ensembles changed.
     #[error(
         "another client changed the metadata of ledger {ledger} during recovery, in violation of the protocol: {reason}"
     )]
     Tampered {
         /// The ledger.
         ledger: LedgerId,
-        /// How.
+        /// The change.
         reason: Arc<str>,
     },
-    /// The metadata store did not answer, or always with news. Whether the ledger is closed is unknown.
+    /// The metadata store did not respond, or the metadata kept changing. The ledger may or may not
+    /// be closed.
     #[error("cannot read or write the metadata of ledger {ledger}: {reason}; retry the recovery")]
     Metadata {
         /// The ledger.
@@ -158,7 +161,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// What to do about it.
+    /// Whether to retry, reopen or give up.
     #[must_use]
     pub const fn advice(&self) -> Advice {
         match self {

@@ -11,17 +11,17 @@ use crate::placement::Placement;
 use crate::registry::ZooKeeperRegistry;
 use crate::wire::{FRAME_BYTES_MAX, TcpBookies, TcpConfig, TlsError, TlsIdentity};
 
-/// How to reach a cluster of Apache BookKeeper.
+/// The connection settings for a BookKeeper cluster.
 #[derive(Clone, Debug)]
 pub struct BookKeeperConfig {
-    /// Its metadata.
+    /// The settings for ZooKeeper.
     pub metadata: ZooKeeperConfig,
-    /// How its bookies are spoken to.
+    /// The settings for connections to bookies.
     pub bookies: TcpConfig,
 }
 
 impl BookKeeperConfig {
-    /// The cluster whose metadata is there, with the defaults of an unchanged one.
+    /// The settings for a cluster with BookKeeper's defaults.
     #[must_use]
     pub fn new(uri: MetadataServiceUri) -> Self {
         Self { metadata: ZooKeeperConfig::new(uri), bookies: TcpConfig::default() }
@@ -29,9 +29,9 @@ impl BookKeeperConfig {
 }
 
 impl Storage {
-    /// The bookies of a cluster that is there. Bookies are found by what they register, and connected to when they are
-    /// needed. It all lives on the runtime in which this is called, until the last clone and client are dropped.
-    /// Cancel-safe.
+    /// Connects to an existing BookKeeper cluster. It finds the bookies by their registrations, and
+    /// connects to each when it is needed. Its tasks run on the current runtime until the last
+    /// clone and client are dropped. Cancel-safe.
     ///
     /// ```no_run
     /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -47,7 +47,7 @@ impl Storage {
     /// ```
     ///
     /// # Errors
-    /// [`ConnectError`] if its metadata cannot be used.
+    /// [`ConnectError`] if the cluster's metadata cannot be used.
     pub async fn bookkeeper(config: BookKeeperConfig) -> Result<Self, ConnectError> {
         BookKeeperConnector::new(config).connect().await
     }
@@ -98,7 +98,8 @@ impl BookKeeperConnector {
         Ok(Self { security: self.security.with_tls(roots_pem, identity)?, ..self })
     }
 
-    /// See [`TcpBookies::with_frame_bytes_max`].
+    /// Sets the frame size limit, which must match the bookies' `nettyMaxFrameSizeBytes`. The
+    /// default is 5 MiB.
     pub const fn frame_bytes_max(mut self, bytes: usize) -> Self {
         self.frame_bytes_max = bytes;
         self

@@ -13,18 +13,18 @@ use crate::disk::{DirectoryDisk, OpenFileError};
 use crate::id::BookieId;
 use crate::metadata::LocalMetadataStore;
 
-/// Why the storage in a directory could not be opened.
+/// The error of opening storage in a directory.
 #[derive(Debug, thiserror::Error)]
 pub enum EmbeddedError {
-    /// The directory cannot be made or listed.
+    /// The directory cannot be created or listed.
     #[error("{}: {error}", .directory.display())]
     Directory {
         /// The directory.
         directory: PathBuf,
-        /// What the system says.
+        /// The operating system's error.
         error: io::Error,
     },
-    /// The file of the metadata is in use, gone or damaged.
+    /// The metadata file is in use, missing or corrupt.
     #[error(transparent)]
     Metadata(#[from] OpenFileError),
     /// More than one bookie cannot be opened.
@@ -50,7 +50,7 @@ impl Storage {
     /// use georepl_storage::{ClientConfig, Storage};
     ///
     /// let storage = Storage::embedded(directory.path()).await?;
-    /// assert_eq!(storage.registry().bookies().borrow().len(), 4);
+    /// # assert_eq!(storage.registry().bookies().borrow().len(), 4);
     /// let client = storage.client(ClientConfig::default());
     /// # Ok(())
     /// # }

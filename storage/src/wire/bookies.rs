@@ -22,13 +22,13 @@ use crate::transport::{
     BookieError, BookieTransport, CompletionSink, Request, RequestBody, Response,
 };
 
-/// How bookies are spoken to. The defaults are those of an unchanged Apache BookKeeper cluster.
+/// The settings for connections to bookies. The defaults match those of Apache BookKeeper.
 #[derive(Clone, Default)]
 pub struct TcpConfig {
-    /// Protocol, timeouts and bounds of each connection. What it says of security and authentication follows from the
-    /// other two.
+    /// The protocol, timeouts and limits of each connection. Its `security` and `auth_plugin` are
+    /// derived from the TLS and authentication settings.
     pub limits: Limits,
-    /// With it, every connection is encrypted before anything is sent.
+    /// Enables TLS on every connection, before any request is sent.
     pub tls: Option<TlsClient>,
     /// With it, the client proves who it is on every connection.
     #[doc(hidden)]

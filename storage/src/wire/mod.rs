@@ -1,8 +1,8 @@
-//! Apache BookKeeper's wire protocol: what clients and bookies say to each other over TCP.
+//! The settings for Apache BookKeeper's wire protocol.
 //!
-//! A stream carries frames of a length and a content. The content is a message in one of two protocols, of which
-//! a connection speaks one: [`v3`] in protobuf, and [`v2`], older and leaner, which has no request ids and lacks most
-//! operations. Both are put into [`Request`] and [`ResponseBody`] here, so that nobody else needs to know which it was.
+//! A connection carries length-prefixed frames in one of two protocols. Version 3 uses protobuf.
+//! Version 2 is older and more compact, has no request IDs, and lacks most operations. The client
+//! maps both to the same requests and responses.
 
 #[cfg(feature = "io")]
 mod auth;

@@ -2,13 +2,13 @@
 
 use crate::transport::BookieError;
 
-/// One of the two protocols that bookies speak. A connection carries one of them, but for START_TLS, which is always
+/// A version of the bookie protocol. A connection uses only one, except that START_TLS is always
 /// sent in [`V3`](Self::V3).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Protocol {
-    /// Fixed headers, no request ids: an answer is matched by operation, ledger and entry.
+    /// Fixed headers without request IDs. A response is matched by operation, ledger and entry.
     V2,
-    /// Protobuf messages with an id per request.
+    /// Protobuf messages with request IDs.
     #[default]
     V3,
 }
@@ -28,11 +28,11 @@ const CODES: [(BookieError, i32, i32); 10] = [
 ];
 
 impl Protocol {
-    /// What a status code means. A code that is not known here is of a later version of the protocol, and says nothing
+    /// Interprets a status code. An unknown code is from a later protocol version, and says nothing
     /// about the entry.
     ///
     /// # Errors
-    /// The refusal, for every code but 0.
+    /// The bookie's error, for every code but 0.
     pub fn status(self, code: i32) -> Result<(), BookieError> {
         if code == 0 {
             return Ok(());
@@ -41,8 +41,8 @@ impl Protocol {
         Err(known.map_or(BookieError::BadVersion, |row| row.0))
     }
 
-    /// The status code for an outcome. What only a client can see, the want of an answer, is an I/O error to whoever
-    /// asks through this bookie; so is a damaged copy, for which there is no code.
+    /// The status code for an outcome. A timeout, a lost connection and a corrupt replica have no
+    /// code, and become an I/O error.
     #[must_use]
     pub fn code(self, status: Result<(), BookieError>) -> i32 {
         let error = match status {

@@ -29,18 +29,19 @@ use crate::shortfall::Shortfall;
 use crate::time::Time;
 use crate::transport::{CompletionSink, Response};
 
-/// Learns what becomes of the appends of a ledger.
+/// Receives the outcomes of a ledger's appends.
 ///
-/// Called by the ledger's one task, in order, each method at most once per turn of it. Calls must be short: they hold
-/// up the ledger. After the writer is dropped or closed there are no more calls; the outcome of what a dropped writer
-/// had pending is unknown.
+/// The ledger's task makes the calls in order, and each at most once per iteration of its loop.
+/// They must be short, because they delay the ledger. There are no calls after the writer is
+/// dropped or closed. The outcome of a dropped writer's pending appends is unknown.
 pub trait AppendSink: Send + Sync {
-    /// Every entry up to `through` is acknowledged: it will be in the ledger whoever crashes.
+    /// Every entry up to `through` is acknowledged, and survives any crash.
     fn confirmed(&self, ledger: LedgerId, through: EntryId);
 
-    /// The ledger takes no more entries. What was appended after the last confirmed entry has an unknown outcome.
-    /// Called at most once, and last. Also with [`Error::Stopped`] when the task is aborted, as by a runtime that shuts
-    /// down, or panics, from wherever it is dropped.
+    /// The ledger accepts no more entries, and the outcome of the unconfirmed ones is unknown. This
+    /// is the last call, and is made at most once. If the task panics or is aborted, as when its
+    /// runtime shuts down, the error is [`Error::Stopped`], and the call runs where the task is
+    /// dropped.
     fn failed(&self, ledger: LedgerId, error: Error);
 }
 

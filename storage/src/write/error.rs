@@ -9,28 +9,30 @@ use crate::id::{BookieId, EntryId, LedgerId, Shown};
 use crate::metadata::{InvalidTransition, LedgerEnd};
 use crate::transport::BookieError;
 
-/// Why a ledger takes no more entries. The first reason stays.
+/// The reason that a ledger accepts no more entries. The writer keeps the first one.
 ///
-/// Of the entries above the last one that was confirmed, each may or may not be part of the ledger in the end:
-/// whoever closes it decides.
+/// Each entry after the last confirmed one may or may not end up in the ledger. The client that
+/// closes the ledger decides that.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum Error {
-    /// Somebody else is recovering or has closed the ledger. The record was left alone.
+    /// Another client is recovering or has closed the ledger. This writer did not change the
+    /// metadata.
     #[error("ledger {ledger} is fenced: another client is recovering it; continue in a new ledger")]
     Fenced {
         /// The ledger.
         ledger: LedgerId,
     },
-    /// The ledger was closed by its owner.
+    /// The ledger's owner has closed it.
     #[error("ledger {ledger} is closed; continue in a new ledger")]
     Closed {
         /// The ledger.
         ledger: LedgerId,
     },
-    /// Somebody else closed the ledger, at another end than its writer knows.
+    /// Another client has closed the ledger at a different end than the writer's.
     #[error(transparent)]
     ClosedElsewhere(#[from] ClosedElsewhere),
-    /// A bookie knows the ledger under another password; or, in protocol 2, wants its clients to prove who they are.
+    /// A bookie has another master key for the ledger. In protocol v2 it may instead require
+    /// authentication.
     #[error(
         "bookie {bookie} denied access to ledger {ledger}; check the ledger password, and whether the \
          bookies require authentication"
@@ -41,14 +43,14 @@ pub enum Error {
         /// The bookie that refused.
         bookie: BookieId,
     },
-    /// So many bookies failed, and nobody could take their place, that a further entry might not be recoverable.
+    /// Too many bookies failed without a replacement, so a further entry might not be recoverable.
     #[error("entry {entry} of ledger {ledger} cannot reach its ack quorum: {}", Failures(failures))]
     QuorumLost {
         /// The ledger.
         ledger: LedgerId,
         /// The first entry that was not confirmed.
         entry: EntryId,
-        /// The members of the ensemble that failed, and why.
+        /// The failed bookies of the ensemble, with their errors.
         failures: Vec<(BookieId, Failure)>,
     },
     /// An entry was not acknowledged within the add quorum timeout.
@@ -61,35 +63,37 @@ pub enum Error {
         /// The oldest entry without its ack quorum.
         entry: EntryId,
     },
-    /// The ensemble changed as often as it may.
+    /// The ledger has reached its limit of ensemble changes.
     #[error(
         "ledger {ledger} needed too many ensemble changes ({changes}); check for flapping bookies"
     )]
     TooManyChanges {
         /// The ledger.
         ledger: LedgerId,
-        /// How often.
+        /// The number of changes.
         changes: u64,
     },
-    /// A bookie has dropped the ledger, which it does only after its record was deleted.
+    /// A bookie has garbage-collected the ledger, which it does only after the metadata was
+    /// deleted.
     #[error(
         "bookie {bookie} has dropped ledger {ledger}; the ledger was deleted while it was being written"
     )]
     Dropped {
         /// The ledger.
         ledger: LedgerId,
-        /// The bookie that said so.
+        /// The bookie.
         bookie: BookieId,
     },
-    /// The record is gone, damaged or does not allow what the writer must write; it was left alone.
+    /// The metadata is missing or corrupt, or does not allow the writer's change. The writer did
+    /// not change it.
     #[error("the writer cannot use the metadata of ledger {ledger}: {reason}")]
     Record {
         /// The ledger.
         ledger: LedgerId,
-        /// What is wrong with it.
+        /// The cause.
         reason: Arc<str>,
     },
-    /// The task of the ledger is gone: its runtime was shut down, or the sink panicked.
+    /// The ledger's task has ended, because its runtime shut down or the sink panicked.
     #[error(
         "the writer of ledger {ledger} stopped because its runtime shut down; recover the ledger"
     )]
@@ -100,7 +104,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// What to do about it.
+    /// Whether to retry, reopen or give up.
     #[must_use]
     pub const fn advice(&self) -> Advice {
         match self {
@@ -117,16 +121,16 @@ impl Error {
     }
 }
 
-/// Why a member of the ensemble was lost.
+/// The reason that a bookie of the ensemble counts as failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum Failure {
-    /// It refused an entry, or did not answer.
+    /// It refused an entry, or did not respond.
     #[error(transparent)]
     Bookie(#[from] BookieError),
-    /// It was so slow that too many bytes had to be kept for it.
+    /// It was so slow that the writer had to keep too many bytes for it.
     #[error("lags too far behind the other bookies")]
     Behind,
-    /// It is not the bookie it was: it was wiped and set up again under its id.
+    /// It was wiped, and has a new instance ID.
     #[error("has a new instance ID since it joined the ensemble")]
     OtherInstance,
 }
@@ -144,20 +148,20 @@ impl fmt::Display for Failures<'_> {
     }
 }
 
-/// Somebody else closed a ledger at another end than its writer knows.
+/// Another client has closed a ledger at a different end than its writer's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ClosedElsewhere {
     /// The ledger.
     pub ledger: LedgerId,
-    /// The end in the record, which is final.
+    /// The end in the metadata, which is final.
     pub found: LedgerEnd,
-    /// The end the writer knows: everything up to it was acknowledged.
+    /// The writer's end. Every entry up to it was acknowledged.
     pub confirmed: LedgerEnd,
 }
 
 impl ClosedElsewhere {
-    /// The entries that were acknowledged and are not part of the ledger: data loss. It takes more lost bookies than
-    /// the quorums allow for, or one that forgot what it had promised.
+    /// The acknowledged entries that are not in the ledger. This is data loss. It requires more
+    /// lost bookies than the quorums tolerate, or a bookie that has lost acknowledged writes.
     #[must_use]
     pub fn lost(&self) -> Option<RangeInclusive<EntryId>> {
         let last = self.confirmed.last_entry?;
@@ -189,10 +193,11 @@ impl fmt::Display for ClosedElsewhere {
     }
 }
 
-/// Why a writer could not close its ledger.
+/// The error of closing a ledger.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum CloseError {
-    /// Somebody else is recovering the ledger and will close it, or has. The record was left alone.
+    /// Another client is recovering or has closed the ledger. This writer did not change the
+    /// metadata.
     #[error(
         "ledger {ledger} is fenced, so recovery decides its last entry; open the ledger to find that entry"
     )]
@@ -200,7 +205,7 @@ pub enum CloseError {
         /// The ledger.
         ledger: LedgerId,
     },
-    /// The task of the ledger is gone, and with it the knowledge of where it ends.
+    /// The ledger's task has ended, so the writer no longer knows the ledger's end.
     #[error(
         "the writer of ledger {ledger} stopped because its runtime shut down; recover the ledger"
     )]
@@ -208,38 +213,38 @@ pub enum CloseError {
         /// The ledger.
         ledger: LedgerId,
     },
-    /// Somebody else closed the ledger, at another end.
+    /// Another client has closed the ledger at a different end than the writer's.
     #[error(transparent)]
     ClosedElsewhere(#[from] ClosedElsewhere),
-    /// The record does not allow the end.
+    /// The metadata does not allow this end.
     #[error("cannot close ledger {ledger} at the writer's last entry: {reason}")]
     Refused {
         /// The ledger.
         ledger: LedgerId,
-        /// Why.
+        /// The cause.
         #[source]
         reason: InvalidTransition,
     },
-    /// The record is gone or damaged.
+    /// The metadata is missing or corrupt.
     #[error("the writer cannot use the metadata of ledger {ledger}: {reason}")]
     Record {
         /// The ledger.
         ledger: LedgerId,
-        /// What is wrong with it.
+        /// The cause.
         reason: Arc<str>,
     },
-    /// The metadata store does not answer. Whether the ledger is closed is unknown; close it again.
+    /// The metadata store did not respond. The ledger may or may not be closed; close it again.
     #[error("the outcome of closing ledger {ledger} is unknown; close it again: {reason}")]
     Unknown {
         /// The ledger.
         ledger: LedgerId,
-        /// What is known of the cause.
+        /// The cause.
         reason: Arc<str>,
     },
 }
 
 impl CloseError {
-    /// What to do about it.
+    /// Whether to retry, reopen or give up.
     #[must_use]
     pub const fn advice(&self) -> Advice {
         match self {

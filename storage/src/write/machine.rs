@@ -1,34 +1,39 @@
-//! The writer of one ledger, without clock, bookies or store.
+//! The state machine that writes one ledger. It has no clock or I/O.
 //!
 //! ```text
 //!                Append                      Close                     all decided
 //!  ── new ──► Open ────► Open ────────────────────────► Closing ─────────┐
 //!              │                                           │             ▼
-//!              │ key refused, quorum lost, too late        │        close the record ──► Ended
+//!              │ key refused, quorum lost, timeout         │      close the metadata ──► Ended
 //!              ├───────────────────────────────────────────┴─► Failing ──┘  ▲             ▲
 //!              └─ fenced ───────────────────────────────────────────────────┼─────────────┘
 //!                                                            Close again ───┘ while its outcome is unknown
 //!
-//!  meanwhile   at rest ──► changing the ensemble (frozen) ──► at rest
-//!                 member lost, spare there    record settled, all pending switched
+//!  meanwhile   stable ──► changing the ensemble (frozen) ──► stable
+//!                 bookie failed, spare found    metadata written, pending adds switched
 //! ```
 //!
-//! Invariants:
-//! 1. retired ≤ LAC ≤ LAP; ids are given in order and never twice.
-//! 2. LAC moves one entry at a time, only onto an entry with AQ acks of members that the record names for it, never
-//!    while the ensemble changes, and never after the end.
-//! 3. An ack counts only for a slot the entry was sent to, from its present member and under its present epoch, once.
-//! 4. The header of an entry carries the LAC of the moment it was first sent; its bytes never change.
-//! 5. A failed entry is the end: nothing after it is confirmed, so the log has no hole. The first reason stays.
-//! 6. The length at the end is the one in the header of the entry at LAC.
-//! 7. A new ensemble starts at LAC + 1, fixed in the freeze. The freeze ends when none of this side's writes to the
-//!    record can land any more.
-//! 8. A fenced writer writes nothing to the record.
-//! 9. When the writer closes the record, every confirmed entry has WQ acks or lies in a shortfall.
+//! LAC is the last add confirmed, and LAP the last add pushed. The invariants are:
 //!
-//! Obligations of the driver: submit every `Submit`, in order per bookie; feed all responses, however late; answer
-//! every `Record` once; feed the registry's list at the start and whenever it changes, the preferred bookies first; call
-//! `handle` with `Wake` at `wake_at`. After `Failed` go on: a `Close` may come.
+//! 1. retired ≤ LAC ≤ LAP. Entry IDs are assigned in order and never twice.
+//! 2. The LAC advances one entry at a time, and only to an entry with AQ acks from the bookies that
+//!    the metadata names for it. It never advances during an ensemble change or after the end.
+//! 3. An ack counts once, and only for a slot that the entry was sent to, from that slot's current
+//!    bookie and epoch.
+//! 4. An entry's header has the LAC at the time of its first send. Its bytes never change.
+//! 5. A failed entry ends the ledger. Nothing after it is confirmed, so the log has no hole. The
+//!    writer keeps the first reason.
+//! 6. The ledger's final length is the one in the header of the entry at the LAC.
+//! 7. A new ensemble starts at LAC + 1, which is fixed during the freeze. The freeze ends when none
+//!    of this writer's metadata writes can still take effect.
+//! 8. A fenced writer does not write the metadata.
+//! 9. When the writer closes the ledger, every confirmed entry has WQ acks or is in an
+//!    under-replicated range.
+//!
+//! The driver must send each `Submit` in order per bookie, pass in every response however late, and
+//! respond to each `Record` once. It passes in the registered bookies at the start and after each
+//! change, with the preferred ones first. It calls `handle` with `Wake` at `wake_at`. It continues
+//! after `Failed`, because a `Close` may follow.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Writing a ledger: the machine that decides, and the task that carries it out.
+//! The errors and the callback of a [`LedgerWriter`](crate::LedgerWriter). Internally, a state machine
+//! makes the writer's decisions and a task performs its I/O.
 
 mod adds;
 mod bookies;

@@ -88,7 +88,7 @@ impl Checkpoint {
     }
 }
 
-/// What is kept of a source says something impossible.
+/// A topic's stored deduplication state for a source cluster is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid stored watermark {name} = {value}")]
 pub struct InvalidSource {

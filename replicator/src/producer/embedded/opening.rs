@@ -15,10 +15,10 @@ use crate::failback::Arrival;
 use crate::message::{Facts, Frame, Origin};
 use crate::session::{Incarnation, Watermark};
 
-/// Why a topic cannot take entries of other clusters.
+/// The error of opening an [`EmbeddedTopic`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OpenTopicError {
-    /// The largest frame, as it is stored, would be no entry.
+    /// The largest frame would not fit in an entry.
     #[error(
         "topic {topic} allows messages of {frame_bytes_max} bytes, but entries of only {entry_bytes_max}; \
          set the entry limit at least {} bytes above the message limit",
@@ -27,24 +27,24 @@ pub enum OpenTopicError {
     FramesTooLarge {
         /// The topic.
         topic: String,
-        /// The limit of frames.
+        /// The frame size limit.
         frame_bytes_max: usize,
-        /// The limit of entries.
+        /// The entry size limit.
         entry_bytes_max: usize,
     },
-    /// What is kept of the sources could not be read or written.
+    /// The cursor with the deduplication state could not be read or written.
     #[error("cannot load the topic's watermarks: {0}")]
     Keeper(OpenCursorError),
-    /// It could not be understood.
+    /// The deduplication state could not be decoded.
     #[error(transparent)]
     Source(#[from] InvalidSource),
-    /// The end of the log could not be read.
+    /// The end of the topic could not be read.
     #[error("cannot read the topic's latest entries: {0}")]
     Read(#[from] ReadError),
 }
 
 impl OpenTopicError {
-    /// What to do about it.
+    /// Whether to retry, reopen or give up.
     pub const fn advice(&self) -> Advice {
         match self {
             Self::FramesTooLarge { .. } | Self::Source(_) => Advice::GiveUp,
@@ -55,13 +55,13 @@ impl OpenTopicError {
 }
 
 impl EmbeddedTopic {
-    /// The topic in `ledger`, whatever is in it.
+    /// Opens the topic in `ledger`, which may have entries.
     ///
-    /// What an earlier owner knew of the sources is known again: sessions that are not newer are
-    /// refused, what is stored is a duplicate, and of appends whose outcome was unknown the log
-    /// tells which were stored. Other objects of the topic must not be used any more.
+    /// It restores the previous owner's deduplication state, so old sessions are refused and stored
+    /// entries count as duplicates. It reads the ledger to resolve appends whose outcome was
+    /// unknown. Do not use an earlier object for this topic afterwards.
     ///
-    /// If the future is dropped nothing has changed.
+    /// If the future is dropped, nothing has changed.
     ///
     /// # Errors
     /// [`OpenTopicError`].

@@ -7,7 +7,7 @@
 //! - The *reader* is non-durable and delivers the entries. A rewind opens a new one, because
 //!   Pulsar's redelivery can skip entries.
 //!
-//! TTL, backlog eviction and administrators move both without notice. The [`Machine`] finds that out.
+//! TTL, backlog eviction and administrators move both without notice. The source detects that, and reports a gap.
 
 mod compacted;
 mod error;

@@ -524,7 +524,7 @@ pub enum LookupKind {
     Failed = 2,
 }
 
-/// What a field `error` says.
+/// A broker's error code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 #[repr(i32)]
 pub enum ServerError {

@@ -52,18 +52,20 @@ const REQUEST_BYTES: usize = 64;
 /// How many bytes of entries are read before they are answered, which bounds the memory of a turn.
 const ANSWER_BYTES_MAX: usize = 4 << 20;
 
-/// Settings of durable bookies, the same for each.
+/// The settings that all embedded bookies of a directory share.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DurableConfig {
-    /// How many bytes each of a bookie's two files may take before the bookie is read-only; none for what the disk has. With a limit
-    /// 8 MiB more are kept for fences, recoveries and deletions, which a disk that is really full may refuse.
+    /// The size limit of each of a bookie's two files, at which it becomes read-only. `None` uses
+    /// the whole disk. A limit reserves another 8 MiB for fencing, recovery and deletion, which a
+    /// full disk could refuse.
     pub bytes_max: Option<u64>,
-    /// Memory for pages of a bookie's index, in bytes. The operating system caches the entries.
+    /// The size of a bookie's index cache, in bytes. The operating system caches the entries.
     pub cache_bytes: usize,
-    /// How many requests may wait at a bookie; the ones beyond are refused as too many. As many may be under way.
+    /// The limit for a bookie's queued requests, beyond which it responds with `TooManyRequests`.
+    /// The same number may be in progress.
     pub queue_requests_max: usize,
-    /// How many bytes of entries may wait at a bookie; requests beyond are refused as too many. As many may be under
-    /// way. More: larger commits and more memory when the disk is slow. Less: writers have to hold back earlier.
+    /// The same limit in bytes of entries. A higher one allows larger commits, and uses more memory
+    /// on a slow disk. A lower one throttles writers sooner.
     pub queue_bytes_max: usize,
 }
 

@@ -33,16 +33,16 @@ use crate::disk::{
 use crate::id::{BookieId, Instance, LedgerId};
 use crate::metadata::{Expected, MetadataError, MetadataStore, Version};
 
-/// Why a bookie could not be opened.
+/// The error of opening an embedded bookie.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OpenBookieError {
-    /// Its id cannot be the name of a file.
+    /// Its ID is not a valid file name.
     #[error("invalid bookie ID {0:?}; use letters, digits, '.', '_' and '-'")]
     InvalidId(String),
     /// Its file cannot be used.
     #[error(transparent)]
     File(#[from] OpenFileError),
-    /// Its file is gone or empty, or a new one lies in its place, while a life of it is recorded. Nothing was made.
+    /// It has a cookie, but its file is missing, empty or new. Nothing was created.
     #[error(
         "{} is missing or empty, but bookie {bookie} has used it before; restore it; if it is lost, and \
          other bookies have replicas of all its entries (georepl ledger check), renew the bookie (georepl \
@@ -52,7 +52,7 @@ pub enum OpenBookieError {
     FileGone {
         /// The bookie.
         bookie: BookieId,
-        /// Where its file was.
+        /// The path of its file.
         file: PathBuf,
     },
     /// Its file failed while it was being opened.
@@ -75,12 +75,12 @@ pub enum OpenBookieError {
     OtherLife {
         /// The bookie.
         bookie: BookieId,
-        /// The life in the file.
+        /// The instance ID in the file.
         found: Instance,
-        /// The life in the metadata store, if there is one.
+        /// The instance ID in the metadata store, if there is one.
         recorded: Option<Instance>,
     },
-    /// Its file is an older copy of itself: what was acknowledged since is not in it.
+    /// Its file was restored from an older backup, and lacks entries that it has acknowledged.
     #[error(
         "the file of bookie {bookie} is an older copy; restore the latest one; if that is lost, and other \
          bookies have replicas of all its entries (georepl ledger check), move this file away and renew \
@@ -90,7 +90,8 @@ pub enum OpenBookieError {
         /// The bookie.
         bookie: BookieId,
     },
-    /// The metadata store is an older copy of itself: what it has forgotten is still on the bookie.
+    /// The metadata store was restored from an older backup, and the bookie has data that the store
+    /// does not know.
     #[error(
         "the metadata store is older than the file of bookie {bookie}; if another copy of the region links to \
          that file and was opened, use that copy; otherwise restore the latest metadata store, or restore the store and all bookies from the same backup"
@@ -99,13 +100,13 @@ pub enum OpenBookieError {
         /// The bookie.
         bookie: BookieId,
     },
-    /// What the metadata store has recorded of it is not understood.
+    /// Its cookie could not be decoded.
     #[error("{key} is not a valid bookie cookie; another program wrote it")]
     InvalidCookie {
-        /// The key of the record.
+        /// The cookie's key.
         key: String,
     },
-    /// The system has no threads for it.
+    /// Its threads could not be started.
     #[error("cannot start the threads of bookie {bookie}: {reason}")]
     NoThreads {
         /// The bookie.

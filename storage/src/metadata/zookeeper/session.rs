@@ -10,16 +10,18 @@ use super::security::Security;
 use crate::metadata::service_uri::MetadataServiceUri;
 use crate::metadata::store::MetadataError;
 
-/// How to reach the metadata of a cluster, and how long that may take.
+/// The address, timeouts and login for a cluster's ZooKeeper.
 #[derive(Clone, Debug)]
 pub struct ZooKeeperConfig {
-    /// Where it is.
+    /// The address of the metadata.
     pub uri: MetadataServiceUri,
-    /// How long ZooKeeper keeps a session of which it hears nothing. Longer: what is ephemeral outlives a dead holder
-    /// for longer. Shorter: pauses of this process or of the network end sessions. ZooKeeper has bounds of its own.
+    /// The session timeout, within the server's bounds. With a longer one, a dead process keeps its
+    /// ephemeral keys for longer. With a shorter one, a stall of this process or the network ends
+    /// the session.
     pub session_timeout: Duration,
-    /// How long one operation may take, repetitions after lost connections included. Somewhat shorter than
-    /// [`ClientConfig::metadata_timeout`](crate::ClientConfig::metadata_timeout), so that the reason is told.
+    /// The timeout of one operation, including retries after a lost connection. Keep it a little
+    /// below [`ClientConfig::metadata_timeout`](crate::ClientConfig::metadata_timeout), so that
+    /// errors name their cause.
     pub operation_timeout: Duration,
     /// A login in the `digest` scheme. With it, only this user has access to new region, topic and
     /// cursor records. Znodes below the ledgers root always take their parent's ACL.
@@ -27,7 +29,7 @@ pub struct ZooKeeperConfig {
 }
 
 impl ZooKeeperConfig {
-    /// The metadata there, with default settings.
+    /// The default settings for this address.
     #[must_use]
     pub const fn new(uri: MetadataServiceUri) -> Self {
         Self {
@@ -39,7 +41,8 @@ impl ZooKeeperConfig {
     }
 }
 
-/// A user and a password, for ZooKeeper's `digest` scheme or for SASL. The password is never shown.
+/// A user and a password for ZooKeeper's `digest` scheme or for SASL. `Debug` does not show the
+/// password.
 #[derive(Clone, PartialEq, Eq)]
 pub struct DigestAuth {
     /// The user.

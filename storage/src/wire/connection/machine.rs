@@ -1,27 +1,30 @@
-//! What a connection does: when it is made, what is sent, which answer belongs to what, and when it is over.
+//! The state machine of one connection to a bookie. It connects, sends requests, matches responses
+//! to them, and disconnects.
 //!
 //! ```text
-//!             request                connected             proofs done
+//!             request                connected            handshake done
 //!   Apart ──────────────► Connecting ─────────► Greeting ─────────────► Ready
 //!     ▲                       │                     │                     │
-//!     └──── lost, and pause ──┴──────── lost ───────┴──── lost, garbage, silence
+//!     └─── lost, then delay ──┴──────── lost ───────┴──── lost, invalid frame, timeout
 //! ```
-//! A connection is made when there is something to send. On the way to `Ready` the client asks for TLS, and then speaks
-//! first to prove who it is; either only if the limits say so. Requests wait meanwhile. Losing the connection answers all
-//! of them; the next request makes a new one, after a pause if the last attempt brought nothing.
 //!
-//! 1. Each request is answered exactly once, whatever comes when.
-//! 2. Nothing is concluded from an answer that does not name the ledger and entry that were asked for: the connection is
-//!    given up.
-//! 3. In v2, where an answer does not say to which request it belongs, no two requests that it could belong to are out at
-//!    a time. One that is overdue ends the connection: its late answer must not pass for that of a later request.
-//!    Reads of entries in a row are sent as one, whose answer says to which request it belongs, and may tell of the first
-//!    ones alone; the others are asked for again.
-//! 4. In v3 an overdue request is answered by itself. If nothing at all has come since it was sent, the connection is
-//!    given up.
+//! The machine connects when it has a request to send. In `Greeting` the client starts TLS and then
+//! authenticates, each only if the limits ask for it. Requests wait meanwhile. A lost connection
+//! fails all of them. The next request reconnects, after a delay if the last attempt got no
+//! response.
 //!
-//! The driver carries out the outputs in order. After [`Output::Disconnect`] nothing of the old connection
-//! is handed in any more.
+//! 1. Each request gets exactly one response, in any order of events.
+//! 2. A response for another ledger or entry than the requested one is not used, and ends the
+//!    connection.
+//! 3. A v2 response has no request ID, so no two requests that could match the same response are in
+//!    flight together. A timeout ends the connection, because a late response could be taken for a
+//!    later request's. Reads of consecutive entries are sent as one batch read, whose response has
+//!    a request ID. It may have only the first entries, and the rest are requested again.
+//! 4. In v3 a timeout fails only that request. The connection ends if nothing at all has arrived
+//!    since the request was sent.
+//!
+//! The driver executes the outputs in order. After [`Output::Disconnect`] it passes in nothing from
+//! the old connection.
 
 use std::collections::VecDeque;
 

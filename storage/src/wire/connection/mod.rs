@@ -14,50 +14,53 @@ pub use self::machine::{AuthStep, Input, Lost, Machine, Output};
 use super::frame::FRAME_BYTES_MAX;
 use super::status::Protocol;
 
-/// What a connection waits for and puts up with.
+/// The protocol, timeouts and limits of a connection to a bookie.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// What is spoken.
+    /// The protocol version.
     pub protocol: Protocol,
-    /// Whether it is spoken in TLS.
+    /// Whether the connection uses TLS.
     pub security: Security,
-    /// The name of the plugin with which the client proves who it is; none if it does not.
+    /// The name of the authentication plugin, or `None` for no authentication.
     pub auth_plugin: Option<String>,
-    /// How long it may take from the first attempt until requests can be sent, proofs included. Longer: a bookie that is
-    /// not there holds up requests. Shorter: a busy one counts as unreachable.
+    /// The timeout from the first attempt until requests can be sent, including TLS and
+    /// authentication. With a longer one, a dead bookie delays requests. With a shorter one, a busy
+    /// bookie counts as unreachable.
     pub connect_timeout: Duration,
-    /// How long a request may wait for its answer. Those who ask have a shorter limit of their own; this one lets go of
-    /// what they have given up, and notices a bookie that has gone without a word. In v2 it ends the connection.
-    /// It restarts while the bookie responds to the oldest requests.
+    /// The timeout of a request. Callers have a shorter one of their own. This one frees the
+    /// requests that they have abandoned, and detects a bookie that has silently died. In v2 it
+    /// ends the connection. It restarts while the bookie responds to the oldest requests.
     pub request_timeout: Duration,
-    /// How long a bookie may hold a wait for the LAC before it answers with what it has.
+    /// How long a bookie may hold a LAC long poll before it responds with its current LAC.
     pub lac_wait: Duration,
-    /// How many entries one request may ask for, where several in a row are wanted at once; in v2 alone. Bookies know such
-    /// requests since release 4.17, and close the connection of who sends them one before that, so that it is 1 unless
-    /// all bookies are newer. More: fewer requests and answers. An answer has 1 MiB at most, or one entry.
+    /// The maximum number of entries in a batch read, which exists only in v2. Bookies before 4.17
+    /// close the connection when they get one, so keep it at 1 unless all are newer. A response has
+    /// at most 1 MiB, or one entry.
     pub batch_entries_max: u32,
-    /// How many bytes of requests may wait for their answers; a batch counts until all of it is answered.
-    /// What comes beyond that is answered with
-    /// [`TooManyRequests`](crate::BookieError::TooManyRequests). More: a slow bookie costs memory. Less: a fast writer
-    /// is held back before the network is full.
+    /// The limit for bytes of requests that wait for a response. A batch counts until all its
+    /// responses have arrived. Further requests fail with
+    /// [`TooManyRequests`](crate::BookieError::TooManyRequests). With a higher limit, a slow bookie
+    /// costs more memory. A lower one throttles a fast writer before the network is full.
     pub pending_bytes_max: usize,
-    /// How many bytes may wait for the socket at a time; further requests wait as such. More does not make it faster.
+    /// The limit for encoded bytes that wait for the socket. Further requests wait unencoded. A
+    /// higher limit gains no speed.
     pub unflushed_bytes_max: usize,
-    /// How long the bookie is left alone after an attempt that failed, and after each further one twice as long. Requests
-    /// are answered with [`Unreachable`](crate::BookieError::Unreachable) meanwhile.
+    /// The delay after the first failed connection attempt. It doubles after each further one.
+    /// Requests fail with [`Unreachable`](crate::BookieError::Unreachable) meanwhile.
     pub retry_first: Duration,
-    /// No pause between attempts is longer. Longer: a bookie that is back, and whom new ledgers have as a member at once, is
-    /// refused requests for as long. Shorter: one that is gone is tried more often.
+    /// The longest delay between connection attempts. New ledgers use a restarted bookie at once,
+    /// and their requests to it may fail for this long. A shorter delay contacts a dead bookie more
+    /// often.
     pub retry_longest: Duration,
 }
 
 /// Whether a connection is encrypted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Security {
-    /// It is not.
+    /// No encryption.
     #[default]
     Plain,
-    /// The client asks for TLS by START_TLS before anything else.
+    /// The client sends START_TLS before any other request.
     StartTls,
 }
 
