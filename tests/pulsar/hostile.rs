@@ -13,7 +13,7 @@ use georepl_tests::seed;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
 
-use crate::golden::frames;
+use crate::recorded::frames;
 use crate::west::{West, drained, metadata, names, stored, until};
 
 /// The receipt that a send would have if it were stored.

@@ -6,8 +6,8 @@ use std::time::Duration;
 use georepl::replicator::pulsar::wire::{self, Command, ServerError};
 use georepl_tests::broker::{Broker, Deed};
 
-use crate::commands::Shell;
 use crate::protocol::{failure, heard};
+use crate::shell::Shell;
 use crate::west::{PATIENCE, TOPIC, West, drained, stored, until};
 
 fn fail_lookups_of(broker: &Broker, topic: &'static str) {

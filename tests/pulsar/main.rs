@@ -1,5 +1,4 @@
-//! Replication to Apache Pulsar: against recorded bytes, against a broker that misbehaves, and with the feature `interop`
-//! against real clusters.
+//! Replication to Apache Pulsar: against recorded bytes, and against a broker that misbehaves.
 
 #![cfg(test)]
 
@@ -10,7 +9,12 @@ mod hostile;
 mod isolation;
 mod oauth2;
 mod protocol;
-#[cfg(feature = "interop")]
-mod real;
 mod unverified;
+
+// Each suite uses a part of these helpers.
+#[allow(dead_code)]
+mod recorded;
+#[allow(dead_code)]
+mod shell;
+#[allow(dead_code)]
 mod west;

@@ -7,7 +7,7 @@ use georepl::replicator::pulsar::{OAuth2, PulsarError, PulsarRemote, Remedy, Sec
 use georepl_tests::broker::{Broker, Deed, say};
 use georepl_tests::issuer::Issuer;
 
-use crate::commands::Shell;
+use crate::shell::Shell;
 use crate::west::{PATIENCE, TOPIC, West, drained, names, stored, until};
 
 async fn start() -> (West, Broker, Issuer) {

@@ -5,8 +5,8 @@ use georepl::replicator::pulsar::wire::{self, Command, ServerError};
 use georepl::replicator::{Poison, Reason};
 use georepl_tests::broker::{Broker, Deed, say};
 
-use crate::commands::Shell;
 use crate::protocol::{failure, heard};
+use crate::shell::Shell;
 use crate::west::{TOPIC, West, drained, names, restricted, stored, until};
 
 fn refuse_ordinary_producers(broker: &Broker, error: ServerError) {
@@ -90,7 +90,7 @@ async fn damaged_replicate_to_blocks() {
 #[tokio::test]
 async fn damaged_transaction_marker_decides_nothing() {
     let (west, _broker) = West::with_broker().await;
-    let recorded = crate::golden::recorded("transaction");
+    let recorded = crate::recorded::recorded("transaction");
     let mut abort = recorded[5].to_vec();
     // Within the checksum, which follows two magic bytes.
     abort[2] ^= 1;

@@ -116,7 +116,6 @@ impl West {
         }
     }
 
-    #[cfg(feature = "interop")]
     pub(crate) fn all(&self) -> std::ops::Range<u64> {
         0..self.published.load(Ordering::Relaxed)
     }

@@ -21,14 +21,12 @@ pub mod memory_log;
 
 pub mod outputs;
 
-#[cfg(feature = "interop")]
 pub mod proxy;
 
 pub mod recorder;
 
 pub mod released;
 
-#[cfg(feature = "interop")]
 pub mod rig;
 
 mod seed;

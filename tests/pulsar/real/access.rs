@@ -11,7 +11,7 @@ use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, 
 
 use super::Clusters;
 use super::scenarios::Scene;
-use crate::commands::Shell;
+use crate::shell::Shell;
 use crate::west::{West, drained, names, until};
 
 /// A new authority, and its certificates for the broker and for the role `replicator`.

@@ -4,7 +4,7 @@ use georepl::Region;
 use georepl::replicator::EmbeddedTopics;
 
 use super::SHARED;
-use crate::commands::Shell;
+use crate::shell::Shell;
 use crate::west::{PATIENCE, West, drained, schema};
 
 pub(super) fn east() -> String {

@@ -11,7 +11,7 @@ use georepl_tests::rig::text;
 use serde_json::Value;
 
 use super::{SHARED, null_broker};
-use crate::golden::{comparable, from_west, recorded};
+use crate::recorded::{comparable, from_west, recorded};
 use crate::west::{TOPIC, West, drained, stored};
 
 /// Options of `rig tool produce`, each for three messages.

@@ -8,7 +8,7 @@ use georepl::replicator::pulsar::PulsarConfig;
 use super::commands::east;
 use super::scenarios::Scene;
 use super::{Clusters, SHARED};
-use crate::commands::Shell;
+use crate::shell::Shell;
 use crate::west::{West, drained, names, restricted, until};
 
 static CUSTOM: LazyLock<Clusters> = LazyLock::new(|| {

@@ -7,7 +7,7 @@ use georepl_tests::daemon::until;
 
 use super::super::SHARED;
 use super::Route;
-use crate::commands::{Background, Shell};
+use crate::shell::{Background, Shell};
 
 const GUIDE: &str = include_str!("../../../../docs/migrate-pulsar.md");
 

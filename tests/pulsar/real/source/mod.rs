@@ -23,7 +23,7 @@ use georepl_tests::daemon::until;
 use serde_json::Value;
 
 use super::Clusters;
-use crate::commands::Shell;
+use crate::shell::Shell;
 
 /// A request to a broker's REST API. Returns the body of the response, also for an error.
 fn rest(method: &str, url: &str, body: &Value) -> Result<String, String> {

@@ -3,8 +3,8 @@
 use georepl_tests::daemon::{Daemon, HTTP, until};
 
 use super::Route;
-use crate::commands::Shell;
 use crate::real::{Clusters, SHARED};
+use crate::shell::Shell;
 
 #[test]
 fn second_daemon_stands_by_and_takes_over_without_a_repeat() {

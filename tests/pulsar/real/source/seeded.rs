@@ -17,8 +17,8 @@ use georepl_tests::daemon::until;
 use serde_json::{Value, json};
 
 use super::rest;
-use crate::commands::Shell;
 use crate::real::Clusters;
+use crate::shell::Shell;
 
 const COMMON: &str = "--transactions --heap 512 --conf forceDeleteNamespaceAllowed=true";
 /// The brokers' settings. A seed uses the one with its remainder, and shares those clusters.
