@@ -5,9 +5,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use georepl::cursor::Position;
 use georepl::replicator::MarkerHook;
-use georepl::replicator::message::{
-    Frame, Marker, MessageMetadata, compose,
-};
+use georepl::replicator::message::{Frame, Marker, MessageMetadata, compose};
 use georepl::replicator::pulsar::wire::{self, Command};
 use georepl_tests::broker::Broker;
 use parking_lot::Mutex;

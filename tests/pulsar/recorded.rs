@@ -4,9 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use bytes::{Bytes, BytesMut};
-use georepl::replicator::message::{
-    Frame, SOURCE_POSITION_PROPERTY, compose,
-};
+use georepl::replicator::message::{Frame, SOURCE_POSITION_PROPERTY, compose};
 use georepl::replicator::pulsar::wire::{Command, Packet};
 
 use crate::west::metadata;

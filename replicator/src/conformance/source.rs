@@ -245,18 +245,21 @@ async fn seek_and_skip_survive_a_restart(mut it: Subject<'_>) -> Checked {
 
 async fn backlog_is_reported(mut it: Subject<'_>) -> Checked {
     it.append(0..5).await;
-    // A source may learn of its backlog with a delay.
-    let reports = async |source: &dyn LogSource, entries: u64| {
-        while source.backlog() != entries || (source.backlog_bytes() > 0) != (entries > 0) {
+    // A source may learn of its backlog with a delay, and may count holes that it has not reached.
+    let reports = async |source: &dyn LogSource, entries: Range<u64>| {
+        while !entries.contains(&source.backlog())
+            || (source.backlog_bytes() > 0) != (entries.start > 0)
+        {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    reports(&*it.source, 5).await;
+    reports(&*it.source, 5..u64::MAX).await;
     let timestamp = it.source.timestamp_ms(it.source.acknowledged()).await;
     ensure(timestamp.is_some(), || "the oldest entry has no timestamp".into())?;
     it.expect_next(0..5).await?;
+    reports(&*it.source, 5..6).await;
     it.source.acknowledge(it.next, None)?;
-    reports(&*it.source, 0).await;
+    reports(&*it.source, 0..1).await;
     Ok(())
 }
 

@@ -355,14 +355,16 @@ impl State {
         let (first, last) = (*indexes.first().unwrap_or(&from), *indexes.last().unwrap_or(&from));
         let count = indexes.len().max(1) as u64;
         let is_first_hole = self.stride.is_none() && last + 1 - self.holes.index(id.from) > count;
-        if self.stride.is_some() {
+        // Other reads have assumed that there is no hole.
+        let misleads_others = is_first_hole && self.machine.reads_in_flight() > 1;
+        if self.stride.is_some() || (is_first_hole && !misleads_others) {
             self.holes.assign(id.from, [first].into_iter().chain(indexes.into_iter().skip(1)));
         }
         if self.stride.is_some() || is_first_hole {
             self.stride = Some((last + 1 - first).div_ceil(count));
         }
-        // Other reads have assumed that there is no hole, or there is nothing left to deliver. The reader asks again.
-        if is_first_hole || entries.as_ref().is_ok_and(Vec::is_empty) {
+        // The reader then reads again.
+        if misleads_others || entries.as_ref().is_ok_and(Vec::is_empty) {
             self.machine.seek(self.machine.read_position());
         } else {
             self.machine.fetched(id, entries);
