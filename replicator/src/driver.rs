@@ -36,7 +36,7 @@ use crate::producer::{EventSink, Prepared, RemoteProducer, RemoteSession, Routin
 use crate::session::SessionId;
 use crate::source::{Fetched, LogSource, SourceError};
 use crate::stats::Rates;
-use crate::why::{StopReason, Why};
+use crate::why::{Reason, StopReason, Why};
 use crate::window::{Content, Delivered};
 pub use builder::{BuildError, ReplicatorBuilder};
 use failback::RegionTopic;
@@ -234,6 +234,28 @@ impl Replicator {
     /// # Errors
     /// [`Ended`] if the replicator stops permanently first.
     pub async fn drained(&self) -> Result<(), Ended> {
+        self.acknowledged_and(|| {
+            let shared = self.shared();
+            let needs_handshake = shared.source.needs_handshake();
+            let machine = shared.machine.lock();
+            let has_lost_data = matches!(
+                machine.why(shared.clock.now(), 0).reason,
+                Reason::RemoteAhead { .. }
+                    | Reason::RemoteBehind { .. }
+                    | Reason::CursorBehind { .. }
+            );
+            !has_lost_data && (!needs_handshake || machine.state() == State::Started)
+        })
+        .await
+    }
+
+    /// As [`drained`](Self::drained), for a caller that checks the handshake itself.
+    #[doc(hidden)]
+    pub async fn acknowledged(&self) -> Result<(), Ended> {
+        self.acknowledged_and(|| true).await
+    }
+
+    async fn acknowledged_and(&self, is_verified: impl Fn() -> bool) -> Result<(), Ended> {
         let shared = self.shared();
         let last = shared.last_position().await?;
         loop {
@@ -243,7 +265,10 @@ impl Replicator {
                 let machine = shared.machine.lock();
                 (machine.progress().releases(), machine.ended().cloned())
             };
-            if last.is_none_or(|last| shared.source.is_acknowledged(last)) && !releases {
+            if last.is_none_or(|last| shared.source.is_acknowledged(last))
+                && !releases
+                && is_verified()
+            {
                 return Ok(());
             }
             if let Some(reason) = ended {

@@ -70,12 +70,12 @@ pub(super) async fn handshake(replicator: &Replicator) -> Result<(), String> {
 /// Waits until the backlog is replicated and the [`handshake`] has succeeded or blocked.
 pub(super) async fn drained(replicator: &Replicator) -> Result<Result<(), String>, Ended> {
     let had_backlog = replicator.why().backlog > 0;
-    replicator.drained().await?;
+    replicator.acknowledged().await?;
     let used_session = had_backlog && replicator.state() == State::Started;
     let verified = handshake(replicator).await;
     // The handshake rewinds the cursor if it finds that either side was restored.
     if verified.is_ok() && !used_session {
-        replicator.drained().await?;
+        replicator.acknowledged().await?;
     }
     Ok(verified)
 }

@@ -25,7 +25,9 @@ struct Compacted {
     /// `None` is a corrupt message.
     messages: Mutex<BTreeMap<u64, Option<Message>>>,
     end: watch::Sender<u64>,
-    checkpoints: MemoryLog,
+    checkpoints: Arc<MemoryLog>,
+    /// The mistake of reading on after a message that exceeds the byte limit.
+    omits_large: bool,
 }
 
 impl Compacted {
@@ -35,6 +37,34 @@ impl Compacted {
         self.messages.lock().insert(index, message(index));
         self.end.send_replace(index + 1);
         index
+    }
+
+    /// The log after a crash that has lost the indexes from `end` on.
+    fn crash(&self, end: u64) -> Arc<Self> {
+        let mut messages = self.messages.lock().clone();
+        messages.split_off(&end);
+        let (end, checkpoints) = (watch::Sender::new(end), self.checkpoints.clone());
+        Arc::new(Self { messages: messages.into(), end, checkpoints, omits_large: false })
+    }
+
+    /// Appends the number of each message, or a message from the remote for 0.
+    fn publish(&self, numbers: &[u64]) {
+        for &number in numbers {
+            let mut message = numbered(number).expect("a message");
+            message.origin = (number == 0).then(|| "east".into());
+            self.append(0, |_| Some(message));
+        }
+    }
+
+    /// Replicates everything, after a seek if there is one.
+    async fn catch_up(self: &Arc<Self>, east: &Arc<MemoryLog>, seek: Option<StartAt>) {
+        let (cursor, replicator) = self.replicate(east).await;
+        if let Some(to) = seek {
+            replicator.seek(to).await.expect("it seeks");
+        }
+        drained(&replicator).await;
+        replicator.shutdown(HOUR).await;
+        cursor.close().await.expect("it closes");
     }
 
     async fn replicate(self: &Arc<Self>, east: &Arc<MemoryLog>) -> (Arc<LogCursor>, Replicator) {
@@ -58,13 +88,23 @@ impl Log for Compacted {
         self.messages.lock().range(index..).count() as u64
     }
 
-    async fn read_sparse(&self, indexes: Range<u64>, _: u64) -> io::Result<Vec<(u64, Message)>> {
+    async fn read_sparse(
+        &self,
+        indexes: Range<u64>,
+        max_bytes: u64,
+    ) -> io::Result<Vec<(u64, Message)>> {
         // Concurrent reads complete out of order.
         sleep(Duration::from_millis(indexes.start % 7)).await;
         let read = |(index, it): (&u64, &Option<Message>)| {
             it.clone().map(|it| (*index, it)).ok_or_else(|| io::ErrorKind::InvalidData.into())
         };
-        self.messages.lock().range(indexes).map(read).collect()
+        let mut found: Vec<_> =
+            self.messages.lock().range(indexes).map(read).collect::<io::Result<_>>()?;
+        let first = found.first().map(|it| it.0);
+        found.retain(|(index, it)| {
+            !self.omits_large || Some(*index) == first || it.payload.len() as u64 <= max_bytes
+        });
+        Ok(found)
     }
 
     async fn load_checkpoint(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
@@ -140,12 +180,81 @@ async fn corrupt_message_after_a_hole_is_named_and_can_be_skipped_and_sought() {
     assert_eq!(received(&east), [first, last, first, last]);
 }
 
+#[tokio::test(start_paused = true)]
+async fn lost_tail_of_filtered_messages_or_holes_hides_no_new_message() {
+    for (tail, holes) in [(&[0, 0, 0][..], 0), (&[], 3)] {
+        let (west, east) = (Arc::new(Compacted::default()), Arc::default());
+        west.publish(&[1]);
+        west.publish(tail);
+        west.end.send_modify(|end| *end += holes);
+        west.catch_up(&east, None).await;
+        let west = west.crash(1);
+        west.publish(&[2, 3, 4, 5]);
+        west.messages.lock().remove(&3);
+        west.catch_up(&east, None).await;
+        assert_eq!(received(&east), [1, 2, 3, 5]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn lost_tail_does_not_undo_a_start_position_unless_that_is_lost_too() {
+    for (end, expected) in [(2, &[3, 4][..]), (1, &[1, 3, 4])] {
+        let (west, east) = (Arc::new(Compacted::default()), Arc::default());
+        west.publish(&[1, 2]);
+        let cursor = LogCursor::open(west.clone(), "east", StartAt::Latest).await.unwrap();
+        cursor.close().await.unwrap();
+        west.publish(&[0]);
+        west.catch_up(&east, None).await;
+        let west = west.crash(end);
+        west.publish(&[3, 4]);
+        west.catch_up(&east, None).await;
+        assert_eq!(received(&east), expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn lost_replicated_tail_is_not_drained_and_retains_the_log_until_a_seek() {
+    let (mut west, east) = (Arc::new(Compacted::default()), Arc::default());
+    west.publish(&[1, 2, 3]);
+    west.catch_up(&east, None).await;
+    west = west.crash(1);
+    west.publish(&[4, 5]);
+    for _restart in 0..2 {
+        let (cursor, replicator) = west.replicate(&east).await;
+        assert!(timeout(HOUR, replicator.drained()).await.is_err());
+        assert_eq!((replicator.diagnose().name(), cursor.retain_from()), ("remote-ahead", 0));
+        cursor.close().await.unwrap();
+    }
+    west.catch_up(&east, Some(StartAt::Position("0:1".parse().unwrap()))).await;
+    assert_eq!(west.replicate(&east).await.0.retain_from(), 3);
+    assert_eq!(received(&east), [1, 2, 3, 4, 5]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn tail_that_is_lost_again_after_a_seek_hides_no_new_message() {
+    let (mut west, east) = (Arc::new(Compacted::default()), Arc::default());
+    west.publish(&[1, 2]);
+    west.catch_up(&east, None).await;
+    west = west.crash(1);
+    west.catch_up(&east, Some(StartAt::Latest)).await;
+    west.publish(&[0]);
+    west.catch_up(&east, None).await;
+    west = west.crash(1);
+    west.publish(&[3]);
+    west.catch_up(&east, None).await;
+    assert_eq!(received(&east), [1, 2, 3]);
+}
+
 #[derive(Default)]
-struct Logs(Mutex<BTreeMap<String, Arc<Compacted>>>);
+struct Logs {
+    logs: Mutex<BTreeMap<String, Arc<Compacted>>>,
+    omits_large: bool,
+}
 
 impl Logs {
     fn log(&self, topic: &str) -> Arc<Compacted> {
-        self.0.lock().entry(topic.into()).or_default().clone()
+        let new = || Arc::new(Compacted { omits_large: self.omits_large, ..Compacted::default() });
+        self.logs.lock().entry(topic.into()).or_insert_with(new).clone()
     }
 }
 
@@ -165,4 +274,10 @@ impl SourceFixture for Logs {
 #[tokio::test(start_paused = true)]
 async fn compacted_log_is_a_source() {
     check_source(&Logs::default()).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn log_that_omits_messages_above_the_byte_limit_is_not_a_source() {
+    let failures = check_source(&Logs { omits_large: true, ..Logs::default() }).await.unwrap_err();
+    assert_eq!(failures.checks[0].name, "entry_above_the_byte_limit_is_not_skipped");
 }

@@ -192,7 +192,7 @@ async fn new_messages_at_the_indexes_of_a_lost_filtered_tail_are_replicated() {
 
 #[tokio::test(start_paused = true)]
 async fn checkpoint_with_a_fingerprint_detects_another_message() {
-    for (third, backlog) in [(2, 0), (7, 3)] {
+    for (third, backlog) in [(2, 0), (7, 2)] {
         let pair = Pair::default();
         let stored = include_bytes!("../fixtures/plain-log/source-fingerprint.bin");
         pair.west.state().checkpoints.insert("east".into(), stored.into());

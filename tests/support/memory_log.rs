@@ -68,6 +68,12 @@ pub enum Defect {
     DropsPublishTime,
     /// The event time is not stored.
     DropsEventTime,
+    /// The event time is stored in seconds.
+    RoundsEventTime,
+    /// Property values are cut at 255 bytes.
+    CutsProperties,
+    /// Payloads lose their surrounding whitespace.
+    TrimsPayloads,
 }
 
 impl Defect {
@@ -85,6 +91,11 @@ impl Defect {
             Self::DropsEmptyProperties => it.properties.retain(|_, value| !value.is_empty()),
             Self::DropsPublishTime => it.publish_time_ms = 0,
             Self::DropsEventTime => it.event_time_ms = None,
+            Self::RoundsEventTime => it.event_time_ms = it.event_time_ms.map(|ms| ms - ms % 1_000),
+            Self::CutsProperties => {
+                it.properties.values_mut().for_each(|value| value.truncate(255))
+            }
+            Self::TrimsPayloads => it.payload = it.payload.trim_ascii().to_vec().into(),
             Self::StampsOnRead | Self::DropsCheckpoints | Self::SkipsAMessage => {}
         }
         true

@@ -85,7 +85,7 @@ pub(super) fn ensure(holds: bool, violation: impl FnOnce() -> String) -> Checked
 }
 
 /// The numbers of the test messages that implementations tend to alter.
-pub(super) const UNUSUAL: Range<u64> = 1_000..1_009;
+pub(super) const UNUSUAL: Range<u64> = 1_000..1_013;
 
 /// The test message with this number.
 pub(super) fn message(number: u64) -> Message {
@@ -101,7 +101,10 @@ pub(super) fn message(number: u64) -> Message {
         4 => message.key = Some("".into()),
         5 => message.properties.clear(),
         6 => message = message.with_property("empty", "").with_property("Größe", "a=b;\n\"c\""),
-        7 => message.event_time_ms = Some(1_600_000_000_000),
+        7 => message.event_time_ms = Some(1_600_000_000_123),
+        8 => message = message.with_property("long", "x".repeat(1_000)),
+        9 => message.payload = " padded\n".into(),
+        10 | 11 => message = Message::new("repeated", 1_700_000_000_000).with_key("repeated"),
         _ => {}
     }
     message

@@ -27,7 +27,8 @@ pub trait SourceFixture: Send + Sync {
     /// A later call is a restart after a crash: build a new source from what is stored, without closing the old one.
     async fn open(&self, topic: &str) -> Arc<dyn LogSource>;
 
-    /// Durably appends each message as one entry, with all its fields.
+    /// Durably appends each message as one entry, with all its fields. A sparse log may leave holes before a message,
+    /// but not after the last one.
     async fn append(&self, topic: &str, messages: Vec<Message>);
 
     /// How long one check may take.
@@ -46,6 +47,7 @@ pub fn check_source(fixture: &dyn SourceFixture) -> BoxFuture<'_, Result<(), Fai
         origin_is_preserved,
         every_field_is_preserved,
         reads_respect_their_limits,
+        entry_above_the_byte_limit_is_not_skipped,
         concurrent_reads_leave_no_gap,
         append_wakes_the_waiting_read,
         cancelled_read_takes_no_entry,
@@ -93,6 +95,14 @@ async fn reads_respect_their_limits(mut it: Subject<'_>) -> Checked {
     expect("the number of entries in a read of 1 byte", entries.len(), 1)?;
     let entries = it.read(ReadLimits { entries: 1, ..LIMITS }).await?;
     expect_messages(&decode(&entries)?, 1..2, None)
+}
+
+async fn entry_above_the_byte_limit_is_not_skipped(mut it: Subject<'_>) -> Checked {
+    it.append(UNUSUAL).await;
+    let entries = it.read(ReadLimits { entries: 10, bytes: 10_000 }).await?;
+    let next = UNUSUAL.start + entries.len() as u64;
+    expect_messages(&decode(&entries)?, UNUSUAL.start..next, None)?;
+    it.expect_next(next..UNUSUAL.end).await.map(drop)
 }
 
 async fn concurrent_reads_leave_no_gap(mut it: Subject<'_>) -> Checked {

@@ -116,6 +116,12 @@ pub trait LogSource: Send + Sync + 'static {
         false
     }
 
+    /// Whether the log has lost acknowledged entries, so that only a handshake can tell what the remote has.
+    #[doc(hidden)]
+    fn needs_handshake(&self) -> bool {
+        false
+    }
+
     /// Whether entries keep the clusters that have forwarded them. Forwarding needs that path to prevent loops.
     fn keeps_paths(&self) -> bool {
         true

@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use tokio::sync::watch;
 
 use crate::callback;
@@ -18,6 +19,7 @@ use crate::message::Message;
 #[async_trait]
 pub trait Log: Send + Sync + 'static {
     /// The index after the last durable message. It never decreases. Send the new value after each append.
+    /// The channel is tokio's [`watch`].
     fn end(&self) -> watch::Receiver<u64>;
 
     /// The first index that retention has not deleted. Compaction must not move it. See
@@ -65,9 +67,15 @@ pub trait Log: Send + Sync + 'static {
     async fn store_checkpoint(&self, name: &str, checkpoint: Vec<u8>) -> io::Result<()>;
 }
 
+/// Part of every entry's checksum, so it must never change.
+const PRODUCER: &str = "georepl-log";
 const READ_TIMEOUT: Duration = Duration::from_secs(20);
 /// The factor by which a search widens its range while it finds no message.
 const WIDENING: u64 = 4;
+
+pub(super) fn encode(index: u64, message: &Message) -> Bytes {
+    message.encode(PRODUCER, index)
+}
 
 pub(super) fn start(log: &dyn Log) -> io::Result<u64> {
     Ok(callback::call("Log::start", || log.start())?)

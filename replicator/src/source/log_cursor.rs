@@ -9,7 +9,6 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use async_trait::async_trait;
-use bytes::Bytes;
 use georepl_cursor::{
     Acked, Entry, Machine, MarkDeleteRefused, Offset, Output, Position, Progress, ReadFailed,
     ReadId, ReadLimits, ReadRefused, ReadSink, ReadStart, Rewound, StartAt,
@@ -18,11 +17,12 @@ use georepl_storage::{Backoff, EntryId, LedgerId};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
+use tracing::Instrument;
 
 use super::holes::Holes;
 use super::interface::{Fetched, LogSource, ProgressUpdate, SourceError};
-use super::log::{self, Found, Log};
-use crate::message::Message;
+use super::log::{self, Found, Log, encode};
+use super::tail::Tail;
 use crate::{callback, checkpoint};
 
 /// One remote's position in a [`Log`]. The message at index `n` has the position `0:n`.
@@ -58,22 +58,13 @@ struct State {
     /// The reads that have not started, and the one that they wait for.
     queued: VecDeque<Fetch>,
     running: Option<ReadId>,
-    last_acknowledged: Option<Fingerprint>,
+    tail: Tail,
 }
 
 struct Fetch {
     id: ReadId,
     count: u64,
     max_bytes: u64,
-}
-
-/// Identifies a message. If the log has another one at this index, it has lost its tail.
-#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-struct Fingerprint {
-    #[prost(uint64, tag = "1")]
-    index: u64,
-    #[prost(fixed32, tag = "2")]
-    checksum: u32,
 }
 
 #[derive(prost::Message)]
@@ -85,12 +76,10 @@ struct Checkpoint {
     #[prost(btree_map = "string, int64", tag = "3")]
     progress: BTreeMap<String, i64>,
     #[prost(message, optional, tag = "4")]
-    last_acknowledged: Option<Fingerprint>,
+    tail: Option<Tail>,
 }
 
 const LEDGER: LedgerId = LedgerId(0);
-/// Part of every entry's checksum, so it must never change.
-const PRODUCER: &str = "georepl-log";
 const WRITE_DELAY: Backoff =
     Backoff { first: Duration::from_millis(100), longest: Duration::from_secs(10) };
 
@@ -100,7 +89,8 @@ impl LogCursor {
     /// Checkpoints have no fencing, so only one cursor per name may be open: [`close`](Self::close) the earlier one first.
     ///
     /// If the log has lost or replaced acknowledged messages, as in a crash without `fsync`, the cursor goes back to the
-    /// last message that it has replicated.
+    /// last message that it has replicated, or to where it was started, sought or skipped. If the lost messages
+    /// were replicated, the replicator blocks as [`RemoteAhead`](crate::Reason::RemoteAhead).
     ///
     /// # Errors
     /// The checkpoint is damaged, or it or the log could not be read.
@@ -124,7 +114,7 @@ impl LogCursor {
     }
 
     /// The first index that the log must keep for this cursor: the oldest message that is quarantined or not durably
-    /// acknowledged.
+    /// acknowledged. After a lost tail it is the log's start, until replication continues.
     pub fn retain_from(&self) -> u64 {
         let state = self.state.lock();
         state.stored_floor.min(state.floor())
@@ -232,13 +222,13 @@ impl LogCursor {
             let mut state = self.state.lock();
             let acknowledged = state.acknowledged_index();
             state.machine.progress_mut().forget_discarded(|at| at < position(acknowledged));
-            let State { owner, last_acknowledged, machine, holes, .. } = &*state;
+            let State { owner, tail, machine, holes, .. } = &*state;
             let last = machine.mark_delete_offset().get().checked_sub(1);
             let record = Checkpoint {
                 owner: *owner,
                 acknowledged,
                 progress: machine.progress().to_properties(),
-                last_acknowledged: last_acknowledged.filter(|it| it.index < acknowledged),
+                tail: Some(*tail),
             };
             (
                 record,
@@ -247,13 +237,9 @@ impl LogCursor {
                 machine.is_closed(),
             )
         };
-        // If that message cannot be read, an earlier one is the next best evidence.
-        if let Some(last) =
-            last.filter(|last| record.last_acknowledged.is_none_or(|it| it.index != *last))
-            && let Ok(Some(found)) = Fingerprint::read(&*self.log, last).await
-        {
-            record.last_acknowledged = Some(found);
-            self.state.lock().last_acknowledged = Some(found);
+        if let Some(tail) = &mut record.tail {
+            tail.update(&*self.log, last).await;
+            self.state.lock().tail.take_fingerprints(tail);
         }
         let store = || self.log.store_checkpoint(&self.name, checkpoint::encode(&record));
         callback::run("Log::store_checkpoint", store).await??;
@@ -276,27 +262,14 @@ impl State {
         let stored = callback::run("Log::load_checkpoint", || log.load_checkpoint(name)).await??;
         let end = callback::call("Log::end", || log.end())?;
         let log_end = *end.borrow();
-        let Checkpoint { owner, mut acknowledged, progress, mut last_acknowledged } = match stored {
+        let Checkpoint { owner, acknowledged, progress, tail } = match stored {
             Some(stored) => checkpoint::decode(&stored)?,
             None => Checkpoint { acknowledged: index_of(log, start, log_end)?, ..<_>::default() },
         };
         let progress = Progress::from_properties(progress).map_err(checkpoint::invalid)?;
-        let has_lost_tail = match last_acknowledged {
-            _ if acknowledged > log_end => true,
-            Some(last) => Fingerprint::read(log, last.index).await?.is_some_and(|it| it != last),
-            None => false,
-        };
-        if has_lost_tail {
-            // New messages may have the indexes of filtered ones. If replicated ones are lost too, the next handshake
-            // reports that the remote is ahead.
-            let replicated = progress.last_published.map_or(0, |it| it.position.entry.get() + 1);
-            acknowledged = replicated.max(log::start(log)?).min(acknowledged).min(log_end);
-            last_acknowledged = None;
-            tracing::warn!(
-                cursor = name,
-                "the log has lost its tail; reading again from {acknowledged}"
-            );
-        }
+        let mut tail = tail.unwrap_or_else(|| Tail::at(acknowledged));
+        let resume = tail.resume(log, &progress, acknowledged, log_end);
+        let acknowledged = resume.instrument(tracing::warn_span!("cursor", name)).await?;
         let (from, to) = (Offset::new(acknowledged), Offset::new(log_end));
         let mut state = Self {
             machine: Machine::restored(from, Acked::default(), progress, to),
@@ -309,7 +282,7 @@ impl State {
             stride: None,
             queued: VecDeque::new(),
             running: None,
-            last_acknowledged,
+            tail,
         };
         state.stored_floor = state.floor();
         Ok((end, state))
@@ -321,7 +294,14 @@ impl State {
 
     fn floor(&self) -> u64 {
         let quarantined = self.machine.progress().kept.keys().next().map(|at| at.entry.get());
-        self.acknowledged_index().min(quarantined.unwrap_or(u64::MAX))
+        quarantined
+            .into_iter()
+            .chain(self.tail.retain_from)
+            .fold(self.acknowledged_index(), u64::min)
+    }
+
+    fn set_floor(&mut self) {
+        self.tail.set_floor(self.acknowledged_index());
     }
 
     fn update_end(&mut self) {
@@ -391,18 +371,6 @@ impl Fetch {
     }
 }
 
-impl Fingerprint {
-    /// `None` if the message is deleted or corrupt.
-    async fn read(log: &dyn Log, index: u64) -> io::Result<Option<Self>> {
-        if index < log::start(log)? {
-            return Ok(None);
-        }
-        let found = log::search(log, index..index + 1, 1, u64::MAX).await;
-        let message = if found.is_lost { None } else { found.messages?.pop() };
-        Ok(message.map(|(_, it)| Self { index, checksum: crc32c::crc32c(&encode(index, &it)) }))
-    }
-}
-
 /// Wakes the waiting read when the log grows.
 async fn follow(
     cursor: Weak<LogCursor>,
@@ -442,6 +410,10 @@ impl LogSource for LogCursor {
 
     fn is_overtaken(&self) -> bool {
         log::start(&*self.log).is_ok_and(|start| self.acknowledged_index() < start)
+    }
+
+    fn needs_handshake(&self) -> bool {
+        self.state.lock().tail.retain_from.is_some()
     }
 
     async fn acquire(&self) -> Result<u64, SourceError> {
@@ -485,6 +457,7 @@ impl LogSource for LogCursor {
     ) -> Result<(), MarkDeleteRefused> {
         let was_scheduled = self.step(|state| {
             state.machine.mark_delete(through, published)?;
+            state.tail.retain_from = None;
             state.holes.forget_before(through.get().saturating_sub(1));
             Ok(std::mem::replace(&mut state.is_write_scheduled, true))
         })?;
@@ -507,7 +480,16 @@ impl LogSource for LogCursor {
     }
 
     async fn store(&self, update: ProgressUpdate<'_>) -> Result<(), SourceError> {
-        self.change(|state| update(state.machine.progress_mut())).await
+        let store = |state: &mut State| {
+            let progress = state.machine.progress_mut();
+            let before = (progress.incarnation, progress.revision);
+            update(progress);
+            // The published position no longer says which earlier messages the remote must not get again.
+            if before != (progress.incarnation, progress.revision) {
+                state.set_floor();
+            }
+        };
+        self.change(store).await
     }
 
     async fn seek(&self, to: StartAt, update: ProgressUpdate<'_>) -> Result<(), SourceError> {
@@ -516,14 +498,18 @@ impl LogSource for LogCursor {
             update(state.machine.progress_mut());
             let to = state.holes.seek(state.machine.mark_delete_offset(), index.min(state.log_end));
             state.update_end();
-            state.machine.reset(to)
+            let reset = state.machine.reset(to);
+            state.set_floor();
+            state.tail.retain_from = None;
+            reset
         };
         self.change(seek).await?.map(drop).map_err(SourceError::closed)
     }
 
     async fn skip(&self, entries: u64) -> Result<(), SourceError> {
-        let skip = |State { machine, holes, log_end, .. }: &mut State| {
-            machine.mark_delete(machine.place_after(entries).min(holes.end(*log_end)), None)
+        let skip = |state: &mut State| {
+            let to = state.machine.place_after(entries).min(state.holes.end(state.log_end));
+            state.machine.mark_delete(to, None).inspect(|()| state.set_floor())
         };
         self.change(skip).await?.map_err(SourceError::closed)
     }
@@ -579,10 +565,6 @@ impl fmt::Debug for LogCursor {
 
 const fn position(index: u64) -> Position {
     Position::new(LEDGER, EntryId(index))
-}
-
-fn encode(index: u64, message: &Message) -> Bytes {
-    message.encode(PRODUCER, index)
 }
 
 fn index_of(log: &dyn Log, at: StartAt, end: u64) -> io::Result<u64> {

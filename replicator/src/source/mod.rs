@@ -72,11 +72,11 @@
 //!     async fn append(&self, from: &Source, batch: Vec<Message>, checkpoint: Vec<u8>) -> io::Result<()> {
 //!         // A real log stores both in one atomic write.
 //!         self.publish(batch);
-//!         self.store_checkpoint(&format!("from {}", from.cluster), checkpoint).await
+//!         self.store_checkpoint(&format!("{} from {}", from.topic, from.cluster), checkpoint).await
 //!     }
 //!
 //!     async fn last_checkpoint(&self, from: &Source) -> io::Result<Option<Vec<u8>>> {
-//!         self.load_checkpoint(&format!("from {}", from.cluster)).await
+//!         self.load_checkpoint(&format!("{} from {}", from.topic, from.cluster)).await
 //!     }
 //! }
 //!
@@ -104,6 +104,7 @@ mod interface;
 mod log;
 mod log_cursor;
 mod managed;
+mod tail;
 
 pub use interface::{Fetched, LogSource, ProgressUpdate, Scan, SourceError};
 pub use log::Log;

@@ -295,6 +295,9 @@ async fn logs_that_alter_messages_fail_both_suites() {
         Defect::DropsEmptyProperties,
         Defect::DropsPublishTime,
         Defect::DropsEventTime,
+        Defect::RoundsEventTime,
+        Defect::CutsProperties,
+        Defect::TrimsPayloads,
     ] {
         let logs = || Logs { defect: Some(defect), ..Logs::default() };
         assert_fails(check_source(&logs()).await, "every_field_is_preserved");
