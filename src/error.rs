@@ -1,6 +1,6 @@
 //! The error of the operations on a region.
 
-use georepl_replicator::PublishError;
+use georepl_replicator::{ConfigError, PublishError};
 use georepl_storage::Advice;
 
 /// Why an operation failed. The message names the cause and, where there is one, the remedy.
@@ -92,15 +92,25 @@ convert![
     georepl_cursor::DeleteError,
     georepl_cursor::MarkDeleteError,
     georepl_cursor::OpenCursorError,
+    georepl_cursor::OpenError,
     georepl_cursor::PersistError,
     georepl_cursor::ReadEntriesError,
+    georepl_cursor::ReadError,
     georepl_replicator::BuildError,
+    georepl_replicator::CommandRefused,
     georepl_replicator::Ended,
+    georepl_replicator::OpenTopicError,
     georepl_replicator::message::DecodeError,
     georepl_replicator::source::SourceError,
 ];
 #[cfg(feature = "zookeeper")]
 convert![georepl_storage::ConnectError];
+
+impl From<ConfigError> for Error {
+    fn from(error: ConfigError) -> Self {
+        Self::invalid(error)
+    }
+}
 
 impl From<PublishError> for Error {
     fn from(error: PublishError) -> Self {

@@ -233,24 +233,39 @@ impl Manager {
     }
 
     /// Waits until every replication has sent what its topic has now, including the topics that were
-    /// just created. It waits through outages, so put a timeout around it. Cancel-safe.
+    /// just created. It waits through outages, pauses and restarts, so put a timeout around it.
+    /// Cancel-safe.
     ///
     /// # Errors
     /// [`NotFound`](crate::ErrorKind::NotFound) if no topic is being replicated.
-    /// Otherwise the first of [`Applied::errors`], or as for [`Replication::drained`].
+    /// Otherwise the first of [`Applied::errors`], or as for [`Replication::drained`]. A replication
+    /// that has failed for good counts until it is started again or its topic is deleted.
     pub async fn drained(&self) -> Result<(), Error> {
-        let of_topic =
-            |topic: &str, error: Error| Error::new(error.kind(), format!("{topic}: {error}"));
+        let of = |what: &str, error: Error| Error::new(error.kind(), format!("{what}: {error}"));
         if let Some((topic, error)) = self.refresh().await.errors.into_iter().next() {
-            return Err(of_topic(&topic, error));
+            return Err(of(&topic, error));
         }
+        // First, so that a replication that fails in between is in one of the two.
         let replications = self.replications();
+        if let Some(((topic, remote), failure)) = self.slots().first_failure() {
+            return Err(of(&format!("{topic} to {remote}"), Error::other(failure)));
+        }
         if replications.is_empty() {
             let why = [vec!["no topic is being replicated".to_owned()], self.unmatched()].concat();
             return Err(Error::new(crate::ErrorKind::NotFound, why.join("; ")));
         }
-        let drained = |it: Replication| async move {
-            it.drained().await.map_err(|error| of_topic(it.topic(), error))
+        let drained = |mut it: Replication| async move {
+            while let Err(error) = it.drained().await {
+                // The rules may have replaced a replication that was stopped.
+                let was_stopped = it.has_finished() && it.is_stop_requested();
+                if was_stopped {
+                    self.refresh().await;
+                }
+                let next = self.replication(it.topic(), it.remote()).filter(|_| was_stopped);
+                it =
+                    next.ok_or_else(|| of(&format!("{} to {}", it.topic(), it.remote()), error))?;
+            }
+            Ok(())
         };
         futures::future::try_join_all(replications.into_iter().map(drained)).await.map(drop)
     }
@@ -259,8 +274,8 @@ impl Manager {
     /// divide a region on BookKeeper. The replications of other topics stop, but the region keeps
     /// those topics open. The filter must not block.
     ///
-    /// If it panics for a topic, that topic's replications stay as they are. [`Applied::errors`] lists it, and the
-    /// manager retries.
+    /// If it panics for a topic, that topic's replications stay as they are. [`rule_errors`](Self::rule_errors)
+    /// lists it, and the manager retries.
     pub fn set_topic_filter(&self, accepts: impl Fn(&str) -> bool + Send + Sync + 'static) {
         *self.0.context.filter.lock() = Some(Arc::new(accepts));
         if let Some(reconciler) = &*self.0.reconciler.lock() {
@@ -369,8 +384,8 @@ impl Manager {
     }
 
     /// The topics to which the rules cannot be applied, and `*` while the topics cannot be listed.
-    /// It does no I/O.
-    #[doc(hidden)]
+    /// A topic filter or a policy that fails or panics appears here, and not in
+    /// [`snapshot`](Self::snapshot), so monitor both. It does no I/O.
     pub fn rule_errors(&self) -> BTreeMap<Arc<str>, Error> {
         self.0.context.rule_errors.lock().clone()
     }

@@ -163,6 +163,7 @@ impl Replication {
     ///
     /// # Errors
     /// The replication was stopped or has failed for good, or either side has lost data.
+    /// Without traffic, a loss at the remote is noticed only at the next periodic handshake.
     pub async fn drained(&self) -> Result<(), Error> {
         let mut state = self.0.state.subscribe();
         loop {
@@ -313,6 +314,10 @@ impl Replication {
             state.stop.get_or_insert(timeout);
             is_first
         });
+    }
+
+    pub(super) fn is_stop_requested(&self) -> bool {
+        self.0.state.borrow().stop.is_some()
     }
 
     pub(super) async fn stop_requested(&self) {

@@ -22,6 +22,8 @@ pub(crate) struct Slots(Arc<Mutex<Table>>);
 struct Table {
     /// A slot without a replication is locked by an operation.
     slots: BTreeMap<Key, Option<Replication>>,
+    /// Why the last replication of a slot has failed for good.
+    failures: BTreeMap<Key, String>,
     /// Receives the topic of each slot that becomes free.
     freed: Option<mpsc::UnboundedSender<Arc<str>>>,
 }
@@ -84,6 +86,7 @@ impl Slots {
         let (mut table, key) = (self.0.lock(), (topic.clone(), remote.clone()));
         table.check_free(&key)?;
         let replication = create();
+        table.failures.remove(&key);
         table.slots.insert(key.clone(), Some(replication.clone()));
         Ok((replication, Slot { slots: self.clone(), key }))
     }
@@ -126,6 +129,7 @@ impl Slots {
             return Err(Error::new(ErrorKind::Busy, message));
         };
         table.slots.insert(key.clone(), None);
+        table.failures.retain(|found, _| found.0 != key.0);
         Ok((Slot { slots: self.clone(), key }, replications))
     }
 
@@ -141,6 +145,10 @@ impl Slots {
 
     pub(super) fn replications(&self) -> Vec<Replication> {
         self.0.lock().slots.values().flatten().cloned().collect()
+    }
+
+    pub(super) fn first_failure(&self) -> Option<(Key, String)> {
+        self.0.lock().failures.first_key_value().map(|(key, why)| (key.clone(), why.clone()))
     }
 
     /// Replaces the previous receiver.
@@ -164,6 +172,13 @@ impl Table {
             Some(None) => Err(in_progress(topic, remote)),
             None => Ok(()),
         }
+    }
+}
+
+impl Slot {
+    /// Frees the slot of a replication that has ended.
+    pub(super) fn free(self, failure: Option<String>) {
+        self.slots.0.lock().failures.extend(failure.map(|why| (self.key.clone(), why)));
     }
 }
 

@@ -150,11 +150,14 @@ struct FinishOnDrop {
 
 impl Drop for FinishOnDrop {
     fn drop(&mut self) {
-        // A caller that has seen the end can start the replication again at once.
-        drop(self.slot.take());
         let failure = || "the replication task panicked or was cancelled".to_owned();
-        let finish = self.finish.unwrap_or(Finish::StoppedOrFailed);
-        self.replication.finish(finish, self.finish.is_none().then(failure));
+        let failure = self.finish.is_none().then(failure);
+        // A caller that has seen the end can start the replication again at once.
+        if let Some(slot) = self.slot.take() {
+            let failed = failure.clone().or_else(|| self.replication.progress().failed);
+            slot.free(failed.filter(|_| !self.replication.is_stop_requested()));
+        }
+        self.replication.finish(self.finish.unwrap_or(Finish::StoppedOrFailed), failure);
     }
 }
 

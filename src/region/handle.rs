@@ -84,6 +84,7 @@ pub struct Region {
     /// The binding of a region that names no cluster yet. It is stored before the first write.
     pub(super) unsaved_binding: tokio::sync::Mutex<Option<binding::Binding>>,
     pub(super) topic_opened: Notify,
+    pub(super) closed: Notify,
     pub(super) events: Events,
     pub(super) holds: Holds,
     pub(super) instance: tokio::sync::OnceCell<u64>,
@@ -202,6 +203,7 @@ impl Region {
             quorums: settings.ledgers.sizes.into(),
             unsaved_binding: None.into(),
             topic_opened: Notify::new(),
+            closed: Notify::new(),
             replicating_owners: std::sync::OnceLock::new(),
             events: Events::default(),
             holds,
@@ -482,11 +484,12 @@ impl Region {
     }
 
     /// Closes every topic: it waits for pending appends, records the end, and persists the cursors.
-    /// It may be repeated.
+    /// It ends the streams of [`follow`](Self::follow). It may be repeated, and a later publish opens its topic again.
     ///
     /// # Errors
     /// [`CloseRegionError`] for the first topic that failed. The others are still closed.
     pub async fn close(&self) -> Result<(), CloseRegionError> {
+        self.closed.notify_waiters();
         let mut tasks = std::mem::take(&mut *self.tasks.lock());
         let was_repairing = *self.writing.borrow() && self.writing.receiver_count() > 0;
         tasks.shutdown().await;

@@ -5,8 +5,9 @@ use std::fmt;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
-use futures::{Stream, StreamExt};
+use futures::{FutureExt, Stream, StreamExt};
 use georepl_cursor::{Entry, Position, ReadLimits, StartAt, check_topic_name};
 use georepl_replicator::EmbeddedTopic;
 use georepl_replicator::message::Message;
@@ -15,6 +16,7 @@ use super::cluster::ClusterError;
 use super::directory::Absent;
 use super::error::{CloseRegionError, OpenRegionError};
 use super::handle::Region;
+use super::quorums::SetQuorumsError;
 use super::reader::TopicReader;
 use crate::error::{Error, ErrorKind, convert};
 use crate::pattern::Pattern;
@@ -37,6 +39,10 @@ impl Region {
             Ok(Some(topic)) => Ok(topic),
             Ok(None) => {
                 let full = Pattern::expand(name.rsplit("://").next().unwrap_or(name));
+                let full = match check_topic_name(&full) {
+                    Ok(()) => &full,
+                    Err(_) => "persistent://tenant/namespace/topic",
+                };
                 Err(Error::invalid(format!("{name} is not a full topic name; use {full}")))
             }
             Err(error) if self.other_owner(name).await.is_some() => {
@@ -64,41 +70,50 @@ impl Region {
     /// [`NotFound`](ErrorKind::NotFound) if the topic does not exist. A remote region creates a topic when a replication
     /// first connects. [`InvalidInput`](ErrorKind::InvalidInput) if it never had the position.
     pub async fn read(&self, topic: &str, from: StartAt) -> Result<Messages<'_>, Error> {
-        Ok(Messages::new(TopicReader::open(self, topic, from).await?))
+        Ok(Messages::new(
+            TopicReader::open(self, topic, from).await?,
+            std::future::pending().boxed(),
+        ))
     }
 
-    /// As [`read`](Self::read), but the stream waits for new messages. It ends only with a terminated topic or an error.
+    /// As [`read`](Self::read), but the stream waits for new messages. It ends only with a terminated topic or an
+    /// error, such as [`close`](Self::close).
     ///
     /// # Errors
     /// As for `read`.
     pub async fn follow(&self, topic: &str, from: StartAt) -> Result<Messages<'_>, Error> {
-        Ok(Messages::new(TopicReader::open(self, topic, from).await?.following()))
+        let closed = self.closed.notified().boxed();
+        Ok(Messages::new(TopicReader::open(self, topic, from).await?.following(), closed))
     }
 }
 
 /// A `futures::Stream` of a topic's messages with their positions. See [`Region::read`] and [`Region::follow`].
 ///
-/// The messages of a batch share one position. To resume after `position`, start at
+/// The messages of a batch share one position. To resume after a whole batch at `position`, start at
 /// `Position::new(position.ledger, position.entry.next())`.
 ///
 /// | Error item | The stream then |
 /// |---|---|
 /// | An entry cannot be [decoded](Message::decode) | Continues with the next entry |
 /// | Retention may have deleted unread messages ([`NotFound`](ErrorKind::NotFound)) | Continues with the oldest message |
-/// | The topic was deleted or closed, or cannot be read | Ends |
+/// | The topic was deleted or cannot be read, or the region of a follower was closed | Ends |
 #[must_use = "a stream does nothing unless it is polled"]
 pub struct Messages<'a>(BoxStream<'a, Item>);
 
 type Item = Result<(Position, Message), Error>;
 
 impl<'a> Messages<'a> {
-    fn new(reader: TopicReader<'a>) -> Self {
-        let batches = stream::unfold(Some(reader), async |reader| {
+    fn new(reader: TopicReader<'a>, closed: BoxFuture<'a, ()>) -> Self {
+        let batches = stream::unfold((Some(reader), closed), async |(reader, mut closed)| {
             let mut reader = reader?;
             let mut items = VecDeque::new();
             let read = match reader.has_missed() {
                 true => Ok(Some(Vec::new())),
-                false => reader.next(LIMITS).await,
+                false => tokio::select! {
+                    biased;
+                    () = &mut closed => Err(Error::other("the region was closed")),
+                    read = reader.next(LIMITS) => read,
+                },
             };
             items.extend(reader.take_missed().then(|| {
                 let why = "retention may have deleted messages before they were read";
@@ -113,7 +128,7 @@ impl<'a> Messages<'a> {
                 }
             };
             items.extend(entries.into_iter().flat_map(decode));
-            Some((stream::iter(items), reader))
+            Some((stream::iter(items), (reader, closed)))
         });
         Self(batches.flatten().fuse().boxed())
     }
@@ -145,12 +160,13 @@ impl fmt::Debug for Messages<'_> {
     }
 }
 
-convert![CloseRegionError, ClusterError];
+convert![CloseRegionError, ClusterError, SetQuorumsError];
 
 impl From<OpenRegionError> for Error {
     fn from(error: OpenRegionError) -> Self {
         match error {
             OpenRegionError::InUse { .. } => Self::new(ErrorKind::Busy, error),
+            OpenRegionError::NotThere { .. } => Self::new(ErrorKind::NotFound, error),
             error => Self::other(error),
         }
     }

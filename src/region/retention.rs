@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use georepl_cursor::{ChangeError, ManagedLedger, Retention, StoredTopic};
-use georepl_replicator::EmbeddedTopic;
+use georepl_replicator::{EmbeddedTopic, callback};
 use tokio::time::{Instant, timeout};
 
 use super::handle::Region;
@@ -104,7 +104,11 @@ impl Region {
             });
             let mut failed = Vec::new();
             for topic in &topics {
-                match Box::pin(self.open_if_expired(topic, accepts(topic))).await {
+                let checked = match callback::call("the topic filter", || accepts(topic)) {
+                    Ok(may_own) => Box::pin(self.open_if_expired(topic, may_own)).await,
+                    Err(panicked) => Err(Error::other(panicked)),
+                };
+                match checked {
                     Ok(time) => pause = time.map_or(pause, |it| pause.min(interval(it))),
                     Err(error) => failed.push((topic, error)),
                 }

@@ -85,3 +85,14 @@ async fn short_name_opens_only_a_topic_that_is_stored_under_it() -> Result<(), E
     assert_eq!(west.topics().await?, ["literal"]);
     Ok(())
 }
+
+#[tokio::test(start_paused = true)]
+async fn follower_ends_when_its_region_closes() -> Result<(), Error> {
+    let west = Region::builder().in_memory();
+    west.open_topic(ORDERS).await?;
+    let messages = west.follow(ORDERS, StartAt::Earliest).await?;
+    west.close().await?;
+    let found = tokio::time::timeout(Duration::from_secs(60), payloads(messages)).await;
+    assert_eq!(found, Ok(vec![Err(ErrorKind::Other)]));
+    Ok(())
+}

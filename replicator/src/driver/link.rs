@@ -63,7 +63,10 @@ impl Link {
             && let Some((_, session)) = &mut self.session
         {
             self.timed.get_or_insert_with(|| (last.position, self.shared.clock.now()));
-            session.submit(std::mem::take(&mut self.unsent));
+            let submit = || session.submit(std::mem::take(&mut self.unsent));
+            if let Err(panicked) = crate::callback::call("RemoteSession::submit", submit) {
+                self.shared.events.push(Event::Panicked(panicked));
+            }
         }
     }
 

@@ -67,6 +67,47 @@ async fn manager_is_drained_only_when_new_topics_have_arrived() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn manager_is_not_drained_after_a_replication_has_failed() {
+    let world = World::new();
+    world.east.region.topic(ORDERS).await.unwrap().ledger().terminate().await.unwrap();
+    let start = async |topic| {
+        world.publish(topic, "one").await;
+        world.manager.start(topic, &world.east.remote, Options::new().stop_when_blocked()).unwrap()
+    };
+    start(PAYMENTS).await;
+    start(ORDERS).await.finished().await;
+    let error = world.manager.drained().await.unwrap_err().to_string();
+    assert!(error.starts_with(&format!("{ORDERS} to east: ")), "{error}");
+    world.admin.delete(ORDERS, Mode::Force).await.unwrap();
+    world.manager.drained().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn manager_waits_through_a_restart_by_new_rules() {
+    let world = World::new();
+    world.publish(ORDERS, "one").await;
+    world.replicate_all(Options::new()).await;
+    world.manager.drained().await.unwrap();
+    world.admin.pause(ORDERS, "east").await.unwrap();
+    world.publish(ORDERS, "two").await;
+    let restart = async {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        world.replicate_all(Options::new().window_entries(5)).await;
+        world.admin.resume(ORDERS, "east").await.unwrap();
+    };
+    tokio::join!(world.manager.drained(), restart).0.unwrap();
+    assert_eq!(world.east.has(ORDERS).await, ["one", "two"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn panic_in_the_retention_filter_does_not_end_the_enforcement() {
+    let world = World::new();
+    world.publish(ORDERS, "one").await;
+    let enforce = world.manager.region().enforce_retention(|_| panic!("a bug"));
+    assert!(tokio::time::timeout(Duration::from_secs(200), enforce).await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
 async fn invalid_rules_are_named_and_change_nothing() {
     let world = World::new();
     world.publish(ORDERS, "one").await;
