@@ -1,6 +1,6 @@
 //! The error of the operations on a region.
 
-use georepl_replicator::{ConfigError, PublishError};
+use georepl_replicator::{ConfigError, LimitsError, PublishError};
 use georepl_storage::Advice;
 
 /// Why an operation failed. The message names the cause and, where there is one, the remedy.
@@ -73,19 +73,23 @@ impl Error {
 
 /// Lets `?` convert the errors of the lower layers.
 macro_rules! convert {
-    ($($error:ty),+ $(,)?) => {$(
+    ($kind:ident: $($error:ty),+ $(,)?) => {$(
         impl From<$error> for Error {
             fn from(error: $error) -> Self {
-                Self::other(error)
+                Self::$kind(error)
             }
         }
     )+};
+    ($($error:ty),+ $(,)?) => { $crate::error::convert![other: $($error),+]; };
 }
 pub(crate) use convert;
 
 convert![
     std::io::Error,
+    georepl_storage::CreateError,
     georepl_storage::MetadataError,
+    georepl_storage::OpenError,
+    georepl_storage::ReadError,
     georepl_cursor::AppendError,
     georepl_cursor::ChangeError,
     georepl_cursor::CloseError,
@@ -100,17 +104,14 @@ convert![
     georepl_replicator::CommandRefused,
     georepl_replicator::Ended,
     georepl_replicator::OpenTopicError,
+    georepl_replicator::SchemaError,
     georepl_replicator::message::DecodeError,
     georepl_replicator::source::SourceError,
 ];
 #[cfg(feature = "zookeeper")]
 convert![georepl_storage::ConnectError];
 
-impl From<ConfigError> for Error {
-    fn from(error: ConfigError) -> Self {
-        Self::invalid(error)
-    }
-}
+convert![invalid: georepl_cursor::ParsePositionError, ConfigError, LimitsError];
 
 impl From<PublishError> for Error {
     fn from(error: PublishError) -> Self {

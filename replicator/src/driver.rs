@@ -224,7 +224,8 @@ impl Replicator {
     }
 
     /// Waits until the remote durably has every entry that the topic has now, and no released entry
-    /// is unsent. It does not wait for later entries.
+    /// is unsent. It does not wait for later entries. Without a backlog it trusts the cursor, so it does
+    /// not know of a loss at the remote until a handshake has found it.
     ///
     /// It also waits while the replicator is stopped or blocked, so put a timeout around it and
     /// call [`diagnose`](Self::diagnose) when that expires. A blocked replicator does not notice
@@ -238,12 +239,13 @@ impl Replicator {
             let shared = self.shared();
             let needs_handshake = shared.source.needs_handshake();
             let machine = shared.machine.lock();
-            let has_lost_data = matches!(
-                machine.why(shared.clock.now(), 0).reason,
-                Reason::RemoteAhead { .. }
-                    | Reason::RemoteBehind { .. }
-                    | Reason::CursorBehind { .. }
-            );
+            let has_lost_data = machine.progress().loss.is_some()
+                || matches!(
+                    machine.why(shared.clock.now(), 0).reason,
+                    Reason::RemoteAhead { .. }
+                        | Reason::RemoteBehind { .. }
+                        | Reason::CursorBehind { .. }
+                );
             !has_lost_data && (!needs_handshake || machine.state() == State::Started)
         })
         .await

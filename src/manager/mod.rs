@@ -239,35 +239,40 @@ impl Manager {
     /// # Errors
     /// [`NotFound`](crate::ErrorKind::NotFound) if no topic is being replicated.
     /// Otherwise the first of [`Applied::errors`], or as for [`Replication::drained`]. A replication
-    /// that has failed for good counts until it is started again or its topic is deleted.
+    /// that has failed for good counts until it is started again, or [stopped](Replication::stop).
     pub async fn drained(&self) -> Result<(), Error> {
-        let of = |what: &str, error: Error| Error::new(error.kind(), format!("{what}: {error}"));
-        if let Some((topic, error)) = self.refresh().await.errors.into_iter().next() {
-            return Err(of(&topic, error));
-        }
-        // First, so that a replication that fails in between is in one of the two.
-        let replications = self.replications();
-        if let Some(((topic, remote), failure)) = self.slots().first_failure() {
-            return Err(of(&format!("{topic} to {remote}"), Error::other(failure)));
-        }
+        let replications = self.settled().await?;
         if replications.is_empty() {
             let why = [vec!["no topic is being replicated".to_owned()], self.unmatched()].concat();
             return Err(Error::new(crate::ErrorKind::NotFound, why.join("; ")));
         }
         let drained = |mut it: Replication| async move {
             while let Err(error) = it.drained().await {
+                let (topic, remote) = (it.topic(), it.remote());
                 // The rules may have replaced a replication that was stopped.
-                let was_stopped = it.has_finished() && it.is_stop_requested();
-                if was_stopped {
-                    self.refresh().await;
-                }
-                let next = self.replication(it.topic(), it.remote()).filter(|_| was_stopped);
-                it =
-                    next.ok_or_else(|| of(&format!("{} to {}", it.topic(), it.remote()), error))?;
+                let was_stopped = it.has_finished() && it.progress().failed.is_none();
+                let now = if was_stopped { self.settled().await? } else { Vec::new() };
+                let next = now.into_iter().find(|it| (it.topic(), it.remote()) == (topic, remote));
+                let named = || Error::new(error.kind(), format!("{topic} to {remote}: {error}"));
+                it = next.ok_or_else(named)?;
             }
             Ok(())
         };
         futures::future::try_join_all(replications.into_iter().map(drained)).await.map(drop)
+    }
+
+    /// The running and the failed replications, at a moment at which the rules lack none.
+    async fn settled(&self) -> Result<Vec<Replication>, Error> {
+        loop {
+            let ends = self.slots().ends();
+            if let Some((topic, error)) = self.refresh().await.errors.into_iter().next() {
+                return Err(Error::new(error.kind(), format!("{topic}: {error}")));
+            }
+            let replications = [self.slots().failures(), self.replications()].concat();
+            if self.slots().ends() == ends {
+                return Ok(replications);
+            }
+        }
     }
 
     /// Restricts the rules to the topics that the filter accepts, so that several processes can
@@ -492,6 +497,7 @@ impl Manager {
     /// Call it before a cursor is removed whose backlog the caller counts.
     pub(crate) fn expect_removal(&self, link: Link<'_>) {
         self.0.context.survey.forget_backlog(link);
+        self.slots().forget_failure(link);
     }
 
     pub(crate) fn slots(&self) -> &Slots {

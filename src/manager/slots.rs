@@ -22,8 +22,10 @@ pub(crate) struct Slots(Arc<Mutex<Table>>);
 struct Table {
     /// A slot without a replication is locked by an operation.
     slots: BTreeMap<Key, Option<Replication>>,
-    /// Why the last replication of a slot has failed for good.
-    failures: BTreeMap<Key, String>,
+    /// The last replication of a slot, if it has failed for good.
+    failures: BTreeMap<Key, Replication>,
+    /// How many replications have ended without a failure.
+    ends: u64,
     /// Receives the topic of each slot that becomes free.
     freed: Option<mpsc::UnboundedSender<Arc<str>>>,
 }
@@ -147,8 +149,19 @@ impl Slots {
         self.0.lock().slots.values().flatten().cloned().collect()
     }
 
-    pub(super) fn first_failure(&self) -> Option<(Key, String)> {
-        self.0.lock().failures.first_key_value().map(|(key, why)| (key.clone(), why.clone()))
+    /// The replications that have failed and were not stopped since.
+    pub(super) fn failures(&self) -> Vec<Replication> {
+        let mut table = self.0.lock();
+        table.failures.retain(|_, it| !it.is_stop_requested());
+        table.failures.values().cloned().collect()
+    }
+
+    pub(super) fn forget_failure(&self, (topic, remote): (&str, &str)) {
+        self.0.lock().failures.remove(&key(topic, remote));
+    }
+
+    pub(super) fn ends(&self) -> u64 {
+        self.0.lock().ends
     }
 
     /// Replaces the previous receiver.
@@ -177,8 +190,11 @@ impl Table {
 
 impl Slot {
     /// Frees the slot of a replication that has ended.
-    pub(super) fn free(self, failure: Option<String>) {
-        self.slots.0.lock().failures.extend(failure.map(|why| (self.key.clone(), why)));
+    pub(super) fn free(self, failed: Option<Replication>) {
+        let mut table = self.slots.0.lock();
+        table.ends += u64::from(failed.is_none());
+        table.failures.extend(failed.map(|it| (self.key.clone(), it)));
+        table.slots.insert(self.key.clone(), None);
     }
 }
 

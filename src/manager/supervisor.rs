@@ -154,8 +154,11 @@ impl Drop for FinishOnDrop {
         let failure = self.finish.is_none().then(failure);
         // A caller that has seen the end can start the replication again at once.
         if let Some(slot) = self.slot.take() {
-            let failed = failure.clone().or_else(|| self.replication.progress().failed);
-            slot.free(failed.filter(|_| !self.replication.is_stop_requested()));
+            let replication = &self.replication;
+            let has_failed = failure.is_some() || replication.progress().failed.is_some();
+            slot.free(
+                (has_failed && !replication.is_stop_requested()).then(|| replication.clone()),
+            );
         }
         self.replication.finish(self.finish.unwrap_or(Finish::StoppedOrFailed), failure);
     }

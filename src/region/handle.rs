@@ -484,7 +484,7 @@ impl Region {
     }
 
     /// Closes every topic: it waits for pending appends, records the end, and persists the cursors.
-    /// It ends the streams of [`follow`](Self::follow). It may be repeated, and a later publish opens its topic again.
+    /// It ends the streams of [`follow`](Self::follow). It may be repeated.
     ///
     /// # Errors
     /// [`CloseRegionError`] for the first topic that failed. The others are still closed.

@@ -190,15 +190,14 @@ async fn lost_tail_of_filtered_messages_or_holes_hides_no_new_message() {
         west.catch_up(&east, None).await;
         let west = west.crash(1);
         west.publish(&[2, 3, 4, 5]);
-        west.messages.lock().remove(&3);
         west.catch_up(&east, None).await;
-        assert_eq!(received(&east), [1, 2, 3, 5]);
+        assert_eq!(received(&east), [1, 2, 3, 4, 5]);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn lost_tail_does_not_undo_a_start_position_unless_that_is_lost_too() {
-    for (end, expected) in [(2, &[3, 4][..]), (1, &[1, 3, 4])] {
+async fn lost_tail_does_not_undo_a_start_position_and_needs_a_seek_if_that_is_lost_too() {
+    for end in [2, 1] {
         let (west, east) = (Arc::new(Compacted::default()), Arc::default());
         west.publish(&[1, 2]);
         let cursor = LogCursor::open(west.clone(), "east", StartAt::Latest).await.unwrap();
@@ -207,8 +206,14 @@ async fn lost_tail_does_not_undo_a_start_position_unless_that_is_lost_too() {
         west.catch_up(&east, None).await;
         let west = west.crash(end);
         west.publish(&[3, 4]);
-        west.catch_up(&east, None).await;
-        assert_eq!(received(&east), expected);
+        if end == 1 {
+            let (cursor, replicator) = west.replicate(&east).await;
+            assert!(timeout(HOUR, replicator.drained()).await.is_err());
+            assert!(replicator.why().to_string().contains("lost its tail"), "{}", replicator.why());
+            cursor.close().await.unwrap();
+        }
+        west.catch_up(&east, (end == 1).then(|| StartAt::Position("0:1".parse().unwrap()))).await;
+        assert_eq!(received(&east), [3, 4]);
     }
 }
 
@@ -224,10 +229,12 @@ async fn lost_replicated_tail_is_not_drained_and_retains_the_log_until_a_seek() 
         assert!(timeout(HOUR, replicator.drained()).await.is_err());
         assert_eq!((replicator.diagnose().name(), cursor.retain_from()), ("remote-ahead", 0));
         cursor.close().await.unwrap();
+        // Compaction removes the message at the remote's last position.
+        west.messages.lock().remove(&2);
     }
     west.catch_up(&east, Some(StartAt::Position("0:1".parse().unwrap()))).await;
     assert_eq!(west.replicate(&east).await.0.retain_from(), 3);
-    assert_eq!(received(&east), [1, 2, 3, 4, 5]);
+    assert_eq!(received(&east), [1, 2, 3, 4]);
 }
 
 #[tokio::test(start_paused = true)]

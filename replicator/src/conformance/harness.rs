@@ -85,7 +85,7 @@ pub(super) fn ensure(holds: bool, violation: impl FnOnce() -> String) -> Checked
 }
 
 /// The numbers of the test messages that implementations tend to alter.
-pub(super) const UNUSUAL: Range<u64> = 1_000..1_013;
+pub(super) const UNUSUAL: Range<u64> = 1_000..1_014;
 
 /// The test message with this number.
 pub(super) fn message(number: u64) -> Message {
@@ -104,7 +104,7 @@ pub(super) fn message(number: u64) -> Message {
         7 => message.event_time_ms = Some(1_600_000_000_123),
         8 => message = message.with_property("long", "x".repeat(1_000)),
         9 => message.payload = " padded\n".into(),
-        10 | 11 => message = Message::new("repeated", 1_700_000_000_000).with_key("repeated"),
+        10..=12 => message = Message::new("repeated", 1_700_000_000_000).with_key("repeated"),
         _ => {}
     }
     message

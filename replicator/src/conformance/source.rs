@@ -98,11 +98,18 @@ async fn reads_respect_their_limits(mut it: Subject<'_>) -> Checked {
 }
 
 async fn entry_above_the_byte_limit_is_not_skipped(mut it: Subject<'_>) -> Checked {
+    // A sparse log's cursor first learns how many indexes an entry takes.
+    it.append(0..9).await;
+    it.expect_next(0..9).await?;
     it.append(UNUSUAL).await;
-    let entries = it.read(ReadLimits { entries: 10, bytes: 10_000 }).await?;
-    let next = UNUSUAL.start + entries.len() as u64;
-    expect_messages(&decode(&entries)?, UNUSUAL.start..next, None)?;
-    it.expect_next(next..UNUSUAL.end).await.map(drop)
+    let mut next = UNUSUAL.start;
+    while next < UNUSUAL.end {
+        let entries = it.read(ReadLimits { entries: 20, bytes: 10_000 }).await?;
+        let end = next + entries.len() as u64;
+        expect_messages(&decode(&entries)?, next..end, None)?;
+        next = end;
+    }
+    Ok(())
 }
 
 async fn concurrent_reads_leave_no_gap(mut it: Subject<'_>) -> Checked {

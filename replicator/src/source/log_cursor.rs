@@ -89,8 +89,9 @@ impl LogCursor {
     /// Checkpoints have no fencing, so only one cursor per name may be open: [`close`](Self::close) the earlier one first.
     ///
     /// If the log has lost or replaced acknowledged messages, as in a crash without `fsync`, the cursor goes back to the
-    /// last message that it has replicated, or to where it was started, sought or skipped. If the lost messages
-    /// were replicated, the replicator blocks as [`RemoteAhead`](crate::Reason::RemoteAhead).
+    /// last message that it has replicated. If the lost messages were replicated, the replicator blocks as
+    /// [`RemoteAhead`](crate::Reason::RemoteAhead). If they include the cursor's start or a later seek, skip, quarantine or
+    /// release, reads fail. Either way, seek to the next message that the remote should receive.
     ///
     /// # Errors
     /// The checkpoint is damaged, or it or the log could not be read.
@@ -180,6 +181,9 @@ impl LogCursor {
 
     async fn search(&self, first: u64, end: u64, width: u64, max_bytes: u64) -> Found {
         let error = match log::start(&*self.log) {
+            _ if self.state.lock().tail.needs_seek() => io::Error::other(
+                "the log has lost its tail, and with it the cursor's position; seek to the next message that the remote should receive",
+            ),
             Ok(start) if first >= start => {
                 return log::search(&*self.log, first..end, width, max_bytes).await;
             }
@@ -221,6 +225,15 @@ impl LogCursor {
         let (mut record, last, floor, is_closed) = {
             let mut state = self.state.lock();
             let acknowledged = state.acknowledged_index();
+            if state
+                .machine
+                .progress()
+                .discarded
+                .first()
+                .is_some_and(|at| *at < position(acknowledged))
+            {
+                state.set_floor();
+            }
             state.machine.progress_mut().forget_discarded(|at| at < position(acknowledged));
             let State { owner, tail, machine, holes, .. } = &*state;
             let last = machine.mark_delete_offset().get().checked_sub(1);
@@ -296,7 +309,7 @@ impl State {
         let quarantined = self.machine.progress().kept.keys().next().map(|at| at.entry.get());
         quarantined
             .into_iter()
-            .chain(self.tail.retain_from)
+            .chain(self.tail.retained())
             .fold(self.acknowledged_index(), u64::min)
     }
 
@@ -409,11 +422,12 @@ impl LogSource for LogCursor {
     }
 
     fn is_overtaken(&self) -> bool {
-        log::start(&*self.log).is_ok_and(|start| self.acknowledged_index() < start)
+        let needs_seek = self.state.lock().tail.needs_seek();
+        needs_seek || log::start(&*self.log).is_ok_and(|start| self.acknowledged_index() < start)
     }
 
     fn needs_handshake(&self) -> bool {
-        self.state.lock().tail.retain_from.is_some()
+        self.state.lock().tail.retained().is_some()
     }
 
     async fn acquire(&self) -> Result<u64, SourceError> {
@@ -457,7 +471,7 @@ impl LogSource for LogCursor {
     ) -> Result<(), MarkDeleteRefused> {
         let was_scheduled = self.step(|state| {
             state.machine.mark_delete(through, published)?;
-            state.tail.retain_from = None;
+            state.tail.resolve();
             state.holes.forget_before(through.get().saturating_sub(1));
             Ok(std::mem::replace(&mut state.is_write_scheduled, true))
         })?;
@@ -500,7 +514,7 @@ impl LogSource for LogCursor {
             state.update_end();
             let reset = state.machine.reset(to);
             state.set_floor();
-            state.tail.retain_from = None;
+            state.tail.resolve();
             reset
         };
         self.change(seek).await?.map(drop).map_err(SourceError::closed)
@@ -522,9 +536,12 @@ impl LogSource for LogCursor {
         if index < log::start(&*self.log).map_err(SourceError::unavailable)? {
             return Ok(Fetched::Trimmed);
         }
-        let Found { messages, is_lost, .. } = self.search(index, index + 1, 1, u64::MAX).await;
+        let Found { messages, is_lost, .. } =
+            log::search(&*self.log, index..index + 1, 1, u64::MAX).await;
         match messages.map(|mut messages| messages.pop()) {
             Ok(Some((_, message))) => Ok(Fetched::Entry(encode(index, &message))),
+            // After a loss, compaction may have removed a message that had replaced the remote's last one.
+            Ok(None) if self.needs_handshake() => Ok(Fetched::Absent),
             Ok(None) => Ok(Fetched::Trimmed),
             Err(error) if is_lost => Ok(Fetched::Lost(error.to_string().into())),
             Err(error) => Err(SourceError::unavailable(error)),

@@ -1,7 +1,8 @@
 //! Notices that a plain log has lost acknowledged messages, and decides where its cursor resumes.
 //!
-//! New messages may have taken the lost indexes. A cursor therefore resumes at the highest index for which it has
-//! evidence. Reading filtered messages again is harmless. If replicated ones are lost, the next handshake blocks.
+//! New messages may have taken the lost indexes. After a loss the cursor goes back over the messages
+//! that it has only filtered. If replicated ones are lost too, the next handshake blocks. If going back
+//! could repeat or skip a message, an operator has to seek.
 
 use std::io;
 
@@ -12,7 +13,7 @@ use super::log::{self, Log};
 /// The evidence that a checkpoint stores.
 #[derive(Clone, Copy, prost::Message)]
 pub(super) struct Tail {
-    /// The last acknowledged message, or an earlier one if that could not be read.
+    /// The last acknowledged message, unless it could not be read.
     #[prost(message, optional, tag = "1")]
     last: Option<Fingerprint>,
     /// Where the cursor was put on purpose. Reading the messages before it could send or repeat them.
@@ -22,7 +23,9 @@ pub(super) struct Tail {
     before_floor: Option<Fingerprint>,
     /// After a loss, the log's start. An operator may have to seek back, so retention must wait.
     #[prost(uint64, optional, tag = "4")]
-    pub(super) retain_from: Option<u64>,
+    retain_from: Option<u64>,
+    #[prost(bool, tag = "5")]
+    needs_seek: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
@@ -41,6 +44,20 @@ impl Tail {
     /// Keeps a later opening from going back before `floor`.
     pub(super) const fn set_floor(&mut self, floor: u64) {
         self.floor = floor;
+    }
+
+    /// Set from a loss until it is [resolved](Self::resolve).
+    pub(super) const fn retained(&self) -> Option<u64> {
+        self.retain_from
+    }
+
+    pub(super) const fn needs_seek(&self) -> bool {
+        self.needs_seek
+    }
+
+    /// The remote has agreed, or an operator has sought.
+    pub(super) const fn resolve(&mut self) {
+        (self.retain_from, self.needs_seek) = (None, false);
     }
 
     /// Fingerprints the last acknowledged message, and the one before the floor.
@@ -63,54 +80,48 @@ impl Tail {
         acknowledged: u64,
         log_end: u64,
     ) -> io::Result<u64> {
-        let last = Fingerprint::matches(self.last, log, log_end).await?;
-        let has_lost_floor = self.floor > log_end
-            || Fingerprint::matches(self.before_floor, log, log_end).await? == Some(false);
-        let start = log::start(log)?;
-        let evidence = [
-            Some(self.floor).filter(|_| !has_lost_floor),
-            self.last.filter(|_| last == Some(true)).map(|it| it.index + 1),
-            progress.published().map(|it| it.entry.get() + 1),
-        ];
-        let index = evidence.into_iter().flatten().fold(start, u64::max);
-        let index = index.min(acknowledged).min(log_end);
-        if has_lost_floor || last == Some(false) || acknowledged > log_end {
-            tracing::warn!("the log has lost its tail; reading again from {index}");
-            *self = Self {
-                retain_from: Some(start),
-                ..Self::at(if has_lost_floor { index } else { self.floor.min(index) })
-            };
+        if acknowledged <= log_end
+            && !Fingerprint::is_replaced(self.last, log, acknowledged).await?
+        {
+            return Ok(acknowledged);
         }
+        let start = log::start(log)?.min(log_end);
+        let published = progress.published().map_or(0, |it| it.entry.get() + 1);
+        let index = self.floor.max(published).max(start).min(acknowledged).min(log_end);
+        let mut noted = progress.kept.keys().chain(&progress.discarded);
+        let before_floor = self.before_floor.map_or(0, |it| it.index + 1);
+        let needs_seek = self.needs_seek
+            || self.floor > log_end
+            || noted.any(|it| it.entry.get() >= index)
+            || Fingerprint::is_replaced(self.before_floor, log, before_floor).await?;
+        let index = if needs_seek { start } else { index };
+        tracing::warn!("the log has lost its tail; going back to {index}");
+        *self = Self { retain_from: Some(start), needs_seek, ..Self::at(self.floor.min(index)) };
         Ok(index)
     }
 }
 
 impl Fingerprint {
-    /// The fingerprint of the message at `index`, or the `known` one of an earlier message if that cannot be read.
     async fn update(known: Option<Self>, log: &dyn Log, index: Option<u64>) -> Option<Self> {
         let index = index?;
-        match known.filter(|it| it.index <= index) {
-            Some(known) if known.index == index => Some(known),
-            earlier => Self::read(log, index).await.ok().flatten().or(earlier),
+        match known.filter(|it| it.index == index) {
+            Some(known) => Some(known),
+            None => Self::first(log, index, index + 1).await.ok().flatten(),
         }
     }
 
-    /// Whether the log still has this message. `None` if it is deleted, compacted or corrupt.
-    async fn matches(known: Option<Self>, log: &dyn Log, log_end: u64) -> io::Result<Option<bool>> {
-        Ok(match known {
-            None => None,
-            Some(known) if known.index >= log_end => Some(false),
-            Some(known) => Self::read(log, known.index).await?.map(|found| found == known),
-        })
+    /// Whether this is no longer the last message before `end`, and retention or compaction does not explain that.
+    async fn is_replaced(known: Option<Self>, log: &dyn Log, end: u64) -> io::Result<bool> {
+        let Some(known) = known else { return Ok(false) };
+        Ok(Self::first(log, known.index, known.index + 1).await?.is_some_and(|it| it != known)
+            || Self::first(log, known.index + 1, end).await?.is_some())
     }
 
-    async fn read(log: &dyn Log, index: u64) -> io::Result<Option<Self>> {
-        if index < log::start(log)? {
-            return Ok(None);
-        }
-        let found = log::search(log, index..index + 1, 1, u64::MAX).await;
-        let message = if found.is_lost { None } else { found.messages?.pop() };
-        let checksum = |message| crc32c::crc32c(&log::encode(index, &message));
-        Ok(message.map(|(_, message)| Self { index, checksum: checksum(message) }))
+    /// The first message from `from` to before `end`, unless it is corrupt.
+    async fn first(log: &dyn Log, from: u64, end: u64) -> io::Result<Option<Self>> {
+        let found = log::search(log, from.max(log::start(log)?)..end, 1, 1).await;
+        let first = if found.is_lost { None } else { found.messages?.into_iter().next() };
+        Ok(first
+            .map(|(index, it)| Self { index, checksum: crc32c::crc32c(&log::encode(index, &it)) }))
     }
 }

@@ -74,6 +74,8 @@ impl Topic {
         }
         self.running.retain(|it| !it.replication.has_finished());
         let is_obsolete = |running: &mut Running| match &targets {
+            // It is started again below, if the rules require it.
+            Ok(_) if running.replication.is_stop_requested() => true,
             Ok(targets) => !targets.iter().any(|(remote, options)| {
                 remote.is_same(&running.remote) && !options.needs_restart(&running.options)
             }),

@@ -75,10 +75,11 @@ async fn manager_is_not_drained_after_a_replication_has_failed() {
         world.manager.start(topic, &world.east.remote, Options::new().stop_when_blocked()).unwrap()
     };
     start(PAYMENTS).await;
-    start(ORDERS).await.finished().await;
+    let failed = start(ORDERS).await;
+    failed.finished().await;
     let error = world.manager.drained().await.unwrap_err().to_string();
     assert!(error.starts_with(&format!("{ORDERS} to east: ")), "{error}");
-    world.admin.delete(ORDERS, Mode::Force).await.unwrap();
+    failed.stop();
     world.manager.drained().await.unwrap();
 }
 

@@ -82,7 +82,9 @@ impl<E> Flow<E> {
     /// Every entry was read and acknowledged.
     fn is_at_the_end(&self) -> bool {
         let waits = matches!(self.asking, Asking::Waiting | Asking::Ended(_));
-        self.window.is_empty() && waits && self.reads_in_storage() == 0
+        // A read that waits at the end may follow one that has failed.
+        let has_unread = self.read_retry.is_some() || self.waits_elsewhere();
+        self.window.is_empty() && waits && self.reads_in_storage() == 0 && !has_unread
     }
 
     pub(in crate::machine) fn undecided(&self) -> Option<RangeInclusive<Position>> {
