@@ -250,8 +250,7 @@ impl Manager {
             while let Err(error) = it.drained().await {
                 let (topic, remote) = (it.topic(), it.remote());
                 // The rules may have replaced a replication that was stopped.
-                let was_stopped = it.has_finished() && it.progress().failed.is_none();
-                let now = if was_stopped { self.settled().await? } else { Vec::new() };
+                let now = if it.was_stopped() { self.settled().await? } else { Vec::new() };
                 let next = now.into_iter().find(|it| (it.topic(), it.remote()) == (topic, remote));
                 let named = || Error::new(error.kind(), format!("{topic} to {remote}: {error}"));
                 it = next.ok_or_else(named)?;
@@ -264,12 +263,12 @@ impl Manager {
     /// The running and the failed replications, at a moment at which the rules lack none.
     async fn settled(&self) -> Result<Vec<Replication>, Error> {
         loop {
-            let ends = self.slots().ends();
+            let stops = self.slots().stops();
             if let Some((topic, error)) = self.refresh().await.errors.into_iter().next() {
                 return Err(Error::new(error.kind(), format!("{topic}: {error}")));
             }
-            let replications = [self.slots().failures(), self.replications()].concat();
-            if self.slots().ends() == ends {
+            let replications = self.slots().running_or_failed();
+            if self.slots().stops() == stops {
                 return Ok(replications);
             }
         }

@@ -59,6 +59,8 @@ struct State {
     reload: bool,
     /// How long the requested stop may wait for receipts.
     stop: Option<Duration>,
+    /// It has finished after that request.
+    was_stopped: bool,
     finish: Option<Finish>,
 }
 
@@ -222,6 +224,7 @@ impl Replication {
             metrics: Some(metrics),
             reload: false,
             stop: None,
+            was_stopped: false,
             finish: None,
         });
         let (reported, turn) = Default::default();
@@ -314,6 +317,10 @@ impl Replication {
             state.stop.get_or_insert(timeout);
             is_first
         });
+    }
+
+    pub(super) fn was_stopped(&self) -> bool {
+        self.0.state.borrow().was_stopped
     }
 
     pub(super) fn is_stop_requested(&self) -> bool {
@@ -486,6 +493,7 @@ impl Replication {
                 failure.or(failed).map_or(Phase::Stopped, |it| Phase::Failed(Error::other(it))),
             );
             (state.last.why, state.finish) = (why, Some(finish));
+            state.was_stopped = state.stop.is_some();
         });
         self.0.state.send_modify(|state| state.metrics = None);
     }

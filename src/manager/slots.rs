@@ -24,8 +24,8 @@ struct Table {
     slots: BTreeMap<Key, Option<Replication>>,
     /// The last replication of a slot, if it has failed for good.
     failures: BTreeMap<Key, Replication>,
-    /// How many replications have ended without a failure.
-    ends: u64,
+    /// How many replications have ended on request.
+    stops: u64,
     /// Receives the topic of each slot that becomes free.
     freed: Option<mpsc::UnboundedSender<Arc<str>>>,
 }
@@ -149,19 +149,19 @@ impl Slots {
         self.0.lock().slots.values().flatten().cloned().collect()
     }
 
-    /// The replications that have failed and were not stopped since.
-    pub(super) fn failures(&self) -> Vec<Replication> {
+    /// The running replications, and those that have failed and were not stopped since.
+    pub(super) fn running_or_failed(&self) -> Vec<Replication> {
         let mut table = self.0.lock();
         table.failures.retain(|_, it| !it.is_stop_requested());
-        table.failures.values().cloned().collect()
+        table.failures.values().chain(table.slots.values().flatten()).cloned().collect()
     }
 
     pub(super) fn forget_failure(&self, (topic, remote): (&str, &str)) {
         self.0.lock().failures.remove(&key(topic, remote));
     }
 
-    pub(super) fn ends(&self) -> u64 {
-        self.0.lock().ends
+    pub(super) fn stops(&self) -> u64 {
+        self.0.lock().stops
     }
 
     /// Replaces the previous receiver.
@@ -190,10 +190,13 @@ impl Table {
 
 impl Slot {
     /// Frees the slot of a replication that has ended.
-    pub(super) fn free(self, failed: Option<Replication>) {
+    pub(super) fn free(self, replication: &Replication, has_failed: bool) {
         let mut table = self.slots.0.lock();
-        table.ends += u64::from(failed.is_none());
-        table.failures.extend(failed.map(|it| (self.key.clone(), it)));
+        if replication.is_stop_requested() {
+            table.stops += 1;
+        } else if has_failed {
+            table.failures.insert(self.key.clone(), replication.clone());
+        }
         table.slots.insert(self.key.clone(), None);
     }
 }

@@ -154,11 +154,8 @@ impl Drop for FinishOnDrop {
         let failure = self.finish.is_none().then(failure);
         // A caller that has seen the end can start the replication again at once.
         if let Some(slot) = self.slot.take() {
-            let replication = &self.replication;
-            let has_failed = failure.is_some() || replication.progress().failed.is_some();
-            slot.free(
-                (has_failed && !replication.is_stop_requested()).then(|| replication.clone()),
-            );
+            let has_failed = failure.is_some() || self.replication.progress().failed.is_some();
+            slot.free(&self.replication, has_failed);
         }
         self.replication.finish(self.finish.unwrap_or(Finish::StoppedOrFailed), failure);
     }

@@ -90,11 +90,11 @@ impl LogCursor {
     ///
     /// If the log has lost or replaced acknowledged messages, as in a crash without `fsync`, the cursor goes back to the
     /// last message that it has replicated. If the lost messages were replicated, the replicator blocks as
-    /// [`RemoteAhead`](crate::Reason::RemoteAhead). If they include the cursor's start or a later seek, skip, quarantine or
-    /// release, reads fail. Either way, seek to the next message that the remote should receive.
+    /// [`RemoteAhead`](crate::Reason::RemoteAhead). If the cursor cannot confirm that going back skips and repeats
+    /// nothing, reads fail. Either way, seek to the next message that the remote should receive.
     ///
     /// # Errors
-    /// The checkpoint is damaged, or it or the log could not be read.
+    /// The checkpoint is damaged or could not be read or stored, or the log could not be read.
     pub async fn open(log: Arc<dyn Log>, name: &str, start: StartAt) -> io::Result<Arc<Self>> {
         let named = |error: io::Error| {
             io::Error::new(error.kind(), format!("cannot open cursor {name}: {error}"))
@@ -110,6 +110,10 @@ impl LogCursor {
             runtime: Handle::current(),
             this: this.clone(),
         });
+        // The log may grow back, and then shows the loss no more.
+        if cursor.needs_handshake() {
+            cursor.persist().await.map_err(|error| named(io::Error::other(error)))?;
+        }
         tokio::spawn(follow(cursor.this.clone(), cursor.end.clone(), cursor.dropped.subscribe()));
         Ok(cursor)
     }
@@ -279,10 +283,13 @@ impl State {
             Some(stored) => checkpoint::decode(&stored)?,
             None => Checkpoint { acknowledged: index_of(log, start, log_end)?, ..<_>::default() },
         };
-        let progress = Progress::from_properties(progress).map_err(checkpoint::invalid)?;
+        let mut progress = Progress::from_properties(progress).map_err(checkpoint::invalid)?;
         let mut tail = tail.unwrap_or_else(|| Tail::at(acknowledged));
         let resume = tail.resume(log, &progress, acknowledged, log_end);
         let acknowledged = resume.instrument(tracing::warn_span!("cursor", name)).await?;
+        // New messages will take the indexes of lost ones.
+        progress.kept.split_off(&position(log_end));
+        progress.discarded.split_off(&position(log_end));
         let (from, to) = (Offset::new(acknowledged), Offset::new(log_end));
         let mut state = Self {
             machine: Machine::restored(from, Acked::default(), progress, to),

@@ -89,11 +89,14 @@ impl Tail {
         let published = progress.published().map_or(0, |it| it.entry.get() + 1);
         let index = self.floor.max(published).max(start).min(acknowledged).min(log_end);
         let mut noted = progress.kept.keys().chain(&progress.discarded);
-        let before_floor = self.before_floor.map_or(0, |it| it.index + 1);
-        let needs_seek = self.needs_seek
-            || self.floor > log_end
-            || noted.any(|it| it.entry.get() >= index)
-            || Fingerprint::is_replaced(self.before_floor, log, before_floor).await?;
+        // The handshake confirms the published position, but only its fingerprint confirms the floor.
+        let has_floor = match self.before_floor {
+            _ if self.floor > log_end => false,
+            _ if self.floor <= published.max(start) => true,
+            Some(it) => Fingerprint::first(log, it.index, it.index + 1).await? == Some(it),
+            None => false,
+        };
+        let needs_seek = self.needs_seek || !has_floor || noted.any(|it| it.entry.get() >= index);
         let index = if needs_seek { start } else { index };
         tracing::warn!("the log has lost its tail; going back to {index}");
         *self = Self { retain_from: Some(start), needs_seek, ..Self::at(self.floor.min(index)) };
