@@ -89,6 +89,7 @@ use crate::source::region::{RegionSource, lookup, stops};
 use crate::source::{Arrival, Link, TopicSource};
 
 const SCAN_INTERVAL: Duration = Duration::from_secs(5);
+const LISTINGS_MAX: u32 = 10;
 const SCAN_INTERVAL_MIN: Duration = Duration::from_millis(10);
 /// The log target of the warnings that no progress report shows. `replicate --follow` prints them.
 const NOTICES: &str = "georepl::manager::notices";
@@ -237,7 +238,8 @@ impl Manager {
     /// Cancel-safe.
     ///
     /// # Errors
-    /// [`NotFound`](crate::ErrorKind::NotFound) if no topic is being replicated.
+    /// [`NotFound`](crate::ErrorKind::NotFound) if no topic is being replicated, and
+    /// [`Busy`](crate::ErrorKind::Busy) if replications are stopped faster than it can list them.
     /// Otherwise the first of [`Applied::errors`], or as for [`Replication::drained`]. A replication
     /// that has failed for good counts until it is started again, or [stopped](Replication::stop).
     pub async fn drained(&self) -> Result<(), Error> {
@@ -262,7 +264,7 @@ impl Manager {
 
     /// The running and the failed replications, at a moment at which the rules lack none.
     async fn settled(&self) -> Result<Vec<Replication>, Error> {
-        loop {
+        for _ in 0..LISTINGS_MAX {
             let stops = self.slots().stops();
             if let Some((topic, error)) = self.refresh().await.errors.into_iter().next() {
                 return Err(Error::new(error.kind(), format!("{topic}: {error}")));
@@ -272,6 +274,7 @@ impl Manager {
                 return Ok(replications);
             }
         }
+        Err(Error::new(crate::ErrorKind::Busy, "replications keep being stopped; try again"))
     }
 
     /// Restricts the rules to the topics that the filter accepts, so that several processes can

@@ -28,6 +28,19 @@ impl Replicator {
     /// # Errors
     /// [`CommandRefused`].
     pub async fn seek(&self, to: StartAt) -> Result<u64, CommandRefused> {
+        let source = &self.shared().source;
+        // After a lost tail, a position also ends the quarantine of the messages beyond the log's end.
+        let end = match source.needs_handshake() {
+            true => source.last_position().await.ok(),
+            false => None,
+        };
+        let to =
+            match (to, end.map(|last| last.map(|it| Position::new(it.ledger, it.entry.next())))) {
+                (_, Some(None)) => StartAt::Earliest,
+                (StartAt::Latest, Some(Some(end))) => StartAt::Position(end),
+                (StartAt::Position(at), Some(Some(end))) => StartAt::Position(at.min(end)),
+                _ => to,
+            };
         self.command(Command::Seek(to)).await
     }
 

@@ -283,13 +283,10 @@ impl State {
             Some(stored) => checkpoint::decode(&stored)?,
             None => Checkpoint { acknowledged: index_of(log, start, log_end)?, ..<_>::default() },
         };
-        let mut progress = Progress::from_properties(progress).map_err(checkpoint::invalid)?;
+        let progress = Progress::from_properties(progress).map_err(checkpoint::invalid)?;
         let mut tail = tail.unwrap_or_else(|| Tail::at(acknowledged));
         let resume = tail.resume(log, &progress, acknowledged, log_end);
         let acknowledged = resume.instrument(tracing::warn_span!("cursor", name)).await?;
-        // New messages will take the indexes of lost ones.
-        progress.kept.split_off(&position(log_end));
-        progress.discarded.split_off(&position(log_end));
         let (from, to) = (Offset::new(acknowledged), Offset::new(log_end));
         let mut state = Self {
             machine: Machine::restored(from, Acked::default(), progress, to),

@@ -80,7 +80,9 @@ impl Tail {
         acknowledged: u64,
         log_end: u64,
     ) -> io::Result<u64> {
-        if acknowledged <= log_end
+        let noted = progress.kept.keys().chain(&progress.discarded);
+        let noted_end = noted.map(|it| it.entry.get() + 1).max().unwrap_or(0);
+        if acknowledged.max(noted_end) <= log_end
             && !Fingerprint::is_replaced(self.last, log, acknowledged).await?
         {
             return Ok(acknowledged);
@@ -88,7 +90,6 @@ impl Tail {
         let start = log::start(log)?.min(log_end);
         let published = progress.published().map_or(0, |it| it.entry.get() + 1);
         let index = self.floor.max(published).max(start).min(acknowledged).min(log_end);
-        let mut noted = progress.kept.keys().chain(&progress.discarded);
         // The handshake confirms the published position, but only its fingerprint confirms the floor.
         let has_floor = match self.before_floor {
             _ if self.floor > log_end => false,
@@ -96,7 +97,7 @@ impl Tail {
             Some(it) => Fingerprint::first(log, it.index, it.index + 1).await? == Some(it),
             None => false,
         };
-        let needs_seek = self.needs_seek || !has_floor || noted.any(|it| it.entry.get() >= index);
+        let needs_seek = self.needs_seek || !has_floor || noted_end > index;
         let index = if needs_seek { start } else { index };
         tracing::warn!("the log has lost its tail; going back to {index}");
         *self = Self { retain_from: Some(start), needs_seek, ..Self::at(self.floor.min(index)) };
