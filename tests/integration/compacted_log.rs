@@ -11,7 +11,7 @@ use georepl::cursor::{Position, StartAt};
 use georepl::replicator::conformance::{SourceFixture, check_source};
 use georepl::replicator::message::Message;
 use georepl::replicator::source::{Log, LogCursor, LogSource};
-use georepl::replicator::{LogRemote, Reason, Replicator, ReplicatorConfig};
+use georepl::replicator::{LogRemote, Poison, Reason, Replicator, ReplicatorConfig};
 use georepl_tests::memory_log::MemoryLog;
 use georepl_tests::seed;
 use parking_lot::Mutex;
@@ -28,6 +28,7 @@ struct Compacted {
     checkpoints: Arc<MemoryLog>,
     /// The mistake of reading on after a message that exceeds the byte limit.
     omits_large: bool,
+    quarantines: bool,
 }
 
 impl Compacted {
@@ -44,7 +45,7 @@ impl Compacted {
         let mut messages = self.messages.lock().clone();
         messages.split_off(&end);
         let (end, checkpoints) = (watch::Sender::new(end), self.checkpoints.clone());
-        Arc::new(Self { messages: messages.into(), end, checkpoints, omits_large: false })
+        Arc::new(Self { messages: messages.into(), end, checkpoints, ..*self })
     }
 
     /// Appends the number of each message, or a message from the remote for 0.
@@ -72,6 +73,9 @@ impl Compacted {
             LogCursor::open(self.clone(), "east", StartAt::Earliest).await.expect("it opens");
         let mut config = ReplicatorConfig::new("west", "east", "orders");
         config.limits.read_entries = 4;
+        if self.quarantines {
+            config.poison = Poison::Quarantine { after: 1 };
+        }
         let built = Replicator::builder(config)
             .build(cursor.clone(), Arc::new(LogRemote::new(east.clone())));
         (cursor, built.await.inspect(Replicator::start).expect("it starts"))
@@ -250,6 +254,33 @@ async fn tail_that_is_lost_again_after_a_seek_hides_no_new_message() {
     west.publish(&[3]);
     west.catch_up(&east, None).await;
     assert_eq!(received(&east), [1, 2, 3]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn lost_message_stays_in_quarantine_until_a_seek_and_then_hides_no_new_message() {
+    for on_the_cursor in [false, true] {
+        let west = Arc::new(Compacted { quarantines: true, ..Compacted::default() });
+        let east = Arc::default();
+        west.publish(&[1]);
+        west.append(0, |_| None);
+        west.catch_up(&east, None).await;
+        let west = west.crash(1);
+        let (cursor, replicator) = west.replicate(&east).await;
+        assert!(timeout(HOUR, replicator.drained()).await.is_err());
+        assert_eq!(replicator.quarantine().len(), 1);
+        if !on_the_cursor {
+            replicator.seek(StartAt::Latest).await.unwrap();
+            assert!(replicator.quarantine().is_empty());
+        }
+        replicator.shutdown(HOUR).await;
+        if on_the_cursor {
+            cursor.seek(StartAt::Latest, &|_| {}).await.unwrap();
+        }
+        cursor.close().await.unwrap();
+        west.publish(&[2, 3]);
+        west.catch_up(&east, None).await;
+        assert_eq!(received(&east), [1, 2, 3]);
+    }
 }
 
 #[derive(Default)]

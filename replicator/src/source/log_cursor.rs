@@ -513,7 +513,11 @@ impl LogSource for LogCursor {
     async fn seek(&self, to: StartAt, update: ProgressUpdate<'_>) -> Result<(), SourceError> {
         let index = index_of(&*self.log, to, u64::MAX).map_err(SourceError::unavailable)?;
         let seek = |state: &mut State| {
-            update(state.machine.progress_mut());
+            let progress = state.machine.progress_mut();
+            update(progress);
+            // New messages will take the indexes of a lost tail.
+            progress.kept.split_off(&position(state.log_end));
+            progress.discarded.split_off(&position(state.log_end));
             let to = state.holes.seek(state.machine.mark_delete_offset(), index.min(state.log_end));
             state.update_end();
             let reset = state.machine.reset(to);
