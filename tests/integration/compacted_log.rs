@@ -258,29 +258,22 @@ async fn tail_that_is_lost_again_after_a_seek_hides_no_new_message() {
 
 #[tokio::test(start_paused = true)]
 async fn lost_message_stays_in_quarantine_until_a_seek_and_then_hides_no_new_message() {
-    for on_the_cursor in [false, true] {
-        let west = Arc::new(Compacted { quarantines: true, ..Compacted::default() });
-        let east = Arc::default();
-        west.publish(&[1]);
-        west.append(0, |_| None);
-        west.catch_up(&east, None).await;
-        let west = west.crash(1);
-        let (cursor, replicator) = west.replicate(&east).await;
-        assert!(timeout(HOUR, replicator.drained()).await.is_err());
-        assert_eq!(replicator.quarantine().len(), 1);
-        if !on_the_cursor {
-            replicator.seek(StartAt::Latest).await.unwrap();
-            assert!(replicator.quarantine().is_empty());
-        }
-        replicator.shutdown(HOUR).await;
-        if on_the_cursor {
-            cursor.seek(StartAt::Latest, &|_| {}).await.unwrap();
-        }
-        cursor.close().await.unwrap();
-        west.publish(&[2, 3]);
-        west.catch_up(&east, None).await;
-        assert_eq!(received(&east), [1, 2, 3]);
-    }
+    let west = Arc::new(Compacted { quarantines: true, ..Compacted::default() });
+    let east = Arc::default();
+    west.publish(&[1]);
+    west.append(0, |_| None);
+    west.catch_up(&east, None).await;
+    let west = west.crash(1);
+    let (cursor, replicator) = west.replicate(&east).await;
+    assert!(timeout(HOUR, replicator.drained()).await.is_err());
+    let refused = cursor.seek(StartAt::Latest, &|_| {}).await.unwrap_err();
+    assert!(refused.to_string().contains("Replicator::seek"), "{refused}");
+    assert_eq!(replicator.quarantine().len(), 1);
+    replicator.seek(StartAt::Latest).await.unwrap();
+    assert!(replicator.quarantine().is_empty());
+    west.publish(&[2, 3]);
+    drained(&replicator).await;
+    assert_eq!(received(&east), [1, 2, 3]);
 }
 
 #[derive(Default)]

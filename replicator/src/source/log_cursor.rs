@@ -91,7 +91,8 @@ impl LogCursor {
     /// If the log has lost or replaced acknowledged messages, as in a crash without `fsync`, the cursor goes back to the
     /// last message that it has replicated. If the lost messages were replicated, the replicator blocks as
     /// [`RemoteAhead`](crate::Reason::RemoteAhead). If the cursor cannot confirm that going back skips and repeats
-    /// nothing, reads fail. Either way, seek to the next message that the remote should receive.
+    /// nothing, reads fail. Either way, call [`Replicator::seek`](crate::Replicator::seek) with the next message that the
+    /// remote should receive.
     ///
     /// # Errors
     /// The checkpoint is damaged or could not be read or stored, or the log could not be read.
@@ -511,13 +512,13 @@ impl LogSource for LogCursor {
     }
 
     async fn seek(&self, to: StartAt, update: ProgressUpdate<'_>) -> Result<(), SourceError> {
+        // New messages take the lost indexes, so the incarnation and the quarantine must change too.
+        if self.needs_handshake() && changes_nothing(update) {
+            return Err(SourceError::closed("the log has lost its tail; use Replicator::seek"));
+        }
         let index = index_of(&*self.log, to, u64::MAX).map_err(SourceError::unavailable)?;
         let seek = |state: &mut State| {
-            let progress = state.machine.progress_mut();
-            update(progress);
-            // New messages will take the indexes of a lost tail.
-            progress.kept.split_off(&position(state.log_end));
-            progress.discarded.split_off(&position(state.log_end));
+            update(state.machine.progress_mut());
             let to = state.holes.seek(state.machine.mark_delete_offset(), index.min(state.log_end));
             state.update_end();
             let reset = state.machine.reset(to);
@@ -590,6 +591,14 @@ impl fmt::Debug for LogCursor {
 
 const fn position(index: u64) -> Position {
     Position::new(LEDGER, EntryId(index))
+}
+
+/// A replicator's update always sets the incarnation, or what it knows of the remote's log.
+fn changes_nothing(update: ProgressUpdate<'_>) -> bool {
+    let unused = Progress { incarnation: u64::MAX / 2, ..Progress::default() };
+    let mut updated = unused.clone();
+    update(&mut updated);
+    updated == unused
 }
 
 fn index_of(log: &dyn Log, at: StartAt, end: u64) -> io::Result<u64> {
