@@ -268,7 +268,8 @@ async fn lost_message_stays_in_quarantine_until_a_seek_and_then_hides_no_new_mes
     assert!(timeout(HOUR, replicator.drained()).await.is_err());
     let refused = cursor.seek(StartAt::Latest, &|_| {}).await.unwrap_err();
     assert!(refused.to_string().contains("Replicator::seek"), "{refused}");
-    assert_eq!(replicator.quarantine().len(), 1);
+    let lost = *replicator.quarantine().keys().next().expect("it is still listed");
+    assert!(cursor.fetch(lost).await.is_err(), "a release must wait for the seek");
     replicator.seek(StartAt::Latest).await.unwrap();
     assert!(replicator.quarantine().is_empty());
     west.publish(&[2, 3]);

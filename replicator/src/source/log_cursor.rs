@@ -80,6 +80,7 @@ struct Checkpoint {
 }
 
 const LEDGER: LedgerId = LedgerId(0);
+const NEEDS_SEEK: &str = "the log has lost its tail, and with it the cursor's position; seek to the next message that the remote should receive";
 const WRITE_DELAY: Backoff =
     Backoff { first: Duration::from_millis(100), longest: Duration::from_secs(10) };
 
@@ -186,9 +187,7 @@ impl LogCursor {
 
     async fn search(&self, first: u64, end: u64, width: u64, max_bytes: u64) -> Found {
         let error = match log::start(&*self.log) {
-            _ if self.state.lock().tail.needs_seek() => io::Error::other(
-                "the log has lost its tail, and with it the cursor's position; seek to the next message that the remote should receive",
-            ),
+            _ if self.state.lock().tail.needs_seek() => io::Error::other(NEEDS_SEEK),
             Ok(start) if first >= start => {
                 return log::search(&*self.log, first..end, width, max_bytes).await;
             }
@@ -538,6 +537,10 @@ impl LogSource for LogCursor {
     }
 
     async fn fetch(&self, at: Position) -> Result<Fetched, SourceError> {
+        // A new message may have the index of a released one.
+        if self.step(|it| it.tail.needs_seek() && it.machine.progress().kept.contains_key(&at)) {
+            return Err(SourceError::unavailable(NEEDS_SEEK));
+        }
         let index = at.entry.get();
         if at.ledger != LEDGER || index >= *self.end.borrow() {
             return Ok(Fetched::Absent);
