@@ -34,4 +34,5 @@ pub use remote::{
 #[cfg(feature = "io")]
 #[cfg(feature = "pulsar")]
 pub(crate) use schemas::Lookups;
+#[cfg(feature = "io")]
 pub use schemas::WithSchemas;
