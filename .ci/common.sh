@@ -16,6 +16,17 @@ require() {
     return 1
 }
 
+# On a full disk the bookies become read-only, and each test with real servers waits for its timeout.
+require_disk_space() {
+    local directory free
+    for directory in "${CARGO_TARGET_DIR:-target}" "${TMPDIR:-/tmp}"; do
+        free=$(df --output=avail --block-size=1M "$directory" | tail -1)
+        [ "$free" -ge 2048 ] && continue
+        echo "$directory has only $((free)) MiB free; the tests with real servers need 2 GiB" >&2
+        return 1
+    done
+}
+
 # Downloads BookKeeper and Pulsar, so that no test waits for the network.
 fetch_servers() {
     require javac openjdk-17-jdk-headless

@@ -149,8 +149,9 @@ public final class Cluster {
         // record with the preallocated zeros as its end, and serve an entry with a wrong digest.
         conf.setProperty("journalWriteBufferSizeKB", 8192);
         conf.setProperty("entryLogFilePreallocationEnabled", false);
-        conf.setDiskUsageThreshold(0.98f);
-        conf.setDiskUsageWarnThreshold(0.97f);
+        // The thresholds are shares of the whole disk, of which a large one has gigabytes left at 98 %.
+        conf.setDiskUsageThreshold(0.9999f);
+        conf.setDiskUsageWarnThreshold(0.9998f);
         conf.setMinUsableSizeForEntryLogCreation(1);
         conf.setMinUsableSizeForIndexFileCreation(1);
         conf.setProperty("journalSyncData", false);
