@@ -6,6 +6,8 @@ mod error;
 mod file_id;
 mod queue;
 mod watched;
+#[cfg(target_os = "linux")]
+mod writeback;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -164,6 +166,11 @@ impl Disk for DirectoryDisk {
             File::open(path.parent().unwrap_or(&self.directory))?.sync_all()?;
         }
         self.opened.lock().insert(name.to_owned(), FileId::of(&file)?);
+        #[cfg(target_os = "linux")]
+        if name.ends_with(".entries") {
+            let backend = FileBackend::new(file.try_clone()?)?;
+            return Ok(Box::new(writeback::EarlyWriteback { backend, file }));
+        }
         Ok(Box::new(FileBackend::new(file)?))
     }
 
