@@ -48,6 +48,13 @@ impl<T> Mailbox<T> {
         self.extend([item]);
     }
 
+    /// As [`push`](Self::push), but after `close` it returns the item.
+    pub(crate) fn try_push(&self, item: T) -> Result<(), T> {
+        let mut item = Some(item);
+        self.fill(|held| held.extend(item.take()));
+        item.map_or(Ok(()), Err)
+    }
+
     /// Adds a batch under one lock and with at most one wake-up. After `close` it is dropped.
     ///
     /// `items` is iterated under the mailbox's lock and must not use the mailbox.

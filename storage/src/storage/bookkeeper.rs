@@ -120,7 +120,7 @@ impl BookKeeperConnector {
         let store = ZooKeeperMetadata::connect_with(config.metadata, security).await?;
         let registry = Arc::new(ZooKeeperRegistry::follow(&store).await.with_placement(placement));
         let kind = Kind::BookKeeper { read_run_entries: config.bookies.limits.batch_entries_max };
-        let bookies = TcpBookies::new(registry.clone(), config.bookies);
+        let bookies = TcpBookies::new(registry.clone(), config.bookies).detecting_batch_reads();
         let transport = Arc::new(bookies.with_frame_bytes_max(frame_bytes_max));
         Ok(Storage { transport, store: Arc::new(store), registry, kind })
     }

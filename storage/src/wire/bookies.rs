@@ -1,5 +1,7 @@
 //! Bookies over TCP.
 
+mod batch_reads;
+
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
@@ -8,6 +10,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
+use self::batch_reads::BatchReads;
 use super::auth::AuthPlugin;
 use super::connection::driver::{self, Asked, Means};
 use super::connection::{Limits, Security};
@@ -56,6 +59,7 @@ impl fmt::Debug for TcpConfig {
 pub struct TcpBookies {
     resolver: Arc<dyn BookieResolver>,
     means: Means,
+    detects_batch_reads: bool,
     runtime: Handle,
     bookies: Mutex<HashMap<BookieId, Lanes>>,
 }
@@ -66,6 +70,7 @@ struct Lanes {
     main: Arc<Mailbox<Asked>>,
     /// In v2: the connection in v3.
     side: Option<Arc<Mailbox<Asked>>>,
+    batch_reads: Option<BatchReads>,
     activity: Arc<Activity>,
 }
 
@@ -80,7 +85,16 @@ impl TcpBookies {
         limits.security = if tls.is_some() { Security::StartTls } else { Security::Plain };
         limits.auth_plugin = auth.as_ref().map(|plugin| plugin.name().to_owned());
         let means = Means { limits, frame_bytes_max: FRAME_BYTES_MAX, tls, auth };
-        Self { resolver, means, runtime: Handle::current(), bookies: Mutex::default() }
+        let (runtime, bookies) = (Handle::current(), Mutex::default());
+        Self { resolver, means, detects_batch_reads: false, runtime, bookies }
+    }
+
+    /// In v3, uses batch reads with the bookies that support them.
+    #[must_use]
+    #[cfg_attr(not(feature = "zookeeper"), expect(dead_code, reason = "only BookKeeper has them"))]
+    pub(crate) const fn detecting_batch_reads(mut self) -> Self {
+        self.detects_batch_reads = true;
+        self
     }
 
     /// Sets the frame size limit of new connections to the bookies' `nettyMaxFrameSizeBytes`.
@@ -95,10 +109,10 @@ impl TcpBookies {
 
     fn lanes(&self, bookie: &BookieId, address: BookieAddress) -> Lanes {
         let activity = Arc::<Activity>::default();
-        let lane = |protocol| {
+        let lane = |protocol, batch_entries_max| {
             let mailbox = Arc::new(Mailbox::new());
             let mut means = self.means.clone();
-            means.limits.protocol = protocol;
+            (means.limits.protocol, means.limits.batch_entries_max) = (protocol, batch_entries_max);
             // Jitter, so that clients that have lost a bookie together do not come back together.
             means.limits.retry_first =
                 means.limits.retry_first.mul_f64(0.75 + fastrand::f64() / 2.0);
@@ -112,9 +126,12 @@ impl TcpBookies {
             self.runtime.spawn(run);
             mailbox
         };
-        let main = lane(self.means.limits.protocol);
-        let side = (self.means.limits.protocol == Protocol::V2).then(|| lane(Protocol::V3));
-        Lanes { address, main, side, activity }
+        let Limits { protocol, batch_entries_max, .. } = self.means.limits;
+        let main = lane(protocol, batch_entries_max);
+        let side = (protocol == Protocol::V2).then(|| lane(Protocol::V3, 1));
+        let batch_reads = (self.detects_batch_reads && protocol == Protocol::V3)
+            .then(|| BatchReads::new(lane(Protocol::V2, batch_reads::ENTRIES_MAX), main.clone()));
+        Lanes { address, main, side, batch_reads, activity }
     }
 }
 
@@ -144,6 +161,7 @@ impl BookieTransport for TcpBookies {
         if let Some(side) = &lanes.side {
             ask(side, batch.extract_if(.., |request| needs_v3(&request.body)).collect());
         }
+        lanes.batch_reads.iter().for_each(|it| it.submit(batch, sink));
         ask(&lanes.main, std::mem::take(batch));
     }
 

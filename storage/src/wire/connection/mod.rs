@@ -35,7 +35,7 @@ pub struct Limits {
     pub lac_wait: Duration,
     /// The maximum number of entries in a batch read, which exists only in v2. Bookies before 4.17
     /// close the connection when they get one, so keep it at 1 unless all are newer. A response has
-    /// at most 1 MiB, or one entry.
+    /// at most 1 MiB, or one entry. In v3, a [`Storage`](crate::Storage) detects batch reads by itself.
     pub batch_entries_max: u32,
     /// The limit for bytes of requests that wait for a response. A batch counts until all its
     /// responses have arrived. Further requests fail with
