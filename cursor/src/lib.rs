@@ -130,7 +130,7 @@ pub use listing::topics_assuming;
 pub use managed_ledger::{AppendBatch, AppendPermit, StoredTopic, WeakManagedLedger};
 #[cfg(feature = "io")]
 #[doc(hidden)]
-pub use names::{full_name, key_name};
+pub use names::{full_name, key_name, persistence_path};
 #[doc(hidden)]
 pub use position::{ParsePositionError, Place};
 #[doc(hidden)]

@@ -47,7 +47,7 @@ pub fn check_topic_name(name: &str) -> Result<(), InvalidName> {
 /// The name of a topic's managed ledger: `persistent://tenant/namespace/topic` becomes
 /// `tenant/namespace/persistent/topic`, with the topic's own name encoded; a name without a
 /// scheme is one already.
-pub(crate) fn persistence_path(name: &str) -> Result<String, InvalidName> {
+pub fn persistence_path(name: &str) -> Result<String, InvalidName> {
     let invalid = || InvalidName::Malformed(name.to_owned());
     bounded(name)?;
     let path = match name.strip_prefix("persistent://") {

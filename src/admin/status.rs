@@ -1,5 +1,8 @@
 //! The health of a region: its bookies, topics and cursors.
 
+#[cfg(feature = "pulsar")]
+mod shards;
+
 use std::collections::BTreeMap;
 
 use georepl_cursor::{ManagedCursor, ManagedLedgerInternalStats, Position};
@@ -88,6 +91,9 @@ pub struct TopicStatus {
     /// The clusters that replicate to it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub received: Vec<Arrival>,
+    /// For a Pulsar source with shards, the remotes to which no process replicates it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unowned: Vec<String>,
 }
 
 /// The state of a cursor.
@@ -112,6 +118,12 @@ pub struct CursorStatus {
     /// For a Pulsar source, the address of the process that is connected to the subscription.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
+    /// For a Pulsar source, the shard of the last such process, such as `2/4`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub shard: Option<String>,
+    /// If that process has access to the source's bookies: `bookies`, or `broker: ` and the reason.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub read_path: Option<String>,
     /// For a Pulsar source, the subscriptions whose positions go to this cursor's remote.
     #[cfg(feature = "pulsar")]
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -155,6 +167,12 @@ impl Admin {
                 ));
             }
             marked = region.client().marked().await.map_err(Error::other)?;
+        }
+        #[cfg(feature = "pulsar")]
+        let mut topics = topics;
+        #[cfg(feature = "pulsar")]
+        if let Some(source) = self.source().pulsar() {
+            warnings.extend(shards::mark_unowned(&mut topics, &source.anchor_name("")));
         }
         let healthy = writable == bookies.len()
             && marked.is_empty()
@@ -251,6 +269,8 @@ impl Admin {
                 replicating: found.is_replicating,
                 paused: stored.paused_for.is_some(),
                 owner: stored.owner,
+                shard: stored.shard,
+                read_path: stored.read_path,
                 #[cfg(feature = "pulsar")]
                 subscriptions: stored.subscriptions,
                 quarantine: QuarantineSummary::new(
@@ -265,7 +285,8 @@ impl Admin {
         cursors.sort_by(|a, b| a.cursor.cmp(&b.cursor));
         let (state, reason, received) = (record.state, record.refusal, record.arrivals);
         let (entries, bytes) = (record.entries, record.bytes);
-        (TopicStatus { topic, state, reason, entries, bytes, cursors, received }, warnings)
+        let unowned = Vec::new();
+        (TopicStatus { topic, state, reason, entries, bytes, cursors, received, unowned }, warnings)
     }
 }
 

@@ -160,6 +160,7 @@ impl Admin {
         };
         let assess = |(remote, stored): (String, ReplicationRecord)| {
             let activity = self.manager.replication(topic, &remote).and_then(|it| it.activity());
+            let has_rules = has_rules && self.manager.is_in_shard(topic);
             let subject =
                 Subject { topic, remote: &remote, address: Some(&self.address), has_rules };
             let found = assess(subject, &stored, activity.as_ref());

@@ -40,10 +40,15 @@ pub(crate) async fn run() -> ExitCode {
             Command::OnRegion(RegionCommand::Serve { .. }) => "georepl=warn",
             Command::OnRegion(RegionCommand::Replicate(args)) if args.follow => {
                 "georepl::manager::losses=warn,georepl::manager::notices=warn,\
-                 georepl_replicator::pulsar::failover=warn"
+                 georepl_replicator::pulsar::failover=warn,\
+                 georepl_replicator::pulsar::source::bookies=warn"
             }
             Command::OnRegion(RegionCommand::Replicate(_)) => {
-                "georepl::manager::notices::backup=warn"
+                "georepl::manager::notices::backup=warn,\
+                 georepl_replicator::pulsar::source::bookies=warn"
+            }
+            Command::OnRegion(RegionCommand::Verify(_) | RegionCommand::Cutover(_)) => {
+                "georepl_replicator::pulsar::source::bookies=warn"
             }
             _ => "off",
         };

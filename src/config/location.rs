@@ -5,21 +5,16 @@ use std::fmt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use georepl::Error;
 use georepl::cursor::ManagedLedgerConfig;
-use georepl::storage::{MetadataServiceUri, Storage};
+use georepl::storage::MetadataServiceUri;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use super::access::Access;
-use super::address::{Address, Malformed, has_scheme, normalized, scheme, write_suffix};
+use super::address::{Address, Malformed, has_scheme, scheme};
+use super::cluster::{Cluster, ENTRY_BYTES_MAX};
 use super::directory;
 use super::pulsar::Pulsar;
-
-/// The largest entry that a region stores. A topic's append budget holds four of them.
-const ENTRY_BYTES_MAX: usize = 16 << 20;
-/// Room in a bookie's frame for the request header, the entry header and the digest.
-const FRAME_OVERHEAD_BYTES: usize = 256;
+use super::reading::Reading;
 
 /// A directory path or a cluster address.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,14 +25,6 @@ pub(crate) enum Location {
     Cluster(Cluster),
     /// A Pulsar source. Its state is in the cluster, so it has no owner process.
     Pulsar(Box<Pulsar>),
-}
-
-/// A BookKeeper cluster, its connection options and, optionally, the name of its region.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Cluster {
-    uri: MetadataServiceUri,
-    pub(super) access: Box<Access>,
-    name: Option<String>,
 }
 
 impl Location {
@@ -58,6 +45,16 @@ impl Location {
         Ok(location)
     }
 
+    /// Fails unless the source is Pulsar, or `reading` is the default.
+    pub(crate) fn with_reading(mut self, reading: Reading) -> Result<Self, &'static str> {
+        match &mut self {
+            Self::Pulsar(pulsar) => *pulsar.reading = reading,
+            _ if reading == Reading::default() => {}
+            _ => return Err("it needs a Pulsar cluster as the source"),
+        }
+        Ok(self)
+    }
+
     /// Topic settings for a directory. Its bookies have no frame size limit, so it can receive the
     /// large entries that Pulsar writes.
     pub(crate) fn directory_ledger_config() -> ManagedLedgerConfig {
@@ -68,7 +65,8 @@ impl Location {
     pub(crate) fn socket_directory(&self) -> PathBuf {
         match self {
             Self::Directory(directory) => directory.clone(),
-            Self::Cluster(cluster) => cluster.socket_directory(),
+            // The same for all addresses of a cluster.
+            Self::Cluster(cluster) => own_subdirectory(cluster.uri.to_string().as_bytes()),
             // No process listens there.
             Self::Pulsar(_) => own_directory().join("pulsar"),
         }
@@ -80,41 +78,9 @@ impl Location {
             Self::Directory(directory) => {
                 Self::Directory(std::path::absolute(&directory).unwrap_or(directory))
             }
-            Self::Cluster(cluster) => {
-                let access = Box::new(cluster.access.absolute());
-                Self::Cluster(Cluster { access, ..cluster })
-            }
+            Self::Cluster(cluster) => Self::Cluster(cluster.absolute()),
             Self::Pulsar(pulsar) => Self::Pulsar(Box::new(pulsar.absolute())),
         }
-    }
-}
-
-impl Cluster {
-    /// The region's name, if the address has one.
-    pub(crate) fn name(&self) -> Option<&str> {
-        self.name.as_deref()
-    }
-
-    /// Topic settings whose entry size limit follows `bookie-frame-size`.
-    pub(crate) fn ledger_config(&self) -> ManagedLedgerConfig {
-        let default = ManagedLedgerConfig::default();
-        let fitting = self.access.frame_bytes_max.map_or(0, |bytes| bytes - FRAME_OVERHEAD_BYTES);
-        let entry_bytes_max = fitting.clamp(default.entry_bytes_max, ENTRY_BYTES_MAX);
-        ManagedLedgerConfig { entry_bytes_max, ..default }
-    }
-
-    pub(crate) async fn connect(&self) -> Result<Storage, Error> {
-        self.access.connector(self.uri.clone())?.connect().await.map_err(Error::other)
-    }
-
-    /// Reads the secrets of the address, without connecting.
-    pub(crate) fn check_secrets(&self) -> Result<(), Error> {
-        self.access.connector(self.uri.clone()).map(drop)
-    }
-
-    /// The same directory for all addresses of a cluster, private to this user.
-    fn socket_directory(&self) -> PathBuf {
-        own_subdirectory(self.uri.to_string().as_bytes())
     }
 }
 
@@ -173,10 +139,7 @@ impl TryFrom<PathBuf> for Location {
                 ))),
             };
         };
-        let Address { url, options, name } = Address::split(text);
-        let access = Access::read(options).map_err(Malformed)?;
-        let uri = normalized(url).parse().map_err(|error| Malformed(format!("{error}")))?;
-        Ok(Self::Cluster(Cluster { uri, access: Box::new(access), name }))
+        Cluster::read(text).map(Self::Cluster)
     }
 }
 
@@ -203,13 +166,6 @@ impl fmt::Display for Location {
             Self::Cluster(cluster) => cluster.fmt(f),
             Self::Pulsar(pulsar) => pulsar.fmt(f),
         }
-    }
-}
-
-impl fmt::Display for Cluster {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.uri.fmt(f)?;
-        write_suffix(f, self.access.options(), self.name())
     }
 }
 

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::address::{
     Address, Malformed, SecretOptions, check_name, normalized, scheme, seconds, write_suffix,
 };
+use super::reading::Reading;
 
 /// Such as `pulsar+ssl://host:6651?ca=file:ca.pem&token=env:TOKEN#east`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,6 +32,8 @@ pub(crate) struct Pulsar {
     timeout_seconds: Option<NonZeroU16>,
     options: Box<PulsarOptions>,
     name: Option<String>,
+    /// Set by flags or keys, so it is not part of the text.
+    pub(crate) reading: Box<Reading>,
 }
 
 impl Pulsar {
@@ -80,7 +83,8 @@ impl Pulsar {
 
     /// The cluster as a source. It connects on first use.
     pub(crate) fn source(&self) -> Result<Arc<PulsarSource>, Error> {
-        Ok(PulsarSource::new(self.config()?, self.options()?)?)
+        let source = PulsarSource::new(self.config()?, self.options()?)?;
+        self.reading.apply_to_source(&source).map(|()| source)
     }
 
     fn config(&self) -> Result<PulsarConfig, Error> {
@@ -175,6 +179,7 @@ impl FromStr for Pulsar {
             oauth2: BTreeMap::new(),
             timeout_seconds: None,
             options: Box::default(),
+            reading: Box::default(),
             order,
             name,
         };

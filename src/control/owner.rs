@@ -108,9 +108,10 @@ impl Owner {
         handler: Handler,
     ) -> Result<Arc<Self>, Failure> {
         let location = Location::Pulsar(Box::new(address.clone())).absolute();
+        let manager = Manager::for_pulsar(address.source()?);
+        address.reading.apply_to_manager(&manager);
         // A shell would split the address at `&`.
-        let admin =
-            Admin::new(Manager::for_pulsar(address.source()?)).address(format!("'{location}'"));
+        let admin = Admin::new(manager).address(format!("'{location}'"));
         Ok(Arc::new(Self::new(admin, location, purpose, handler)))
     }
 

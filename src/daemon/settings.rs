@@ -35,6 +35,9 @@ impl Settings {
     pub(super) fn new(config: Config) -> Result<Self, Error> {
         logging::filter(&config)?;
         if let Location::Pulsar(address) = &config.region.0 {
+            if let Some(bookies) = &config.from_bookies {
+                bookies.0.0.check_secrets().map_err(|error| config.error("from_bookies", error))?;
+            }
             address.source().map_err(|error| config.error("source", error))?;
             let tables = [
                 ("listener", config.listener.is_some()),
@@ -95,7 +98,15 @@ impl Settings {
         let address = |it: &Self| it.listener.as_ref().map(|listener| listener.address);
         let limits = |it: &Self| it.listener.as_ref().map(|listener| listener.limits.clone());
         let region = |it: &Self| it.region().clone().absolute();
+        let (new, old) = (&self.config, &running.config);
         let changes = [
+            ("from_bookies", "it", new.from_bookies != old.from_bookies),
+            (
+                "bookie_bytes_per_second",
+                "it",
+                new.bookie_bytes_per_second != old.bookie_bytes_per_second,
+            ),
+            ("shard", "it", new.shard != old.shard),
             ("region", "it", region(self) != region(running)),
             ("log.format", "it", self.config.log.format != running.config.log.format),
             ("limits.bookie_cache", "it", self.bookie_cache() != running.bookie_cache()),

@@ -36,6 +36,8 @@ pub(super) struct Context {
     pub(super) losses: Arc<Losses>,
     pub(super) survey: Survey,
     pub(super) filter: Mutex<Option<TopicFilter>>,
+    #[cfg(feature = "pulsar")]
+    pub(super) shard: std::sync::OnceLock<super::Shard>,
     /// By remote. The rules and the replications own them.
     quotas: Mutex<BTreeMap<String, Weak<Quota>>>,
 }
@@ -52,6 +54,8 @@ impl Context {
             losses: losses.clone(),
             survey: Survey::new(source.clone(), slots.clone(), metrics.clone(), losses),
             filter: Mutex::default(),
+            #[cfg(feature = "pulsar")]
+            shard: <_>::default(),
             quotas: Mutex::default(),
             source,
             slots,
@@ -85,6 +89,8 @@ impl Context {
             unloadable_since: <_>::default(),
             #[cfg(feature = "pulsar")]
             attempt_start: tokio::time::Instant::now().into(),
+            #[cfg(feature = "pulsar")]
+            shard: self.shard.get().copied(),
             hold: source.region().map(|it| it.holds().hold(&topic, Some(remote.name.clone()))),
             quota: self.quota(remote.name()),
             remote: remote.clone(),

@@ -28,6 +28,8 @@ mod retries;
 mod rules;
 #[cfg(feature = "pulsar")]
 mod seeding;
+#[cfg(feature = "pulsar")]
+mod shard;
 pub(crate) mod slots;
 mod stall;
 mod start;
@@ -81,6 +83,9 @@ pub use crate::pattern::Pattern;
 // Public for the other crates, the tests and released programs, but not in the reference.
 #[doc(hidden)]
 pub use self::discovery::TopicWatch;
+#[cfg(feature = "pulsar")]
+#[doc(hidden)]
+pub use self::shard::Shard;
 #[cfg(feature = "pulsar")]
 #[doc(hidden)]
 pub use self::subscriptions::{SubscriptionPositions, SubscriptionStore};
@@ -288,6 +293,25 @@ impl Manager {
         if let Some(reconciler) = &*self.0.reconciler.lock() {
             drop(reconciler.request(None));
         }
+    }
+
+    /// Restricts the rules to a shard of a Pulsar source, and records that with its anchors. Call it once.
+    #[cfg(feature = "pulsar")]
+    #[doc(hidden)]
+    pub fn set_shard(&self, shard: Shard) {
+        let shard = *self.0.context.shard.get_or_init(|| shard);
+        self.set_topic_filter(move |topic| shard.contains(topic));
+    }
+
+    /// Whether the topic is in this process's shard, or there are no shards.
+    #[doc(hidden)]
+    pub fn is_in_shard(&self, topic: &str) -> bool {
+        #[cfg(feature = "pulsar")]
+        if let Some(shard) = self.0.context.shard.get() {
+            return shard.contains(topic);
+        }
+        let _ = topic;
+        true
     }
 
     /// Sets how often a region on BookKeeper or a Pulsar source is listed, to find new topics. The

@@ -59,6 +59,8 @@ const RECHECK_SPACING: Duration = Duration::from_millis(200);
 const RECHECK_IDLE_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(super) struct Supervisor {
+    #[cfg(feature = "pulsar")]
+    pub(super) shard: Option<super::Shard>,
     pub(super) source: Arc<dyn TopicSource>,
     pub(super) remote: Remote,
     pub(super) quota: Arc<Quota>,

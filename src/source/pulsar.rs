@@ -11,6 +11,8 @@
 //! | `restored` | empty if the anchor replaces a lost one; then the first restored entry, until the remote was searched for it |
 //! | `backed-up` | empty; the last run was a backup that has succeeded and ended |
 //! | `evicted` | how many entries of the backlog only the connected process still has |
+//! | `shard` | the shard of the last process that replicated the topic, such as `2/4` |
+//! | `read-path` | with access to the bookies: `bookies`, or `broker: ` and the reason |
 //! | `schemas` | why the remote has rejected a schema version |
 //! | `policies` | why a policy was not copied |
 //! | `seed` | the last entry that the remote has from a restore or through another cluster, and its topic, as JSON |
@@ -57,6 +59,7 @@ pub(crate) const UNSYNCED: &str = "unsynced";
 pub(crate) const UNSELECTED: &str = "unselected";
 pub(crate) const ORIGIN: Place = Place { ledger: LedgerId(0), entries: 0 };
 pub(crate) const EVICTED: &str = "evicted";
+pub(crate) const SHARD: &str = "shard";
 pub(crate) const RESUME: &str = "resume";
 pub(crate) const SEED: &str = "seed";
 pub(crate) const BACKED_UP: &str = "backed-up";
@@ -139,6 +142,8 @@ impl TopicSource for ClusterSource {
                 options: super::RunOptions::of(&progress),
                 paused_for: paused_for(&notes),
                 stop: stall(&notes),
+                shard: notes.get(SHARD).cloned(),
+                read_path: notes.get(anchor::READ_PATH).filter(|_| owner.is_some()).cloned(),
                 owner,
                 loss: super::remote_loss(&progress).or_else(|| evicted.map(describe_evicted)),
                 lost_entries: lost_before(&ledgers, &progress, place),
@@ -385,8 +390,10 @@ impl TopicSource for ClusterSource {
 /// Whether a run has replicated everything, and has left nothing for the next one to do or to check.
 pub(crate) fn is_settled(anchor: &AnchorState) -> bool {
     let AnchorState { is_recorded, backlog, gap, progress, notes, .. } = anchor;
-    let is_result =
-        |key: &String| [FIRST, FIRST_SYNC, SUBSCRIPTIONS, UNSELECTED, "sender"].contains(&&**key);
+    let is_result = |key: &String| {
+        [FIRST, FIRST_SYNC, SUBSCRIPTIONS, UNSELECTED, SHARD, anchor::READ_PATH, "sender"]
+            .contains(&&**key)
+    };
     *is_recorded
         && (*backlog, gap, &progress.loss) == (0, &None, &None)
         && progress.incarnation > 0

@@ -58,6 +58,8 @@ pub(crate) struct ReplicationRecord {
     pub(crate) stop: Option<Stop>,
     /// The address of the process that is connected to a Pulsar source's anchor.
     pub(crate) owner: Option<String>,
+    pub(crate) shard: Option<String>,
+    pub(crate) read_path: Option<String>,
     pub(crate) gap: Option<Gap>,
     /// Why the subscriptions, the schemas or the policies were not copied. Those of kind `Unreachable` may pass.
     pub(crate) sync_problems: Vec<Error>,

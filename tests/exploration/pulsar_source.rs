@@ -1,6 +1,8 @@
 //! The gap rules of a Pulsar source, against a broker that withholds markers, rolls ledgers over,
 //! trims, expires and skips at any moment. It also filters messages, and skips those that it has lost.
 //!
+//! The bookies can take over in a closed ledger, and the broker again at any moment.
+//!
 //! The rules: no message is passed without being replicated or reported; nothing is reported unless
 //! Pulsar has moved the anchor or lost the entry; a certain gap has an entry in it; a message that is only
 //! slow is never called undelivered; and everything is replicated in the end.
@@ -27,6 +29,10 @@ struct Model {
     has_expired: bool,
     was_moved: bool,
     reader: Reader,
+    /// Where the bookies read, while they replace the broker's reader.
+    bookies: Option<Place>,
+    /// The markers that they have found.
+    markers: BTreeSet<Position>,
 
     machine: Machine<()>,
     /// The question in flight, and the broker's answer once it has handled it.
@@ -66,6 +72,7 @@ struct Budget {
     rollovers: u8,
     moves: u8,
     restarts: u8,
+    handovers: u8,
 }
 
 #[derive(Clone, Hash)]
@@ -89,6 +96,9 @@ enum Action {
     Skip(u64),
     Dispatch,
     Receive,
+    ToBookies,
+    ReadBookies,
+    ToBroker,
     Poll,
     Handle,
     Respond,
@@ -106,6 +116,7 @@ const INSPECTED: u32 = 8;
 const HARMLESS_TRIM: u32 = 16;
 const UNDELIVERED: u32 = 32;
 const UNREADABLE: u32 = 64;
+const FROM_BOOKIES: u32 = 128;
 
 fn place(ledger: usize, entries: usize) -> Place {
     Place { ledger: LedgerId(ledger as u64), entries: entries as u64 }
@@ -131,6 +142,8 @@ impl Model {
             has_expired: false,
             was_moved: false,
             reader: Reader::at(start),
+            bookies: None,
+            markers: BTreeSet::new(),
             machine: Machine::new(start, None, None),
             request: None,
             unacknowledged: VecDeque::new(),
@@ -168,12 +181,16 @@ impl Model {
             Question::Survey => {
                 let named = self.entries().last().into_iter().chain(self.anchor.entry_before());
                 // Entries that were in flight at an earlier periodic survey have arrived.
-                let is_periodic = self.special != Kind::Marker && self.reader.in_flight.is_empty();
+                let is_periodic = self.special != Kind::Marker
+                    && self.reader.in_flight.is_empty()
+                    && self.bookies.is_none();
                 let read = is_periodic.then_some(self.reader.read);
                 Answer::Survey(self.listed(), named.collect(), self.stamp.is_some(), read)
             }
+            Question::MarkDelete if self.bookies.is_some() => Answer::MarkDelete(place(0, 0)),
             Question::MarkDelete => Answer::MarkDelete(self.reader.mark_delete),
             Question::IsWithheld(at) => Answer::Entry(match self.kind(at) {
+                _ if self.markers.contains(&at) => Inspection::Withheld,
                 _ if !self.listed().retains(Place::before(at)) => Inspection::Unreadable(at),
                 Kind::Lost => Inspection::Unreadable(at),
                 Kind::Marker => Inspection::Withheld,
@@ -188,6 +205,13 @@ impl Model {
     fn restart(&mut self, at: Place, machine: Machine<()>) {
         (self.machine, self.reader, self.request) = (machine, Reader::at(at), None);
         self.unacknowledged.clear();
+        self.bookies = None;
+    }
+
+    /// The entry after `place`, if it is in a closed ledger. The bookies may still have a trimmed one.
+    fn next_closed(&self, place: Place) -> Option<Position> {
+        let next = self.entries().find(|at| Place::before(*at) >= place)?;
+        (next.ledger.get() + 1 < self.ledgers.len() as u64).then_some(next)
     }
 
     fn report(&mut self, gap: Gap) -> Result<(), String> {
@@ -210,6 +234,9 @@ impl Model {
             && let Some(step) = self.machine.poll()
         {
             match step {
+                Step::Deliver(at, ()) if self.unacknowledged.back() >= Some(&at) => {
+                    return Err(format!("{at} was delivered twice"));
+                }
                 Step::Deliver(position, ()) => self.unacknowledged.push_back(position),
                 Step::Ask(question) => self.request = Some((question, None)),
                 Step::Report(gap) => self.report(gap)?,
@@ -222,12 +249,17 @@ impl Model {
                 }
                 Step::Undelivered(at) => return Err(format!("a false alarm: {at} is undelivered")),
                 _ => {
-                    self.reader = Reader::at(self.machine.place());
+                    (self.reader, self.bookies) = (Reader::at(self.machine.place()), None);
                     self.seen |= REOPENED;
                 }
             }
         }
         Ok(())
+    }
+
+    /// The place after the last entry that the current reader has delivered.
+    fn after_delivered(&self) -> Option<Place> {
+        self.machine.reader_ack().map(|it| Place { entries: it.entries + 1, ..it })
     }
 
     fn move_anchor(&mut self, entries: u64) -> Place {
@@ -252,6 +284,8 @@ impl World for Model {
         let reads = is_free && self.blocking.is_none();
         let can_trim = self.trimmed + 1 < self.ledgers.len()
             && listed.count(self.anchor, place(self.trimmed + 1, 0)) == 0;
+        let (is_on_broker, after_delivered) = (self.bookies.is_none(), self.after_delivered());
+        let stored = self.bookies.and_then(|place| self.next_closed(place));
         let moves = (1..=backlog).flat_map(|entries| [Expire(entries), Skip(entries)]);
         [
             (Append(Kind::Message), left.appends > 0),
@@ -259,7 +293,21 @@ impl World for Model {
             (Rollover, left.rollovers > 0),
             (Trim { moves_mark_delete: false }, can_trim),
             (Trim { moves_mark_delete: true }, can_trim),
-            (Dispatch, self.reader.in_flight.len() < 2 && listed.next(self.reader.read).is_some()),
+            (
+                Dispatch,
+                is_on_broker
+                    && self.reader.in_flight.len() < 2
+                    && listed.next(self.reader.read).is_some(),
+            ),
+            (
+                ToBookies,
+                reads
+                    && is_on_broker
+                    && left.handovers > 0
+                    && after_delivered.and_then(|it| self.next_closed(it)).is_some(),
+            ),
+            (ReadBookies, reads && stored.is_some_and(|at| self.kind(at) != Kind::Lost)),
+            (ToBroker, reads && !is_on_broker),
             (Receive, reads && !self.reader.in_flight.is_empty()),
             (Poll, reads),
             (Handle, matches!(self.request, Some((_, None)))),
@@ -281,9 +329,11 @@ impl World for Model {
         // The periodic poll must end a stall, and is no progress otherwise.
         let is_stalled = || {
             let is_empty = self.unacknowledged.is_empty() && self.reader.in_flight.is_empty();
-            is_empty && self.listed().next(self.reader.read).is_none() && !self.is_goal()
+            let has_read_all =
+                self.bookies.is_none() && self.listed().next(self.reader.read).is_none();
+            is_empty && has_read_all && !self.is_goal()
         };
-        matches!(action, Dispatch | Receive | Handle | Respond | Replicate | AcceptGap)
+        matches!(action, Dispatch | Receive | ToBroker | Handle | Respond | Replicate | AcceptGap)
             || (matches!(action, Poll) && is_stalled())
     }
 
@@ -326,6 +376,27 @@ impl World for Model {
             }
             Action::Receive => {
                 self.reader.in_flight.drain(..).for_each(|at| self.machine.received(at, ()));
+            }
+            Action::ToBookies => {
+                self.bookies = self.after_delivered();
+                self.reader.in_flight.clear();
+                self.machine.reader_closed();
+                self.left.handovers -= 1;
+            }
+            Action::ReadBookies => {
+                let next = self
+                    .bookies
+                    .and_then(|it| self.next_closed(it))
+                    .expect("the action is enabled");
+                (self.bookies, self.seen) = (Some(Place::after(next)), FROM_BOOKIES);
+                match self.kind(next) {
+                    Kind::Marker => drop(self.markers.insert(next)),
+                    _ => self.machine.received(next, ()),
+                }
+            }
+            Action::ToBroker => {
+                self.machine.reader_closed();
+                (self.reader, self.bookies) = (Reader::at(self.machine.place()), None);
             }
             Action::Poll => self.request = Some((Question::Survey, None)),
             Action::Handle => {
@@ -402,7 +473,11 @@ fn check(special: Kind, budget: Budget, also_seen: u32) {
 
 #[test]
 fn pulsar_source_skips_no_message_silently() {
-    check(Kind::Marker, Budget { appends: 2, rollovers: 1, moves: 1, restarts: 1 }, 0);
+    check(
+        Kind::Marker,
+        Budget { appends: 2, rollovers: 1, moves: 1, restarts: 1, handovers: 0 },
+        0,
+    );
 }
 
 #[test]
@@ -410,12 +485,25 @@ fn pulsar_source_takes_no_filtered_or_lost_message_for_a_marker() {
     for (kind, seen) in
         [(Kind::Filtered, UNDELIVERED), (Kind::Excused, 0), (Kind::Lost, UNREADABLE)]
     {
-        check(kind, Budget { appends: 2, rollovers: 1, moves: 1, restarts: 0 }, seen);
+        check(kind, Budget { appends: 2, rollovers: 1, moves: 1, restarts: 0, handovers: 0 }, seen);
     }
+}
+
+#[test]
+fn handovers_between_the_broker_and_the_bookies_skip_and_repeat_nothing() {
+    let budget = Budget { appends: 3, rollovers: 1, moves: 0, restarts: 0, handovers: 1 };
+    let report =
+        explore(&Model::new(Kind::Marker, budget), 50_000_000).unwrap_or_else(|it| panic!("{it}"));
+    assert_ne!(report.seen & FROM_BOOKIES, 0);
+    check(Kind::Marker, Budget { appends: 2, moves: 1, ..budget }, FROM_BOOKIES);
 }
 
 #[test]
 #[ignore = "large: .ci/full models"]
 fn pulsar_source_skips_no_message_silently_in_three_ledgers() {
-    check(Kind::Marker, Budget { appends: 2, rollovers: 2, moves: 1, restarts: 1 }, 0);
+    check(
+        Kind::Marker,
+        Budget { appends: 2, rollovers: 2, moves: 1, restarts: 1, handovers: 0 },
+        0,
+    );
 }

@@ -12,6 +12,7 @@ pub struct Facts<'a> {
     replicated_from: Option<&'a str>,
     has_replicate_to: bool,
     in_transaction: bool,
+    has_marker_type: bool,
     has_properties: bool,
     has_extensions: bool,
     outline: Outline<'a>,
@@ -123,6 +124,7 @@ impl<'a> Facts<'a> {
             replicated_from: None,
             has_replicate_to: false,
             in_transaction: false,
+            has_marker_type: false,
             has_properties: false,
             has_extensions: false,
             outline: Outline::plain(frame.checksum()),
@@ -147,7 +149,11 @@ impl<'a> Facts<'a> {
             (PUBLISH_TIME, Value::Varint(_)) => {}
             (PROPERTIES, _) => self.has_properties = true,
             (VIA..=ORIGIN_TAG, _) => self.has_extensions = true,
-            (MARKER_TYPE | NUM_MESSAGES_IN_BATCH, Value::Varint(_))
+            (MARKER_TYPE, Value::Varint(_)) => {
+                self.has_marker_type = true;
+                self.outline.take(field);
+            }
+            (NUM_MESSAGES_IN_BATCH, Value::Varint(_))
             | (NUM_CHUNKS_FROM_MSG | SCHEMA_VERSION, _) => self.outline.take(field),
             (REPLICATED_FROM, Value::Bytes(value)) => {
                 let cluster = std::str::from_utf8(value);
@@ -279,6 +285,12 @@ impl<'a> Facts<'a> {
     /// Which marker it is, if it is one.
     pub fn marker(&self) -> Option<Marker> {
         self.outline.marker
+    }
+
+    /// Whether it is a marker of any type, also of an unknown one.
+    #[cfg_attr(not(feature = "pulsar"), expect(dead_code, reason = "it is for a Pulsar source"))]
+    pub(crate) const fn has_marker_type(&self) -> bool {
+        self.has_marker_type
     }
 
     /// Whether it is one of several parts of a message.

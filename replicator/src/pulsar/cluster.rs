@@ -27,6 +27,7 @@ pub(super) struct Cluster {
     pub(super) last_sessions: Mutex<HashMap<Arc<str>, super::replaced::LastSession>>,
     pub(super) service: Vec<Address>,
     pub(super) scalable: Scalable,
+    pub(super) bookies: OnceLock<Arc<super::source::Bookies>>,
     pub(super) policies: super::policies::Shared,
     /// What the cluster has said that it is called.
     pub(super) own_name: OnceLock<Arc<str>>,
@@ -71,6 +72,7 @@ impl Cluster {
             pools: Mutex::default(),
             service,
             scalable: Scalable::default(),
+            bookies: OnceLock::new(),
             policies: <_>::default(),
             own_name,
             admin_verified: OnceCell::new(),

@@ -80,6 +80,11 @@ impl Reader {
         Ok(!is_terminated)
     }
 
+    /// Ends at `end`, although the topic has grown since.
+    pub(super) fn up_to(self, end: MessageId) -> Self {
+        Self { end: self.end.min(end), ..self }
+    }
+
     /// Lets the broker dispatch, and updates [`Reader::end`] and [`Reader::mark_delete`].
     pub(super) async fn refresh(&mut self) -> Result<(), PulsarError> {
         self.ask_for_more();

@@ -5,6 +5,7 @@ use clap::{ArgGroup, Args};
 use georepl::admin::BlockerReason;
 
 use super::common::{MapArg, Output, location, topic};
+use super::reading::BookieArgs;
 use super::settings::{PolicyArgs, glob};
 use crate::config::{Location, Pulsar};
 
@@ -52,6 +53,8 @@ pub(crate) struct CutoverArgs {
     /// Confirm --terminate, which cannot be undone
     #[arg(long, requires = "terminate")]
     pub(crate) yes: bool,
+    #[command(flatten)]
+    pub(crate) bookies: Box<BookieArgs>,
     #[command(flatten)]
     pub(crate) map: MapArg,
     #[command(flatten)]

@@ -9,6 +9,7 @@ mod ledger;
 mod names;
 mod peer;
 mod quarantine;
+mod reading;
 mod region;
 mod remote;
 mod run;

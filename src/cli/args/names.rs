@@ -134,7 +134,19 @@ fn fill(command: &Command, flags: &mut Flags) -> Result<(), Error> {
     match (region, file) {
         _ if is_complete => {}
         (Some(region), _) => flags.add(source, region),
-        (None, Some(file)) => flags.add(source, file.locate("region", &file.config.region.0)?),
+        (None, Some(file)) => {
+            flags.add(source, file.locate("region", &file.config.region.0)?);
+            if let Some(bookies) = &file.config.from_bookies
+                && command.get_arguments().any(|it| it.get_id() == "from_bookies")
+                && !flags.has("--from-bookies")
+            {
+                flags.add("--from-bookies", bookies.0.0.to_string());
+                let rate = file.config.bookie_bytes_per_second;
+                if let Some(rate) = rate.filter(|_| !flags.has("--bookie-byte-rate")) {
+                    flags.add("--bookie-byte-rate", rate.bytes().to_string());
+                }
+            }
+        }
         (None, None) => {}
     }
     Ok(())

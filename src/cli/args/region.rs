@@ -15,6 +15,7 @@ use super::cutover::{self, CutoverArgs};
 use super::ledger::LedgerCommand;
 use super::peer::{self, ListenArgs};
 use super::quarantine::QuarantineCommand;
+use super::reading::BookieArgs;
 use super::remote::{PauseArgs, RemoteCommand};
 use super::settings::{MatchArg, SettingsArgs, seek_target};
 use super::topic::TopicCommand;
@@ -113,6 +114,7 @@ Examples:
   georepl replicate --from data/west --to georepl://127.0.0.1:7650#east orders --follow
   georepl replicate --from 'pulsar://west:6650?admin=http://west:8080#west' \\
     --to 'pulsar://east:6650?admin=http://east:8080#east' --match 'shop/eu/*' --follow
+  georepl replicate --from \"$WEST\" --from-bookies zk://west:2181/ledgers --to \"$EAST\" --all --shard 1/2
 
 georepl serve --help lists the options of a georepl:// address, and georepl check --help those of a
 Pulsar address.")]
@@ -345,6 +347,12 @@ pub(crate) struct ReplicateArgs {
     /// address. A Pulsar source implies it
     #[arg(long)]
     pub(crate) create_topics: bool,
+    /// Replicate only shard I of N of a Pulsar source's selected partitions. Run one process for each
+    /// of 1/N to N/N, and optionally standbys
+    #[arg(long, value_name = "I/N")]
+    pub(crate) shard: Option<georepl::manager::Shard>,
+    #[command(flatten)]
+    pub(crate) bookies: Box<BookieArgs>,
     #[command(flatten)]
     pub(crate) settings: Box<SettingsArgs>,
     #[command(flatten)]

@@ -134,7 +134,7 @@ pub(super) fn glob(text: &str) -> Result<String, georepl::Error> {
     Ok(crate::config::full_pattern(text))
 }
 
-fn byte_rate(text: &str) -> Result<u64, String> {
+pub(super) fn byte_rate(text: &str) -> Result<u64, String> {
     size(text).or_else(|_| ByteRate::from_text(text).map(|it| it.0.get()))
 }
 

@@ -4,6 +4,7 @@ use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 
 use super::common::{MapArg, Output, location, topic};
+use super::reading::BookieArgs;
 use super::settings::glob;
 use crate::config::{Location, Remote};
 
@@ -31,6 +32,8 @@ pub(crate) struct VerifyArgs {
     /// Do not fail because of entries that are not replicated yet. For topics with live publishers
     #[arg(long)]
     pub(crate) ignore_backlog: bool,
+    #[command(flatten)]
+    pub(crate) bookies: Box<BookieArgs>,
     #[command(flatten)]
     pub(crate) map: MapArg,
     #[command(flatten)]

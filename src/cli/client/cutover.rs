@@ -24,6 +24,7 @@ pub(super) async fn run(args: CutoverArgs, interrupt: Interrupt) -> Result<Healt
     if !matches!(from, crate::config::Location::Pulsar(_)) {
         return Err(Failure::new(Exit::Usage, "cutover needs a Pulsar cluster as its source"));
     }
+    let from = args.bookies.apply(from, None)?;
     let (map, run) = (args.map.into(), if args.dry_run { Run::Dry } else { Run::Real });
     let request = CutoverRequest {
         to,

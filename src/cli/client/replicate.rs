@@ -29,9 +29,12 @@ pub(super) async fn run(args: ReplicateArgs, interrupt: Interrupt) -> Result<Hea
         quarantine_after,
         rate,
         create_topics,
+        shard,
+        bookies,
         settings,
         output,
     } = args;
+    let from = bookies.apply(from, shard)?;
     let has_admin = to.has_admin();
     if create_topics && !has_admin {
         let message = "--create-topics needs a Pulsar address with ?admin=http://host:8080";
@@ -107,6 +110,12 @@ pub(super) async fn run(args: ReplicateArgs, interrupt: Interrupt) -> Result<Hea
         report = serde_json::to_value(&total).map_err(Failure::failed)?;
     }
     let health = show::print(&report, &output, show::replicated)?;
+    if let Some(shard) = shard {
+        let topics = total.topics.len();
+        say(format_args!(
+            "this covers only shard {shard}, with {topics} of the selected partitions"
+        ));
+    }
     let sum = |count: fn(&Progress) -> u64| total.topics.iter().map(count).sum::<u64>();
     let (filtered, sent) = (sum(|it| it.filtered), sum(|it| it.published + it.duplicate));
     if filtered > 0 && sent == 0 && !request.settings.restore && !request.settings.forward {

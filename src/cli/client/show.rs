@@ -243,6 +243,23 @@ pub(super) fn findings(out: &mut dyn Write, findings: &Vec<Checked>) -> Shown {
     Ok(if fails { Health::Unhealthy } else { Health::Healthy })
 }
 
+/// The shards and the read paths of a Pulsar source, if it uses either.
+fn processes(out: &mut dyn Write, report: &Status) -> io::Result<()> {
+    let mut rows = table(&["topic", "cursor", "shard", "process", "reads from"]);
+    for topic in &report.topics {
+        for it in topic.cursors.iter().filter(|it| it.shard.is_some() || it.read_path.is_some()) {
+            let process = it.owner.as_deref().unwrap_or("none");
+            let path = it.read_path.as_deref().or_else(|| it.owner.as_ref().map(|_| "broker"));
+            let shard = it.shard.as_deref().unwrap_or_default();
+            rows.add_row([&*topic.topic, &it.cursor, shard, process, path.unwrap_or_default()]);
+        }
+        if topic.cursors.is_empty() && !topic.unowned.is_empty() {
+            rows.add_row([&*topic.topic, "none", "", "none", ""]);
+        }
+    }
+    if rows.is_empty() { Ok(()) } else { writeln!(out, "{rows}") }
+}
+
 pub(super) fn status(out: &mut dyn Write, report: &Status) -> Shown {
     let Status {
         region,
@@ -316,6 +333,7 @@ pub(super) fn status(out: &mut dyn Write, report: &Status) -> Shown {
     }
     writeln!(out, "{rows}")?;
     arrivals(out, report)?;
+    processes(out, report)?;
     failovers(out, report)?;
     for warning in warnings {
         writeln!(out, "warning: {warning}")?;

@@ -13,7 +13,8 @@ use crate::control::Failure;
 use crate::control::protocol::{Command, Verified, VerifiedTopic};
 
 pub(super) async fn run(args: VerifyArgs, interrupt: Interrupt) -> Result<Health, Failure> {
-    let VerifyArgs { from, to, topics, patterns, ignore_backlog, map, output } = args;
+    let VerifyArgs { from, to, topics, patterns, ignore_backlog, bookies, map, output } = args;
+    let from = bookies.apply(from, None)?;
     let format: Format<Verified> = if ignore_backlog {
         |out, report| show(out, report, true)
     } else {

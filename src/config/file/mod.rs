@@ -10,18 +10,21 @@ use std::path::Path;
 use std::time::Duration;
 
 use georepl::Error;
-use georepl::manager::Start;
+use georepl::manager::{Shard, Start};
 use serde::Deserialize;
 
 use self::document::Document;
 pub(crate) use self::values::{ByteRate, FromText, Limit, List, Size, Text};
-use super::{Location, Reference, Remote};
+use super::{BookieAddress, Location, Reading, Reference, Remote};
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Config {
     #[serde(alias = "source")]
     pub(crate) region: Text<Location>,
+    pub(crate) from_bookies: Option<Text<BookieAddress>>,
+    pub(crate) bookie_bytes_per_second: Option<Text<ByteRate>>,
+    pub(crate) shard: Option<Text<Shard>>,
     pub(crate) shutdown_timeout: Option<Text<Duration>>,
     #[serde(default)]
     pub(crate) log: LogTable,
@@ -188,7 +191,18 @@ impl Config {
 
     pub(crate) fn parse(path: &Path, bytes: &[u8]) -> Result<Self, Error> {
         let (config, document) = Document::parse(path, bytes)?;
-        Ok(Self { document, ..config })
+        let config = Self { document, ..config };
+        let reading = Reading {
+            bookies: config.from_bookies.clone().map(|it| it.0),
+            bookie_bytes_per_second: config.bookie_bytes_per_second.map(|it| it.bytes().get()),
+            shard: config.shard.map(|it| it.0),
+        };
+        if reading.bookies.is_none() && reading.bookie_bytes_per_second.is_some() {
+            return Err(config.error("bookie_bytes_per_second", "it needs from_bookies"));
+        }
+        let key = if reading.bookies.is_some() { "from_bookies" } else { "shard" };
+        let region = config.region.0.clone().with_reading(reading);
+        Ok(Self { region: Text(region.map_err(|why| config.error(key, why))?), ..config })
     }
 
     /// The remotes and then the region, each with its name in metrics and errors.

@@ -9,7 +9,7 @@ use serde::de::value::MapAccessDeserializer;
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use toml::value::Datetime;
 
-use crate::config::{Location, Reference, Remote};
+use crate::config::{BookieAddress, Location, Reference, Remote};
 
 /// A value that is written as a string, and for some types as a number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -159,6 +159,22 @@ impl FromText for Location {
             return Err(expected::<Self>());
         }
         Self::read(text.into()).map_err(|error| error.to_string())
+    }
+}
+
+impl FromText for BookieAddress {
+    const EXPECTED: &str = Self::EXPECTED;
+
+    fn from_text(text: &str) -> Result<Self, String> {
+        Self::read(text)
+    }
+}
+
+impl FromText for georepl::manager::Shard {
+    const EXPECTED: &str = r#"a shard from "1/N" to "N/N", such as "2/4""#;
+
+    fn from_text(text: &str) -> Result<Self, String> {
+        text.parse().map_err(|_| expected::<Self>())
     }
 }
 

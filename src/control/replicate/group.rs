@@ -65,7 +65,7 @@ impl<'a> Group<'a> {
     pub(super) async fn start(&mut self, topics: &[String]) {
         let Self { manager, remote, options, .. } = *self;
         let deadline = Instant::now() + OPERATION_TIMEOUT;
-        for topic in topics {
+        for topic in topics.iter().filter(|topic| manager.is_in_shard(topic)) {
             self.add(topic.clone(), options);
             let member = self.members.last_mut().expect("it was just added");
             while member.waits_for_operation(manager, remote) && Instant::now() < deadline {
@@ -195,7 +195,8 @@ impl<'a> Group<'a> {
         for topic in created {
             match self.index.get(&topic) {
                 Some(&known) => self.members[known].options = for_new_topic,
-                None => self.add(topic, for_new_topic),
+                None if self.manager.is_in_shard(&topic) => self.add(topic, for_new_topic),
+                None => {}
             }
         }
     }

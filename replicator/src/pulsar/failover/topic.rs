@@ -25,8 +25,8 @@ use crate::pulsar::consumer::{EXCLUSIVE, FAILOVER, KEY_SHARED, SHARED, Subscribe
 use crate::pulsar::error::{PulsarError, Remedy};
 use crate::pulsar::reader::{Reader, THROTTLED};
 use crate::pulsar::source::{
-    Content, Internals, Ledgers, ORIGIN, RECORD_PROPERTY, id_before, parse_place, place_after,
-    subscription,
+    Content, Internals, Ledgers, ORIGIN, RECORD_PROPERTY, Scanner, id_before, parse_place,
+    place_after, subscription,
 };
 use crate::pulsar::subscription::{Subscriber, required_role};
 use crate::pulsar::wire::{MessageId, ServerError};
@@ -315,6 +315,8 @@ impl Topic {
         let after = if is_compacted && from == ORIGIN { MessageId::NONE } else { id_before(from) };
         let mut reader = Reader::open(&mut subscriber, after).await?;
         Box::pin(reader.correct_end(&self.name)).await?;
+        let reader = Scanner::new(&self.cluster, &self.name, reader);
+        let mut reader = if is_compacted { reader.without_bookies() } else { reader };
         loop {
             let entries = reader.read().await?;
             let is_last = entries.last().is_none_or(|(id, _)| place_after(*id) >= to);
@@ -323,7 +325,6 @@ impl Topic {
                 visit_entry(id, entry, other, &mut visit).unwrap_or(ControlFlow::Continue(()))
             };
             if wanted.try_for_each(visit).is_break() || is_last {
-                reader.require_whole().await?;
                 return reader.close().await;
             }
         }

@@ -18,6 +18,7 @@ mod queue;
 mod record;
 
 mod anchor;
+mod bookies;
 mod holes;
 mod listing;
 mod pace;
@@ -37,12 +38,16 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt};
+use futures::{FutureExt, StreamExt, TryFutureExt, TryStreamExt};
 use georepl_cursor::{Place, Position};
+use georepl_storage::Storage;
 use parking_lot::Mutex;
 use tokio::sync::{OnceCell, Semaphore};
 
 use self::anchor::Anchor;
+#[doc(hidden)]
+pub use self::bookies::READ_PATH;
+pub(super) use self::bookies::{Bookies, Scanner};
 pub use self::check::Checked;
 pub use self::error::CursorError;
 pub(super) use self::holes::Content;
@@ -81,6 +86,7 @@ use super::schemas::{latest_version, schema_at};
 use super::subscription::{Subscriber, UNREADABLE_HISTORY};
 use super::wire::{MessageId, ServerError};
 use crate::message::Frame;
+use crate::rate::Rate;
 use crate::schema::{Schema, SchemaError, SchemaSource};
 use crate::verify::{Item, Scan, Stored};
 
@@ -178,6 +184,24 @@ impl PulsarSource {
             filtered: AtomicU64::new(0),
             own_name: OnceCell::new(),
         }))
+    }
+
+    /// Reads closed ledgers directly from the cluster's bookies, at most at `rate` for all topics
+    /// together. Call it once, before any topic is opened.
+    ///
+    /// `connect` is called on first use, and again after it has failed. The source only reads from that
+    /// [`Storage`]. The broker serves the open ledger, offloaded ledgers, compacted history,
+    /// transactions, and whatever the bookies cannot.
+    pub fn read_from_bookies<F, E>(
+        &self,
+        connect: impl Fn() -> F + Send + Sync + 'static,
+        rate: Rate,
+    ) where
+        F: Future<Output = Result<Storage, E>> + Send + 'static,
+        E: fmt::Display,
+    {
+        let connect = move || connect().map_err(|error| error.to_string()).boxed();
+        let _ = self.cluster.bookies.set(Arc::new(Bookies::new(Box::new(connect), rate)));
     }
 
     /// The cluster's name.
@@ -293,14 +317,7 @@ impl PulsarSource {
             reader => reader?,
         };
         let end = place_after(reader.end()).entry_before();
-        let strip = |item| match item {
-            Item::Entry((position, entry)) => {
-                Item::Entry((position, without_broker_metadata(entry)))
-            }
-            item => item,
-        };
-        let scan = reader.into_scan();
-        Ok((scan.map_ok(move |batch| batch.into_iter().map(strip).collect()).boxed(), end))
+        Ok((Scanner::new(&self.cluster, topic, reader).into_scan(), end))
     }
 
     /// Scans what an anchor at `place` would read: the compacted history, and then the ledgers. It may
@@ -313,15 +330,16 @@ impl PulsarSource {
     ) -> Result<Scan<Stored>, CursorError> {
         let Internals { ledgers, is_compacted, .. } = self.internals(topic).await?;
         let (start, after) = (ledgers.start(), id_or_earliest(place));
+        let scan = |reader| Scanner::new(&self.cluster, topic, reader).into_scan();
         if !is_compacted || start <= place {
-            return Ok(self.reader(topic, after).await?.into_scan());
+            return Ok(scan(self.reader(topic, after).await?));
         }
         let is_history = move |it: &Item<Stored>| matches!(it, Item::Entry((at, _)) if Place::before(*at) < start);
         let history = self.history_reader(topic, place).await?.into_scan();
         let history = history
             .map_ok(move |batch| Vec::from_iter(batch.into_iter().filter(is_history)))
             .try_take_while(|batch| std::future::ready(Ok(!batch.is_empty())));
-        Ok(history.chain(self.reader(topic, MessageId::NONE).await?.into_scan()).boxed())
+        Ok(history.chain(scan(self.reader(topic, MessageId::NONE).await?)).boxed())
     }
 
     /// The time of the first entry after an anchor's `place`, also if an open transaction hides it.

@@ -10,6 +10,7 @@ use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode
 use serde_json::{Value, json};
 
 use super::PulsarSource;
+use super::bookies::ClosedLedger;
 use super::check::namespace_path;
 use super::error::CursorError;
 use super::ledgers::{Ledgers, ORIGIN};
@@ -26,6 +27,8 @@ const ASSUMED_TTL: Duration = Duration::from_secs(300);
 /// A topic's `internalStats`.
 pub(crate) struct Internals {
     pub(crate) ledgers: Ledgers,
+    /// The closed ledgers that have entries.
+    pub(in crate::pulsar) closed: Vec<ClosedLedger>,
     last_confirmed: Option<Position>,
     pub(super) cursors: BTreeMap<String, Cursor>,
     pub(super) bytes: u64,
@@ -73,13 +76,19 @@ pub(crate) fn parse_place(text: &Value) -> Option<Place> {
 impl Internals {
     pub(crate) fn parse(stats: &Value) -> Option<Self> {
         let confirmed = parse_place(&stats["lastConfirmedEntry"])?;
-        let mut ends = Vec::new();
+        let (mut ends, mut closed) = (Vec::new(), Vec::new());
         for ledger in stats["ledgers"].as_array()? {
             let (id, entries) = (ledger["ledgerId"].as_u64()?, ledger["entries"].as_u64()?);
             let end = Place { ledger: LedgerId(id), entries };
+            let (bytes, is_offloaded) = (ledger["size"].as_u64(), ledger["offloaded"] == true);
+            if let Some(bytes) = bytes.filter(|bytes| *bytes > 0 && entries > 0) {
+                closed.push(ClosedLedger { end, bytes, is_offloaded });
+            }
             // An open ledger is listed with no entries.
             ends.push(if end.ledger == confirmed.ledger { end.max(confirmed) } else { end });
         }
+        // Some versions list the size of the open ledger.
+        closed.pop_if(|it| ends.last().is_some_and(|last| last.ledger == it.end.ledger));
         // A terminated topic without entries has no ledger.
         if ends.last().is_none_or(|end| *end < confirmed) {
             ends.push(confirmed);
@@ -94,6 +103,7 @@ impl Internals {
         let compacted = stats["compactedLedger"]["entries"].as_u64().unwrap_or(0);
         Some(Self {
             ledgers: Ledgers::new(ends),
+            closed,
             last_confirmed: confirmed.entry_before(),
             cursors: cursors.collect(),
             bytes: stats["totalSize"].as_u64().unwrap_or(0),

@@ -1,6 +1,7 @@
 //! Drives the gap machine for one open cursor: its reader, its surveys and its checkpoints.
 
 use std::sync::Arc;
+use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,11 +13,12 @@ use tokio::sync::{Notify, broadcast, watch};
 use tokio::time::Instant;
 
 use super::anchor::{Anchor, Loaded, closed, start_at};
+use super::bookies::{BookieReader, READ_PATH};
 use super::compacted::without_compacted_out;
 use super::error::CursorError;
 use super::holes::{Content, Filtering, Holes};
 use super::ledgers::{Ledgers, ORIGIN};
-use super::machine::{Gap, GapKind, Machine, Question, Step};
+use super::machine::{Gap, GapKind, Inspection, Machine, Question, Step};
 use super::pace::Pace;
 use super::prefetch::Prefetch;
 use super::queue::Queue;
@@ -51,6 +53,12 @@ pub(super) struct Shared {
     pub(super) surveys: broadcast::Sender<Option<Arc<Value>>>,
 }
 
+impl Wake for Shared {
+    fn wake(self: Arc<Self>) {
+        self.wake.notify_one();
+    }
+}
+
 #[derive(Clone, Default)]
 pub(super) struct Status {
     pub(super) gap: Option<Gap>,
@@ -74,6 +82,8 @@ pub(super) struct Session {
     stamped: Option<Stamp>,
     machine: Machine<Bytes>,
     reader: Option<Reader>,
+    /// It is open only while `reader` is not.
+    bookies: Option<Box<BookieReader>>,
     /// The end of the topic at a time. When that end is acknowledged, we were caught up then.
     milestone: Option<(Place, u64)>,
     /// A caller waits until this entry is acknowledged, although it may be withheld.
@@ -139,6 +149,7 @@ impl Session {
         let mut session = Self {
             _counted: anchor.source.open_cursors.clone(),
             next_survey: Instant::now() + Pace::default().interval(anchor.source.survey_interval()),
+            bookies: BookieReader::new(&anchor.source.cluster, &anchor.topic),
             anchor,
             shared: Arc::new(Shared {
                 queue,
@@ -166,6 +177,7 @@ impl Session {
         session.take_survey(&internals, is_stamped, unix_time_ms())?;
         session.advance().await?;
         session.record.expired = expired;
+        session.note_read_path();
         session.note_ttl().await;
         if !session.record.is_blocked() {
             if session.stored.is_none() {
@@ -214,8 +226,16 @@ impl Session {
         for heard in news.drain(..) {
             self.hear(heard)?;
         }
+        let have_bookies_ended = self.bookies.as_mut().is_some_and(|bookies| {
+            let waker = Waker::from(self.shared.clone());
+            bookies.receive(&mut self.machine, &mut Context::from_waker(&waker))
+        });
         self.advance().await?;
+        if have_bookies_ended {
+            self.close_reader();
+        }
         self.regulate().await?;
+        self.note_read_path();
         if self.probe_at.take_if(|at| *at <= self.shared.queue.lock().place()).is_some() {
             Box::pin(self.probe()).await?;
             // A probe may close the reader, and nothing else would cause a turn before the next one.
@@ -356,7 +376,22 @@ impl Session {
         self.stored.as_ref().is_some_and(|stored| stored.has_reports_of(&self.record))
     }
 
+    /// The next acknowledgement stores it.
+    fn note_read_path(&mut self) {
+        match &self.bookies {
+            Some(bookies) => {
+                self.record.notes.insert(READ_PATH.into(), one_line(&bookies.describe()))
+            }
+            None => self.record.notes.remove(READ_PATH),
+        };
+    }
+
     pub(super) fn close_reader(&mut self) {
+        self.bookies.iter_mut().for_each(|bookies| bookies.close());
+        self.close_broker_reader();
+    }
+
+    fn close_broker_reader(&mut self) {
         self.machine.reader_closed();
         if self.reader.take().is_some() {
             let mut news = Vec::new();
@@ -422,6 +457,7 @@ impl Session {
                     "the topic has restored messages; checking whether the remote has them".into(),
                 ));
             }
+            self.bookies.iter_mut().for_each(|bookies| bookies.delivered(entries.last()));
             if !self.publish(&mut entries) {
                 continue;
             }
@@ -510,6 +546,11 @@ impl Session {
                 };
                 self.machine.reader_is_at(mark_delete.map_or(ORIGIN, place_after));
             }
+            Question::IsWithheld(entry)
+                if self.bookies.as_mut().is_some_and(|it| it.take_marker(entry)) =>
+            {
+                self.machine.examined(entry, Inspection::Withheld);
+            }
             Question::IsWithheld(entry) => {
                 let found = self.holes.inspect((source, topic), &self.machine, entry).await?;
                 self.machine.examined(entry, found);
@@ -548,6 +589,7 @@ impl Session {
             self.machine
                 .surveyed(internals.survey(internals.cursor(&self.anchor.name)?, is_stamped));
         }
+        self.bookies.iter_mut().for_each(|bookies| bookies.surveyed(&internals.closed));
         self.milestone.get_or_insert_with(|| (internals.ledgers.end(), time));
         let mut queue = self.shared.queue.lock();
         queue.entry_bytes = internals.bytes / internals.entries().max(1);
@@ -603,6 +645,7 @@ impl Session {
         if self.reader.as_mut().is_none_or(|reader| reader.prefetch.review()) {
             self.shared.queue.lock().shrink();
         }
+        self.bookies.iter_mut().for_each(|bookies| bookies.review());
         self.surveys += 1;
         let stamp = self.follow_queue();
         if !self.surveys.is_multiple_of(SURVEYS_PER_CHECKPOINT) {
@@ -655,6 +698,18 @@ impl Session {
             let queue = self.shared.queue.lock();
             (queue.is_wanted && !self.record.is_blocked(), queue.ready_bytes)
         };
+        let pool = &self.anchor.source.prefetch;
+        if self.bookies.as_mut().is_some_and(|bookies| bookies.take_over(pool)) {
+            self.close_broker_reader();
+            // The next turn registers for the bookies' entries.
+            self.shared.wake.notify_one();
+        }
+        if let Some(bookies) = self.bookies.as_mut().filter(|it| it.is_open()) {
+            if !(is_wanted && bookies.regulate(buffered)) {
+                self.close_reader();
+            }
+            return Ok(());
+        }
         while self.reader.is_none() && is_wanted && buffered == 0 {
             Box::pin(self.open_reader()).await?;
             self.advance().await?;

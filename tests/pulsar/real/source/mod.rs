@@ -1,5 +1,6 @@
 //! A running Pulsar cluster as the source. The official client publishes in west and reads in east.
 
+mod bookies;
 mod conformance;
 mod copying;
 mod cutover;

@@ -8,6 +8,8 @@
 //!
 //! Two seeds in ten go through a backup directory and a restore, and some of those through a copy of it.
 //!
+//! Half of the seeds publish longer runs, and read closed ledgers from the bookies.
+//!
 //! `GEOREPL_SEED` is the first seed, and `GEOREPL_SEEDS` their number.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -67,6 +69,7 @@ struct Run<'a> {
     namespace: String,
     /// What west is replicated to: `east`, or `backup`.
     remote: &'static str,
+    has_bookies: bool,
     topics: Vec<Topic>,
     /// The numbers that a reader of the compacted topic `table` must find.
     table: Vec<u64>,
@@ -149,7 +152,12 @@ impl Run<'_> {
             _ if command == "check" => east,
             backup => backup,
         };
-        format!("{command} --from {west} --to {to} --match {namespace}/*")
+        let line = format!("{command} --from {west} --to {to} --match {namespace}/*");
+        let zookeeper = self.site.clusters.servers.variable("WEST_ZOOKEEPER");
+        match self.has_bookies && command != "check" {
+            true => format!("{line} --from-bookies zk://{zookeeper}/ledgers"),
+            false => line,
+        }
     }
 
     fn georepl(&mut self, command: &str) -> bool {
@@ -300,6 +308,10 @@ impl Run<'_> {
                 (_, None) => {
                     let kind = self.rng.choice(KINDS).unwrap();
                     self.produce(&partition, count, kind);
+                    if self.has_bookies {
+                        self.produce(&partition, 80, "--size 1000");
+                        self.java(format!("admin west unload {partition}"));
+                    }
                 }
             }
             for subscription in subscriptions {
@@ -562,6 +574,7 @@ fn play(site: &Site, seed: u64) -> Option<bool> {
         shell: Shell::new(),
         namespace: format!("public/seed{seed}"),
         remote: if matches!(seed % 10, 0 | 9) { "backup" } else { "east" },
+        has_bookies: seed % 4 >= 2,
         topics: Vec::new(),
         table: Vec::new(),
         batched: Vec::new(),

@@ -2,9 +2,11 @@ import java.nio.ByteBuffer;
 import java.time.Instant;
 import java.time.temporal.ChronoUnit;
 import java.util.Arrays;
+import java.util.HashMap;
 import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.Callable;
+import java.util.concurrent.ConcurrentLinkedQueue;
 import java.util.concurrent.Executors;
 import java.util.concurrent.TimeUnit;
 import org.apache.pulsar.client.admin.PulsarAdmin;
@@ -26,12 +28,31 @@ final class Bench {
         });
     }
 
-    /** As {@link #drain}, for so many entries that any replicator brings to a topic. */
-    static Object arrive(PulsarAdmin admin, String topic, long all) throws Exception {
-        return time(all, () -> all - admin.topics().getInternalStats(topic).entriesAddedCounter);
+    /**
+     * As {@link #drain}, for so many entries that any replicator brings to a topic. Meanwhile it publishes 100 messages a second
+     * through {@code source} to a topic beside it, and answers the 99th percentile of their latency too.
+     */
+    static Object arrive(PulsarAdmin admin, String topic, long all, PulsarClient source, String beside) throws Exception {
+        var clock = Executors.newSingleThreadScheduledExecutor();
+        var latencies = new ConcurrentLinkedQueue<Long>();
+        try (var producer = source.newProducer().topic(beside).enableBatching(false).create()) {
+            Runnable publish = () -> {
+                long sent = System.nanoTime();
+                producer.sendAsync(new byte[100]).thenRun(() -> latencies.add(System.nanoTime() - sent));
+            };
+            clock.scheduleAtFixedRate(publish, 0, 10, TimeUnit.MILLISECONDS);
+            var timed = new HashMap<>(time(all, () -> all - admin.topics().getInternalStats(topic).entriesAddedCounter));
+            clock.shutdownNow();
+            producer.flush();
+            var sorted = latencies.stream().sorted().toList();
+            timed.put("p99", sorted.get(sorted.size() * 99 / 100));
+            return timed;
+        } finally {
+            clock.shutdownNow();
+        }
     }
 
-    private static Object time(long all, Callable<Long> remaining) throws Exception {
+    private static Map<String, Long> time(long all, Callable<Long> remaining) throws Exception {
         long timed = all;
         long begun = 0;
         long deadline = System.nanoTime() + TimeUnit.MINUTES.toNanos(5);

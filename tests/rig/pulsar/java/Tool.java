@@ -32,7 +32,7 @@ public final class Tool {
             admin   CLUSTER …                      see Admin
             proxy   open CLUSTER | ID cut|refuse|mend|cut-at N|spoil N|swallow N|limit BYTES_PER_S|seen     see Proxy
             drain   CLUSTER TOPIC REMOTE           see Bench
-            arrive  CLUSTER TOPIC ENTRIES          see Bench
+            arrive  CLUSTER TOPIC ENTRIES SOURCE OTHER_TOPIC     see Bench
             lag     CLUSTER TOPIC [FROM]           see Bench
             connect CLUSTER TOPIC                  a producer that stays connected
             attach  CLUSTER TOPIC SUBSCRIPTION     an exclusive consumer that stays connected
@@ -99,7 +99,7 @@ public final class Tool {
             case "stored" -> Read.stored(this, cluster, words.get(1));
             case "admin" -> Admin.run(admin(cluster), words.subList(1, words.size()));
             case "drain" -> Bench.drain(admin(cluster), cluster, words.get(1), words.get(2));
-            case "arrive" -> Bench.arrive(admin(cluster), words.get(1), Long.parseLong(words.get(2)));
+            case "arrive" -> Bench.arrive(admin(cluster), words.get(1), Long.parseLong(words.get(2)), client(words.get(3)), words.get(4));
             case "lag" -> Bench.lag(client(cluster), words.get(1), words.size() > 2 ? client(words.get(2)) : null);
             case "connect" -> keep(words, client(cluster).newProducer().topic(words.get(1)).create()).getProducerName();
             case "attach" -> keep(words, client(cluster).newConsumer().topic(words.get(1)).subscriptionName(words.get(2))

@@ -1,0 +1,138 @@
+//! Reading closed ledgers from the bookies, and dividing a source into shards.
+
+use georepl::replicator::message::Frame;
+use georepl_tests::daemon::{Daemon, HTTP, until};
+use serde_json::Value;
+
+use super::{Route, rest};
+use crate::real::kinds::{KINDS, unhex};
+use crate::real::{SHARED, TRANSACTIONAL};
+
+impl Route<'_> {
+    fn bookies(&self, cluster: &str) -> String {
+        format!("zk://{}/ledgers", self.clusters.servers.variable(&format!("{cluster}_ZOOKEEPER")))
+    }
+
+    /// Publishes messages of 1 KiB, and closes their ledger.
+    fn fill(&self, cluster: &str, topic: &str, numbers: std::ops::Range<u64>) {
+        let (from, count) = (numbers.start, numbers.end - numbers.start);
+        self.clusters
+            .java(format!("produce {cluster} {topic} --from {from} --count {count} --size 1024"));
+        self.clusters.java(format!("admin {cluster} unload {topic}"));
+    }
+
+    /// The messages that west's broker has delivered since it loaded the topic.
+    fn delivered(&self, topic: &str) -> u64 {
+        let admin = self.clusters.servers.variable("WEST_ADMIN");
+        let url = format!("{admin}/admin/v2/{}/stats", topic.replacen("://", "/", 1));
+        let stats: Value = rest("GET", &url, &Value::Null).unwrap().parse().unwrap();
+        stats["msgOutCounter"].as_u64().unwrap()
+    }
+}
+
+#[test]
+fn closed_ledgers_bypass_the_broker_and_arrive_byte_for_byte() {
+    let route = Route::new(&SHARED);
+    let topic = route.topic("t");
+    route.admin(format!("retain {}", route.namespace));
+    route.fill("west", &topic, 0..1_000);
+    KINDS.iter().for_each(|it| drop(SHARED.java(format!("produce west {topic} --count 3 {it}"))));
+    route.fill("west", &topic, 1_000..2_000);
+    route.produce(&topic, 2_000..2_010);
+    let open = route.admin(format!("internals {topic}"))["ledgers"].clone();
+
+    let arguments = format!("{topic} --from-bookies {}", route.bookies("WEST"));
+    let [_, said] = route.shell.run(&route.line("replicate", &arguments), 0);
+    assert_eq!(said, "");
+    let verified = route.shell.json(&route.line("verify", &arguments), 0);
+    assert!((1..1_000).contains(&route.delivered(&topic)), "{}", route.delivered(&topic));
+
+    let payloads = |cluster: &str| {
+        let stored = SHARED.java(format!("stored {cluster} {topic}"));
+        let entries = stored.as_array().unwrap().iter().map(unhex);
+        Vec::from_iter(entries.map(|entry| Frame::parse(entry).unwrap().payload()))
+    };
+    assert!(payloads("east") == payloads("west"));
+    assert_eq!(verified["topics"][0]["matched"], payloads("west").len());
+    assert_eq!(route.shell.json(&route.line("verify", &topic), 0), verified);
+    // A fence would have made the broker start another ledger.
+    route.produce(&topic, 2_010..2_011);
+    let count = |ledgers: &Value| ledgers.as_array().unwrap().len();
+    assert_eq!(count(&route.admin(format!("internals {topic}"))["ledgers"]), count(&open));
+}
+
+#[test]
+fn aborted_messages_in_closed_ledgers_are_not_copied() {
+    let route = Route::new(&TRANSACTIONAL);
+    let topic = route.topic("t");
+    route.admin(format!("retain {}", route.namespace));
+    for (first, end) in [(0, "abort"), (1_000, "commit")] {
+        TRANSACTIONAL.java(format!("produce west {topic} --from {first} --count 500 --size 1024"));
+        TRANSACTIONAL.java(format!("begin west {topic} --from {} --count 100", first + 500));
+        TRANSACTIONAL.java(format!("{end} west {topic}"));
+        route.fill("west", &topic, first + 600..first + 1_000);
+    }
+    let arguments = format!("{topic} --from-bookies {}", route.bookies("WEST"));
+    route.shell.run(&route.line("replicate", &arguments), 0);
+    assert!(route.delivered(&topic) < 1_500, "{}", route.delivered(&topic));
+    route.arrive(&topic, (0..500).chain(600..2_000));
+    route.shell.run(&route.line("verify", &arguments), 0);
+}
+
+#[test]
+fn bookies_of_another_cluster_are_not_used_and_status_says_why() {
+    let route = Route::new(&SHARED);
+    let topic = route.topic("t");
+    route.admin(format!("retain {}", route.namespace));
+    route.fill("west", &topic, 0..500);
+    let arguments = format!("{topic} --follow --from-bookies {}", route.bookies("EAST"));
+    let mut following = route.shell.spawn(&route.line("replicate", &arguments));
+    following.says("check that the ZooKeeper address is this cluster's");
+    route.arrive(&topic, 0..500);
+    until("the read path", || {
+        let status = route.shell.report(&format!("status --region {} {topic}", route.west));
+        let path = status["topics"][0]["cursors"][0]["read_path"].as_str()?;
+        (path.starts_with("broker: ledger ") && path.contains("on these bookies")).then_some(())
+    });
+}
+
+#[test]
+fn shards_divide_the_partitions_and_status_names_a_missing_one() {
+    let route = Route::new(&SHARED);
+    let Route { west, east, namespace, shell, .. } = &route;
+    let root = format!("persistent://{namespace}/t");
+    route.admin(format!("retain {namespace}"));
+    route.admin(format!("partitioned {root} 4"));
+    let partitions = Vec::from_iter((0..4).map(|index| format!("{root}-partition-{index}")));
+    partitions.iter().for_each(|it| route.fill("west", it, 0..200));
+    let config = format!(
+        "source = '{west}'\nshard = '1/2'\nfrom_bookies = '{}'\n{HTTP}[remote.east]\nurl = '{east}'\n\
+         [[rule]]\nmatch = '{namespace}/*'\nto = 'east'\n",
+        route.bookies("WEST")
+    );
+    let daemon = Daemon::start(env!("CARGO_BIN_EXE_georepl"), &shell.0.path().join("d"), &config);
+    let until_unowned = |count: usize| {
+        until("the owners", || {
+            let status = shell.report(&format!("status --region {west} {root}"));
+            let topics = status["topics"].as_array()?;
+            let owned = topics.iter().filter(|it| it["cursors"][0]["owner"].is_string()).count();
+            let unowned = topics.iter().filter(|it| it["unowned"][0] == "east").count();
+            ((owned, unowned) == (4 - count, count)).then(|| status.clone())
+        })
+    };
+    let status = until_unowned(2);
+    assert_eq!(status["healthy"], false);
+    assert!(status["warnings"][0].as_str().unwrap().contains("2 partitions of shard 2/2"));
+
+    let second = shell.spawn(&route.line("replicate", &format!("{root} --shard 2/2 --follow")));
+    partitions.iter().for_each(|it| route.arrive(it, 0..200));
+    assert_eq!(until_unowned(0)["healthy"], true);
+    let metrics = daemon.http().send("GET /metrics").body;
+    let read =
+        metrics.lines().find_map(|it| it.strip_prefix("georepl_source_bookie_entries_total "));
+    assert!((200..400).contains(&read.unwrap().parse::<u64>().unwrap()), "{read:?}");
+
+    drop(second);
+    until_unowned(2);
+    assert_eq!(daemon.http().send("GET /v1/status").json()["healthy"], false);
+}
