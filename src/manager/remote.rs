@@ -8,7 +8,7 @@ use georepl_replicator::verify::{Scan, Stored};
 use georepl_replicator::{
     EmbeddedRemote, Limits, MemoryShare, Rate, RateLimiter, RemoteProducer, ReplicatorConfig,
 };
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::names::NameMap;
 use super::options::Options;
@@ -20,7 +20,9 @@ use crate::error::Error;
 use crate::region::Region;
 
 /// The number of replications to one remote that open their topics concurrently.
-const CONCURRENT_STARTS: usize = 32;
+const CONCURRENT_STARTS: u32 = 32;
+/// The same from a directory to a region. Their commits cost the same for one topic and for many.
+const CONCURRENT_LOCAL_STARTS: u32 = 256;
 
 /// A named cluster to replicate to. Use the same value, or clones of it, for all topics.
 #[derive(Clone)]
@@ -48,15 +50,20 @@ pub struct Remote {
 pub(super) struct Quota {
     pub(super) limiter: RateLimiter,
     pub(super) memory: MemoryShare,
-    pub(super) starts: Semaphore,
+    starts: Semaphore,
     /// Spaces out the handshakes of idle replications.
     pub(super) rechecks: Semaphore,
 }
 
 impl Quota {
     pub(super) fn new(memory: MemoryShare) -> Self {
-        let (starts, rechecks) = (Semaphore::new(CONCURRENT_STARTS), Semaphore::new(1));
-        Self { limiter: RateLimiter::default(), memory, starts, rechecks }
+        let starts = Semaphore::new(CONCURRENT_LOCAL_STARTS as usize);
+        Self { limiter: RateLimiter::default(), memory, starts, rechecks: Semaphore::new(1) }
+    }
+
+    pub(super) async fn start_turn(&self, is_local: bool) -> Option<SemaphorePermit<'_>> {
+        let permits = if is_local { 1 } else { CONCURRENT_LOCAL_STARTS / CONCURRENT_STARTS };
+        self.starts.acquire_many(permits).await.ok()
     }
 }
 
@@ -96,6 +103,13 @@ impl Remote {
             #[cfg(feature = "pulsar")]
             selection: Arc::default(),
         }
+    }
+
+    pub(super) const fn is_region(&self) -> bool {
+        #[cfg(feature = "pulsar")]
+        return matches!(self.destination, Some(Destination::Store(_)));
+        #[cfg(not(feature = "pulsar"))]
+        false
     }
 
     /// Another region in this process.
