@@ -10,8 +10,9 @@ use georepl_storage::{EntryId, LedgerId};
 use parking_lot::Mutex;
 
 use super::admin::{Admin, permitted};
-use super::source::{ORIGIN, id_or_earliest};
+use super::source::{ORIGIN, id_or_earliest, place_after};
 use super::subscription::Subscriber;
+use super::trims::with_trims;
 use super::wire::{MessageId, ServerError};
 use super::{PulsarError, PulsarRemote, Reader};
 use crate::message::{Facts, Frame};
@@ -41,6 +42,10 @@ impl PulsarRemote {
         topic: &str,
         from: Place,
     ) -> Result<Scan<Stored>, PulsarError> {
+        self.reader_from(topic, from).await.map(Reader::into_scan)
+    }
+
+    async fn reader_from(&self, topic: &str, from: Place) -> Result<Reader, PulsarError> {
         let broker = self.broker(topic).await?;
         let mut subscriber = Subscriber::new(&self.cluster, &broker, topic).await?;
         let mut reader = Reader::open(&mut subscriber, id_or_earliest(from)).await?;
@@ -58,7 +63,7 @@ impl PulsarRemote {
                 "an open transaction at the remote hides all entries of {topic}; run this again once it has ended"
             )));
         }
-        Ok(reader.into_scan())
+        Ok(reader)
     }
 
     /// Scans a topic's last few entries.
@@ -135,13 +140,15 @@ impl PulsarRemote {
             self.cluster.owner(&self.entrance().await?, &source.topic).await?;
             return Ok(stream::empty().boxed());
         }
-        let scan = match self.scan_from(&source.topic, from).await {
+        let reader = match self.reader_from(&source.topic, from).await {
             // A partition is created on first use.
             Err(error) if error.is(ServerError::TopicNotFound) => {
                 return Ok(stream::empty().boxed());
             }
-            scan => scan?,
+            reader => reader?,
         };
+        let end = place_after(reader.end()).entry_before();
+        let scan = with_trims((&self.cluster, &source.topic), reader.into_scan(), end);
         let (versions, sender) = (SchemaVersions::default(), source.cluster.clone());
         self.scanned_schemas.lock().insert(source.topic.clone(), versions.clone());
         let scan = scan.inspect_ok(move |batch| {

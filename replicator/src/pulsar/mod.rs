@@ -57,6 +57,7 @@ mod producer;
 mod progress;
 mod reader;
 mod subscription;
+mod trims;
 
 mod check;
 mod read_back;

@@ -84,6 +84,7 @@ use super::policies::Policies;
 use super::reader::Reader;
 use super::schemas::{latest_version, schema_at};
 use super::subscription::{Subscriber, UNREADABLE_HISTORY};
+use super::trims::with_trims;
 use super::wire::{MessageId, ServerError};
 use crate::message::Frame;
 use crate::rate::Rate;
@@ -317,7 +318,8 @@ impl PulsarSource {
             reader => reader?,
         };
         let end = place_after(reader.end()).entry_before();
-        Ok((Scanner::new(&self.cluster, topic, reader).into_scan(), end))
+        let scan = Scanner::new(&self.cluster, topic, reader).into_scan();
+        Ok((with_trims((&self.cluster, topic), scan, end), end))
     }
 
     /// Scans what an anchor at `place` would read: the compacted history, and then the ledgers. It may
