@@ -121,6 +121,9 @@ pub struct CursorStatus {
     /// For a Pulsar source, the shard of the last such process, such as `2/4`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shard: Option<String>,
+    #[serde(skip)]
+    #[cfg_attr(not(feature = "pulsar"), expect(dead_code, reason = "only Pulsar has shards"))]
+    shard_note: Option<String>,
     /// If that process has access to the source's bookies: `bookies`, or `broker: ` and the reason.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub read_path: Option<String>,
@@ -172,7 +175,9 @@ impl Admin {
         let mut topics = topics;
         #[cfg(feature = "pulsar")]
         if let Some(source) = self.source().pulsar() {
-            warnings.extend(shards::mark_unowned(&mut topics, &source.anchor_name("")));
+            let own = self.manager.assignments();
+            let own = own.into_iter().map(|(remote, it)| (source.anchor_name(&remote), it));
+            warnings.extend(shards::mark_unowned(&mut topics, own, &source.anchor_name("")));
         }
         let healthy = writable == bookies.len()
             && marked.is_empty()
@@ -268,8 +273,9 @@ impl Admin {
                 reason,
                 replicating: found.is_replicating,
                 paused: stored.paused_for.is_some(),
+                shard: stored.shard().map(Into::into),
                 owner: stored.owner,
-                shard: stored.shard,
+                shard_note: stored.shard,
                 read_path: stored.read_path,
                 #[cfg(feature = "pulsar")]
                 subscriptions: stored.subscriptions,

@@ -4,7 +4,7 @@ use std::fmt;
 
 use georepl::Error;
 use georepl::cursor::ManagedLedgerConfig;
-use georepl::storage::{MetadataServiceUri, Storage};
+use georepl::storage::{ConnectError, MetadataServiceUri, Storage};
 
 use super::access::Access;
 use super::address::{Address, Malformed, normalized, write_suffix};
@@ -50,6 +50,18 @@ impl Cluster {
 
     pub(crate) async fn connect(&self) -> Result<Storage, Error> {
         self.access.connector(self.uri.clone())?.connect().await.map_err(Error::other)
+    }
+
+    /// For the bookies of a Pulsar cluster, where nothing may be created.
+    pub(super) async fn connect_existing(&self) -> Result<Storage, Error> {
+        let connected = self.access.connector(self.uri.clone())?.connect().await;
+        connected.map_err(|error| match error {
+            ConnectError::NoCluster { uri } => Error::other(format!(
+                "there is no BookKeeper cluster at {uri}; use the path in the bookies' metadataServiceUri, \
+                 which is usually /ledgers"
+            )),
+            error => Error::other(error),
+        })
     }
 
     /// Reads the secrets of the address, without connecting.

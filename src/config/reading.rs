@@ -39,7 +39,7 @@ impl Reading {
         let rate = self.bookie_bytes_per_second.unwrap_or(BOOKIE_BYTES_PER_SECOND);
         let connect = move || {
             let cluster = cluster.clone();
-            async move { cluster.connect().await }
+            async move { cluster.connect_existing().await }
         };
         source.read_from_bookies(connect, Rate::UNLIMITED.bytes(rate));
         Ok(())

@@ -82,6 +82,12 @@ impl Remote {
             Self::Peer(_) => {
                 Err("a peer takes no subscriptions; use Pulsar or a directory as the remote")
             }
+            Self::Region(_) if matches!(source, Location::Pulsar(it) if it.reading.shard.is_some()) => {
+                Err(
+                    "a backup cannot be sharded, because a restore could not tell that it is whole; remove the \
+                 shard, and make one backup per namespace if one process is too slow",
+                )
+            }
             Self::Pulsar(_) | Self::Region(_) => Ok(()),
         }
     }

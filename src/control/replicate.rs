@@ -40,7 +40,8 @@ pub(super) async fn run(
 ) -> Result<Replicated, Failure> {
     let mut seen = HashSet::new();
     request.topics.retain(|topic| seen.insert(topic.clone()));
-    let manager = owner.admin.manager();
+    let (manager, selected) =
+        (owner.admin.manager(), [&*request.topics, &request.settings.patterns].concat());
     let (region, start) = (manager.source_region(), SystemTime::now());
     let (mut hold, mut created) = (Hold::new(region.map(|it| &**it), &request), Vec::new());
     let prepare = async {
@@ -90,6 +91,7 @@ pub(super) async fn run(
     let budget = request.settings.memory_budget.map(Limit::MemoryBudget);
     let rate = request.remote_rate().map(|rate| Limit::RemoteRate(remote.name().to_owned(), rate));
     let overrides = [budget, rate].map(|it| it.map(|it| owner.overrides.begin(manager, it)));
+    manager.set_selection(remote.name(), &selected);
     let mut group = Group::new(manager, &remote, &request, selection);
     let cancelled = tokio::select! {
         biased;

@@ -270,7 +270,7 @@ impl Subject<'_> {
         }
         let quoted = shlex::try_quote(topic).unwrap_or_default();
         let remove = format!("georepl remote remove {remote} {quoted}{region} --yes");
-        if let Some(shard) = record.shard.as_ref().filter(|_| !self.has_rules) {
+        if let Some(shard) = record.shard().filter(|_| !self.has_rules) {
             return format!("{text}; start the process of shard {shard}, or run {remove}");
         }
         if self.has_rules {

@@ -37,7 +37,7 @@ pub(super) struct Context {
     pub(super) survey: Survey,
     pub(super) filter: Mutex<Option<TopicFilter>>,
     #[cfg(feature = "pulsar")]
-    pub(super) shard: std::sync::OnceLock<super::Shard>,
+    pub(super) sharding: std::sync::OnceLock<super::shard::Sharding>,
     /// By remote. The rules and the replications own them.
     quotas: Mutex<BTreeMap<String, Weak<Quota>>>,
 }
@@ -55,7 +55,7 @@ impl Context {
             survey: Survey::new(source.clone(), slots.clone(), metrics.clone(), losses),
             filter: Mutex::default(),
             #[cfg(feature = "pulsar")]
-            shard: <_>::default(),
+            sharding: <_>::default(),
             quotas: Mutex::default(),
             source,
             slots,
@@ -90,7 +90,7 @@ impl Context {
             #[cfg(feature = "pulsar")]
             attempt_start: tokio::time::Instant::now().into(),
             #[cfg(feature = "pulsar")]
-            shard: self.shard.get().copied(),
+            shard_note: self.sharding.get().map(|it| it.note(&topic, remote.name())),
             hold: source.region().map(|it| it.holds().hold(&topic, Some(remote.name.clone()))),
             quota: self.quota(remote.name()),
             remote: remote.clone(),

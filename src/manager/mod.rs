@@ -84,6 +84,8 @@ pub use crate::pattern::Pattern;
 #[doc(hidden)]
 pub use self::discovery::TopicWatch;
 #[cfg(feature = "pulsar")]
+pub(crate) use self::shard::Assignment;
+#[cfg(feature = "pulsar")]
 #[doc(hidden)]
 pub use self::shard::Shard;
 #[cfg(feature = "pulsar")]
@@ -295,20 +297,12 @@ impl Manager {
         }
     }
 
-    /// Restricts the rules to a shard of a Pulsar source, and records that with its anchors. Call it once.
-    #[cfg(feature = "pulsar")]
-    #[doc(hidden)]
-    pub fn set_shard(&self, shard: Shard) {
-        let shard = *self.0.context.shard.get_or_init(|| shard);
-        self.set_topic_filter(move |topic| shard.contains(topic));
-    }
-
     /// Whether the topic is in this process's shard, or there are no shards.
     #[doc(hidden)]
     pub fn is_in_shard(&self, topic: &str) -> bool {
         #[cfg(feature = "pulsar")]
-        if let Some(shard) = self.0.context.shard.get() {
-            return shard.contains(topic);
+        if let Some(sharding) = self.0.context.sharding.get() {
+            return sharding.shard.contains(topic);
         }
         let _ = topic;
         true

@@ -164,6 +164,15 @@ impl Rules {
         Ok(targets)
     }
 
+    /// For each remote of each rule: the rule's glob, and then its exceptions.
+    #[cfg(feature = "pulsar")]
+    pub(super) fn globs(&self) -> impl Iterator<Item = (&str, Vec<String>)> {
+        self.rules.iter().flat_map(|rule| {
+            let globs = || [&rule.pattern].into_iter().chain(&rule.except).map(Pattern::to_string);
+            rule.to.iter().map(move |remote| (&**remote, globs().collect()))
+        })
+    }
+
     /// Patterns that cover every topic that the rules or the policy can select.
     pub(super) fn patterns(&self) -> Vec<Pattern> {
         match self.policy {

@@ -1,10 +1,21 @@
 //! Divides the topics of a Pulsar source among several processes.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::num::NonZeroU32;
 use std::str::FromStr;
 
+use parking_lot::Mutex;
+
+use super::Manager;
 use crate::error::Error;
+use crate::pattern::Pattern;
+
+/// Each anchor stores the selection. A longer one is replaced by the anchor's namespace.
+const SELECTION_BYTES_MAX: usize = 2048;
+
+/// The rules for one remote. Each is a glob, and then its exceptions.
+type Globs = Vec<Vec<String>>;
 
 /// One of several disjoint parts of a Pulsar source's topics, written as `2/4`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,6 +40,87 @@ impl Shard {
         let hash = u64::from(crc32c::crc32c(root.as_bytes()).wrapping_mul(0x9e37_79b1));
         let count = u64::from(self.count.get());
         Self { number: 1 + ((((hash * count) >> 32) + u64::from(index)) % count) as u32, ..self }
+    }
+}
+
+/// A process's shard, and what all shards select together.
+pub(super) struct Sharding {
+    pub(super) shard: Shard,
+    /// By remote.
+    selections: Mutex<BTreeMap<String, Globs>>,
+}
+
+/// A [`Sharding`] for one remote, as `status` sees it.
+pub(crate) struct Assignment {
+    pub(crate) shard: Shard,
+    rules: Vec<Vec<Pattern>>,
+}
+
+impl Sharding {
+    pub(super) fn select<'a>(&self, rules: impl Iterator<Item = (&'a str, Vec<String>)>) {
+        let mut selections = BTreeMap::<_, Globs>::new();
+        rules.for_each(|(remote, globs)| selections.entry(remote.into()).or_default().push(globs));
+        *self.selections.lock() = selections;
+    }
+
+    /// The anchor's note `shard`.
+    pub(super) fn note(&self, topic: &str, remote: &str) -> String {
+        let selections = self.selections.lock();
+        let bytes = |it: &&Globs| it.iter().flatten().map(String::len).sum::<usize>();
+        let namespace = topic.rsplit_once('/').map_or(topic, |(namespace, _)| namespace);
+        let selection = match selections.get(remote).filter(|it| bytes(it) <= SELECTION_BYTES_MAX) {
+            Some(globs) => serde_json::json!(globs),
+            None => serde_json::json!([[format!("{namespace}/*")]]),
+        };
+        format!("{} {selection}", self.shard)
+    }
+}
+
+impl Assignment {
+    fn new(shard: Shard, globs: &Globs) -> Self {
+        let patterns = |rule: &Vec<String>| rule.iter().map(|it| Pattern::unchecked(it)).collect();
+        Self { shard, rules: globs.iter().map(patterns).collect() }
+    }
+
+    pub(crate) fn from_note(note: &str) -> Option<Self> {
+        let (shard, globs) = note.split_once(' ')?;
+        Some(Self::new(shard.parse().ok()?, &serde_json::from_str(globs).ok()?))
+    }
+
+    /// Whether any of the shards should replicate the topic.
+    pub(crate) fn selects(&self, topic: &str) -> bool {
+        self.rules.iter().filter_map(|rule| rule.split_first()).any(|(pattern, except)| {
+            pattern.matches(topic) && !except.iter().any(|it| it.matches(topic))
+        })
+    }
+}
+
+impl Manager {
+    /// Restricts the rules to a shard of a Pulsar source, and records that with its anchors. Call it once.
+    #[doc(hidden)]
+    pub fn set_shard(&self, shard: Shard) {
+        let sharding = || Sharding { shard, selections: Mutex::default() };
+        let shard = self.0.context.sharding.get_or_init(sharding).shard;
+        self.set_topic_filter(move |topic| shard.contains(topic));
+    }
+
+    /// For a shard without rules: the names or globs of what all shards send to the remote.
+    #[doc(hidden)]
+    pub fn set_selection(&self, remote: &str, globs: &[String]) {
+        let rules = globs.iter().map(|glob| (remote, vec![glob.clone()]));
+        self.0.context.sharding.get().inspect(|it| it.select(rules));
+    }
+
+    /// This process's own, by remote.
+    pub(crate) fn assignments(&self) -> Vec<(String, Assignment)> {
+        let Some(Sharding { shard, selections }) = self.0.context.sharding.get() else {
+            return Vec::new();
+        };
+        let selections = selections.lock();
+        selections
+            .iter()
+            .map(|(remote, it)| (remote.clone(), Assignment::new(*shard, it)))
+            .collect()
     }
 }
 

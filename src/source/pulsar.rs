@@ -11,7 +11,7 @@
 //! | `restored` | empty if the anchor replaces a lost one; then the first restored entry, until the remote was searched for it |
 //! | `backed-up` | empty; the last run was a backup that has succeeded and ended |
 //! | `evicted` | how many entries of the backlog only the connected process still has |
-//! | `shard` | the shard of the last process that replicated the topic, such as `2/4` |
+//! | `shard` | the shard of the last process that replicated the topic, such as `2/4`, a space, and its selection as JSON |
 //! | `read-path` | with access to the bookies: `bookies`, or `broker: ` and the reason |
 //! | `schemas` | why the remote has rejected a schema version |
 //! | `policies` | why a policy was not copied |

@@ -58,6 +58,7 @@ pub(crate) struct ReplicationRecord {
     pub(crate) stop: Option<Stop>,
     /// The address of the process that is connected to a Pulsar source's anchor.
     pub(crate) owner: Option<String>,
+    /// The anchor's note `shard`.
     pub(crate) shard: Option<String>,
     pub(crate) read_path: Option<String>,
     pub(crate) gap: Option<Gap>,
@@ -77,6 +78,11 @@ pub(crate) struct ReplicationRecord {
 }
 
 impl ReplicationRecord {
+    /// The shard of the last process, such as `2/4`.
+    pub(crate) fn shard(&self) -> Option<&str> {
+        self.shard.as_ref()?.split(' ').next()
+    }
+
     /// The entries that the remote would never get if the cursor were deleted now.
     pub(crate) fn undelivered(&self) -> u64 {
         self.cursor.backlog.unwrap_or(0).saturating_sub(self.resent)

@@ -2,52 +2,54 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{CursorStatus, TopicStatus};
-use crate::manager::Shard;
+use super::TopicStatus;
+use crate::manager::{Assignment, Shard};
 
-/// Marks them, and returns a warning for each shard. It judges only the remotes with a running shard.
-pub(super) fn mark_unowned(topics: &mut [TopicStatus], anchor_prefix: &str) -> Vec<String> {
-    let mut running = BTreeMap::<String, BTreeSet<Shard>>::new();
-    for cursor in topics.iter().flat_map(|it| &it.cursors).filter(|it| it.owner.is_some()) {
-        if let Some(shard) = cursor.shard.as_ref().and_then(|it| it.parse().ok()) {
-            running.entry(cursor.cursor.clone()).or_default().insert(shard);
-        }
+/// Marks them, and returns a warning for each shard. `own` has this process's anchor names.
+pub(super) fn mark_unowned(
+    topics: &mut [TopicStatus],
+    own: impl Iterator<Item = (String, Assignment)>,
+    anchor_prefix: &str,
+) -> Vec<String> {
+    let mut running = BTreeMap::from_iter(own.map(|(anchor, it)| (anchor, vec![it])));
+    let owned = topics.iter().flat_map(|it| &it.cursors).filter(|it| it.owner.is_some());
+    let notes = owned.filter_map(|it| Some((&it.cursor, it.shard_note.as_ref()?)));
+    for (anchor, note) in BTreeSet::from_iter(notes) {
+        running.entry(anchor.clone()).or_default().extend(Assignment::from_note(note));
     }
-    let mut warnings = Vec::new();
-    for (anchor, shards) in running {
-        let remote = anchor.strip_prefix(anchor_prefix).unwrap_or(&anchor);
-        let newest = *shards.last().expect("a shard is running");
-        let replicated = topics.iter().filter(|it| cursor(it, &anchor).is_some());
-        let namespaces = BTreeSet::from_iter(replicated.map(|it| namespace(&it.topic).to_owned()));
-        let mut unowned = BTreeMap::<Shard, Vec<&str>>::new();
-        for topic in topics.iter_mut() {
-            let shard = newest.of(&topic.topic);
-            let is_unowned = match cursor(topic, &anchor) {
+    let mut faults = BTreeMap::<(String, Shard), Vec<String>>::new();
+    for topic in topics {
+        let mut unowned = BTreeMap::new();
+        for (anchor, processes) in &running {
+            let name = &topic.topic;
+            let Some(selecting) = processes.iter().find(|it| it.selects(name)) else { continue };
+            let is_unowned = match topic.cursors.iter().find(|it| it.cursor == *anchor) {
                 Some(cursor) => cursor.owner.is_none(),
-                // A running shard has not selected it. One that never ran has no anchors.
-                None => !shards.contains(&shard) && namespaces.contains(namespace(&topic.topic)),
+                // A running shard creates the anchor after its next listing.
+                None => !processes.iter().any(|it| it.shard.contains(name)),
             };
-            if is_unowned {
-                topic.unowned.push(remote.into());
-                unowned.entry(shard).or_default().push(&topic.topic);
+            unowned.extend(is_unowned.then(|| (anchor, (selecting.shard.of(name), true))));
+        }
+        for cursor in topic.cursors.iter().filter(|it| it.owner.is_none()) {
+            if let Some(shard) = cursor.shard.as_ref().and_then(|it| it.parse().ok()) {
+                let has_backlog = cursor.backlog != Some(0);
+                unowned.entry(&cursor.cursor).or_insert((shard, has_backlog));
             }
         }
-        warnings.extend(unowned.into_iter().map(|(shard, topics)| {
-            format!(
-                "no process replicates {} partitions of shard {shard} to {remote}, such as {}; start that \
-                 shard, or check its selection",
-                topics.len(),
-                topics[0]
-            )
-        }));
+        for (anchor, (shard, is_fault)) in unowned {
+            let remote = anchor.strip_prefix(anchor_prefix).unwrap_or(anchor);
+            topic.unowned.push(remote.into());
+            if is_fault {
+                faults.entry((remote.into(), shard)).or_default().push(topic.topic.clone());
+            }
+        }
     }
-    warnings
-}
-
-fn cursor<'a>(topic: &'a TopicStatus, name: &str) -> Option<&'a CursorStatus> {
-    topic.cursors.iter().find(|it| it.cursor == name)
-}
-
-fn namespace(topic: &str) -> &str {
-    topic.rsplit_once('/').map_or(topic, |(namespace, _)| namespace)
+    let describe = |((remote, shard), topics): ((String, Shard), Vec<String>)| {
+        let (count, first) = (topics.len(), &topics[0]);
+        format!(
+            "no process replicates {count} partitions of shard {shard} to {remote}, such as {first}; start \
+             that shard, or check its selection"
+        )
+    };
+    faults.into_iter().map(describe).collect()
 }

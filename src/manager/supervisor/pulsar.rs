@@ -213,8 +213,7 @@ impl Supervisor {
         self.note_anchor(cursor);
         self.announce().await.map_err(|it| self.remote_failed(&it))?;
         cursor.set_note(source::EVICTED, None).await.map_err(failed)?;
-        let shard = self.shard.map(|it| it.to_string());
-        cursor.set_note(source::SHARD, shard).await.map_err(failed)?;
+        cursor.set_note(source::SHARD, self.shard_note.clone()).await.map_err(failed)?;
         // A command that ends soon leaves the count to a process that is monitored.
         if !options.until_drained {
             let skipped = source::take_unreported(cursor, (topic, remote.name()), has_seen_gap);

@@ -1,6 +1,10 @@
 //! Reading closed ledgers from the bookies, and dividing a source into shards.
 
+use futures::TryStreamExt;
+use georepl::manager::Shard;
 use georepl::replicator::message::Frame;
+use georepl::replicator::pulsar::{PulsarConfig, PulsarSource};
+use georepl::replicator::verify::{Item, Scan, Stored};
 use georepl_tests::daemon::{Daemon, HTTP, until};
 use serde_json::Value;
 
@@ -135,4 +139,74 @@ fn shards_divide_the_partitions_and_status_names_a_missing_one() {
     drop(second);
     until_unowned(2);
     assert_eq!(daemon.http().send("GET /v1/status").json()["healthy"], false);
+}
+
+#[test]
+fn status_judges_the_shards_by_their_selection() {
+    let route = Route::new(&SHARED);
+    let Route { west, namespace, shell, .. } = &route;
+    let named = |shard: &str, prefix: &str| {
+        let shard: Shard = shard.parse().unwrap();
+        let mut names = (0..).map(|it| format!("persistent://{namespace}/{prefix}{it}"));
+        let topic = names.find(|it| shard.contains(it)).unwrap();
+        route.fill("west", &topic, 0..10);
+        topic
+    };
+    let (own, other, unselected) = (named("1/2", "a"), named("2/2", "a"), named("2/2", "b"));
+    let shard = |it| route.line("replicate", &format!("--match {namespace}/a* --shard {it}"));
+    let first = shell.spawn(&format!("{} --follow", shard("1/2")));
+    route.arrive(&own, 0..10);
+    let unowned = |topics: &str| {
+        let status = shell.report(&format!("status --region {west} {topics}"));
+        let topics = status["topics"].as_array().unwrap().iter();
+        let names = topics.filter(|it| it["unowned"][0] == "east").map(|it| it["topic"].clone());
+        (Vec::from_iter(names), status["healthy"] == true)
+    };
+    assert_eq!(
+        unowned(&format!("{own} {other} {unselected}")),
+        (vec![other.clone().into()], false)
+    );
+
+    // No shard is running, so only a backlog is a fault.
+    drop(first);
+    shell.run(&shard("2/2"), 0);
+    assert_eq!(unowned(&other), (vec![other.clone().into()], true));
+    route.produce(&other, 10..20);
+    assert_eq!(unowned(&other), (vec![other.clone().into()], false));
+
+    let backup = format!("replicate --from {west} --to backup {own} --subscriptions --shard 1/2");
+    assert!(shell.run(&backup, 2)[1].contains("a backup cannot be sharded"));
+}
+
+#[test]
+fn trim_that_overtakes_a_scan_is_marked_in_it() {
+    let route = Route::new(&SHARED);
+    let topic = route.topic("t");
+    route.admin(format!("retain {}", route.namespace));
+    (0..3).for_each(|ledger| route.fill("west", &topic, ledger * 3_000..(ledger + 1) * 3_000));
+    route.produce(&topic, 9_000..9_010);
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let [broker, admin] = ["WEST_BROKER", "WEST_ADMIN"].map(|it| SHARED.servers.variable(it));
+    let (admin_url, cluster) = (Some(admin.clone()), Some("west".into()));
+    let config = PulsarConfig { admin_url, cluster, ..PulsarConfig::new(broker) };
+    let source = runtime.block_on(async { PulsarSource::new(config, <_>::default()) }).unwrap();
+    let scan = || runtime.block_on(source.scan(&topic)).unwrap().0;
+    let count = |scan: Scan<Stored>| {
+        let items = runtime.block_on(scan.try_concat()).unwrap();
+        let trims = items.iter().filter(|it| matches!(it, Item::Trimmed)).count();
+        (items.len() - trims, trims)
+    };
+    assert_eq!(count(scan()), (9_010, 0));
+
+    let mut overtaken = scan();
+    runtime.block_on(overtaken.try_next()).unwrap();
+    let retention = format!("{admin}/admin/v2/namespaces/{}/retention", route.namespace);
+    rest("DELETE", &retention, &Value::Null).unwrap();
+    until("the trim", || {
+        route.admin(format!("trim {topic}"));
+        let ledgers = route.admin(format!("internals {topic}"))["ledgers"].clone();
+        (ledgers.as_array()?.len() == 1).then_some(())
+    });
+    let (entries, trims) = count(overtaken);
+    assert!(entries < 6_000 && trims == 1, "{entries} entries and {trims} trims");
 }
