@@ -122,7 +122,6 @@ pub struct CursorStatus {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shard: Option<String>,
     #[serde(skip)]
-    #[cfg_attr(not(feature = "pulsar"), expect(dead_code, reason = "only Pulsar has shards"))]
     shard_note: Option<String>,
     /// If that process has access to the source's bookies: `bookies`, or `broker: ` and the reason.
     #[serde(skip_serializing_if = "Option::is_none")]
