@@ -35,7 +35,6 @@ pub trait CopyReader: Send + Sync {
     ///
     /// # Errors
     /// [`VerifyError`].
-    #[doc(hidden)]
     async fn copies(&self, source: &Source) -> Result<Scan<Copied>, VerifyError>;
 
     /// How the remote's topic differs beside its entries. The source's has so many `partitions`, or 0.
