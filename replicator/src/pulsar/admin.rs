@@ -16,6 +16,7 @@ use super::address::{Address, admin_hosts, topic_parts};
 use super::error::{PulsarError, is_unloading, one_line};
 use super::http;
 use super::settings::{Contact, Settings};
+use super::source::Internals;
 use super::wire::ServerError;
 use crate::partition::{partition_of, root};
 
@@ -119,6 +120,13 @@ impl<'a> Admin<'a> {
     pub(super) async fn stats(&self, topic: &str) -> Result<Reply, PulsarError> {
         let path = format!("persistent/{}/stats?subscriptionBacklogSize=false", topic_path(topic)?);
         self.request(Method::GET, &path, String::new()).await
+    }
+
+    /// The topic's `internalStats`, parsed and as received.
+    pub(super) async fn internals(&self, topic: &str) -> Result<(Internals, Value), PulsarError> {
+        let stats = self.get(&format!("persistent/{}/internalStats", topic_path(topic)?)).await?;
+        let invalid = || PulsarError::Unfit(format!("{topic} has incomplete internal stats"));
+        Ok((Internals::parse(&stats).ok_or_else(invalid)?, stats))
     }
 
     /// False only if the broker responds that its transaction coordinator is disabled.

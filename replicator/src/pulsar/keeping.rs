@@ -36,8 +36,7 @@ impl PulsarRemote {
     /// Whether a backlog of the topic starts with copies from `sender`.
     #[doc(hidden)]
     pub async fn has_waiting_copies(&self, topic: &str, sender: &str) -> Result<bool, PulsarError> {
-        let admin = Admin::of(&self.cluster.config)?;
-        let stats = admin.get(&format!("persistent/{}/internalStats", topic_path(topic)?)).await?;
+        let (_, stats) = Admin::of(&self.cluster.config)?.internals(topic).await?;
         let cursors = stats["cursors"].as_object().into_iter().flatten();
         let of_applications =
             cursors.filter(|it| !it.0.starts_with("__") && !it.0.starts_with("pulsar."));

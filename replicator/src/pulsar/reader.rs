@@ -9,11 +9,11 @@ use georepl_cursor::Place;
 use georepl_storage::{Backoff, Mailbox};
 use tokio::time::{sleep, timeout};
 
-use super::admin::{Admin, topic_path};
+use super::admin::Admin;
 use super::config::silent;
 use super::connection::{Heard, Seat};
 use super::error::PulsarError;
-use super::source::{Internals, id_before};
+use super::source::id_before;
 use super::subscription::Subscriber;
 use super::wire::MessageId;
 use crate::message::Frame;
@@ -69,10 +69,8 @@ impl Reader {
     pub(super) async fn correct_end(&mut self, topic: &str) -> Result<bool, PulsarError> {
         let admin = Admin::of(self.seat.connection.config()).ok();
         let Some(admin) = admin.filter(|_| !self.end.is_entry()) else { return Ok(false) };
-        let stats = admin.get(&format!("persistent/{}/internalStats", topic_path(topic)?)).await?;
-        let Some(last) = Internals::parse(&stats).and_then(|it| it.ledgers.last()) else {
-            return Ok(false);
-        };
+        let (internals, stats) = admin.internals(topic).await?;
+        let Some(last) = internals.ledgers.last() else { return Ok(false) };
         let is_terminated = stats["state"] == "Terminated";
         if is_terminated {
             self.end = id_before(Place::after(last));

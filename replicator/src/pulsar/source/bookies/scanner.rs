@@ -9,12 +9,12 @@ use georepl_cursor::{Place, Position};
 
 use super::Path;
 use super::rules::ENTRIES_MIN;
-use crate::pulsar::admin::{Admin, topic_path};
+use crate::pulsar::admin::Admin;
 use crate::pulsar::cluster::Cluster;
 use crate::pulsar::error::PulsarError;
 use crate::pulsar::reader::Reader;
 use crate::pulsar::source::session::without_broker_metadata;
-use crate::pulsar::source::{Internals, id_before, place_after};
+use crate::pulsar::source::{id_before, place_after};
 use crate::pulsar::subscription::Subscriber;
 use crate::pulsar::wire::MessageId;
 use crate::verify::{Item, Scan, Stored};
@@ -94,9 +94,7 @@ impl Scanner {
             && self.end.entry_id - self.at.entry_id < ENTRIES_MIN.cast_signed();
         let Some(path) = self.path.as_mut().filter(|_| !is_near_end) else { return Ok(()) };
         if !std::mem::replace(&mut self.is_surveyed, true) {
-            let resource = format!("persistent/{}/internalStats", topic_path(&self.topic)?);
-            let stats = Admin::of(&self.cluster.config)?.get(&resource).await?;
-            path.closed = Internals::parse(&stats).map(|it| it.closed).unwrap_or_default();
+            path.closed = Admin::of(&self.cluster.config)?.internals(&self.topic).await?.0.closed;
         }
         let Some(job) = path.plan(proof) else { return Ok(()) };
         path.start(job);
