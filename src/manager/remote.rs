@@ -30,6 +30,7 @@ pub struct Remote {
     pub(super) name: Arc<str>,
     pub(super) provisional_name: Option<Arc<str>>,
     pub(super) producer: Arc<dyn RemoteProducer>,
+    pub(super) is_region: bool,
     limits: Arc<Limits>,
     pub(super) rate: Option<Rate>,
     pub(crate) names: NameMap,
@@ -89,6 +90,7 @@ impl Remote {
             name: name.into(),
             provisional_name: None,
             producer,
+            is_region: false,
             limits: Arc::default(),
             rate: None,
             names: NameMap::default(),
@@ -105,20 +107,13 @@ impl Remote {
         }
     }
 
-    pub(super) const fn is_region(&self) -> bool {
-        #[cfg(feature = "pulsar")]
-        return matches!(self.destination, Some(Destination::Store(_)));
-        #[cfg(not(feature = "pulsar"))]
-        false
-    }
-
     /// Another region in this process.
     pub fn region(region: Arc<Region>) -> Self {
         let remote =
             Self::new(region.name().clone(), Arc::new(EmbeddedRemote::new(region.clone())));
         #[cfg(feature = "pulsar")]
         let remote = remote.subscription_store(region);
-        remote
+        Self { is_region: true, ..remote }
     }
 
     /// Carries the positions of the subscriptions whose names match one of the globs. It applies
@@ -157,7 +152,7 @@ impl Remote {
     #[must_use]
     #[doc(hidden)]
     pub fn subscription_store(self, store: Arc<dyn SubscriptionStore>) -> Self {
-        Self { destination: Some(Destination::Store(store)), ..self }
+        Self { destination: Some(Destination::Store(store)), is_region: true, ..self }
     }
 
     /// Sets the window sizes and timeouts of the replicators.
@@ -291,5 +286,22 @@ impl Remote {
 impl fmt::Debug for Remote {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Remote").field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+    use georepl_replicator::MemoryBudget;
+
+    use super::*;
+
+    #[test]
+    fn more_topics_start_at_once_between_regions() {
+        let quota = Quota::new(MemoryBudget::new(1 << 20).share());
+        let turns = |is_local| {
+            Vec::from_iter(std::iter::from_fn(|| quota.start_turn(is_local).now_or_never()?)).len()
+        };
+        assert_eq!([true, false].map(turns), [256, 32]);
     }
 }

@@ -376,7 +376,7 @@ impl Supervisor {
     /// Limits the concurrent starts to one remote.
     async fn in_turn<T>(&self, start: impl Future<Output = T>) -> T {
         let is_directory = self.source.region().is_some_and(|it| !it.is_shared());
-        let permit = self.quota.start_turn(is_directory && self.remote.is_region()).await;
+        let permit = self.quota.start_turn(is_directory && self.remote.is_region).await;
         let mut start = pin!(start);
         if let Ok(started) = timeout(SLOW_START, &mut start).await {
             return started;

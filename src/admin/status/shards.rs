@@ -14,8 +14,15 @@ pub(super) fn mark_unowned(
     let mut running = BTreeMap::from_iter(own.map(|(anchor, it)| (anchor, vec![it])));
     let owned = topics.iter().flat_map(|it| &it.cursors).filter(|it| it.owner.is_some());
     let notes = owned.filter_map(|it| Some((&it.cursor, it.shard_note.as_ref()?)));
+    let mut unreadable = BTreeSet::new();
     for (anchor, note) in BTreeSet::from_iter(notes) {
-        running.entry(anchor.clone()).or_default().extend(Assignment::from_note(note));
+        match Assignment::from_note(note) {
+            Some(assignment) => running.entry(anchor.clone()).or_default().push(assignment),
+            None => drop(unreadable.insert(format!(
+                "cannot check the shards of {anchor}, because a running one stores its selection in \
+                 an unknown form; run status with that process's version of georepl"
+            ))),
+        }
     }
     let mut faults = BTreeMap::<(String, Shard), Vec<String>>::new();
     for topic in topics {
@@ -51,5 +58,22 @@ pub(super) fn mark_unowned(
              that shard, or check its selection"
         )
     };
-    faults.into_iter().map(describe).collect()
+    faults.into_iter().map(describe).chain(unreadable).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::CursorStatus;
+    use super::*;
+
+    #[test]
+    fn selection_that_cannot_be_read_is_a_warning() {
+        let warnings = |note: &str| {
+            let (owner, shard_note) = (Some("host:1".into()), Some(note.into()));
+            let cursors = vec![CursorStatus { owner, shard_note, ..CursorStatus::default() }];
+            mark_unowned(&mut [TopicStatus { cursors, ..<_>::default() }], std::iter::empty(), "")
+        };
+        assert!(warnings(r#"1/2 [["*"]]"#).is_empty());
+        assert!(warnings("1/2 {}")[0].contains("cannot check the shards"));
+    }
 }

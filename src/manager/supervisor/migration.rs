@@ -111,7 +111,7 @@ impl Supervisor {
                 forget_problems(cursor).await?;
             }
         }
-        let is_region = matches!(remote.destination, Some(Destination::Store(_)));
+        let is_region = remote.is_region;
         // A backup has subscriptions. Any other copy in a region may become one.
         let omissions = match (is_region || remote.destination.is_none(), &follower) {
             (true, Some(_)) => Omissions::Reported,

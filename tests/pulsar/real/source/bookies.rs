@@ -2,9 +2,10 @@
 
 use futures::TryStreamExt;
 use georepl::manager::Shard;
+use georepl::replicator::Source;
 use georepl::replicator::message::Frame;
-use georepl::replicator::pulsar::{PulsarConfig, PulsarSource};
-use georepl::replicator::verify::{Item, Scan, Stored};
+use georepl::replicator::pulsar::{PulsarConfig, PulsarRemote, PulsarSource};
+use georepl::replicator::verify::{CopyReader, Item, Scan, Stored};
 use georepl_tests::daemon::{Daemon, HTTP, until};
 use serde_json::Value;
 
@@ -101,6 +102,21 @@ fn bookies_of_another_cluster_are_not_used_and_status_says_why() {
 }
 
 #[test]
+fn wrong_bookie_address_is_explained() {
+    let route = Route::new(&SHARED);
+    let topic = route.topic("t");
+    route.admin(format!("retain {}", route.namespace));
+    route.fill("west", &topic, 0..500);
+    let line =
+        |address: &str| route.line("replicate", &format!("{topic} --from-bookies {address}"));
+    let [_, said] = route.shell.run(&line("bookie.example:3181"), 2);
+    assert!(said.contains("expected an address such as zk://"), "{said}");
+    let [_, said] = route.shell.run(&line(&format!("{}-typo", route.bookies("WEST"))), 0);
+    assert!(said.contains("use the path in the bookies' metadataServiceUri"), "{said}");
+    route.arrive(&topic, 0..500);
+}
+
+#[test]
 fn shards_divide_the_partitions_and_status_names_a_missing_one() {
     let route = Route::new(&SHARED);
     let Route { west, east, namespace, shell, .. } = &route;
@@ -189,7 +205,9 @@ fn trim_that_overtakes_a_scan_is_marked_in_it() {
     let [broker, admin] = ["WEST_BROKER", "WEST_ADMIN"].map(|it| SHARED.servers.variable(it));
     let (admin_url, cluster) = (Some(admin.clone()), Some("west".into()));
     let config = PulsarConfig { admin_url, cluster, ..PulsarConfig::new(broker) };
-    let source = runtime.block_on(async { PulsarSource::new(config, <_>::default()) }).unwrap();
+    let _entered = runtime.enter();
+    let remote = PulsarRemote::new(config.clone()).unwrap();
+    let source = PulsarSource::new(config, <_>::default()).unwrap();
     let scan = || runtime.block_on(source.scan(&topic)).unwrap().0;
     let count = |scan: Scan<Stored>| {
         let items = runtime.block_on(scan.try_concat()).unwrap();
@@ -200,6 +218,10 @@ fn trim_that_overtakes_a_scan_is_marked_in_it() {
 
     let mut overtaken = scan();
     runtime.block_on(overtaken.try_next()).unwrap();
+    let east = Source { cluster: "east".into(), topic: topic.as_str().into() };
+    let mut copies = runtime.block_on(remote.copies(&east)).unwrap();
+    // The first batch only says that the topic's start may be trimmed.
+    (0..2).for_each(|_| drop(runtime.block_on(copies.try_next()).unwrap()));
     let retention = format!("{admin}/admin/v2/namespaces/{}/retention", route.namespace);
     rest("DELETE", &retention, &Value::Null).unwrap();
     until("the trim", || {
@@ -209,4 +231,6 @@ fn trim_that_overtakes_a_scan_is_marked_in_it() {
     });
     let (entries, trims) = count(overtaken);
     assert!(entries < 6_000 && trims == 1, "{entries} entries and {trims} trims");
+    let copies = runtime.block_on(copies.try_concat()).unwrap();
+    assert_eq!(copies.iter().filter(|it| matches!(it, Item::Trimmed)).count(), 1);
 }
