@@ -243,3 +243,6 @@ fn has(error: &ReadError, wanted: BookieError) -> bool {
     matches!(error, ReadError::Unreadable { answers, .. }
         if answers.0.iter().any(|(_, it)| *it == ReplicaError::Bookie(wanted)))
 }
+
+#[cfg(test)]
+mod tests;
