@@ -100,7 +100,8 @@ impl Copy {
         let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
         cargo
             .args(["test", "--quiet", "--no-run", "--message-format", "json-render-diagnostics"])
-            .args(["-p", package])
+            // Without -p, a named suite reuses the dependencies that `cargo test` has built.
+            .args(["-p", package].into_iter().filter(|_| target[0] == "--lib"))
             .args(target)
             .current_dir(&self.folder)
             .env("CARGO_TARGET_DIR", &self.target_dir);
