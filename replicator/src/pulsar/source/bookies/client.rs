@@ -2,6 +2,7 @@
 //! recovers or writes.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,7 +11,7 @@ use futures::stream::{self, BoxStream, StreamExt};
 use georepl_cursor::Position;
 use georepl_storage::{
     Backoff, BookieError, ClientConfig, EntryId, LedgerClient, LedgerEntry, LedgerReader,
-    OpenError, Password, ReadError, RecordError, ReplicaError, Storage,
+    OpenError, ReadError, RecordError, ReplicaError, Storage,
 };
 use parking_lot::Mutex;
 use tokio::sync::{OnceCell, Semaphore, mpsc};
@@ -128,17 +129,24 @@ impl Bookies {
         reads: &mpsc::Sender<JoinHandle<Batch>>,
     ) -> Result<(), Fallback> {
         let client = self.client.get_or_try_init(|| self.connect()).await?;
+        let recent_average = Arc::new(AtomicU64::new(delivered.len() as u64));
         for listed in ledgers {
             let (id, mut next) = (listed.end.ledger, 0);
-            let reader =
-                client.open(id, &Password::default()).await.map_err(|error| match error {
-                    OpenError::Record(RecordError::Metadata(error)) => self.outage(error),
-                    OpenError::Record(RecordError::NoSuchLedger { .. }) => {
-                        Fallback::Foreign(id, "does not exist, or was just trimmed")
-                    }
-                    error => Fallback::Unreadable(id, error.to_string()),
-                })?;
-            rules::check(&listed, &reader.metadata(), &managed_ledger)?;
+            let failed = |error| match error {
+                OpenError::Record(RecordError::Metadata(error)) => self.outage(error),
+                // The job's first ledger has proved that the cluster is the right one.
+                OpenError::Record(RecordError::NoSuchLedger { .. }) if id != last.ledger => {
+                    Fallback::Deleted(id)
+                }
+                OpenError::Record(RecordError::NoSuchLedger { .. }) => {
+                    Fallback::Foreign(id, "does not exist, or was just trimmed")
+                }
+                error => Fallback::Unreadable(id, error.to_string()),
+            };
+            let metadata = client.metadata(id).await.map_err(|error| failed(error.into()))?;
+            rules::check(&listed, &metadata, &managed_ledger)?;
+            // The broker's managedLedgerPassword is in the metadata, where AutoRecovery reads it too.
+            let reader = client.open(id, metadata.password()).await.map_err(failed)?;
             if id == last.ledger {
                 let stored = self.entries(&reader, last.entry.get(), 1).await?.pop();
                 if stored.map(|it| without_broker_metadata(it.payload)).as_ref() != Some(&delivered)
@@ -150,15 +158,25 @@ impl Bookies {
             let (reader, average) = (Arc::new(reader), (listed.bytes / listed.end.entries).max(1));
             while next < listed.end.entries {
                 let Ok(slot) = reads.reserve().await else { return Ok(()) };
-                let fitting = READ_BYTES.min(self.limiter.turn().bytes) / average;
+                // Sizes vary within a ledger. A read assumes the larger one and pays for the smaller.
+                let recent = recent_average.load(Ordering::Relaxed);
+                let fitting = READ_BYTES.min(self.limiter.turn().bytes) / average.max(recent);
                 let mut count = fitting.clamp(1, READ_ENTRIES).min(listed.end.entries - next);
                 if let Some(permits) = &permits {
                     permits.acquire().await.expect("it is never closed").forget();
                     count = 1 + permits.forget_permits(count as usize - 1) as u64;
                 }
-                self.limiter.acquire(Cost { messages: count, bytes: count * average }).await;
-                let (this, reader) = (self.clone(), reader.clone());
-                slot.send(tokio::spawn(async move { this.batch(&reader, next, count).await }));
+                let paid = count * average.min(recent);
+                self.limiter.acquire(Cost { messages: 0, bytes: paid }).await;
+                let (this, reader, recent) = (self.clone(), reader.clone(), recent_average.clone());
+                slot.send(tokio::spawn(async move {
+                    let (batch, bytes) = this.batch(&reader, next, count).await;
+                    recent.store(bytes / count, Ordering::Relaxed);
+                    if bytes > paid {
+                        this.limiter.acquire(Cost { messages: 0, bytes: bytes - paid }).await;
+                    }
+                    batch
+                }));
                 next += count;
             }
         }
@@ -172,9 +190,12 @@ impl Bookies {
         Ok(storage.client(ClientConfig::default()))
     }
 
-    async fn batch(&self, reader: &LedgerReader, first: u64, count: u64) -> Batch {
+    /// Also returns the bytes that the bookies have sent.
+    async fn batch(&self, reader: &LedgerReader, first: u64, count: u64) -> (Batch, u64) {
         let mut entries = Vec::with_capacity(count as usize);
-        let read = self.entries(reader, first, count).await.and_then(|stored| {
+        let stored = self.entries(reader, first, count).await;
+        let bytes = stored.iter().flatten().map(|it| it.payload.len() as u64).sum();
+        let read = stored.and_then(|stored| {
             stored.into_iter().try_for_each(|LedgerEntry { id, payload }| {
                 let entry = rules::deliverable(reader.id(), payload)?;
                 entries.push((Position::new(reader.id(), id), entry));
@@ -182,7 +203,7 @@ impl Bookies {
             })
         });
         metrics::counter!(ENTRIES_READ).increment(entries.len() as u64);
-        Batch { entries, fallback: read.err() }
+        (Batch { entries, fallback: read.err() }, bytes)
     }
 
     async fn entries(

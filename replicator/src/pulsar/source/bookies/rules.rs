@@ -26,6 +26,8 @@ pub(super) enum Fallback {
     Offloaded(LedgerId),
     #[error("ledger {0} has transactional or unknown entries")]
     Undecidable(LedgerId),
+    #[error("ledger {0} was deleted meanwhile")]
+    Deleted(LedgerId),
     #[error("accept-filtered=true needs the broker's entry filters")]
     Filtered,
     #[error("ledger {0} on these bookies {1}; check that the ZooKeeper address is this cluster's")]
@@ -43,6 +45,7 @@ impl Fallback {
         match self {
             Self::Offloaded(ledger)
             | Self::Undecidable(ledger)
+            | Self::Deleted(ledger)
             | Self::Foreign(ledger, _)
             | Self::Unreadable(ledger, _) => Some(*ledger),
             Self::Filtered | Self::Unavailable(_) => None,
@@ -51,7 +54,7 @@ impl Fallback {
 
     /// Whether the operator should be warned.
     pub(super) const fn is_unexpected(&self) -> bool {
-        !matches!(self, Self::Offloaded(_) | Self::Undecidable(_))
+        !matches!(self, Self::Offloaded(_) | Self::Undecidable(_) | Self::Deleted(_))
     }
 }
 

@@ -1,7 +1,8 @@
 use georepl_cursor::Place;
 use georepl_storage::fault::{Fault, FaultTransport};
 use georepl_storage::{
-    AppendSink, BookieId, DigestType, LedgerId, LedgerOptions, LedgerWriter, QuorumSizes, write,
+    AppendSink, BookieId, DigestType, LedgerId, LedgerOptions, LedgerWriter, Password, QuorumSizes,
+    write,
 };
 
 use super::*;
@@ -34,16 +35,17 @@ impl Cluster {
     async fn new() -> Self {
         let directory = tempfile::tempdir().unwrap();
         let storage = Storage::embedded(directory.path()).await.unwrap();
+        let password = Password::from("managedLedgerPassword");
         let options = LedgerOptions {
             sizes: QuorumSizes::new(3, 3, 3).unwrap(),
-            password: Password::default(),
+            password: password.clone(),
             digest: DigestType::Crc32c,
             custom: [("pulsar/managed-ledger".into(), TOPIC.into())].into(),
         };
         let client = storage.client(ClientConfig::default());
         let writer = client.create(options, Arc::new(Ignore)).await.unwrap();
         writer.append((0..ENTRIES).map(entry)).unwrap();
-        let reader = client.open(writer.id(), &Password::default()).await.unwrap();
+        let reader = client.open(writer.id(), &password).await.unwrap();
         let ensemble = reader.metadata().last_ensemble().1.to_vec();
         let faults = Arc::new(FaultTransport::new(storage.transport().clone()));
         let bookies = Bookies {
@@ -95,7 +97,40 @@ async fn only_the_ledger_that_the_broker_describes_is_read() {
     assert!(refusal(|job| job.ledgers[0].end.entries -= 1).await.contains("does not end where"));
     assert!(refusal(|job| job.ledgers[0].bytes += 1).await.contains("does not end where"));
     assert!(refusal(|job| job.proof.1 = entry(5)).await.contains("has other bytes"));
-    assert!(refusal(|job| job.ledgers[0].end.ledger.0 += 9).await.contains("does not exist"));
+    let unknown = |job: &mut Job| {
+        (job.ledgers[0].end.ledger, job.proof.0.ledger) = (LedgerId(99), LedgerId(99));
+    };
+    assert!(refusal(unknown).await.contains("does not exist"));
+
+    let mut job = cluster.job();
+    let end = Place { ledger: LedgerId(99), ..job.ledgers[0].end };
+    job.ledgers.push(ClosedLedger { end, ..job.ledgers[0] });
+    let last = cluster.bookies.read(job).collect::<Vec<_>>().await.pop().unwrap();
+    assert_eq!(last.fallback, Some(Fallback::Deleted(end.ledger)));
+}
+
+#[tokio::test]
+async fn rate_limit_counts_the_bytes_that_were_read() {
+    let cluster = Cluster::new().await;
+    let large = compose(&MessageMetadata::default(), &[7; 1 << 20]);
+    cluster.writer.append([large.clone()]).unwrap();
+    cluster.writer.append((0..10_000).map(entry)).unwrap();
+    cluster.writer.close().await.unwrap();
+    let mut job = cluster.job();
+    job.ledgers[0].end.entries += 10_001;
+    job.ledgers[0].bytes += (large.len() + 10_000 * entry(0).len()) as u64;
+    job.proof = (Position::new(cluster.writer.id(), EntryId(ENTRIES - 1)), entry(ENTRIES - 1));
+    // One read, which by the ledger's average is tiny.
+    job.permits = Some(Arc::new(Semaphore::new(1)));
+    let limiter = &cluster.bookies.limiter;
+    limiter.set(Rate::UNLIMITED.bytes(10_000));
+
+    let batch = cluster.bookies.read(job).next().await.unwrap();
+    assert!(batch.entries[0].1 == Some(large));
+    tokio::time::pause();
+    let start = Instant::now();
+    limiter.acquire(Cost { messages: 0, bytes: 1 }).await;
+    assert!(start.elapsed() > Duration::from_secs(10), "{:?}", start.elapsed());
 }
 
 #[tokio::test]
