@@ -82,13 +82,18 @@ impl Remote {
             Self::Peer(_) => {
                 Err("a peer takes no subscriptions; use Pulsar or a directory as the remote")
             }
-            Self::Region(_) if matches!(source, Location::Pulsar(it) if it.reading.shard.is_some()) => {
-                Err(
-                    "a backup cannot be sharded, because a restore could not tell that it is whole; remove the \
-                 shard, and make one backup per namespace if one process is too slow",
-                )
-            }
             Self::Pulsar(_) | Self::Region(_) => Ok(()),
+        }
+    }
+
+    /// Checks that this remote can take one shard of the source.
+    pub(crate) fn check_shard(&self, source: &Location) -> Result<(), &'static str> {
+        match (self, source) {
+            (Self::Region(_), Location::Pulsar(from)) if from.reading.shard.is_some() => Err(
+                "a backup cannot be sharded, because a restore could not tell that it is whole; remove the \
+                 shard, and make one backup per namespace if one process is too slow",
+            ),
+            _ => Ok(()),
         }
     }
 

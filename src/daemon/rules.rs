@@ -176,6 +176,7 @@ fn check_remote(config: &Config, name: &str, table: &RemoteTable) -> Result<(), 
     if let Some(other) = table.url.0.name().filter(|other| *other != name) {
         return Err(error(".url", &format!("the address names the cluster {other}, not {name}")));
     }
+    table.url.0.check_shard(&config.region.0).map_err(|why| error(".url", &why))?;
     Renames(table.map.0.clone()).parse().map_err(|why| error(".map", &why))?;
     if !table.subscriptions.0.is_empty() {
         table

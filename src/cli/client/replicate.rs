@@ -35,6 +35,7 @@ pub(super) async fn run(args: ReplicateArgs, interrupt: Interrupt) -> Result<Hea
         output,
     } = args;
     let from = bookies.apply(from, shard)?;
+    to.check_shard(&from).map_err(|why| Failure::new(Exit::Usage, why))?;
     let has_admin = to.has_admin();
     if create_topics && !has_admin {
         let message = "--create-topics needs a Pulsar address with ?admin=http://host:8080";

@@ -190,8 +190,12 @@ fn status_judges_the_shards_by_their_selection() {
     route.produce(&other, 10..20);
     assert_eq!(unowned(&other), (vec![other.clone().into()], false));
 
-    let backup = format!("replicate --from {west} --to backup {own} --subscriptions --shard 1/2");
+    let backup = format!("replicate --from {west} --to backup {own} --shard 1/2");
     assert!(shell.run(&backup, 2)[1].contains("a backup cannot be sharded"));
+    let config = format!("source = '{west}'\nshard = '1/2'\n[remote.backup]\nurl = 'backup'\n");
+    std::fs::write(shell.0.path().join("backup.toml"), config).unwrap();
+    let [_, said] = shell.run("run --config backup.toml --check", 2);
+    assert!(said.contains("a backup cannot be sharded"), "{said}");
 }
 
 #[test]
