@@ -212,6 +212,7 @@ impl<'a> Admin<'a> {
         });
         let defaults = json!({
             QUOTAS: quotas,
+            PAYLOAD_PROCESSORS: all[PAYLOAD_PROCESSORS].as_str().map(|it| !matches!(it, "" | "[]")),
             "delayedDelivery": {"maxDeliveryDelayInMillis": number("delayedDeliveryMaxDelayInMillis")},
             "messageTTL": number("ttlDurationDefaultInSeconds"),
             "subscriptionExpirationTime": number("subscriptionExpirationTimeMinutes"),
@@ -442,6 +443,7 @@ pub const NOT_LOGGED_IN: &str =
 const TRANSACTIONS: &str = "transactions";
 pub(super) const QUOTAS: &str = "backlogQuotaMap";
 const DEFAULTS_TIME: Duration = Duration::from_secs(60);
+pub(super) const PAYLOAD_PROCESSORS: &str = "brokerEntryPayloadProcessors";
 /// The partitions of a topic share a response for so long. A broker takes longer to restart.
 const SHARED_TIME: Duration = Duration::from_secs(2);
 const RETURNED: &str = "the admin API returned";

@@ -74,7 +74,7 @@ pub use self::ledgers::Ledgers;
 #[doc(hidden)]
 pub use self::machine::{Gap, GapKind, Machine, Question, Step, Survey};
 use self::session::{Session, without_broker_metadata};
-use super::admin::topic_path;
+use super::admin::{Admin, PAYLOAD_PROCESSORS, topic_path};
 use super::cluster::{Cluster, partitions};
 use super::config::PulsarConfig;
 use super::connection::Connection;
@@ -202,7 +202,15 @@ impl PulsarSource {
         E: fmt::Display,
     {
         let connect = move || connect().map_err(|error| error.to_string()).boxed();
-        let _ = self.cluster.bookies.set(Arc::new(Bookies::new(Box::new(connect), rate)));
+        let config = self.cluster.config.clone();
+        let has_processors = move || {
+            let config = config.clone();
+            let request =
+                async move { Admin::of(&config)?.default_policy(PAYLOAD_PROCESSORS).await };
+            request.map_ok(|it| it == true).map_err(|error| error.to_string()).boxed()
+        };
+        let bookies = Bookies::new(Box::new(connect), Box::new(has_processors), rate);
+        let _ = self.cluster.bookies.set(Arc::new(bookies));
     }
 
     /// The cluster's name.

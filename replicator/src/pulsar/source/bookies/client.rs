@@ -2,7 +2,6 @@
 //! recovers or writes.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,8 +23,12 @@ use crate::rate::{Cost, Rate, RateLimiter};
 
 const ENTRIES_READ: &str = "georepl_source_bookie_entries_total";
 const FALLBACKS: &str = "georepl_source_bookie_fallbacks_total";
+const CONNECTION_ADVICE: &str =
+    "check the network and the TLS options of the bookies' address; RUST_LOG=warn logs each cause";
 const READ_BYTES: u64 = 1 << 20;
 const READ_ENTRIES: u64 = 1_000;
+/// A span has at most the bytes of this many reads, so no read is larger.
+const SPAN_READS: u64 = 16;
 /// The reads of one topic that wait for their consumer.
 const READS_AHEAD: usize = 3;
 /// How long all topics pause while bookies are overloaded.
@@ -37,12 +40,13 @@ const OUTAGE: Backoff =
     Backoff { first: Duration::from_secs(10), longest: Duration::from_secs(300) };
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-pub(in crate::pulsar) type Connect =
-    Box<dyn Fn() -> BoxFuture<'static, Result<Storage, String>> + Send + Sync>;
+type Request<T> = Box<dyn Fn() -> BoxFuture<'static, Result<T, String>> + Send + Sync>;
 
 /// What all topics of a source share.
 pub(in crate::pulsar) struct Bookies {
-    connect: Connect,
+    connect: Request<Storage>,
+    /// Whether the brokers are known to store other bytes than they deliver.
+    has_payload_processors: Request<bool>,
     client: OnceCell<LedgerClient>,
     limiter: RateLimiter,
     health: Mutex<Health>,
@@ -75,11 +79,40 @@ pub(super) struct Job {
     pub(super) permits: Option<Arc<Semaphore>>,
 }
 
+/// Consecutive entries of a ledger, whose total size is known.
+#[derive(Clone, Copy)]
+struct Span {
+    /// The entry after it, and the bytes of the ledger before that.
+    end: u64,
+    offset: u64,
+    average: u64,
+}
+
+impl Span {
+    /// An empty one, with the ledger's average.
+    fn before(listed: &ClosedLedger, end: u64, offset: u64) -> Self {
+        Self { end, offset, average: (listed.bytes / listed.end.entries).max(1) }
+    }
+
+    /// The one that follows.
+    fn up_to(self, end: u64, offset: u64) -> Self {
+        Self {
+            end,
+            offset,
+            average: (offset.saturating_sub(self.offset) / (end - self.end)).max(1),
+        }
+    }
+}
+
 impl Bookies {
-    pub(in crate::pulsar) fn new(connect: Connect, rate: Rate) -> Self {
+    pub(in crate::pulsar) fn new(
+        connect: Request<Storage>,
+        has_payload_processors: Request<bool>,
+        rate: Rate,
+    ) -> Self {
         [ENTRIES_READ, FALLBACKS].into_iter().for_each(|it| metrics::counter!(it).increment(0));
         let (client, health) = Default::default();
-        Self { connect, client, limiter: RateLimiter::new(rate), health }
+        Self { connect, has_payload_processors, client, limiter: RateLimiter::new(rate), health }
     }
 
     /// Fails during the pause after an outage.
@@ -128,8 +161,10 @@ impl Bookies {
         Job { managed_ledger, ledgers, proof: (last, delivered), permits }: Job,
         reads: &mpsc::Sender<JoinHandle<Batch>>,
     ) -> Result<(), Fallback> {
+        if (self.has_payload_processors)().await.map_err(|why| self.outage(why))? {
+            return Err(Fallback::Processed(last.ledger));
+        }
         let client = self.client.get_or_try_init(|| self.connect()).await?;
-        let recent_average = Arc::new(AtomicU64::new(delivered.len() as u64));
         for listed in ledgers {
             let (id, mut next) = (listed.end.ledger, 0);
             let failed = |error| match error {
@@ -147,40 +182,67 @@ impl Bookies {
             rules::check(&listed, &metadata, &managed_ledger)?;
             // The broker's managedLedgerPassword is in the metadata, where AutoRecovery reads it too.
             let reader = client.open(id, metadata.password()).await.map_err(failed)?;
+            let mut offset = 0;
             if id == last.ledger {
-                let stored = self.entries(&reader, last.entry.get(), 1).await?.pop();
-                if stored.map(|it| without_broker_metadata(it.payload)).as_ref() != Some(&delivered)
-                {
+                let (stored, before) = self.locate(&reader, last.entry.get()).await?;
+                (next, offset) = (last.entry.get() + 1, before.saturating_add(stored.len() as u64));
+                if without_broker_metadata(stored) != delivered {
                     return Err(Fallback::Foreign(id, "has other bytes than the broker delivers"));
                 }
-                next = last.entry.get() + 1;
             }
-            let (reader, average) = (Arc::new(reader), (listed.bytes / listed.end.entries).max(1));
+            let (reader, mut span) = (Arc::new(reader), Span::before(&listed, next, offset));
             while next < listed.end.entries {
                 let Ok(slot) = reads.reserve().await else { return Ok(()) };
-                // Sizes vary within a ledger. A read assumes the larger one and pays for the smaller.
-                let recent = recent_average.load(Ordering::Relaxed);
-                let fitting = READ_BYTES.min(self.limiter.turn().bytes) / average.max(recent);
-                let mut count = fitting.clamp(1, READ_ENTRIES).min(listed.end.entries - next);
+                let read_bytes = READ_BYTES.min(self.limiter.turn().bytes);
+                if next == span.end {
+                    span = Box::pin(self.span_after(span, (&reader, &listed), read_bytes)).await?;
+                }
+                let fitting = read_bytes / span.average;
+                let mut count = fitting.clamp(1, READ_ENTRIES).min(span.end - next);
                 if let Some(permits) = &permits {
                     permits.acquire().await.expect("it is never closed").forget();
                     count = 1 + permits.forget_permits(count as usize - 1) as u64;
                 }
-                let paid = count * average.min(recent);
-                self.limiter.acquire(Cost { messages: 0, bytes: paid }).await;
-                let (this, reader, recent) = (self.clone(), reader.clone(), recent_average.clone());
-                slot.send(tokio::spawn(async move {
-                    let (batch, bytes) = this.batch(&reader, next, count).await;
-                    recent.store(bytes / count, Ordering::Relaxed);
-                    if bytes > paid {
-                        this.limiter.acquire(Cost { messages: 0, bytes: bytes - paid }).await;
-                    }
-                    batch
-                }));
+                self.limiter.acquire(Cost { messages: count, bytes: count * span.average }).await;
+                let (this, reader) = (self.clone(), reader.clone());
+                slot.send(tokio::spawn(async move { this.batch(&reader, next, count).await }));
+                // Tokio runs the newest task first, and reads out of order repeat a bookie's read-ahead.
+                tokio::task::yield_now().await;
                 next += count;
             }
         }
         Ok(())
+    }
+
+    /// Measures the next entries before they are read, because sizes vary within a ledger.
+    async fn span_after(
+        &self,
+        last: Span,
+        (reader, listed): (&LedgerReader, &ClosedLedger),
+        read_bytes: u64,
+    ) -> Result<Span, Fallback> {
+        let bytes_max = READ_BYTES.max(SPAN_READS * read_bytes);
+        // Each read has one entry, which a measurement would read again.
+        if listed.bytes / listed.end.entries >= READ_BYTES {
+            return Ok(last.up_to(listed.end.entries, listed.bytes));
+        }
+        let mut count = (bytes_max / 2 / last.average).clamp(1, listed.end.entries - last.end);
+        loop {
+            let end = last.end + count;
+            let offset = match end == listed.end.entries {
+                true => listed.bytes,
+                false => self.locate(reader, end).await?.1.min(listed.bytes),
+            };
+            if count == 1 || offset.saturating_sub(last.offset) <= bytes_max {
+                return Ok(last.up_to(end, offset));
+            }
+            count /= 2;
+        }
+    }
+
+    /// An entry, and the bytes of the ledger before it.
+    async fn locate(&self, reader: &LedgerReader, entry: u64) -> Result<(Bytes, u64), Fallback> {
+        self.retrying(reader, || reader.read_with_byte_offset(EntryId(entry))).await
     }
 
     async fn connect(&self) -> Result<LedgerClient, Fallback> {
@@ -190,12 +252,10 @@ impl Bookies {
         Ok(storage.client(ClientConfig::default()))
     }
 
-    /// Also returns the bytes that the bookies have sent.
-    async fn batch(&self, reader: &LedgerReader, first: u64, count: u64) -> (Batch, u64) {
+    async fn batch(&self, reader: &LedgerReader, first: u64, count: u64) -> Batch {
         let mut entries = Vec::with_capacity(count as usize);
-        let stored = self.entries(reader, first, count).await;
-        let bytes = stored.iter().flatten().map(|it| it.payload.len() as u64).sum();
-        let read = stored.and_then(|stored| {
+        let (first, last) = (EntryId(first), EntryId(first + count - 1));
+        let read = self.retrying(reader, || reader.read(first, last)).await.and_then(|stored| {
             stored.into_iter().try_for_each(|LedgerEntry { id, payload }| {
                 let entry = rules::deliverable(reader.id(), payload)?;
                 entries.push((Position::new(reader.id(), id), entry));
@@ -203,15 +263,14 @@ impl Bookies {
             })
         });
         metrics::counter!(ENTRIES_READ).increment(entries.len() as u64);
-        (Batch { entries, fallback: read.err() }, bytes)
+        Batch { entries, fallback: read.err() }
     }
 
-    async fn entries(
+    async fn retrying<T, F: Future<Output = Result<T, ReadError>>>(
         &self,
         reader: &LedgerReader,
-        first: u64,
-        count: u64,
-    ) -> Result<Vec<LedgerEntry>, Fallback> {
+        read: impl Fn() -> F,
+    ) -> Result<T, Fallback> {
         let mut attempts = 0;
         loop {
             let busy_until = self.health.lock().busy_until;
@@ -219,10 +278,10 @@ impl Bookies {
                 sleep_until(until).await;
             }
             attempts += 1;
-            match reader.read(EntryId(first), EntryId(first + count - 1)).await {
-                Ok(entries) => {
+            match read().await {
+                Ok(read) => {
                     self.health.lock().outages_in_row = 0;
-                    return Ok(entries);
+                    return Ok(read);
                 }
                 Err(error)
                     if has(&error, BookieError::TooManyRequests) && attempts < BUSY_ATTEMPTS =>
@@ -230,6 +289,9 @@ impl Bookies {
                     let mut health = self.health.lock();
                     health.busy_until =
                         health.busy_until.max(Some(Instant::now() + BUSY.delay(attempts)));
+                }
+                Err(error) if has(&error, BookieError::Unreachable) => {
+                    return Err(self.outage(format!("{error}; {CONNECTION_ADVICE}")));
                 }
                 Err(error) if is_outage(&error) => return Err(self.outage(error)),
                 Err(error) => return Err(Fallback::Unreadable(reader.id(), error.to_string())),
@@ -254,9 +316,9 @@ impl Batch {
 }
 
 fn is_outage(error: &ReadError) -> bool {
-    use BookieError::{Timeout, TooManyRequests, Unreachable};
+    use BookieError::{Timeout, TooManyRequests};
     matches!(error, ReadError::Record(RecordError::Metadata(_)))
-        || [Timeout, TooManyRequests, Unreachable].into_iter().any(|it| has(error, it))
+        || [Timeout, TooManyRequests].into_iter().any(|it| has(error, it))
 }
 
 /// Whether a replica has failed in this way.

@@ -26,6 +26,10 @@ pub(super) enum Fallback {
     Offloaded(LedgerId),
     #[error("ledger {0} has transactional or unknown entries")]
     Undecidable(LedgerId),
+    #[error(
+        "the brokers have brokerEntryPayloadProcessors, so ledger {0} has other bytes than they deliver"
+    )]
+    Processed(LedgerId),
     #[error("ledger {0} was deleted meanwhile")]
     Deleted(LedgerId),
     #[error("accept-filtered=true needs the broker's entry filters")]
@@ -46,6 +50,7 @@ impl Fallback {
             Self::Offloaded(ledger)
             | Self::Undecidable(ledger)
             | Self::Deleted(ledger)
+            | Self::Processed(ledger)
             | Self::Foreign(ledger, _)
             | Self::Unreadable(ledger, _) => Some(*ledger),
             Self::Filtered | Self::Unavailable(_) => None,
@@ -98,7 +103,9 @@ pub(super) fn check(
 /// The entry as the broker would deliver it. `None` for a marker, which it withholds.
 pub(super) fn deliverable(ledger: LedgerId, stored: Bytes) -> Result<Option<Bytes>, Fallback> {
     let entry = without_broker_metadata(stored);
-    let frame = Frame::parse(entry.clone()).map_err(|_| Fallback::Undecidable(ledger))?;
+    // A payload processor's output fails the checksum, unless it builds a new frame.
+    let frame = Frame::parse(entry.clone()).ok().filter(|frame| frame.verify().is_ok());
+    let frame = frame.ok_or(Fallback::Undecidable(ledger))?;
     match frame.facts() {
         Ok(facts) if facts.has_marker_type() => Ok(None),
         Ok(facts) if !facts.is_in_transaction() => Ok(Some(entry)),
@@ -144,7 +151,8 @@ mod tests {
         for marker in [entry(Some(10), None), entry(Some(21), Some(1)), entry(Some(99), None)] {
             assert_eq!(deliverable(ledger, marker), Ok(None));
         }
-        for other in [entry(None, Some(1)), "garbage".into()] {
+        let altered = [&entry(None, None)[..], b"!"].concat().into();
+        for other in [entry(None, Some(1)), "garbage".into(), altered] {
             assert_eq!(deliverable(ledger, other), Err(Fallback::Undecidable(ledger)));
         }
     }

@@ -1,3 +1,6 @@
+use std::future::ready;
+
+use futures::FutureExt;
 use georepl_cursor::Place;
 use georepl_storage::fault::{Fault, FaultTransport};
 use georepl_storage::{
@@ -50,7 +53,11 @@ impl Cluster {
         let faults = Arc::new(FaultTransport::new(storage.transport().clone()));
         let bookies = Bookies {
             client: storage.client_through(faults.clone(), ClientConfig::default()).into(),
-            ..Bookies::new(Box::new(|| unreachable!("it has a client")), Rate::UNLIMITED)
+            ..Bookies::new(
+                Box::new(|| unreachable!("it has a client")),
+                Box::new(|| ready(Ok(false)).boxed()),
+                Rate::UNLIMITED,
+            )
         };
         Self { bookies: bookies.into(), faults, ensemble, writer, _directory: directory }
     }
@@ -110,27 +117,34 @@ async fn only_the_ledger_that_the_broker_describes_is_read() {
 }
 
 #[tokio::test]
-async fn rate_limit_counts_the_bytes_that_were_read() {
+async fn large_entries_after_small_ones_do_not_make_a_large_read() {
     let cluster = Cluster::new().await;
-    let large = compose(&MessageMetadata::default(), &[7; 1 << 20]);
-    cluster.writer.append([large.clone()]).unwrap();
-    cluster.writer.append((0..10_000).map(entry)).unwrap();
+    let large = compose(&MessageMetadata::default(), &vec![7; 1 << 20]);
+    let more = Vec::from_iter((ENTRIES..2_000).map(entry).chain(vec![large; 24]));
+    cluster.writer.append(more.clone()).unwrap();
     cluster.writer.close().await.unwrap();
     let mut job = cluster.job();
-    job.ledgers[0].end.entries += 10_001;
-    job.ledgers[0].bytes += (large.len() + 10_000 * entry(0).len()) as u64;
-    job.proof = (Position::new(cluster.writer.id(), EntryId(ENTRIES - 1)), entry(ENTRIES - 1));
-    // One read, which by the ledger's average is tiny.
-    job.permits = Some(Arc::new(Semaphore::new(1)));
-    let limiter = &cluster.bookies.limiter;
-    limiter.set(Rate::UNLIMITED.bytes(10_000));
+    job.ledgers[0].end.entries += more.len() as u64;
+    job.ledgers[0].bytes += more.iter().map(|it| it.len() as u64).sum::<u64>();
 
-    let batch = cluster.bookies.read(job).next().await.unwrap();
-    assert!(batch.entries[0].1 == Some(large));
-    tokio::time::pause();
-    let start = Instant::now();
-    limiter.acquire(Cost { messages: 0, bytes: 1 }).await;
-    assert!(start.elapsed() > Duration::from_secs(10), "{:?}", start.elapsed());
+    let batches = cluster.bookies.read(job).collect::<Vec<_>>().await;
+    let reads =
+        batches.into_iter().map(|it| Vec::from_iter(it.entries.into_iter().filter_map(|it| it.1)));
+    let reads = Vec::from_iter(reads);
+    let largest = reads.iter().map(|read| read.iter().map(|it| it.len() as u64).sum::<u64>()).max();
+    assert!(largest <= Some(SPAN_READS * READ_BYTES), "{largest:?}");
+    assert!(reads.concat().into_iter().eq((5..ENTRIES).map(entry).chain(more)));
+}
+
+#[tokio::test]
+async fn brokers_with_payload_processors_serve_everything() {
+    let mut cluster = Cluster::new().await;
+    cluster.writer.close().await.unwrap();
+    for (response, reason) in [(Ok(true), "PayloadProcessors"), (Err("timed out"), "timed out")] {
+        Arc::get_mut(&mut cluster.bookies).unwrap().has_payload_processors =
+            Box::new(move || ready(response.map_err(String::from)).boxed());
+        assert!(cluster.read(cluster.job()).await.unwrap_err().contains(reason));
+    }
 }
 
 #[tokio::test]
@@ -157,6 +171,6 @@ async fn overloaded_bookies_pause_the_reads_and_unreachable_ones_end_them() {
     assert_eq!(bookies.available(), Ok(()));
 
     fail(ensemble, BookieError::Unreachable);
-    assert!(cluster.read(cluster.job()).await.is_err());
+    assert!(cluster.read(cluster.job()).await.unwrap_err().contains("TLS options"));
     assert!(matches!(bookies.available(), Err(Fallback::Unavailable(_))));
 }
