@@ -19,6 +19,9 @@ pub struct PulsarOptions {
     /// For a source: skips the messages that the broker's entry filters keep from georepl's reader, instead of stopping at
     /// them. Default false.
     pub accept_filtered: bool,
+    /// For a source that reads from its bookies: takes the brokers' `brokerEntryPayloadProcessors` to be empty if the role may
+    /// not read that setting. Otherwise the broker serves everything for such a role. Default false.
+    pub assume_no_payload_processors: bool,
     /// Accepts the configured cluster name when a topic refuses the producer that would verify it. With a wrong name, messages
     /// restricted to this cluster by `replicate_to` are skipped. A source accepts a name that is not its own. Default false.
     pub trust_name: bool,
@@ -36,6 +39,7 @@ impl Default for PulsarOptions {
             subscription_prefix: None,
             listener: None,
             accept_filtered: false,
+            assume_no_payload_processors: false,
             trust_name: false,
             connections: const { NonZeroU16::new(64).unwrap() },
             oauth2: None,

@@ -192,7 +192,8 @@ impl PulsarSource {
     ///
     /// `connect` is called on first use, and again after it has failed. The source only reads from that
     /// [`Storage`]. The broker serves the open ledger, offloaded ledgers, compacted history,
-    /// transactions, and whatever the bookies cannot.
+    /// transactions, and whatever the bookies cannot. A role other than a superuser needs
+    /// [`PulsarOptions::assume_no_payload_processors`].
     pub fn read_from_bookies<F, E>(
         &self,
         connect: impl Fn() -> F + Send + Sync + 'static,
@@ -203,11 +204,15 @@ impl PulsarSource {
     {
         let connect = move || connect().map_err(|error| error.to_string()).boxed();
         let config = self.cluster.config.clone();
+        let assumed = self.cluster.options.assume_no_payload_processors.then_some(false);
         let has_processors = move || {
             let config = config.clone();
             let request =
                 async move { Admin::of(&config)?.default_policy(PAYLOAD_PROCESSORS).await };
-            request.map_ok(|it| it == true).map_err(|error| error.to_string()).boxed()
+            request
+                .map_ok(move |it| it.as_bool().or(assumed))
+                .map_err(|error| error.to_string())
+                .boxed()
         };
         let bookies = Bookies::new(Box::new(connect), Box::new(has_processors), rate);
         let _ = self.cluster.bookies.set(Arc::new(bookies));

@@ -9,9 +9,10 @@ use georepl::replicator::verify::{CopyReader, Item, Scan, Stored};
 use georepl_tests::daemon::{Daemon, HTTP, until};
 use serde_json::Value;
 
+use super::policies::as_superuser;
 use super::{Route, rest};
 use crate::real::kinds::{KINDS, unhex};
-use crate::real::{SHARED, TRANSACTIONAL};
+use crate::real::{Clusters, SHARED, TRANSACTIONAL};
 
 impl Route<'_> {
     fn bookies(&self, cluster: &str) -> String {
@@ -99,6 +100,40 @@ fn bookies_of_another_cluster_are_not_used_and_status_says_why() {
         let path = status["topics"][0]["cursors"][0]["read_path"].as_str()?;
         (path.starts_with("broker: ledger ") && path.contains("on these bookies")).then_some(())
     });
+}
+
+#[test]
+#[ignore = "slow: .ci/full servers"]
+fn bookies_are_not_used_unless_payload_processors_are_ruled_out() {
+    let clusters = Clusters::up("--token --west-conf brokerEntryPayloadProcessors=Unchanged");
+    let route = Route::new(&clusters);
+    for role in ["admin", "reader"] {
+        let token = clusters.java(format!("token {role}"));
+        std::fs::write(route.shell.0.path().join(role), token.as_str().unwrap()).unwrap();
+    }
+    let curl = as_superuser(&route);
+    let grant = format!("namespaces/{}/permissions/reader", route.namespace);
+    curl("west", "POST", &grant, r#"["consume"]"#);
+    route.admin(format!("retain {}", route.namespace));
+    let east = route.east.replace('#', "&token=file:admin#");
+    let cases = [
+        ("admin&payload-processors=none", Some("the brokers have brokerEntryPayloadProcessors")),
+        ("reader", Some("add payload-processors=none")),
+        ("reader&payload-processors=none", None),
+    ];
+    for (index, (login, warning)) in cases.into_iter().enumerate() {
+        let topic = route.topic(&format!("t{index}"));
+        route.fill("west", &topic, 0..1_000);
+        let west = route.west.replace('#', &format!("&token=file:{login}#"));
+        let bookies = route.bookies("WEST");
+        let line = format!("replicate --from {west} --from-bookies {bookies} --to {east} {topic}");
+        let [_, said] = route.shell.run(&line, 0);
+        assert!(said.contains(warning.unwrap_or("")), "{said}");
+        route.arrive(&topic, 0..1_000);
+        let stats = curl("west", "GET", &format!("{}/stats", topic.replacen("://", "/", 1)), "");
+        let delivered = stats.parse::<Value>().unwrap()["msgOutCounter"].as_u64().unwrap();
+        assert_eq!(delivered >= 1_000, warning.is_some(), "{login}: {delivered}");
+    }
 }
 
 #[test]

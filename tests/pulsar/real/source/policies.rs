@@ -631,7 +631,9 @@ fn retention_below_the_remotes_quota_is_unlimited_until_its_own_quota_arrives() 
 }
 
 /// Sends requests to the admin API of a cluster with tokens.
-fn as_superuser<'a>(route: &'a Route<'_>) -> impl Fn(&str, &str, &str, &str) -> String + 'a {
+pub(super) fn as_superuser<'a>(
+    route: &'a Route<'_>,
+) -> impl Fn(&str, &str, &str, &str) -> String + 'a {
     let login = format!("Authorization: Bearer {}", text(&route.clusters.java("token admin")));
     move |cluster, method, path, body| {
         let output = std::process::Command::new("curl")

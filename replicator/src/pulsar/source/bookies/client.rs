@@ -18,6 +18,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 
 use super::rules::{self, ClosedLedger, Fallback};
+use super::span::{READ_BYTES, Span};
 use crate::pulsar::source::session::without_broker_metadata;
 use crate::rate::{Cost, Rate, RateLimiter};
 
@@ -25,10 +26,6 @@ const ENTRIES_READ: &str = "georepl_source_bookie_entries_total";
 const FALLBACKS: &str = "georepl_source_bookie_fallbacks_total";
 const CONNECTION_ADVICE: &str =
     "check the network and the TLS options of the bookies' address; RUST_LOG=warn logs each cause";
-const READ_BYTES: u64 = 1 << 20;
-const READ_ENTRIES: u64 = 1_000;
-/// A span has at most the bytes of this many reads, so no read is larger.
-const SPAN_READS: u64 = 16;
 /// The reads of one topic that wait for their consumer.
 const READS_AHEAD: usize = 3;
 /// How long all topics pause while bookies are overloaded.
@@ -45,8 +42,8 @@ type Request<T> = Box<dyn Fn() -> BoxFuture<'static, Result<T, String>> + Send +
 /// What all topics of a source share.
 pub(in crate::pulsar) struct Bookies {
     connect: Request<Storage>,
-    /// Whether the brokers are known to store other bytes than they deliver.
-    has_payload_processors: Request<bool>,
+    /// Whether the brokers may store other bytes than they deliver. `None` if the role may not ask.
+    has_payload_processors: Request<Option<bool>>,
     client: OnceCell<LedgerClient>,
     limiter: RateLimiter,
     health: Mutex<Health>,
@@ -79,35 +76,10 @@ pub(super) struct Job {
     pub(super) permits: Option<Arc<Semaphore>>,
 }
 
-/// Consecutive entries of a ledger, whose total size is known.
-#[derive(Clone, Copy)]
-struct Span {
-    /// The entry after it, and the bytes of the ledger before that.
-    end: u64,
-    offset: u64,
-    average: u64,
-}
-
-impl Span {
-    /// An empty one, with the ledger's average.
-    fn before(listed: &ClosedLedger, end: u64, offset: u64) -> Self {
-        Self { end, offset, average: (listed.bytes / listed.end.entries).max(1) }
-    }
-
-    /// The one that follows.
-    fn up_to(self, end: u64, offset: u64) -> Self {
-        Self {
-            end,
-            offset,
-            average: (offset.saturating_sub(self.offset) / (end - self.end)).max(1),
-        }
-    }
-}
-
 impl Bookies {
     pub(in crate::pulsar) fn new(
         connect: Request<Storage>,
-        has_payload_processors: Request<bool>,
+        has_payload_processors: Request<Option<bool>>,
         rate: Rate,
     ) -> Self {
         [ENTRIES_READ, FALLBACKS].into_iter().for_each(|it| metrics::counter!(it).increment(0));
@@ -161,8 +133,10 @@ impl Bookies {
         Job { managed_ledger, ledgers, proof: (last, delivered), permits }: Job,
         reads: &mpsc::Sender<JoinHandle<Batch>>,
     ) -> Result<(), Fallback> {
-        if (self.has_payload_processors)().await.map_err(|why| self.outage(why))? {
-            return Err(Fallback::Processed(last.ledger));
+        match (self.has_payload_processors)().await.map_err(|why| self.outage(why))? {
+            Some(false) => (),
+            Some(true) => return Err(Fallback::Processed(last.ledger)),
+            None => return Err(Fallback::PossiblyProcessed(last.ledger)),
         }
         let client = self.client.get_or_try_init(|| self.connect()).await?;
         for listed in ledgers {
@@ -197,8 +171,7 @@ impl Bookies {
                 if next == span.end {
                     span = Box::pin(self.span_after(span, (&reader, &listed), read_bytes)).await?;
                 }
-                let fitting = read_bytes / span.average;
-                let mut count = fitting.clamp(1, READ_ENTRIES).min(span.end - next);
+                let mut count = span.read_entries(next, read_bytes);
                 if let Some(permits) = &permits {
                     permits.acquire().await.expect("it is never closed").forget();
                     count = 1 + permits.forget_permits(count as usize - 1) as u64;
@@ -221,22 +194,19 @@ impl Bookies {
         (reader, listed): (&LedgerReader, &ClosedLedger),
         read_bytes: u64,
     ) -> Result<Span, Fallback> {
-        let bytes_max = READ_BYTES.max(SPAN_READS * read_bytes);
-        // Each read has one entry, which a measurement would read again.
-        if listed.bytes / listed.end.entries >= READ_BYTES {
-            return Ok(last.up_to(listed.end.entries, listed.bytes));
+        if let Some(rest) = last.unmeasured_rest(listed) {
+            return Ok(rest);
         }
-        let mut count = (bytes_max / 2 / last.average).clamp(1, listed.end.entries - last.end);
+        let mut end = last.next_end(listed, read_bytes);
         loop {
-            let end = last.end + count;
             let offset = match end == listed.end.entries {
                 true => listed.bytes,
                 false => self.locate(reader, end).await?.1.min(listed.bytes),
             };
-            if count == 1 || offset.saturating_sub(last.offset) <= bytes_max {
-                return Ok(last.up_to(end, offset));
+            match last.next(end, offset, read_bytes) {
+                Ok(span) => return Ok(span),
+                Err(earlier) => end = earlier,
             }
-            count /= 2;
         }
     }
 

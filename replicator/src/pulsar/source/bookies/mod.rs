@@ -14,6 +14,7 @@
 mod client;
 mod rules;
 mod scanner;
+mod span;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -30,6 +30,11 @@ pub(super) enum Fallback {
         "the brokers have brokerEntryPayloadProcessors, so ledger {0} has other bytes than they deliver"
     )]
     Processed(LedgerId),
+    #[error(
+        "only a superuser can check that ledger {0} has the bytes that the brokers deliver; if their \
+         brokerEntryPayloadProcessors is empty, add payload-processors=none to the source's address"
+    )]
+    PossiblyProcessed(LedgerId),
     #[error("ledger {0} was deleted meanwhile")]
     Deleted(LedgerId),
     #[error("accept-filtered=true needs the broker's entry filters")]
@@ -51,6 +56,7 @@ impl Fallback {
             | Self::Undecidable(ledger)
             | Self::Deleted(ledger)
             | Self::Processed(ledger)
+            | Self::PossiblyProcessed(ledger)
             | Self::Foreign(ledger, _)
             | Self::Unreadable(ledger, _) => Some(*ledger),
             Self::Filtered | Self::Unavailable(_) => None,

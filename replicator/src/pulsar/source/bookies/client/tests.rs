@@ -8,6 +8,7 @@ use georepl_storage::{
     write,
 };
 
+use super::super::span::SPAN_READS;
 use super::*;
 use crate::message::{MessageMetadata, compose};
 
@@ -55,7 +56,7 @@ impl Cluster {
             client: storage.client_through(faults.clone(), ClientConfig::default()).into(),
             ..Bookies::new(
                 Box::new(|| unreachable!("it has a client")),
-                Box::new(|| ready(Ok(false)).boxed()),
+                Box::new(|| ready(Ok(Some(false))).boxed()),
                 Rate::UNLIMITED,
             )
         };
@@ -137,10 +138,14 @@ async fn large_entries_after_small_ones_do_not_make_a_large_read() {
 }
 
 #[tokio::test]
-async fn brokers_with_payload_processors_serve_everything() {
+async fn brokers_that_may_have_payload_processors_serve_everything() {
     let mut cluster = Cluster::new().await;
     cluster.writer.close().await.unwrap();
-    for (response, reason) in [(Ok(true), "PayloadProcessors"), (Err("timed out"), "timed out")] {
+    for (response, reason) in [
+        (Ok(Some(true)), "have brokerEntry"),
+        (Ok(None), "only a superuser"),
+        (Err("timed out"), "timed out"),
+    ] {
         Arc::get_mut(&mut cluster.bookies).unwrap().has_payload_processors =
             Box::new(move || ready(response.map_err(String::from)).boxed());
         assert!(cluster.read(cluster.job()).await.unwrap_err().contains(reason));
