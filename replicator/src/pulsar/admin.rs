@@ -34,6 +34,8 @@ pub(super) struct Reply {
     /// Null unless it is JSON.
     pub(super) body: Value,
     pub(super) bytes: usize,
+    /// The broker to which the request was redirected.
+    redirected_to: Option<Address>,
 }
 
 impl Reply {
@@ -196,7 +198,7 @@ impl<'a> Admin<'a> {
         if let Some((_, defaults)) = cached.as_ref().filter(|it| it.0.elapsed() < DEFAULTS_TIME) {
             return Ok(defaults[name].clone());
         }
-        let all = permitted(self.get("brokers/configuration/runtime").await)?.unwrap_or_default();
+        let all = permitted(self.get(BROKER_SETTINGS).await)?.unwrap_or_default();
         let number = |key: &str| all[key].as_i64().or_else(|| all[key].as_str()?.parse().ok());
         let retention = number("defaultRetentionTimeInMinutes").map(|minutes| {
             json!({"retentionTimeInMinutes": minutes, "retentionSizeInMB": number("defaultRetentionSizeInMB")})
@@ -212,7 +214,6 @@ impl<'a> Admin<'a> {
         });
         let defaults = json!({
             QUOTAS: quotas,
-            PAYLOAD_PROCESSORS: all[PAYLOAD_PROCESSORS].as_str().map(|it| !matches!(it, "" | "[]")),
             "delayedDelivery": {"maxDeliveryDelayInMillis": number("delayedDeliveryMaxDelayInMillis")},
             "messageTTL": number("ttlDurationDefaultInSeconds"),
             "subscriptionExpirationTime": number("subscriptionExpirationTimeMinutes"),
@@ -220,6 +221,25 @@ impl<'a> Admin<'a> {
             "isAllowAutoUpdateSchema": all["isAllowAutoUpdateSchemaEnabled"].as_str().map(|it| it == "true"),
         });
         Ok(cached.insert((Instant::now(), defaults)).1[name].clone())
+    }
+
+    /// Whether the topic's owner has payload processors. `None` if the role may not ask. Brokers differ
+    /// during a rolling restart, so neither another broker's setting nor an old response will do.
+    pub(super) async fn has_payload_processors(
+        &self,
+        topic: &str,
+    ) -> Result<Option<bool>, PulsarError> {
+        let since = Instant::now().checked_sub(SHARED_TIME).unwrap_or_else(Instant::now);
+        let mut stats = self.stats(topic).await?;
+        let redirected = stats.redirected_to.take();
+        let owner = stats.ok()?["ownerBroker"].to_string();
+        let redirected =
+            redirected.map(|it| Self { config: self.config, hosts: vec![it], prefix: "" });
+        let read = async |_| {
+            let all = permitted(redirected.as_ref().unwrap_or(self).get(BROKER_SETTINGS).await)?;
+            Ok(all.and_then(|all| Some(!matches!(all[PAYLOAD_PROCESSORS].as_str()?, "" | "[]"))))
+        };
+        self.config.payload_processors.get(owner, since, |it| Box::pin(read(it))).await
     }
 
     /// What is at `path`, below `/admin/v2/`; null where nothing is set.
@@ -318,7 +338,7 @@ impl<'a> Admin<'a> {
         };
         let mut target = format!("{}/admin{version}{path}", self.prefix);
         let mut address = host.clone();
-        for _ in 0..REDIRECTS_MAX {
+        for redirects in 0..REDIRECTS_MAX {
             let exchange = self.exchange(&address, method.clone(), &target, body.to_owned());
             let response = exchange.await?;
             match (response.status(), self.redirect(&response)) {
@@ -327,7 +347,8 @@ impl<'a> Admin<'a> {
                     let (head, body) = response.into_parts();
                     let (bytes, body) =
                         (body.len(), serde_json::from_slice(&body).unwrap_or(Value::Null));
-                    return Ok(Reply { status, headers: head.headers, body, bytes });
+                    let redirected_to = (redirects > 0).then_some(address);
+                    return Ok(Reply { status, headers: head.headers, body, bytes, redirected_to });
                 }
             }
         }
@@ -443,7 +464,8 @@ pub const NOT_LOGGED_IN: &str =
 const TRANSACTIONS: &str = "transactions";
 pub(super) const QUOTAS: &str = "backlogQuotaMap";
 const DEFAULTS_TIME: Duration = Duration::from_secs(60);
-pub(super) const PAYLOAD_PROCESSORS: &str = "brokerEntryPayloadProcessors";
+const BROKER_SETTINGS: &str = "brokers/configuration/runtime";
+const PAYLOAD_PROCESSORS: &str = "brokerEntryPayloadProcessors";
 /// The partitions of a topic share a response for so long. A broker takes longer to restart.
 const SHARED_TIME: Duration = Duration::from_secs(2);
 const RETURNED: &str = "the admin API returned";

@@ -25,6 +25,8 @@ pub(super) struct Settings {
     pub(super) no_transactions: Mutex<Option<Instant>>,
     /// By partitioned topic and policy name.
     pub(super) topic_policies: Recent<(String, String), Result<Value, PulsarError>>,
+    /// By broker.
+    pub(super) payload_processors: Recent<String, Result<Option<bool>, PulsarError>>,
     /// The brokers' default policies by name, and when they were read.
     pub(super) defaults: tokio::sync::Mutex<Option<(Instant, Value)>>,
 }
@@ -52,6 +54,7 @@ impl Settings {
             admin_connections,
             no_transactions,
             topic_policies,
+            payload_processors: Recent::default(),
             defaults,
         })
     }

@@ -74,7 +74,7 @@ pub use self::ledgers::Ledgers;
 #[doc(hidden)]
 pub use self::machine::{Gap, GapKind, Machine, Question, Step, Survey};
 use self::session::{Session, without_broker_metadata};
-use super::admin::{Admin, PAYLOAD_PROCESSORS, topic_path};
+use super::admin::{Admin, topic_path};
 use super::cluster::{Cluster, partitions};
 use super::config::PulsarConfig;
 use super::connection::Connection;
@@ -202,17 +202,17 @@ impl PulsarSource {
         F: Future<Output = Result<Storage, E>> + Send + 'static,
         E: fmt::Display,
     {
-        let connect = move || connect().map_err(|error| error.to_string()).boxed();
+        let connect = move |()| connect().map_err(|error| error.to_string()).boxed();
         let config = self.cluster.config.clone();
         let assumed = self.cluster.options.assume_no_payload_processors.then_some(false);
-        let has_processors = move || {
-            let config = config.clone();
-            let request =
-                async move { Admin::of(&config)?.default_policy(PAYLOAD_PROCESSORS).await };
-            request
-                .map_ok(move |it| it.as_bool().or(assumed))
-                .map_err(|error| error.to_string())
-                .boxed()
+        let requests = Arc::new(Semaphore::new(CONCURRENT_REQUESTS));
+        let has_processors = move |topic: String| {
+            let (config, requests) = (config.clone(), requests.clone());
+            let request = async move {
+                let _turn = requests.acquire().await;
+                Admin::of(&config)?.has_payload_processors(&topic).await
+            };
+            request.map_ok(move |it| it.or(assumed)).map_err(|error| error.to_string()).boxed()
         };
         let bookies = Bookies::new(Box::new(connect), Box::new(has_processors), rate);
         let _ = self.cluster.bookies.set(Arc::new(bookies));

@@ -37,13 +37,13 @@ const OUTAGE: Backoff =
     Backoff { first: Duration::from_secs(10), longest: Duration::from_secs(300) };
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-type Request<T> = Box<dyn Fn() -> BoxFuture<'static, Result<T, String>> + Send + Sync>;
+type Request<A, T> = Box<dyn Fn(A) -> BoxFuture<'static, Result<T, String>> + Send + Sync>;
 
 /// What all topics of a source share.
 pub(in crate::pulsar) struct Bookies {
-    connect: Request<Storage>,
-    /// Whether the brokers may store other bytes than they deliver. `None` if the role may not ask.
-    has_payload_processors: Request<Option<bool>>,
+    connect: Request<(), Storage>,
+    /// Whether a topic's owner may store other bytes than it delivers. `None` if the role may not ask.
+    has_payload_processors: Request<String, Option<bool>>,
     client: OnceCell<LedgerClient>,
     limiter: RateLimiter,
     health: Mutex<Health>,
@@ -68,6 +68,7 @@ pub(super) struct Batch {
 }
 
 pub(super) struct Job {
+    pub(super) topic: String,
     pub(super) managed_ledger: String,
     pub(super) ledgers: Vec<ClosedLedger>,
     /// The entry that the broker delivered last. The bookies must have the same bytes.
@@ -78,8 +79,8 @@ pub(super) struct Job {
 
 impl Bookies {
     pub(in crate::pulsar) fn new(
-        connect: Request<Storage>,
-        has_payload_processors: Request<Option<bool>>,
+        connect: Request<(), Storage>,
+        has_payload_processors: Request<String, Option<bool>>,
         rate: Rate,
     ) -> Self {
         [ENTRIES_READ, FALLBACKS].into_iter().for_each(|it| metrics::counter!(it).increment(0));
@@ -130,10 +131,12 @@ impl Bookies {
 
     async fn start_reads(
         self: &Arc<Self>,
-        Job { managed_ledger, ledgers, proof: (last, delivered), permits }: Job,
+        Job { topic, managed_ledger, ledgers, proof: (last, delivered), permits }: Job,
         reads: &mpsc::Sender<JoinHandle<Batch>>,
     ) -> Result<(), Fallback> {
-        match (self.has_payload_processors)().await.map_err(|why| self.outage(why))? {
+        // An unload can fail this request, which says nothing about other topics.
+        let unknown = |why| Fallback::Unreadable(last.ledger, why);
+        match (self.has_payload_processors)(topic).await.map_err(unknown)? {
             Some(false) => (),
             Some(true) => return Err(Fallback::Processed(last.ledger)),
             None => return Err(Fallback::PossiblyProcessed(last.ledger)),
@@ -218,7 +221,7 @@ impl Bookies {
     async fn connect(&self) -> Result<LedgerClient, Fallback> {
         // The topics that have waited for a failed attempt must not repeat it one after the other.
         self.available()?;
-        let storage = (self.connect)().await.map_err(|why| self.outage(why))?;
+        let storage = (self.connect)(()).await.map_err(|why| self.outage(why))?;
         Ok(storage.client(ClientConfig::default()))
     }
 

@@ -81,7 +81,7 @@ impl Path {
         });
         let ledgers = ledgers.map_err(|fallback| self.fall_back(fallback)).ok()?;
         let managed_ledger = persistence_path(&self.topic).ok()?;
-        Some(Job { managed_ledger, ledgers, proof, permits: None })
+        Some(Job { topic: self.topic.clone(), managed_ledger, ledgers, proof, permits: None })
     }
 
     fn start(&mut self, job: Job) {

@@ -27,7 +27,7 @@ pub(super) enum Fallback {
     #[error("ledger {0} has transactional or unknown entries")]
     Undecidable(LedgerId),
     #[error(
-        "the brokers have brokerEntryPayloadProcessors, so ledger {0} has other bytes than they deliver"
+        "the topic's broker has brokerEntryPayloadProcessors, so ledger {0} has other bytes than it delivers"
     )]
     Processed(LedgerId),
     #[error(

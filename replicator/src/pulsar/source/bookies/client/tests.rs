@@ -55,8 +55,8 @@ impl Cluster {
         let bookies = Bookies {
             client: storage.client_through(faults.clone(), ClientConfig::default()).into(),
             ..Bookies::new(
-                Box::new(|| unreachable!("it has a client")),
-                Box::new(|| ready(Ok(Some(false))).boxed()),
+                Box::new(|()| unreachable!("it has a client")),
+                Box::new(|_| ready(Ok(Some(false))).boxed()),
                 Rate::UNLIMITED,
             )
         };
@@ -68,6 +68,7 @@ impl Cluster {
         let end = Place { ledger: self.writer.id(), entries: ENTRIES };
         let bytes = ENTRIES * entry(0).len() as u64;
         Job {
+            topic: "persistent://shop/eu/orders".into(),
             managed_ledger: TOPIC.into(),
             ledgers: vec![ClosedLedger { end, bytes, is_offloaded: false }],
             proof: (Position::new(end.ledger, EntryId(4)), entry(4)),
@@ -142,12 +143,12 @@ async fn brokers_that_may_have_payload_processors_serve_everything() {
     let mut cluster = Cluster::new().await;
     cluster.writer.close().await.unwrap();
     for (response, reason) in [
-        (Ok(Some(true)), "have brokerEntry"),
+        (Ok(Some(true)), "has brokerEntry"),
         (Ok(None), "only a superuser"),
         (Err("timed out"), "timed out"),
     ] {
         Arc::get_mut(&mut cluster.bookies).unwrap().has_payload_processors =
-            Box::new(move || ready(response.map_err(String::from)).boxed());
+            Box::new(move |_| ready(response.map_err(String::from)).boxed());
         assert!(cluster.read(cluster.job()).await.unwrap_err().contains(reason));
     }
 }
