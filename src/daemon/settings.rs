@@ -99,6 +99,8 @@ impl Settings {
         let limits = |it: &Self| it.listener.as_ref().map(|listener| listener.limits.clone());
         let region = |it: &Self| it.region().clone().absolute();
         let (new, old) = (&self.config, &running.config);
+        let source_key =
+            if matches!(self.region(), Location::Pulsar(_)) { "source" } else { "region" };
         let changes = [
             ("from_bookies", "it", new.from_bookies != old.from_bookies),
             (
@@ -107,7 +109,7 @@ impl Settings {
                 new.bookie_bytes_per_second != old.bookie_bytes_per_second,
             ),
             ("shard", "it", new.shard != old.shard),
-            ("region", "it", region(self) != region(running)),
+            (source_key, "it", region(self) != region(running)),
             ("log.format", "it", self.config.log.format != running.config.log.format),
             ("limits.bookie_cache", "it", self.bookie_cache() != running.bookie_cache()),
             ("limits.entry_cache", "it", self.entry_cache() != running.entry_cache()),

@@ -90,7 +90,7 @@ impl Context {
             #[cfg(feature = "pulsar")]
             attempt_start: tokio::time::Instant::now().into(),
             #[cfg(feature = "pulsar")]
-            shard_note: self.sharding.get().map(|it| it.note(&topic, remote.name())),
+            sharding: self.sharding.get().cloned(),
             hold: source.region().map(|it| it.holds().hold(&topic, Some(remote.name.clone()))),
             quota: self.quota(remote.name()),
             remote: remote.clone(),

@@ -5,7 +5,7 @@ use std::fmt;
 use std::num::NonZeroU32;
 use std::str::FromStr;
 
-use parking_lot::Mutex;
+use tokio::sync::watch;
 
 use super::Manager;
 use crate::error::Error;
@@ -44,10 +44,11 @@ impl Shard {
 }
 
 /// A process's shard, and what all shards select together.
+#[derive(Clone)]
 pub(super) struct Sharding {
     pub(super) shard: Shard,
     /// By remote.
-    selections: Mutex<BTreeMap<String, Globs>>,
+    selections: watch::Sender<BTreeMap<String, Globs>>,
 }
 
 /// A [`Sharding`] for one remote, as `status` sees it.
@@ -60,12 +61,29 @@ impl Sharding {
     pub(super) fn select<'a>(&self, rules: impl Iterator<Item = (&'a str, Vec<String>)>) {
         let mut selections = BTreeMap::<_, Globs>::new();
         rules.for_each(|(remote, globs)| selections.entry(remote.into()).or_default().push(globs));
-        *self.selections.lock() = selections;
+        self.selections.send_replace(selections);
+    }
+
+    /// Returns once the [`note`](Self::note) is not `stored`, as after a reload.
+    pub(super) async fn note_other_than(
+        &self,
+        stored: Option<&String>,
+        topic: &str,
+        remote: &str,
+    ) -> String {
+        let mut changes = self.selections.subscribe();
+        loop {
+            let note = self.note(topic, remote);
+            if stored != Some(&note) {
+                return note;
+            }
+            changes.changed().await.expect("self has a sender");
+        }
     }
 
     /// The anchor's note `shard`.
     pub(super) fn note(&self, topic: &str, remote: &str) -> String {
-        let selections = self.selections.lock();
+        let selections = self.selections.borrow();
         let bytes = |it: &&Globs| it.iter().flatten().map(String::len).sum::<usize>();
         let namespace = topic.rsplit_once('/').map_or(topic, |(namespace, _)| namespace);
         let selection = match selections.get(remote).filter(|it| bytes(it) <= SELECTION_BYTES_MAX) {
@@ -99,7 +117,7 @@ impl Manager {
     /// Restricts the rules to a shard of a Pulsar source, and records that with its anchors. Call it once.
     #[doc(hidden)]
     pub fn set_shard(&self, shard: Shard) {
-        let sharding = || Sharding { shard, selections: Mutex::default() };
+        let sharding = || Sharding { shard, selections: <_>::default() };
         let shard = self.0.context.sharding.get_or_init(sharding).shard;
         self.set_topic_filter(move |topic| shard.contains(topic));
     }
@@ -116,7 +134,7 @@ impl Manager {
         let Some(Sharding { shard, selections }) = self.0.context.sharding.get() else {
             return Vec::new();
         };
-        let selections = selections.lock();
+        let selections = selections.borrow();
         selections
             .iter()
             .map(|(remote, it)| (remote.clone(), Assignment::new(*shard, it)))

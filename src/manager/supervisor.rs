@@ -60,7 +60,7 @@ const RECHECK_IDLE_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(super) struct Supervisor {
     #[cfg(feature = "pulsar")]
-    pub(super) shard_note: Option<String>,
+    pub(super) sharding: Option<super::shard::Sharding>,
     pub(super) source: Arc<dyn TopicSource>,
     pub(super) remote: Remote,
     pub(super) quota: Arc<Quota>,

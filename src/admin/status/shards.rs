@@ -32,8 +32,8 @@ pub(super) fn mark_unowned(
             let Some(selecting) = processes.iter().find(|it| it.selects(name)) else { continue };
             let is_unowned = match topic.cursors.iter().find(|it| it.cursor == *anchor) {
                 Some(cursor) => cursor.owner.is_none(),
-                // A running shard creates the anchor after its next listing.
-                None => !processes.iter().any(|it| it.shard.contains(name)),
+                // A running shard that selects it creates the anchor after its next listing.
+                None => !processes.iter().any(|it| it.shard.contains(name) && it.selects(name)),
             };
             unowned.extend(is_unowned.then(|| (anchor, (selecting.shard.of(name), true))));
         }

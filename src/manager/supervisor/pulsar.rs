@@ -213,7 +213,8 @@ impl Supervisor {
         self.note_anchor(cursor);
         self.announce().await.map_err(|it| self.remote_failed(&it))?;
         cursor.set_note(source::EVICTED, None).await.map_err(failed)?;
-        cursor.set_note(source::SHARD, self.shard_note.clone()).await.map_err(failed)?;
+        let shard = self.sharding.as_ref().map(|it| it.note(topic, remote.name()));
+        cursor.set_note(source::SHARD, shard).await.map_err(failed)?;
         // A command that ends soon leaves the count to a process that is monitored.
         if !options.until_drained {
             let skipped = source::take_unreported(cursor, (topic, remote.name()), has_seen_gap);
@@ -348,6 +349,7 @@ impl Supervisor {
             () = self.loss_outdated_without_evicted(&replicator, cursor) => None,
             () = self.until_scalable(source) => None,
             never = self.beside(cursor) => match never {},
+            never = self.update_shard_note(cursor) => match never {},
             never = self.recheck_while_quiet(&replicator) => match never {},
             cause = self.watch_transactions(cursor) => Some(Outcome::Blocked(cause)),
             never = self.follow(&mut migration, (source, cursor)) => match never {},
@@ -447,6 +449,20 @@ impl Supervisor {
         }
     }
 
+    /// Stores the selection again after a reload, because `status` judges the other shards by it.
+    async fn update_shard_note(&self, cursor: &PulsarCursor) -> Infallible {
+        let (topic, remote) = (self.replication.topic(), self.remote.name());
+        while let Some(sharding) = &self.sharding {
+            let stored = cursor.notes().await.remove(source::SHARD);
+            let note = sharding.note_other_than(stored.as_ref(), topic, remote).await;
+            // A failure closes the cursor, which reports it.
+            if Box::pin(cursor.set_note(source::SHARD, Some(note))).await.is_err() {
+                break;
+            }
+        }
+        std::future::pending().await
+    }
+
     /// Reports an open transaction that holds entries back. It returns only if the backlog has to be drained.
     async fn watch_transactions(&self, cursor: &PulsarCursor) -> String {
         let mut hidden = None;
@@ -496,7 +512,7 @@ impl Supervisor {
         // The backlog keeps growing.
         loop {
             self.replication.metrics().measure_stored(cursor).await;
-            tokio::time::sleep(BACKLOG_INTERVAL).await;
+            let _ = tokio::time::timeout(BACKLOG_INTERVAL, self.update_shard_note(cursor)).await;
             self.note_anchor(cursor);
             if was_empty && cursor.backlog() > 0 {
                 self.note_failure(&detail, Some(cursor)).await;

@@ -117,7 +117,7 @@ fn bookies_are_not_used_unless_payload_processors_are_ruled_out() {
     route.admin(format!("retain {}", route.namespace));
     let east = route.east.replace('#', "&token=file:admin#");
     let cases = [
-        ("admin&payload-processors=none", Some("the brokers have brokerEntryPayloadProcessors")),
+        ("admin&payload-processors=none", Some("broker has brokerEntryPayloadProcessors")),
         ("reader", Some("add payload-processors=none")),
         ("reader&payload-processors=none", None),
     ];
@@ -134,6 +134,31 @@ fn bookies_are_not_used_unless_payload_processors_are_ruled_out() {
         let delivered = stats.parse::<Value>().unwrap()["msgOutCounter"].as_u64().unwrap();
         assert_eq!(delivered >= 1_000, warning.is_some(), "{login}: {delivered}");
     }
+}
+
+#[test]
+#[ignore = "slow: .ci/full servers"]
+fn payload_processor_of_the_owner_is_noticed_during_a_rolling_restart() {
+    let clusters = Clusters::up("--second west");
+    let route = Route::new(&clusters);
+    let topic = route.topic("t");
+    route.admin(format!("retain {}", route.namespace));
+    route.fill("west", &topic, 0..500);
+    let arguments = format!("{topic} --follow --from-bookies {}", route.bookies("WEST"));
+    let mut following = route.shell.spawn(&route.line("replicate", &arguments));
+    route.arrive(&topic, 0..500);
+
+    let pause = |verb| format!("{verb} --region {} --remote east {topic}", route.west);
+    route.shell.run(&pause("pause"), 0);
+    route.fill("west", &topic, 500..2_000);
+    clusters.servers.run(&["stop", "west2"]);
+    clusters.servers.run(&["start", "west2", "brokerEntryPayloadProcessors=Unchanged"]);
+    if route.admin(format!("owner {topic}")) != clusters.servers.variable("WEST2_BROKER") {
+        route.admin(format!("move {topic}"));
+    }
+    route.shell.run(&pause("resume"), 0);
+    following.says("broker has brokerEntryPayloadProcessors");
+    route.arrive(&topic, 0..2_000);
 }
 
 #[test]
@@ -231,6 +256,51 @@ fn status_judges_the_shards_by_their_selection() {
     std::fs::write(shell.0.path().join("backup.toml"), config).unwrap();
     let [_, said] = shell.run("run --config backup.toml --check", 2);
     assert!(said.contains("a backup cannot be sharded"), "{said}");
+}
+
+#[test]
+fn status_follows_a_reload_that_changes_the_selection_of_one_shard() {
+    let route = Route::new(&SHARED);
+    let Route { west, east, namespace, shell, .. } = &route;
+    for name in ["a", "b"] {
+        route.admin(format!("partitioned persistent://{namespace}/{name} 2"));
+    }
+    let config = |shard: &str, glob: &str| {
+        format!(
+            "source = '{west}'\nshard = '{shard}/2'\n{HTTP}[remote.east]\nurl = '{east}'\n\
+             [[rule]]\nmatch = '{namespace}/{glob}'\nto = 'east'\n"
+        )
+    };
+    let start = |shard| {
+        Daemon::start(
+            env!("CARGO_BIN_EXE_georepl"),
+            &shell.0.path().join(shard),
+            &config(shard, "a"),
+        )
+    };
+    let (first, _second) = (start("1"), start("2"));
+    let until_status = |owned: usize, is_healthy: bool| {
+        until("the status", || {
+            let status = shell.report(&format!("status --region {west} --match {namespace}/*"));
+            let topics = status["topics"].as_array()?.iter();
+            let count = topics.filter(|it| it["cursors"][0]["owner"].is_string()).count();
+            (count == owned && status["healthy"] == is_healthy).then(|| status.clone())
+        })
+    };
+    until_status(2, true);
+    first.reload(&config("1", "*"));
+    let warning = &until_status(3, false)["warnings"][0];
+    assert!(warning.as_str().unwrap().contains("1 partitions of shard 2/2"), "{warning}");
+
+    // Only the anchor that was open during the reload can tell of the wider selection.
+    let second: Shard = "2/2".parse().unwrap();
+    let partition = |name, is_second| {
+        let mut all = (0..2).map(|it| format!("persistent://{namespace}/{name}-partition-{it}"));
+        all.find(|it| second.contains(it) == is_second).unwrap()
+    };
+    let status =
+        format!("status --region {west} {} {}", partition("a", false), partition("b", true));
+    until("the new selection", || (shell.report(&status)["healthy"] == false).then_some(()));
 }
 
 #[test]
