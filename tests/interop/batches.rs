@@ -72,3 +72,17 @@ async fn bookies_before_4_17_are_read_from_as_long_as_no_batches_are_asked_for()
     let refused = reader.read(EntryId::FIRST, all).await.expect_err("nobody answers").to_string();
     assert!(refused.contains("is unreachable"), "{refused}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn detected_batch_reads_do_not_deadlock_a_bookie_that_limits_its_reads() {
+    let limit = "maxReadsInProgressLimit=16";
+    let rig = Rig::up(&["--no-autorecovery", "--bookies", "2", "--set", limit]);
+    let ledger = written(&rig, "2", "3000");
+    let storage = Storage::bookkeeper(BookKeeperConfig::new(rig.uri())).await.unwrap();
+    let reader = storage.client(ClientConfig::default()).open(ledger, &password()).await.unwrap();
+    let reads = (0..20).map(|_| reader.read(EntryId(0), EntryId(ENTRIES - 1)));
+    for read in futures::future::join_all(reads).await {
+        let read = read.expect("the bookies respond").into_iter().map(|it| it.payload);
+        assert!(read.eq(payloads(5, 0..ENTRIES, 3_000)));
+    }
+}

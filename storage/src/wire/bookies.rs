@@ -84,7 +84,8 @@ impl TcpBookies {
         let TcpConfig { mut limits, tls, auth } = config;
         limits.security = if tls.is_some() { Security::StartTls } else { Security::Plain };
         limits.auth_plugin = auth.as_ref().map(|plugin| plugin.name().to_owned());
-        let means = Means { limits, frame_bytes_max: FRAME_BYTES_MAX, tls, auth };
+        let means =
+            Means { limits, frame_bytes_max: FRAME_BYTES_MAX, in_flight_max: None, tls, auth };
         let (runtime, bookies) = (Handle::current(), Mutex::default());
         Self { resolver, means, detects_batch_reads: false, runtime, bookies }
     }
@@ -109,9 +110,9 @@ impl TcpBookies {
 
     fn lanes(&self, bookie: &BookieId, address: BookieAddress) -> Lanes {
         let activity = Arc::<Activity>::default();
-        let lane = |protocol, batch_entries_max| {
+        let lane = |protocol, batch_entries_max, in_flight_max| {
             let mailbox = Arc::new(Mailbox::new());
-            let mut means = self.means.clone();
+            let mut means = Means { in_flight_max, ..self.means.clone() };
             (means.limits.protocol, means.limits.batch_entries_max) = (protocol, batch_entries_max);
             // Jitter, so that clients that have lost a bookie together do not come back together.
             means.limits.retry_first =
@@ -127,10 +128,11 @@ impl TcpBookies {
             mailbox
         };
         let Limits { protocol, batch_entries_max, .. } = self.means.limits;
-        let main = lane(protocol, batch_entries_max);
-        let side = (protocol == Protocol::V2).then(|| lane(Protocol::V3, 1));
+        let main = lane(protocol, batch_entries_max, None);
+        let side = (protocol == Protocol::V2).then(|| lane(Protocol::V3, 1, None));
         let batch_reads = (self.detects_batch_reads && protocol == Protocol::V3)
-            .then(|| BatchReads::new(lane(Protocol::V2, batch_reads::ENTRIES_MAX), main.clone()));
+            .then(|| lane(Protocol::V2, batch_reads::ENTRIES_MAX, Some(batch_reads::IN_FLIGHT_MAX)))
+            .map(|connection| BatchReads::new(connection, main.clone()));
         Lanes { address, main, side, batch_reads, activity }
     }
 }

@@ -14,7 +14,10 @@ use crate::transport::{BookieError, CompletionSink, Request, RequestBody, Reques
 use crate::wire::connection::driver::Asked;
 
 pub(super) const ENTRIES_MAX: u32 = 500;
-/// Fewer reads, as at the tail of a ledger, are not worth another connection.
+/// A bookie deadlocks once v2 reads hold all permits of its `maxReadsInProgressLimit`
+/// (apache/bookkeeper#4827).
+pub(super) const IN_FLIGHT_MAX: usize = 8;
+/// Shorter runs, as at the tail of a ledger or in a striped one, are faster in v3.
 const READS_MIN: usize = 8;
 /// A bookie before 4.17 closes the connection at a batch read. It may be upgraded meanwhile.
 const RETRY_AFTER: Duration = Duration::from_secs(300);
@@ -67,9 +70,10 @@ fn is_run(requests: &[Request]) -> bool {
         _ => None,
     };
     let is_consecutive = |pair: &&[Request]| entry(&pair[0]).map(|it| it.next()) == entry(&pair[1]);
+    let runs = || requests.len() - requests.windows(2).filter(is_consecutive).count();
     requests.len() >= READS_MIN
         && requests.iter().all(|request| entry(request).is_some())
-        && 2 * requests.windows(2).filter(is_consecutive).count() >= requests.len()
+        && requests.len() >= READS_MIN * runs()
 }
 
 impl CompletionSink for Run {
@@ -155,6 +159,7 @@ mod tests {
     fn only_long_runs_without_a_fence_are_batched() {
         assert!(is_run(&reads(0..8)));
         assert!(!is_run(&reads(0..7)) && !is_run(&reads((0..40).step_by(2))));
+        assert!(!is_run(&reads((0..40).filter(|it| it % 4 != 0))), "it is striped");
         let mut fenced = reads(0..20);
         let fence = Some(crate::entry::MasterKey::of(&crate::entry::Password::default()));
         fenced[19].body = RequestBody::Read { entry: EntryId(19), fence };

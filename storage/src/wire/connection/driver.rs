@@ -28,6 +28,7 @@ type Token = Arc<dyn CompletionSink>;
 pub(crate) struct Means {
     pub(crate) limits: Limits,
     pub(crate) frame_bytes_max: usize,
+    pub(crate) in_flight_max: Option<usize>,
     pub(crate) tls: Option<TlsClient>,
     pub(crate) auth: Option<Arc<dyn AuthPlugin>>,
 }
@@ -74,7 +75,8 @@ pub(crate) async fn run(
     activity: Arc<Activity>,
 ) {
     let machine = Machine::new(bookie.clone(), address.instance, means.limits.clone())
-        .with_frame_bytes_max(means.frame_bytes_max);
+        .with_frame_bytes_max(means.frame_bytes_max)
+        .with_in_flight_max(means.in_flight_max);
     let alarm = Alarm { sleep: Box::pin(sleep_until(Instant::now())), set_for: None };
     let mut driver = Driver {
         bookie,

@@ -217,6 +217,12 @@ impl<T: Clone> Machine<T> {
         self
     }
 
+    /// Limits the v2 requests that are in flight. A batch read counts as one.
+    pub(crate) const fn with_in_flight_max(mut self, requests: Option<usize>) -> Self {
+        self.pending.in_flight_max = requests;
+        self
+    }
+
     /// Takes what has happened.
     pub fn handle(&mut self, now: Time, input: Input<'_, T>) {
         match input {

@@ -41,6 +41,8 @@ pub(super) struct Pending<T> {
     places: Places,
     /// How many reads of entries in a row were sent as one, by the number of the first.
     rows: FxHashMap<Number, u64>,
+    /// In v2, the limit for requests on the wire. A batch read counts as one.
+    pub(super) in_flight_max: Option<usize>,
     /// The batches that have responses.
     answered: Vec<Serial>,
     bytes: usize,
@@ -92,6 +94,7 @@ impl<T: Clone> Pending<T> {
             extended_until,
             places,
             rows,
+            in_flight_max: None,
             answered,
             bytes: 0,
         }
@@ -164,7 +167,10 @@ impl<T: Clone> Pending<T> {
                         numbers.start += 1;
                         continue;
                     }
-                    if out.remaining() >= limits.unflushed_bytes_max {
+                    let is_reached = |max| self.rows.len() + self.places.len() >= max;
+                    if out.remaining() >= limits.unflushed_bytes_max
+                        || self.in_flight_max.is_some_and(is_reached)
+                    {
                         return;
                     }
                     let requests = &batch.requests[at..=index(numbers.end - 1)];
@@ -366,6 +372,10 @@ struct Block {
 }
 
 impl Places {
+    fn len(&self) -> usize {
+        self.0.values().map(|block| block.occupied.count_ones() as usize).sum()
+    }
+
     /// Whether it was free.
     #[inline]
     fn occupy(&mut self, place: Place, number: Number) -> bool {

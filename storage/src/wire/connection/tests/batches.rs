@@ -96,3 +96,17 @@ fn requests_do_not_time_out_behind_older_ones_that_make_progress() {
         assert_eq!(bench.answered(), [(4, TIMEOUT)]);
     }
 }
+
+#[test]
+fn batch_reads_and_single_ones_share_the_limit_for_requests_in_flight() {
+    let mut bench = Bench::ready(Limits { batch_entries_max: 2, ..limits(Protocol::V2) });
+    let machine = std::mem::replace(&mut bench.machine, Bench::new(Limits::default()).machine);
+    bench.machine = machine.with_in_flight_max(Some(2));
+    bench.ask_all(0, [0, 2, 3, 5, 7].map(read));
+    assert_eq!(bench.sent.len(), 2);
+    assert!(matches!(bench.sent[1].request, Request::BatchRead { entries_max: 2, .. }));
+    bench.reply(0);
+    assert_eq!(bench.sent.len(), 3);
+    bench.reply(2);
+    assert_eq!(bench.sent.len(), 4);
+}
