@@ -128,7 +128,8 @@ fn bookies_are_not_used_unless_payload_processors_are_ruled_out() {
         let bookies = route.bookies("WEST");
         let line = format!("replicate --from {west} --from-bookies {bookies} --to {east} {topic}");
         let [_, said] = route.shell.run(&line, 0);
-        assert!(said.contains(warning.unwrap_or("")), "{said}");
+        let expected = warning.unwrap_or("instead of the bookies");
+        assert_eq!(said.contains(expected), warning.is_some(), "{said}");
         route.arrive(&topic, 0..1_000);
         let stats = curl("west", "GET", &format!("{}/stats", topic.replacen("://", "/", 1)), "");
         let delivered = stats.parse::<Value>().unwrap()["msgOutCounter"].as_u64().unwrap();
