@@ -186,9 +186,7 @@ fn publisher_that_fails_reports_to_programs_what_is_durable() {
 fn holder_that_does_not_answer_is_named_by_its_region() {
     let site = Site::new();
     let server = Server::start(&site.west);
-    let pid = server.child.id().to_string();
-    let stopped = std::process::Command::new("kill").args(["-STOP", &pid]).status();
-    assert!(stopped.expect("there is a kill").success());
+    georepl_tests::signal(server.child.id(), "STOP");
     let output = site.on_west(&["status"]);
     assert_refused(&output, 3, &format!("owner process of {} has not responded", site.west));
 }

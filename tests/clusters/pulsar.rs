@@ -1,6 +1,5 @@
 //! From a cluster to a broker of Pulsar's protocol.
 
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -21,8 +20,7 @@ fn stored(broker: &Broker, topic: &str) -> Vec<Bytes> {
 
 impl Process {
     fn signal(&self, signal: &str) {
-        let told = Command::new("kill").args([signal, &self.0.id().to_string()]).status();
-        assert!(told.expect("there is a kill").success());
+        georepl_tests::signal(self.0.id(), signal);
     }
 
     /// Waits until the broker has so many lines, in order and once.
@@ -42,14 +40,14 @@ async fn topic_on_a_cluster_is_followed_to_pulsar_by_one_process_after_another()
     let (user, real, broker) = (User::new(), address(), Broker::start().await);
     let (east, topic) = (format!("{}?timeout=60#east", broker.url()), "followed");
     let args = ["replicate", "--from", &real, "--to", &east, topic, "--follow"];
-    for (first, signal) in [(0, "-KILL"), (1_000, "-TERM")] {
+    for (first, signal) in [(0, "KILL"), (1_000, "TERM")] {
         user.publish(&real, topic, &lines(first, first + 500));
         let mut replication = Process::start(&mut user.georepl(&args));
         replication.brings(&broker, topic, first + 500).await;
         user.publish(&real, topic, &lines(first + 500, first + 1_000));
         replication.brings(&broker, topic, first + 1_000).await;
         replication.signal(signal);
-        assert_eq!(replication.0.wait().expect("it ends").success(), signal == "-TERM");
+        assert_eq!(replication.0.wait().expect("it ends").success(), signal == "TERM");
     }
     let lane = &user.report(&args[..6])["topics"][0];
     assert_eq!((&lane["published"], &lane["backlog"]), (&0.into(), &0.into()));
@@ -76,10 +74,10 @@ async fn follower_that_stood_still_beyond_its_session_brings_what_was_published_
         assert!(begun.elapsed() < PATIENCE, "it does not begin");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    replication.signal("-STOP");
+    replication.signal("STOP");
     elsewhere.publish(&real, topic, &lines(100, 150));
-    replication.signal("-CONT");
+    replication.signal("CONT");
     replication.brings(&broker, topic, 150).await;
-    replication.signal("-TERM");
+    replication.signal("TERM");
     assert!(replication.0.wait().expect("it ends").success());
 }

@@ -21,9 +21,7 @@ impl Background {
     }
 
     pub(crate) fn signal(&self, name: &str) {
-        let sent =
-            Command::new("kill").args([format!("-{name}"), self.0.id().to_string()]).status();
-        assert!(sent.unwrap().success());
+        georepl_tests::signal(self.0.id(), name);
     }
 
     pub(crate) fn stop(mut self) {

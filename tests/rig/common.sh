@@ -103,6 +103,16 @@ pid_of() {
 
 signal() { local pid; pid=$(pid_of "$1") || die "$1 does not run"; kill -"$2" "$pid"; }
 
+# `kill` only queues SIGSTOP. On a busy machine, the process can still answer a request until every thread has stopped.
+stop_threads() { # pid, patience in twentieths of a second
+  local i
+  kill -STOP "$1" || return 1
+  for ((i = 0; i < $2; i++)); do grep -qs '^State:.[RSD]' /proc/"$1"/task/*/status || return 0; sleep 0.05; done
+  return 1
+}
+
+pause() { local pid; pid=$(pid_of "$1") || die "$1 does not run"; stop_threads "$pid" 1200 || die "$1 did not pause within a minute"; }
+
 end() { # name, patience in tenths of a second
   local pid i
   pid=$(pid_of "$1") || { rm -f "$dir/pids/$1"; return 0; }
@@ -111,8 +121,7 @@ end() { # name, patience in tenths of a second
   if pid=$(pid_of "$1"); then
     # SIGKILL cuts a write short, and SIGSTOP waits for it. A Java bookie replays a torn journal record with the
     # preallocated zeros as its end, and then serves an entry with a wrong digest.
-    kill -STOP "$pid" 2>/dev/null || true
-    for ((i = 0; i < 100; i++)); do grep -qs '^State:.[RSD]' /proc/"$pid"/task/*/status || break; sleep 0.05; done
+    stop_threads "$pid" 100 2>/dev/null || true
     kill -KILL "$pid" 2>/dev/null || true
   fi
   while pid_of "$1" >/dev/null; do sleep 0.05; done

@@ -109,8 +109,7 @@ impl Daemon {
     /// # Panics
     /// If that fails.
     pub fn signal(&self, name: &str) {
-        let sent = Command::new("kill").args([format!("-{name}"), self.id().to_string()]).status();
-        assert!(sent.expect("kill is installed").success());
+        crate::signal(self.id(), name);
     }
 
     /// Replaces the file, sends SIGHUP, and returns the log line with the result.

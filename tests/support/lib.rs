@@ -33,11 +33,14 @@ mod seed;
 
 pub mod shared;
 
+mod signal;
+
 pub mod throttle;
 
 mod topics;
 
 pub use seed::seed;
+pub use signal::signal;
 pub use topics::entries;
 
 mod metadata_dump;

@@ -1,9 +1,10 @@
 //! A daemon restarts while other processes use its region.
 
 use std::io::{BufRead, BufReader, Write};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use georepl_tests::daemon::until;
+use georepl_tests::signal;
 
 use crate::{Site, assert_ok, georepl, lines, on, publish, stdout, text};
 
@@ -48,13 +49,10 @@ fn replication_from_latest_sends_what_was_published_between_two_owners() {
     let args = ["replicate", "--from", &from, "--to", to, "--all", "--follow", "--start", "latest"];
     let mut follower = georepl(&args).spawn().unwrap();
     until("the replication", || west.replications().pop().filter(|it| it["state"] == "ok"));
-    let signal = |name: &str| {
-        assert_ok(&Command::new("kill").args([name, &follower.id().to_string()]).output().unwrap());
-    };
-    signal("-STOP");
+    signal(follower.id(), "STOP");
     west.stop("TERM");
     assert_ok(&publish(&from, &lines(0..3)));
-    signal("-CONT");
+    signal(follower.id(), "CONT");
     until("the new topic", || {
         let copies = on(to, &["consume", "orders"]);
         (stdout(&copies) == text(&lines(0..3))).then_some(())
@@ -100,7 +98,7 @@ fn topic_is_kept_for_a_follower_that_has_not_reached_its_peer_yet() {
     west.publish("twin", &lines(0..5));
     until("the expiry of another topic", || west.read("twin", 0).is_empty().then_some(()));
     assert_eq!(west.read("orders", 0), lines(0..5));
-    assert_ok(&Command::new("kill").arg(follower.id().to_string()).output().unwrap());
+    signal(follower.id(), "TERM");
     follower.wait().unwrap();
     until("the end of the hold", || west.read("orders", 0).is_empty().then_some(()));
 }
