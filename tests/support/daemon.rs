@@ -60,6 +60,8 @@ impl Daemon {
         command
             .env_remove("RUST_LOG")
             .env("GEOREPL_TEST_TOKEN", TOKEN)
+            // glibc keeps freed memory per thread. With one arena, resident memory follows what is allocated.
+            .env("MALLOC_ARENA_MAX", "1")
             .env("XDG_RUNTIME_DIR", directory);
         let child = command.stdin(Stdio::null()).stderr(Stdio::piped()).spawn();
         let (mut child, log) = (child.expect("the binary runs"), Arc::<Mutex<Vec<_>>>::default());

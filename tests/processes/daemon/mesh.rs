@@ -153,7 +153,9 @@ impl Mesh {
             }
         }
         // Small caches are full early, so that their growth is not taken for a leak.
-        format!("[limits]\nbookie_cache = '1MiB'\nentry_cache = '1MiB'\n{listener}{remotes}")
+        // So is a small budget. A restore copies whole topics, and has more in flight as they grow.
+        let limits = "[limits]\nbookie_cache = '1MiB'\nentry_cache = '1MiB'\nmemory = '4MiB'\n";
+        format!("{limits}{listener}{remotes}")
     }
 
     fn launch(&self, region: usize) -> Daemon {
