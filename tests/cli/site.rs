@@ -93,9 +93,7 @@ impl Drop for Server {
 }
 
 pub(crate) fn terminate(child: &Child) {
-    let pid = child.id().to_string();
-    let told = std::process::Command::new("kill").args(["-TERM", &pid]).status();
-    assert!(told.expect("there is a kill").success());
+    georepl_tests::signal(child.id(), "TERM");
 }
 
 /// Does something to the region of a directory that nobody holds.

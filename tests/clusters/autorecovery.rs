@@ -1,6 +1,5 @@
 //! The AutoRecovery commands on a cluster that has no georepl region.
 
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use georepl_tests::rig::Rig;
@@ -44,7 +43,7 @@ fn a_read_only_bookie_is_drained_and_the_daemon_replaces_a_stopped_one() {
     while report(&["bookie", "list"]) != repaired {
         assert!(started.elapsed() < Duration::from_secs(240), "bk2 was not replaced");
     }
-    assert!(Command::new("kill").arg(daemon.0.id().to_string()).status().unwrap().success());
+    georepl_tests::signal(daemon.0.id(), "TERM");
     assert_eq!(daemon.0.wait().unwrap().code(), Some(0));
     assert_eq!(report(&["autorecovery", "status"])["auditor"], json!(null));
 }

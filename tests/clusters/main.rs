@@ -269,9 +269,8 @@ fn topic_is_on_one_machine_at_a_time_and_its_processes_share_it() {
     let again = here.run(&["serve", "--region", &real]);
     assert_refused(&again, 1, "is already served");
     assert_eq!(here.consumed(&real, "shared"), lines(0, 10));
-    let pid = server.0.id().to_string();
-    let told = Command::new("kill").args(["-TERM", &pid]).status().expect("there is a kill");
-    assert!(told.success() && server.0.wait().expect("it ends").success());
+    georepl_tests::signal(server.0.id(), "TERM");
+    assert!(server.0.wait().expect("it ends").success());
     // It has let go of its topics, so nobody waits for its session.
     assert_eq!(elsewhere.consumed(&real, "shared"), lines(0, 10));
 }
