@@ -53,6 +53,19 @@ impl Daemon {
     /// # Panics
     /// If it does not start.
     pub fn start(binary: &str, directory: &Path, config: &str) -> Self {
+        Self::start_with_env(binary, directory, config, &[])
+    }
+
+    /// As [`start`](Self::start), with further environment variables.
+    ///
+    /// # Panics
+    /// If it does not start.
+    pub fn start_with_env(
+        binary: &str,
+        directory: &Path,
+        config: &str,
+        env: &[(&str, &str)],
+    ) -> Self {
         fs::create_dir_all(directory).expect("the directory is writable");
         fs::write(directory.join("georepl.toml"), config).expect("the directory is writable");
         let mut command = Command::new(binary);
@@ -60,8 +73,7 @@ impl Daemon {
         command
             .env_remove("RUST_LOG")
             .env("GEOREPL_TEST_TOKEN", TOKEN)
-            // glibc keeps freed memory per thread. With one arena, resident memory follows what is allocated.
-            .env("MALLOC_ARENA_MAX", "1")
+            .envs(env.iter().copied())
             .env("XDG_RUNTIME_DIR", directory);
         let child = command.stdin(Stdio::null()).stderr(Stdio::piped()).spawn();
         let (mut child, log) = (child.expect("the binary runs"), Arc::<Mutex<Vec<_>>>::default());

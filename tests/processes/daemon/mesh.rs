@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::config;
-use crate::{Site, assert_ok, run as run_command};
+use crate::{BINARY, Site, assert_ok, run as run_command};
 
 const NAMES: [&str; 3] = ["west", "east", "north"];
 const TOPICS: [&str; 2] = ["orders", "payments"];
@@ -59,7 +59,15 @@ struct Stored {
     messages: [Vec<String>; 3],
 }
 
+/// The daemons' further `[limits]` keys and environment variables.
+#[derive(Default)]
+struct Tuning {
+    limits: &'static str,
+    env: &'static [(&'static str, &'static str)],
+}
+
 struct Mesh {
+    tuning: Tuning,
     daemons: Vec<Daemon>,
     publishers: Vec<Publisher>,
     /// By source and destination.
@@ -107,9 +115,10 @@ impl Publisher {
 }
 
 impl Mesh {
-    fn start() -> Self {
+    fn start(tuning: Tuning) -> Self {
         let pairs = (0..3).flat_map(|from| (0..3).map(move |to| (from, to)));
         let mut mesh = Self {
+            tuning,
             daemons: Vec::new(),
             publishers: (0..3).map(Publisher::start).collect(),
             links: pairs.filter(|(from, to)| from != to).map(|pair| (pair, Link::open())).collect(),
@@ -153,13 +162,17 @@ impl Mesh {
             }
         }
         // Small caches are full early, so that their growth is not taken for a leak.
-        // So is a small budget. A restore copies whole topics, and has more in flight as they grow.
-        let limits = "[limits]\nbookie_cache = '1MiB'\nentry_cache = '1MiB'\nmemory = '4MiB'\n";
-        format!("{limits}{listener}{remotes}")
+        let caches = "bookie_cache = '1MiB'\nentry_cache = '1MiB'";
+        format!("[limits]\n{caches}\n{}\n{listener}{remotes}", self.tuning.limits)
+    }
+
+    fn daemon(&self, region: usize) -> Daemon {
+        let config = config(NAMES[region], &self.tables(region, 1_000));
+        Daemon::start_with_env(BINARY, &self.site.beside(NAMES[region]), &config, self.tuning.env)
     }
 
     fn launch(&self, region: usize) -> Daemon {
-        let daemon = self.site.daemon(NAMES[region], &self.tables(region, 1_000));
+        let daemon = self.daemon(region);
         self.route(region, Some(&daemon));
         daemon
     }
@@ -260,7 +273,7 @@ impl Mesh {
         self.restoring = Some(victim);
         self.reload(restorer);
         self.reload(third);
-        self.daemons[victim] = self.site.daemon(NAMES[victim], &self.tables(victim, 1_000));
+        self.daemons[victim] = self.daemon(victim);
         self.links.values().for_each(Link::restore);
         self.links[&(restorer, victim)].lead_to(Some(self.daemons[victim].listener()));
         let from = self.site.region_of(NAMES[restorer]);
@@ -392,9 +405,9 @@ fn usage(process: u32) -> [u64; 2] {
 }
 
 /// Injects every fault in each round, for at least one round and at least `duration`.
-fn run(duration: Duration) -> Vec<[u64; 2]> {
+fn run(duration: Duration, tuning: Tuning) -> Vec<[u64; 2]> {
     use Fault::*;
-    let (mut mesh, start) = (Mesh::start(), Instant::now());
+    let (mut mesh, start) = (Mesh::start(tuning), Instant::now());
     mesh.wait_for_fresh_messages();
     while mesh.usage.is_empty() || start.elapsed() < duration {
         for fault in [Kill, Freeze, Lose, Cut, HalfOpen, Slow, Reload, RotateCertificates, Kill] {
@@ -407,14 +420,20 @@ fn run(duration: Duration) -> Vec<[u64; 2]> {
 
 #[test]
 fn every_acknowledged_message_is_everywhere_once_and_in_order() {
-    run(Duration::from_secs(40));
+    run(Duration::from_secs(40), Tuning::default());
 }
 
 #[test]
 #[ignore = "slow: .ci/full mesh"]
 fn memory_and_file_descriptors_stay_flat() {
     let seconds = std::env::var("GEOREPL_MESH_SECONDS").map_or(30 * 60, |it| it.parse().unwrap());
-    let usage = run(Duration::from_secs(seconds));
+    let tuning = Tuning {
+        // A restore copies whole topics. Without a small budget, it has more in flight as they grow.
+        limits: "memory = '4MiB'",
+        // glibc keeps freed memory per thread. With one arena, resident memory follows what is allocated.
+        env: &[("MALLOC_ARENA_MAX", "1")],
+    };
+    let usage = run(Duration::from_secs(seconds), tuning);
     let median = |quarter: usize, column: usize| {
         let rows = &usage[usage.len() * quarter / 4..usage.len() * (quarter + 1) / 4];
         let mut values: Vec<_> = rows.iter().map(|row| row[column]).collect();
