@@ -55,7 +55,7 @@ enum Session {
     Blocked(Reason),
 }
 
-/// `wait_for_cursor_rewinding`, while it has a reason.
+/// A rewind that waits for the reads in flight and for a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Rewinding {
     reasons: RewindReasons,
@@ -129,7 +129,9 @@ pub(super) struct Flow<E> {
     /// Only this entry is read until it is sent or acknowledged.
     probe: Option<Offset>,
     session: Session,
-    rewinding: Option<Rewinding>,
+    /// Set from the cause of a rewind until the cursor is rewound. Nothing is sent meanwhile, and
+    /// only a [`Sweep`] reads. Pulsar calls it `waitForCursorRewinding`.
+    wait_for_cursor_rewinding: Option<Rewinding>,
     pub(super) window: Window<E>,
     /// How the search for the ends of transactions stands, for the entries up to here.
     pub(super) searched: Option<(Position, TransactionEnd)>,
@@ -169,7 +171,7 @@ impl<E> Flow<E> {
             sweep: None,
             probe: None,
             session: Session::Closed { open_at: now, failures: 0, last: None },
-            rewinding: Some(Rewinding { reasons, drain_until: now }),
+            wait_for_cursor_rewinding: Some(Rewinding { reasons, drain_until: now }),
             window: Window::new(Offset::ZERO),
             searched: None,
             known: None,
@@ -192,7 +194,8 @@ impl<E> Flow<E> {
     }
 
     pub(super) fn is_starting(&self) -> bool {
-        self.rewinding.is_some_and(|rewinding| rewinding.reasons.contains(RewindReason::Start))
+        self.wait_for_cursor_rewinding
+            .is_some_and(|rewinding| rewinding.reasons.contains(RewindReason::Start))
     }
 
     /// Nothing is read or sent any more. What storage still does no longer matters.
@@ -210,7 +213,7 @@ impl<E> Flow<E> {
     }
 
     pub(super) fn is_drained(&self) -> bool {
-        self.rewinding.is_none()
+        self.wait_for_cursor_rewinding.is_none()
             && self.window.is_empty()
             && self.reads.is_empty()
             && self.asking == Asking::Ended(self.window.tail())
@@ -219,7 +222,9 @@ impl<E> Flow<E> {
     /// Another reader has brought the cursor to the end, and what lies before it is not here.
     pub(super) fn ended_elsewhere(&self) -> bool {
         let Asking::Ended(end) = self.asking else { return false };
-        self.rewinding.is_none() && self.reads.is_empty() && end != self.window.tail()
+        self.wait_for_cursor_rewinding.is_none()
+            && self.reads.is_empty()
+            && end != self.window.tail()
     }
 
     pub(super) fn renumber(
@@ -257,7 +262,9 @@ impl<E> Flow<E> {
         for read in &mut self.reads {
             read.id.generation = generation(read.id.generation);
         }
-        self.rewinding.iter_mut().for_each(|rewinding| shift(&mut rewinding.drain_until));
+        self.wait_for_cursor_rewinding
+            .iter_mut()
+            .for_each(|rewinding| shift(&mut rewinding.drain_until));
         self.awaited.iter_mut().for_each(|awaited| shift(&mut awaited.until));
         self.timer.iter_mut().for_each(|timer| shift(&mut timer.at));
         let times = [&mut self.read_due, &mut self.stop_at];
@@ -313,7 +320,8 @@ impl<E> Flow<E> {
 
     pub(super) fn block(&mut self, now: Time, reason: Reason) {
         let fresh = Self::starting(now, self.settings);
-        *self = Self { session: Session::Blocked(reason), rewinding: None, ..fresh };
+        *self =
+            Self { session: Session::Blocked(reason), wait_for_cursor_rewinding: None, ..fresh };
     }
 
     /// The session is gone; the next is opened after a delay that grows with the failures.
@@ -456,25 +464,27 @@ impl<E> Flow<E> {
 /// The rewind.
 impl<E> Flow<E> {
     pub(super) fn is_rewinding(&self) -> bool {
-        self.rewinding.is_some()
+        self.wait_for_cursor_rewinding.is_some()
     }
 
     #[cfg(test)]
     pub(super) fn rewinding_for(&self, reason: RewindReason) -> bool {
-        self.rewinding.is_some_and(|rewinding| rewinding.reasons.contains(reason))
+        self.wait_for_cursor_rewinding.is_some_and(|rewinding| rewinding.reasons.contains(reason))
     }
 
     /// Adds a reason. True when it is the first, so that the procedure begins.
     pub(super) fn await_rewind(&mut self, reason: RewindReason, drain_until: Time) -> bool {
         let first = self.await_reread(drain_until);
-        self.rewinding.iter_mut().for_each(|rewinding| rewinding.reasons.insert(reason));
+        self.wait_for_cursor_rewinding
+            .iter_mut()
+            .for_each(|rewinding| rewinding.reasons.insert(reason));
         first
     }
 
     /// The same without a failure as the reason.
     pub(super) fn await_reread(&mut self, drain_until: Time) -> bool {
-        let first = self.rewinding.is_none();
-        self.rewinding
+        let first = self.wait_for_cursor_rewinding.is_none();
+        self.wait_for_cursor_rewinding
             .get_or_insert_with(|| Rewinding { reasons: RewindReasons::default(), drain_until });
         self.read_retry = None;
         self.read_due = None;
@@ -485,7 +495,7 @@ impl<E> Flow<E> {
 
     /// Whether a rewind is pending although nothing has failed.
     fn is_rereading(&self) -> bool {
-        self.rewinding.is_some_and(|rewinding| rewinding.reasons.is_empty())
+        self.wait_for_cursor_rewinding.is_some_and(|rewinding| rewinding.reasons.is_empty())
     }
 
     /// The session stays, so its entries in flight must be confirmed before the rewind.
@@ -495,7 +505,8 @@ impl<E> Flow<E> {
 
     /// Reads are drained and the old session is fenced.
     pub(super) fn may_rewind(&self, now: Time) -> bool {
-        self.rewinding.is_some_and(|r| self.reads.is_empty() || r.drain_until <= now)
+        self.wait_for_cursor_rewinding
+            .is_some_and(|r| self.reads.is_empty() || r.drain_until <= now)
             && self.open_session().is_some()
             && self.stop_at.is_none()
             && !self.rereads_after_receipts()
@@ -505,7 +516,7 @@ impl<E> Flow<E> {
         self.probe = (self.is_rereading() || self.is_sweeping()).then_some(read_position);
         match &mut self.sweep {
             Some(sweep) => *sweep = Sweep::Reading,
-            None => self.rewinding = None,
+            None => self.wait_for_cursor_rewinding = None,
         }
         self.window = Window::new(read_position);
         self.previous = self.known;

@@ -108,7 +108,7 @@ impl<E> Flow<E> {
 
     fn memory_demand(&self) -> MemoryDemand {
         // A rewind drops the unsent entries, and closing a session drops those in flight.
-        let window = match self.rewinding {
+        let window = match self.wait_for_cursor_rewinding {
             None => self.window.bytes(),
             Some(_) if self.is_rereading() => self.window.unanswered_bytes(),
             Some(_) => 0,

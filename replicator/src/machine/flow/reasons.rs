@@ -38,7 +38,8 @@ impl<E> Flow<E> {
             _ => None,
         };
         let drains = self.has_reads() && !self.rereads_after_receipts();
-        let drain = self.rewinding.filter(|_| drains && self.open_session().is_some());
+        let drain =
+            self.wait_for_cursor_rewinding.filter(|_| drains && self.open_session().is_some());
         let times = [
             open_at,
             self.open_due(),
@@ -85,7 +86,9 @@ impl<E> Flow<E> {
     /// that the entry is never seen to be held back.
     fn reopened_for(&self) -> Option<&RefusedHead> {
         let is_reopened = matches!(self.session, Session::Opening { last: None, .. })
-            && self.rewinding.is_some_and(|it| it.reasons.contains(RewindReason::Refused));
+            && self
+                .wait_for_cursor_rewinding
+                .is_some_and(|it| it.reasons.contains(RewindReason::Refused));
         self.refused.as_ref().filter(|_| is_reopened)
     }
 
@@ -128,7 +131,7 @@ impl<E> Flow<E> {
         if let Some(first) = self.first_unanswered().filter(|_| self.is_rereading()) {
             return Reason::AwaitingReceipts { entries: self.window.unanswered().max(1), first };
         }
-        if let Some(rewinding) = self.rewinding {
+        if let Some(rewinding) = self.wait_for_cursor_rewinding {
             return Reason::Rewinding(rewinding.reasons);
         }
         if let Releasing::Asked(position) = self.releasing {
@@ -201,9 +204,9 @@ impl<E> Flow<E> {
             Reason::Connecting { .. } | Reason::Refused { .. } | Reason::ReadFailed { .. } => {
                 Wake::Timer(after(self.wake_at()))
             }
-            Reason::Rewinding(_) => {
-                Wake::Storage(after(self.rewinding.map(|rewinding| rewinding.drain_until)))
-            }
+            Reason::Rewinding(_) => Wake::Storage(after(
+                self.wait_for_cursor_rewinding.map(|rewinding| rewinding.drain_until),
+            )),
             Reason::AwaitingReceipts { .. } => Wake::Remote(after(self.receipts_due())),
             Reason::TransactionOpen { end, .. } => match end {
                 TransactionEnd::Sought(_) => Wake::Read,

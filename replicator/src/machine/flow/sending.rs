@@ -12,7 +12,7 @@ use crate::session::{Outgoing, SessionId};
 
 impl<E> Flow<E> {
     pub(in crate::machine) fn may_send(&self) -> Option<SessionId> {
-        let free = self.rewinding.is_none() && self.stop_at.is_none();
+        let free = self.wait_for_cursor_rewinding.is_none() && self.stop_at.is_none();
         self.open_session().filter(|_| free)
     }
 
