@@ -717,6 +717,28 @@ mod tests {
     use super::*;
 
     #[test]
+    fn notes_of_release_0_1_2_are_read() {
+        let file =
+            concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/released/0.1.2/anchor.json");
+        let mut record: serde_json::Value = std::fs::read_to_string(file).unwrap().parse().unwrap();
+        let notes: BTreeMap<String, String> =
+            serde_json::from_value(record["notes"].take()).unwrap();
+        let place = |ledger, entries| Place { ledger: LedgerId(ledger), entries };
+        assert_eq!(skipped(&notes), 2);
+        assert_eq!(unsent(&notes), Some(place(14, 4)..place(14, 6)));
+        assert_eq!(unsynced(&notes), Some(place(14, 3)));
+        assert_eq!(synced(&notes)["billing"].through, Some(place(2, 2)));
+        assert_eq!(stall(&notes).unwrap().reason.unwrap(), "remote-not-writable");
+        assert!(paused_for(&notes).is_some());
+        assert!(schema_problem(&notes).is_some() && policy_problem(&notes).is_some());
+        for key in
+            [BACKED_UP, EVICTED, FIRST, FIRST_SYNC, OPERATIONS, RESUME, SEED, SHARD, UNSELECTED]
+        {
+            assert!(notes.contains_key(key), "{key}");
+        }
+    }
+
+    #[test]
     fn stored_notes_are_read() {
         let stored = r#"{"skipped":"4","unsent":"[[0,0],[3,5]]","subscriptions":"{\"app\":{\"through\":\"3:1\",\"missing\":2}}"}"#;
         let notes = serde_json::from_str(stored).unwrap();

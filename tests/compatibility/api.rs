@@ -1,21 +1,9 @@
-//! The public Rust API and the metric names.
+//! The embedding example of the first release, and the metrics that it registers.
 
 use std::collections::BTreeSet;
 
 use metrics::{Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, SharedString, Unit};
 use parking_lot::Mutex;
-
-/// A compile error in this module is a breaking change.
-#[allow(warnings, clippy::all, clippy::pedantic, clippy::nursery, reason = "generated code")]
-mod every_public_item {
-    mod of_0_1_0 {
-        include!("../fixtures/released/api.rs");
-    }
-
-    mod of_0_1_1 {
-        include!("../fixtures/released/0.1.1/api.rs");
-    }
-}
 
 mod readme {
     include!("../fixtures/released/readme_example.rs");

@@ -1,9 +1,9 @@
 //! Flags, exit codes and JSON reports.
 
+use georepl_tests::compare::differences;
 use serde_json::{Deserializer, Value};
 use tokio::net::TcpSocket;
 
-use super::compare::differences;
 use super::{Regions, each_release};
 
 #[test]

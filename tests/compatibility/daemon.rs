@@ -1,14 +1,14 @@
-//! The configuration keys, HTTP responses and metrics of release 0.1.1.
+//! The configuration keys, HTTP responses and metrics of the releases that have a daemon.
 
 use std::fs;
 
 use georepl_tests::certificates::Authority;
+use georepl_tests::compare::differences;
 use georepl_tests::daemon::{Daemon, TOKEN, until};
-use georepl_tests::released::{path, rows};
+use georepl_tests::released::{SINCE_0_1_1, path, rows};
 use serde_json::{Value, json};
 
 use super::Regions;
-use super::compare::differences;
 
 #[test]
 fn every_released_key_is_accepted() {
@@ -18,9 +18,10 @@ fn every_released_key_is_accepted() {
     for (name, content) in secrets {
         fs::write(regions.0.path().join(name), content).unwrap();
     }
-    for file in ["0.1.1/region.toml", "0.1.1/source.toml"] {
+    let files = |release| [format!("{release}/region.toml"), format!("{release}/source.toml")];
+    for file in SINCE_0_1_1.iter().flat_map(files) {
         let mut check = regions.command("run --check --config");
-        let output = check.arg(path(file)).env("GEOREPL_TEST_TOKEN", TOKEN).output().unwrap();
+        let output = check.arg(path(&file)).env("GEOREPL_TEST_TOKEN", TOKEN).output().unwrap();
         assert!(output.status.success(), "{file}: {output:?}");
     }
 }
@@ -38,10 +39,14 @@ fn varying(request: &str) -> &'static [&'static str] {
 
 #[test]
 fn http_responses_and_metrics_are_unchanged() {
-    let regions = Regions::of("0.1.1/regions.tar.gz");
-    let config = fs::read_to_string(path("0.1.1/daemon.toml")).unwrap();
+    SINCE_0_1_1.into_iter().for_each(replay_requests);
+}
+
+fn replay_requests(release: &str) {
+    let regions = Regions::of(&format!("{release}/regions.tar.gz"));
+    let config = fs::read_to_string(path(&format!("{release}/daemon.toml"))).unwrap();
     let daemon = Daemon::start(env!("CARGO_BIN_EXE_georepl"), regions.0.path(), &config);
-    for row in rows("0.1.1/http.jsonl") {
+    for row in rows(&format!("{release}/http.jsonl")) {
         let request = row["request"].as_str().unwrap();
         let released = json!({ "status": row["status"], "response": row["response"] });
         let mut last = Vec::new();
@@ -65,7 +70,7 @@ fn http_responses_and_metrics_are_unchanged() {
         });
     }
 
-    for metric in rows("0.1.1/metrics.jsonl") {
+    for metric in rows(&format!("{release}/metrics.jsonl")) {
         // Some metrics appear after the first audit.
         let is_exported = || has_metric(&daemon.http().send("GET /metrics").body, &metric);
         until(&metric.to_string(), || is_exported().then_some(()));

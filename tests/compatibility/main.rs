@@ -1,8 +1,9 @@
 //! Checks this build against the released ones. See `tests/fixtures/released/README.md`.
 
+#![cfg(test)]
+
 mod api;
 mod commands;
-mod compare;
 mod daemon;
 mod migration;
 mod peer;
@@ -38,7 +39,7 @@ fn each_release(name: &str) -> impl Iterator<Item = (String, Vec<Value>)> {
 
 impl Regions {
     /// The regions `west` and `east` of each release.
-    fn all() -> [Self; 2] {
+    fn all() -> [Self; 3] {
         released::in_each_release("regions.tar.gz").map(|archive| Self::of(&archive))
     }
 

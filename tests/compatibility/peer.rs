@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-use georepl_tests::released::{bytes, rows};
+use georepl_tests::released::{SINCE_0_1_1, bytes, rows};
 
 use super::Regions;
 use super::protobuf::extends;
@@ -41,11 +41,15 @@ fn receive(socket: &mut TcpStream, streams: &mut BTreeMap<u64, Vec<u8>>) {
 
 #[test]
 fn version_1_client_replicates_and_verifies() {
-    let regions = Regions::of("0.1.1/regions.tar.gz");
+    SINCE_0_1_1.into_iter().for_each(replay_connections);
+}
+
+fn replay_connections(release: &str) {
+    let regions = Regions::of(&format!("{release}/regions.tar.gz"));
     let (_server, line) = regions.serve_east("--listen 127.0.0.1:0");
     let mut words = line.split(|c: char| !c.is_ascii_digit() && !".:".contains(c));
     let address: SocketAddr = words.find_map(|word| word.parse().ok()).expect(&line);
-    for row in rows("0.1.1/peer.jsonl") {
+    for row in rows(&format!("{release}/peer.jsonl")) {
         let mut socket = TcpStream::connect(address).unwrap();
         socket.set_read_timeout(Some(Duration::from_secs(120))).unwrap();
         let (mut recorded, mut received) = (BTreeMap::<_, Vec<u8>>::new(), BTreeMap::new());

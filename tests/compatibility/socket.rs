@@ -4,10 +4,10 @@ use std::io::{self, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
+use georepl_tests::compare::differences;
 use georepl_tests::released::bytes;
 use serde_json::Value;
 
-use super::compare::differences;
 use super::protobuf::extends;
 use super::{Regions, each_release};
 
@@ -25,7 +25,7 @@ fn receive(stream: &mut UnixStream) -> io::Result<(u8, Vec<u8>)> {
 }
 
 #[test]
-fn clients_of_versions_4_and_5_get_the_released_responses() {
+fn clients_of_versions_4_to_6_get_the_released_responses() {
     for (archive, rows) in each_release("session.jsonl") {
         let regions = Regions::of(&archive);
         let _server = regions.serve_east("");

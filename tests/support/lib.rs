@@ -6,6 +6,8 @@ pub mod broker;
 
 pub mod certificates;
 
+pub mod compare;
+
 pub mod conformance;
 
 pub mod daemon;

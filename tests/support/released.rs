@@ -5,9 +5,12 @@ use std::process::Command;
 
 use serde_json::Value;
 
+/// The directories of the releases that have a daemon, peers and a Pulsar source.
+pub const SINCE_0_1_1: [&str; 2] = ["0.1.1", "0.1.2"];
+
 /// The names of a fixture that every release has, oldest first.
-pub fn in_each_release(name: &str) -> [String; 2] {
-    [name.to_owned(), format!("0.1.1/{name}")]
+pub fn in_each_release(name: &str) -> [String; 3] {
+    [name.to_owned(), format!("0.1.1/{name}"), format!("0.1.2/{name}")]
 }
 
 /// Where a fixture is.

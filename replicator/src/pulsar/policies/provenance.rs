@@ -184,6 +184,15 @@ mod tests {
     use super::*;
 
     #[test]
+    fn record_of_release_0_1_2_still_claims_its_values() {
+        let file = "/../tests/fixtures/released/0.1.2/provenance.json";
+        let stored = std::fs::read_to_string(env!("CARGO_MANIFEST_DIR").to_owned() + file).unwrap();
+        let state = State { own: [("k".into(), stored)].into(), ..State::default() };
+        let claims = json!(state.claims(&state.provenance("k")));
+        assert_eq!(claims["maxProducersPerTopic"]["copied"], digest(&json!(7)));
+    }
+
+    #[test]
     fn stored_record_claims_only_the_interrupted_writes_that_have_happened() {
         let stored = r#"{"source":"7f","claims":{"a":{"found":"0"},"b":{"copied":"1"}},
             "writing":{"a":["39fa9ec190ee"],"b":["39fa9ec190ee"],"c":["39fa9ec190ee"]}}"#;

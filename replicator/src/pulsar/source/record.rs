@@ -240,12 +240,15 @@ mod tests {
     }
 
     #[test]
-    fn record_of_release_0_1_1_is_read_whole() {
-        let file = "/../tests/fixtures/released/0.1.1/anchor.json";
-        let stored = std::fs::read_to_string(env!("CARGO_MANIFEST_DIR").to_owned() + file).unwrap();
-        let record = Record::decode(&stored).unwrap();
-        assert_eq!((record.place.entries, record.notes.contains_key("paused")), (5, true));
-        assert_eq!(record.encode(), stored);
+    fn records_of_releases_are_read_whole() {
+        let fixtures = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/fixtures/released");
+        for (release, entries, notes) in [("0.1.1", 5, 2), ("0.1.2", 6, 21)] {
+            let stored =
+                std::fs::read_to_string(format!("{fixtures}/{release}/anchor.json")).unwrap();
+            let record = Record::decode(&stored).unwrap();
+            assert_eq!((record.place.entries, record.notes.len()), (entries, notes));
+            assert_eq!(record.encode(), stored);
+        }
     }
 
     #[test]

@@ -15,6 +15,7 @@ mod operating;
 mod options;
 mod policies;
 mod reasons;
+mod released;
 mod repeats;
 mod seeded;
 mod settings;

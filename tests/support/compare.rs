@@ -14,7 +14,7 @@ const TYPE_ONLY: &[&[&str]] = &[
 
 /// Lists the released fields that are missing or changed. New fields are allowed. Fields whose path
 /// ends in one of `type_only` are compared by type, and so is everything inside them.
-pub(crate) fn differences(released: &Value, found: &Value, type_only: &[&str]) -> Vec<String> {
+pub fn differences(released: &Value, found: &Value, type_only: &[&str]) -> Vec<String> {
     let type_only = [&TYPE_ONLY.concat(), type_only].concat();
     compare("", released, found, &type_only)
 }
