@@ -321,3 +321,27 @@ async fn forwarding_is_refused() {
     let built = builder.build(pair.cursor().await, Arc::new(LogRemote::new(pair.east))).await;
     assert!(built.unwrap_err().to_string().starts_with("a plain log cannot forward"));
 }
+
+/// The three calls take the cursor's lock and the lock of the log's end.
+#[tokio::test]
+async fn backlog_rewinds_and_appends_on_several_threads_do_not_deadlock() {
+    let pair = Arc::new(Pair::default());
+    let cursor = pair.cursor().await;
+    let calls: [fn(&Pair, &LogCursor); 3] = [
+        |pair, _| pair.publish(0..1),
+        |_, cursor| _ = cursor.backlog(),
+        |_, cursor| _ = cursor.rewind(),
+    ];
+    let (finished, results) = std::sync::mpsc::channel();
+    for call in calls {
+        let (pair, cursor, finished) = (pair.clone(), cursor.clone(), finished.clone());
+        std::thread::spawn(move || {
+            (0..100_000).for_each(|_| call(&pair, &cursor));
+            finished.send(())
+        });
+    }
+    for _ in calls {
+        results.recv_timeout(Duration::from_secs(60)).expect("the threads are deadlocked");
+    }
+    assert_eq!(cursor.backlog(), 100_000);
+}

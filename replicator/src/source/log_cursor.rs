@@ -144,9 +144,14 @@ impl LogCursor {
         result
     }
 
+    /// The channel's read lock ends here. Holding it while waiting for `state` could deadlock with an append.
+    fn log_end(&self) -> u64 {
+        *self.end.borrow()
+    }
+
     fn lock_at_end(&self) -> MutexGuard<'_, State> {
         let mut state = self.state.lock();
-        let end = *self.end.borrow();
+        let end = self.log_end();
         if end < state.log_end && !state.machine.is_closed() {
             tracing::error!(cursor = &*self.name, "the log shrank to {end} messages; closing");
             state.machine.close();
@@ -542,7 +547,7 @@ impl LogSource for LogCursor {
             return Err(SourceError::unavailable(NEEDS_SEEK));
         }
         let index = at.entry.get();
-        if at.ledger != LEDGER || index >= *self.end.borrow() {
+        if at.ledger != LEDGER || index >= self.log_end() {
             return Ok(Fetched::Absent);
         }
         if index < log::start(&*self.log).map_err(SourceError::unavailable)? {
@@ -561,17 +566,17 @@ impl LogSource for LogCursor {
     }
 
     async fn last_position(&self) -> Result<Option<Position>, SourceError> {
-        Ok(self.end.borrow().checked_sub(1).map(position))
+        Ok(self.log_end().checked_sub(1).map(position))
     }
 
     fn backlog(&self) -> u64 {
-        let (end, state) = (*self.end.borrow(), self.state.lock());
+        let (end, state) = (self.log_end(), self.state.lock());
         state.holes.end(end).get().saturating_sub(state.machine.mark_delete_offset().get())
     }
 
     fn backlog_bytes(&self) -> u64 {
         let first = self.acknowledged_index().max(log::start(&*self.log).unwrap_or(0));
-        if first >= *self.end.borrow() {
+        if first >= self.log_end() {
             return 0;
         }
         // The metric is an estimate, and must not say that the backlog is empty.
@@ -580,7 +585,7 @@ impl LogSource for LogCursor {
     }
 
     async fn timestamp_ms(&self, offset: Offset) -> Option<u64> {
-        let (first, end) = (self.state.lock().holes.index(offset), *self.end.borrow());
+        let (first, end) = (self.state.lock().holes.index(offset), self.log_end());
         let messages = self.search(first, end, 1, 1).await.messages.ok()?;
         Some(messages.first()?.1.publish_time_ms).filter(|time| *time > 0)
     }
