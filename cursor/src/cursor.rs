@@ -17,6 +17,7 @@ use std::pin::{Pin, pin};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 
+use futures::future::BoxFuture;
 use georepl_storage::{Advice, MetadataError};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
@@ -171,42 +172,52 @@ impl ManagedCursor {
         name: &str,
         start: StartAt,
     ) -> Result<Arc<Self>, OpenCursorError> {
-        let key = ledger.cursor_key(name)?;
-        let _opening = ledger.opening().await;
-        if let Some(known) = ledger.registered(name) {
-            let any: Arc<dyn Any + Send + Sync> = known;
-            let known: Arc<Self> = any.downcast().expect("only cursors are registered");
-            if !known.state.lock().machine.is_closed() {
-                return Ok(known);
+        Self::open_boxed(ledger, name, start).await
+    }
+
+    fn open_boxed<'a>(
+        ledger: &'a ManagedLedger,
+        name: &'a str,
+        start: StartAt,
+    ) -> BoxFuture<'a, Result<Arc<Self>, OpenCursorError>> {
+        Box::pin(async move {
+            let key = ledger.cursor_key(name)?;
+            let _opening = ledger.opening().await;
+            if let Some(known) = ledger.registered(name) {
+                let any: Arc<dyn Any + Send + Sync> = known;
+                let known: Arc<Self> = any.downcast().expect("only cursors are registered");
+                if !known.state.lock().machine.is_closed() {
+                    return Ok(known);
+                }
+                // What it does not manage to store is delivered again.
+                known.closed().await;
             }
-            // What it does not manage to store is delivered again.
-            known.closed().await;
-        }
-        let cursor = Arc::<str>::from(name);
-        // Before anything is taken from whoever owns the topic by now.
-        ledger.still_owned().await?;
-        ledger.decide_deletion().await?;
-        let load = |error| OpenCursorError::Load { cursor: cursor.clone(), error };
-        let (snapshots, found) =
-            Snapshots::load(ledger, cursor.clone(), key.clone()).await.map_err(load)?;
-        let opened = match found {
-            None => Opened::at(ledger, start),
-            Some(found) => Opened::restored(ledger, found).map_err(|error| {
-                OpenCursorError::Load { cursor: cursor.clone(), error: error.into() }
-            })?,
-        };
-        for note in &opened.notes {
-            tracing::warn!(topic = ledger.name(), cursor = name, "{note}");
-        }
-        let opened = Self::made(ledger, cursor.clone(), key, opened, Some(snapshots));
-        // Only now, so that the position that is stored is the one that is used.
-        opened.fold().await?;
-        if !ledger.register(name, opened.registered(), Some(opened.floor())) {
-            return Err(OpenCursorError::LedgerClosed { cursor });
-        }
-        ledger.set_stored_mark_delete(name, &opened.registered(), opened.mark_delete_offset());
-        opened.see_termination();
-        Ok(opened)
+            let cursor = Arc::<str>::from(name);
+            // Before anything is taken from whoever owns the topic by now.
+            ledger.still_owned().await?;
+            ledger.decide_deletion().await?;
+            let load = |error| OpenCursorError::Load { cursor: cursor.clone(), error };
+            let (snapshots, found) =
+                Snapshots::load(ledger, cursor.clone(), key.clone()).await.map_err(load)?;
+            let opened = match found {
+                None => Opened::at(ledger, start),
+                Some(found) => Opened::restored(ledger, found).map_err(|error| {
+                    OpenCursorError::Load { cursor: cursor.clone(), error: error.into() }
+                })?,
+            };
+            for note in &opened.notes {
+                tracing::warn!(topic = ledger.name(), cursor = name, "{note}");
+            }
+            let opened = Self::made(ledger, cursor.clone(), key, opened, Some(snapshots));
+            // Only now, so that the position that is stored is the one that is used.
+            opened.fold().await?;
+            if !ledger.register(name, opened.registered(), Some(opened.floor())) {
+                return Err(OpenCursorError::LedgerClosed { cursor });
+            }
+            ledger.set_stored_mark_delete(name, &opened.registered(), opened.mark_delete_offset());
+            opened.see_termination();
+            Ok(opened)
+        })
     }
 
     /// Creates a non-durable cursor, like a Pulsar reader. It stores nothing, retains nothing, and

@@ -1,5 +1,6 @@
 //! Checks whether a Pulsar cluster can take a region's topics.
 
+use futures::future::BoxFuture;
 use georepl_cursor::{Entry, Offset};
 use georepl_replicator::filter::{Verdict, decide};
 use georepl_replicator::message::{Frame, FrameError, Splicer};
@@ -38,27 +39,40 @@ impl Admin {
         names: &NameMap,
         topics: &[String],
     ) -> Result<Vec<Finding>, Error> {
-        let all = self.topics().await?;
-        names.check_all(if topics.is_empty() { &all } else { topics })?;
-        let counts = partition_counts(&all);
-        let measure = async |topic: String| {
-            let partitions = partition_of(&topic).and_then(|(root, _)| counts.get(root).copied());
-            let needs = Needs { topic: topic.clone(), partitions, ..Needs::default() };
-            self.measure_backlog(name, needs).await.map_err(|error| Finding {
-                topic: Some(topic),
-                aspect: Aspect::Produce,
-                grade: Grade::Failed,
-                detail: error.to_string(),
-            })
-        };
-        let (mut needs, mut unreadable) = (Vec::new(), Vec::new());
-        for result in self.for_topics(topics, measure).await? {
-            match result {
-                Ok(it) => needs.push(Needs { topic: names.apply(&it.topic), ..it }),
-                Err(finding) => unreadable.push(finding),
+        self.check_renamed_boxed(cluster, name, names, topics).await
+    }
+
+    fn check_renamed_boxed<'a>(
+        &'a self,
+        cluster: &'a PulsarRemote,
+        name: Option<&'a str>,
+        names: &'a NameMap,
+        topics: &'a [String],
+    ) -> BoxFuture<'a, Result<Vec<Finding>, Error>> {
+        Box::pin(async move {
+            let all = self.topics().await?;
+            names.check_all(if topics.is_empty() { &all } else { topics })?;
+            let counts = partition_counts(&all);
+            let measure = async |topic: String| {
+                let partitions =
+                    partition_of(&topic).and_then(|(root, _)| counts.get(root).copied());
+                let needs = Needs { topic: topic.clone(), partitions, ..Needs::default() };
+                self.measure_backlog(name, needs).await.map_err(|error| Finding {
+                    topic: Some(topic),
+                    aspect: Aspect::Produce,
+                    grade: Grade::Failed,
+                    detail: error.to_string(),
+                })
+            };
+            let (mut needs, mut unreadable) = (Vec::new(), Vec::new());
+            for result in self.for_topics(topics, measure).await? {
+                match result {
+                    Ok(it) => needs.push(Needs { topic: names.apply(&it.topic), ..it }),
+                    Err(finding) => unreadable.push(finding),
+                }
             }
-        }
-        Ok([cluster.check(&needs).await, unreadable].concat())
+            Ok([cluster.check(&needs).await, unreadable].concat())
+        })
     }
 
     async fn measure_backlog(

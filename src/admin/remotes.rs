@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
 use super::Admin;
@@ -84,31 +85,38 @@ impl Admin {
     /// # Errors
     /// The topics cannot be listed.
     pub async fn remotes(&self) -> Result<Remotes, Error> {
-        let (mut remotes, mut unopened, mut owned_elsewhere) =
-            (BTreeMap::new(), BTreeMap::new(), 0);
-        let assess = async |topic: String| {
-            let assessed = self.assess(&topic, Depth::Replications, false).await;
-            (topic, assessed.map(|it| it.replications))
-        };
-        for (topic, assessed) in self.for_topics(&[], assess).await? {
-            let replications = assessed.unwrap_or_else(|Unopened { error, is_owned_elsewhere }| {
-                match is_owned_elsewhere {
-                    true => owned_elsewhere += 1,
-                    false => drop(unopened.insert(topic, error.to_string())),
+        self.remotes_boxed().await
+    }
+
+    fn remotes_boxed(&self) -> BoxFuture<'_, Result<Remotes, Error>> {
+        Box::pin(async move {
+            let (mut remotes, mut unopened, mut owned_elsewhere) =
+                (BTreeMap::new(), BTreeMap::new(), 0);
+            let assess = async |topic: String| {
+                let assessed = self.assess(&topic, Depth::Replications, false).await;
+                (topic, assessed.map(|it| it.replications))
+            };
+            for (topic, assessed) in self.for_topics(&[], assess).await? {
+                let replications =
+                    assessed.unwrap_or_else(|Unopened { error, is_owned_elsewhere }| {
+                        match is_owned_elsewhere {
+                            true => owned_elsewhere += 1,
+                            false => drop(unopened.insert(topic, error.to_string())),
+                        }
+                        Vec::new()
+                    });
+                for (remote, stored, found) in replications {
+                    let new = RemoteSummary { remote: remote.clone(), ..RemoteSummary::default() };
+                    let summary = remotes.entry(remote).or_insert(new);
+                    summary.topics += 1;
+                    summary.replicating += usize::from(found.is_replicating);
+                    summary.paused += usize::from(stored.paused_for.is_some());
+                    summary.stuck += usize::from(found.needs_operator);
+                    summary.backlog += found.backlog.unwrap_or(0);
                 }
-                Vec::new()
-            });
-            for (remote, stored, found) in replications {
-                let new = RemoteSummary { remote: remote.clone(), ..RemoteSummary::default() };
-                let summary = remotes.entry(remote).or_insert(new);
-                summary.topics += 1;
-                summary.replicating += usize::from(found.is_replicating);
-                summary.paused += usize::from(stored.paused_for.is_some());
-                summary.stuck += usize::from(found.needs_operator);
-                summary.backlog += found.backlog.unwrap_or(0);
             }
-        }
-        Ok(Remotes { remotes: remotes.into_values().collect(), unopened, owned_elsewhere })
+            Ok(Remotes { remotes: remotes.into_values().collect(), unopened, owned_elsewhere })
+        })
     }
 
     /// Pauses a replication until [`resume`](Self::resume), also across restarts. The topic keeps
@@ -167,47 +175,58 @@ impl Admin {
         topics: &[String],
         mode: Mode,
     ) -> Result<RemoteChange, Error> {
-        let (mut plan, mut shares) = self.plan_change(remote, topics).await?;
-        let slots = plan.changed.iter().map(|topic| self.manager.slots().lock(topic, remote));
-        let _slots: Vec<_> = slots.collect::<Result<_, _>>()?;
-        for topic in &plan.changed {
-            // The removal reports a topic that fails.
-            let record =
-                self.source().inspect(topic, Depth::Replications).await.unwrap_or_default();
-            let lost = record.replications.get(remote).map_or(0, |it| it.lost_entries);
-            shares.entry(topic.clone()).or_default().lost = lost;
-            plan.lost += lost;
-        }
-        let lost = (plan.lost > 0).then(|| format!("; {remote} has lost {} more", plan.lost));
-        mode.guard(format!(
-            "{} topics would lose their position for {remote}, with {} entries in the backlog and {} \
-             in quarantine{}",
-            plan.changed.len(),
-            plan.backlog,
-            plan.quarantined,
-            lost.unwrap_or_default()
-        ))?;
-        if !mode.applies() {
-            return Ok(plan);
-        }
-        let region = self.source().region();
-        if let Some(region) = region {
-            // A named topic that is not changed keeps its hold.
-            let is_whole = topics.is_empty() && self.patterns.is_empty();
-            let topics = if is_whole { topics } else { &plan.changed };
-            region.remove_from_rules(remote, topics).await.map_err(Error::other)?;
-        }
-        let removed = self.carry_out(plan, |topic| self.remove_cursor(topic, remote)).await;
-        if let Some(region) = region {
-            region.return_space().await;
-        }
-        let mut removed = removed?;
-        for kept in removed.failed.keys().filter_map(|topic| shares.get(topic)) {
-            removed.backlog -= kept.backlog;
-            removed.quarantined -= kept.quarantined;
-            removed.lost -= kept.lost;
-        }
-        Ok(removed)
+        self.remove_remote_boxed(remote, topics, mode).await
+    }
+
+    fn remove_remote_boxed<'a>(
+        &'a self,
+        remote: &'a str,
+        topics: &'a [String],
+        mode: Mode,
+    ) -> BoxFuture<'a, Result<RemoteChange, Error>> {
+        Box::pin(async move {
+            let (mut plan, mut shares) = self.plan_change(remote, topics).await?;
+            let slots = plan.changed.iter().map(|topic| self.manager.slots().lock(topic, remote));
+            let _slots: Vec<_> = slots.collect::<Result<_, _>>()?;
+            for topic in &plan.changed {
+                // The removal reports a topic that fails.
+                let record =
+                    self.source().inspect(topic, Depth::Replications).await.unwrap_or_default();
+                let lost = record.replications.get(remote).map_or(0, |it| it.lost_entries);
+                shares.entry(topic.clone()).or_default().lost = lost;
+                plan.lost += lost;
+            }
+            let lost = (plan.lost > 0).then(|| format!("; {remote} has lost {} more", plan.lost));
+            mode.guard(format!(
+                "{} topics would lose their position for {remote}, with {} entries in the backlog and {} \
+                 in quarantine{}",
+                plan.changed.len(),
+                plan.backlog,
+                plan.quarantined,
+                lost.unwrap_or_default()
+            ))?;
+            if !mode.applies() {
+                return Ok(plan);
+            }
+            let region = self.source().region();
+            if let Some(region) = region {
+                // A named topic that is not changed keeps its hold.
+                let is_whole = topics.is_empty() && self.patterns.is_empty();
+                let topics = if is_whole { topics } else { &plan.changed };
+                region.remove_from_rules(remote, topics).await.map_err(Error::other)?;
+            }
+            let removed = self.carry_out(plan, |topic| self.remove_cursor(topic, remote)).await;
+            if let Some(region) = region {
+                region.return_space().await;
+            }
+            let mut removed = removed?;
+            for kept in removed.failed.keys().filter_map(|topic| shares.get(topic)) {
+                removed.backlog -= kept.backlog;
+                removed.quarantined -= kept.quarantined;
+                removed.lost -= kept.lost;
+            }
+            Ok(removed)
+        })
     }
 
     async fn set_paused(&self, topic: &str, remote: &str, paused: bool) -> Result<bool, Error> {
@@ -245,38 +264,42 @@ impl Admin {
     }
 
     /// Lists the topics that have the remote as `changed`. It also returns each one's counts.
-    async fn plan_change(
-        &self,
-        remote: &str,
-        topics: &[String],
-    ) -> Result<(RemoteChange, BTreeMap<String, Share>), Error> {
-        let mut shares = BTreeMap::new();
-        let mut plan = RemoteChange { remote: remote.to_owned(), ..RemoteChange::default() };
-        let topics = &self.partitions_of(topics).await?;
-        let unknown = |topic: &String| never_replicated(topic, remote).to_string();
-        plan.failed = topics.iter().map(|topic| (topic.clone(), unknown(topic))).collect();
-        let topics: Vec<_> = plan.failed.keys().cloned().collect();
-        for status in self.why(&topics).await? {
-            match status.remote {
-                None => drop(plan.failed.insert(status.topic, status.why)),
-                Some(found) if found == remote => {
-                    plan.failed.remove(&status.topic);
-                    let backlog = status.backlog.unwrap_or(0);
-                    let quarantined = status.quarantine.map_or(0, |it| it.entries);
-                    plan.backlog += backlog;
-                    plan.quarantined += quarantined;
-                    shares.insert(status.topic.clone(), Share { backlog, quarantined, lost: 0 });
-                    plan.changed.push(status.topic);
+    fn plan_change<'a>(
+        &'a self,
+        remote: &'a str,
+        topics: &'a [String],
+    ) -> BoxFuture<'a, Result<(RemoteChange, BTreeMap<String, Share>), Error>> {
+        Box::pin(async move {
+            let mut shares = BTreeMap::new();
+            let mut plan = RemoteChange { remote: remote.to_owned(), ..RemoteChange::default() };
+            let topics = &self.partitions_of(topics).await?;
+            let unknown = |topic: &String| never_replicated(topic, remote).to_string();
+            plan.failed = topics.iter().map(|topic| (topic.clone(), unknown(topic))).collect();
+            let topics: Vec<_> = plan.failed.keys().cloned().collect();
+            for status in self.why(&topics).await? {
+                match status.remote {
+                    None => drop(plan.failed.insert(status.topic, status.why)),
+                    Some(found) if found == remote => {
+                        plan.failed.remove(&status.topic);
+                        let backlog = status.backlog.unwrap_or(0);
+                        let quarantined = status.quarantine.map_or(0, |it| it.entries);
+                        plan.backlog += backlog;
+                        plan.quarantined += quarantined;
+                        shares
+                            .insert(status.topic.clone(), Share { backlog, quarantined, lost: 0 });
+                        plan.changed.push(status.topic);
+                    }
+                    Some(_) => {}
                 }
-                Some(_) => {}
             }
-        }
-        if plan.changed.is_empty() {
-            let none = || format!("no topic is replicated to {remote}; see georepl remote list");
-            let message = plan.failed.into_values().next().unwrap_or_else(none);
-            return Err(Error::new(ErrorKind::NotFound, message));
-        }
-        Ok((plan, shares))
+            if plan.changed.is_empty() {
+                let none =
+                    || format!("no topic is replicated to {remote}; see georepl remote list");
+                let message = plan.failed.into_values().next().unwrap_or_else(none);
+                return Err(Error::new(ErrorKind::NotFound, message));
+            }
+            Ok((plan, shares))
+        })
     }
 
     async fn carry_out<F: Future<Output = Result<bool, Error>>>(

@@ -5,6 +5,7 @@ mod shards;
 
 use std::collections::BTreeMap;
 
+use futures::future::BoxFuture;
 use georepl_cursor::{ManagedCursor, ManagedLedgerInternalStats, Position};
 use georepl_storage::{LedgerId, bookie_rules};
 use serde::{Deserialize, Serialize};
@@ -153,45 +154,51 @@ impl Admin {
     /// # Errors
     /// The metadata store fails.
     pub async fn status(&self, topics: &[String]) -> Result<Status, Error> {
-        let is_named = !topics.is_empty();
-        let (topics, bookies) = (self.partitions_of(topics).await?, self.bookies());
-        let topics = self.for_topics(&topics, |name| self.topic_status(name, is_named)).await?;
-        let (topics, warnings): (Vec<_>, Vec<_>) = topics.into_iter().unzip();
-        let (mut warnings, mut marked, region) =
-            (warnings.concat(), Vec::new(), self.source().region());
-        let writable = bookies.iter().filter(|it| it.state == BookieState::Writable).count();
-        if let Some(region) = region {
-            let ensemble = region.quorums().ensemble();
-            if writable < ensemble {
-                warnings.push(format!(
-                    "a new ledger needs {ensemble} writable bookies and the region has {writable}; restore bookies, free disk \
-                     space, or lower the ensemble size with georepl quorums"
-                ));
+        self.status_boxed(topics).await
+    }
+
+    fn status_boxed<'a>(&'a self, topics: &'a [String]) -> BoxFuture<'a, Result<Status, Error>> {
+        Box::pin(async move {
+            let is_named = !topics.is_empty();
+            let (topics, bookies) = (self.partitions_of(topics).await?, self.bookies());
+            let topics = self.for_topics(&topics, |name| self.topic_status(name, is_named)).await?;
+            let (topics, warnings): (Vec<_>, Vec<_>) = topics.into_iter().unzip();
+            let (mut warnings, mut marked, region) =
+                (warnings.concat(), Vec::new(), self.source().region());
+            let writable = bookies.iter().filter(|it| it.state == BookieState::Writable).count();
+            if let Some(region) = region {
+                let ensemble = region.quorums().ensemble();
+                if writable < ensemble {
+                    warnings.push(format!(
+                        "a new ledger needs {ensemble} writable bookies and the region has {writable}; restore bookies, free disk \
+                         space, or lower the ensemble size with georepl quorums"
+                    ));
+                }
+                marked = region.client().marked().await.map_err(Error::other)?;
             }
-            marked = region.client().marked().await.map_err(Error::other)?;
-        }
-        #[cfg(feature = "pulsar")]
-        let mut topics = topics;
-        #[cfg(feature = "pulsar")]
-        if let Some(source) = self.source().pulsar() {
-            let own = self.manager.assignments();
-            let own = own.into_iter().map(|(remote, it)| (source.anchor_name(&remote), it));
-            warnings.extend(shards::mark_unowned(&mut topics, own, &source.anchor_name("")));
-        }
-        let healthy = writable == bookies.len()
-            && marked.is_empty()
-            && warnings.is_empty()
-            && topics.iter().all(|topic| HEALTHY_TOPIC_STATES.contains(&topic.state.as_str()))
-            && topics.iter().flat_map(|topic| &topic.cursors).all(CursorStatus::is_healthy);
-        Ok(Status {
-            region: self.manager.name().to_string(),
-            pulsar: region.is_none(),
-            process: region.map(|_| std::process::id()),
-            healthy,
-            bookies,
-            under_replicated_ledgers: marked.into_iter().map(LedgerId::get).collect(),
-            topics,
-            warnings,
+            #[cfg(feature = "pulsar")]
+            let mut topics = topics;
+            #[cfg(feature = "pulsar")]
+            if let Some(source) = self.source().pulsar() {
+                let own = self.manager.assignments();
+                let own = own.into_iter().map(|(remote, it)| (source.anchor_name(&remote), it));
+                warnings.extend(shards::mark_unowned(&mut topics, own, &source.anchor_name("")));
+            }
+            let healthy = writable == bookies.len()
+                && marked.is_empty()
+                && warnings.is_empty()
+                && topics.iter().all(|topic| HEALTHY_TOPIC_STATES.contains(&topic.state.as_str()))
+                && topics.iter().flat_map(|topic| &topic.cursors).all(CursorStatus::is_healthy);
+            Ok(Status {
+                region: self.manager.name().to_string(),
+                pulsar: region.is_none(),
+                process: region.map(|_| std::process::id()),
+                healthy,
+                bookies,
+                under_replicated_ledgers: marked.into_iter().map(LedgerId::get).collect(),
+                topics,
+                warnings,
+            })
         })
     }
 

@@ -1,5 +1,6 @@
 //! Lists, trims, terminates and deletes topics, and sets their retention.
 
+use futures::future::BoxFuture;
 use georepl_cursor::{Expired, ManagedLedger, Position, Retention};
 
 use super::Admin;
@@ -166,54 +167,70 @@ impl Admin {
     /// [`ErrorKind::Unconfirmed`], [`ErrorKind::NotFound`], or [`ErrorKind::Busy`] while the topic
     /// is being replicated. The replications of rules are stopped instead.
     pub async fn delete(&self, topic: &str, mode: Mode) -> Result<Option<u64>, Error> {
-        let region = self.try_region()?;
-        #[cfg(feature = "pulsar")]
-        if mode.applies() {
-            self.create_missing_topics().await?;
-        }
-        let entries = match self.topic_for(topic, mode).await {
-            Ok(ledger) => {
-                let entries = ledger.end().since(ledger.start());
-                mode.guard(format!("{topic} has {entries} entries, which would be lost"))?;
-                Some(entries)
+        self.delete_boxed(topic, mode).await
+    }
+
+    fn delete_boxed<'a>(
+        &'a self,
+        topic: &'a str,
+        mode: Mode,
+    ) -> BoxFuture<'a, Result<Option<u64>, Error>> {
+        Box::pin(async move {
+            let region = self.try_region()?;
+            #[cfg(feature = "pulsar")]
+            if mode.applies() {
+                self.create_missing_topics().await?;
             }
-            Err(error) if error.kind() == ErrorKind::NotFound => return Err(error),
-            Err(error) => {
-                let cost =
-                    format!("{topic} does not open, and all its data would be lost ({error})");
-                mode.guard(cost)?;
-                None
-            }
-        };
-        if mode.applies() {
-            let (_slot, replications) = self.manager.slots().lock_topic(topic)?;
-            replications.iter().for_each(Replication::stop);
-            for replication in replications {
-                replication.finished().await;
-            }
-            let undelivered = match self.inspect(topic, Depth::Replications).await {
-                Ok(stored) => Vec::from_iter(
-                    stored.replications.into_iter().map(|(remote, it)| (remote, it.undelivered())),
-                ),
-                // An unknown backlog counts as one entry, so that the alert fires.
-                Err(_) => {
-                    let remotes = self.source().outline(topic).await.unwrap_or_default().0;
-                    remotes.into_iter().map(|remote| (remote, 1)).collect()
+            let entries = match self.topic_for(topic, mode).await {
+                Ok(ledger) => {
+                    let entries = ledger.end().since(ledger.start());
+                    mode.guard(format!("{topic} has {entries} entries, which would be lost"))?;
+                    Some(entries)
+                }
+                Err(error) if error.kind() == ErrorKind::NotFound => return Err(error),
+                Err(error) => {
+                    let cost =
+                        format!("{topic} does not open, and all its data would be lost ({error})");
+                    mode.guard(cost)?;
+                    None
                 }
             };
-            if entries.is_some() {
-                region.delete_topic(&self.open_topic(topic).await?).await.map_err(Error::other)?;
-            } else {
-                region.delete_unopened_topic(topic).await.map_err(Error::other)?;
+            if mode.applies() {
+                let (_slot, replications) = self.manager.slots().lock_topic(topic)?;
+                replications.iter().for_each(Replication::stop);
+                for replication in replications {
+                    replication.finished().await;
+                }
+                let undelivered = match self.inspect(topic, Depth::Replications).await {
+                    Ok(stored) => Vec::from_iter(
+                        stored
+                            .replications
+                            .into_iter()
+                            .map(|(remote, it)| (remote, it.undelivered())),
+                    ),
+                    // An unknown backlog counts as one entry, so that the alert fires.
+                    Err(_) => {
+                        let remotes = self.source().outline(topic).await.unwrap_or_default().0;
+                        remotes.into_iter().map(|remote| (remote, 1)).collect()
+                    }
+                };
+                if entries.is_some() {
+                    region
+                        .delete_topic(&self.open_topic(topic).await?)
+                        .await
+                        .map_err(Error::other)?;
+                } else {
+                    region.delete_unopened_topic(topic).await.map_err(Error::other)?;
+                }
+                #[cfg(feature = "pulsar")]
+                crate::manager::Records::forget(region, topic).await?;
+                tracing::warn!(topic, entries, "an operator deleted the topic");
+                for (remote, entries) in undelivered {
+                    self.manager.report_dropped((topic, &remote), Cause::Removal, entries).await;
+                }
+                region.return_space().await;
             }
-            #[cfg(feature = "pulsar")]
-            crate::manager::Records::forget(region, topic).await?;
-            tracing::warn!(topic, entries, "an operator deleted the topic");
-            for (remote, entries) in undelivered {
-                self.manager.report_dropped((topic, &remote), Cause::Removal, entries).await;
-            }
-            region.return_space().await;
-        }
-        Ok(entries)
+            Ok(entries)
+        })
     }
 }

@@ -28,7 +28,17 @@ impl Admin {
         topic: &'a str,
         remote: &'a str,
         reader: &'a dyn CopyReader,
-        mut on_entry: impl FnMut() + Send + 'a,
+        on_entry: impl FnMut() + Send + 'a,
+    ) -> BoxFuture<'a, Result<Report, Error>> {
+        self.verify_boxed(topic, remote, reader, Box::new(on_entry))
+    }
+
+    fn verify_boxed<'a>(
+        &'a self,
+        topic: &'a str,
+        remote: &'a str,
+        reader: &'a dyn CopyReader,
+        mut on_entry: Box<dyn FnMut() + Send + 'a>,
     ) -> BoxFuture<'a, Result<Report, Error>> {
         async move {
             self.manager().check_remote_name(remote)?;
@@ -70,7 +80,7 @@ impl Admin {
         (topic, remote): Link<'a>,
         (reader, unplaced): (&'a dyn CopyReader, &'a [Digest]),
         from: Option<georepl_cursor::Place>,
-        on_entry: &'a mut (impl FnMut() + Send),
+        on_entry: &'a mut (dyn FnMut() + Send),
     ) -> BoxFuture<'a, Result<Report, Error>> {
         async move {
             let source = Source { cluster: self.manager.name().clone(), topic: topic.into() };

@@ -1,5 +1,6 @@
 //! Explains why replications are stalled.
 
+use futures::future::BoxFuture;
 use georepl_cursor::Retention;
 use serde::{Deserialize, Serialize};
 
@@ -58,8 +59,17 @@ impl Admin {
     /// # Errors
     /// The topics cannot be listed.
     pub async fn why(&self, topics: &[String]) -> Result<Vec<ReplicationStatus>, Error> {
-        let (topics, is_named) = (self.partitions_of(topics).await?, !topics.is_empty());
-        Ok(self.for_topics(&topics, |topic| self.explain(topic, is_named)).await?.concat())
+        self.why_boxed(topics).await
+    }
+
+    fn why_boxed<'a>(
+        &'a self,
+        topics: &'a [String],
+    ) -> BoxFuture<'a, Result<Vec<ReplicationStatus>, Error>> {
+        Box::pin(async move {
+            let (topics, is_named) = (self.partitions_of(topics).await?, !topics.is_empty());
+            Ok(self.for_topics(&topics, |topic| self.explain(topic, is_named)).await?.concat())
+        })
     }
 
     async fn explain(&self, topic: String, is_named: bool) -> Vec<ReplicationStatus> {

@@ -130,7 +130,7 @@ impl Target {
                 if let Location::Directory(directory) = location
                     && config::is_unused(directory)
                 {
-                    let created = Box::pin(Region::builder().name(name).open(directory)).await;
+                    let created = Region::builder().name(name).open(directory).await;
                     created.map_err(Failure::failed)?.close().await.map_err(Failure::failed)?;
                 }
                 let region = Arc::new(RemoteRegion {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use futures::future::BoxFuture;
 use georepl_replicator::pulsar::source::{AnchorState, Checked};
 use georepl_replicator::pulsar::{
     Grade, NOT_LOGGED_IN, Needs, PulsarError, PulsarRemote, PulsarSource, Remedy, partition_of,
@@ -133,65 +134,90 @@ impl PulsarTarget {
         name: Option<&str>,
         topics: &[String],
     ) -> Vec<Checked> {
-        let mut needs = Vec::new();
-        for topic in topics {
-            let count = async { source.partitions(partition_of(topic)?.0).await.ok()? };
-            let (topic, partitions) = (self.names.apply(topic), count.await);
-            // The remote can judge only the next version.
-            let next =
-                self.client.missing_schemas(&topic).await.unwrap_or_default().into_iter().take(1);
-            let schema_versions =
-                next.map(|version| version.to_be_bytes().to_vec().into()).collect();
-            needs.push(Needs { topic, partitions, schema_versions, ..Needs::default() });
-        }
-        let mut findings =
-            Vec::from_iter(self.client.check(&needs).await.into_iter().map(Checked::from));
-        findings.extend(self.client.check_seek_by_time().await);
-        findings.extend(self.client.check_message_size(source, None).await);
-        let mut plans = Vec::new();
-        for Needs { topic, .. } in &needs {
-            plans.push(self.plan(topic).await);
-        }
-        let planned = BTreeMap::from_iter(plans.iter().flatten().flatten().copied());
-        for ((at_source, needs), plan) in topics.iter().zip(&needs).zip(plans) {
-            let (Needs { topic, schema_versions, .. }, Ok(plan)) = (needs, plan) else { continue };
-            if let Some((_, count)) = plan {
-                findings.retain(|it| it.topic.as_ref() != Some(topic) || it.aspect != "partitions");
-                findings.push(self.client.check_creation(topic, count, &planned).await);
-                findings.extend(self.client.check_encryption(topic).await);
+        self.check_boxed(source, name, topics).await
+    }
+
+    fn check_boxed<'a>(
+        &'a self,
+        source: &'a PulsarSource,
+        name: Option<&'a str>,
+        topics: &'a [String],
+    ) -> BoxFuture<'a, Vec<Checked>> {
+        Box::pin(async move {
+            let mut needs = Vec::new();
+            for topic in topics {
+                let count = async { source.partitions(partition_of(topic)?.0).await.ok()? };
+                let (topic, partitions) = (self.names.apply(topic), count.await);
+                // The remote can judge only the next version.
+                let next = self
+                    .client
+                    .missing_schemas(&topic)
+                    .await
+                    .unwrap_or_default()
+                    .into_iter()
+                    .take(1);
+                let schema_versions =
+                    next.map(|version| version.to_be_bytes().to_vec().into()).collect();
+                needs.push(Needs { topic, partitions, schema_versions, ..Needs::default() });
             }
-            let mut retries = Retries::default();
-            let repeats = loop {
-                match self.check_repeats(source, name, at_source).await {
-                    Ok(warning) => break warning.map(|it| (Grade::Warning, it)),
-                    Err(error) if retries.follow(Some(&error)).await => {}
-                    Err(error) => break Some((Grade::Failed, error.to_string())),
+            let mut findings =
+                Vec::from_iter(self.client.check(&needs).await.into_iter().map(Checked::from));
+            findings.extend(self.client.check_seek_by_time().await);
+            findings.extend(self.client.check_message_size(source, None).await);
+            let mut plans = Vec::new();
+            for Needs { topic, .. } in &needs {
+                plans.push(self.plan(topic).await);
+            }
+            let planned = BTreeMap::from_iter(plans.iter().flatten().flatten().copied());
+            for ((at_source, needs), plan) in topics.iter().zip(&needs).zip(plans) {
+                let (Needs { topic, schema_versions, .. }, Ok(plan)) = (needs, plan) else {
+                    continue;
+                };
+                if let Some((_, count)) = plan {
+                    findings
+                        .retain(|it| it.topic.as_ref() != Some(topic) || it.aspect != "partitions");
+                    findings.push(self.client.check_creation(topic, count, &planned).await);
+                    findings.extend(self.client.check_encryption(topic).await);
                 }
-            };
-            findings.extend(repeats.map(|it| Checked::new(Some(topic), "repeats", it)));
-            if !schema_versions.is_empty() {
-                findings.push(self.client.check_compatibility(topic, (source, at_source)).await);
+                let mut retries = Retries::default();
+                let repeats = loop {
+                    match self.check_repeats(source, name, at_source).await {
+                        Ok(warning) => break warning.map(|it| (Grade::Warning, it)),
+                        Err(error) if retries.follow(Some(&error)).await => {}
+                        Err(error) => break Some((Grade::Failed, error.to_string())),
+                    }
+                };
+                findings.extend(repeats.map(|it| Checked::new(Some(topic), "repeats", it)));
+                if !schema_versions.is_empty() {
+                    findings
+                        .push(self.client.check_compatibility(topic, (source, at_source)).await);
+                }
+                if self.client.lacks_first_schema(topic).await == Ok(true) {
+                    let detail = "the remote has a newer schema version and lacks the first one, which \
+                                  becomes its latest if a message uses it; delete the schema there before the copy";
+                    findings.push(Checked::new(
+                        Some(topic),
+                        "schema",
+                        (Grade::Warning, detail.into()),
+                    ));
+                }
+                findings.push(self.client.check_subscriptions(topic, (source, at_source)).await);
+                findings.push(self.client.check_retention(topic).await);
+                findings.push(self.client.check_ttl(topic).await);
+                findings
+                    .extend(self.client.check_message_size(source, Some((at_source, topic))).await);
+                findings.extend(self.client.check_delivery_delay(topic).await);
+                findings.push(self.client.check_quota(topic).await);
+                findings.push(self.client.check_inactivity(topic).await);
             }
-            if self.client.lacks_first_schema(topic).await == Ok(true) {
-                let detail = "the remote has a newer schema version and lacks the first one, which \
-                              becomes its latest if a message uses it; delete the schema there before the copy";
-                findings.push(Checked::new(Some(topic), "schema", (Grade::Warning, detail.into())));
+            for finding in &mut findings {
+                finding.topic = finding.topic.as_deref().map(|it| self.names.revert(it));
+                if finding.detail.contains(NOT_LOGGED_IN) {
+                    finding.grade = Grade::Failed;
+                }
             }
-            findings.push(self.client.check_subscriptions(topic, (source, at_source)).await);
-            findings.push(self.client.check_retention(topic).await);
-            findings.push(self.client.check_ttl(topic).await);
-            findings.extend(self.client.check_message_size(source, Some((at_source, topic))).await);
-            findings.extend(self.client.check_delivery_delay(topic).await);
-            findings.push(self.client.check_quota(topic).await);
-            findings.push(self.client.check_inactivity(topic).await);
-        }
-        for finding in &mut findings {
-            finding.topic = finding.topic.as_deref().map(|it| self.names.revert(it));
-            if finding.detail.contains(NOT_LOGGED_IN) {
-                finding.grade = Grade::Failed;
-            }
-        }
-        findings
+            findings
+        })
     }
 
     /// Fails as the start of a replication would, and returns a warning if that cannot be known.

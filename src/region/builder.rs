@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::future::BoxFuture;
 use georepl_cursor::{EntryCache, ManagedLedgerConfig};
 use georepl_replicator::EmbeddedTopicConfig;
 use georepl_storage::autorecovery;
@@ -176,34 +177,44 @@ impl RegionBuilder {
     ///
     /// # Panics
     /// Outside a tokio runtime, or if threads cannot be started.
-    pub async fn open(mut self, directory: impl Into<PathBuf>) -> Result<Region, OpenRegionError> {
-        let path = directory.into();
-        let wanted = Wanted { name: self.name, bookies: self.bookies, absent: self.absent };
-        let Held { name, ids, disk, store } = hold(&path, wanted).await?;
-        let bookies = ids.len();
-        let (store, failed) =
-            EmbeddedStore::open(disk.clone(), ids, Arc::new(store), &self.disk).await;
-        let missing: Vec<_> =
-            failed.into_iter().map(|(bookie, error)| MissingBookie { bookie, error }).collect();
-        // Somebody who does not heed the lock writes to it. That is no bookie to go on without.
-        if missing.iter().any(|missing| {
-            matches!(missing.error, OpenBookieError::File(OpenFileError::InUse { .. }))
-        }) {
-            return Err(in_use(&path));
-        }
-        let sizes = quorums::stored(&store, self.settings.ledgers.sizes).await?;
-        self.settings.ledgers.sizes = sizes;
-        // If reads took turns, the kernel's read-ahead would fetch every replica from the disk.
-        if self.settings.client.read_run_entries == 1 {
-            self.settings.client.read_run_entries = u32::MAX;
-        }
-        let (opened, needed) = (bookies - missing.len(), sizes.ensemble());
-        if opened < needed && !(1..sizes.ack()).contains(&missing.len()) {
-            return Err(OpenRegionError::TooFewBookies { region: name, opened, needed, missing });
-        }
-        Ok(Region {
-            missing,
-            ..Region::embedded(name, self.settings, store, Tenure::Directory(disk))
+    pub async fn open(self, directory: impl Into<PathBuf>) -> Result<Region, OpenRegionError> {
+        self.open_boxed(directory.into()).await
+    }
+
+    fn open_boxed(mut self, path: PathBuf) -> BoxFuture<'static, Result<Region, OpenRegionError>> {
+        Box::pin(async move {
+            let wanted = Wanted { name: self.name, bookies: self.bookies, absent: self.absent };
+            let Held { name, ids, disk, store } = hold(&path, wanted).await?;
+            let bookies = ids.len();
+            let (store, failed) =
+                EmbeddedStore::open(disk.clone(), ids, Arc::new(store), &self.disk).await;
+            let missing: Vec<_> =
+                failed.into_iter().map(|(bookie, error)| MissingBookie { bookie, error }).collect();
+            // Somebody who does not heed the lock writes to it. That is no bookie to go on without.
+            if missing.iter().any(|missing| {
+                matches!(missing.error, OpenBookieError::File(OpenFileError::InUse { .. }))
+            }) {
+                return Err(in_use(&path));
+            }
+            let sizes = quorums::stored(&store, self.settings.ledgers.sizes).await?;
+            self.settings.ledgers.sizes = sizes;
+            // If reads took turns, the kernel's read-ahead would fetch every replica from the disk.
+            if self.settings.client.read_run_entries == 1 {
+                self.settings.client.read_run_entries = u32::MAX;
+            }
+            let (opened, needed) = (bookies - missing.len(), sizes.ensemble());
+            if opened < needed && !(1..sizes.ack()).contains(&missing.len()) {
+                return Err(OpenRegionError::TooFewBookies {
+                    region: name,
+                    opened,
+                    needed,
+                    missing,
+                });
+            }
+            Ok(Region {
+                missing,
+                ..Region::embedded(name, self.settings, store, Tenure::Directory(disk))
+            })
         })
     }
 
@@ -237,20 +248,26 @@ impl RegionBuilder {
     ///
     /// # Panics
     /// Outside a tokio runtime.
-    pub async fn on(mut self, storage: &Storage) -> Result<Region, ClusterError> {
-        cluster::refuse_brokers(&**storage.store()).await?;
-        let (name, unsaved) =
-            cluster::open_record(&**storage.store(), self.name, self.absent).await?;
-        let sizes = &mut self.settings.ledgers.sizes;
-        *sizes = quorums::stored(&**storage.store(), *sizes).await?;
-        let transport = Arc::new(FaultTransport::new(storage.transport().clone()));
-        let client = storage.client_through(transport.clone(), self.settings.client.clone());
-        let (store, registry) = (storage.store().clone(), storage.registry().clone());
-        let tenure = Tenure::Claims(Arc::new(Owners::new(store.clone())));
-        let ground = Ground { registry, transport, store, client, tenure };
-        let region = Region::start(name.into(), self.settings, ground, JoinSet::new());
-        *region.unsaved_binding.lock().await = unsaved;
-        Ok(region)
+    pub async fn on(self, storage: &Storage) -> Result<Region, ClusterError> {
+        self.on_boxed(storage).await
+    }
+
+    fn on_boxed(mut self, storage: &Storage) -> BoxFuture<'_, Result<Region, ClusterError>> {
+        Box::pin(async move {
+            cluster::refuse_brokers(&**storage.store()).await?;
+            let (name, unsaved) =
+                cluster::open_record(&**storage.store(), self.name, self.absent).await?;
+            let sizes = &mut self.settings.ledgers.sizes;
+            *sizes = quorums::stored(&**storage.store(), *sizes).await?;
+            let transport = Arc::new(FaultTransport::new(storage.transport().clone()));
+            let client = storage.client_through(transport.clone(), self.settings.client.clone());
+            let (store, registry) = (storage.store().clone(), storage.registry().clone());
+            let tenure = Tenure::Claims(Arc::new(Owners::new(store.clone())));
+            let ground = Ground { registry, transport, store, client, tenure };
+            let region = Region::start(name.into(), self.settings, ground, JoinSet::new());
+            *region.unsaved_binding.lock().await = unsaved;
+            Ok(region)
+        })
     }
 }
 

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use futures::future::BoxFuture;
 use georepl_cursor::{
     ChangeError, CloseError, DeleteError, EntryCache, ManagedLedger, ManagedLedgerConfig, Refusal,
     Retention, topic_exists, topics,
@@ -397,28 +398,37 @@ impl Region {
     /// # Errors
     /// [`DeleteError`]. Open the topic and delete it again.
     pub async fn delete_topic(&self, topic: &EmbeddedTopic) -> Result<(), DeleteError> {
-        let place = self.topics.hold(topic.ledger().name()).await;
-        let mut place = place.expect("a topic that was opened has a name");
-        let (log, tenure) = (topic.ledger().clone(), self.tenure.clone());
-        let events = self.events.clone();
-        // A task of its own, so that a caller who goes leaves no closed handle behind that keeps the topic from being
-        // opened again.
-        let deleting = tokio::spawn(async move {
-            let deleted = log.delete().await;
-            // Deleted or not, this handle is closed. Another one may be open by now.
-            if place.as_ref().is_some_and(|open| open.ledger().is_same(&log)) {
-                *place = None;
-                tenure.release(log.name()).await;
-                deleted.iter().for_each(|()| events.deleted(log.name()));
+        self.delete_topic_boxed(topic).await
+    }
+
+    fn delete_topic_boxed<'a>(
+        &'a self,
+        topic: &'a EmbeddedTopic,
+    ) -> BoxFuture<'a, Result<(), DeleteError>> {
+        Box::pin(async move {
+            let place = self.topics.hold(topic.ledger().name()).await;
+            let mut place = place.expect("a topic that was opened has a name");
+            let (log, tenure) = (topic.ledger().clone(), self.tenure.clone());
+            let events = self.events.clone();
+            // A task of its own, so that a caller who goes leaves no closed handle behind that keeps the topic from being
+            // opened again.
+            let deleting = tokio::spawn(async move {
+                let deleted = log.delete().await;
+                // Deleted or not, this handle is closed. Another one may be open by now.
+                if place.as_ref().is_some_and(|open| open.ledger().is_same(&log)) {
+                    *place = None;
+                    tenure.release(log.name()).await;
+                    deleted.iter().for_each(|()| events.deleted(log.name()));
+                }
+                deleted
+            });
+            match deleting.await {
+                Ok(deleted) => deleted,
+                Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+                // Its runtime is being shut down.
+                Err(_) => std::future::pending().await,
             }
-            deleted
-        });
-        match deleting.await {
-            Ok(deleted) => deleted,
-            Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-            // Its runtime is being shut down.
-            Err(_) => std::future::pending().await,
-        }
+        })
     }
 
     /// Deletes a topic that does not open, with its cursors, without recovering or reading its ledgers. It completes even
@@ -489,24 +499,30 @@ impl Region {
     /// # Errors
     /// [`CloseRegionError`] for the first topic that failed. The others are still closed.
     pub async fn close(&self) -> Result<(), CloseRegionError> {
-        self.closed.notify_waiters();
-        let mut tasks = std::mem::take(&mut *self.tasks.lock());
-        let was_repairing = *self.writing.borrow() && self.writing.receiver_count() > 0;
-        tasks.shutdown().await;
-        // A repair that was aborted has left its lock behind.
-        if was_repairing && let Err(error) = self.recovery.sweep_locks().await {
-            tracing::debug!("cannot release the repair locks: {error}");
-        }
-        let closing = self.topics.places().into_iter().map(async |place| {
-            // One that is being opened is waited for.
-            let open = place.lock().await.clone();
-            let Some(open) = open else { return Ok(()) };
-            let closed = open.ledger().close().await;
-            let topic = open.ledger().name().to_owned();
-            self.tenure.release(&topic).await;
-            closed.map_err(|error| CloseRegionError { region: self.name.clone(), topic, error })
-        });
-        futures::future::join_all(closing).await.into_iter().collect()
+        self.close_boxed().await
+    }
+
+    fn close_boxed(&self) -> BoxFuture<'_, Result<(), CloseRegionError>> {
+        Box::pin(async move {
+            self.closed.notify_waiters();
+            let mut tasks = std::mem::take(&mut *self.tasks.lock());
+            let was_repairing = *self.writing.borrow() && self.writing.receiver_count() > 0;
+            tasks.shutdown().await;
+            // A repair that was aborted has left its lock behind.
+            if was_repairing && let Err(error) = self.recovery.sweep_locks().await {
+                tracing::debug!("cannot release the repair locks: {error}");
+            }
+            let closing = self.topics.places().into_iter().map(async |place| {
+                // One that is being opened is waited for.
+                let open = place.lock().await.clone();
+                let Some(open) = open else { return Ok(()) };
+                let closed = open.ledger().close().await;
+                let topic = open.ledger().name().to_owned();
+                self.tenure.release(&topic).await;
+                closed.map_err(|error| CloseRegionError { region: self.name.clone(), topic, error })
+            });
+            futures::future::join_all(closing).await.into_iter().collect()
+        })
     }
 }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use georepl_cursor::{ManagedLedger, OpenError, Refusal, StoredTopic};
 use georepl_replicator::EmbeddedTopic;
 use georepl_storage::Advice;
@@ -79,42 +80,44 @@ impl Region {
         .map_err(message)
     }
 
-    async fn view(
-        &self,
-        name: &str,
+    fn view<'a>(
+        &'a self,
+        name: &'a str,
         elsewhere: OwnedElsewhere,
-    ) -> Result<Option<ManagedLedger>, Error> {
-        // Held to the end, so that this process does not open the topic meanwhile.
-        let place = self.topics.hold(name).await.map_err(Error::other)?;
-        if let Some(ledger) = place.as_ref().map(|topic| topic.ledger()) {
-            if let Some(lost @ Refusal::Lost { .. }) = ledger.refusal() {
-                return Err(Error::advised(Advice::GiveUp, lost));
+    ) -> BoxFuture<'a, Result<Option<ManagedLedger>, Error>> {
+        Box::pin(async move {
+            // Held to the end, so that this process does not open the topic meanwhile.
+            let place = self.topics.hold(name).await.map_err(Error::other)?;
+            if let Some(ledger) = place.as_ref().map(|topic| topic.ledger()) {
+                if let Some(lost @ Refusal::Lost { .. }) = ledger.refusal() {
+                    return Err(Error::advised(Advice::GiveUp, lost));
+                }
+                if matches!(self.tenure, Tenure::Claims(_)) {
+                    // It marks a superseded handle as fenced.
+                    let _ = ledger.still_owned().await;
+                }
+                if is_live(ledger) {
+                    return Ok(Some(ledger.clone()));
+                }
             }
-            if matches!(self.tenure, Tenure::Claims(_)) {
-                // It marks a superseded handle as fenced.
-                let _ = ledger.still_owned().await;
-            }
-            if is_live(ledger) {
-                return Ok(Some(ledger.clone()));
-            }
-        }
-        let advised = |error: OpenError| Error::advised(error.advice(), error);
-        let stored = StoredTopic::read(name, self.client.clone(), self.store()).await;
-        let Some(stored) = stored.map_err(advised)? else { return Ok(None) };
-        let unowned = match &self.tenure {
-            Tenure::Claims(owners) => owners.check_free(name).await,
-            Tenure::Memory | Tenure::Directory(_) => Ok(()),
-        };
-        let mut config = self.settings.ledgers.clone();
-        config.retention = self.retention_of(name);
-        let view = match unowned {
-            Ok(()) => stored.inspect(config).await,
-            Err(ClaimError::Held(_)) if elsewhere == OwnedElsewhere::Tail => {
-                stored.tail(config).await
-            }
-            Err(error) => return Err(Error::other(error)),
-        };
-        view.map(Some).map_err(advised)
+            let advised = |error: OpenError| Error::advised(error.advice(), error);
+            let stored = StoredTopic::read(name, self.client.clone(), self.store()).await;
+            let Some(stored) = stored.map_err(advised)? else { return Ok(None) };
+            let unowned = match &self.tenure {
+                Tenure::Claims(owners) => owners.check_free(name).await,
+                Tenure::Memory | Tenure::Directory(_) => Ok(()),
+            };
+            let mut config = self.settings.ledgers.clone();
+            config.retention = self.retention_of(name);
+            let view = match unowned {
+                Ok(()) => stored.inspect(config).await,
+                Err(ClaimError::Held(_)) if elsewhere == OwnedElsewhere::Tail => {
+                    stored.tail(config).await
+                }
+                Err(error) => return Err(Error::other(error)),
+            };
+            view.map(Some).map_err(advised)
+        })
     }
 }
 

@@ -8,6 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
+
 use crate::entry::Digester;
 use crate::error::Advice;
 use crate::fragments::{FragmentEnd, fragments, is_closed};
@@ -139,74 +141,78 @@ impl CheckError {
 }
 
 /// Checks all confirmed entries of a ledger; `checked` is told the last entry that has been, from time to time.
-pub(crate) async fn check(
-    core: &Arc<Core>,
+pub(crate) fn check<'a>(
+    core: &'a Arc<Core>,
     ledger: LedgerId,
-    mut checked: impl FnMut(EntryId) + Send,
-) -> Result<CheckReport, CheckError> {
-    // Before the record: a mark that was there before its ledger was looked for, and not found, is left over. One that is
-    // newer is of a ledger that a lagging store did not show.
-    let (marked, version) = marks::read(core, ledger).await?;
-    let record = match core.known_record(ledger).await {
-        Err(gone @ RecordError::NoSuchLedger { .. }) => {
-            if let Some(version) = version {
-                marks::remove_version(core, ledger, version).await?;
+    checked: &'a mut (dyn FnMut(EntryId) + Send),
+) -> BoxFuture<'a, Result<CheckReport, CheckError>> {
+    Box::pin(async move {
+        // Before the record: a mark that was there before its ledger was looked for, and not found, is left over. One that is
+        // newer is of a ledger that a lagging store did not show.
+        let (marked, version) = marks::read(core, ledger).await?;
+        let record = match core.known_record(ledger).await {
+            Err(gone @ RecordError::NoSuchLedger { .. }) => {
+                if let Some(version) = version {
+                    marks::remove_version(core, ledger, version).await?;
+                }
+                return Err(gone.into());
             }
-            return Err(gone.into());
-        }
-        other => other?,
-    };
-    let password = record.0.password().clone();
-    let digester = record.0.digester(core.config.unrecorded_digest, &password);
-    let reader = LedgerReader::open(core.clone(), ledger, &password, record).await?;
-    let (metadata, last_add_confirmed) = (reader.metadata(), reader.last_add_confirmed());
-    let state = metadata.state();
-    let (last_key, _) = metadata.last_ensemble();
-    let mut silent = BTreeSet::new();
-    let mut reports = Vec::new();
-    for fragment in fragments(&metadata) {
-        let through = match fragment.end {
-            FragmentEnd::Through(last) => Some(last).min(last_add_confirmed),
-            FragmentEnd::Empty => None,
-            FragmentEnd::Unknown => last_add_confirmed,
+            other => other?,
         };
-        let mut last = through.filter(|last| *last >= fragment.first);
-        let mut tally = Tally::new(metadata.sizes().write(), fragment.members);
-        let mut next = Some(fragment.first);
-        while let (Some(first), Some(last)) = (next, last) {
-            let until = EntryId(last.get().min(first.get() + ENTRIES_IN_FLIGHT_MAX - 1));
-            let range = (first, until);
-            let copies =
-                read_copies(core, ledger, (&metadata, &digester), None, range, &mut silent).await;
-            copies.into_iter().for_each(|(entry, found)| tally.add(entry, found));
-            checked(until);
-            next = (until < last).then(|| until.next());
+        let password = record.0.password().clone();
+        let digester = record.0.digester(core.config.unrecorded_digest, &password);
+        let reader = LedgerReader::open(core.clone(), ledger, &password, record).await?;
+        let (metadata, last_add_confirmed) = (reader.metadata(), reader.last_add_confirmed());
+        let state = metadata.state();
+        let (last_key, _) = metadata.last_ensemble();
+        let mut silent = BTreeSet::new();
+        let mut reports = Vec::new();
+        for fragment in fragments(&metadata) {
+            let through = match fragment.end {
+                FragmentEnd::Through(last) => Some(last).min(last_add_confirmed),
+                FragmentEnd::Empty => None,
+                FragmentEnd::Unknown => last_add_confirmed,
+            };
+            let mut last = through.filter(|last| *last >= fragment.first);
+            let mut tally = Tally::new(metadata.sizes().write(), fragment.members);
+            let mut next = Some(fragment.first);
+            while let (Some(first), Some(last)) = (next, last) {
+                let until = EntryId(last.get().min(first.get() + ENTRIES_IN_FLIGHT_MAX - 1));
+                let range = (first, until);
+                let copies =
+                    read_copies(core, ledger, (&metadata, &digester), None, range, &mut silent)
+                        .await;
+                copies.into_iter().for_each(|(entry, found)| tally.add(entry, found));
+                checked(until);
+                next = (until < last).then(|| until.next());
+            }
+            if fragment.end == FragmentEnd::Unknown {
+                let first = EntryId::following(last_add_confirmed);
+                let tail =
+                    read_tail(core, &reader, (&metadata, &digester), first, &mut silent).await?;
+                last = tail.last().map(|(entry, _)| *entry).or(last);
+                tail.into_iter().for_each(|(entry, found)| tally.add(entry, found));
+            }
+            let closed = is_closed(state, fragment.first, last_key, last_add_confirmed);
+            reports.push(tally.report(fragment.first, last, closed));
         }
-        if fragment.end == FragmentEnd::Unknown {
-            let first = EntryId::following(last_add_confirmed);
-            let tail = read_tail(core, &reader, (&metadata, &digester), first, &mut silent).await?;
-            last = tail.last().map(|(entry, _)| *entry).or(last);
-            tail.into_iter().for_each(|(entry, found)| tally.add(entry, found));
+        let report = CheckReport {
+            ledger,
+            state,
+            stored_lac: reader.stored_lac(),
+            last_add_confirmed,
+            length: metadata.length_is(),
+            marked,
+            fragments: reports,
+        };
+        // It gets no more entries, and what was missing has come or was copied since.
+        let is_whole = matches!(state, LedgerState::Closed { .. })
+            && report.under_replicated().next().is_none();
+        if let Some(version) = version.filter(|_| is_whole) {
+            marks::remove_version(core, ledger, version).await?;
         }
-        let closed = is_closed(state, fragment.first, last_key, last_add_confirmed);
-        reports.push(tally.report(fragment.first, last, closed));
-    }
-    let report = CheckReport {
-        ledger,
-        state,
-        stored_lac: reader.stored_lac(),
-        last_add_confirmed,
-        length: metadata.length_is(),
-        marked,
-        fragments: reports,
-    };
-    // It gets no more entries, and what was missing has come or was copied since.
-    let is_whole =
-        matches!(state, LedgerState::Closed { .. }) && report.under_replicated().next().is_none();
-    if let Some(version) = version.filter(|_| is_whole) {
-        marks::remove_version(core, ledger, version).await?;
-    }
-    Ok(report)
+        Ok(report)
+    })
 }
 
 /// The replicas of one entry.

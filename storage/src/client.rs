@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fastrand::Rng;
+use futures::future::BoxFuture;
 use tokio::sync::{OnceCell, watch};
 
 use crate::check::{self, CheckError, CheckReport};
@@ -185,37 +186,47 @@ impl LedgerClient {
         options: LedgerOptions,
         sink: Arc<dyn AppendSink>,
     ) -> Result<LedgerWriter, CreateError> {
-        let mut rng = Rng::new();
-        let LedgerOptions { sizes, password, digest, custom } = options;
-        let bookies = self.registry.bookies().borrow().clone();
-        let ensemble = self.registry.placement().choose_ensemble(&bookies, sizes, &mut rng)?;
-        let instances: Vec<_> = ensemble.iter().map(|b| (b.id.clone(), b.instance)).collect();
-        let ensemble = ensemble.into_iter().map(|bookie| bookie.id).collect();
-        // Never 0, which is what a Java client writes when it rewrites a record.
-        let token = rng.u64(1..1 << 63);
-        let metadata = LedgerMetadata::created(sizes, password, ensemble, token, custom)?
-            .with_digest(digest)
-            .with_instances(instances);
-        let metadata = match self.core.leases.duration() {
-            Some(duration) => metadata.with_lease(duration, self.core.leases.holder()),
-            None => metadata,
-        };
-        let requested = self.core.clock.now();
-        let (grant, version) = self.store_new(&metadata).await?;
-        self.core.meters.ledgers_created.increment(1);
-        let ledger = grant.ledger();
-        let lease = LeaseGuard::new(self.core.clone(), grant, requested);
-        let ClientConfig { request_timeout, add_quorum_timeout, .. } = self.core.config;
-        let limits = write::Limits {
-            request_timeout,
-            add_quorum_timeout,
-            bookie_backlog_bytes_max: self.core.config.bookie_backlog_bytes_max,
-            ensemble_changes_max: self.core.config.ensemble_changes_max,
-            explicit_lac_interval: self.core.config.explicit_lac_interval,
-        };
-        let config = write::Config { ledger, record: Arc::new(metadata), version, limits };
-        let writing = write::start(config, self.core.clone(), &self.registry, lease, sink);
-        Ok(LedgerWriter { client: self.clone(), ledger, writing, repaired: OnceCell::new() })
+        self.create_boxed(options, sink).await
+    }
+
+    fn create_boxed(
+        &self,
+        options: LedgerOptions,
+        sink: Arc<dyn AppendSink>,
+    ) -> BoxFuture<'_, Result<LedgerWriter, CreateError>> {
+        Box::pin(async move {
+            let mut rng = Rng::new();
+            let LedgerOptions { sizes, password, digest, custom } = options;
+            let bookies = self.registry.bookies().borrow().clone();
+            let ensemble = self.registry.placement().choose_ensemble(&bookies, sizes, &mut rng)?;
+            let instances: Vec<_> = ensemble.iter().map(|b| (b.id.clone(), b.instance)).collect();
+            let ensemble = ensemble.into_iter().map(|bookie| bookie.id).collect();
+            // Never 0, which is what a Java client writes when it rewrites a record.
+            let token = rng.u64(1..1 << 63);
+            let metadata = LedgerMetadata::created(sizes, password, ensemble, token, custom)?
+                .with_digest(digest)
+                .with_instances(instances);
+            let metadata = match self.core.leases.duration() {
+                Some(duration) => metadata.with_lease(duration, self.core.leases.holder()),
+                None => metadata,
+            };
+            let requested = self.core.clock.now();
+            let (grant, version) = self.store_new(&metadata).await?;
+            self.core.meters.ledgers_created.increment(1);
+            let ledger = grant.ledger();
+            let lease = LeaseGuard::new(self.core.clone(), grant, requested);
+            let ClientConfig { request_timeout, add_quorum_timeout, .. } = self.core.config;
+            let limits = write::Limits {
+                request_timeout,
+                add_quorum_timeout,
+                bookie_backlog_bytes_max: self.core.config.bookie_backlog_bytes_max,
+                ensemble_changes_max: self.core.config.ensemble_changes_max,
+                explicit_lac_interval: self.core.config.explicit_lac_interval,
+            };
+            let config = write::Config { ledger, record: Arc::new(metadata), version, limits };
+            let writing = write::start(config, self.core.clone(), &self.registry, lease, sink);
+            Ok(LedgerWriter { client: self.clone(), ledger, writing, repaired: OnceCell::new() })
+        })
     }
 
     /// Opens a ledger without recovery, to read its confirmed entries. It changes nothing on the
@@ -301,28 +312,30 @@ impl LedgerClient {
             .await
     }
 
-    async fn recover_with(
-        &self,
+    fn recover_with<'a>(
+        &'a self,
         ledger: LedgerId,
-        password: &Password,
+        password: &'a Password,
         intact: Vec<BookieId>,
-        abandoned: Option<recover::Abandoned<'_>>,
-        progress: &watch::Sender<recover::Progress>,
-    ) -> Result<LedgerReader, recover::Error> {
-        let (core, registry) = (&self.core, &*self.registry);
-        let (recovered, written) =
-            recover::run(core, registry, ledger, password.clone(), intact, abandoned, progress)
-                .await?;
-        let mut record = (Arc::unwrap_or_clone(recovered.record), recovered.version);
-        if recovered.closed_by != recover::ClosedBy::Another
-            && Box::pin(self.restore_after_recovery(ledger, &record.0, written)).await
-            && let Ok(repaired) = self.core.record(ledger).await
-            && repaired.1 > record.1
-        {
-            record = repaired;
-        }
-        let reader = LedgerReader::open(self.core.clone(), ledger, password, record).await;
-        Ok(reader.expect("a closed ledger is opened without asking a bookie"))
+        abandoned: Option<recover::Abandoned<'a>>,
+        progress: &'a watch::Sender<recover::Progress>,
+    ) -> BoxFuture<'a, Result<LedgerReader, recover::Error>> {
+        Box::pin(async move {
+            let (core, registry) = (&self.core, &*self.registry);
+            let (recovered, written) =
+                recover::run(core, registry, ledger, password.clone(), intact, abandoned, progress)
+                    .await?;
+            let mut record = (Arc::unwrap_or_clone(recovered.record), recovered.version);
+            if recovered.closed_by != recover::ClosedBy::Another
+                && Box::pin(self.restore_after_recovery(ledger, &record.0, written)).await
+                && let Ok(repaired) = self.core.record(ledger).await
+                && repaired.1 > record.1
+            {
+                record = repaired;
+            }
+            let reader = LedgerReader::open(self.core.clone(), ledger, password, record).await;
+            Ok(reader.expect("a closed ledger is opened without asking a bookie"))
+        })
     }
 
     /// Finds out where the copies of a ledger's confirmed entries are, which fragments are closed, and which lack
@@ -336,9 +349,9 @@ impl LedgerClient {
     pub async fn check(
         &self,
         ledger: LedgerId,
-        checked: impl FnMut(EntryId) + Send,
+        mut checked: impl FnMut(EntryId) + Send,
     ) -> Result<CheckReport, CheckError> {
-        check::check(&self.core, ledger, checked).await
+        check::check(&self.core, ledger, &mut checked).await
     }
 
     /// The ledgers that are marked, because their writers knew of copies that are missing, in the order of their ids. One

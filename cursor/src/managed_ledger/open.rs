@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use georepl_storage::{
     CreateError, EntryId, LedgerClient, LedgerEnd, LedgerReader, LedgerState, LedgerWriter,
     MetadataError, MetadataStore, Version, recover,
@@ -270,21 +271,24 @@ impl ManagedLedger {
         Self::take_over(name, client, store, config, Purpose::Use).await
     }
 
-    pub(crate) async fn take_over(
+    pub(crate) fn take_over(
         name: &str,
         client: LedgerClient,
         store: Arc<dyn MetadataStore>,
         config: ManagedLedgerConfig,
         purpose: Purpose,
-    ) -> Result<Self, OpenError> {
-        let topic = StoredTopic::or_empty(name, client, store).await?.load(config, purpose).await?;
-        topic.0.take_ownership().await.map_err(|error| match error {
-            OpenError::Metadata(MetadataError::VersionConflict { .. }) => {
-                OpenError::Fenced { topic: name.into() }
-            }
-            other => other,
-        })?;
-        Ok(topic)
+    ) -> BoxFuture<'_, Result<Self, OpenError>> {
+        Box::pin(async move {
+            let topic =
+                StoredTopic::or_empty(name, client, store).await?.load(config, purpose).await?;
+            topic.0.take_ownership().await.map_err(|error| match error {
+                OpenError::Metadata(MetadataError::VersionConflict { .. }) => {
+                    OpenError::Fenced { topic: name.into() }
+                }
+                other => other,
+            })?;
+            Ok(topic)
+        })
     }
 
     /// Whether this is a read-only view of a topic that this process has not opened.

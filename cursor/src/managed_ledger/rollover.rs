@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use georepl_storage::{
     CloseError as LedgerCloseError, CreateError, EntryId, LedgerEnd, LedgerId, LedgerWriter,
     MetadataError, recover,
@@ -37,35 +38,41 @@ impl ManagedLedger {
     /// # Errors
     /// [`CloseError`] if the end could not be recorded. The cursors are closed in any case.
     pub async fn close(&self) -> Result<(), CloseError> {
-        let inner = &self.0;
-        {
-            let mut state = inner.state.lock();
-            (state.outage.may_resume, state.outage.closing) = (false, true);
-            if let Intake::Open = state.intake {
-                let topic = inner.topic.clone();
-                state.intake = Intake::Refused(Refusal::Closed { topic });
+        self.close_boxed().await
+    }
+
+    fn close_boxed(&self) -> BoxFuture<'_, Result<(), CloseError>> {
+        Box::pin(async move {
+            let inner = &self.0;
+            {
+                let mut state = inner.state.lock();
+                (state.outage.may_resume, state.outage.closing) = (false, true);
+                if let Intake::Open = state.intake {
+                    let topic = inner.topic.clone();
+                    state.intake = Intake::Refused(Refusal::Closed { topic });
+                }
             }
-        }
-        inner.stop_waiting();
-        // Or a topic that is opened often and for a moment would leave a ledger behind each time.
-        let patience_until = Instant::now() + DELETION_PATIENCE;
-        let _ =
-            tokio::time::timeout_at(patience_until, inner.delete_ledgers(inner.closing())).await;
-        let closed = inner.close_current().await;
-        // Under the register's lock, so that no cursor is registered behind the closed door.
-        {
-            let _register = inner.cursors.lock();
-            inner.state.lock().door = Door::Closed;
-        }
-        if let Some(cache) = inner.cache.get() {
-            cache.clear();
-        }
-        let cursors = inner.registered_by_name().map(|(_, cursor)| cursor.closed());
-        // At once, so that none waits for the others' bookies.
-        futures::future::join_all(cursors).await;
-        inner.end_deletions(patience_until).await;
-        inner.handles.clear();
-        closed
+            inner.stop_waiting();
+            // Or a topic that is opened often and for a moment would leave a ledger behind each time.
+            let patience_until = Instant::now() + DELETION_PATIENCE;
+            let _ = tokio::time::timeout_at(patience_until, inner.delete_ledgers(inner.closing()))
+                .await;
+            let closed = inner.close_current().await;
+            // Under the register's lock, so that no cursor is registered behind the closed door.
+            {
+                let _register = inner.cursors.lock();
+                inner.state.lock().door = Door::Closed;
+            }
+            if let Some(cache) = inner.cache.get() {
+                cache.clear();
+            }
+            let cursors = inner.registered_by_name().map(|(_, cursor)| cursor.closed());
+            // At once, so that none waits for the others' bookies.
+            futures::future::join_all(cursors).await;
+            inner.end_deletions(patience_until).await;
+            inner.handles.clear();
+            closed
+        })
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use georepl_cursor::Progress;
 use georepl_storage::{Advice, Clock, Mailbox};
 use parking_lot::Mutex;
@@ -105,28 +106,39 @@ impl ReplicatorBuilder {
         source: Arc<dyn LogSource>,
         remote: Arc<dyn RemoteProducer>,
     ) -> Result<Replicator, BuildError> {
-        self.config.validate()?;
-        if self.forward && !source.keeps_paths() {
-            return Err(BuildError::CannotForward);
-        }
-        let taken = source.acquire().await?;
-        let log = self.region.as_ref().filter(|_| remote.keeps_watermark()).map_or(0, |it| it.log);
-        let start =
-            self.region.as_ref().and_then(|it| it.topic.position_before(source.acknowledged()));
-        let is_trimmed = match &self.region {
-            Some(region) if source.progress().incarnation == 0 => region.was_trimmed().await,
-            _ => false,
-        };
-        let prepare = |progress: &mut Progress| {
-            Record::note_start(progress, start, is_trimmed);
-            Record::start(progress, log, self.forward);
-        };
-        let mut prepared = source.progress();
-        prepare(&mut prepared);
-        if prepared != source.progress() {
-            source.store(&prepare).await?;
-        }
-        Ok(self.spawn(source, taken, remote))
+        self.build_boxed(source, remote).await
+    }
+
+    fn build_boxed(
+        self,
+        source: Arc<dyn LogSource>,
+        remote: Arc<dyn RemoteProducer>,
+    ) -> BoxFuture<'static, Result<Replicator, BuildError>> {
+        Box::pin(async move {
+            self.config.validate()?;
+            if self.forward && !source.keeps_paths() {
+                return Err(BuildError::CannotForward);
+            }
+            let taken = source.acquire().await?;
+            let log =
+                self.region.as_ref().filter(|_| remote.keeps_watermark()).map_or(0, |it| it.log);
+            let start =
+                self.region.as_ref().and_then(|it| it.topic.position_before(source.acknowledged()));
+            let is_trimmed = match &self.region {
+                Some(region) if source.progress().incarnation == 0 => region.was_trimmed().await,
+                _ => false,
+            };
+            let prepare = |progress: &mut Progress| {
+                Record::note_start(progress, start, is_trimmed);
+                Record::start(progress, log, self.forward);
+            };
+            let mut prepared = source.progress();
+            prepare(&mut prepared);
+            if prepared != source.progress() {
+                source.store(&prepare).await?;
+            }
+            Ok(self.spawn(source, taken, remote))
+        })
     }
 
     /// Starts the task for a source that was acquired as the owner `taken`.

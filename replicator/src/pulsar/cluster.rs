@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::{OnceCell, Semaphore};
 
@@ -107,21 +108,23 @@ impl Cluster {
         self.pools.lock().get_mut(route).is_some_and(|pool| pool.isolate(topic))
     }
 
-    async fn connection(
+    fn connection(
         &self,
         route: Route,
         purpose: Purpose,
-    ) -> Result<Arc<Connection>, PulsarError> {
-        let attempt = {
-            let mut connections = self.connections.lock();
-            connections.retain(|_, attempt| match attempt.get() {
-                Some(made) => made.as_ref().is_ok_and(|connection| connection.is_open()),
-                None => Arc::strong_count(attempt) > 1,
-            });
-            connections.entry((route.clone(), purpose)).or_default().clone()
-        };
-        let open = async || Connection::open(self.config.clone(), route).await.map(Arc::new);
-        attempt.get_or_init(open).await.clone()
+    ) -> BoxFuture<'_, Result<Arc<Connection>, PulsarError>> {
+        Box::pin(async move {
+            let attempt = {
+                let mut connections = self.connections.lock();
+                connections.retain(|_, attempt| match attempt.get() {
+                    Some(made) => made.as_ref().is_ok_and(|connection| connection.is_open()),
+                    None => Arc::strong_count(attempt) > 1,
+                });
+                connections.entry((route.clone(), purpose)).or_default().clone()
+            };
+            let open = async || Connection::open(self.config.clone(), route).await.map(Arc::new);
+            attempt.get_or_init(open).await.clone()
+        })
     }
 
     /// A connection to the first host of `service` that lets one be made.

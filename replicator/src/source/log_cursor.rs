@@ -9,6 +9,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use async_trait::async_trait;
+use futures::future::BoxFuture;
 use georepl_cursor::{
     Acked, Entry, Machine, MarkDeleteRefused, Offset, Output, Position, Progress, ReadFailed,
     ReadId, ReadLimits, ReadRefused, ReadSink, ReadStart, Rewound, StartAt,
@@ -98,26 +99,40 @@ impl LogCursor {
     /// # Errors
     /// The checkpoint is damaged or could not be read or stored, or the log could not be read.
     pub async fn open(log: Arc<dyn Log>, name: &str, start: StartAt) -> io::Result<Arc<Self>> {
-        let named = |error: io::Error| {
-            io::Error::new(error.kind(), format!("cannot open cursor {name}: {error}"))
-        };
-        let (end, state) = State::load(&*log, name, start).await.map_err(named)?;
-        let cursor = Arc::new_cyclic(|this| Self {
-            log,
-            name: name.into(),
-            end,
-            state: Mutex::new(state),
-            writing: tokio::sync::Mutex::new(false),
-            dropped: watch::Sender::new(()),
-            runtime: Handle::current(),
-            this: this.clone(),
-        });
-        // The log may grow back, and then shows the loss no more.
-        if cursor.needs_handshake() {
-            cursor.persist().await.map_err(|error| named(io::Error::other(error)))?;
-        }
-        tokio::spawn(follow(cursor.this.clone(), cursor.end.clone(), cursor.dropped.subscribe()));
-        Ok(cursor)
+        Self::open_boxed(log, name, start).await
+    }
+
+    fn open_boxed(
+        log: Arc<dyn Log>,
+        name: &str,
+        start: StartAt,
+    ) -> BoxFuture<'_, io::Result<Arc<Self>>> {
+        Box::pin(async move {
+            let named = |error: io::Error| {
+                io::Error::new(error.kind(), format!("cannot open cursor {name}: {error}"))
+            };
+            let (end, state) = State::load(&*log, name, start).await.map_err(named)?;
+            let cursor = Arc::new_cyclic(|this| Self {
+                log,
+                name: name.into(),
+                end,
+                state: Mutex::new(state),
+                writing: tokio::sync::Mutex::new(false),
+                dropped: watch::Sender::new(()),
+                runtime: Handle::current(),
+                this: this.clone(),
+            });
+            // The log may grow back, and then shows the loss no more.
+            if cursor.needs_handshake() {
+                cursor.persist().await.map_err(|error| named(io::Error::other(error)))?;
+            }
+            tokio::spawn(follow(
+                cursor.this.clone(),
+                cursor.end.clone(),
+                cursor.dropped.subscribe(),
+            ));
+            Ok(cursor)
+        })
     }
 
     /// The first index that the log must keep for this cursor: the oldest message that is quarantined or not durably

@@ -379,7 +379,7 @@ impl Run<'_> {
     }
 
     pub(super) async fn anchor(&self, topic: &str) -> Result<Option<AnchorState>, Error> {
-        Ok(Box::pin(self.source.inspect(topic)).await?.anchors.remove(self.remote.name()))
+        Ok(self.source.inspect(topic).await?.anchors.remove(self.remote.name()))
     }
 
     /// Returns where the oldest backlog starts on both sides.

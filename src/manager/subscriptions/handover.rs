@@ -47,7 +47,7 @@ impl Handover {
             sync.only_observe();
         }
         let (clients, mut synced) = (sync.clients().await?, synced(notes));
-        Box::pin(sync.advance(&positions, &mut synced)).await;
+        sync.advance(&positions, &mut synced).await;
         if let Some(problem) =
             synced.values().find_map(|it| it.problem.as_ref().filter(|_| it.is_transient))
         {

@@ -203,7 +203,7 @@ impl Supervisor {
                 was_caught_up |= cursor.backlog() == 0;
                 if !was_caught_up && end.is_none() {
                     // A busy topic always has entries in flight.
-                    let state = Box::pin(source.inspect(self.replication.topic())).await;
+                    let state = source.inspect(self.replication.topic()).await;
                     end = state.ok().map(|it| it.ledgers.end());
                 }
                 was_caught_up |= end.is_some_and(|end| cursor.place() >= end);

@@ -112,7 +112,7 @@ impl Supervisor {
     /// The admin API may respond although the anchor does not open.
     async fn note_stored_backlog(&self, source: &PulsarSource) {
         let link @ (topic, remote) = (self.replication.topic(), self.remote.name());
-        if let Ok(state) = Box::pin(source.inspect(topic)).await
+        if let Ok(state) = source.inspect(topic).await
             && let Some(anchor) = state.anchors.get(remote)
         {
             let gap = anchor.gap.map(|gap| source::describe_gap(gap, link));

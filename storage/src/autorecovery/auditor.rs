@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use tokio::sync::watch;
 
 use super::AutoRecovery;
@@ -37,16 +38,18 @@ pub(super) struct Audited {
 
 impl AutoRecovery {
     /// Audits and checks whenever this instance is the auditor and AutoRecovery is enabled.
-    pub(super) async fn audit_while_elected(&self, mut view: watch::Receiver<View>) {
-        while view.wait_for(|view| view.elected).await.is_ok() {
-            let audit = Box::pin(self.audit_while_enabled(view.clone()));
-            tokio::select! {
-                biased;
-                _ = view.wait_for(|view| !view.elected) => {}
-                // Closes are noticed during maintenance too, and checked afterwards.
-                _ = futures::future::join(audit, Box::pin(self.keep_noticing_closes())) => {}
+    pub(super) fn audit_while_elected(&self, mut view: watch::Receiver<View>) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            while view.wait_for(|view| view.elected).await.is_ok() {
+                let audit = Box::pin(self.audit_while_enabled(view.clone()));
+                tokio::select! {
+                    biased;
+                    _ = view.wait_for(|view| !view.elected) => {}
+                    // Closes are noticed during maintenance too, and checked afterwards.
+                    _ = futures::future::join(audit, Box::pin(self.keep_noticing_closes())) => {}
+                }
             }
-        }
+        })
     }
 
     async fn audit_while_enabled(&self, mut view: watch::Receiver<View>) {
@@ -65,40 +68,45 @@ impl AutoRecovery {
     }
 
     /// Follows the bookies and the lost-bookie delay, for the auditor and for the worker.
-    pub(super) async fn keep_tracking_losses(&self, mut view: watch::Receiver<View>) {
-        let (mut registry, losses) = (self.registry(), &self.shared.losses);
-        let mut known = Settings::default();
-        let mut on_settings = |latest: Settings| {
-            if latest.delay_version > known.delay_version {
-                known.delay_version = latest.delay_version;
-                losses.send_modify(|losses| losses.on_delay(self.now(), latest.delay));
-            }
-            if latest.trigger_version > known.trigger_version {
-                known.trigger_version = latest.trigger_version;
-                losses.send_modify(|losses| losses.on_trigger(self.now()));
-            }
-        };
-        loop {
-            // An operator may set the delay and stop a bookie within one poll interval.
-            let cookies = async { if_authorized(self.cookies().await) };
-            let Ok((settings, cookies)) = futures::try_join!(self.settings(), cookies) else {
-                tokio::time::sleep(self.options().poll_interval).await;
-                continue;
+    pub(super) fn keep_tracking_losses(
+        &self,
+        mut view: watch::Receiver<View>,
+    ) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let (mut registry, losses) = (self.registry(), &self.shared.losses);
+            let mut known = Settings::default();
+            let mut on_settings = |latest: Settings| {
+                if latest.delay_version > known.delay_version {
+                    known.delay_version = latest.delay_version;
+                    losses.send_modify(|losses| losses.on_delay(self.now(), latest.delay));
+                }
+                if latest.trigger_version > known.trigger_version {
+                    known.trigger_version = latest.trigger_version;
+                    losses.send_modify(|losses| losses.on_trigger(self.now()));
+                }
             };
-            on_settings(settings);
-            let (registered, cookies) = (registry.borrow_and_update().clone(), cookies);
-            losses.send_modify(|losses| {
-                losses.on_bookies(self.now(), &registered, cookies.unwrap_or_default());
-            });
             loop {
-                tokio::select! {
-                    biased;
-                    Ok(()) = registry.changed() => break,
-                    Ok(()) = view.changed() => on_settings(view.borrow_and_update().settings),
-                    else => return,
+                // An operator may set the delay and stop a bookie within one poll interval.
+                let cookies = async { if_authorized(self.cookies().await) };
+                let Ok((settings, cookies)) = futures::try_join!(self.settings(), cookies) else {
+                    tokio::time::sleep(self.options().poll_interval).await;
+                    continue;
+                };
+                on_settings(settings);
+                let (registered, cookies) = (registry.borrow_and_update().clone(), cookies);
+                losses.send_modify(|losses| {
+                    losses.on_bookies(self.now(), &registered, cookies.unwrap_or_default());
+                });
+                loop {
+                    tokio::select! {
+                        biased;
+                        Ok(()) = registry.changed() => break,
+                        Ok(()) = view.changed() => on_settings(view.borrow_and_update().settings),
+                        else => return,
+                    }
                 }
             }
-        }
+        })
     }
 
     /// Whether this member of the ledger is absent and still within the lost-bookie delay.
@@ -165,7 +173,7 @@ impl AutoRecovery {
     pub(super) async fn audit(
         &self,
         scope: &Scope,
-        progress: &mut (impl FnMut(Progress) + Send),
+        progress: &mut (dyn FnMut(Progress) + Send),
     ) -> Result<Audited, Error> {
         if self.registered().is_empty() {
             return Err(Error::NoBookies);

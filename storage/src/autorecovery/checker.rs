@@ -176,7 +176,7 @@ impl AutoRecovery {
     pub(super) async fn check(
         &self,
         ledgers: BTreeSet<LedgerId>,
-        progress: &mut (impl FnMut(Progress) + Send),
+        progress: &mut (dyn FnMut(Progress) + Send),
     ) -> Result<Findings<()>, MetadataError> {
         let (losses, recorded) =
             (&self.recorded_losses().await?, &self.recorded_unverified().await?);

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use tokio::sync::watch;
 
 use super::AutoRecovery;
@@ -44,19 +45,19 @@ impl AutoRecovery {
     pub async fn run(&self, stop: impl Future<Output = ()>) {
         let (sender, view) = watch::channel(View::default());
         self.shared.losses.send_replace(Losses::starting());
-        let tracker = Box::pin(self.keep_tracking_losses(view.clone()));
-        let auditor = Box::pin(self.audit_while_elected(view.clone()));
+        let tracker = self.keep_tracking_losses(view.clone());
+        let auditor = self.audit_while_elected(view.clone());
         let until_stopped = async {
             tokio::select! {
                 biased;
                 () = stop => {}
-                () = Box::pin(self.keep_polling(sender)) => {}
+                () = self.keep_polling(sender) => {}
                 () = self.keep_sweeping_locks() => {}
                 () = tracker => {}
                 () = auditor => {}
             }
         };
-        futures::join!(until_stopped, Box::pin(self.work(view)));
+        futures::join!(until_stopped, self.work(view));
         self.shared.losses.send_replace(Losses::default());
         self.set_elected(false);
         if let (Err(error), _) | (_, Err(error)) = futures::join!(self.sweep_locks(), self.resign())
@@ -69,8 +70,11 @@ impl AutoRecovery {
     ///
     /// # Errors
     /// [`Error`]. Ledgers that could not be repaired are in the report.
-    pub async fn run_once(&self, progress: impl FnMut(Progress) + Send) -> Result<Report, Error> {
-        Box::pin(self.once(false, progress)).await
+    pub async fn run_once(
+        &self,
+        mut progress: impl FnMut(Progress) + Send,
+    ) -> Result<Report, Error> {
+        self.once(false, &mut progress).await
     }
 
     /// Like [`run_once`](Self::run_once), and also reads replicas to find missing and corrupt ones.
@@ -79,71 +83,77 @@ impl AutoRecovery {
     /// As [`run_once`](Self::run_once).
     pub async fn check_and_run_once(
         &self,
-        progress: impl FnMut(Progress) + Send,
-    ) -> Result<Report, Error> {
-        Box::pin(self.once(true, progress)).await
-    }
-
-    async fn once(
-        &self,
-        check: bool,
         mut progress: impl FnMut(Progress) + Send,
     ) -> Result<Report, Error> {
-        self.require_enabled().await?;
-        // The check comes first, because it clears the losses that an operator has repaired.
-        let mut skipped = Findings::new();
-        if check {
-            skipped = self.check(self.all_ledgers().await?, &mut progress).await?;
-        }
-        let new = self.registered().iter().map(|it| (it.id.clone(), it.instance)).collect();
-        let scope = Scope { new, ensemble_changes: true, ..Scope::default() };
-        let mut audited = self.audit(&scope, &mut progress).await?;
-        audited.suspect.extend(self.recorded_unverified().await?);
-        if !check && !audited.suspect.is_empty() {
-            skipped = self.check(audited.suspect, &mut progress).await?;
-        }
-        skipped.extend(audited.skipped);
-        let mut report = Report::default();
-        self.settle(&self.marked().await?, &Task::default(), &mut report, &mut progress).await;
-        report
-            .blocked
-            .extend(skipped.into_iter().filter_map(|(id, found)| Some((id, found.err()?))));
-        // A full check has read whatever a marker or a record can report.
-        if !(check && self.options().check_every_entry) {
-            self.require_complete(report.blocked.is_empty()).await?;
-        }
-        Ok(report)
+        self.once(true, &mut progress).await
     }
 
-    async fn keep_polling(&self, view: watch::Sender<View>) {
-        let (mut vote, mut failing) = (None, false);
-        loop {
-            let started = self.now();
-            match self.poll(&mut vote).await {
-                Ok(latest) => {
-                    if latest.elected != view.borrow().elected {
-                        tracing::info!(
-                            elected = latest.elected,
-                            "the auditor election has changed"
+    fn once<'a>(
+        &'a self,
+        check: bool,
+        progress: &'a mut (dyn FnMut(Progress) + Send),
+    ) -> BoxFuture<'a, Result<Report, Error>> {
+        Box::pin(async move {
+            self.require_enabled().await?;
+            // The check comes first, because it clears the losses that an operator has repaired.
+            let mut skipped = Findings::new();
+            if check {
+                skipped = self.check(self.all_ledgers().await?, progress).await?;
+            }
+            let new = self.registered().iter().map(|it| (it.id.clone(), it.instance)).collect();
+            let scope = Scope { new, ensemble_changes: true, ..Scope::default() };
+            let mut audited = self.audit(&scope, progress).await?;
+            audited.suspect.extend(self.recorded_unverified().await?);
+            if !check && !audited.suspect.is_empty() {
+                skipped = self.check(audited.suspect, progress).await?;
+            }
+            skipped.extend(audited.skipped);
+            let mut report = Report::default();
+            self.settle(&self.marked().await?, &Task::default(), &mut report, progress).await;
+            report
+                .blocked
+                .extend(skipped.into_iter().filter_map(|(id, found)| Some((id, found.err()?))));
+            // A full check has read whatever a marker or a record can report.
+            if !(check && self.options().check_every_entry) {
+                self.require_complete(report.blocked.is_empty()).await?;
+            }
+            Ok(report)
+        })
+    }
+
+    fn keep_polling(&self, view: watch::Sender<View>) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let (mut vote, mut failing) = (None, false);
+            loop {
+                let started = self.now();
+                match self.poll(&mut vote).await {
+                    Ok(latest) => {
+                        if latest.elected != view.borrow().elected {
+                            tracing::info!(
+                                elected = latest.elected,
+                                "the auditor election has changed"
+                            );
+                        }
+                        self.set_elected(latest.elected);
+                        self.shared.meters.marked.set(latest.marked.len() as f64);
+                        view.send_replace(latest);
+                        failing = false;
+                    }
+                    Err(error) if !std::mem::replace(&mut failing, true) => {
+                        tracing::warn!(
+                            "AutoRecovery cannot read its state and keeps trying: {error}"
                         );
                     }
-                    self.set_elected(latest.elected);
-                    self.shared.meters.marked.set(latest.marked.len() as f64);
-                    view.send_replace(latest);
-                    failing = false;
+                    Err(_) => {}
                 }
-                Err(error) if !std::mem::replace(&mut failing, true) => {
-                    tracing::warn!("AutoRecovery cannot read its state and keeps trying: {error}");
-                }
-                Err(_) => {}
+                // A long list of markers makes polls slow. They get at most a fifth of the time.
+                let interval = self.options().poll_interval;
+                let pause = (self.now().saturating_since(started) * 4).min(interval).max(PAUSE_MIN);
+                tokio::time::sleep(pause).await;
+                let changed = self.shared.changed.notified();
+                let _ = tokio::time::timeout(interval.saturating_sub(pause), changed).await;
             }
-            // A long list of markers makes polls slow. They get at most a fifth of the time.
-            let interval = self.options().poll_interval;
-            let pause = (self.now().saturating_since(started) * 4).min(interval).max(PAUSE_MIN);
-            tokio::time::sleep(pause).await;
-            let changed = self.shared.changed.notified();
-            let _ = tokio::time::timeout(interval.saturating_sub(pause), changed).await;
-        }
+        })
     }
 
     /// Only the auditor's gauges count ledgers, so that a former auditor raises no stale alert.

@@ -5,6 +5,8 @@
 
 use std::collections::BTreeSet;
 
+use futures::future::BoxFuture;
+
 use super::AutoRecovery;
 use super::plan::{Ledger, Task};
 use super::report::{Blocker, Error, Phase, Progress, Report};
@@ -42,57 +44,69 @@ impl AutoRecovery {
         how: Decommission,
         mut progress: impl FnMut(Progress) + Send,
     ) -> Result<Report, Error> {
-        self.require_enabled().await?;
-        let running = self.is_running(bookie, how)?;
-        let task = Task { evacuate: Some(bookie.clone()), ..Task::default() };
-        let cookie_key = format!("{COOKIES}/{bookie}");
-        let is_name = self.core().store.accepts_key(&cookie_key);
-        let cookie = if is_name { self.get(&cookie_key).await? } else { None };
-        let mut report = Report::default();
-        let mut found = self.survey(bookie, &task, &mut progress).await?;
-        if !running && cookie.is_none() && found.values().all(Result::is_err) {
-            // A ledger whose metadata could not be read may name the bookie.
-            return Err(
-                match found.into_values().find(|it| matches!(it, Err(Blocker::Metadata(_)))) {
-                    Some(Err(Blocker::Metadata(error))) => error.into(),
-                    _ => Error::UnknownBookie(bookie.clone()),
-                },
-            );
-        }
-        if how.dry_run {
-            for (ledger, found) in found {
-                match found {
-                    Ok(None) => report.repaired.push(ledger),
-                    Ok(Some(blocker)) | Err(blocker) => {
-                        drop(report.blocked.insert(ledger, blocker))
+        self.decommission_boxed(bookie, how, &mut progress).await
+    }
+
+    fn decommission_boxed<'a>(
+        &'a self,
+        bookie: &'a BookieId,
+        how: Decommission,
+        progress: &'a mut (dyn FnMut(Progress) + Send),
+    ) -> BoxFuture<'a, Result<Report, Error>> {
+        Box::pin(async move {
+            self.require_enabled().await?;
+            let running = self.is_running(bookie, how)?;
+            let task = Task { evacuate: Some(bookie.clone()), ..Task::default() };
+            let cookie_key = format!("{COOKIES}/{bookie}");
+            let is_name = self.core().store.accepts_key(&cookie_key);
+            let cookie = if is_name { self.get(&cookie_key).await? } else { None };
+            let mut report = Report::default();
+            let mut found = self.survey(bookie, &task, progress).await?;
+            if !running && cookie.is_none() && found.values().all(Result::is_err) {
+                // A ledger whose metadata could not be read may name the bookie.
+                return Err(
+                    match found.into_values().find(|it| matches!(it, Err(Blocker::Metadata(_)))) {
+                        Some(Err(Blocker::Metadata(error))) => error.into(),
+                        _ => Error::UnknownBookie(bookie.clone()),
+                    },
+                );
+            }
+            if how.dry_run {
+                for (ledger, found) in found {
+                    match found {
+                        Ok(None) => report.repaired.push(ledger),
+                        Ok(Some(blocker)) | Err(blocker) => {
+                            drop(report.blocked.insert(ledger, blocker))
+                        }
                     }
                 }
+                return Ok(report);
             }
-            return Ok(report);
-        }
-        for _ in 0..ROUNDS_MAX {
-            let new = found.keys().filter(|ledger| !report.blocked.contains_key(ledger));
-            let new: BTreeSet<_> = new.copied().collect();
-            if new.is_empty() {
-                break;
+            for _ in 0..ROUNDS_MAX {
+                let new = found.keys().filter(|ledger| !report.blocked.contains_key(ledger));
+                let new: BTreeSet<_> = new.copied().collect();
+                if new.is_empty() {
+                    break;
+                }
+                Box::pin(self.settle(&new, &task, &mut report, progress)).await;
+                found = self.survey(bookie, &task, progress).await?;
             }
-            Box::pin(self.settle(&new, &task, &mut report, &mut progress)).await;
-            found = self.survey(bookie, &task, &mut progress).await?;
-        }
-        // Only the last scan decides: a ledger with other problems may have left this bookie.
-        report.blocked.retain(|ledger, _| found.contains_key(ledger));
-        for (ledger, found) in found {
-            let blocker = found.err().unwrap_or(Blocker::Interrupted);
-            report.blocked.entry(ledger).or_insert(blocker);
-        }
-        // The bookie may have started again meanwhile.
-        if !self.is_running(bookie, how)?
-            && let Some(cookie) = cookie.filter(|_| how.delete_cookie && report.blocked.is_empty())
-        {
-            self.delete(&cookie_key, cookie.version).await?;
-            report.cookie_deleted = true;
-        }
-        Ok(report)
+            // Only the last scan decides: a ledger with other problems may have left this bookie.
+            report.blocked.retain(|ledger, _| found.contains_key(ledger));
+            for (ledger, found) in found {
+                let blocker = found.err().unwrap_or(Blocker::Interrupted);
+                report.blocked.entry(ledger).or_insert(blocker);
+            }
+            // The bookie may have started again meanwhile.
+            if !self.is_running(bookie, how)?
+                && let Some(cookie) =
+                    cookie.filter(|_| how.delete_cookie && report.blocked.is_empty())
+            {
+                self.delete(&cookie_key, cookie.version).await?;
+                report.cookie_deleted = true;
+            }
+            Ok(report)
+        })
     }
 
     /// Fails if the bookie's state forbids the decommission.
@@ -112,7 +126,7 @@ impl AutoRecovery {
         &self,
         bookie: &BookieId,
         task: &Task,
-        progress: &mut (impl FnMut(Progress) + Send),
+        progress: &mut (dyn FnMut(Progress) + Send),
     ) -> Result<Findings<Option<Blocker>>, Error> {
         let visit = |id, metadata| {
             let ledger = Ledger { id, metadata: &metadata, bookies: &self.bookies_now() };

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
+use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 use parking_lot::Mutex;
 
@@ -103,26 +104,38 @@ impl AutoRecovery {
         &self,
         mut progress: impl FnMut(Progress) + Send,
     ) -> Result<Vec<UnderReplicated>, Error> {
-        let visit = |id, metadata| async move {
-            let ledger = Ledger { id, metadata: &metadata, bookies: &self.bookies_now() };
-            let is_candidate = ledger.members().into_iter().any(|bookie| ledger.is_lost(bookie))
-                || !ledger.newer(&Trust::load(self.core(), id, &metadata).await?).is_empty();
-            Ok(is_candidate.then_some(()))
-        };
-        let all = self.all_ledgers().await?;
-        let found = Box::pin(self.scan(all, Phase::Audit, &mut progress, visit)).await;
-        let mut ledgers: BTreeSet<_> = found.into_keys().chain(self.marked().await?).collect();
-        ledgers.extend(self.recorded_losses().await?);
-        ledgers.extend(self.recorded_unverified().await?);
-        let describe = |ledger| async move {
-            Box::pin(self.describe(ledger)).await.unwrap_or_else(|blocker| {
-                Some(UnderReplicated::new(ledger, blocker.code(), blocker.to_string()))
-            })
-        };
-        let rows = stream::iter(ledgers).map(describe).buffered(DESCRIBED_AT_ONCE);
-        let rows: Vec<_> = rows.filter_map(std::future::ready).collect().await;
-        self.require_complete(rows.is_empty()).await?;
-        Ok(rows)
+        self.list_boxed(&mut progress).await
+    }
+
+    fn list_boxed<'a>(
+        &'a self,
+        progress: &'a mut (dyn FnMut(Progress) + Send),
+    ) -> BoxFuture<'a, Result<Vec<UnderReplicated>, Error>> {
+        Box::pin(async move {
+            let visit = |id, metadata| async move {
+                let ledger = Ledger { id, metadata: &metadata, bookies: &self.bookies_now() };
+                let is_candidate = ledger
+                    .members()
+                    .into_iter()
+                    .any(|bookie| ledger.is_lost(bookie))
+                    || !ledger.newer(&Trust::load(self.core(), id, &metadata).await?).is_empty();
+                Ok(is_candidate.then_some(()))
+            };
+            let all = self.all_ledgers().await?;
+            let found = Box::pin(self.scan(all, Phase::Audit, progress, visit)).await;
+            let mut ledgers: BTreeSet<_> = found.into_keys().chain(self.marked().await?).collect();
+            ledgers.extend(self.recorded_losses().await?);
+            ledgers.extend(self.recorded_unverified().await?);
+            let describe = |ledger| async move {
+                Box::pin(self.describe(ledger)).await.unwrap_or_else(|blocker| {
+                    Some(UnderReplicated::new(ledger, blocker.code(), blocker.to_string()))
+                })
+            };
+            let rows = stream::iter(ledgers).map(describe).buffered(DESCRIBED_AT_ONCE);
+            let rows: Vec<_> = rows.filter_map(std::future::ready).collect().await;
+            self.require_complete(rows.is_empty()).await?;
+            Ok(rows)
+        })
     }
 
     async fn describe(&self, id: LedgerId) -> Result<Option<UnderReplicated>, Blocker> {
@@ -204,30 +217,40 @@ impl AutoRecovery {
         &self,
         mut progress: impl FnMut(Progress) + Send,
     ) -> Result<Vec<BookieStatus>, Error> {
-        let registered = self.registered();
-        let known = registered.iter().map(|bookie| bookie.id.clone()).chain(self.cookies().await?);
-        let counts = Mutex::new(known.map(|id| (id, 0)).collect::<BTreeMap<_, u64>>());
-        let count = |id, metadata| {
-            for bookie in
-                (Ledger { id, metadata: &metadata, bookies: &self.bookies_now() }).members()
+        self.bookies_boxed(&mut progress).await
+    }
+
+    fn bookies_boxed<'a>(
+        &'a self,
+        progress: &'a mut (dyn FnMut(Progress) + Send),
+    ) -> BoxFuture<'a, Result<Vec<BookieStatus>, Error>> {
+        Box::pin(async move {
+            let registered = self.registered();
+            let known =
+                registered.iter().map(|bookie| bookie.id.clone()).chain(self.cookies().await?);
+            let counts = Mutex::new(known.map(|id| (id, 0)).collect::<BTreeMap<_, u64>>());
+            let count = |id, metadata| {
+                for bookie in
+                    (Ledger { id, metadata: &metadata, bookies: &self.bookies_now() }).members()
+                {
+                    *counts.lock().entry(bookie.clone()).or_default() += 1;
+                }
+                std::future::ready(Ok(None::<()>))
+            };
+            let all = self.all_ledgers().await?;
+            for found in Box::pin(self.scan(all, Phase::Audit, progress, count)).await.into_values()
             {
-                *counts.lock().entry(bookie.clone()).or_default() += 1;
+                if let Err(Blocker::Metadata(error)) = found {
+                    return Err(error.into());
+                }
             }
-            std::future::ready(Ok(None::<()>))
-        };
-        let all = self.all_ledgers().await?;
-        for found in
-            Box::pin(self.scan(all, Phase::Audit, &mut progress, count)).await.into_values()
-        {
-            if let Err(Blocker::Metadata(error)) = found {
-                return Err(error.into());
-            }
-        }
-        let status = |(id, ledgers)| {
-            let mode = registered.iter().find(|bookie| bookie.id == id).map(|bookie| bookie.mode);
-            BookieStatus { id, mode, ledgers }
-        };
-        Ok(counts.into_inner().into_iter().map(status).collect())
+            let status = |(id, ledgers)| {
+                let mode =
+                    registered.iter().find(|bookie| bookie.id == id).map(|bookie| bookie.mode);
+                BookieStatus { id, mode, ledgers }
+            };
+            Ok(counts.into_inner().into_iter().map(status).collect())
+        })
     }
 
     /// The bookies that have a cookie.

@@ -36,7 +36,7 @@ impl AutoRecovery {
         &self,
         ledgers: BTreeSet<LedgerId>,
         phase: Phase,
-        progress: &mut (impl FnMut(Progress) + Send),
+        progress: &mut (dyn FnMut(Progress) + Send),
         visit: impl Fn(LedgerId, LedgerMetadata) -> F,
     ) -> Findings<T> {
         let mut state = Progress { phase, done: 0, total: ledgers.len() as u64 };

@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use fastrand::Rng;
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use tokio::sync::watch;
 
@@ -25,50 +26,53 @@ const ATTEMPTS_MAX: u32 = 4;
 
 impl AutoRecovery {
     /// Repairs marked ledgers until the view's sender is dropped, and then releases its locks.
-    pub(super) async fn work(&self, mut view: watch::Receiver<View>) {
-        let mut registry = self.registry();
-        let mut queue = Queue::new(Rng::new());
-        let (mut running, mut forgetting) = (FuturesUnordered::new(), FuturesUnordered::new());
-        let mut settings = view.borrow().settings;
-        // Counts the events that can unblock a ledger, so that one during an attempt is not lost.
-        let mut events = 0_u64;
-        loop {
-            let has_room = |running| settings.enabled && running < self.options().concurrency.get();
-            while has_room(running.len())
-                && let Some(ticket) = queue.take(self.now())
-            {
-                let (view, events) = (view.clone(), events);
-                running.push(async move { (self.attempt_marked(ticket, view).await, events) });
-            }
-            let due = queue.next_due().filter(|_| has_room(running.len()));
-            tokio::select! {
-                biased;
-                changed = view.changed() => {
-                    if changed.is_err() {
-                        break;
+    pub(super) fn work(&self, mut view: watch::Receiver<View>) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let mut registry = self.registry();
+            let mut queue = Queue::new(Rng::new());
+            let (mut running, mut forgetting) = (FuturesUnordered::new(), FuturesUnordered::new());
+            let mut settings = view.borrow().settings;
+            // Counts the events that can unblock a ledger, so that one during an attempt is not lost.
+            let mut events = 0_u64;
+            loop {
+                let has_room =
+                    |running| settings.enabled && running < self.options().concurrency.get();
+                while has_room(running.len())
+                    && let Some(ticket) = queue.take(self.now())
+                {
+                    let (view, events) = (view.clone(), events);
+                    running.push(async move { (self.attempt_marked(ticket, view).await, events) });
+                }
+                let due = queue.next_due().filter(|_| has_room(running.len()));
+                tokio::select! {
+                    biased;
+                    changed = view.changed() => {
+                        if changed.is_err() {
+                            break;
+                        }
+                        let View { settings: latest, marked, .. } = view.borrow_and_update().clone();
+                        let gone = queue.replace(&marked).into_iter().filter(|gone| gone.failures > 0);
+                        forgetting.extend(gone.map(|gone| self.forget_attempt(gone.ledger)));
+                        if std::mem::replace(&mut settings, latest) != latest {
+                            events += 1;
+                            queue.retry_all(self.now());
+                        }
                     }
-                    let View { settings: latest, marked, .. } = view.borrow_and_update().clone();
-                    let gone = queue.replace(&marked).into_iter().filter(|gone| gone.failures > 0);
-                    forgetting.extend(gone.map(|gone| self.forget_attempt(gone.ledger)));
-                    if std::mem::replace(&mut settings, latest) != latest {
+                    Ok(()) = registry.changed() => {
                         events += 1;
                         queue.retry_all(self.now());
                     }
+                    Some(((ticket, retry), events_before)) = running.next() => match retry {
+                        Some(_) if events > events_before => queue.retry(ticket, self.now()),
+                        Some(due) => queue.retry(ticket, due),
+                        None => queue.finish(&ticket),
+                    },
+                    Some(()) = forgetting.next() => {}
+                    () = self.sleep_until(due) => {}
                 }
-                Ok(()) = registry.changed() => {
-                    events += 1;
-                    queue.retry_all(self.now());
-                }
-                Some(((ticket, retry), events_before)) = running.next() => match retry {
-                    Some(_) if events > events_before => queue.retry(ticket, self.now()),
-                    Some(due) => queue.retry(ticket, due),
-                    None => queue.finish(&ticket),
-                },
-                Some(()) = forgetting.next() => {}
-                () = self.sleep_until(due) => {}
             }
-        }
-        while running.next().await.is_some() {}
+            while running.next().await.is_some() {}
+        })
     }
 
     /// Returns when to try again, if at all.
@@ -120,7 +124,7 @@ impl AutoRecovery {
         ledgers: &BTreeSet<LedgerId>,
         task: &Task,
         report: &mut Report,
-        progress: &mut (impl FnMut(Progress) + Send),
+        progress: &mut (dyn FnMut(Progress) + Send),
     ) {
         let mut queue = Queue::new(Rng::new());
         queue.replace(ledgers);

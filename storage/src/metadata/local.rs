@@ -22,6 +22,7 @@ use std::time::Instant;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use redb::WriteTransaction;
 use tokio::sync::oneshot;
@@ -152,43 +153,48 @@ impl LocalMetadataStore {
         Self::open_file(disk, Presence::MustExist).await
     }
 
-    async fn open_file(disk: Arc<dyn Disk>, presence: Presence) -> Result<Self, OpenFileError> {
-        let located = disk.locate(FILE_NAME);
-        let opening = spawn_blocking(move || {
-            let spec = FileSpec {
-                name: FILE_NAME.into(),
-                owner: "metadata".into(),
-                formats: &["3", FORMAT],
-                cache_bytes: CACHE_BYTES,
-                remedy: Remedy::Copy,
-                create: |transaction| Rows::begin(transaction),
-                check: rows::check,
-            };
-            let file = DatabaseFile::open(disk, spec, presence)?;
-            if file.meta("format").as_deref() != Some(FORMAT) {
-                file.set_meta([("format", FORMAT.into())]).map_err(|error| {
-                    OpenFileError::Disk { file: file.path(), reason: error.to_string() }
-                })?;
-            }
-            Ok(file)
-        });
-        // A runtime that is shutting down drops its blocking tasks.
-        let file = opening.await.unwrap_or_else(|error| {
-            Err(OpenFileError::Disk { file: located.clone(), reason: error.to_string() })
-        })?;
-        let operations = Arc::new(WorkQueue::new(QUEUE_OPERATIONS_MAX, QUEUE_BYTES_MAX));
-        let last_failure = Arc::<LastFailure>::default();
-        let (queue, failure) = (operations.clone(), last_failure.clone());
-        let thread = std::thread::Builder::new().name("metadata".into());
-        let thread = thread.spawn(move || serve(&file, &queue, &failure)).map_err(|error| {
-            OpenFileError::NoThread { file: located.clone(), reason: error.to_string() }
-        })?;
-        Ok(Self {
-            file: located,
-            operations,
-            thread: Some(thread),
-            leases: WriterLeases::exclusive(),
-            last_failure,
+    fn open_file(
+        disk: Arc<dyn Disk>,
+        presence: Presence,
+    ) -> BoxFuture<'static, Result<Self, OpenFileError>> {
+        Box::pin(async move {
+            let located = disk.locate(FILE_NAME);
+            let opening = spawn_blocking(move || {
+                let spec = FileSpec {
+                    name: FILE_NAME.into(),
+                    owner: "metadata".into(),
+                    formats: &["3", FORMAT],
+                    cache_bytes: CACHE_BYTES,
+                    remedy: Remedy::Copy,
+                    create: |transaction| Rows::begin(transaction),
+                    check: rows::check,
+                };
+                let file = DatabaseFile::open(disk, spec, presence)?;
+                if file.meta("format").as_deref() != Some(FORMAT) {
+                    file.set_meta([("format", FORMAT.into())]).map_err(|error| {
+                        OpenFileError::Disk { file: file.path(), reason: error.to_string() }
+                    })?;
+                }
+                Ok(file)
+            });
+            // A runtime that is shutting down drops its blocking tasks.
+            let file = opening.await.unwrap_or_else(|error| {
+                Err(OpenFileError::Disk { file: located.clone(), reason: error.to_string() })
+            })?;
+            let operations = Arc::new(WorkQueue::new(QUEUE_OPERATIONS_MAX, QUEUE_BYTES_MAX));
+            let last_failure = Arc::<LastFailure>::default();
+            let (queue, failure) = (operations.clone(), last_failure.clone());
+            let thread = std::thread::Builder::new().name("metadata".into());
+            let thread = thread.spawn(move || serve(&file, &queue, &failure)).map_err(|error| {
+                OpenFileError::NoThread { file: located.clone(), reason: error.to_string() }
+            })?;
+            Ok(Self {
+                file: located,
+                operations,
+                thread: Some(thread),
+                leases: WriterLeases::exclusive(),
+                last_failure,
+            })
         })
     }
 

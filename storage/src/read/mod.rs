@@ -17,6 +17,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 
 use self::entries::{Patience, Range};
@@ -86,22 +87,24 @@ impl LedgerReader {
     }
 
     /// A reader of any ledger, with a LAC that was just learned. Whether it is the ledger's password has been looked at.
-    pub(crate) async fn open(
+    pub(crate) fn open(
         core: Arc<Core>,
         ledger: LedgerId,
         password: &Password,
         (metadata, version): (LedgerMetadata, Version),
-    ) -> Result<Self, LacUnknown> {
-        let digester = metadata.digester(core.config.unrecorded_digest, password);
-        let stored = match metadata.state() {
-            LedgerState::Closed(_) => None,
-            LedgerState::Open | LedgerState::InRecovery => {
-                read_lac(&core, ledger, &metadata, digester).await?
-            }
-        };
-        let lac = Arc::new(SharedLac::new(last_add_confirmed(&metadata, stored)));
-        let (record, stored) = (Mutex::new((Arc::new(metadata), version)), Mutex::new(stored));
-        Ok(Self { core, ledger, digester, record, lac, source: LacSource::Bookies, stored })
+    ) -> BoxFuture<'_, Result<Self, LacUnknown>> {
+        Box::pin(async move {
+            let digester = metadata.digester(core.config.unrecorded_digest, password);
+            let stored = match metadata.state() {
+                LedgerState::Closed(_) => None,
+                LedgerState::Open | LedgerState::InRecovery => {
+                    read_lac(&core, ledger, &metadata, digester).await?
+                }
+            };
+            let lac = Arc::new(SharedLac::new(last_add_confirmed(&metadata, stored)));
+            let (record, stored) = (Mutex::new((Arc::new(metadata), version)), Mutex::new(stored));
+            Ok(Self { core, ledger, digester, record, lac, source: LacSource::Bookies, stored })
+        })
     }
 
     /// The ledger's ID.

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
+
 use super::{Kind, Storage};
 use crate::metadata::{
     ConnectError, DigestAuth, MetadataServiceUri, Security, ZooKeeperConfig, ZooKeeperMetadata,
@@ -116,13 +118,21 @@ impl BookKeeperConnector {
     /// # Errors
     /// [`ConnectError`] if the cluster's metadata cannot be used.
     pub async fn connect(self) -> Result<Storage, ConnectError> {
-        let Self { config, security, frame_bytes_max, placement } = self;
-        let store = ZooKeeperMetadata::connect_with(config.metadata, security).await?;
-        let registry = Arc::new(ZooKeeperRegistry::follow(&store).await.with_placement(placement));
-        let kind = Kind::BookKeeper { read_run_entries: config.bookies.limits.batch_entries_max };
-        let bookies = TcpBookies::new(registry.clone(), config.bookies).detecting_batch_reads();
-        let transport = Arc::new(bookies.with_frame_bytes_max(frame_bytes_max));
-        Ok(Storage { transport, store: Arc::new(store), registry, kind })
+        self.connect_boxed().await
+    }
+
+    fn connect_boxed(self) -> BoxFuture<'static, Result<Storage, ConnectError>> {
+        Box::pin(async move {
+            let Self { config, security, frame_bytes_max, placement } = self;
+            let store = ZooKeeperMetadata::connect_with(config.metadata, security).await?;
+            let registry =
+                Arc::new(ZooKeeperRegistry::follow(&store).await.with_placement(placement));
+            let kind =
+                Kind::BookKeeper { read_run_entries: config.bookies.limits.batch_entries_max };
+            let bookies = TcpBookies::new(registry.clone(), config.bookies).detecting_batch_reads();
+            let transport = Arc::new(bookies.with_frame_bytes_max(frame_bytes_max));
+            Ok(Storage { transport, store: Arc::new(store), registry, kind })
+        })
     }
 }
 

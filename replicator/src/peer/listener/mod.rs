@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
+use futures::future::BoxFuture;
 use georepl_storage::net::Admission;
 use tokio::net::TcpListener;
 use tokio::sync::{Mutex, watch};
@@ -106,22 +107,24 @@ impl fmt::Debug for PeerListener {
     }
 }
 
-async fn accept(socket: TcpListener, listener: Arc<Listener>) {
-    let (handshakes, mut connections) = (Admission::new(HANDSHAKES_MAX), JoinSet::new());
-    let next = async || Ok::<_, io::Error>((socket.accept().await?, handshakes.admit().await));
-    while let Some(accepted) = listener.closing.run_until_cancelled(next()).await {
-        while connections.try_join_next().is_some() {}
-        match accepted {
-            Ok(((stream, address), turn)) => {
-                connections.spawn(connection::serve(listener.clone(), stream, address, turn));
-            }
-            Err(error) => {
-                // Usually the process is out of file descriptors.
-                tracing::warn!("cannot accept a peer connection: {error}");
-                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
+fn accept(socket: TcpListener, listener: Arc<Listener>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let (handshakes, mut connections) = (Admission::new(HANDSHAKES_MAX), JoinSet::new());
+        let next = async || Ok::<_, io::Error>((socket.accept().await?, handshakes.admit().await));
+        while let Some(accepted) = listener.closing.run_until_cancelled(next()).await {
+            while connections.try_join_next().is_some() {}
+            match accepted {
+                Ok(((stream, address), turn)) => {
+                    connections.spawn(connection::serve(listener.clone(), stream, address, turn));
+                }
+                Err(error) => {
+                    // Usually the process is out of file descriptors.
+                    tracing::warn!("cannot accept a peer connection: {error}");
+                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
+                }
             }
         }
-    }
-    drop(socket);
-    while connections.join_next().await.is_some() {}
+        drop(socket);
+        while connections.join_next().await.is_some() {}
+    })
 }

@@ -6,6 +6,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use georepl_cursor::{Place, Position};
 use georepl_storage::Backoff;
 use tokio::time::Instant;
@@ -214,57 +215,67 @@ impl SubscriptionSync {
     /// A position must not be after the replicated entries. `synced` has the results of the
     /// previous call, also of an earlier process, and receives the new ones.
     pub async fn advance(&mut self, positions: &Positions, synced: &mut BTreeMap<String, Synced>) {
-        let names = &positions.mark_deletes;
-        self.machines.retain(|name, _| names.contains_key(name));
-        synced.retain(|name, _| names.contains_key(name));
-        let mut pending = BTreeMap::new();
-        for (name, &consumed) in names {
-            synced.entry(name.clone()).or_default();
-            pending.insert(
-                name.as_str(),
-                Pending { consumed, acks: Acks::default(), attempts: 0, blocker: None },
-            );
-        }
-        let mut latest = None;
-        while let Some(attempts) = pending.values().map(|it| it.attempts).max() {
-            if attempts > 0 {
-                tokio::time::sleep(CONFIRMATION.delay(attempts)).await;
+        self.advance_boxed(positions, synced).await
+    }
+
+    fn advance_boxed<'a>(
+        &'a mut self,
+        positions: &'a Positions,
+        synced: &'a mut BTreeMap<String, Synced>,
+    ) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let names = &positions.mark_deletes;
+            self.machines.retain(|name, _| names.contains_key(name));
+            synced.retain(|name, _| names.contains_key(name));
+            let mut pending = BTreeMap::new();
+            for (name, &consumed) in names {
+                synced.entry(name.clone()).or_default();
+                pending.insert(
+                    name.as_str(),
+                    Pending { consumed, acks: Acks::default(), attempts: 0, blocker: None },
+                );
             }
-            let scanned = self.refresh(&pending, positions, synced).await;
-            for (name, mut state) in std::mem::take(&mut pending) {
-                let is_done = match &scanned {
-                    Ok(ledgers) => self.step(name, &mut state, ledgers).await,
-                    Err(error) => Err(error.clone()),
-                };
-                let result = synced.entry(name.into()).or_default();
-                result.is_transient = is_done.as_ref().is_err_and(PulsarError::is_transient);
-                match is_done {
-                    Ok(false) => drop(pending.insert(name, state)),
-                    Ok(true) => {
-                        let ahead = self.machines[name].acked_through();
-                        let ahead = ahead.filter(|place| *place > state.consumed);
-                        let seen = self.last_copy.max(result.through).unwrap_or(ORIGIN);
-                        let through =
-                            self.hidden.map_or(state.consumed, |_| seen.min(state.consumed));
-                        let acked = self.machines[name].acked();
-                        let unmatched = self.unmatched.sources().flat_map(|run| {
-                            acked.divide(run.start, run.end.entries - run.start.entries)
-                        });
-                        let unmatched =
-                            unmatched.filter(|it| !it.1).map(|(it, _)| it.end - it.start).sum();
-                        *result = Synced { ahead, unmatched, ..Synced::through(through) };
-                    }
-                    Err(error) if error.is(ServerError::ConsumerBusy) => {
-                        result.problem = Some("a consumer is using it at the remote".into());
-                    }
-                    Err(error) => result.problem = Some(error.to_string()),
+            let mut latest = None;
+            while let Some(attempts) = pending.values().map(|it| it.attempts).max() {
+                if attempts > 0 {
+                    tokio::time::sleep(CONFIRMATION.delay(attempts)).await;
                 }
+                let scanned = self.refresh(&pending, positions, synced).await;
+                for (name, mut state) in std::mem::take(&mut pending) {
+                    let is_done = match &scanned {
+                        Ok(ledgers) => self.step(name, &mut state, ledgers).await,
+                        Err(error) => Err(error.clone()),
+                    };
+                    let result = synced.entry(name.into()).or_default();
+                    result.is_transient = is_done.as_ref().is_err_and(PulsarError::is_transient);
+                    match is_done {
+                        Ok(false) => drop(pending.insert(name, state)),
+                        Ok(true) => {
+                            let ahead = self.machines[name].acked_through();
+                            let ahead = ahead.filter(|place| *place > state.consumed);
+                            let seen = self.last_copy.max(result.through).unwrap_or(ORIGIN);
+                            let through =
+                                self.hidden.map_or(state.consumed, |_| seen.min(state.consumed));
+                            let acked = self.machines[name].acked();
+                            let unmatched = self.unmatched.sources().flat_map(|run| {
+                                acked.divide(run.start, run.end.entries - run.start.entries)
+                            });
+                            let unmatched =
+                                unmatched.filter(|it| !it.1).map(|(it, _)| it.end - it.start).sum();
+                            *result = Synced { ahead, unmatched, ..Synced::through(through) };
+                        }
+                        Err(error) if error.is(ServerError::ConsumerBusy) => {
+                            result.problem = Some("a consumer is using it at the remote".into());
+                        }
+                        Err(error) => result.problem = Some(error.to_string()),
+                    }
+                }
+                latest = scanned.ok();
             }
-            latest = scanned.ok();
-        }
-        if let Some(ledgers) = latest {
-            Box::pin(self.audit(positions, &ledgers, synced)).await;
-        }
+            if let Some(ledgers) = latest {
+                Box::pin(self.audit(positions, &ledgers, synced)).await;
+            }
+        })
     }
 
     /// Marks the subscriptions as ahead that have acknowledged only a part of a batch at the remote.

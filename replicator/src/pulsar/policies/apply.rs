@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use futures::future::BoxFuture;
 use serde_json::Value;
 
 use super::default_retention::{Current, Inherited, inherit, retains};
@@ -44,62 +45,76 @@ impl Policies {
         source: &Settings,
         rules: &Rules<'_>,
     ) -> Result<Vec<PolicyFinding>, PulsarError> {
-        let mut sync = Change {
-            policies: self,
-            resource,
-            rules,
-            source: source.clone(),
-            remote: Settings::new(),
-            marker: Marker::new(),
-            findings: Vec::new(),
-        };
-        let found = sync.find_or_create(name).await?;
-        let (exists, key) = (found.is_some(), rules.origin.key(resource));
-        let state = found.unwrap_or_default();
-        let mut stored = state.provenance(&key);
-        let is_recreated =
-            rules.live.is_some_and(|live| stored.source.is_none() || stored.source != live.id);
-        let mut claims = state.claims(&stored);
-        if is_recreated {
-            claims = orphaned(claims);
-        }
-        sync.inherit_retention(&state.settings, &mut claims).await?;
-        let returning = rules.live.map_or(&[][..], |it| it.received_from(state.id()));
-        sync.source.retain(|name, _| match split(name) {
-            (SUBSCRIPTION_PROPERTIES, subscription) => {
-                !exists || state.subscriptions.contains(subscription)
+        self.apply_boxed((name, resource), source, rules).await
+    }
+
+    fn apply_boxed<'a>(
+        &'a self,
+        (name, resource): (&'a str, &'a Resource),
+        source: &'a Settings,
+        rules: &'a Rules<'a>,
+    ) -> BoxFuture<'a, Result<Vec<PolicyFinding>, PulsarError>> {
+        Box::pin(async move {
+            let mut sync = Change {
+                policies: self,
+                resource,
+                rules,
+                source: source.clone(),
+                remote: Settings::new(),
+                marker: Marker::new(),
+                findings: Vec::new(),
+            };
+            let found = sync.find_or_create(name).await?;
+            let (exists, key) = (found.is_some(), rules.origin.key(resource));
+            let state = found.unwrap_or_default();
+            let mut stored = state.provenance(&key);
+            let is_recreated =
+                rules.live.is_some_and(|live| stored.source.is_none() || stored.source != live.id);
+            let mut claims = state.claims(&stored);
+            if is_recreated {
+                claims = orphaned(claims);
             }
-            _ => true,
-        });
-        claims.retain(|name, _| !state.defaults.contains_key(name));
-        let Plan { steps, marker } = plan(&sync.source, &state.settings, &claims, rules);
-        (sync.remote, sync.marker) = (state.settings, marker);
-        sync.marker.retain(|name, _| !state.defaults.contains_key(name));
-        let steps = steps.iter().map(|(name, outcome)| sync.finding(name, *outcome));
-        let steps = Vec::from_iter(steps);
-        sync.findings.extend(if exists { sync.review(steps, returning).await? } else { steps });
-        sync.confirm_removals().await?;
-        if !rules.writes {
-            return Ok(sync.findings);
-        }
-        let (writing, mut source) = (sync.digests_to_write(), stored.source.clone());
-        if let Some(live) = rules.live.filter(|_| !(writing.is_empty() && sync.marker.is_empty())) {
-            source = live.identify().await?;
-        }
-        if !writing.is_empty() {
-            stored = Provenance { source: source.clone(), claims: sync.marker.clone(), writing };
-            self.store(resource, &key, &stored).await?;
-        }
-        let written = sync.write_pending().await;
-        let record = Provenance { source, claims: sync.marker, writing: BTreeMap::new() };
-        if record != stored {
-            self.store(resource, &key, &record).await?;
-        }
-        let copied = sync.findings.iter().filter(|it| it.outcome == PolicyOutcome::Copied);
-        if let Some(live) = rules.live {
-            live.take_over(&Vec::from_iter(copied.map(|it| &it.setting))).await?;
-        }
-        written.map(|()| sync.findings)
+            sync.inherit_retention(&state.settings, &mut claims).await?;
+            let returning = rules.live.map_or(&[][..], |it| it.received_from(state.id()));
+            sync.source.retain(|name, _| match split(name) {
+                (SUBSCRIPTION_PROPERTIES, subscription) => {
+                    !exists || state.subscriptions.contains(subscription)
+                }
+                _ => true,
+            });
+            claims.retain(|name, _| !state.defaults.contains_key(name));
+            let Plan { steps, marker } = plan(&sync.source, &state.settings, &claims, rules);
+            (sync.remote, sync.marker) = (state.settings, marker);
+            sync.marker.retain(|name, _| !state.defaults.contains_key(name));
+            let steps = steps.iter().map(|(name, outcome)| sync.finding(name, *outcome));
+            let steps = Vec::from_iter(steps);
+            sync.findings.extend(if exists { sync.review(steps, returning).await? } else { steps });
+            sync.confirm_removals().await?;
+            if !rules.writes {
+                return Ok(sync.findings);
+            }
+            let (writing, mut source) = (sync.digests_to_write(), stored.source.clone());
+            if let Some(live) =
+                rules.live.filter(|_| !(writing.is_empty() && sync.marker.is_empty()))
+            {
+                source = live.identify().await?;
+            }
+            if !writing.is_empty() {
+                stored =
+                    Provenance { source: source.clone(), claims: sync.marker.clone(), writing };
+                self.store(resource, &key, &stored).await?;
+            }
+            let written = sync.write_pending().await;
+            let record = Provenance { source, claims: sync.marker, writing: BTreeMap::new() };
+            if record != stored {
+                self.store(resource, &key, &record).await?;
+            }
+            let copied = sync.findings.iter().filter(|it| it.outcome == PolicyOutcome::Copied);
+            if let Some(live) = rules.live {
+                live.take_over(&Vec::from_iter(copied.map(|it| &it.setting))).await?;
+            }
+            written.map(|()| sync.findings)
+        })
     }
 }
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -65,80 +66,82 @@ impl State {
 
 impl Policies {
     /// `None` if the resource does not exist. No request that it shares has started before `since`.
-    pub(super) async fn state(
-        &self,
-        resource: &Resource,
+    pub(super) fn state<'a>(
+        &'a self,
+        resource: &'a Resource,
         permissions: bool,
         since: Option<Instant>,
-    ) -> Result<Option<State>, PulsarError> {
-        let mut state = State::default();
-        // Without `since`, the values are at least as new as the marker among the properties.
-        let since = || since.unwrap_or_else(Instant::now);
-        let (path, namespace) = (resource.path()?, resource.namespace()?);
-        let topic = match resource {
-            Resource::Namespace(_) => {
-                return self.namespace(&namespace, permissions, since()).await;
-            }
-            Resource::Topic(topic) => {
-                let Some(properties) = self.find(&format!("{path}/properties")).await? else {
-                    return Ok(None);
-                };
-                state.add_properties(&properties, true);
-                state.settings.extend(self.topic_policies(resource, since()).await?);
-                topic
-            }
-            Resource::Partition(topic) => {
-                let Some(internals) = self.find(&format!("{path}/internalStats")).await? else {
-                    return Ok(None);
-                };
-                // Older brokers leave them out.
-                match &internals["properties"] {
-                    Value::Null => {
-                        state.add_properties(&self.get(&format!("{path}/properties")).await?, true)
+    ) -> BoxFuture<'a, Result<Option<State>, PulsarError>> {
+        Box::pin(async move {
+            let mut state = State::default();
+            // Without `since`, the values are at least as new as the marker among the properties.
+            let since = || since.unwrap_or_else(Instant::now);
+            let (path, namespace) = (resource.path()?, resource.namespace()?);
+            let topic = match resource {
+                Resource::Namespace(_) => {
+                    return self.namespace(&namespace, permissions, since()).await;
+                }
+                Resource::Topic(topic) => {
+                    let Some(properties) = self.find(&format!("{path}/properties")).await? else {
+                        return Ok(None);
+                    };
+                    state.add_properties(&properties, true);
+                    state.settings.extend(self.topic_policies(resource, since()).await?);
+                    topic
+                }
+                Resource::Partition(topic) => {
+                    let Some(internals) = self.find(&format!("{path}/internalStats")).await? else {
+                        return Ok(None);
+                    };
+                    // Older brokers leave them out.
+                    match &internals["properties"] {
+                        Value::Null => state
+                            .add_properties(&self.get(&format!("{path}/properties")).await?, true),
+                        properties => state.add_properties(properties, true),
                     }
-                    properties => state.add_properties(properties, true),
+                    if partition_of(topic).is_none() {
+                        state.settings.clear();
+                    }
+                    if !internals["cursors"][COMPACTION_CURSOR].is_null() {
+                        state.settings.insert(COMPACTED.into(), true.into());
+                    }
+                    if internals["compactedLedger"]["entries"].as_u64() > Some(0) {
+                        state.settings.insert(table::HISTORY.into(), true.into());
+                    }
+                    if internals["state"] == "Terminated" && !state.own.contains_key(CUT_OVER) {
+                        state.settings.insert(TERMINATED.into(), true.into());
+                    }
+                    let stats =
+                        self.get(&format!("{path}/stats?subscriptionBacklogSize=false")).await?;
+                    for (name, it) in durable(&stats) {
+                        let properties =
+                            entries(&it["subscriptionProperties"]).filter(|(key, _)| {
+                                *key != RECORD_PROPERTY
+                                    && !key.starts_with(OWN)
+                                    && !key.starts_with("#pulsar.internal.")
+                            });
+                        state.add(
+                            SUBSCRIPTION_PROPERTIES,
+                            &json!({ name: BTreeMap::from_iter(properties) }),
+                        );
+                        state.subscriptions.insert(name.clone());
+                    }
+                    topic
                 }
-                if partition_of(topic).is_none() {
-                    state.settings.clear();
-                }
-                if !internals["cursors"][COMPACTION_CURSOR].is_null() {
-                    state.settings.insert(COMPACTED.into(), true.into());
-                }
-                if internals["compactedLedger"]["entries"].as_u64() > Some(0) {
-                    state.settings.insert(table::HISTORY.into(), true.into());
-                }
-                if internals["state"] == "Terminated" && !state.own.contains_key(CUT_OVER) {
-                    state.settings.insert(TERMINATED.into(), true.into());
-                }
-                let stats =
-                    self.get(&format!("{path}/stats?subscriptionBacklogSize=false")).await?;
-                for (name, it) in durable(&stats) {
-                    let properties = entries(&it["subscriptionProperties"]).filter(|(key, _)| {
-                        *key != RECORD_PROPERTY
-                            && !key.starts_with(OWN)
-                            && !key.starts_with("#pulsar.internal.")
+            };
+            if permissions && let Some(document) = self.document(&namespace, since()).await? {
+                let grants = &document["auth_policies"]["destination_auth"];
+                state.add(PERMISSION, &grants[topic]);
+                // Older brokers repeat a topic's grants for each partition.
+                if let Resource::Partition(_) = resource {
+                    state.settings.retain(|name, actions| match table::split(name) {
+                        (PERMISSION, role) => grants[root(topic)][role] != *actions,
+                        _ => true,
                     });
-                    state.add(
-                        SUBSCRIPTION_PROPERTIES,
-                        &json!({ name: BTreeMap::from_iter(properties) }),
-                    );
-                    state.subscriptions.insert(name.clone());
                 }
-                topic
             }
-        };
-        if permissions && let Some(document) = self.document(&namespace, since()).await? {
-            let grants = &document["auth_policies"]["destination_auth"];
-            state.add(PERMISSION, &grants[topic]);
-            // Older brokers repeat a topic's grants for each partition.
-            if let Resource::Partition(_) = resource {
-                state.settings.retain(|name, actions| match table::split(name) {
-                    (PERMISSION, role) => grants[root(topic)][role] != *actions,
-                    _ => true,
-                });
-            }
-        }
-        Ok(Some(state))
+            Ok(Some(state))
+        })
     }
 
     async fn namespace(

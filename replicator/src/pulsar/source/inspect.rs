@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use georepl_cursor::{Place, Progress};
 
 use super::PulsarSource;
@@ -63,67 +64,83 @@ impl PulsarSource {
     /// [`CursorError`].
     #[doc(hidden)]
     pub async fn inspect(&self, topic: &str) -> Result<TopicState, CursorError> {
-        let mut subscriptions = match self.subscriptions(topic).await {
-            Err(CursorError::NotFound(_)) if self.is_partition(topic).await? => {
-                let (ledgers, anchors) = Default::default();
-                return Ok(TopicState {
-                    ledgers,
-                    entries: 0,
-                    bytes: 0,
-                    anchors,
-                    has_replicator: false,
-                });
-            }
-            Err(CursorError::NotFound(_)) => {
-                self.refuse_scalable(topic).await?;
-                return Err(self.no_such_topic(topic));
-            }
-            subscriptions => subscriptions?,
-        };
-        let (internals, prefix) = (self.internals(topic).await?, self.anchor_name(""));
-        for name in internals.cursors.keys().filter(|name| name.starts_with(&prefix)) {
-            if !subscriptions.contains_key(name) {
-                subscriptions = Box::pin(self.load_anchor(topic, name)).await?;
-            }
-        }
-        let mut anchors = BTreeMap::new();
-        for (name, subscription) in subscriptions {
-            let (Some(remote), Ok(cursor)) = (name.strip_prefix(&prefix), internals.cursor(&name))
-            else {
-                continue;
-            };
-            let stored = subscription.record(&name)?;
-            let is_recorded = stored.is_some();
-            let (mut record, is_stamped) = match stored {
-                Some(mut record) if record.topic == topic => {
-                    let is_stamped = cursor.stamp.is_some_and(|stamp| record.advance(stamp));
-                    (record, is_stamped)
+        self.inspect_boxed(topic).await
+    }
+
+    fn inspect_boxed<'a>(
+        &'a self,
+        topic: &'a str,
+    ) -> BoxFuture<'a, Result<TopicState, CursorError>> {
+        Box::pin(async move {
+            let mut subscriptions = match self.subscriptions(topic).await {
+                Err(CursorError::NotFound(_)) if self.is_partition(topic).await? => {
+                    let (ledgers, anchors) = Default::default();
+                    return Ok(TopicState {
+                        ledgers,
+                        entries: 0,
+                        bytes: 0,
+                        anchors,
+                        has_replicator: false,
+                    });
                 }
-                Some(parent) => subscription.inherit(&parent, topic, &internals, cursor),
-                None => (Record::new(topic, internals.ledgers.start()), true),
+                Err(CursorError::NotFound(_)) => {
+                    self.refuse_scalable(topic).await?;
+                    return Err(self.no_such_topic(topic));
+                }
+                subscriptions => subscriptions?,
             };
-            if subscription.consumer.is_none() && !record.is_blocked() {
-                let found =
-                    self.find_gap(&record, &internals, cursor, is_stamped, subscription.expired);
-                found.await?.into_iter().for_each(|gap| record.add_gap(gap));
+            let (internals, prefix) = (self.internals(topic).await?, self.anchor_name(""));
+            for name in internals.cursors.keys().filter(|name| name.starts_with(&prefix)) {
+                if !subscriptions.contains_key(name) {
+                    subscriptions = Box::pin(self.load_anchor(topic, name)).await?;
+                }
             }
-            if record.place == ORIGIN && record.history_end.is_none() && record.gap.is_none() {
-                record.place = internals.ledgers.start();
+            let mut anchors = BTreeMap::new();
+            for (name, subscription) in subscriptions {
+                let (Some(remote), Ok(cursor)) =
+                    (name.strip_prefix(&prefix), internals.cursor(&name))
+                else {
+                    continue;
+                };
+                let stored = subscription.record(&name)?;
+                let is_recorded = stored.is_some();
+                let (mut record, is_stamped) = match stored {
+                    Some(mut record) if record.topic == topic => {
+                        let is_stamped = cursor.stamp.is_some_and(|stamp| record.advance(stamp));
+                        (record, is_stamped)
+                    }
+                    Some(parent) => subscription.inherit(&parent, topic, &internals, cursor),
+                    None => (Record::new(topic, internals.ledgers.start()), true),
+                };
+                if subscription.consumer.is_none() && !record.is_blocked() {
+                    let found = self.find_gap(
+                        &record,
+                        &internals,
+                        cursor,
+                        is_stamped,
+                        subscription.expired,
+                    );
+                    found.await?.into_iter().for_each(|gap| record.add_gap(gap));
+                }
+                if record.place == ORIGIN && record.history_end.is_none() && record.gap.is_none() {
+                    record.place = internals.ledgers.start();
+                }
+                let history =
+                    if record.place < record.floor() { internals.compacted.max(1) } else { 0 };
+                let Record { place, gap, progress, notes, .. } = record;
+                let backlog = internals.ledgers.count(place, internals.ledgers.end()) + history;
+                let owner = subscription.consumer;
+                anchors.insert(
+                    remote.into(),
+                    AnchorState { is_recorded, place, backlog, owner, gap, progress, notes },
+                );
             }
-            let history =
-                if record.place < record.floor() { internals.compacted.max(1) } else { 0 };
-            let Record { place, gap, progress, notes, .. } = record;
-            let backlog = internals.ledgers.count(place, internals.ledgers.end()) + history;
-            let owner = subscription.consumer;
-            anchors.insert(
-                remote.into(),
-                AnchorState { is_recorded, place, backlog, owner, gap, progress, notes },
-            );
-        }
-        let (entries, bytes) = (internals.entries(), internals.bytes);
-        let replicators = self.replicator_cursor("");
-        let has_replicator = internals.cursors.keys().any(|name| name.starts_with(&replicators));
-        Ok(TopicState { ledgers: internals.ledgers, entries, bytes, anchors, has_replicator })
+            let (entries, bytes) = (internals.entries(), internals.bytes);
+            let replicators = self.replicator_cursor("");
+            let has_replicator =
+                internals.cursors.keys().any(|name| name.starts_with(&replicators));
+            Ok(TopicState { ledgers: internals.ledgers, entries, bytes, anchors, has_replicator })
+        })
     }
 
     /// With `lazyCursorRecovery`, a broker shows a subscription only after it has had a consumer.

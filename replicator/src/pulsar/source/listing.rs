@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
@@ -49,36 +50,47 @@ impl PulsarSource {
     /// # Errors
     /// [`CursorError`].
     pub async fn topics(&self, namespace: &str) -> Result<Vec<String>, CursorError> {
-        // Only the first version of the admin API knows `tenant/cluster/namespace`.
-        if namespace.matches('/').count() > 1 {
-            let topics = self.names(&format!("/persistent/{namespace}")).await?;
-            return Ok(topics.into_iter().filter(|topic| !is_system_topic(topic)).collect());
-        }
-        let listed = self.names(&format!("namespaces/{namespace}/topics?mode=PERSISTENT")).await?;
-        let partitioned = self.names(&format!("persistent/{namespace}/partitioned")).await?;
-        let mut used = BTreeMap::from_iter(partitioned.into_iter().map(|root| (root, 0)));
-        for (root, _) in listed.iter().filter_map(|topic| partition_of(topic)) {
-            used.get_mut(root).into_iter().for_each(|count| *count += 1);
-        }
-        let known = self.partition_counts.lock().remove(namespace).unwrap_or_default();
-        let count = async |(root, used): (String, u32)| match known.get(&root) == Some(&used) {
-            true => Ok((root, used)),
-            false => self.partitions(&root).await.map(|count| (root, count.unwrap_or(0))),
-        };
-        let counts: BTreeMap<_, _> = stream::iter(used)
-            .map(count)
-            .buffer_unordered(CONCURRENT_REQUESTS)
-            .try_collect()
-            .await?;
-        let mut topics = BTreeSet::from_iter(listed);
-        let scalable = self.cluster.scalable.list(&self.cluster.config, namespace).await?;
-        let unlisted = || format!("the admin API does not list the scalable topics of {namespace}");
-        topics.extend(scalable.ok_or_else(|| CursorError::Refused(unlisted()))?);
-        for (root, count) in &counts {
-            topics.extend((0..*count).map(|index| format!("{root}-partition-{index}")));
-        }
-        self.partition_counts.lock().insert(namespace.to_owned(), counts);
-        Ok(topics.into_iter().filter(|topic| !is_system_topic(topic)).collect())
+        self.topics_boxed(namespace).await
+    }
+
+    fn topics_boxed<'a>(
+        &'a self,
+        namespace: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<String>, CursorError>> {
+        Box::pin(async move {
+            // Only the first version of the admin API knows `tenant/cluster/namespace`.
+            if namespace.matches('/').count() > 1 {
+                let topics = self.names(&format!("/persistent/{namespace}")).await?;
+                return Ok(topics.into_iter().filter(|topic| !is_system_topic(topic)).collect());
+            }
+            let listed =
+                self.names(&format!("namespaces/{namespace}/topics?mode=PERSISTENT")).await?;
+            let partitioned = self.names(&format!("persistent/{namespace}/partitioned")).await?;
+            let mut used = BTreeMap::from_iter(partitioned.into_iter().map(|root| (root, 0)));
+            for (root, _) in listed.iter().filter_map(|topic| partition_of(topic)) {
+                used.get_mut(root).into_iter().for_each(|count| *count += 1);
+            }
+            let known = self.partition_counts.lock().remove(namespace).unwrap_or_default();
+            let count = async |(root, used): (String, u32)| match known.get(&root) == Some(&used) {
+                true => Ok((root, used)),
+                false => self.partitions(&root).await.map(|count| (root, count.unwrap_or(0))),
+            };
+            let counts: BTreeMap<_, _> = stream::iter(used)
+                .map(count)
+                .buffer_unordered(CONCURRENT_REQUESTS)
+                .try_collect()
+                .await?;
+            let mut topics = BTreeSet::from_iter(listed);
+            let scalable = self.cluster.scalable.list(&self.cluster.config, namespace).await?;
+            let unlisted =
+                || format!("the admin API does not list the scalable topics of {namespace}");
+            topics.extend(scalable.ok_or_else(|| CursorError::Refused(unlisted()))?);
+            for (root, count) in &counts {
+                topics.extend((0..*count).map(|index| format!("{root}-partition-{index}")));
+            }
+            self.partition_counts.lock().insert(namespace.to_owned(), counts);
+            Ok(topics.into_iter().filter(|topic| !is_system_topic(topic)).collect())
+        })
     }
 
     /// The tenant's topics that may have this name within their namespace, as far as the role sees them.
@@ -118,7 +130,7 @@ impl PulsarSource {
             known.entry(topic.into()).or_insert_with(|| (Instant::now(), Arc::default())).1.clone()
         };
         let inspect = || async {
-            match Box::pin(self.inspect(topic)).await {
+            match self.inspect(topic).await {
                 Err(CursorError::NotFound(_) | CursorError::Refused(_)) => Ok(None),
                 state => state.map(Some),
             }

@@ -38,6 +38,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryFutureExt, TryStreamExt};
 use georepl_cursor::{Place, Position};
 use georepl_storage::Storage;
@@ -256,28 +257,40 @@ impl PulsarSource {
         remote: &str,
         options: &CursorOptions,
     ) -> Result<Arc<PulsarCursor>, CursorError> {
-        let key = (topic.to_owned(), self.anchor_name(remote));
-        let remembered = self.anchors.lock().get(&key).copied();
-        let open = async {
-            self.refuse_scalable(topic).await?;
-            self.verify_name(Some(remote)).await?;
-            let (anchor, erased) =
-                Anchor::connect(self.clone(), topic, remote, options.evict).await?;
-            let loaded = anchor.load(&options.start, remembered, erased).await?;
-            Session::open(anchor, loaded).await
-        };
-        match Box::pin(open).await {
-            Err(error)
-                if error.to_string().contains("Failed to recover Transaction Buffer")
-                    && Policies::of_source(self).is_terminated(topic).await == Ok(Some(true)) =>
-            {
-                Err(CursorError::Refused(format!(
-                    "the broker does not report the last message ID of {topic}, as Pulsar 3.0 does once it \
-                     has reloaded a terminated topic; upgrade the source, or leave the topic out"
-                )))
+        self.open_boxed(topic, remote, options).await
+    }
+
+    fn open_boxed<'a>(
+        self: &'a Arc<Self>,
+        topic: &'a str,
+        remote: &'a str,
+        options: &'a CursorOptions,
+    ) -> BoxFuture<'a, Result<Arc<PulsarCursor>, CursorError>> {
+        Box::pin(async move {
+            let key = (topic.to_owned(), self.anchor_name(remote));
+            let remembered = self.anchors.lock().get(&key).copied();
+            let open = async {
+                self.refuse_scalable(topic).await?;
+                self.verify_name(Some(remote)).await?;
+                let (anchor, erased) =
+                    Anchor::connect(self.clone(), topic, remote, options.evict).await?;
+                let loaded = anchor.load(&options.start, remembered, erased).await?;
+                Session::open(anchor, loaded).await
+            };
+            match Box::pin(open).await {
+                Err(error)
+                    if error.to_string().contains("Failed to recover Transaction Buffer")
+                        && Policies::of_source(self).is_terminated(topic).await
+                            == Ok(Some(true)) =>
+                {
+                    Err(CursorError::Refused(format!(
+                        "the broker does not report the last message ID of {topic}, as Pulsar 3.0 does once it \
+                         has reloaded a terminated topic; upgrade the source, or leave the topic out"
+                    )))
+                }
+                opened => Ok(PulsarCursor::spawn(opened?)),
             }
-            opened => Ok(PulsarCursor::spawn(opened?)),
-        }
+        })
     }
 
     /// Deletes a remote's anchor, so that Pulsar can delete its backlog.

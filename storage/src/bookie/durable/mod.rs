@@ -34,6 +34,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use tokio::sync::oneshot;
 
 use self::changes::{Change, Deletion};
@@ -128,20 +129,31 @@ impl DurableBookies {
         store: &dyn MetadataStore,
         config: &DurableConfig,
     ) -> (Self, Vec<(BookieId, OpenBookieError)>) {
-        let registry = Arc::new(MemoryBookieRegistry::new([]));
-        let (mut bookies, mut failed) = (BTreeMap::new(), Vec::new());
-        for (id, opened) in open::open_all(disk, ids, store, config).await {
-            let started = opened.and_then(|(file, entries, instance)| {
-                let bookie =
-                    Bookie::new(id.clone(), instance, file, entries, registry.clone(), config);
-                Running::start(Arc::new(bookie))
-            });
-            match started {
-                Ok(running) => drop(bookies.insert(id, running)),
-                Err(error) => failed.push((id, error)),
+        Self::open_boxed(disk, Vec::from_iter(ids), store, config).await
+    }
+
+    fn open_boxed<'a>(
+        disk: Arc<dyn Disk>,
+        ids: Vec<BookieId>,
+        store: &'a dyn MetadataStore,
+        config: &'a DurableConfig,
+    ) -> BoxFuture<'a, (Self, Vec<(BookieId, OpenBookieError)>)> {
+        Box::pin(async move {
+            let registry = Arc::new(MemoryBookieRegistry::new([]));
+            let (mut bookies, mut failed) = (BTreeMap::new(), Vec::new());
+            for (id, opened) in open::open_all(disk, ids, store, config).await {
+                let started = opened.and_then(|(file, entries, instance)| {
+                    let bookie =
+                        Bookie::new(id.clone(), instance, file, entries, registry.clone(), config);
+                    Running::start(Arc::new(bookie))
+                });
+                match started {
+                    Ok(running) => drop(bookies.insert(id, running)),
+                    Err(error) => failed.push((id, error)),
+                }
             }
-        }
-        (Self { bookies, registry }, failed)
+            (Self { bookies, registry }, failed)
+        })
     }
 
     /// Makes a bookie whose files are lost start empty, with a new instance ID, when it is next opened. Its index
