@@ -104,6 +104,8 @@ impl Copy {
             .args(["-p", package].into_iter().filter(|_| target[0] == "--lib"))
             .args(target)
             .current_dir(&self.folder)
+            // Each mutant changes a few lines.
+            .env("CARGO_INCREMENTAL", "1")
             .env("CARGO_TARGET_DIR", &self.target_dir);
         for package in PACKAGES {
             let profile = format!("profile.test.package.{package}");

@@ -10,7 +10,7 @@ use crate::config::{Cluster, Location, Pulsar, Remote, directory};
 
 pub(super) const EXAMPLES: &str = "\
 Examples:
-  georepl demo                               200,000 messages with all faults
+  georepl demo                               earthquake data with all faults
   georepl demo --messages 1000000 --seed 7   more messages, faults at other points
   georepl demo --input app.log --no-faults   messages from a file
   seq 1000 | georepl demo --input -          messages from standard input
@@ -32,7 +32,7 @@ pub(crate) struct DemoArgs {
     #[arg(long, value_name = "FILE")]
     pub(crate) input: Option<PathBuf>,
     /// Total number of messages; the input is repeated as needed
-    #[arg(long, value_name = "N", default_value_t = 200_000,
+    #[arg(long, value_name = "N", default_value_t = MESSAGES_DEFAULT,
           value_parser = clap::value_parser!(u64).range(1..=MESSAGES_MAX))]
     pub(crate) messages: u64,
     /// Number of topics, each with its own replicator and faults
@@ -120,6 +120,8 @@ pub(crate) enum Damage {
     Swapped,
 }
 
+/// An unoptimised build is about ten times slower.
+const MESSAGES_DEFAULT: u64 = if cfg!(debug_assertions) { 20_000 } else { 200_000 };
 /// Every message is kept in memory twice.
 const MESSAGES_MAX: u64 = 100_000_000;
 /// Each topic has tasks of its own.

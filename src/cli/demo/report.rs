@@ -96,6 +96,9 @@ impl Report {
         if self.topics.len() > 1 {
             writeln!(out, "all topics together: {}", self.throughput)?;
         }
+        if cfg!(debug_assertions) {
+            writeln!(out, "This build is unoptimised, so its rate and lag are no benchmark.")?;
+        }
         match self.verdict {
             Verdict::Passed => writeln!(
                 out,
