@@ -207,6 +207,7 @@ mod tests {
                 });
                 while std::pin::pin!(mailbox.recv_into(&mut items)).poll(&mut context).is_pending()
                 {
+                    std::thread::yield_now();
                 }
             });
             assert_eq!(items, [1]);

@@ -379,7 +379,8 @@ fn record_that_cannot_be_read_is_shown_beside_the_others() {
 }
 
 #[test]
-fn reports_of_any_size_are_shown_and_long_commands_end_when_they_are_told_to() {
+#[ignore = "thorough: .ci/run"]
+fn thorough_reports_of_any_size_are_shown_and_long_commands_end_when_they_are_told_to() {
     let site = Site::new();
     site.publish(&["one"]);
     inside(&site.west, async |region: &Region| {
@@ -403,9 +404,7 @@ fn reports_of_any_size_are_shown_and_long_commands_end_when_they_are_told_to() {
     assert!(report(&listed).as_array().expect("a list").len() as u64 > LEDGERS);
 
     let mut checking = spawn(&["ledger", "check", "--region", &site.west], Stdio::null());
-    while !site.file("socket").exists() {
-        std::thread::yield_now();
-    }
+    assert!(eventually(|| site.file("socket").exists()));
     terminate(&checking);
     let mut said = String::new();
     checking.stderr.take().expect("it was piped").read_to_string(&mut said).expect("text");

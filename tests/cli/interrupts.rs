@@ -81,9 +81,7 @@ fn replication_that_is_interrupted_says_what_is_left_and_why() {
         move_bookies(&site.east, &away);
         let args = ["replicate", "--from", &site.west, "--to", &site.east, "orders", "--json"];
         let mut replicating = spawn(&[&args[..], follow].concat(), Stdio::null());
-        while !site.file("socket").exists() {
-            std::thread::yield_now();
-        }
+        assert!(eventually(|| site.file("socket").exists()));
         let why = || words(&site.on_west(&["why"])).0;
         assert!(eventually(|| why().contains("bookie")), "{}", why());
         terminate(&replicating);

@@ -200,9 +200,7 @@ fn replication_that_is_killed_while_it_tries_in_vain_has_left_a_note_of_it() {
     // It holds west itself, and asks this one of east.
     let east = Server::start(&site.east);
     let mut following = follow(&site);
-    while !site.file("socket").exists() {
-        std::thread::yield_now();
-    }
+    assert!(eventually(|| site.file("socket").exists()));
     let why = || report(&site.on_west(&["why", "--json"]))[0].clone();
     assert!(eventually(|| why()["reason"] == "waiting-for-entries"), "{}", why());
     std::fs::rename(&site.east, format!("{}.away", site.east)).expect("it is a directory");

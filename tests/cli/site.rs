@@ -125,6 +125,7 @@ pub(crate) fn eventually(mut is_so: impl FnMut() -> bool) -> bool {
         if begun.elapsed() > PATIENCE {
             return false;
         }
+        std::thread::sleep(POLL_INTERVAL);
     }
     true
 }
@@ -136,11 +137,8 @@ impl Publisher {
     /// Begins to publish, and holds the region when this returns.
     pub(crate) fn hold(region: &str, topic: &str) -> Self {
         let child = spawn(&["publish", "--region", region, topic], Stdio::piped());
-        let begun = Instant::now();
-        while UnixStream::connect(Path::new(region).join("socket")).is_err() {
-            assert!(begun.elapsed() < PATIENCE, "it does not serve");
-            std::thread::yield_now();
-        }
+        let socket = Path::new(region).join("socket");
+        assert!(eventually(|| UnixStream::connect(&socket).is_ok()), "it does not serve");
         Self(child)
     }
 
@@ -184,3 +182,4 @@ impl Drop for Publisher {
 
 /// How long anything may take before it counts as stuck.
 const PATIENCE: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);

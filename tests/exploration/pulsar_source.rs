@@ -475,6 +475,16 @@ fn check(special: Kind, budget: Budget, also_seen: u32) {
 fn pulsar_source_skips_no_message_silently() {
     check(
         Kind::Marker,
+        Budget { appends: 2, rollovers: 1, moves: 1, restarts: 0, handovers: 0 },
+        0,
+    );
+}
+
+#[test]
+#[ignore = "thorough: .ci/run"]
+fn thorough_pulsar_source_skips_no_message_silently() {
+    check(
+        Kind::Marker,
         Budget { appends: 2, rollovers: 1, moves: 1, restarts: 1, handovers: 0 },
         0,
     );
@@ -495,7 +505,13 @@ fn handovers_between_the_broker_and_the_bookies_skip_and_repeat_nothing() {
     let report =
         explore(&Model::new(Kind::Marker, budget), 50_000_000).unwrap_or_else(|it| panic!("{it}"));
     assert_ne!(report.seen & FROM_BOOKIES, 0);
-    check(Kind::Marker, Budget { appends: 2, moves: 1, ..budget }, FROM_BOOKIES);
+}
+
+#[test]
+#[ignore = "thorough: .ci/run"]
+fn thorough_handovers_between_the_broker_and_the_bookies_skip_and_repeat_nothing() {
+    let budget = Budget { appends: 2, rollovers: 1, moves: 1, restarts: 0, handovers: 1 };
+    check(Kind::Marker, budget, FROM_BOOKIES);
 }
 
 #[test]

@@ -135,7 +135,17 @@ async fn drained(replicator: &Replicator) {
 
 #[tokio::test(start_paused = true)]
 async fn compaction_restarts_and_failed_sends_lose_and_repeat_nothing() {
-    for seed in (seed()..).take(40) {
+    compact_and_restart(5).await;
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "thorough: .ci/run"]
+async fn thorough_compaction_restarts_and_failed_sends_lose_and_repeat_nothing() {
+    compact_and_restart(40).await;
+}
+
+async fn compact_and_restart(seeds: usize) {
+    for seed in (seed()..).take(seeds) {
         let mut rng = fastrand::Rng::with_seed(seed);
         let (west, east) = (Arc::new(Compacted::default()), Arc::new(MemoryLog::default()));
         for round in 0..8 {

@@ -1,5 +1,7 @@
 //! The library crates together, on embedded storage.
 
+#![cfg(test)]
+
 mod clocks_and_disk_limits;
 mod compacted_log;
 mod conformance;

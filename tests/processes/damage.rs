@@ -17,9 +17,6 @@ use super::{
 /// Lines of the region that is damaged.
 const LINES: usize = 300;
 
-/// Pages of each file that are overwritten. `GEOREPL_PAGES` sets another number, `all` means all.
-const PAGES: usize = 12;
-
 const PAGE_BYTES: usize = 4096;
 
 /// What happens to a file.
@@ -153,11 +150,12 @@ impl Patient {
         fs::write(file, bytes).expect("it is writable");
     }
 
-    fn pages(&self, name: &str, rng: &mut Rng) -> Vec<usize> {
+    /// Chooses pages of a file. `GEOREPL_PAGES` replaces `count` by a number or `all`.
+    fn pages(&self, name: &str, count: usize, rng: &mut Rng) -> Vec<usize> {
         let whole = fs::metadata(self.site.beside("whole").join(name)).expect("it is there");
         let pages = (whole.len() as usize).div_ceil(PAGE_BYTES);
         let wanted = match std::env::var("GEOREPL_PAGES").as_deref() {
-            Err(_) => PAGES,
+            Err(_) => count,
             Ok("all") => return (0..pages).collect(),
             Ok(wanted) => wanted.parse().expect("a number or `all`"),
         };
@@ -286,9 +284,19 @@ fn files_of_all_bookies_that_were_away_for_a_command_are_as_before() {
 
 #[test]
 fn page_that_is_overwritten_costs_nothing_or_is_named() {
+    overwrite_pages(3);
+}
+
+#[test]
+#[ignore = "thorough: .ci/run"]
+fn thorough_page_that_is_overwritten_costs_nothing_or_is_named() {
+    overwrite_pages(12);
+}
+
+fn overwrite_pages(count: usize) {
     let (patient, mut rng) = (Patient::new(), Rng::with_seed(seed()));
     for name in [METADATA, BOOKIE, ENTRIES] {
-        let pages = patient.pages(name, &mut rng).into_iter();
+        let pages = patient.pages(name, count, &mut rng).into_iter();
         let damages = pages.flat_map(|page| [Damage::Zeros(page), Damage::Noise(page)]);
         assert_costs_nothing_or_is_named(&patient, name, damages.collect(), &mut rng);
     }
@@ -297,6 +305,16 @@ fn page_that_is_overwritten_costs_nothing_or_is_named() {
 /// In and around the keys of the records, where a bit makes another record or none.
 #[test]
 fn bit_that_flips_in_the_metadata_costs_nothing_or_is_named() {
+    flip_bits(6);
+}
+
+#[test]
+#[ignore = "thorough: .ci/run"]
+fn thorough_bit_that_flips_in_the_metadata_costs_nothing_or_is_named() {
+    flip_bits(24);
+}
+
+fn flip_bits(count: usize) {
     let (patient, mut rng) = (Patient::new(), Rng::with_seed(seed()));
     let whole = fs::read(patient.site.beside("whole").join(METADATA)).expect("it is there");
     let folders = [LEDGER, b"managed-ledgers/", b"cookies/"];
@@ -305,7 +323,7 @@ fn bit_that_flips_in_the_metadata_costs_nothing_or_is_named() {
         found.filter(move |(_, bytes)| bytes == folder).map(|(at, _)| at)
     });
     let keys: Vec<_> = keys.collect();
-    let damages = (0..2 * PAGES).map(|_| {
+    let damages = (0..count).map(|_| {
         let at = keys[rng.usize(0..keys.len())] + rng.usize(0..100);
         Damage::Bit(at.min(whole.len() - 1), 1 << rng.u8(..8))
     });

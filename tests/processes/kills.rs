@@ -378,8 +378,18 @@ fn assert_acknowledged(status: &Output, topic: &str, west: &[Placed], east: &[Pl
 
 #[test]
 fn what_was_answered_arrives_once_and_in_order_whoever_is_killed() {
+    kill_processes(KILLS_OF_A_ROUND);
+}
+
+#[test]
+#[ignore = "thorough: .ci/run"]
+fn thorough_what_was_answered_arrives_once_and_in_order_whoever_is_killed() {
+    kill_processes(KILLS);
+}
+
+fn kill_processes(count: usize) {
     let kills = std::env::var("GEOREPL_KILLS");
-    let kills = kills.map_or(KILLS, |kills| kills.parse().expect("GEOREPL_KILLS is a number"));
+    let kills = kills.map_or(count, |kills| kills.parse().expect("GEOREPL_KILLS is a number"));
     // The seed chooses victims and pauses; what they meet is up to the machine.
     let (site, runs, mut rng) = (Site::new(), Runs::default(), Rng::with_seed(seed()));
     let (mut left, mut rounds, mut killed) = (kills, 0, BTreeMap::new());

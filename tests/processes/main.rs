@@ -1,6 +1,8 @@
 //! Regions in the hands of the system: processes that are killed, disks that are full or forbidden, files that are
 //! damaged, directories that are put back from copies.
 
+#![cfg(test)]
+
 mod backup_restore;
 mod daemon;
 mod damage;

@@ -274,7 +274,7 @@ impl World for Model {
     }
 }
 
-fn check(models: [Model; 2]) {
+fn check(models: impl IntoIterator<Item = Model>) {
     for model in models {
         let report = explore(&model, 2_000_000).unwrap_or_else(|violation| panic!("{violation}"));
         println!("{:?}: {report}", model.limits);
@@ -289,6 +289,12 @@ fn failover_misses_nothing_and_a_sync_removes_every_repeat() {
 
 #[test]
 fn individual_acknowledgements_are_carried_and_do_not_make_the_remote_ahead() {
+    check([Model { has_singles: true, ..Model::new(9, [2, 1], 0) }]);
+}
+
+#[test]
+#[ignore = "thorough: .ci/run"]
+fn thorough_individual_acknowledgements_are_carried_and_do_not_make_the_remote_ahead() {
     check(
         [([2, 1], 1), ([3, 1], 0)]
             .map(|(limits, faults)| Model { has_singles: true, ..Model::new(9, limits, faults) }),
@@ -297,11 +303,17 @@ fn individual_acknowledgements_are_carried_and_do_not_make_the_remote_ahead() {
 
 #[test]
 fn markers_at_the_remote_pin_no_subscription() {
-    check([9, 1].map(|runs_max| Model { markers_left: 1, ..Model::new(runs_max, [2, 1], 0) }));
+    check([Model { markers_left: 1, ..Model::new(9, [2, 1], 0) }]);
 }
 
 #[test]
-#[ignore = "slow: .ci/full servers"]
+#[ignore = "thorough: .ci/run"]
+fn thorough_markers_at_the_remote_pin_no_subscription() {
+    check([Model { markers_left: 1, ..Model::new(1, [2, 1], 0) }]);
+}
+
+#[test]
+#[ignore = "slow: .ci/full models"]
 fn failover_misses_nothing_with_four_messages() {
     check([Model::new(9, [3, 1], 1), Model::new(1, [2, 2], 1)]);
 }

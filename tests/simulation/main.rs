@@ -23,7 +23,6 @@ use oracle::Counts;
 use run::{Assumption, Report, Violation, noticing_panics, run};
 use weather::Log;
 
-const SEEDS: u64 = 500;
 /// Enough for each way to lose an entry.
 const CANARY_SEEDS: u64 = 300;
 
@@ -60,8 +59,18 @@ fn run_all(first: u64, count: u64) -> (Vec<Report>, Vec<Violation>) {
 
 #[test]
 fn nothing_acknowledged_is_lost_or_invented_whatever_fails() {
+    simulate(100);
+}
+
+#[test]
+#[ignore = "thorough: .ci/run"]
+fn thorough_nothing_acknowledged_is_lost_or_invented_whatever_fails() {
+    simulate(500);
+}
+
+fn simulate(seeds: u64) {
     let first = setting("GEOREPL_FIRST_SEED").unwrap_or(0);
-    let count = setting("GEOREPL_SEEDS").unwrap_or(SEEDS);
+    let count = setting("GEOREPL_SEEDS").unwrap_or(seeds);
     let (reports, violations) = run_all(first, count);
     if !violations.is_empty() {
         let shown: Vec<_> = violations.iter().take(10).map(ToString::to_string).collect();

@@ -42,6 +42,15 @@ fn messages_that_the_restorer_never_had_arrive() {
 #[test]
 fn trimming_blocks_or_loses_nothing() {
     for before in [&["west", "west"], &["north", "north"]] {
+        let found = explore(Bounds { before, trims: 1, ..BOUNDS });
+        assert!(found.blocked > 0 && found.converged > 0, "{found:?}");
+    }
+}
+
+#[test]
+#[ignore = "thorough: .ci/run"]
+fn thorough_trimming_blocks_or_loses_nothing() {
+    for before in [&["west", "west"], &["north", "north"]] {
         let found = explore(Bounds { before, after: &["east"], trims: 1, ..BOUNDS });
         assert!(found.blocked > 0 && found.converged > 0, "{found:?}");
     }
@@ -57,6 +66,14 @@ fn hole_in_the_restorer_blocks() {
 
 #[test]
 fn rules_may_run_during_the_restore() {
+    let bounds = Bounds { before: &["west", "north"], rules_run_early: true, ..BOUNDS };
+    let found = explore(bounds);
+    assert!(found.waits > 0, "{found:?}");
+}
+
+#[test]
+#[ignore = "thorough: .ci/run"]
+fn thorough_rules_may_run_during_the_restore() {
     let bounds = Bounds { before: &["west", "north", "north"], rules_run_early: true, ..BOUNDS };
     let found = explore(bounds);
     assert!(found.waits > 0, "{found:?}");

@@ -390,7 +390,7 @@ async fn nothing_is_answered_before_it_is_durable_and_late_sends_never_land() {
     assert_eq!(region.payloads().await, payloads([1]));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_opening_that_is_dropped_while_it_waits_does_not_hinder_the_next() {
     let region = Region::new().await;
     let (remote, ear) = (region.remote(), Ear::default());
@@ -491,7 +491,7 @@ async fn an_entry_that_was_stored_when_the_log_failed_is_found_in_it() {
     assert_eq!(region.payloads().await, payloads([1, 2]));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_an_older_incarnation_stored_is_named_as_such_in_the_newer() {
     let mut region = Region::new().await;
     let (remote, ear) = (region.remote(), Ear::default());

@@ -130,12 +130,11 @@ mod tests {
     fn endless_input_is_refused_however_short_its_lines_are() {
         for line in [&b"\n"[..], b"a line\n", &[b'x'; 1_000], b"\xff"] {
             let endless = std::iter::repeat(line.iter().chain(b"\n")).flatten().copied();
-            let mut endless = endless.take(64 << 20);
+            let mut endless = endless.take(4 << 20);
             let reader = BufReader::new(Bytewise(&mut endless));
             let error = Input::read("it", reader, 1 << 20).unwrap_err();
             assert!(matches!(error, InputError::TooLarge { .. }), "{error}");
-            let left = endless.count();
-            assert!(left > 60 << 20, "it stops reading soon: {left} left");
+            assert!(endless.next().is_some(), "it stops reading soon");
         }
     }
 

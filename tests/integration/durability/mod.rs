@@ -407,9 +407,9 @@ fn every_sync(test: &'static str, first: u64, stride: u64, unsynced: fn(u64) -> 
 }
 
 /// Cuts some syncs, with another seed others.
-fn many_syncs(test: &'static str, unsynced: fn(u64) -> Unsynced) {
+fn many_syncs(test: &'static str, stride: u64, unsynced: fn(u64) -> Unsynced) {
     let first = first_sync().unwrap_or_else(|| Rng::with_seed(seed()).u64(1..=STRIDE));
-    every_sync(test, first, STRIDE, unsynced);
+    every_sync(test, first, stride, unsynced);
 }
 
 const LOST: &str = "what_was_answered_survives_a_loss_of_power_at_many_syncs";
@@ -417,12 +417,24 @@ const TORN: &str = "what_was_answered_survives_torn_writes_at_many_syncs";
 
 #[test]
 fn what_was_answered_survives_a_loss_of_power_at_many_syncs() {
-    many_syncs(LOST, |_| Unsynced::Lost);
+    many_syncs(LOST, 4 * STRIDE, |_| Unsynced::Lost);
+}
+
+#[test]
+#[ignore = "thorough: .ci/run"]
+fn thorough_what_was_answered_survives_a_loss_of_power_at_many_syncs() {
+    many_syncs(LOST, STRIDE, |_| Unsynced::Lost);
 }
 
 #[test]
 fn what_was_answered_survives_torn_writes_at_many_syncs() {
-    many_syncs(TORN, Unsynced::Torn);
+    many_syncs(TORN, 4 * STRIDE, Unsynced::Torn);
+}
+
+#[test]
+#[ignore = "thorough: .ci/run"]
+fn thorough_what_was_answered_survives_torn_writes_at_many_syncs() {
+    many_syncs(TORN, STRIDE, Unsynced::Torn);
 }
 
 #[test]

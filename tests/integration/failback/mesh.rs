@@ -74,8 +74,18 @@ async fn start_rules(regions: &[Arc<Region>]) -> (Vec<Manager>, RemoteFaults) {
 
 #[tokio::test(start_paused = true)]
 async fn every_surviving_message_is_everywhere_once_after_each_loss() {
+    lose_regions(1).await;
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "thorough: .ci/run"]
+async fn thorough_every_surviving_message_is_everywhere_once_after_each_loss() {
+    lose_regions(6).await;
+}
+
+async fn lose_regions(rounds: usize) {
     let mut random = fastrand::Rng::with_seed(georepl_tests::seed());
-    for round in 0..6 {
+    for round in 0..rounds {
         let count = 3 + round % 3;
         let mut regions: Vec<_> = (0..count).map(|n| small(&format!("r{n}"))).collect();
         let mut numbers = 0..;

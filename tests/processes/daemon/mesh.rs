@@ -420,6 +420,16 @@ fn run(duration: Duration, tuning: Tuning) -> Vec<[u64; 2]> {
 
 #[test]
 fn every_acknowledged_message_is_everywhere_once_and_in_order() {
+    let mut mesh = Mesh::start(Tuning::default());
+    mesh.wait_for_fresh_messages();
+    mesh.inject(Fault::Kill);
+    mesh.inject(Fault::Cut);
+    mesh.audit();
+}
+
+#[test]
+#[ignore = "thorough: .ci/run"]
+fn thorough_every_acknowledged_message_is_everywhere_once_and_in_order() {
     run(Duration::from_secs(40), Tuning::default());
 }
 

@@ -60,7 +60,18 @@ async fn open_transaction_holds_back_what_follows_until_its_end_however_far_that
 
 #[tokio::test(start_paused = true)]
 async fn of_overlapping_transactions_the_committed_arrive_once_and_in_order_across_restarts() {
-    for seed in 0..100 {
+    overlap_transactions(0..10).await;
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "thorough: .ci/run"]
+async fn thorough_of_overlapping_transactions_the_committed_arrive_once_and_in_order_across_restarts()
+ {
+    overlap_transactions(10..100).await;
+}
+
+async fn overlap_transactions(seeds: std::ops::Range<u64>) {
+    for seed in seeds {
         let pair = if seed % 2 == 0 { Pair::narrow().await } else { Pair::new().await };
         let mut rng = fastrand::Rng::with_seed(seed);
         let (mut open, mut committed) = (vec![Vec::new(); 4], Vec::new());

@@ -16,6 +16,12 @@ const BOOKIES: usize = 6;
 
 #[test]
 fn no_fault_shortens_a_java_ledger_or_hides_its_missing_replicas() {
+    for_each_seed(10, simulate);
+}
+
+#[test]
+#[ignore = "thorough: .ci/run"]
+fn thorough_no_fault_shortens_a_java_ledger_or_hides_its_missing_replicas() {
     for_each_seed(150, simulate);
 }
 

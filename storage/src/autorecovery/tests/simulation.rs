@@ -131,6 +131,12 @@ async fn strike(actor: Actor, instances: bool, event: Event, step: usize) -> boo
 
 #[test]
 fn random_faults_end_with_every_ledger_whole() {
+    for_each_seed(10, simulate);
+}
+
+#[test]
+#[ignore = "thorough: .ci/run"]
+fn thorough_random_faults_end_with_every_ledger_whole() {
     for_each_seed(60, simulate);
 }
 

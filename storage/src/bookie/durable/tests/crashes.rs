@@ -157,7 +157,13 @@ async fn what_was_answered_survives_a_loss_of_power_at_every_sync() {
 
 #[tokio::test]
 async fn what_was_answered_survives_torn_writes_at_every_sync() {
-    for seed in 0..4 {
+    lose_power_everywhere(Unsynced::Torn).await;
+}
+
+#[tokio::test]
+#[ignore = "thorough: .ci/run"]
+async fn thorough_what_was_answered_survives_torn_writes_at_every_sync() {
+    for seed in 1..4 {
         lose_power_everywhere(|cut| Unsynced::Torn(seed << 32 | cut)).await;
     }
 }

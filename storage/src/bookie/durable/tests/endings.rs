@@ -217,7 +217,9 @@ async fn a_file_that_goes_while_it_is_open_is_not_begun_anew() {
         // Put back, it is found again.
         one.kind.disk.remove(name);
         one.kind.disk.replace(name, newest);
-        while one.ask(read(1)).await != found(1) {}
+        while one.ask(read(1)).await != found(1) {
+            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+        }
         assert_eq!(registered.borrow_and_update().len(), 1);
         assert_eq!(one.ask(add(2, AddKind::Normal)).await, ADDED);
     }

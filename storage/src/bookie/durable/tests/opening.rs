@@ -485,16 +485,26 @@ fn flip_page_heads(one: &One<Durable>) {
 
 #[tokio::test]
 async fn a_flipped_bit_in_a_key_is_never_a_denial_and_forgets_no_fence() {
-    fenced_in_both_formats().await.iter().for_each(flip_keys);
+    for one in &fenced_in_both_formats().await {
+        flip_keys(one, 9);
+    }
 }
 
-fn flip_keys(one: &One<Durable>) {
+#[tokio::test]
+#[ignore = "thorough: .ci/run"]
+async fn thorough_a_flipped_bit_in_a_key_is_never_a_denial_and_forgets_no_fence() {
+    for one in &fenced_in_both_formats().await {
+        flip_keys(one, 1);
+    }
+}
+
+fn flip_keys(one: &One<Durable>, stride: usize) {
     let whole = content(one);
     // The keys of the records, and of the entries with the entry's id behind it.
     let keys = places(&whole, &FENCED.get().to_le_bytes());
     assert!(keys.len() >= 11, "{keys:?}");
     for at in keys {
-        for bit in 0..128 {
+        for bit in (0..128).step_by(stride) {
             let mut file = whole.clone();
             file[at + bit / 8] ^= 1 << (bit % 8);
             one.kind.disk.replace(FILE, file);
