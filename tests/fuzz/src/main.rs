@@ -27,8 +27,8 @@ struct Args {
 
 const EXAMPLES: &str = "\
 Examples:
-  cargo run -p georepl-fuzz                                   # all of them, ten minutes each
-  cargo run -p georepl-fuzz -- v3_frames connection --minutes 60
+  cargo run -p georepl-fuzz --bin fuzz                                   # all of them, ten minutes each
+  cargo run -p georepl-fuzz --bin fuzz -- v3_frames connection --minutes 60
 
 It needs cargo-fuzz (cargo install cargo-fuzz) and a C++ compiler.
 
