@@ -264,42 +264,38 @@ impl Admin {
     }
 
     /// Lists the topics that have the remote as `changed`. It also returns each one's counts.
-    fn plan_change<'a>(
-        &'a self,
-        remote: &'a str,
-        topics: &'a [String],
-    ) -> BoxFuture<'a, Result<(RemoteChange, BTreeMap<String, Share>), Error>> {
-        Box::pin(async move {
-            let mut shares = BTreeMap::new();
-            let mut plan = RemoteChange { remote: remote.to_owned(), ..RemoteChange::default() };
-            let topics = &self.partitions_of(topics).await?;
-            let unknown = |topic: &String| never_replicated(topic, remote).to_string();
-            plan.failed = topics.iter().map(|topic| (topic.clone(), unknown(topic))).collect();
-            let topics: Vec<_> = plan.failed.keys().cloned().collect();
-            for status in self.why(&topics).await? {
-                match status.remote {
-                    None => drop(plan.failed.insert(status.topic, status.why)),
-                    Some(found) if found == remote => {
-                        plan.failed.remove(&status.topic);
-                        let backlog = status.backlog.unwrap_or(0);
-                        let quarantined = status.quarantine.map_or(0, |it| it.entries);
-                        plan.backlog += backlog;
-                        plan.quarantined += quarantined;
-                        shares
-                            .insert(status.topic.clone(), Share { backlog, quarantined, lost: 0 });
-                        plan.changed.push(status.topic);
-                    }
-                    Some(_) => {}
+    async fn plan_change(
+        &self,
+        remote: &str,
+        topics: &[String],
+    ) -> Result<(RemoteChange, BTreeMap<String, Share>), Error> {
+        let mut shares = BTreeMap::new();
+        let mut plan = RemoteChange { remote: remote.to_owned(), ..RemoteChange::default() };
+        let topics = &self.partitions_of(topics).await?;
+        let unknown = |topic: &String| never_replicated(topic, remote).to_string();
+        plan.failed = topics.iter().map(|topic| (topic.clone(), unknown(topic))).collect();
+        let topics: Vec<_> = plan.failed.keys().cloned().collect();
+        for status in self.why(&topics).await? {
+            match status.remote {
+                None => drop(plan.failed.insert(status.topic, status.why)),
+                Some(found) if found == remote => {
+                    plan.failed.remove(&status.topic);
+                    let backlog = status.backlog.unwrap_or(0);
+                    let quarantined = status.quarantine.map_or(0, |it| it.entries);
+                    plan.backlog += backlog;
+                    plan.quarantined += quarantined;
+                    shares.insert(status.topic.clone(), Share { backlog, quarantined, lost: 0 });
+                    plan.changed.push(status.topic);
                 }
+                Some(_) => {}
             }
-            if plan.changed.is_empty() {
-                let none =
-                    || format!("no topic is replicated to {remote}; see georepl remote list");
-                let message = plan.failed.into_values().next().unwrap_or_else(none);
-                return Err(Error::new(ErrorKind::NotFound, message));
-            }
-            Ok((plan, shares))
-        })
+        }
+        if plan.changed.is_empty() {
+            let none = || format!("no topic is replicated to {remote}; see georepl remote list");
+            let message = plan.failed.into_values().next().unwrap_or_else(none);
+            return Err(Error::new(ErrorKind::NotFound, message));
+        }
+        Ok((plan, shares))
     }
 
     async fn carry_out<F: Future<Output = Result<bool, Error>>>(
