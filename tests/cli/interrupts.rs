@@ -225,3 +225,14 @@ fn demo_that_is_interrupted_closes_its_regions_and_says_how_far_it_came() {
     let status = run(&["status", "--region", west.to_str().expect("UTF-8"), "--json"]);
     assert_eq!(report(&status)["topics"][0]["entries"], published, "all that was published");
 }
+
+#[test]
+fn demo_that_is_interrupted_during_its_audit_gives_no_verdict() {
+    let mut demo = spawn(&["demo", "--no-faults"], Stdio::null());
+    let mut log = BufReader::new(demo.stderr.take().unwrap()).lines().map(Result::unwrap);
+    assert!(log.any(|line| line.contains("auditing")));
+    terminate(&demo);
+    assert!(log.any(|line| line.contains("interrupted")));
+    let output = demo.wait_with_output().unwrap();
+    assert_eq!((output.status.code(), output.stdout.len()), (Some(1), 0));
+}

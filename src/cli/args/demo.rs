@@ -31,7 +31,7 @@ pub(crate) struct DemoArgs {
     /// File with one message per line, or `-` for standard input [default: 1,707 real earthquakes]
     #[arg(long, value_name = "FILE")]
     pub(crate) input: Option<PathBuf>,
-    /// Total number of messages; the input is repeated as needed
+    /// Total number of messages; the input is repeated or cut to that
     #[arg(long, value_name = "N", default_value_t = MESSAGES_DEFAULT,
           value_parser = clap::value_parser!(u64).range(1..=MESSAGES_MAX))]
     pub(crate) messages: u64,

@@ -259,9 +259,15 @@ async fn replicate(args: &DemoArgs, progress: &Progress) -> Result<Report, Error
         East::Region(_) => "both regions are closed; auditing every entry on their bookies",
         East::Pulsar { .. } => "west is closed; auditing every entry on its bookies and in Pulsar",
     });
+    let [published, _, acknowledged] = totals(&pipelines);
     let mut topics = Vec::new();
     for (pipeline, outcome) in pipelines.into_iter().zip(outcomes) {
-        topics.push(examine(pipeline, outcome).await?);
+        tokio::select! {
+            report = examine(pipeline, outcome) => topics.push(report?),
+            () = interrupt.wait() => {
+                return Err(Error::Interrupted { published, acknowledged, kept: args.data.clone() });
+            }
+        }
     }
     Ok(Report::new(topics))
 }
