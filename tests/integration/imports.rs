@@ -1,4 +1,4 @@
-//! The root package's modules form layers and have no import cycles.
+//! The modules of the root package and of the Pulsar client form layers and have no import cycles.
 //!
 //! A module and its own submodules count as one unit, so only imports between siblings are edges.
 
@@ -11,6 +11,8 @@ const LAYERS: [&str; 12] = [
     "error", "pattern", "region", "peer", "source", "manager", "config", "admin", "control",
     "http", "daemon", "cli",
 ];
+const PULSAR_LAYERS: [&str; 8] =
+    ["wire", "client", "read", "remote", "source", "failover", "checks", "policies"];
 
 /// A path from the crate root.
 type Name = Vec<String>;
@@ -102,18 +104,29 @@ fn cyclic(mut graph: Graph) -> Vec<String> {
     }
 }
 
-#[test]
-fn modules_are_layered_and_have_no_cycles() {
-    let mut imports = Imports::new();
-    read_modules(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../src"), &[], &mut imports);
+/// Checks the submodules of `parent`, whose files are in `directory`.
+fn assert_layered(directory: &str, parent: &[String], layers: &[&str]) {
+    let mut imports = Imports::from([(Name::new(), Vec::new())]);
+    read_modules(&Path::new(env!("CARGO_MANIFEST_DIR")).join(directory), parent, &mut imports);
     let graph = sibling_graph(&imports);
-    assert!(graph[&vec!["control".to_owned()]].contains(&vec!["admin".to_owned()]), "{graph:?}");
-    for (index, layer) in LAYERS.iter().enumerate() {
-        let mut used = graph.get(&vec![layer.to_string()]).into_iter().flatten();
-        let above = used.find(|module| LAYERS[index..].contains(&module[0].as_str()));
-        assert_eq!(above, None, "{layer} imports from a higher layer");
+    let layers = Vec::from_iter(layers.iter().map(|it| [parent, &[it.to_string()]].concat()));
+    assert!(graph.contains_key(&layers[layers.len() - 1]), "no import was found: {graph:?}");
+    for (index, layer) in layers.iter().enumerate() {
+        let mut used = graph.get(layer).into_iter().flatten();
+        let above = used.find(|module| layers[index..].contains(module));
+        assert_eq!(above, None, "{layer:?} imports from a higher layer");
     }
     assert_eq!(cyclic(graph), [""; 0]);
+}
+
+#[test]
+fn modules_are_layered_and_have_no_cycles() {
+    assert_layered("../src", &[], &LAYERS);
+}
+
+#[test]
+fn pulsar_modules_are_layered_and_have_no_cycles() {
+    assert_layered("../replicator/src/pulsar", &["pulsar".to_owned()], &PULSAR_LAYERS);
 }
 
 #[test]

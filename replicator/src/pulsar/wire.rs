@@ -96,7 +96,7 @@ fn put_command(out: &mut impl BufMut, command: Command, message_bytes: usize) {
 
 /// Packets for one vectored write. Long payloads leave from where they are stored.
 #[derive(Default)]
-pub(super) struct Packets {
+pub(crate) struct Packets {
     copied: Vec<u8>,
     /// Each with the place in `copied` before which it belongs.
     shared: Vec<(usize, Bytes)>,

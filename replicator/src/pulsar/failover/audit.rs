@@ -17,7 +17,7 @@ use super::subscriptions::Positions;
 use super::topic::Topic;
 use crate::message::Facts;
 use crate::pulsar::PulsarError;
-use crate::pulsar::source::Ledgers;
+use crate::pulsar::client::ledgers::Ledgers;
 use crate::verify::Digest;
 
 /// The entries that are looked for by content, at about 70 bytes each. Further ones count as missing.

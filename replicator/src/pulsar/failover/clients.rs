@@ -1,10 +1,7 @@
 //! The applications that are using a topic.
 
-use std::collections::BTreeMap;
-
-use serde_json::Value;
-
-use crate::pulsar::error::one_line;
+use crate::pulsar::client::admin::{Client, SubscriptionStats, TopicStats};
+use crate::pulsar::source::RECORD_PROPERTY;
 
 /// A topic's clients other than georepl and the broker itself. Each has its name and its address.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -24,38 +21,37 @@ pub struct Clients {
 }
 
 impl Clients {
-    /// From a topic's `stats`, and whether each subscription is durable and no anchor.
-    pub(super) fn of(stats: &Value, durable: BTreeMap<String, bool>) -> Self {
-        let applications = |clients: &Value, name: &str| {
-            let text = |it: &Value| one_line(it.as_str().unwrap_or("?"));
-            let all = clients.as_array().into_iter().flatten();
-            let others = all.filter(|it| !text(&it["clientVersion"]).contains("georepl"));
-            Vec::from_iter(others.map(|it| {
-                format!("{} at {}", text(&it[name]), text(&it["address"]).trim_start_matches('/'))
-            }))
+    pub(super) fn of(stats: &TopicStats) -> Self {
+        let mut clients = Self {
+            producers: applications(&stats.producers).collect(),
+            transactions: stats.open_transactions,
+            inbound: stats.inbound.clone().into_iter().collect(),
+            ..Self::default()
         };
-        let subscriptions = stats["subscriptions"].as_object().into_iter().flatten();
-        let consumers = subscriptions.filter(|it| it.0 != "__compaction").flat_map(|(name, it)| {
-            applications(&it["consumers"], "consumerName").into_iter().map(|it| (name.clone(), it))
-        });
-        let replication = stats["replication"].as_object().into_iter().flatten();
-        let inbound = replication.filter_map(|(cluster, it)| {
-            Some((
-                one_line(cluster),
-                one_line(it["inboundConnection"].as_str()?.trim_start_matches('/')),
-            ))
-        });
-        Self {
-            inbound: inbound.collect(),
-            others: durable.iter().filter(|it| !it.1).map(|it| it.0.clone()).collect(),
-            producers: applications(&stats["publishers"], "producerName"),
-            consumers: consumers.collect(),
-            subscriptions: durable
-                .into_iter()
-                .filter(|it| it.1 && it.0 != "__compaction")
-                .map(|it| it.0)
-                .collect(),
-            transactions: stats["ongoingTxnCount"].as_u64().unwrap_or(0),
+        for (name, subscription) in &stats.subscriptions {
+            if name == "__compaction" {
+                continue;
+            }
+            let consumers = applications(&subscription.consumers);
+            clients.consumers.extend(consumers.map(|consumer| (name.clone(), consumer)));
+            match is_carried(name, subscription) {
+                true => clients.subscriptions.push(name.clone()),
+                false => clients.others.push(name.clone()),
+            }
         }
+        clients
     }
+}
+
+fn applications(clients: &[Client]) -> impl Iterator<Item = String> {
+    clients.iter().filter(|it| !it.is_georepl).map(|it| format!("{} at {}", it.name, it.address))
+}
+
+/// Whether a subscription is durable, and is no anchor.
+pub(super) fn is_carried(name: &str, subscription: &SubscriptionStats) -> bool {
+    // A new anchor has its consumer before its record.
+    let has_our_consumer = subscription.consumers.first().is_some_and(|it| it.is_georepl);
+    let is_new_anchor = name.contains("georepl.") && has_our_consumer;
+    let is_anchor = is_new_anchor || subscription.properties.contains_key(RECORD_PROPERTY);
+    subscription.is_durable && !is_anchor
 }

@@ -17,10 +17,10 @@ use std::ops::Range;
 use georepl_cursor::{Place, Position};
 use georepl_storage::EntryId;
 
-pub use super::acked::Acked;
 use super::runs::Runs;
-pub use crate::pulsar::source::Ledgers;
-use crate::pulsar::source::ORIGIN;
+pub use crate::pulsar::client::acked::Acked;
+pub use crate::pulsar::client::ledgers::Ledgers;
+use crate::pulsar::client::ledgers::ORIGIN;
 
 /// One subscription of one partition.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

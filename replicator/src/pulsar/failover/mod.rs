@@ -1,6 +1,5 @@
 //! Carries subscription positions to a Pulsar remote, so that consumers can fail over.
 
-mod acked;
 mod runs;
 
 #[doc(hidden)]

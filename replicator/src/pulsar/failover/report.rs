@@ -3,8 +3,8 @@
 use georepl_cursor::Place;
 use serde::{Deserialize, Serialize};
 
-use super::acked::Acked;
-use crate::pulsar::source::{Ledgers, ORIGIN};
+use crate::pulsar::client::acked::Acked;
+use crate::pulsar::client::ledgers::{Ledgers, ORIGIN};
 
 /// The result of syncing one subscription. The places are in the source topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -98,7 +98,7 @@ pub(super) mod place_text {
     use serde::de::Error;
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-    use crate::pulsar::source::parse_place;
+    use crate::pulsar::client::ledgers::parse_place;
 
     pub(crate) fn serialize<S: Serializer>(
         place: &Option<Place>,
@@ -110,7 +110,7 @@ pub(super) mod place_text {
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
         from: D,
     ) -> Result<Option<Place>, D::Error> {
-        let place = parse_place(&serde_json::Value::deserialize(from)?);
+        let place = serde_json::Value::deserialize(from)?.as_str().and_then(parse_place);
         place.map(Some).ok_or_else(|| D::Error::custom("expected LEDGER:ENTRY"))
     }
 }

@@ -10,7 +10,7 @@ use super::origin::TopicStart;
 use super::topic::Topic;
 use crate::message::Facts;
 use crate::pulsar::PulsarError;
-use crate::pulsar::source::Ledgers;
+use crate::pulsar::client::ledgers::Ledgers;
 use crate::verify::{Digest, OTHERS_MAX, RESTORED_MAX};
 
 /// The restored entries at the start of a topic, by content. Of equal ones it has the last.

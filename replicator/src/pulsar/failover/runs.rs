@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use georepl_cursor::{Place, Position};
 
-use super::acked::Acked;
+use crate::pulsar::client::acked::Acked;
 
 /// What a scan of one topic has found and the remote subscription has not acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

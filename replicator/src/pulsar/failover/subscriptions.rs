@@ -6,12 +6,14 @@ use std::ops::Range;
 
 use georepl_cursor::{Place, Position};
 
-use super::acked::Acked;
-use super::clients::Clients;
+use super::clients::{Clients, is_carried};
 use super::origin::TopicStart;
 use super::report::{Failover, Synced};
-use super::topic::{Cursors, Topic};
-use crate::pulsar::source::{Ledgers, ORIGIN, not_loaded};
+use super::topic::Topic;
+use crate::pulsar::client::acked::Acked;
+use crate::pulsar::client::admin::{InternalStats, TopicStats, found};
+use crate::pulsar::client::ledgers::{Ledgers, ORIGIN};
+use crate::pulsar::source::not_loaded;
 use crate::pulsar::{PulsarCursor, PulsarError, PulsarRemote, PulsarSource};
 
 /// The applications' subscriptions of one partition at the source.
@@ -141,7 +143,7 @@ impl From<BTreeMap<String, Place>> for Positions {
 impl Subscriptions {
     /// Sends no request.
     pub fn of(source: &PulsarSource, topic: &str) -> Self {
-        let topic = Topic { cluster: source.cluster.clone(), name: topic.into() };
+        let topic = Topic::at_source(source, topic);
         let replicators = source.replicator_cursor("");
         Self { topic, is_wanted: BTreeMap::new(), replicators, anchor: None, created_ms: 0 }
     }
@@ -157,15 +159,15 @@ impl Subscriptions {
     /// # Errors
     /// The admin API is unreachable or rejects the request.
     pub async fn positions(&mut self) -> Result<Positions, PulsarError> {
-        self.select(self.topic.cursors().await?).await
+        self.select(&self.topic.internal_stats().await?).await
     }
 
     /// `None` for a partition that no client has used.
     #[doc(hidden)]
     pub async fn clients(&mut self) -> Result<Option<Clients>, PulsarError> {
-        let Some(stats) = self.topic.stats_if_used().await? else { return Ok(None) };
-        (self.is_wanted, self.created_ms) = Topic::subscriptions_in(&stats);
-        Ok(Some(Clients::of(&stats, self.is_wanted.clone())))
+        let Some(stats) = found(self.topic.stats().await)? else { return Ok(None) };
+        self.on_stats(&stats);
+        Ok(Some(Clients::of(&stats)))
     }
 
     /// Whether an open transaction has acknowledged entries of a subscription.
@@ -177,12 +179,12 @@ impl Subscriptions {
     /// Makes the partition refuse all further messages.
     #[doc(hidden)]
     pub async fn terminate(&self) -> Result<(), PulsarError> {
-        self.topic.terminate().await
+        Ok(self.topic.admin().terminate(&self.topic.name).await?)
     }
 
     /// The names of the [`positions`](Self::positions). A partition that no client has used has none.
     pub(crate) async fn names(mut self) -> Result<Vec<String>, PulsarError> {
-        if self.topic.existing().await?.is_empty() {
+        if self.topic.cursor_names().await?.is_empty() {
             return Ok(Vec::new());
         }
         Ok(self.positions().await?.mark_deletes.into_keys().collect())
@@ -195,7 +197,7 @@ impl Subscriptions {
         remote: &PulsarRemote,
         topic: &str,
     ) -> Result<usize, PulsarError> {
-        let there = Topic { cluster: remote.cluster.clone(), name: topic.into() };
+        let there = Topic::at_remote(remote, topic);
         let names = self.names().await?;
         for name in &names {
             there.require_granted(name).await?;
@@ -206,26 +208,35 @@ impl Subscriptions {
     /// Waits for the cursor's next periodic survey, and takes the positions from its response.
     #[doc(hidden)]
     pub async fn surveyed(&mut self, cursor: &PulsarCursor) -> Result<Positions, PulsarError> {
-        let cursors = match cursor.surveys().recv().await {
-            Ok(Some(stats)) => self.topic.cursors_in(&stats)?,
-            Ok(None) | Err(_) => self.topic.cursors().await?,
-        };
-        self.select(cursors).await
+        match cursor.surveys().recv().await {
+            Ok(Some(stats)) => self.select(&stats).await,
+            Ok(None) | Err(_) => self.positions().await,
+        }
     }
 
-    async fn select(&mut self, cursors: Cursors) -> Result<Positions, PulsarError> {
-        let Cursors { ledgers, mut acked, is_compacted } = cursors;
+    fn on_stats(&mut self, stats: &TopicStats) {
+        let subscriptions = stats.subscriptions.iter();
+        self.is_wanted =
+            subscriptions.map(|(name, it)| (name.clone(), is_carried(name, it))).collect();
+        self.created_ms = stats.created_ms;
+    }
+
+    async fn select(&mut self, stats: &InternalStats) -> Result<Positions, PulsarError> {
+        let (ledgers, is_compacted) = (stats.ledgers.clone(), stats.is_compacted);
+        let mut acked = BTreeMap::from_iter(
+            stats.cursors.iter().map(|(name, it)| (name.clone(), it.acked.clone())),
+        );
         acked
             .retain(|name, _| !INTERNAL.contains(&&**name) && !name.starts_with(&self.replicators));
         acked.retain(|name, _| self.anchor.as_ref() != Some(name));
         if acked.keys().any(|name| !self.is_wanted.contains_key(name)) {
-            (self.is_wanted, self.created_ms) = self.topic.subscriptions().await?;
+            self.on_stats(&self.topic.stats().await?);
         }
         // A reader may have left between the two requests. A durable cursor stays.
         if acked.keys().any(|name| !self.is_wanted.contains_key(name)) {
-            let stored = self.topic.stored_cursors().await?;
+            let stored = self.topic.admin().stored_cursors(&self.topic.name).await?;
             // A new subscription follows its cursor.
-            (self.is_wanted, self.created_ms) = self.topic.subscriptions().await?;
+            self.on_stats(&self.topic.stats().await?);
             let is_hidden =
                 |it: &&String| acked.contains_key(*it) && !self.is_wanted.contains_key(*it);
             if let Some(name) = stored.iter().find(is_hidden) {
@@ -248,9 +259,9 @@ impl Subscriptions {
         synced: &BTreeMap<String, Synced>,
         replicated: Place,
     ) -> Result<Vec<Failover>, PulsarError> {
-        let Cursors { ledgers, acked, .. } = self.topic.cursors().await?;
+        let InternalStats { ledgers, cursors, .. } = self.topic.internal_stats().await?;
         let failover = |(name, synced): (&String, &Synced)| {
-            Some(synced.failover(name, acked.get(name)?, &ledgers, replicated))
+            Some(synced.failover(name, &cursors.get(name)?.acked, &ledgers, replicated))
         };
         Ok(synced.iter().filter_map(failover).collect())
     }

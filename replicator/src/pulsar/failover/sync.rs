@@ -20,9 +20,10 @@ use super::report::{Failover, Synced};
 use super::restored::Restored;
 use super::runs::Runs;
 use super::subscriptions::Positions;
-use super::topic::{Cursors, Topic};
+use super::topic::Topic;
 use crate::message::Facts;
-use crate::pulsar::source::{Ledgers, ORIGIN};
+use crate::pulsar::client::admin::{InternalStats, found};
+use crate::pulsar::client::ledgers::{Ledgers, ORIGIN};
 use crate::pulsar::wire::ServerError;
 use crate::pulsar::{PulsarError, PulsarRemote, PulsarSource};
 
@@ -82,7 +83,7 @@ struct Pending {
 impl SubscriptionSync {
     /// For the remote's `topic`, whose copies came from the cluster `sender`.
     pub fn new(remote: &PulsarRemote, topic: &str, sender: &str) -> Self {
-        let remote = Topic { cluster: remote.cluster.clone(), name: topic.into() };
+        let remote = Topic::at_remote(remote, topic);
         let (echoes, machines, audits, next_audit) = Default::default();
         Self {
             remote,
@@ -110,7 +111,7 @@ impl SubscriptionSync {
     /// `remote_name` is the remote's cluster name.
     #[must_use]
     pub fn two_way(self, source: &PulsarSource, topic: &str, remote_name: &str) -> Self {
-        let topic = Topic { cluster: source.cluster.clone(), name: topic.into() };
+        let topic = Topic::at_source(source, topic);
         Self { echoes: Some((topic, remote_name.into())), ..self }
     }
 
@@ -126,8 +127,8 @@ impl SubscriptionSync {
     #[doc(hidden)]
     pub async fn create_all(&self, subscriptions: &[&str]) -> Result<(), PulsarError> {
         Box::pin(self.remote.cluster.require_admin(&self.remote.name)).await?;
-        let existing = self.remote.existing().await?;
-        for name in subscriptions.iter().filter(|name| !existing.contains_key(**name)) {
+        let existing = self.remote.cursor_names().await?;
+        for name in subscriptions.iter().filter(|name| !existing.contains(**name)) {
             self.remote.subscribe(name).await?;
         }
         Ok(())
@@ -156,10 +157,9 @@ impl SubscriptionSync {
     /// The applications that use the remote's topic.
     #[doc(hidden)]
     pub async fn clients(&mut self) -> Result<Clients, PulsarError> {
-        let Some(stats) = self.remote.stats_if_used().await? else { return Ok(Clients::default()) };
-        let (durable, created_ms) = Topic::subscriptions_in(&stats);
-        self.created_ms.get_or_insert(created_ms);
-        Ok(Clients::of(&stats, durable))
+        let Some(stats) = found(self.remote.stats().await)? else { return Ok(Clients::default()) };
+        self.created_ms.get_or_insert(stats.created_ms);
+        Ok(Clients::of(&stats))
     }
 
     /// Restarts the time that each of the remote's subscriptions has been idle, as a consumer would.
@@ -357,11 +357,11 @@ impl SubscriptionSync {
         synced: &BTreeMap<String, Synced>,
     ) -> Result<Ledgers, PulsarError> {
         Box::pin(self.remote.cluster.require_admin(&self.remote.name)).await?;
-        let Cursors { ledgers, mut acked, .. } = self.remote.cursors().await?;
+        let InternalStats { ledgers, mut cursors, .. } = self.remote.internal_stats().await?;
         let ranges = |name: &str| positions.acked.get(name).map(|it| it.ranges.clone());
         for &name in pending.keys() {
             let individual = ranges(name).unwrap_or_default();
-            match (acked.remove(name), self.machines.get_mut(name)) {
+            match (cursors.remove(name).map(|it| it.acked), self.machines.get_mut(name)) {
                 (Some(acked), Some(machine)) => {
                     machine.on_individual(individual, Vec::new());
                     if machine.on_cursor(acked) {
@@ -386,7 +386,7 @@ impl SubscriptionSync {
             (Side::Source, topic, (&**name, TopicStart::default()), positions.ledgers.end())
         });
         if self.created_ms.is_none() && ledgers.last().is_some() {
-            self.created_ms = Some(self.remote.subscriptions().await?.1);
+            self.created_ms = Some(self.remote.stats().await?.created_ms);
         }
         let start = positions.start.at_remote(self.created_ms.unwrap_or(0));
         let copies = (Side::Remote, &self.remote, (&*self.sender, start), ledgers.end());

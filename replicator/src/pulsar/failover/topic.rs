@@ -1,6 +1,6 @@
 //! The requests that a subscription sync makes about one topic.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,99 +9,65 @@ use bytes::Bytes;
 use georepl_cursor::{Place, Position};
 use georepl_storage::Mailbox;
 use hyper::{Method, StatusCode};
-use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
 
-use super::acked::Acked;
 use super::machine::Scanned;
 use super::origin::TopicStart;
 use crate::message::{Facts, Frame};
 use crate::partition::partition_of;
-use crate::pulsar::admin::{Admin, Reply, topic_path};
-use crate::pulsar::cluster::Cluster;
-use crate::pulsar::connection::{Heard, Seat};
-use crate::pulsar::consumer::{EXCLUSIVE, FAILOVER, KEY_SHARED, SHARED, Subscribe};
-use crate::pulsar::error::{PulsarError, Remedy};
-use crate::pulsar::reader::{Reader, THROTTLED};
-use crate::pulsar::source::{
-    Content, Internals, Ledgers, ORIGIN, RECORD_PROPERTY, Scanner, id_before, parse_place,
-    place_after, subscription,
+use crate::pulsar::client::acked::Acked;
+use crate::pulsar::client::admin::{
+    Admin, AdminError, InternalStats, TopicStats, found, topic_resource,
 };
-use crate::pulsar::subscription::{Subscriber, required_role};
+use crate::pulsar::client::broker_text::required_role;
+use crate::pulsar::client::cluster::Cluster;
+use crate::pulsar::client::connection::{Heard, Seat};
+use crate::pulsar::client::consumer::{EXCLUSIVE, FAILOVER, KEY_SHARED, SHARED, Subscribe};
+use crate::pulsar::client::error::{PulsarError, Remedy};
+use crate::pulsar::client::ledgers::{Ledgers, ORIGIN, id_before, place_after};
+use crate::pulsar::read::reader::{Reader, THROTTLED};
+use crate::pulsar::read::subscription::Subscriber;
+use crate::pulsar::source::{Bookies, Content, Scanner, subscription};
 use crate::pulsar::wire::{MessageId, ServerError};
+use crate::pulsar::{PulsarRemote, PulsarSource};
 
 pub(super) struct Topic {
     pub(super) cluster: Arc<Cluster>,
     pub(super) name: String,
-}
-
-/// A topic's ledgers, and its cursors by name.
-pub(super) struct Cursors {
-    pub(super) ledgers: Ledgers,
-    pub(super) acked: BTreeMap<String, Acked>,
-    pub(super) is_compacted: bool,
+    bookies: Option<Arc<Bookies>>,
 }
 
 impl Topic {
-    pub(super) async fn cursors(&self) -> Result<Cursors, PulsarError> {
-        self.cursors_in(&self.get("internalStats").await?)
-    }
-
-    /// The cursors by name. A partition that no client has used has none.
-    pub(super) async fn existing(&self) -> Result<BTreeMap<String, Acked>, PulsarError> {
-        match self.exchange(Method::GET, "internalStats", Value::Null).await? {
-            Reply { status: StatusCode::NOT_FOUND, .. } => Ok(BTreeMap::new()),
-            reply => Ok(self.cursors_in(&reply.ok()?)?.acked),
+    pub(super) fn at_source(source: &PulsarSource, name: &str) -> Self {
+        Self {
+            cluster: source.cluster.clone(),
+            name: name.into(),
+            bookies: source.bookies.get().cloned(),
         }
     }
 
-    pub(super) fn cursors_in(&self, stats: &Value) -> Result<Cursors, PulsarError> {
-        let incomplete =
-            || PulsarError::Unfit(format!("{} has incomplete internal stats", self.name));
-        let Internals { ledgers, is_compacted, .. } =
-            Internals::parse(stats).ok_or_else(incomplete)?;
-        let cursors = stats["cursors"].as_object().into_iter().flatten();
-        let acked =
-            cursors.filter_map(|(name, cursor)| Some((decoded(name), parse_acked(cursor)?)));
-        Ok(Cursors { ledgers, acked: acked.collect(), is_compacted })
+    pub(super) fn at_remote(remote: &PulsarRemote, name: &str) -> Self {
+        Self { cluster: remote.cluster.clone(), name: name.into(), bookies: None }
     }
 
-    /// The subscriptions, whether each is durable and no anchor, and the topic's creation time in Unix milliseconds.
-    pub(super) async fn subscriptions(&self) -> Result<(BTreeMap<String, bool>, u64), PulsarError> {
-        Ok(Self::subscriptions_in(&self.stats().await?))
+    pub(super) fn admin(&self) -> Admin<'_> {
+        self.cluster.limited_admin()
     }
 
-    pub(super) fn subscriptions_in(stats: &Value) -> (BTreeMap<String, bool>, u64) {
-        let all = stats["subscriptions"].as_object().into_iter().flatten();
-        let all = all.map(|(name, it)| {
-            // A new anchor has its consumer before its record.
-            let client = it["consumers"][0]["clientVersion"].as_str().unwrap_or_default();
-            let is_anchor = it["subscriptionProperties"][RECORD_PROPERTY].is_string()
-                || (name.contains("georepl.") && client.contains("georepl"));
-            (name.clone(), !is_anchor && (it["isDurable"] == true || it["durable"] == true))
-        });
-        (all.collect(), stats["topicCreationTimeStamp"].as_u64().unwrap_or(0))
+    pub(super) async fn stats(&self) -> Result<TopicStats, AdminError> {
+        self.admin().stats(&self.name).await
     }
 
-    /// `None` if the topic does not exist, or is a partition that no client has used.
-    pub(super) async fn stats_if_used(&self) -> Result<Option<Value>, PulsarError> {
-        match self.exchange(Method::GET, "stats?subscriptionBacklogSize=false", Value::Null).await?
-        {
-            Reply { status: StatusCode::NOT_FOUND, .. } => Ok(None),
-            reply => reply.ok().map(Some),
-        }
+    pub(super) async fn internal_stats(&self) -> Result<InternalStats, AdminError> {
+        self.admin().internal_stats(&self.name).await
     }
 
-    pub(super) async fn terminate(&self) -> Result<(), PulsarError> {
-        self.exchange(Method::POST, "terminate", Value::Null).await?.ok().map(drop)
-    }
-
-    /// The cursors in the metadata store, which are the durable ones.
-    pub(super) async fn stored_cursors(&self) -> Result<Vec<String>, PulsarError> {
-        let info = self.get("internal-info").await?;
-        let cursors = info["cursors"].as_object().into_iter().flatten();
-        Ok(cursors.map(|(name, _)| decoded(name)).collect())
+    /// A partition that no client has used has none.
+    pub(super) async fn cursor_names(&self) -> Result<BTreeSet<String>, AdminError> {
+        let stats = found(self.internal_stats().await)?;
+        Ok(stats.into_iter().flat_map(|it| it.cursors.into_keys()).collect())
     }
 
     /// Creates a missing subscription at the earliest entry.
@@ -115,29 +81,34 @@ impl Topic {
         }
         // The admin API creates it at the end and then moves it, and leaves it there if that fails.
         let earliest = json!({ "ledgerId": -1, "entryId": -1 });
-        let reply = self.exchange(Method::PUT, &resource_of(name), earliest).await;
-        reply.iter().try_for_each(|it| require_granted(name, it))?;
+        let path = self.subscription_path(name)?;
+        let Err(error) = self.admin().call(Method::PUT, &path, &earliest).await else {
+            return Ok(());
+        };
+        require_granted(name, &error)?;
         // A conflict means that it exists.
-        let created = reply.and_then(|it| {
-            if it.status == StatusCode::CONFLICT { Ok(Value::Null) } else { it.ok() }
-        });
-        if created.is_err() {
-            // It does not delete a subscription that has a consumer.
-            let _ = self.exchange(Method::DELETE, &resource_of(name), Value::Null).await;
+        if error.has_status(StatusCode::CONFLICT) {
+            return Ok(());
         }
-        created.map(drop)
+        // It does not delete a subscription that has a consumer.
+        let _ = self.admin().call(Method::DELETE, &path, &Value::Null).await;
+        Err(error.into())
     }
 
     /// Fails if the role may not use a subscription, which need not exist.
     pub(super) async fn require_granted(&self, name: &str) -> Result<(), PulsarError> {
-        let resource = format!("{}/properties", resource_of(name));
-        let reply = self.exchange(Method::GET, &resource, Value::Null).await?;
-        require_granted(name, &reply)?;
-        if reply.status.is_server_error() { reply.ok().map(drop) } else { Ok(()) }
+        let path = format!("{}/properties", self.subscription_path(name)?);
+        let Err(error) = self.admin().get(&path).await else { return Ok(()) };
+        require_granted(name, &error)?;
+        match error {
+            AdminError::Rejected(rejection) if !rejection.status.is_server_error() => Ok(()),
+            error => Err(error.into()),
+        }
     }
 
     pub(super) async fn is_withheld(&self, at: Position) -> Result<bool, PulsarError> {
-        let reply = self.exchange(Method::GET, &Content::resource(at), Value::Null).await?;
+        let path = topic_resource(&self.name, &Content::resource(at))?;
+        let reply = self.admin().request(Method::GET, &path, &Value::Null).await?;
         Ok(Content::of(reply)? == Content::Withheld)
     }
 
@@ -146,16 +117,18 @@ impl Topic {
     pub(super) async fn ack_through(&self, name: &str, last: Position) -> Result<(), PulsarError> {
         let partition = partition_of(&self.name).map_or(-1, |(_, index)| i64::from(index));
         let id = json!({ "ledgerId": last.ledger.get(), "entryId": last.entry.get(), "partitionIndex": partition });
-        let resource = format!("{}/expireMessages", resource_of(name));
-        let reply = self.exchange(Method::POST, &resource, id).await?;
-        require_granted(name, &reply)?;
-        match reply.status {
-            // Another expiry is in progress. The caller checks the cursor.
-            StatusCode::CONFLICT => Ok(()),
-            // With `lazyCursorRecovery`, only a consumer makes the broker load the subscription.
-            StatusCode::NOT_FOUND => self.attach(name).await?.leave().await,
-            _ => reply.ok().map(drop),
+        let path = format!("{}/expireMessages", self.subscription_path(name)?);
+        let Err(error) = self.admin().call(Method::POST, &path, &id).await else { return Ok(()) };
+        require_granted(name, &error)?;
+        // Another expiry is in progress. The caller checks the cursor.
+        if error.has_status(StatusCode::CONFLICT) {
+            return Ok(());
         }
+        // With `lazyCursorRecovery`, only a consumer makes the broker load the subscription.
+        if error.has_status(StatusCode::NOT_FOUND) {
+            return self.attach(name).await?.leave().await;
+        }
+        Err(error.into())
     }
 
     /// Sends individual acknowledgements as a consumer that receives nothing.
@@ -172,8 +145,7 @@ impl Topic {
     }
 
     pub(super) async fn has_pending_acks(&self, name: &str) -> Result<bool, PulsarError> {
-        let _turn = self.cluster.openings.acquire().await;
-        Admin::of(&self.cluster.config)?.has_pending_acks(&self.name, name).await
+        Ok(self.admin().has_pending_acks(&self.name, name).await?)
     }
 
     /// The batches at the start of a backlog of which the subscription has acknowledged a part. Only
@@ -204,16 +176,13 @@ impl Topic {
             if timeout(QUIET, mailbox.recv_into(&mut news)).await.is_ok() {
                 heard_at = Instant::now();
             } else {
-                let stats = &self.stats().await?["subscriptions"][name];
-                let consumers = &stats["consumers"];
-                if !consumers[1].is_null() {
+                let stats = self.stats().await?.subscriptions.remove(name);
+                if stats.as_ref().is_some_and(|it| it.consumers.len() > 1) {
                     let message = "another consumer is connected".into();
                     return Err(PulsarError::Server { code: ServerError::ConsumerBusy, message });
                 }
                 // No consumer can have received more than its limit of unacknowledged messages.
-                if consumers[0]["blockedConsumerOnUnackedMsgs"] == true
-                    || stats["blockedSubscriptionOnUnackedMsgs"] == true
-                {
+                if stats.is_some_and(|it| it.is_blocked) {
                     awaited.clear();
                 } else if heard_at.elapsed() >= self.cluster.config.request_timeout {
                     return Err(PulsarError::link(address, THROTTLED));
@@ -242,7 +211,7 @@ impl Topic {
         if next(from).is_none() {
             return Ok(None);
         }
-        if self.stats().await?["ongoingTxnCount"].as_u64().unwrap_or(0) == 0 {
+        if self.stats().await?.open_transactions == 0 {
             // A transaction may have been committed since the scan.
             let mut first = None;
             let visit = |entry: Scanned, _: &Facts<'_>| {
@@ -258,10 +227,6 @@ impl Topic {
             from = Place::after(entry);
         }
         Ok(next(from))
-    }
-
-    async fn stats(&self) -> Result<Value, PulsarError> {
-        self.get("stats?subscriptionBacklogSize=false").await
     }
 
     /// Connects a consumer that receives nothing.
@@ -315,8 +280,9 @@ impl Topic {
         let after = if is_compacted && from == ORIGIN { MessageId::NONE } else { id_before(from) };
         let mut reader = Reader::open(&mut subscriber, after).await?;
         Box::pin(reader.correct_end(&self.name)).await?;
-        let reader = Scanner::new(&self.cluster, &self.name, reader);
-        let mut reader = if is_compacted { reader.without_bookies() } else { reader };
+        // The bookies would fill the holes of the compacted ledger.
+        let bookies = self.bookies.as_ref().filter(|_| !is_compacted);
+        let mut reader = Scanner::new(&self.cluster, bookies, &self.name, reader);
         loop {
             let entries = reader.read().await?;
             let is_last = entries.last().is_none_or(|(id, _)| place_after(*id) >= to);
@@ -330,30 +296,21 @@ impl Topic {
         }
     }
 
-    async fn get(&self, resource: &str) -> Result<Value, PulsarError> {
-        self.exchange(Method::GET, resource, Value::Null).await?.ok()
-    }
-
-    async fn exchange(
-        &self,
-        method: Method,
-        resource: &str,
-        body: Value,
-    ) -> Result<Reply, PulsarError> {
-        let _turn = self.cluster.openings.acquire().await;
-        let path = format!("persistent/{}/{resource}", topic_path(&self.name)?);
-        let body = if body.is_null() { String::new() } else { body.to_string() };
-        Admin::of(&self.cluster.config)?.request(method, &path, body).await
+    /// The admin API decodes a subscription's name twice.
+    fn subscription_path(&self, name: &str) -> Result<String, PulsarError> {
+        let name = utf8_percent_encode(name, NON_ALPHANUMERIC).to_string();
+        topic_resource(&self.name, &subscription(&name))
     }
 }
 
-fn require_granted(name: &str, reply: &Reply) -> Result<(), PulsarError> {
-    let reason = reply.body["reason"].as_str();
+fn require_granted(name: &str, error: &AdminError) -> Result<(), PulsarError> {
+    let AdminError::Rejected(rejection) = error else { return Ok(()) };
+    let reason = rejection.reason.as_deref();
     let remedy = match reason.and_then(required_role) {
         Some(_) => {
             "subscription_auth_mode=Prefix allows that only to an administrator of the tenant"
         }
-        None if reply.is_denied() && reason.is_some() => {
+        None if rejection.is_denial() && reason.is_some() => {
             "grant it consume, and add it to the subscription's roles if that has any"
         }
         None => return Ok(()),
@@ -368,15 +325,6 @@ fn is_refusal(error: &PulsarError) -> bool {
     error.is(ServerError::SubscriptionNotFound) || error.is_consumer_limit()
 }
 
-fn decoded(cursor: &str) -> String {
-    percent_decode_str(&cursor.replace('+', " ")).decode_utf8_lossy().into_owned()
-}
-
-/// The admin API decodes a subscription's name twice.
-fn resource_of(name: &str) -> String {
-    subscription(&utf8_percent_encode(name, NON_ALPHANUMERIC).to_string())
-}
-
 fn visit_entry(
     id: MessageId,
     entry: Bytes,
@@ -387,17 +335,6 @@ fn visit_entry(
     let facts = frame.facts().ok()?;
     let (at, origin) = (place_after(id).entry_before()?, start.origin(&facts, other));
     Some(visit(Scanned { at, origin, publish_time_ms: facts.publish_time() }, &facts))
-}
-
-/// Pulsar prints the individual acknowledgements as `[(3:1..3:5],(4:-1..4:2]]`.
-fn parse_acked(cursor: &Value) -> Option<Acked> {
-    let range = |text: &str| {
-        let (start, end) = text.split_once('(')?.1.split_once("..")?;
-        Some(parse_place(&start.into())?..parse_place(&end.into())?)
-    };
-    let ranges = cursor["individuallyDeletedMessages"].as_str().unwrap_or_default();
-    let ranges = ranges.split(']').filter_map(range).collect();
-    Some(Acked::new(parse_place(&cursor["markDeletePosition"])?, ranges))
 }
 
 const ACKS_PER_COMMAND: usize = 1_000;

@@ -14,7 +14,7 @@ use super::table::{
     self, DEFAULT_RETENTION, Kind, RETENTION, SUBSCRIPTION_PROPERTIES, TENANT_ADMIN, UNREADABLE,
     digest, split,
 };
-use super::{Policies, PolicyFinding, PolicyOutcome, Resource, Rules, Settings, with_remedy};
+use super::{Policies, PolicyFinding, PolicyOutcome, Resource, Rules, Settings};
 use crate::pulsar::PulsarError;
 
 fn is_pending(finding: &PolicyFinding) -> bool {
@@ -122,7 +122,7 @@ impl Change<'_> {
     async fn read(&self) -> Result<Option<State>, PulsarError> {
         let state = self.policies.state(self.resource, self.rules.permissions, None).await;
         let is_wanted = |name: &str, value: &Value| self.source.get(name) == Some(value);
-        let state = state.map_err(with_remedy)?;
+        let state = state?;
         Ok(state.map(|it| State { settings: it.with_defaults(is_wanted), ..it }))
     }
 
@@ -225,8 +225,10 @@ impl Change<'_> {
             && !(self.source.contains_key(RETENTION) || self.remote.contains_key(RETENTION))
             && steps.iter().any(|it| retention_field(&it.setting).is_some())
         {
-            own_retention =
-                policies.find(&format!("namespaces/{}/{RETENTION}", resource.namespace()?)).await?;
+            own_retention = policies
+                .admin()
+                .find(&format!("namespaces/{}/{RETENTION}", resource.namespace()?))
+                .await?;
         }
         for step in steps.iter_mut().filter(|it| it.outcome == PolicyOutcome::Waiting) {
             let setting = (&*step.setting, &self.source[&step.setting]);
@@ -337,7 +339,7 @@ impl Change<'_> {
                     continue;
                 }
                 Some(Err(error)) if error.is_transient() => transient.insert(error).to_string(),
-                Some(Err(error)) => with_remedy(error).to_string(),
+                Some(Err(error)) => error.to_string(),
                 _ => "the remote accepted it, but does not show it".into(),
             };
             self.findings

@@ -10,14 +10,14 @@ use super::table::{RETENTION, digest};
 use super::{Policies, Settings};
 use crate::partition::root;
 use crate::pulsar::PulsarError;
-use crate::pulsar::admin::{Admin, topic_path};
+use crate::pulsar::client::admin::topic_path;
 
 const FIELDS: [&str; 2] = ["retentionTimeInMinutes", "retentionSizeInMB"];
 
 impl Policies {
     /// The brokers' default. Only a superuser sees it.
     pub(super) async fn configured_retention(&self) -> Result<Value, PulsarError> {
-        Admin::of(&self.0.config)?.default_policy(RETENTION).await
+        Ok(self.admin().default_policy(RETENTION).await?)
     }
 
     /// The value of [`DEFAULT_RETENTION`](super::table::DEFAULT_RETENTION).
@@ -31,8 +31,8 @@ impl Policies {
         let topics = partitions.iter().map(|it| root(it)).filter(|it| !it.contains("/__"));
         for topic in BTreeSet::from_iter(topics) {
             let path = format!("persistent/{}/{RETENTION}", topic_path(topic)?);
-            let get = async |query| match self.get(&format!("{path}?{query}")).await {
-                Err(error) if error.is_transient() => Err(error),
+            let get = async |query| match self.admin().get(&format!("{path}?{query}")).await {
+                Err(error) if error.is_transient() => Err(PulsarError::from(error)),
                 found => Ok(found.unwrap_or_default()),
             };
             if get("").await?.is_null() && get("isGlobal=true").await?.is_null() {

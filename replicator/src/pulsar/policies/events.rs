@@ -12,10 +12,10 @@ use super::Settings;
 use super::table::of_topic;
 use crate::message::Frame;
 use crate::pulsar::PulsarError;
-use crate::pulsar::cluster::{Cluster, partitions};
-use crate::pulsar::reader::Reader;
-use crate::pulsar::schemas::schema_at;
-use crate::pulsar::subscription::Subscriber;
+use crate::pulsar::client::cluster::{Cluster, partitions};
+use crate::pulsar::read::reader::Reader;
+use crate::pulsar::read::subscription::Subscriber;
+use crate::pulsar::remote::schemas::schema_at;
 use crate::pulsar::wire::MessageId;
 
 /// How the key of a global policy starts.

@@ -3,13 +3,12 @@
 use hyper::{Method, StatusCode};
 use serde_json::Value;
 
-use super::read::durable;
 use super::table::{COMPACTION_CURSOR, default_quotas, split};
 use super::{Policies, Resource};
 use crate::message::unix_time_ms;
 use crate::pulsar::PulsarError;
-use crate::pulsar::admin::{Admin, QUOTAS, permitted, topic_path};
-use crate::pulsar::keeping::STATS;
+use crate::pulsar::checks::retention::Limit;
+use crate::pulsar::client::admin::{QUOTAS, TopicStats, escaped, found, permitted};
 
 /// The setting that deletes idle subscriptions.
 pub const EXPIRY: &str = "subscriptionExpirationTime";
@@ -47,9 +46,10 @@ impl Policies {
         if setting.0 == EXPIRY && *exposure != Exposure::Foreign {
             return Ok(None);
         }
-        let stats = self.find(&format!("persistent/{}/{STATS}", topic_path(partition)?)).await?;
-        let harm =
-            harm(&stats.unwrap_or_default(), setting, (exposure, has_history), unix_time_ms());
+        let Some(stats) = found(self.admin().backlog_stats(partition).await)? else {
+            return Ok(None);
+        };
+        let harm = harm(&stats, setting, (exposure, has_history), unix_time_ms());
         Ok(harm.map(|it| format!("in {partition} at the remote, {it}")))
     }
 
@@ -69,17 +69,24 @@ impl Policies {
         if own.is_some() || setting == "maxTopicsPerNamespace" {
             return Ok(own.is_some_and(relieves));
         }
-        let (admin, (head, kind)) = (Admin::of(&self.0.config)?, split(setting));
+        let (admin, (head, kind)) = (self.admin(), split(setting));
         let name = if kind.is_empty() { head } else { QUOTAS };
         let mut current = match resource {
             Resource::Namespace(_) => admin.default_policy(name).await?,
-            _ => admin.policy(resource.name(), name).await?,
+            _ => admin
+                .policies(resource.name())
+                .raw(name)
+                .await?
+                .allowed()?
+                .if_set()
+                .unwrap_or_default(),
         };
         // Other roles than a superuser see the brokers' default only through a topic.
         if let (Resource::Namespace(namespace), Value::Null, "") = (resource, &current, kind)
             && let Some(topic) = self.partitions(namespace).await?.first()
         {
-            current = admin.policy(topic, name).await?;
+            current =
+                admin.policies(topic).raw(name).await?.allowed()?.if_set().unwrap_or_default();
         }
         Ok(relieves(if kind.is_empty() { &current } else { &current[kind] }))
     }
@@ -97,16 +104,16 @@ impl Policies {
                 NO_TOPIC_POLICIES,
             ),
             (_, Some(group)) if setting == "resourcegroup" => (
-                format!("resourcegroups/{}", crate::pulsar::admin::escaped(group)),
+                format!("resourcegroups/{}", escaped(group)),
                 StatusCode::NOT_FOUND,
                 "the remote lacks the resource group; create it there",
             ),
             _ => return Ok(None),
         };
-        match self.request(Method::GET, &path, &Value::Null).await? {
+        match self.admin().request(Method::GET, &path, &Value::Null).await? {
             reply if reply.status == refusal => Ok(Some(why.into())),
             // Only a superuser may read a resource group.
-            reply => permitted(reply.ok()).map(|_| None),
+            reply => Ok(permitted(reply.ok()).map(|_| None)?),
         }
     }
 
@@ -115,7 +122,7 @@ impl Policies {
         &self,
         retention: &Value,
     ) -> Result<bool, PulsarError> {
-        let quotas = default_quotas(&Admin::of(&self.0.config)?.default_policy(QUOTAS).await?);
+        let quotas = default_quotas(&self.admin().default_policy(QUOTAS).await?);
         Ok(quotas.iter().any(|(name, quota)| exceeds_retention((name, quota), retention)))
     }
 
@@ -125,8 +132,9 @@ impl Policies {
         resource: &Resource,
         policy: &Value,
     ) -> Result<(), PulsarError> {
-        let listed =
-            permitted(self.get("bookies/all").await).unwrap_or_default().unwrap_or_default();
+        let listed = permitted(self.admin().get("bookies/all").await)
+            .unwrap_or_default()
+            .unwrap_or_default();
         let needed = policy["bookkeeperEnsemble"].as_u64().unwrap_or(0);
         let cause = match (listed["bookies"].as_array().map_or(0, |it| it.len() as u64), resource) {
             // A new namespace's first write shows a shortage, and harms no other topic.
@@ -143,32 +151,34 @@ impl Policies {
 }
 
 fn harm(
-    stats: &Value,
+    stats: &TopicStats,
     (setting, value): (&str, &Value),
     (exposure, has_history): (&Exposure, bool),
     now_ms: u64,
 ) -> Option<String> {
     let (limit, (head, kind)) = (limit(setting, value)?, split(setting));
-    let behind = durable(stats).filter(|it| it.1["msgBacklog"].as_u64() > Some(0));
+    let behind = stats.durable().filter(|(_, it)| it.has_backlog);
     let (uncompacted, behind): (Vec<_>, Vec<_>) = behind.partition(|it| it.0 == COMPACTION_CURSOR);
     // The topic's size includes the brokers' own cursors.
-    let is_full = kind == "destination_storage" && stats["backlogSize"].as_u64() >= Some(limit);
+    let is_full = kind == "destination_storage" && stats.backlog_bytes >= limit;
     let evicts = value["policy"] == "consumer_backlog_eviction";
     if !uncompacted.is_empty() && (is_full || (has_history && (evicts || kind == "message_age"))) {
         return Some(
             "the copies that await compaction count as a backlog; compact the topic there".into(),
         );
     }
-    let is_over = |(name, it): &&(&String, &Value)| match (head, exposure) {
-        _ if kind == "destination_storage" => it["backlogSize"].as_u64() >= Some(limit),
-        (_, Exposure::Live(shared)) if shared.contains(name) => false,
-        (EXPIRY, _) => it["consumers"][0].is_null(),
-        _ => {
-            let oldest_ms = it["earliestMsgPublishTimeInBacklog"].as_u64().filter(|it| *it > 0);
-            oldest_ms.is_some_and(|it| now_ms.saturating_sub(it) / 1_000 >= limit)
-        }
+    let limit = match (head, kind) {
+        (_, "destination_storage") => Limit::Bytes(limit),
+        (EXPIRY, _) => Limit::IdleTime,
+        _ => Limit::Seconds(limit),
     };
-    match behind.iter().find(is_over) {
+    // Copies are as old as their originals, but larger.
+    let is_as_at_source = |name| match exposure {
+        Exposure::Live(shared) => shared.contains(name) && !matches!(limit, Limit::Bytes(_)),
+        _ => false,
+    };
+    match behind.iter().find(|(name, it)| !is_as_at_source(name) && limit.is_reached_by(it, now_ms))
+    {
         Some((name, _)) => Some(format!(
             "the backlog of {name} exceeds it; set it there once that is consumed, or set a higher limit"
         )),
@@ -234,8 +244,9 @@ mod tests {
         ] {
             let backlog = json!({"isDurable": true, "msgBacklog": 5, "backlogSize": 500, "earliestMsgPublishTimeInBacklog": 1_000});
             let stats = json!({"backlogSize": 900, "subscriptions": {subscription: backlog}});
-            let found = harm(&stats, (setting, &value), (exposure, true), 61_000)
-                .unwrap_or_else(|| "none".into());
+            let found =
+                harm(&TopicStats::parse(&stats), (setting, &value), (exposure, true), 61_000)
+                    .unwrap_or_else(|| "none".into());
             assert!(found.contains(expected), "{subscription} {setting} {value}: {found}");
         }
     }

@@ -14,7 +14,6 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use hyper::{Method, StatusCode};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::time::Instant;
@@ -23,10 +22,10 @@ use self::events::Events;
 pub use self::hazards::{EXPIRY, Exposure};
 pub use self::provenance::Live;
 pub use self::table::{COMPACTED, HISTORY, SCHEMA_STRATEGY, TERMINATED};
-use super::address::topic_parts;
-use super::admin::{Admin, NOT_LOGGED_IN, Reply, permitted, topic_path};
-use super::cluster::Cluster;
-pub use super::recent::Recent;
+use super::client::address::topic_parts;
+use super::client::admin::{Admin, found, topic_path};
+use super::client::cluster::Cluster;
+pub use super::client::recent::Recent;
 use super::{PulsarError, PulsarRemote, PulsarSource};
 
 /// How the keys of georepl's own properties start.
@@ -115,14 +114,17 @@ pub enum PolicyOutcome {
 
 /// The settings in one cluster.
 #[derive(Clone)]
-pub struct Policies(Arc<Cluster>);
+pub struct Policies {
+    cluster: Arc<Cluster>,
+    shared: Arc<Shared>,
+}
 
 /// `None` if the namespace, or its topic `__change_events`, does not exist.
 type ByNamespace<T> = Recent<String, Result<Option<Arc<T>>, PulsarError>>;
 
 /// What the topics of a cluster share.
 #[derive(Default)]
-pub(super) struct Shared {
+struct Shared {
     namespaces: ByNamespace<Value>,
     events: ByNamespace<Events>,
     /// For the writes that change the record of a tenant, or a namespace's grants.
@@ -214,12 +216,12 @@ impl fmt::Display for PolicyFinding {
 impl Policies {
     /// Those of a source.
     pub fn of_source(source: &PulsarSource) -> Self {
-        Self(source.cluster.clone())
+        Self { cluster: source.cluster.clone(), shared: source.cluster.config.cache() }
     }
 
     /// Those of a remote.
     pub fn of_remote(remote: &PulsarRemote) -> Self {
-        Self(remote.cluster.clone())
+        Self { cluster: remote.cluster.clone(), shared: remote.cluster.config.cache() }
     }
 
     /// A resource's settings as of `since` or later. With a `remote`, also what a sync to that needs.
@@ -233,8 +235,7 @@ impl Policies {
         (permissions, remote): (bool, Option<Origin<'_>>),
         since: Instant,
     ) -> Result<Option<(Settings, Option<Live>)>, PulsarError> {
-        let mut state =
-            self.state(resource, permissions, Some(since)).await.map_err(with_remedy)?;
+        let mut state = self.state(resource, permissions, Some(since)).await?;
         if let (Resource::Namespace(name), Some(state)) = (resource, &mut state)
             && !state.settings.contains_key(table::RETENTION)
         {
@@ -299,9 +300,8 @@ impl Policies {
     /// # Errors
     /// [`PulsarError`].
     pub async fn is_terminated(&self, partition: &str) -> Result<Option<bool>, PulsarError> {
-        let stats =
-            self.find(&format!("persistent/{}/internalStats", topic_path(partition)?)).await?;
-        Ok(stats.map(|it| it["state"] == "Terminated"))
+        let stats = found(self.admin().internal_stats(partition).await)?;
+        Ok(stats.map(|it| it.is_terminated))
     }
 
     /// The topics and the used partitions of a namespace. A missing one has none.
@@ -321,46 +321,17 @@ impl Policies {
     }
 
     async fn list(&self, path: &str) -> Result<Vec<String>, PulsarError> {
-        let listed = self.find(path).await?.unwrap_or_default();
-        let names = listed.as_array().into_iter().flatten().filter_map(Value::as_str);
-        Ok(names.map(Into::into).collect())
+        Ok(found(self.admin().names(path).await)?.unwrap_or_default())
     }
 
-    async fn request(
-        &self,
-        method: Method,
-        path: &str,
-        body: &Value,
-    ) -> Result<Reply, PulsarError> {
-        let _turn = self.0.policy_requests.acquire().await;
-        let body = if body.is_null() { String::new() } else { body.to_string() };
-        Admin::of(&self.0.config)?.request(method, path, body).await
-    }
-
-    async fn get(&self, path: &str) -> Result<Value, PulsarError> {
-        self.request(Method::GET, path, &Value::Null).await?.ok()
-    }
-
-    /// `None` if it does not exist.
-    async fn find(&self, path: &str) -> Result<Option<Value>, PulsarError> {
-        match self.request(Method::GET, path, &Value::Null).await? {
-            Reply { status: StatusCode::NOT_FOUND, .. } => Ok(None),
-            reply => reply.ok().map(Some),
-        }
+    fn admin(&self) -> Admin<'_> {
+        let admin = self.cluster.admin().limited_by(&self.cluster.policy_requests);
+        admin.if_denied(Some("make the role an administrator of the tenant"))
     }
 }
 
 impl fmt::Debug for Policies {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Policies").finish_non_exhaustive()
-    }
-}
-
-fn with_remedy(error: PulsarError) -> PulsarError {
-    match permitted::<()>(Err(error.clone())) {
-        Ok(_) if !error.to_string().contains(NOT_LOGGED_IN) => {
-            PulsarError::Unfit(format!("{error}; make the role an administrator of the tenant"))
-        }
-        _ => error,
     }
 }

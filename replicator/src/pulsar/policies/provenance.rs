@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use super::plan::{Claim, Marker, Presence};
 use super::read::{State, tenant_path};
 use super::table::{PROPERTY, digest, split};
-use super::{OWN, Origin, Policies, Resource, with_remedy};
+use super::{OWN, Origin, Policies, Resource};
 use crate::partition::partition_of;
 use crate::pulsar::PulsarError;
 
@@ -100,8 +100,11 @@ impl Live {
         sleep(DELETION_TIME).await;
         let mut presence = Presence::Whole;
         if let Resource::Topic(topic) = &self.resource {
-            let metadata =
-                self.policies.find(&format!("{}/partitions", self.resource.path()?)).await?;
+            let metadata = self
+                .policies
+                .admin()
+                .find(&format!("{}/partitions", self.resource.path()?))
+                .await?;
             let count = metadata.and_then(|it| it["partitions"].as_u64()).unwrap_or(0);
             let listed = self.policies.partitions(&self.resource.namespace()?).await?;
             let is_own = |it: &&String| partition_of(it).is_some_and(|it| it.0 == topic);
@@ -123,13 +126,13 @@ impl Live {
             return Ok(self.id.clone());
         }
         // A sync to another remote may give it one at the same time.
-        let _turn = self.policies.0.policies.records.lock().await;
+        let _turn = self.policies.shared.records.lock().await;
         if let Some(id) = self.current_id().await? {
             return Ok(Some(id));
         }
         let id = format!("{:016x}", fastrand::u64(..)).into();
         let name = format!("{PROPERTY}/{ID}");
-        self.policies.write(&self.resource, &name, (None, Some(&id))).await.map_err(with_remedy)?;
+        self.policies.write(&self.resource, &name, (None, Some(&id))).await?;
         self.current_id().await
     }
 
@@ -158,7 +161,7 @@ impl Policies {
             let mut keys = state.own.keys().filter(|it| it.starts_with(&format!("{OWN}policies.")));
             if keys.any(|key| state.provenance(key).claims.contains_key(setting)) {
                 // That namespace's sync may have added it just now.
-                let tenant = self.get(&tenant_path(namespace)).await?;
+                let tenant = self.admin().get(&tenant_path(namespace)).await?;
                 let mut roles = tenant["adminRoles"].as_array().into_iter().flatten();
                 return Ok(!roles.any(|it| it == split(setting).1));
             }
@@ -175,7 +178,7 @@ impl Policies {
         let is_empty = record.claims.is_empty() && record.writing.is_empty();
         let value = (!is_empty).then(|| json!(record).to_string().into());
         let name = format!("{PROPERTY}/{key}");
-        self.write(resource, &name, (None, value.as_ref())).await.map_err(with_remedy)
+        self.write(resource, &name, (None, value.as_ref())).await
     }
 }
 

@@ -16,7 +16,7 @@ use super::table::{
 use super::{CUT_OVER, OWN, Policies, Resource, Settings};
 use crate::partition::{partition_of, root};
 use crate::pulsar::PulsarError;
-use crate::pulsar::admin::{Admin, QUOTAS, Reply, escaped, permitted};
+use crate::pulsar::client::admin::{QUOTAS, Reply, escaped, found, permitted};
 use crate::pulsar::source::RECORD_PROPERTY;
 
 /// What a resource has.
@@ -82,7 +82,8 @@ impl Policies {
                     return self.namespace(&namespace, permissions, since()).await;
                 }
                 Resource::Topic(topic) => {
-                    let Some(properties) = self.find(&format!("{path}/properties")).await? else {
+                    let Some(properties) = self.admin().find(&format!("{path}/properties")).await?
+                    else {
                         return Ok(None);
                     };
                     state.add_properties(&properties, true);
@@ -90,36 +91,36 @@ impl Policies {
                     topic
                 }
                 Resource::Partition(topic) => {
-                    let Some(internals) = self.find(&format!("{path}/internalStats")).await? else {
+                    let Some(internals) = found(self.admin().internal_stats(topic).await)? else {
                         return Ok(None);
                     };
                     // Older brokers leave them out.
-                    match &internals["properties"] {
-                        Value::Null => state
-                            .add_properties(&self.get(&format!("{path}/properties")).await?, true),
+                    match &internals.properties {
+                        Value::Null => state.add_properties(
+                            &self.admin().get(&format!("{path}/properties")).await?,
+                            true,
+                        ),
                         properties => state.add_properties(properties, true),
                     }
                     if partition_of(topic).is_none() {
                         state.settings.clear();
                     }
-                    if !internals["cursors"][COMPACTION_CURSOR].is_null() {
+                    if internals.cursors.contains_key(COMPACTION_CURSOR) {
                         state.settings.insert(COMPACTED.into(), true.into());
                     }
-                    if internals["compactedLedger"]["entries"].as_u64() > Some(0) {
+                    if internals.is_compacted {
                         state.settings.insert(table::HISTORY.into(), true.into());
                     }
-                    if internals["state"] == "Terminated" && !state.own.contains_key(CUT_OVER) {
+                    if internals.is_terminated && !state.own.contains_key(CUT_OVER) {
                         state.settings.insert(TERMINATED.into(), true.into());
                     }
-                    let stats =
-                        self.get(&format!("{path}/stats?subscriptionBacklogSize=false")).await?;
-                    for (name, it) in durable(&stats) {
-                        let properties =
-                            entries(&it["subscriptionProperties"]).filter(|(key, _)| {
-                                *key != RECORD_PROPERTY
-                                    && !key.starts_with(OWN)
-                                    && !key.starts_with("#pulsar.internal.")
-                            });
+                    let stats = self.admin().stats(topic).await?;
+                    for (name, it) in stats.durable() {
+                        let properties = it.properties.iter().filter(|(key, _)| {
+                            *key != RECORD_PROPERTY
+                                && !key.starts_with(OWN)
+                                && !key.starts_with("#pulsar.internal.")
+                        });
                         state.add(
                             SUBSCRIPTION_PROPERTIES,
                             &json!({ name: BTreeMap::from_iter(properties) }),
@@ -155,7 +156,7 @@ impl Policies {
         for rate in
             Vec::from_iter(state.settings.keys().filter(|it| table::is_per_cluster(it)).cloned())
         {
-            match self.find(&format!("namespaces/{name}/{rate}")).await? {
+            match self.admin().find(&format!("namespaces/{name}/{rate}")).await? {
                 None | Some(Value::Null) => state.settings.remove(&rate),
                 Some(own) => state.settings.insert(rate, own),
             };
@@ -163,7 +164,7 @@ impl Policies {
         let lists = ["replication_clusters", "allowed_clusters"].map(|it| document[it].as_array());
         let clusters = lists.into_iter().flatten().flatten().filter_map(Value::as_str);
         state.clusters = clusters.map(Into::into).collect();
-        let admin = Admin::of(&self.0.config)?;
+        let admin = self.admin();
         state.defaults = table::default_quotas(&admin.default_policy(QUOTAS).await?);
         let auto_update = admin.default_policy(AUTO_UPDATE).await?.as_bool().unwrap_or(true);
         state.defaults.insert(AUTO_UPDATE.into(), auto_update.into());
@@ -172,7 +173,7 @@ impl Policies {
         if permissions {
             state.add(PERMISSION, &document["auth_policies"]["namespace_auth"]);
             state.add(SUBSCRIPTION_ROLES, &document["auth_policies"]["subscription_auth_roles"]);
-            match permitted(self.get(&tenant_path(name)).await)? {
+            match permitted(self.admin().get(&tenant_path(name)).await)? {
                 Some(tenant) => {
                     let roles = tenant["adminRoles"].as_array().into_iter().flatten();
                     let names =
@@ -192,13 +193,13 @@ impl Policies {
         namespace: &str,
         since: Instant,
     ) -> Result<Option<Arc<Value>>, PulsarError> {
-        let read = async |_| match self.find(&format!("namespaces/{namespace}")).await? {
+        let read = async |_| match self.admin().find(&format!("namespaces/{namespace}")).await? {
             Some(document) if document["auth_policies"].is_null() => Err(PulsarError::Unfit(
                 format!("the admin API returned no policies for {namespace}; check its URL"),
             )),
             found => Ok(found.map(Arc::new)),
         };
-        self.0.policies.namespaces.get(namespace.into(), since, read).await
+        self.shared.namespaces.get(namespace.into(), since, read).await
     }
 
     async fn topic_policies(
@@ -209,9 +210,13 @@ impl Policies {
         let (path, namespace) = (topic.path()?, topic.namespace()?);
         let logged = async |since| {
             let read = |previous: Option<Result<_, _>>| {
-                Box::pin(Events::read(&self.0, &namespace, previous.and_then(Result::ok).flatten()))
+                Box::pin(Events::read(
+                    &self.cluster,
+                    &namespace,
+                    previous.and_then(Result::ok).flatten(),
+                ))
             };
-            match self.0.policies.events.get(namespace.clone(), since, read).await {
+            match self.shared.events.get(namespace.clone(), since, read).await {
                 Err(error) if error.is_transient() => Err(error),
                 Err(error) => {
                     tracing::debug!(namespace, "reading topic policies one by one: {error}");
@@ -225,7 +230,7 @@ impl Policies {
             return Ok(Settings::new());
         }
         // This request also makes the broker create a missing `__change_events`.
-        match self.request(Method::GET, &format!("{path}/retention"), &Value::Null).await? {
+        match self.admin().request(Method::GET, &format!("{path}/retention"), &Value::Null).await? {
             Reply { status: StatusCode::METHOD_NOT_ALLOWED, .. } => return Ok(Settings::new()),
             reply => drop(reply.ok()?),
         }
@@ -239,12 +244,13 @@ impl Policies {
     /// For a cluster that stores topic policies elsewhere, or whose `__change_events` is unreadable.
     async fn ask_for_each(&self, path: &str) -> Result<Settings, PulsarError> {
         let (subscriptions, mut settings) =
-            (self.get(&format!("{path}/subscriptions")).await?, Settings::new());
+            (self.admin().get(&format!("{path}/subscriptions")).await?, Settings::new());
         for is_global in [true, false] {
             let get = async |policy: &str| {
                 // An older broker lacks some of them.
                 Ok::<_, PulsarError>(
-                    self.find(&format!("{path}/{policy}?isGlobal={is_global}"))
+                    self.admin()
+                        .find(&format!("{path}/{policy}?isGlobal={is_global}"))
                         .await?
                         .unwrap_or_default(),
                 )
@@ -265,12 +271,6 @@ impl Policies {
         }
         Ok(settings)
     }
-}
-
-/// The durable subscriptions in a topic's `stats`.
-pub(super) fn durable(stats: &Value) -> impl Iterator<Item = (&String, &Value)> {
-    entries(&stats["subscriptions"])
-        .filter(|it| it.1["isDurable"] == true || it.1["durable"] == true)
 }
 
 pub(super) fn tenant_path(namespace: &str) -> String {

@@ -5,7 +5,7 @@ use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 
 use super::{Resource, Settings};
-use crate::pulsar::admin::escaped;
+use crate::pulsar::client::admin::escaped;
 
 pub(super) const PROPERTY: &str = "property";
 pub(super) const PERMISSION: &str = "permission";

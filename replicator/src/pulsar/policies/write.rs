@@ -8,7 +8,8 @@ use super::read::tenant_path;
 use super::table::{self, Kind, TENANT_ADMIN, split};
 use super::{Policies, Resource};
 use crate::pulsar::PulsarError;
-use crate::pulsar::admin::{Reply, permitted};
+use crate::pulsar::client::admin::permitted;
+use crate::pulsar::client::broker_text::Phrase;
 use crate::pulsar::wire::ServerError;
 
 impl Policies {
@@ -21,7 +22,7 @@ impl Policies {
         let namespace = resource.namespace()?;
         // All grants of a namespace are one record, and so are the roles of a tenant.
         let _turn = match table::kind(name) {
-            Kind::Permission => Some(self.0.policies.records.lock().await),
+            Kind::Permission => Some(self.shared.records.lock().await),
             _ => None,
         };
         match (split(name), new) {
@@ -32,8 +33,10 @@ impl Policies {
             _ => {}
         }
         for (method, path, body) in table::requests(resource, name, change) {
-            let reply =
-                self.request(method, &format!("{}/{path}", resource.path()?), &body).await?;
+            let reply = self
+                .admin()
+                .request(method, &format!("{}/{path}", resource.path()?), &body)
+                .await?;
             if reply.status == StatusCode::METHOD_NOT_ALLOWED && table::kind(name) == Kind::Policy {
                 return Err(PulsarError::Unfit(NO_TOPIC_POLICIES.into()));
             }
@@ -48,37 +51,32 @@ impl Policies {
         role: &str,
         is_admin: bool,
     ) -> Result<(), PulsarError> {
-        let mut tenant = self.get(&tenant_path(namespace)).await?;
+        let mut tenant = self.admin().get(&tenant_path(namespace)).await?;
         let mut roles = tenant["adminRoles"].as_array().cloned().unwrap_or_default();
         roles.retain(|it| it != role);
         roles.extend(is_admin.then(|| role.into()));
         tenant["adminRoles"] = roles.into();
-        self.request(Method::POST, &tenant_path(namespace), &tenant).await?.ok().map(drop)
+        self.admin().call(Method::POST, &tenant_path(namespace), &tenant).await?;
+        Ok(())
     }
 
     pub(super) async fn create(&self, namespace: &str, cluster: &str) -> Result<(), PulsarError> {
-        let _turn = self.0.policies.records.lock().await;
+        let _turn = self.shared.records.lock().await;
         let create = async |path: &str, body: Value| {
-            match self.request(Method::PUT, path, &body).await? {
+            match self.admin().if_denied(None).call(Method::PUT, path, &body).await {
                 // Another process is changing the tenant.
-                reply
-                    if reply.body["reason"]
-                        .as_str()
-                        .is_some_and(|it| it.contains("BadVersion")) =>
-                {
-                    Err(PulsarError::Server {
-                        code: ServerError::ServiceNotReady,
-                        message: format!("{path} was not created"),
-                    })
-                }
+                Err(error) if error.says(Phrase::ConcurrentUpdate) => Err(PulsarError::Server {
+                    code: ServerError::ServiceNotReady,
+                    message: format!("{path} was not created"),
+                }),
                 // Another process has created it.
-                Reply { status: StatusCode::CONFLICT, .. } => Ok(Value::Null),
-                reply => reply.ok(),
+                Err(error) if error.has_status(StatusCode::CONFLICT) => Ok(Value::Null),
+                created => Ok(created?),
             }
         };
         let created = async {
             // A role that may not read the tenant cannot create it either.
-            if permitted(self.find(&tenant_path(namespace)).await)? == Some(None) {
+            if permitted(self.admin().find(&tenant_path(namespace)).await)? == Some(None) {
                 create(
                     &tenant_path(namespace),
                     json!({ "allowedClusters": [cluster], "adminRoles": [] }),

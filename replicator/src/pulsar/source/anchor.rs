@@ -10,13 +10,14 @@ use georepl_storage::Mailbox;
 
 use super::PulsarSource;
 use super::error::CursorError;
-use super::ledgers::{Ledgers, ORIGIN};
 use super::machine::{Gap, GapKind};
 use super::record::{Record, Stamp};
-use super::rest::{Internals, id_before};
-use crate::pulsar::connection::{Heard, Seat};
-use crate::pulsar::consumer::Subscribe;
-use crate::pulsar::error::one_line;
+use crate::pulsar::client::admin::InternalStats;
+use crate::pulsar::client::connection::{Heard, Seat};
+use crate::pulsar::client::consumer::Subscribe;
+use crate::pulsar::client::error::one_line;
+use crate::pulsar::client::ledgers::id_before;
+use crate::pulsar::client::ledgers::{Ledgers, ORIGIN};
 use crate::pulsar::wire::{Command, ServerError};
 
 /// A standby may win the anchor after each eviction.
@@ -56,7 +57,7 @@ pub(super) struct Loaded {
     pub(super) record: Record,
     /// `None` if the record is not stored yet.
     pub(super) stored: Option<Record>,
-    pub(super) internals: Internals,
+    pub(super) internals: InternalStats,
     pub(super) is_stamped: bool,
     pub(super) expired: u64,
 }
@@ -165,7 +166,7 @@ impl Anchor {
     async fn new_record(
         &self,
         begin: &Begin,
-        internals: &Internals,
+        internals: &InternalStats,
     ) -> Result<Record, CursorError> {
         let (topic, ledgers) = (&*self.topic, &internals.ledgers);
         let place = match begin {
@@ -181,7 +182,7 @@ impl Anchor {
                         "{topic} has no subscription {name} to start at; choose another start"
                     )));
                 };
-                cursor.mark_delete.max(ledgers.start())
+                cursor.acked.mark_delete.max(ledgers.start())
             }
         };
         let (place, history_end) = start_at(place, internals);
@@ -220,7 +221,7 @@ impl Anchor {
     pub(super) async fn retain(
         &mut self,
         record: &Record,
-        internals: &Internals,
+        internals: &InternalStats,
     ) -> Result<(), CursorError> {
         let mark_delete = internals.cursor(&self.name)?.mark_delete;
         if internals.ledgers.count(record.floor(), mark_delete) == 0 {
@@ -262,7 +263,7 @@ fn migrated(url: Option<&str>) -> CursorError {
 }
 
 /// The place and the end of the compacted history, for a start at `wanted`.
-pub(super) fn start_at(wanted: Place, internals: &Internals) -> (Place, Option<Place>) {
+pub(super) fn start_at(wanted: Place, internals: &InternalStats) -> (Place, Option<Place>) {
     let (start, end) = (internals.ledgers.start(), internals.ledgers.end());
     if (wanted == ORIGIN || wanted < start) && internals.is_compacted {
         return (wanted, Some(start));
@@ -297,7 +298,8 @@ impl PulsarSource {
 
     /// A cluster that has migrated deletes each drained subscription, which looks like a lost anchor.
     pub(super) async fn refuse_migrated(&self) -> Result<(), CursorError> {
-        let state = self.get(&format!("clusters/{}/migrate", self.name)).await.unwrap_or_default();
+        let state =
+            self.admin().get(&format!("clusters/{}/migrate", self.name)).await.unwrap_or_default();
         let url = &state["migratedClusterUrl"];
         match state["migrated"] == true {
             true => Err(migrated(
@@ -313,8 +315,8 @@ impl PulsarSource {
         if self.with_ledger.lock().contains(topic) {
             return Ok(true);
         }
-        let has_ledger = match self.internal_stats(topic).await {
-            Ok((_, stats)) => !stats["ledgers"][0].is_null(),
+        let has_ledger = match self.internals(topic).await {
+            Ok(stats) => stats.has_ledger,
             Err(error @ CursorError::Unavailable(_)) => return Err(error),
             // The subscription creates a partition, or reports the problem.
             Err(_) => return Ok(true),

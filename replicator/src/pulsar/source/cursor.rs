@@ -17,11 +17,12 @@ use tokio::time::sleep_until;
 
 use super::PulsarSource;
 use super::error::CursorError;
-use super::ledgers::ORIGIN;
 use super::machine::{Gap, GapKind};
 use super::session::{Move, Omissions, Session, Shared, report_omitted};
 use crate::message::unix_time_ms;
-use crate::pulsar::connection::Heard;
+use crate::pulsar::client::admin::InternalStats;
+use crate::pulsar::client::connection::Heard;
+use crate::pulsar::client::ledgers::ORIGIN;
 use crate::source::{Fetched, LogSource, ProgressUpdate, SourceError};
 
 /// One remote's position in one topic or partition. See [`PulsarSource::open`].
@@ -111,7 +112,7 @@ impl PulsarCursor {
     }
 
     /// The topic's `internalStats` at each periodic survey, or `None` if that has failed.
-    pub(crate) fn surveys(&self) -> broadcast::Receiver<Option<Arc<serde_json::Value>>> {
+    pub(crate) fn surveys(&self) -> broadcast::Receiver<Option<Arc<InternalStats>>> {
         self.shared.surveys.subscribe()
     }
 

@@ -2,13 +2,13 @@
 
 use hyper::StatusCode;
 
-use crate::pulsar::error::{PulsarError, Remedy};
-use crate::pulsar::subscription::required_role;
+use crate::pulsar::client::admin::AdminError;
+use crate::pulsar::client::broker_text::{Phrase, required_role};
+use crate::pulsar::client::error::{PulsarError, Remedy};
 use crate::pulsar::wire::ServerError;
 
-pub(super) const NEEDS_EXCLUSIVE: &str = "the topic allows no Exclusive subscription, which georepl \
+pub(crate) const NEEDS_EXCLUSIVE: &str = "the topic allows no Exclusive subscription, which georepl \
     needs to elect one owner; add Exclusive to its subscriptionTypesEnabled";
-const OF_OTHER_CLUSTER: &str = "Namespace missing local cluster name";
 
 /// Why an operation on a [`PulsarSource`](super::PulsarSource) failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -47,17 +47,22 @@ impl CursorError {
             "{message}; only other clusters serve this namespace, so do not select it"
         ))
     }
+}
 
-    /// For a request that the admin API has refused.
-    pub(super) fn of_response(status: StatusCode, path: &str, error: &PulsarError) -> Self {
-        let message = format!("source cluster: {error} (/admin/v2/{path})");
-        match status {
+impl From<AdminError> for CursorError {
+    fn from(error: AdminError) -> Self {
+        let rejection = match error {
+            AdminError::Failed(error) => return error.into(),
+            AdminError::Incomplete { .. } => return Self::Unavailable(error.to_string()),
+            AdminError::Rejected(rejection) => rejection,
+        };
+        let message = format!("source cluster: {rejection} (/admin/v2/{})", rejection.path);
+        match rejection.status {
             StatusCode::NOT_FOUND => Self::NotFound(message),
-            _ if message.contains(OF_OTHER_CLUSTER) => Self::of_other_cluster(&message),
-            StatusCode::CONFLICT
-            | StatusCode::PRECONDITION_FAILED
-            | StatusCode::TOO_MANY_REQUESTS => Self::Unavailable(message),
-            _ if status.is_server_error() || error.is_transient() => Self::Unavailable(message),
+            _ if rejection.says(Phrase::NamespaceOfOtherCluster) => {
+                Self::of_other_cluster(&message)
+            }
+            _ if rejection.may_pass() => Self::Unavailable(message),
             _ => Self::Refused(message),
         }
     }
@@ -71,20 +76,22 @@ impl From<PulsarError> for CursorError {
             _ if error.is(ServerError::SubscriptionNotFound) => Self::Refused(format!(
                 "{message}; allow the automatic creation of subscriptions in the namespace"
             )),
-            _ if error.is(ServerError::NotAllowedError) && message.contains("sub type") => {
+            _ if error.is(ServerError::NotAllowedError) && error.says(Phrase::SubscriptionType) => {
                 Self::Refused(NEEDS_EXCLUSIVE.into())
             }
             _ if let Some(role) = required_role(&message) => Self::Refused(format!(
                 "{message}; add subscription-prefix={role} to the source's address"
             )),
-            _ if message.contains("maximum number of subscriptions") => Self::Refused(format!(
+            _ if error.says(Phrase::SubscriptionLimit) => Self::Refused(format!(
                 "{message}; georepl needs two per topic and remote, so raise maxSubscriptionsPerTopic"
             )),
             _ if error.is_consumer_limit() => Self::Refused(format!(
                 "{message}; georepl needs two consumers per topic and remote, so raise \
                  maxConsumersPerTopic or maxSameAddressConsumersPerTopic"
             )),
-            _ if message.contains(OF_OTHER_CLUSTER) => Self::of_other_cluster(&message),
+            _ if Phrase::NamespaceOfOtherCluster.is_in(&message) => {
+                Self::of_other_cluster(&message)
+            }
             _ if error.is(ServerError::ConsumerBusy) => Self::Standby(message),
             _ if error.is(ServerError::MetadataError) => Self::Unavailable(message),
             Remedy::Reconnect => Self::Unavailable(message),

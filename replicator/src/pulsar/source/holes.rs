@@ -7,15 +7,16 @@ use futures::future::try_join_all;
 use georepl_cursor::{Place, Position};
 use georepl_storage::LedgerId;
 use hyper::{Method, StatusCode};
+use serde_json::Value;
 use tokio::time::timeout;
 
 use super::PulsarSource;
 use super::error::CursorError;
-use super::ledgers::Ledgers;
 use super::machine::{Inspection, Machine};
-use crate::pulsar::admin::{Admin, Reply, topic_path};
-use crate::pulsar::error::PulsarError;
-use crate::pulsar::subscription::READER;
+use crate::pulsar::client::admin::{AdminError, Reply, topic_resource};
+use crate::pulsar::client::broker_text::Phrase;
+use crate::pulsar::client::ledgers::Ledgers;
+use crate::pulsar::read::subscription::READER;
 
 /// The entries of one topic that are inspected concurrently.
 const BATCH: usize = 16;
@@ -43,7 +44,7 @@ impl Content {
     }
 
     /// From the response for [`Content::resource`].
-    pub(crate) fn of(reply: Reply) -> Result<Self, PulsarError> {
+    pub(crate) fn of(reply: Reply) -> Result<Self, AdminError> {
         let has = |name| reply.headers.contains_key(name);
         let aborted = reply.headers.get("x-pulsar-txn-aborted");
         if has("x-pulsar-marker-type") || aborted.is_some_and(|value| value == "true") {
@@ -51,15 +52,15 @@ impl Content {
         }
         let is_transactional = aborted.is_none() && has("x-pulsar-txnid-most-bits");
         let status = reply.status;
-        // The reason of a failed read names the storage's exception.
-        let reason = reply.body["reason"].as_str().unwrap_or_default();
-        let is_of_storage =
-            ["ManagedLedgerException", "BKException"].iter().any(|it| reason.contains(it));
-        if status == StatusCode::INTERNAL_SERVER_ERROR && !is_of_storage {
-            return Ok(Self::Undecided);
-        }
         match reply.ok() {
             Ok(_) => Ok(if is_transactional { Self::Undecided } else { Self::Message }),
+            // The reason of a failed read names the storage's exception.
+            Err(error)
+                if status == StatusCode::INTERNAL_SERVER_ERROR
+                    && !error.says(Phrase::StorageException) =>
+            {
+                Ok(Self::Undecided)
+            }
             Err(error)
                 if matches!(status, StatusCode::NOT_FOUND | StatusCode::INTERNAL_SERVER_ERROR) =>
             {
@@ -151,11 +152,12 @@ impl PulsarSource {
     }
 
     async fn content(&self, topic: &str, at: Position) -> Result<Content, CursorError> {
-        let path = format!("persistent/{}/{}", topic_path(topic)?, Content::resource(at));
+        let path = topic_resource(topic, &Content::resource(at))?;
         let request = async || {
-            let (admin, _turn) = (Admin::of(&self.cluster.config)?, self.requests.acquire().await);
+            // The timeout excludes the wait for a permit.
+            let (admin, _turn) = (self.cluster.admin(), self.requests.acquire().await);
             let reply =
-                timeout(INSPECTION_TIMEOUT, admin.request(Method::GET, &path, String::new())).await;
+                timeout(INSPECTION_TIMEOUT, admin.request(Method::GET, &path, &Value::Null)).await;
             Ok(reply.map_err(|_| CursorError::Unavailable(format!("{path} has timed out")))??)
         };
         let mut reply = request().await;
@@ -164,12 +166,7 @@ impl PulsarSource {
         }
         let content = match reply {
             Err(CursorError::Unavailable(_)) => Content::Undecided,
-            reply => {
-                let reply = reply?;
-                let status = reply.status;
-                Content::of(reply)
-                    .map_err(|error| CursorError::of_response(status, &path, &error))?
-            }
+            reply => Content::of(reply?)?,
         };
         if content == Content::Undecided { self.undecided(topic).await } else { Ok(content) }
     }
@@ -178,7 +175,7 @@ impl PulsarSource {
     /// has no transactions to abort. The requests also fail if the admin API is down.
     async fn undecided(&self, topic: &str) -> Result<Content, CursorError> {
         let may_be_aborted = !self.filtering(topic, READER).await?.has_withheld
-            && Admin::of(&self.cluster.config)?.may_have_transactions(topic).await?;
+            && self.cluster.admin().may_have_transactions(topic).await?;
         Ok(if may_be_aborted { Content::Undecided } else { Content::Message })
     }
 
@@ -188,14 +185,12 @@ impl PulsarSource {
         topic: &str,
         reader: &str,
     ) -> Result<Filtering, CursorError> {
-        let path = format!("persistent/{}/stats?subscriptionBacklogSize=false", topic_path(topic)?);
-        let stats = self.get(&path).await?;
-        let any = |counter: &str| {
-            let mut all = stats["subscriptions"].as_object().into_iter().flatten();
-            all.any(|(name, it)| name.contains(reader) && it[counter].as_u64() > Some(0))
-        };
-        let has_withheld = any("filterRejectedMsgCount") || any("filterRescheduledMsgCount");
-        Ok(Filtering { applies: any("filterProcessedMsgCount"), has_withheld })
+        let mut readers = self.admin().stats(topic).await?.subscriptions;
+        readers.retain(|name, _| name.contains(reader));
+        Ok(Filtering {
+            applies: readers.values().any(|it| it.is_filtered),
+            has_withheld: readers.values().any(|it| it.has_withheld),
+        })
     }
 }
 

@@ -9,11 +9,12 @@ use georepl_cursor::{Place, Progress};
 
 use super::PulsarSource;
 use super::error::CursorError;
-use super::ledgers::{Ledgers, ORIGIN};
 use super::machine::{Gap, Question, Step};
 use super::record::Record;
-use super::rest::{Cursor, Internals, Subscription, not_loaded};
-use crate::pulsar::consumer::Subscribe;
+use super::rest::{Cursor, Subscription, not_loaded};
+use crate::pulsar::client::admin::InternalStats;
+use crate::pulsar::client::consumer::Subscribe;
+use crate::pulsar::client::ledgers::{Ledgers, ORIGIN};
 use crate::pulsar::wire::ServerError;
 
 /// A broker shows a new subscription within this time after its cursor.
@@ -168,7 +169,7 @@ impl PulsarSource {
     async fn find_gap(
         &self,
         record: &Record,
-        internals: &Internals,
+        internals: &InternalStats,
         cursor: Cursor,
         is_stamped: bool,
         expired: u64,

@@ -13,7 +13,7 @@ use super::error::CursorError;
 use super::inspect::TopicState;
 use super::{CONCURRENT_REQUESTS, PulsarSource};
 use crate::partition::{partition_of, root};
-use crate::pulsar::error::PulsarError;
+use crate::pulsar::client::error::PulsarError;
 
 /// The topics of one command, or of a daemon's start, share a listing of their tenant.
 const TENANT_LISTING_LIFETIME: Duration = Duration::from_secs(10);
@@ -31,7 +31,7 @@ impl PulsarSource {
     /// # Errors
     /// [`CursorError`].
     pub async fn tenants(&self) -> Result<Vec<String>, CursorError> {
-        self.names("tenants").await
+        Ok(self.admin().names("tenants").await?)
     }
 
     /// A tenant's namespaces, as `tenant/namespace`. It needs an administrator of the tenant.
@@ -39,7 +39,7 @@ impl PulsarSource {
     /// # Errors
     /// [`CursorError`].
     pub async fn namespaces(&self, tenant: &str) -> Result<Vec<String>, CursorError> {
-        let mut namespaces = self.names(&format!("namespaces/{tenant}")).await?;
+        let mut namespaces = self.admin().names(&format!("namespaces/{tenant}")).await?;
         namespaces.retain(|namespace| namespace != "pulsar/system");
         Ok(namespaces)
     }
@@ -60,12 +60,15 @@ impl PulsarSource {
         Box::pin(async move {
             // Only the first version of the admin API knows `tenant/cluster/namespace`.
             if namespace.matches('/').count() > 1 {
-                let topics = self.names(&format!("/persistent/{namespace}")).await?;
+                let topics = self.admin().names(&format!("/persistent/{namespace}")).await?;
                 return Ok(topics.into_iter().filter(|topic| !is_system_topic(topic)).collect());
             }
-            let listed =
-                self.names(&format!("namespaces/{namespace}/topics?mode=PERSISTENT")).await?;
-            let partitioned = self.names(&format!("persistent/{namespace}/partitioned")).await?;
+            let listed = self
+                .admin()
+                .names(&format!("namespaces/{namespace}/topics?mode=PERSISTENT"))
+                .await?;
+            let partitioned =
+                self.admin().names(&format!("persistent/{namespace}/partitioned")).await?;
             let mut used = BTreeMap::from_iter(partitioned.into_iter().map(|root| (root, 0)));
             for (root, _) in listed.iter().filter_map(|topic| partition_of(topic)) {
                 used.get_mut(root).into_iter().for_each(|count| *count += 1);
@@ -81,7 +84,7 @@ impl PulsarSource {
                 .try_collect()
                 .await?;
             let mut topics = BTreeSet::from_iter(listed);
-            let scalable = self.cluster.scalable.list(&self.cluster.config, namespace).await?;
+            let scalable = self.cluster.admin().scalable_topics(namespace).await?;
             let unlisted =
                 || format!("the admin API does not list the scalable topics of {namespace}");
             topics.extend(scalable.ok_or_else(|| CursorError::Refused(unlisted()))?);
@@ -104,7 +107,11 @@ impl PulsarSource {
         listings.retain(|_, (listed, _)| listed.elapsed() < TENANT_LISTING_LIFETIME);
         if !listings.contains_key(tenant) {
             let list = async |namespace: String| {
-                let names = self.names(&format!("persistent/{namespace}")).await;
+                let names = self
+                    .admin()
+                    .names(&format!("persistent/{namespace}"))
+                    .await
+                    .map_err(CursorError::from);
                 Ok::<_, CursorError>((namespace, if_allowed(names)?.map(BTreeSet::from_iter)))
             };
             let namespaces = if_allowed(self.namespaces(tenant).await)?.unwrap_or_default();
@@ -141,7 +148,7 @@ impl PulsarSource {
     /// Fails if the topic is a scalable one, or has been migrated to one.
     #[doc(hidden)]
     pub async fn refuse_scalable(&self, topic: &str) -> Result<(), CursorError> {
-        match self.cluster.scalable.find(&self.cluster.config, topic).await? {
+        match self.cluster.admin().scalable_namesake(topic).await? {
             None => Ok(()),
             Some(name) => Err(CursorError::Refused(format!(
                 "{name} is a scalable topic, which georepl cannot replicate; select only the other topics"

@@ -36,7 +36,7 @@ use std::fmt;
 use georepl_cursor::{Place, Position};
 use serde::{Deserialize, Serialize};
 
-use super::ledgers::Ledgers;
+use crate::pulsar::client::ledgers::Ledgers;
 
 /// So many readers in a row are not all moved past the same entry by chance.
 const MISSES_MAX: u8 = 4;

@@ -11,7 +11,6 @@
 
 mod compacted;
 mod error;
-mod ledgers;
 mod machine;
 mod prefetch;
 mod queue;
@@ -24,7 +23,6 @@ mod listing;
 mod pace;
 mod rest;
 
-mod check;
 mod cursor;
 mod inspect;
 mod session;
@@ -32,8 +30,8 @@ mod session;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
 use std::ops::Range;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -49,19 +47,21 @@ use self::anchor::Anchor;
 #[doc(hidden)]
 pub use self::bookies::READ_PATH;
 pub(super) use self::bookies::{Bookies, Scanner};
-pub use self::check::Checked;
 pub use self::error::CursorError;
+pub(super) use self::error::NEEDS_EXCLUSIVE;
 pub(super) use self::holes::Content;
-pub(super) use self::ledgers::ORIGIN;
 #[doc(hidden)]
 pub use self::machine::Inspection;
 pub(super) use self::record::PROPERTY as RECORD_PROPERTY;
 use self::record::Stamp;
-pub(super) use self::rest::{
-    Internals, id_before, not_loaded, parse_place, place_after, subscription,
-};
+pub(super) use self::rest::{not_loaded, not_shown, subscription};
 #[doc(hidden)]
 pub use self::session::Omissions;
+use super::client::admin::{Admin, InternalStats};
+use super::client::broker_text::Phrase;
+pub use super::client::finding::Checked;
+use super::client::ledgers::ORIGIN;
+use super::client::ledgers::{id_before, id_or_earliest, place_after};
 
 // Public for the other crates, the tests and released programs, but not in the reference.
 #[doc(hidden)]
@@ -71,21 +71,20 @@ pub use self::cursor::PulsarCursor;
 #[doc(hidden)]
 pub use self::inspect::{AnchorState, TopicState};
 #[doc(hidden)]
-pub use self::ledgers::Ledgers;
-#[doc(hidden)]
 pub use self::machine::{Gap, GapKind, Machine, Question, Step, Survey};
-use self::session::{Session, without_broker_metadata};
-use super::admin::{Admin, topic_path};
-use super::cluster::{Cluster, partitions};
-use super::config::PulsarConfig;
-use super::connection::Connection;
-use super::error::{PulsarError, one_line};
-use super::options::PulsarOptions;
-use super::policies::Policies;
-use super::reader::Reader;
-use super::schemas::{latest_version, schema_at};
-use super::subscription::{Subscriber, UNREADABLE_HISTORY};
-use super::trims::with_trims;
+use self::session::Session;
+use super::client::cluster::{Cluster, partitions};
+use super::client::config::PulsarConfig;
+use super::client::connection::Connection;
+use super::client::error::{PulsarError, one_line};
+#[doc(hidden)]
+pub use super::client::ledgers::Ledgers;
+use super::client::options::PulsarOptions;
+use super::read::reader::Reader;
+use super::read::reader::without_broker_metadata;
+use super::read::subscription::{Subscriber, UNREADABLE_HISTORY};
+use super::read::trims::with_trims;
+use super::remote::schemas::{latest_version, schema_at};
 use super::wire::{MessageId, ServerError};
 use crate::message::Frame;
 use crate::rate::Rate;
@@ -101,6 +100,7 @@ const SURVEY_INTERVAL_PER_CURSOR: Duration = Duration::from_millis(20);
 /// A Pulsar cluster to replicate from. One value serves all its topics.
 pub struct PulsarSource {
     pub(super) cluster: Arc<Cluster>,
+    pub(super) bookies: OnceLock<Arc<Bookies>>,
     name: Arc<str>,
     requests: Semaphore,
     /// One permit per byte.
@@ -174,6 +174,7 @@ impl PulsarSource {
         };
         Ok(Arc::new(Self {
             cluster: Arc::new(Cluster::new(config, options)?),
+            bookies: OnceLock::new(),
             name,
             requests: Semaphore::new(CONCURRENT_REQUESTS),
             prefetch: Arc::new(Semaphore::new(prefetch::POOL_BYTES)),
@@ -211,12 +212,12 @@ impl PulsarSource {
             let (config, requests) = (config.clone(), requests.clone());
             let request = async move {
                 let _turn = requests.acquire().await;
-                Admin::of(&config)?.has_payload_processors(&topic).await
+                Admin::of(&config).has_payload_processors(&topic).await
             };
             request.map_ok(move |it| it.or(assumed)).map_err(|error| error.to_string()).boxed()
         };
         let bookies = Bookies::new(Box::new(connect), Box::new(has_processors), rate);
-        let _ = self.cluster.bookies.set(Arc::new(bookies));
+        let _ = self.bookies.set(Arc::new(bookies));
     }
 
     /// The cluster's name.
@@ -279,9 +280,8 @@ impl PulsarSource {
             };
             match Box::pin(open).await {
                 Err(error)
-                    if error.to_string().contains("Failed to recover Transaction Buffer")
-                        && Policies::of_source(self).is_terminated(topic).await
-                            == Ok(Some(true)) =>
+                    if Phrase::TransactionBufferFailed.is_in(&error.to_string())
+                        && self.internals(topic).await.is_ok_and(|it| it.is_terminated) =>
                 {
                     Err(CursorError::Refused(format!(
                         "the broker does not report the last message ID of {topic}, as Pulsar 3.0 does once it \
@@ -299,14 +299,14 @@ impl PulsarSource {
     /// [`CursorError`], also while a process is connected to it.
     pub async fn remove(&self, topic: &str, remote: &str) -> Result<(), CursorError> {
         let name = self.anchor_name(remote);
-        self.unsubscribe(topic, &name).await.map_err(|error| match error {
-            CursorError::Unavailable(why) if why.contains("connected consumers") => {
-                CursorError::Standby(format!(
+        match self.unsubscribe(topic, &name).await {
+            Err(error) if error.says(Phrase::HasConsumers) => {
+                return Err(CursorError::Standby(format!(
                     "a process is replicating the topic to {remote}; stop it, or remove its rule, first"
-                ))
+                )));
             }
-            error => error,
-        })?;
+            removed => removed?,
+        }
         self.anchors.lock().remove(&(topic.to_owned(), name));
         Ok(())
     }
@@ -344,7 +344,7 @@ impl PulsarSource {
             reader => reader?,
         };
         let end = place_after(reader.end()).entry_before();
-        let scan = Scanner::new(&self.cluster, topic, reader).into_scan();
+        let scan = Scanner::new(&self.cluster, self.bookies.get(), topic, reader).into_scan();
         Ok((with_trims((&self.cluster, topic), scan, end), end))
     }
 
@@ -356,9 +356,10 @@ impl PulsarSource {
         topic: &str,
         place: Place,
     ) -> Result<Scan<Stored>, CursorError> {
-        let Internals { ledgers, is_compacted, .. } = self.internals(topic).await?;
+        let InternalStats { ledgers, is_compacted, .. } = self.internals(topic).await?;
         let (start, after) = (ledgers.start(), id_or_earliest(place));
-        let scan = |reader| Scanner::new(&self.cluster, topic, reader).into_scan();
+        let scan =
+            |reader| Scanner::new(&self.cluster, self.bookies.get(), topic, reader).into_scan();
         if !is_compacted || start <= place {
             return Ok(scan(self.reader(topic, after).await?));
         }
@@ -376,13 +377,8 @@ impl PulsarSource {
         if let Some((_, entry)) = self.first_entry(topic, place).await.ok()? {
             return Frame::parse(entry).ok()?.timestamp_ms();
         }
-        let query = "subscriptionBacklogSize=false&getEarliestTimeInBacklog=true";
-        let path = format!("persistent/{}/stats?{query}", topic_path(topic).ok()?);
-        let stats =
-            self.get(&path).await.ok().filter(|it| it["ongoingTxnCount"].as_u64() > Some(0))?;
-        stats["subscriptions"][anchor]["earliestMsgPublishTimeInBacklog"]
-            .as_u64()
-            .filter(|it| *it > 0)
+        let stats = self.admin().backlog_stats(topic).await.ok()?;
+        stats.subscriptions.get(anchor)?.oldest_ms.filter(|_| stats.open_transactions > 0)
     }
 
     /// The first deliverable entry after `place`.
@@ -400,7 +396,7 @@ impl PulsarSource {
 
     /// Whether a ledger has the entry, or the compacted history may have it or earlier ones.
     pub(super) async fn retains(&self, topic: &str, entry: Position) -> Result<bool, CursorError> {
-        let Internals { ledgers, is_compacted, .. } = self.internals(topic).await?;
+        let InternalStats { ledgers, is_compacted, .. } = self.internals(topic).await?;
         Ok(is_compacted || ledgers.retains(Place::before(entry)))
     }
 
@@ -411,7 +407,7 @@ impl PulsarSource {
         topic: &str,
         range: Range<Place>,
     ) -> Result<u64, CursorError> {
-        let Internals { ledgers, is_compacted, compacted, .. } = self.internals(topic).await?;
+        let InternalStats { ledgers, is_compacted, compacted, .. } = self.internals(topic).await?;
         let end = range.end.min(ledgers.start());
         if !is_compacted || end <= range.start {
             return Ok(0);
@@ -441,15 +437,16 @@ impl PulsarSource {
         let connection = self.connection(topic).await?;
         let mut subscriber = Subscriber::new(&self.cluster, &connection, topic).await?;
         let mut reader = Reader::open(&mut subscriber, after).await?;
-        Box::pin(reader.correct_end(topic)).await.map(|_| reader)
+        reader.correct_end(topic).await?;
+        Ok(reader)
     }
 
-    async fn entrance(&self) -> Result<Arc<Connection>, PulsarError> {
+    pub(super) async fn entrance(&self) -> Result<Arc<Connection>, PulsarError> {
         self.cluster.entrance(&self.cluster.service).await
     }
 
-    async fn connection(&self, topic: &str) -> Result<Arc<Connection>, PulsarError> {
-        super::address::topic_parts(topic)?;
+    pub(super) async fn connection(&self, topic: &str) -> Result<Arc<Connection>, PulsarError> {
+        super::client::address::topic_parts(topic)?;
         self.cluster.owner(&self.entrance().await?, topic).await
     }
 
@@ -465,8 +462,8 @@ impl PulsarSource {
         if self.cluster.options.trust_name {
             return Ok(());
         }
-        let ask = async || match self.get("brokers/configuration/runtime").await {
-            Ok(settings) => Ok(settings["clusterName"].as_str().map(one_line)),
+        let ask = async || match self.admin().broker_settings().await.map_err(CursorError::from) {
+            Ok(settings) => Ok(settings.text("clusterName").map(one_line)),
             Err(error @ CursorError::Unavailable(_)) => Err(error),
             Err(_) => Ok(None),
         };
@@ -531,10 +528,6 @@ impl SchemaSource for PulsarSource {
     fn deletes_versions(&self) -> bool {
         true
     }
-}
-
-pub(super) fn id_or_earliest(place: Place) -> MessageId {
-    if place == ORIGIN { MessageId::NONE } else { id_before(place) }
 }
 
 impl fmt::Debug for PulsarSource {

@@ -3,7 +3,7 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
-use super::rest::Internals;
+use crate::pulsar::client::admin::InternalStats;
 
 /// Each of these bytes in a response adds one interval.
 const BYTES_PER_INTERVAL: usize = 256 << 10;
@@ -21,10 +21,10 @@ pub(super) struct Pace {
 }
 
 impl Pace {
-    pub(super) fn note(&mut self, internals: &Internals) {
+    pub(super) fn note(&mut self, internals: &InternalStats) {
         let mut hasher = DefaultHasher::new();
         internals.ledgers.end().hash(&mut hasher);
-        internals.cursors.values().for_each(|cursor| cursor.mark_delete.hash(&mut hasher));
+        internals.cursors.values().for_each(|cursor| cursor.acked.mark_delete.hash(&mut hasher));
         let is_same = std::mem::replace(&mut self.digest, hasher.finish()) == self.digest;
         self.unchanged = if is_same { self.unchanged.saturating_add(1) } else { 0 };
         self.response_bytes = internals.response_bytes;
@@ -53,7 +53,7 @@ mod tests {
                 "ledgers": [{ "ledgerId": 3, "entries": 0 }],
                 "cursors": { "app": { "markDeletePosition": mark_delete } },
             });
-            let mut internals = Internals::parse(&stats).unwrap();
+            let mut internals = InternalStats::parse(&stats).unwrap();
             internals.response_bytes = response_bytes;
             pace.note(&internals);
             pace.interval(Duration::from_secs(4)).as_secs_f64()

@@ -8,7 +8,6 @@ use bytes::Bytes;
 use georepl_cursor::{Place, Position, ReadOutcome};
 use georepl_storage::{Backoff, EntryId, LedgerId};
 use parking_lot::Mutex;
-use serde_json::Value;
 use tokio::sync::{Notify, broadcast, watch};
 use tokio::time::Instant;
 
@@ -17,18 +16,20 @@ use super::bookies::{BookieReader, READ_PATH};
 use super::compacted::without_compacted_out;
 use super::error::CursorError;
 use super::holes::{Content, Filtering, Holes};
-use super::ledgers::{Ledgers, ORIGIN};
 use super::machine::{Gap, GapKind, Inspection, Machine, Question, Step};
 use super::pace::Pace;
 use super::prefetch::Prefetch;
 use super::queue::Queue;
 use super::record::{Record, Stamp, new_epoch};
-use super::rest::{Internals, id_before, place_after};
 use crate::filter::Scope;
 use crate::message::{Frame, unix_time_ms};
-use crate::pulsar::connection::{Heard, Seat};
-use crate::pulsar::error::one_line;
-use crate::pulsar::subscription::{READER, Subscriber};
+use crate::pulsar::client::admin::InternalStats;
+use crate::pulsar::client::connection::{Heard, Seat};
+use crate::pulsar::client::error::one_line;
+use crate::pulsar::client::ledgers::{Ledgers, ORIGIN};
+use crate::pulsar::client::ledgers::{id_before, place_after};
+use crate::pulsar::read::reader::without_broker_metadata;
+use crate::pulsar::read::subscription::{READER, Subscriber};
 use crate::pulsar::wire::MessageId;
 
 /// A broker stores about one ack per second at once, and the others up to a minute later.
@@ -50,7 +51,7 @@ pub(super) struct Shared {
     pub(super) wake: Notify,
     pub(super) status: watch::Sender<Status>,
     /// The responses of the periodic surveys, or `None` after a failed one.
-    pub(super) surveys: broadcast::Sender<Option<Arc<Value>>>,
+    pub(super) surveys: broadcast::Sender<Option<Arc<InternalStats>>>,
 }
 
 impl Wake for Shared {
@@ -149,7 +150,11 @@ impl Session {
         let mut session = Self {
             _counted: anchor.source.open_cursors.clone(),
             next_survey: Instant::now() + Pace::default().interval(anchor.source.survey_interval()),
-            bookies: BookieReader::new(&anchor.source.cluster, &anchor.topic),
+            bookies: BookieReader::new(
+                &anchor.source.cluster,
+                anchor.source.bookies.get(),
+                &anchor.topic,
+            ),
             anchor,
             shared: Arc::new(Shared {
                 queue,
@@ -204,7 +209,7 @@ impl Session {
     }
 
     /// A record without a stamp looks evicted. A broker drops an ack that races with the record's write.
-    async fn stamp_first(&mut self, internals: &Internals) -> Result<(), CursorError> {
+    async fn stamp_first(&mut self, internals: &InternalStats) -> Result<(), CursorError> {
         self.follow_queue();
         if internals.cursor(&self.anchor.name)?.mark_delete > self.record.floor() {
             return Ok(());
@@ -571,16 +576,16 @@ impl Session {
         Ok(())
     }
 
-    async fn survey(&mut self) -> Result<(Internals, Value), CursorError> {
+    async fn survey(&mut self) -> Result<InternalStats, CursorError> {
         let time = unix_time_ms();
-        let (internals, stats) = self.anchor.source.internal_stats(&self.anchor.topic).await?;
+        let internals = self.anchor.source.internals(&self.anchor.topic).await?;
         let stamp = internals.cursor(&self.anchor.name)?.stamp;
-        self.take_survey(&internals, stamp.is_some(), time).map(|()| (internals, stats))
+        self.take_survey(&internals, stamp.is_some(), time).map(|()| internals)
     }
 
     fn take_survey(
         &mut self,
-        internals: &Internals,
+        internals: &InternalStats,
         is_stamped: bool,
         time: u64,
     ) -> Result<(), CursorError> {
@@ -621,7 +626,7 @@ impl Session {
     /// The periodic work.
     async fn review(&mut self) -> Result<(), CursorError> {
         let surveyed = self.survey().await;
-        surveyed.iter().for_each(|(internals, _)| self.pace.note(internals));
+        surveyed.iter().for_each(|internals| self.pace.note(internals));
         self.next_survey =
             Instant::now() + self.pace.interval(self.anchor.source.survey_interval());
         if let Err(CursorError::Unavailable(why)) = &surveyed {
@@ -630,8 +635,8 @@ impl Session {
             let _ = self.shared.surveys.send(None);
             return Ok(());
         }
-        let (internals, stats) = surveyed?;
-        let _ = self.shared.surveys.send(Some(Arc::new(stats)));
+        let internals = Arc::new(surveyed?);
+        let _ = self.shared.surveys.send(Some(internals.clone()));
         let read = self.reader.as_ref().and_then(|it| internals.cursor(&it.name).ok()?.read);
         read.into_iter().for_each(|read| self.machine.reader_has_read(read));
         self.holes.last = None;
@@ -789,11 +794,4 @@ fn filtered(what: &str) -> CursorError {
          subscriptions that contain {READER}, or add accept-filtered=true to the source's address \
          to do without such messages"
     ))
-}
-
-/// A broker setting decides whether consumers get this prefix, and checksums must not depend on it.
-pub(super) fn without_broker_metadata(entry: Bytes) -> Bytes {
-    let [0x0e, 0x02, a, b, c, d, ref rest @ ..] = entry[..] else { return entry };
-    let message = rest.get(u32::from_be_bytes([a, b, c, d]) as usize..);
-    message.map_or_else(|| entry.clone(), |message| entry.slice_ref(message))
 }

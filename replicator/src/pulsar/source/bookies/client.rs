@@ -17,9 +17,10 @@ use tokio::sync::{OnceCell, Semaphore, mpsc};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 
-use super::rules::{self, ClosedLedger, Fallback};
+use super::rules::{self, Fallback};
 use super::span::{READ_BYTES, Span};
-use crate::pulsar::source::session::without_broker_metadata;
+use crate::pulsar::client::admin::ClosedLedger;
+use crate::pulsar::read::reader::without_broker_metadata;
 use crate::rate::{Cost, Rate, RateLimiter};
 
 const ENTRIES_READ: &str = "georepl_source_bookie_entries_total";

@@ -30,12 +30,12 @@ use tokio::sync::Semaphore;
 
 pub(in crate::pulsar) use self::client::Bookies;
 use self::client::{Batch, Entries, Job};
-pub(in crate::pulsar) use self::rules::ClosedLedger;
 use self::rules::Fallback;
 pub(in crate::pulsar) use self::scanner::Scanner;
 use super::machine::Machine;
 use super::prefetch::Prefetch;
-use crate::pulsar::cluster::Cluster;
+use crate::pulsar::client::admin::ClosedLedger;
+use crate::pulsar::client::cluster::Cluster;
 
 /// The key of the note that says where a replication reads: `bookies`, or `broker: ` and the reason.
 #[doc(hidden)]
@@ -56,9 +56,9 @@ struct Path {
 }
 
 impl Path {
-    fn new(cluster: &Cluster, topic: &str) -> Option<Self> {
+    fn new(cluster: &Cluster, bookies: Option<&Arc<Bookies>>, topic: &str) -> Option<Self> {
         Some(Self {
-            bookies: cluster.bookies.get()?.clone(),
+            bookies: bookies?.clone(),
             topic: topic.into(),
             is_filtered: cluster.options.accept_filtered,
             closed: Vec::new(),
@@ -132,9 +132,13 @@ pub(super) struct BookieReader {
 
 impl BookieReader {
     /// `None` unless the source has access to its bookies.
-    pub(super) fn new(cluster: &Cluster, topic: &str) -> Option<Box<Self>> {
+    pub(super) fn new(
+        cluster: &Cluster,
+        bookies: Option<&Arc<Bookies>>,
+        topic: &str,
+    ) -> Option<Box<Self>> {
         let (proof, flow, markers) = Default::default();
-        Some(Box::new(Self { path: Path::new(cluster, topic)?, proof, flow, markers }))
+        Some(Box::new(Self { path: Path::new(cluster, bookies, topic)?, proof, flow, markers }))
     }
 
     pub(super) fn surveyed(&mut self, closed: &[ClosedLedger]) {

@@ -1,23 +1,16 @@
 //! Decides which entries the bookies may serve instead of the broker. It does no I/O.
 
 use bytes::Bytes;
-use georepl_cursor::{Place, Position};
+use georepl_cursor::Position;
 use georepl_storage::{LedgerId, LedgerMetadata, LedgerState};
 
 use crate::message::Frame;
-use crate::pulsar::source::session::without_broker_metadata;
+use crate::pulsar::client::admin::ClosedLedger;
+use crate::pulsar::read::reader::without_broker_metadata;
 
 /// Fewer entries do not repay the switch, as after a rollover at the tail.
 pub(super) const ENTRIES_MIN: u64 = 50;
 const MANAGED_LEDGER: &str = "pulsar/managed-ledger";
-
-/// A closed ledger, as the broker lists it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::pulsar) struct ClosedLedger {
-    pub(in crate::pulsar) end: Place,
-    pub(in crate::pulsar) bytes: u64,
-    pub(in crate::pulsar) is_offloaded: bool,
-}
 
 /// Why the broker has to serve the next entry.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -123,6 +116,7 @@ pub(super) fn deliverable(ledger: LedgerId, stored: Bytes) -> Result<Option<Byte
 mod tests {
     use super::*;
     use crate::message::{MessageMetadata, compose};
+    use georepl_cursor::Place;
 
     #[test]
     fn plan_ends_before_an_offloaded_ledger_and_omits_a_short_rest() {

@@ -7,15 +7,14 @@ use bytes::Bytes;
 use futures::{StreamExt, stream};
 use georepl_cursor::{Place, Position};
 
-use super::Path;
 use super::rules::ENTRIES_MIN;
-use crate::pulsar::admin::Admin;
-use crate::pulsar::cluster::Cluster;
-use crate::pulsar::error::PulsarError;
-use crate::pulsar::reader::Reader;
-use crate::pulsar::source::session::without_broker_metadata;
-use crate::pulsar::source::{id_before, place_after};
-use crate::pulsar::subscription::Subscriber;
+use super::{Bookies, Path};
+use crate::pulsar::client::cluster::Cluster;
+use crate::pulsar::client::error::PulsarError;
+use crate::pulsar::client::ledgers::{id_before, place_after};
+use crate::pulsar::read::reader::Reader;
+use crate::pulsar::read::reader::without_broker_metadata;
+use crate::pulsar::read::subscription::Subscriber;
 use crate::pulsar::wire::MessageId;
 use crate::verify::{Item, Scan, Stored};
 
@@ -34,22 +33,22 @@ pub(in crate::pulsar) struct Scanner {
 }
 
 impl Scanner {
-    pub(in crate::pulsar) fn new(cluster: &Arc<Cluster>, topic: &str, reader: Reader) -> Self {
+    pub(in crate::pulsar) fn new(
+        cluster: &Arc<Cluster>,
+        bookies: Option<&Arc<Bookies>>,
+        topic: &str,
+        reader: Reader,
+    ) -> Self {
         Self {
             cluster: cluster.clone(),
             topic: topic.into(),
             end: reader.end(),
             at: MessageId::NONE,
             reader: Some(reader),
-            path: Path::new(cluster, topic),
+            path: Path::new(cluster, bookies, topic),
             proof: None,
             is_surveyed: false,
         }
-    }
-
-    /// For a reader of the compacted ledger, whose holes the bookies would fill.
-    pub(in crate::pulsar) fn without_bookies(self) -> Self {
-        Self { path: None, ..self }
     }
 
     /// The next entries, or none at the end.
@@ -94,7 +93,7 @@ impl Scanner {
             && self.end.entry_id - self.at.entry_id < ENTRIES_MIN.cast_signed();
         let Some(path) = self.path.as_mut().filter(|_| !is_near_end) else { return Ok(()) };
         if !std::mem::replace(&mut self.is_surveyed, true) {
-            path.closed = Admin::of(&self.cluster.config)?.internals(&self.topic).await?.0.closed;
+            path.closed = self.cluster.admin().internal_stats(&self.topic).await?.closed;
         }
         let Some(job) = path.plan(proof) else { return Ok(()) };
         path.start(job);
@@ -125,5 +124,6 @@ async fn open(cluster: &Cluster, topic: &str, after: MessageId) -> Result<Reader
     let broker = cluster.broker(&cluster.service, topic).await?;
     let mut reader =
         Reader::open(&mut Subscriber::new(cluster, &broker, topic).await?, after).await?;
-    reader.correct_end(topic).await.map(|_| reader)
+    reader.correct_end(topic).await?;
+    Ok(reader)
 }

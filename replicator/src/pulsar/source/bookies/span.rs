@@ -3,7 +3,7 @@
 //! BookKeeper reads by entry ID, and sizes vary within a ledger. Each entry stores the ledger's length
 //! up to it, so reading one entry measures all entries before it.
 
-use super::rules::ClosedLedger;
+use crate::pulsar::client::admin::ClosedLedger;
 
 pub(super) const READ_BYTES: u64 = 1 << 20;
 const READ_ENTRIES: u64 = 1_000;

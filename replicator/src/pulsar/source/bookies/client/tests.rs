@@ -8,9 +8,9 @@ use georepl_storage::{
     write,
 };
 
-use super::super::span::SPAN_READS;
 use super::*;
 use crate::message::{MessageMetadata, compose};
+use crate::pulsar::source::bookies::span::SPAN_READS;
 
 const TOPIC: &str = "shop/eu/persistent/orders";
 const ENTRIES: u64 = 60;

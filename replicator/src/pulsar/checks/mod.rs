@@ -1,0 +1,5 @@
+//! What the clusters would do to a replication, or have done to its copies.
+
+pub(super) mod preflight;
+pub(super) mod retention;
+mod topic_loss;

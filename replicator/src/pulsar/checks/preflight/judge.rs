@@ -1,0 +1,140 @@
+//! Grades the policies of a source and of a remote. It does no I/O.
+
+use crate::pulsar::client::admin::{
+    AdminError, DispatchRate, Inactivity, Policy, Quota, Quotas, Retention,
+};
+use crate::pulsar::client::finding::Grade;
+
+pub(super) type Outcome = (Grade, String);
+
+/// Grades a policy, or warns that it could not be read.
+pub(super) fn grade<T>(
+    read: Result<Policy<T>, AdminError>,
+    judge: fn(Policy<T>) -> Outcome,
+) -> Outcome {
+    read.and_then(Policy::allowed).map_or_else(unknown, judge)
+}
+
+pub(super) fn source_filters(policy: Policy<String>) -> Outcome {
+    match policy {
+        Policy::Set(names) => warning(format!(
+            "replication stops at a message that the filters {names} keep from georepl's reader"
+        )),
+        Policy::Unset => ok("no entry filter"),
+        _ => hidden_default("entry filter", "entryFilterNames"),
+    }
+}
+
+pub(super) fn source_ttl(policy: Policy<u64>) -> Outcome {
+    match policy {
+        Policy::Set(seconds) => warning(format!(
+            "a backlog older than {seconds} s expires; raise the TTL, set a longer retention, or add \
+             georepl's subscription to the brokers' additionalSystemCursorNames"
+        )),
+        Policy::Unset => ok("messages do not expire"),
+        _ => hidden_default("TTL", "ttlDurationDefaultInSeconds"),
+    }
+}
+
+pub(super) fn source_expiry(policy: Policy<u64>) -> Outcome {
+    match policy {
+        Policy::Set(minutes) => warning(format!(
+            "Pulsar deletes georepl's subscription after {minutes} min without a process; raise \
+             that, or add it to the brokers' additionalSystemCursorNames"
+        )),
+        Policy::Unset => ok("subscriptions do not expire"),
+        _ => hidden_default("subscription expiry", "subscriptionExpirationTimeMinutes"),
+    }
+}
+
+pub(super) fn source_dispatch_rate(policy: Policy<DispatchRate>) -> Outcome {
+    match policy {
+        Policy::Set(DispatchRate { limit, unit, period_seconds }) => {
+            warning(format!("replication is limited to {limit} {unit} per {period_seconds} s"))
+        }
+        Policy::Unset => ok("no limit for a subscription"),
+        _ => hidden_default("dispatch rate", "dispatchThrottlingRatePerSubscriptionInMsg"),
+    }
+}
+
+pub(super) fn quotas(policy: Policy<Quotas>) -> Outcome {
+    let Quotas { by_size, by_age } = policy.if_set().unwrap_or_default();
+    let mut limits = Vec::new();
+    for (quota, unit) in [(by_size, "bytes"), (by_age, "s")] {
+        if let Some(Quota { limit: Some(limit), evicts }) = quota {
+            let effect = if evicts { "is evicted" } else { "blocks the producers" };
+            limits.push(format!("a backlog above {limit} {unit} {effect}"));
+        }
+    }
+    if !limits.is_empty() {
+        let limits = limits.join(", and ");
+        return warning(format!("{limits}; size the quota for the history and for an outage"));
+    }
+    match by_size {
+        Some(_) => ok("no quota"),
+        None => hidden_default("quota by size", "backlogQuotaDefaultLimitBytes"),
+    }
+}
+
+pub(super) fn remote_ttl(policy: Policy<u64>) -> Outcome {
+    match policy {
+        Policy::Set(seconds) => warning(format!(
+            "the remote expires the copies of messages that are older than {seconds} s; set its \
+             TTL after the migration"
+        )),
+        Policy::Unset => ok("copies do not expire"),
+        _ => hidden_default("TTL", "ttlDurationDefaultInSeconds"),
+    }
+}
+
+pub(super) fn remote_retention(policy: Policy<Retention>) -> Outcome {
+    match policy.if_set() {
+        None | Some(Retention { minutes: 0, .. }) => warning(
+            "the remote has no retention, so it deletes the copies that no subscription needs; \
+             set one for the namespace",
+        ),
+        Some(Retention { megabytes: size @ 1.., .. }) => warning(format!(
+            "the remote retains at most {size} MB of each partition, and deletes older copies \
+             that no subscription needs"
+        )),
+        Some(Retention { minutes: ..0, .. }) => {
+            ok("the remote retains messages without a time limit")
+        }
+        Some(Retention { minutes, .. }) => {
+            ok(format!("the remote retains messages for {minutes} min"))
+        }
+    }
+}
+
+pub(super) fn remote_inactivity(policy: Policy<Inactivity>) -> Outcome {
+    match policy.if_set() {
+        Some(Inactivity { deletes: true, after_seconds, .. }) => warning(format!(
+            "the remote deletes the topic after {after_seconds} s without producers, unless a \
+             subscription or retention keeps it; create a subscription there, or disable \
+             deleteWhileInactive"
+        )),
+        Some(_) => ok("the remote does not delete inactive topics"),
+        None => warning(
+            "the namespace has no policy, and by default brokers delete an inactive topic that \
+             has no subscription and no retention",
+        ),
+    }
+}
+
+fn hidden_default(policy: &str, setting: &str) -> Outcome {
+    warning(format!(
+        "the namespace has no {policy}, and the brokers' default is unknown; check {setting}"
+    ))
+}
+
+pub(super) fn unknown(error: AdminError) -> Outcome {
+    warning(format!("cannot read the policy: {error}"))
+}
+
+pub(super) fn ok(detail: impl Into<String>) -> Outcome {
+    (Grade::Ok, detail.into())
+}
+
+pub(super) fn warning(detail: impl Into<String>) -> Outcome {
+    (Grade::Warning, detail.into())
+}

@@ -1,0 +1,290 @@
+//! Whether the remote's policies will let it keep the copies that it has confirmed.
+
+use futures::TryStreamExt;
+use georepl_cursor::Place;
+
+use crate::message::{Frame, unix_time_ms};
+use crate::pulsar::client::admin::{
+    Policy, Quota, Quotas, Retention, SubscriptionStats, TopicStats,
+};
+use crate::pulsar::{PulsarError, PulsarRemote};
+use crate::verify::{Item, VerifyError};
+
+/// What a policy of the remote does to the copies.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Threat {
+    /// The broker's next check drops a part of a backlog. The text has the cause and the remedy.
+    #[error("{0}")]
+    Backlog(String),
+    /// No subscription keeps the copies, and no retention is known to.
+    #[error("{0}")]
+    Unretained(&'static str),
+    /// The role may not read the TTL that applies to a backlog.
+    #[error("{}", Doomed::UNSEEN_TTL)]
+    UnknownTtl,
+    /// The broker keeps a backlog only for some time.
+    #[error("{0}")]
+    Expiry(&'static str),
+    /// The broker deletes a subscription that has been idle for some time.
+    #[error("{}", Doomed::IDLE)]
+    IdleExpiry,
+    /// The broker deletes copies that no subscription needs.
+    #[error("{0}")]
+    History(&'static str),
+}
+
+/// A policy's limit for a backlog.
+#[derive(Clone, Copy)]
+pub(crate) enum Limit {
+    Bytes(u64),
+    Seconds(u64),
+    /// The stats do not show for how long a subscription has been idle.
+    IdleTime,
+}
+
+impl Limit {
+    /// Whether the broker's next check may act on this backlog.
+    pub(crate) fn is_reached_by(self, backlog: &SubscriptionStats, now_ms: u64) -> bool {
+        match self {
+            Self::Bytes(limit) => backlog.backlog_bytes >= limit,
+            Self::Seconds(limit) => {
+                backlog.oldest_ms.is_some_and(|it| now_ms.saturating_sub(it) / 1_000 >= limit)
+            }
+            Self::IdleTime => backlog.consumers.is_empty(),
+        }
+    }
+}
+
+/// A [`Threat`], by its severity.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Doomed {
+    /// The broker's next check drops a part of a backlog. The text has the cause and the remedy.
+    Backlog(String),
+    /// The broker may delete some later, or the policy is unknown.
+    Risk(&'static str),
+    /// As `Risk`, for a backlog that the broker keeps only for some time.
+    Expiry(&'static str),
+    /// The broker deletes copies that no subscription needs.
+    History(&'static str),
+}
+
+impl Doomed {
+    /// The risk that stands for a check which the role could not make.
+    pub const UNSEEN_TTL: &str = "georepl cannot see the remote's TTL; if it has one, old messages of the backlog expire at once";
+    /// The expiry that counts a subscription's idle time.
+    pub const IDLE: &str = "the remote has a subscriptionExpirationTime, which deletes a subscription with its backlog unless its consumers start in time; disable that until they have";
+}
+
+impl From<Threat> for Doomed {
+    fn from(threat: Threat) -> Self {
+        match threat {
+            Threat::Backlog(cause) => Self::Backlog(cause),
+            Threat::Unretained(risk) => Self::Risk(risk),
+            Threat::UnknownTtl => Self::Risk(Self::UNSEEN_TTL),
+            Threat::Expiry(risk) => Self::Expiry(risk),
+            Threat::IdleExpiry => Self::Expiry(Self::IDLE),
+            Threat::History(risk) => Self::History(risk),
+        }
+    }
+}
+
+impl PulsarRemote {
+    /// Whether a backlog of the topic starts with copies from `sender`.
+    #[doc(hidden)]
+    pub async fn has_waiting_copies(&self, topic: &str, sender: &str) -> Result<bool, PulsarError> {
+        let stats = self.cluster.admin().internal_stats(topic).await?;
+        let of_applications = stats
+            .cursors
+            .iter()
+            .filter(|(name, _)| !name.starts_with("__") && !name.starts_with("pulsar."));
+        let oldest = of_applications.map(|(_, cursor)| cursor.acked.mark_delete).min();
+        let Some(from) = oldest.filter(|it| *it < stats.confirmed) else {
+            return Ok(false);
+        };
+        let unreadable = |error: VerifyError| PulsarError::Unfit(error.to_string());
+        let first = self.scan_from(topic, from).await?.try_next().await.map_err(unreadable)?;
+        Ok(first.into_iter().flatten().any(|item| {
+            let Item::Entry((at, entry)) = item else { return false };
+            let is_copy = |it: Frame| it.facts().is_ok_and(|it| it.sender() == Some(sender));
+            Place::after(at) > from && Frame::parse(entry).is_ok_and(is_copy)
+        }))
+    }
+
+    /// The [`threats`](Self::threats), by their severity.
+    #[doc(hidden)]
+    pub async fn doomed(
+        &self,
+        topic: &str,
+        subscriptions: &[&str],
+    ) -> Result<Vec<Doomed>, PulsarError> {
+        Ok(self.threats(topic, subscriptions).await?.into_iter().map(Doomed::from).collect())
+    }
+
+    /// Compares a topic, and the backlogs of these subscriptions, with its policies. A broker applies
+    /// them only periodically, so the cursors show nothing yet.
+    #[doc(hidden)]
+    pub async fn threats(
+        &self,
+        topic: &str,
+        subscriptions: &[&str],
+    ) -> Result<Vec<Threat>, PulsarError> {
+        if !self.has_admin() {
+            return Ok(vec![Threat::Unretained(
+                "without admin=URL in the remote's address, georepl cannot see whether a retention \
+                 keeps the copies",
+            )]);
+        }
+        if let Some(cause) = self.hiding(topic).await? {
+            return Ok(vec![Threat::Backlog(cause)]);
+        }
+        let admin = self.cluster.limited_admin();
+        let stats = admin.backlog_stats(topic).await?;
+        if let Some(name) = subscriptions.iter().find(|it| !stats.subscriptions.contains_key(**it))
+        {
+            return Ok(vec![Threat::Backlog(format!(
+                "the remote has deleted the subscription {name}; disable subscriptionExpirationTime \
+                 there, and run this again"
+            ))]);
+        }
+
+        // Each policy costs requests, so it is read only if it can matter.
+        let policies = admin.policies(topic);
+        let mut threats = Vec::new();
+        if !subscriptions.is_empty()
+            && let Policy::Set(_) = policies.subscription_expiry_minutes().await?
+        {
+            threats.push(Threat::IdleExpiry);
+        }
+        let bytes = stats.storage_bytes.unwrap_or(0);
+        if stats.durable().next().is_none() && bytes > 0 {
+            threats.extend(
+                unretained(bytes, policies.retention().await?.if_set()).map(Threat::Unretained),
+            );
+        } else if bytes >= 1 << 20
+            && let Policy::Set(retention) = policies.retention().await?
+            && retention.is_filled_by(bytes)
+        {
+            threats.push(Threat::History(
+                "it has reached the remote's retention size; copies are larger than their \
+                 originals, so raise that to keep as much history",
+            ));
+        }
+        let behind =
+            Vec::from_iter(subscriptions.iter().filter(|it| stats.subscriptions[**it].has_backlog));
+        if !behind.is_empty() {
+            let ttl = policies.ttl_seconds().await?;
+            let quotas = policies.quotas().await?.if_set().unwrap_or_default();
+            for name in behind {
+                threats.extend(threats_to_backlog(&stats, name, &ttl, quotas, unix_time_ms()));
+            }
+        }
+        Ok(threats)
+    }
+}
+
+/// For a topic of this size that has no subscription.
+fn unretained(bytes: u64, retention: Option<Retention>) -> Option<&'static str> {
+    match retention {
+        None => Some(
+            "the topic has no subscription at the remote, and georepl can see no retention there; \
+             without one, the remote deletes the copies",
+        ),
+        Some(Retention { minutes: 0, .. }) => Some(
+            "the remote will delete the copies, because the topic has no subscription and no \
+             retention there; set a retention now",
+        ),
+        Some(retention) if retention.is_filled_by(bytes) => Some(
+            "the remote will delete the older copies, because they exceed its retention size; \
+             raise that now",
+        ),
+        Some(_) => None,
+    }
+}
+
+fn threats_to_backlog(
+    stats: &TopicStats,
+    name: &str,
+    ttl: &Policy<u64>,
+    quotas: Quotas,
+    now_ms: u64,
+) -> Vec<Threat> {
+    let backlog = &stats.subscriptions[name];
+    let dropped = |policy: String, effect: &str| {
+        Threat::Backlog(format!(
+            "the backlog of the subscription {name} exceeds the remote's {policy}, so the broker \
+             {effect} a part; raise that, and run this again"
+        ))
+    };
+    let mut threats = Vec::new();
+    if let Some(limit) = Quota::eviction_limit(quotas.by_size, stats.quota_bytes)
+        && Limit::Bytes(limit).is_reached_by(backlog, now_ms)
+    {
+        let effect = if quotas.by_size.is_some() { "will drop" } else { "may drop" };
+        threats.push(dropped(format!("backlog quota of {limit} bytes"), effect));
+    }
+    // By default a broker measures the age of the ledger, not that of the messages.
+    if Quota::eviction_limit(quotas.by_age, stats.quota_seconds).is_some() {
+        threats.push(Threat::Expiry(
+            "the remote has a backlog quota by age, which may evict the backlog before its \
+             consumers start",
+        ));
+    }
+    match *ttl {
+        Policy::Set(ttl) if Limit::Seconds(ttl).is_reached_by(backlog, now_ms) => {
+            threats.push(dropped(format!("TTL of {ttl} s"), "will drop"));
+        }
+        Policy::Set(_) => threats.push(Threat::Expiry(
+            "the remote has a TTL, which may expire the backlog before its consumers start",
+        )),
+        Policy::HiddenDefault | Policy::Denied(_) => threats.push(Threat::UnknownTtl),
+        Policy::Unset => {}
+    }
+    threats
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_a_limit_that_is_exceeded_and_may_drop_messages_is_a_failure() {
+        let backlog = json!({"backlogSize": 500, "earliestMsgPublishTimeInBacklog": 1_000});
+        let stats = TopicStats::parse(&json!({
+            "backlogQuotaLimitSize": 400,
+            "backlogQuotaLimitTime": -1,
+            "subscriptions": {"app": backlog},
+        }));
+        let quota = |limit, evicts| Some(Quota { limit: Some(limit), evicts });
+        let size = |limit, evicts| Quotas { by_size: quota(limit, evicts), by_age: None };
+        let by_age = Quotas { by_age: quota(50, true), ..size(600, true) };
+        for (ttl, quotas, expected) in [
+            (Policy::Unset, size(400, true), &["Backlog", "400 bytes, so the broker will"][..]),
+            (Policy::Unset, Quotas::default(), &["Backlog", "400 bytes, so the broker may"]),
+            (Policy::Unset, size(400, false), &["[]"]),
+            (Policy::Set(61), size(600, true), &["[Expiry", "has a TTL"]),
+            (Policy::Set(60), size(600, true), &["Backlog", "TTL of 60 s"]),
+            (Policy::HiddenDefault, size(600, true), &["[UnknownTtl]"]),
+            (Policy::Unset, by_age, &["[Expiry", "by age"]),
+        ] {
+            let found = format!("{:?}", threats_to_backlog(&stats, "app", &ttl, quotas, 61_000));
+            assert!(expected.iter().all(|it| found.contains(it)), "{ttl:?} {quotas:?}: {found}");
+        }
+    }
+
+    #[test]
+    fn copies_without_a_subscription_need_a_retention_that_holds_them() {
+        let policy = |minutes, megabytes| Some(Retention { minutes, megabytes });
+        for (retention, is_kept) in [
+            (None, false),
+            (policy(0, 0), false),
+            (policy(9, 2), false),
+            (policy(9, 3), true),
+            (policy(-1, -1), true),
+        ] {
+            assert_eq!(unretained(2 << 20, retention).is_none(), is_kept, "{retention:?}");
+        }
+    }
+}

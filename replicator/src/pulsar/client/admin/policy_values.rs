@@ -1,0 +1,102 @@
+//! The values of the policies that georepl judges.
+
+use serde_json::Value;
+
+use super::stats::{count, positive};
+
+pub(crate) const QUOTAS: &str = "backlogQuotaMap";
+
+/// A negative limit is none.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Retention {
+    pub(crate) minutes: i64,
+    pub(crate) megabytes: i64,
+}
+
+/// A kind of quota is `None` if the brokers' default applies, and the role may not read that.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Quotas {
+    /// In bytes.
+    pub(crate) by_size: Option<Quota>,
+    /// In seconds.
+    pub(crate) by_age: Option<Quota>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Quota {
+    pub(crate) limit: Option<u64>,
+    /// Otherwise it blocks the producers.
+    pub(crate) evicts: bool,
+}
+
+/// When a broker deletes a topic without producers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Inactivity {
+    pub(crate) deletes: bool,
+    pub(crate) after_seconds: u64,
+    /// Subscriptions without a backlog do not keep the topic.
+    pub(crate) when_caught_up: bool,
+}
+
+pub(crate) struct DispatchRate {
+    pub(crate) limit: u64,
+    pub(crate) unit: &'static str,
+    pub(crate) period_seconds: u64,
+}
+
+impl Retention {
+    pub(super) fn parse(policy: &Value) -> Option<Self> {
+        let minutes = policy["retentionTimeInMinutes"].as_i64()?;
+        Some(Self { minutes, megabytes: policy["retentionSizeInMB"].as_i64().unwrap_or(0) })
+    }
+
+    pub(crate) fn is_filled_by(self, bytes: u64) -> bool {
+        self.megabytes > 0 && bytes >> 20 >= self.megabytes.cast_unsigned()
+    }
+}
+
+impl Quotas {
+    pub(super) fn parse(policy: &Value) -> Option<Self> {
+        Some(Self {
+            by_size: Quota::parse(&policy["destination_storage"], "limitSize"),
+            by_age: Quota::parse(&policy["message_age"], "limitTime"),
+        })
+    }
+}
+
+impl Quota {
+    fn parse(quota: &Value, limit_field: &str) -> Option<Self> {
+        let evicts = quota["policy"] == "consumer_backlog_eviction";
+        quota.is_object().then(|| Self { limit: positive(&quota[limit_field]), evicts })
+    }
+
+    /// The limit at which a broker may evict. An unknown quota may do so at the limit in the stats.
+    pub(crate) fn eviction_limit(quota: Option<Self>, in_stats: Option<u64>) -> Option<u64> {
+        match quota {
+            Some(Self { limit, evicts: true }) => limit,
+            Some(_) => None,
+            None => in_stats.filter(|limit| *limit > 0),
+        }
+    }
+}
+
+impl Inactivity {
+    pub(super) fn parse(policy: &Value) -> Option<Self> {
+        Some(Self {
+            deletes: policy["deleteWhileInactive"].as_bool()?,
+            after_seconds: count(&policy["maxInactiveDurationSeconds"]),
+            when_caught_up: policy["inactiveTopicDeleteMode"]
+                == "delete_when_subscriptions_caught_up",
+        })
+    }
+}
+
+impl DispatchRate {
+    pub(super) fn parse(policy: &Value) -> Option<Self> {
+        let (limit, unit) = match positive(&policy["dispatchThrottlingRateInMsg"]) {
+            Some(limit) => (limit, "messages"),
+            None => (positive(&policy["dispatchThrottlingRateInByte"])?, "bytes"),
+        };
+        Some(Self { limit, unit, period_seconds: count(&policy["ratePeriodInSecond"]) })
+    }
+}

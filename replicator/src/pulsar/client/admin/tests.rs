@@ -1,0 +1,74 @@
+use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpListener;
+
+use super::{Admin, Policy};
+use crate::pulsar::client::settings::Settings;
+use crate::pulsar::{PulsarConfig, PulsarError};
+
+const TOPIC: &str = "persistent://shop/eu/orders";
+
+/// The status and the body for a topic's requests and for a namespace's. The role is no superuser.
+/// Status 0 closes the connection.
+async fn admin_api(topic: (u16, Value), namespace: (u16, Value)) -> Settings {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            let (mut stream, mut head) = (BufReader::new(stream), String::new());
+            while stream.read_line(&mut head).await.unwrap() > 2 {}
+            let (status, body) = match head.split('/').nth(3) {
+                Some("persistent") => topic.clone(),
+                Some("namespaces") => namespace.clone(),
+                _ => (403, Value::Null),
+            };
+            if status != 0 {
+                let response = format!("HTTP/1.1 {status} -\r\nconnection: close\r\n\r\n{body}");
+                stream.write_all(response.as_bytes()).await.unwrap();
+            }
+        }
+    });
+    let mut config = PulsarConfig::new(format!("pulsar://{address}"));
+    config.admin_url = Some(format!("http://{address}"));
+    Settings::new(config, None).unwrap()
+}
+
+#[tokio::test]
+async fn failed_request_for_a_topics_ttl_does_not_return_the_namespaces() {
+    for status in [0, 412, 502] {
+        let config = admin_api((status, Value::Null), (200, json!(0))).await;
+        let admin = Admin::of(&config);
+        // The client gives up on an admin API that has never responded.
+        admin.get("namespaces/shop/eu").await.unwrap();
+        let ttl = admin.policies(TOPIC).ttl_seconds().await;
+        assert!(ttl.is_err(), "{status}: {ttl:?}");
+    }
+}
+
+#[tokio::test]
+async fn namespace_counts_only_where_the_topic_can_have_no_policy() {
+    for (topic, namespace, expected) in [
+        ((200, json!(5)), json!(9), Policy::Set(5)),
+        ((200, json!(0)), json!(9), Policy::Unset),
+        ((404, Value::Null), json!(9), Policy::Set(9)),
+        ((405, Value::Null), json!(9), Policy::Set(9)),
+        ((405, Value::Null), Value::Null, Policy::HiddenDefault),
+    ] {
+        let config = admin_api(topic, (200, namespace)).await;
+        assert_eq!(Admin::of(&config).policies(TOPIC).ttl_seconds().await, Ok(expected));
+    }
+    let config = admin_api((403, Value::Null), (200, json!(0))).await;
+    let ttl = Admin::of(&config).policies(TOPIC).ttl_seconds().await;
+    assert!(matches!(ttl, Ok(Policy::Denied(_))), "{ttl:?}");
+}
+
+#[tokio::test]
+async fn proxy_that_cannot_reach_the_broker_is_an_outage() {
+    for (status, is_transient) in
+        [(502, true), (503, true), (504, true), (500, false), (403, false)]
+    {
+        let config = admin_api((status, Value::Null), (200, Value::Null)).await;
+        let error = Admin::of(&config).terminate(TOPIC).await.unwrap_err();
+        assert_eq!(PulsarError::from(error).is_transient(), is_transient, "{status}");
+    }
+}

@@ -1,0 +1,125 @@
+//! The requests about one topic.
+
+use std::time::Duration;
+
+use hyper::Method;
+use parking_lot::Mutex;
+use serde_json::Value;
+use tokio::time::Instant;
+
+use super::Admin;
+use super::error::{AdminError, permitted};
+use super::internal_stats::{InternalStats, cursor_name};
+use super::paths::{TRANSACTIONS, escaped, topic_path, topic_resource};
+use super::stats::{TopicStats, entries};
+use crate::pulsar::client::broker_text::Phrase;
+use crate::pulsar::client::error::PulsarError;
+use crate::pulsar::wire::ServerError;
+
+/// The partitions of a topic share a response for so long. A broker takes longer to restart.
+pub(super) const SHARED_TIME: Duration = Duration::from_secs(2);
+
+/// When a broker last responded that its transaction coordinator is disabled.
+#[derive(Default)]
+struct TransactionsDisabled(Mutex<Option<Instant>>);
+
+impl Admin<'_> {
+    /// Creates a topic with so many partitions, or without any for 0.
+    pub(crate) async fn create(self, topic: &str, partitions: u32) -> Result<(), AdminError> {
+        let (path, body) = match partitions {
+            0 => (format!("persistent/{}", topic_path(topic)?), Value::Null),
+            count => (topic_resource(topic, "partitions")?, count.into()),
+        };
+        self.call(Method::PUT, &path, &body).await.map(drop)
+    }
+
+    pub(crate) async fn grow(self, topic: &str, partitions: u32) -> Result<(), AdminError> {
+        let path = topic_resource(topic, "partitions")?;
+        self.call(Method::POST, &path, &partitions.into()).await.map(drop)
+    }
+
+    pub(crate) async fn terminate(self, topic: &str) -> Result<(), AdminError> {
+        self.call(Method::POST, &topic_resource(topic, "terminate")?, &Value::Null).await.map(drop)
+    }
+
+    /// 0 if the topic is not partitioned, and `None` if it does not exist.
+    pub(crate) async fn partitions(self, topic: &str) -> Result<Option<u32>, AdminError> {
+        let path = topic_resource(topic, "partitions")?;
+        let Some(metadata) = self.find(&path).await? else { return Ok(None) };
+        match metadata["partitions"].as_u64().map(u32::try_from) {
+            Some(Ok(count)) => Ok(Some(count)),
+            _ => Err(AdminError::unexpected("count", &path)),
+        }
+    }
+
+    /// The stats without the size and the age of each backlog.
+    pub(crate) async fn stats(self, topic: &str) -> Result<TopicStats, AdminError> {
+        self.query_stats(topic, "subscriptionBacklogSize=false").await
+    }
+
+    /// The stats with them. The broker reads an entry per subscription for that.
+    pub(crate) async fn backlog_stats(self, topic: &str) -> Result<TopicStats, AdminError> {
+        self.query_stats(topic, "subscriptionBacklogSize=true&getEarliestTimeInBacklog=true").await
+    }
+
+    async fn query_stats(self, topic: &str, query: &str) -> Result<TopicStats, AdminError> {
+        let path = topic_resource(topic, &format!("stats?{query}"))?;
+        let mut reply = self.request(Method::GET, &path, &Value::Null).await?;
+        let owner_address = reply.redirected_to.take();
+        Ok(TopicStats { owner_address, ..TopicStats::parse(&reply.ok()?) })
+    }
+
+    pub(crate) async fn internal_stats(self, topic: &str) -> Result<InternalStats, AdminError> {
+        let path = topic_resource(topic, "internalStats")?;
+        let reply = self.request(Method::GET, &path, &Value::Null).await?;
+        let response_bytes = reply.bytes;
+        match InternalStats::parse(&reply.ok()?) {
+            Some(stats) => Ok(InternalStats { response_bytes, ..stats }),
+            None => Err(AdminError::Incomplete { topic: topic.into() }),
+        }
+    }
+
+    /// The cursors in the metadata store, which are the durable ones.
+    pub(crate) async fn stored_cursors(self, topic: &str) -> Result<Vec<String>, AdminError> {
+        let info = self.get(&topic_resource(topic, "internal-info")?).await?;
+        Ok(entries(&info["cursors"]).map(|(name, _)| cursor_name(name)).collect())
+    }
+
+    /// False only if the broker responds that its transaction coordinator is disabled.
+    pub(crate) async fn may_have_transactions(self, topic: &str) -> Result<bool, AdminError> {
+        let path = format!("{TRANSACTIONS}/transactionBufferStats/{}", topic_path(topic)?);
+        match self.get(&path).await {
+            Err(AdminError::Rejected(rejection)) => {
+                Ok(!rejection.says(Phrase::TransactionsDisabled))
+            }
+            response => response.map(|_| true),
+        }
+    }
+
+    /// Whether an open transaction has acknowledged entries of a subscription. The broker withholds
+    /// them, and no cursor shows that.
+    pub(crate) async fn has_pending_acks(
+        self,
+        topic: &str,
+        subscription: &str,
+    ) -> Result<bool, AdminError> {
+        let disabled = self.config.cache::<TransactionsDisabled>();
+        if disabled.0.lock().is_some_and(|time| time.elapsed() < SHARED_TIME) {
+            return Ok(false);
+        }
+        let name = escaped(subscription);
+        let path = format!("{TRANSACTIONS}/pendingAckStats/{}/{name}", topic_path(topic)?);
+        let stats = match self.get(&path).await {
+            Err(error) if error.says(Phrase::TransactionsDisabled) => {
+                *disabled.0.lock() = Some(Instant::now());
+                return Ok(false);
+            }
+            response => permitted(response)?.unwrap_or_default(),
+        };
+        if stats["state"] == "Initializing" {
+            let message = format!("the broker is loading the transactions of {subscription}");
+            return Err(PulsarError::Server { code: ServerError::ServiceNotReady, message }.into());
+        }
+        Ok(stats["ongoingTxnSize"].as_u64() > Some(0))
+    }
+}

@@ -1,0 +1,256 @@
+//! Sends one admin request: it chooses a host, follows redirects and retries.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use georepl_storage::Backoff;
+use hyper::header::{AUTHORIZATION, CONTENT_TYPE, LOCATION};
+use hyper::{HeaderMap, Method, Request, Response, StatusCode};
+use parking_lot::Mutex;
+use serde_json::Value;
+use tokio::time::Instant;
+
+use super::error::{AdminError, Rejection};
+use super::paths::TRANSACTIONS;
+use crate::pulsar::client::address::{Address, admin_hosts};
+use crate::pulsar::client::error::PulsarError;
+use crate::pulsar::client::http;
+use crate::pulsar::client::settings::Settings;
+
+const RETRY: Backoff =
+    Backoff { first: Duration::from_millis(50), longest: Duration::from_millis(500) };
+const REDIRECTS_MAX: usize = 8;
+/// Topic lists, internal stats and messages can be large.
+const BODY_BYTES_MAX: usize = 64 << 20;
+
+/// A response of the admin API.
+pub(crate) struct Reply {
+    pub(crate) status: StatusCode,
+    pub(crate) headers: HeaderMap,
+    /// Null unless it is JSON.
+    body: Value,
+    pub(super) bytes: usize,
+    /// The broker to which the request was redirected.
+    pub(super) redirected_to: Option<Address>,
+    path: String,
+    pub(super) remedy: Option<&'static str>,
+}
+
+impl Reply {
+    /// The body of a successful response.
+    pub(crate) fn ok(self) -> Result<Value, AdminError> {
+        match self.rejection() {
+            Some(rejection) => Err(AdminError::Rejected(rejection)),
+            None => Ok(self.body),
+        }
+    }
+
+    fn rejection(&self) -> Option<Rejection> {
+        if self.status.is_success() {
+            return None;
+        }
+        let reason = self.body["reason"].as_str().map(String::from);
+        Some(Rejection {
+            status: self.status,
+            path: self.path.clone(),
+            reason,
+            remedy: self.remedy,
+        })
+    }
+}
+
+/// What all requests to a cluster share.
+#[derive(Default)]
+struct Shared {
+    first_host: AtomicUsize,
+    contact: Mutex<Contact>,
+    idle: http::Idle,
+}
+
+/// Whether the admin API has ever responded. Its address is probably wrong until then.
+#[derive(Default)]
+enum Contact {
+    #[default]
+    Untried,
+    /// Requests fail with this error until this time, so that they do not all wait for a timeout.
+    Failed(PulsarError, Instant),
+    Responded,
+}
+
+pub(super) fn has_only_failed(config: &Settings) -> bool {
+    matches!(*config.cache::<Shared>().contact.lock(), Contact::Failed(..))
+}
+
+pub(super) struct Transport<'a> {
+    config: &'a Settings,
+    shared: Arc<Shared>,
+    hosts: Vec<Address>,
+    prefix: &'a str,
+}
+
+impl<'a> Transport<'a> {
+    pub(super) fn to(config: &'a Settings) -> Result<Self, PulsarError> {
+        let Some(url) = &config.admin_url else {
+            return Err(PulsarError::Config("no admin API URL is configured".into()));
+        };
+        let (hosts, prefix) = admin_hosts(url)?;
+        Ok(Self { config, shared: config.cache(), hosts, prefix })
+    }
+
+    pub(super) fn to_broker(config: &'a Settings, broker: Address) -> Self {
+        Self { config, shared: config.cache(), hosts: vec![broker], prefix: "" }
+    }
+
+    /// Returns the last response of the first host that can be reached.
+    pub(super) async fn send(
+        &self,
+        method: Method,
+        path: &str,
+        body: &Value,
+    ) -> Result<Reply, PulsarError> {
+        let body = if body.is_null() { String::new() } else { body.to_string() };
+        let (start, mut delays) = (Instant::now(), RETRY.delays());
+        loop {
+            let reply = self.try_hosts(&method, path, &body).await?;
+            let Some(rejection) = reply.rejection() else { return Ok(reply) };
+            let retry_time = rejection.retry_time(&method, self.config.request_timeout);
+            match delays.next() {
+                Some(delay) if start.elapsed() < retry_time => {
+                    tokio::time::sleep(delay.mul_f64(0.5 + fastrand::f64())).await;
+                }
+                _ => return Ok(reply),
+            }
+        }
+    }
+
+    async fn try_hosts(
+        &self,
+        method: &Method,
+        path: &str,
+        body: &str,
+    ) -> Result<Reply, PulsarError> {
+        let (first, start) = (self.shared.first_host.load(Ordering::Relaxed), Instant::now());
+        let rounds = match &*self.shared.contact.lock() {
+            Contact::Failed(error, until) if start < *until => return Err(error.clone()),
+            // A broker that has just started is slow to answer its first request.
+            Contact::Untried => 2,
+            _ => 1,
+        };
+        let mut turn = first;
+        loop {
+            let host = &self.hosts[turn % self.hosts.len()];
+            let reply = self.follow(host, method, path, body).await;
+            turn += 1;
+            if !matches!(reply, Err(PulsarError::Link { .. }))
+                || turn == first + rounds * self.hosts.len()
+            {
+                let mut contact = self.shared.contact.lock();
+                match (&reply, &*contact) {
+                    (Ok(_), _) => *contact = Contact::Responded,
+                    (
+                        Err(error @ PulsarError::Link { .. }),
+                        Contact::Untried | Contact::Failed(..),
+                    ) => {
+                        *contact = Contact::Failed(error.clone(), start + start.elapsed() * 2);
+                    }
+                    _ => {}
+                }
+                return reply;
+            }
+            self.shared.first_host.store(turn, Ordering::Relaxed);
+        }
+    }
+
+    /// Follows redirects.
+    async fn follow(
+        &self,
+        host: &Address,
+        method: &Method,
+        path: &str,
+        body: &str,
+    ) -> Result<Reply, PulsarError> {
+        let version = match path {
+            _ if path.starts_with('/') => "",
+            _ if path.starts_with(TRANSACTIONS) => "/v3/",
+            _ => "/v2/",
+        };
+        let mut target = format!("{}/admin{version}{path}", self.prefix);
+        let mut address = host.clone();
+        for redirects in 0..REDIRECTS_MAX {
+            let exchange = self.exchange(&address, method.clone(), &target, body.to_owned());
+            let response = exchange.await?;
+            match (response.status(), self.redirect(&response)) {
+                (StatusCode::TEMPORARY_REDIRECT, Some(next)) => (address, target) = next,
+                (status, _) => {
+                    let (head, body) = response.into_parts();
+                    let (bytes, body) =
+                        (body.len(), serde_json::from_slice(&body).unwrap_or(Value::Null));
+                    let redirected_to = (redirects > 0).then_some(address);
+                    return Ok(Reply {
+                        status,
+                        headers: head.headers,
+                        body,
+                        bytes,
+                        redirected_to,
+                        path: path.into(),
+                        remedy: None,
+                    });
+                }
+            }
+        }
+        Err(PulsarError::link(host, format!("too many redirects (more than {REDIRECTS_MAX})")))
+    }
+
+    /// Where a broker sends the request on to; never out of TLS, since the token goes with it.
+    fn redirect(&self, response: &Response<Bytes>) -> Option<(Address, String)> {
+        let (address, target) = http::split_url(response.headers().get(LOCATION)?.as_bytes())?;
+        (address.tls || !self.hosts[0].tls).then_some((address, target))
+    }
+
+    async fn exchange(
+        &self,
+        address: &Address,
+        method: Method,
+        target: &str,
+        body: String,
+    ) -> Result<Response<Bytes>, PulsarError> {
+        tracing::trace!(%address, %method, target, "admin request");
+        let token = self.config.token().await?;
+        let send = async |mut connection: http::Connection| {
+            let mut request = Request::builder()
+                .method(&method)
+                .uri(target)
+                .header(CONTENT_TYPE, "application/json");
+            if let Some(token) = &token {
+                request = request.header(AUTHORIZATION, format!("Bearer {token}"));
+            }
+            let response = connection.exchange(request, body.clone(), BODY_BYTES_MAX).await?;
+            self.shared.idle.put(connection);
+            Ok(response)
+        };
+        let exchange = async {
+            // The server may have closed an idle connection, and only a read can be repeated.
+            if method == Method::GET
+                && let Some(idle) = self.shared.idle.take(address)
+                && let Ok(response) = send(idle).await
+            {
+                return Ok(response);
+            }
+            send(http::Connection::open(self.config.dial(address).await?, address).await?).await
+        };
+        let response = self.config.in_time(address, exchange).await?;
+        // A broker also returns 401 for a missing permission, but then gives a reason in JSON.
+        let is_login = || {
+            serde_json::from_slice::<Value>(response.body())
+                .map_or(true, |body| body["reason"].is_null())
+        };
+        if let Some(token) =
+            token.filter(|_| response.status() == StatusCode::UNAUTHORIZED && is_login())
+        {
+            self.config.discard_token(token.as_bytes());
+        }
+        Ok(response)
+    }
+}

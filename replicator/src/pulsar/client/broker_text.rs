@@ -1,0 +1,69 @@
+//! The causes that a broker reports only in the text of an error, under a code that others have too.
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Phrase {
+    AlreadyExists,
+    AutoUpdateDisabled,
+    ConcurrentUpdate,
+    ConsumerLimit,
+    HasConsumers,
+    IncompatibleSchema,
+    InvalidSubscriptionName,
+    NamespaceOfOtherCluster,
+    Partition,
+    ReservedSubscriptionName,
+    StorageException,
+    SubscriptionLimit,
+    SubscriptionType,
+    TopicLimit,
+    TransactionBufferFailed,
+    TransactionsDisabled,
+    Unloading,
+}
+
+impl Phrase {
+    pub(crate) fn is_in(self, message: &str) -> bool {
+        let message = message.to_lowercase();
+        self.wordings().iter().any(|wording| message.contains(wording))
+    }
+
+    /// In lower case.
+    fn wordings(self) -> &'static [&'static str] {
+        match self {
+            Self::AlreadyExists => &["already exists"],
+            Self::AutoUpdateDisabled => &["auto updating is disabled"],
+            Self::ConcurrentUpdate => &["badversion"],
+            Self::ConsumerLimit => &["consumers limit"],
+            Self::HasConsumers => &["connected consumers"],
+            Self::IncompatibleSchema => &["compatib", "root message change"],
+            Self::InvalidSubscriptionName => &["subscription only contains"],
+            Self::NamespaceOfOtherCluster => &["namespace missing local cluster name"],
+            Self::Partition => &["partition"],
+            Self::ReservedSubscriptionName => &["reserved subscription name"],
+            Self::StorageException => &["managedledgerexception", "bkexception"],
+            Self::SubscriptionLimit => &["maximum number of subscriptions"],
+            Self::SubscriptionType => &["sub type"],
+            Self::TopicLimit => &["maximum number of topics"],
+            Self::TransactionBufferFailed => &["failed to recover transaction buffer"],
+            Self::TransactionsDisabled => &["transactioncoordinatorenabled"],
+            Self::Unloading => &[
+                "being unloaded",
+                "can't find owner",
+                "not served by this instance",
+                "temporarily unavailable",
+                "is fenced",
+                "already fenced",
+                "already closed",
+                "closing or deleting",
+                "consumer not found",
+                "consumer was not connected",
+                "cached state was cleared",
+            ],
+        }
+    }
+}
+
+/// The role in a broker's rejection of a subscription name. It covers certificates and tokens with another role claim.
+pub(crate) fn required_role(message: &str) -> Option<&str> {
+    Some(message.split_once("authentication role, like ")?.1.split_once("-xxxx")?.0)
+}

@@ -1,0 +1,6 @@
+//! Reads a topic through a non-durable subscription.
+
+pub(super) mod reader;
+mod same_cluster;
+pub(super) mod subscription;
+pub(super) mod trims;
