@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use georepl_cursor::Place;
 use georepl_replicator::pulsar::source::AnchorState;
 use tokio::time::{Instant, sleep, timeout};
+use wildmatch::WildMatch;
 
+use super::facts::{Facts, RemoteTopic};
 use super::partition::{Run, recorded_flags};
 use super::report::CutoverOptions;
 use crate::error::Error;
@@ -27,23 +28,23 @@ impl Drop for Started {
 }
 
 impl Run<'_> {
-    /// Replicates the entries before `end`, or waits for the process that does. Returns the anchor,
+    /// Replicates the surveyed entries, or waits for the process that does. Returns the anchor,
     /// and why that has failed.
     pub(super) async fn catch_up(
         &self,
-        (topic, is_at_remote): (&str, bool),
+        facts: &Facts,
         mut anchor: Option<AnchorState>,
-        (end, subscriptions): (Option<Place>, Vec<String>),
     ) -> Result<(Option<AnchorState>, Option<String>), Error> {
+        let topic = &facts.topic;
         let mut moved = (None, Instant::now());
         let flags = self.flags_of(topic);
         let has_flags = anchor.as_ref().is_some_and(|it| recorded_flags(it) == flags);
         // A replication would only open a producer, which a released policy may refuse.
         let is_finished = anchor.as_ref().is_some_and(|it| it.owner.is_none() && is_settled(it))
-            && is_at_remote
+            && facts.remote != RemoteTopic::Missing
             && has_flags;
         while let Some(it) = anchor.as_ref().filter(|it| it.owner.is_some() || is_finished) {
-            if it.backlog == 0 || (end.is_some() && Some(it.place) >= end) {
+            if facts.source.state.is_replicated(it.place, it.backlog) {
                 let copied = self.client.copy_schemas(&self.remote.topic_name(topic)).await;
                 let failure =
                     copied.err().map(|it| format!("cannot copy the topic's schemas: {it}"));
@@ -69,7 +70,7 @@ impl Run<'_> {
         let remote = &self
             .remote
             .clone()
-            .subscriptions(subscriptions.clone())
+            .subscriptions(self.selection_to_store(facts))
             .policies(flags.policies && prepares)
             .permissions(flags.permissions);
         let forwards =
@@ -82,10 +83,22 @@ impl Run<'_> {
         if failure.as_ref().is_some_and(|it| it.contains("standing by"))
             && anchor.as_ref().is_some_and(|it| it.owner.is_some())
         {
-            return Box::pin(self.catch_up((topic, is_at_remote), anchor, (end, subscriptions)))
-                .await;
+            return Box::pin(self.catch_up(facts, anchor)).await;
         }
         Ok((anchor, failure))
+    }
+
+    /// A replication stores its subscription globs, so it must not get a mistyped one.
+    fn selection_to_store(&self, facts: &Facts) -> Vec<String> {
+        let mut globs = self.remote.subscriptions.clone();
+        globs.retain(|glob| {
+            let pattern = WildMatch::new(glob);
+            glob == "*" || facts.source.state.subscriptions().any(|name| pattern.matches(name))
+        });
+        if globs != self.remote.subscriptions && !facts.earlier_selection.is_empty() {
+            globs.clear();
+        }
+        globs
     }
 }
 

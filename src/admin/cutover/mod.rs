@@ -2,10 +2,12 @@
 
 mod catch_up;
 mod comparison;
+mod facts;
 mod implied;
 mod partition;
 mod report;
 mod unselected;
+mod verdict;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
@@ -65,7 +67,8 @@ impl Found<'_> {
             let detail = format!("{}: {}", it.setting.escape_debug(), it.detail);
             Blocker::new(BlockerReason::Policies, Some(&it.resource), detail)
         });
-        let found = self.blockers.iter().chain(self.partitions.iter().flat_map(|it| &it.blockers));
+        let found =
+            self.blockers.iter().chain(self.partitions.iter().flat_map(|it| &it.verdict.blockers));
         let judge = |it: Blocker| Blocker {
             accepted: !(self.partitions.is_empty() || self.is_unfinished)
                 && accepted.contains(&it.reason),
@@ -158,7 +161,7 @@ impl Admin {
                 blockers: found.blockers(&options.accept),
                 policies: found.policies(),
                 warnings: found.warnings,
-                partitions: found.partitions.into_iter().map(|it| it.evidence).collect(),
+                partitions: found.partitions.into_iter().map(|it| it.verdict.evidence).collect(),
                 not_carried: NOT_CARRIED.into_iter().chain(omitted).map(String::from).collect(),
             })
         }
@@ -185,7 +188,7 @@ impl Admin {
         run.flags.get_or_init(|| implied(&earlier, given));
         let admin = self.step("copying and comparing", run.options);
         found.partitions = admin.for_topics(&all, |it| run.examine(it).boxed()).await?;
-        let carried = || found.partitions.iter().flat_map(|it| &it.evidence.subscriptions);
+        let carried = || found.partitions.iter().flat_map(|it| &it.verdict.evidence.subscriptions);
         let is_unmatched = |glob: &&String| {
             let pattern = WildMatch::new(glob);
             *glob != "*" && !carried().any(|it| pattern.matches(&it.subscription))
@@ -238,16 +241,16 @@ impl Admin {
 
     /// Copies the policies that need not wait, and holds back those that would do harm.
     async fn carry_policies<'a>(&'a self, run: &Run<'_>, topics: &[String], found: &mut Found<'a>) {
-        let flags = |it: &Partition| run.flags_of(&it.evidence.topic);
+        let flags = |it: &Partition| run.flags_of(&it.verdict.evidence.topic);
         // With another mapping, the remote would get namespaces that nobody wants.
-        let included = || found.partitions.iter().filter(|it| !it.is_excluded);
+        let included = || found.partitions.iter().filter(|it| !it.verdict.is_excluded);
         let remote = run.remote.clone().permissions(included().all(|it| flags(it).permissions));
         let (mut sync, mut names) =
             (PolicySync::new(self.source(), remote, !run.options.dry_run), Vec::new());
         for partition in included().filter(|it| flags(it).policies) {
-            names.push(partition.evidence.topic.clone());
+            names.push(partition.verdict.evidence.topic.clone());
             if flags(partition).permissions {
-                sync.permit(&partition.evidence.topic);
+                sync.permit(&partition.verdict.evidence.topic);
             }
         }
         if names.is_empty() {

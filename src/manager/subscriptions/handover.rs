@@ -12,11 +12,14 @@ use crate::error::{Error, ErrorKind};
 use crate::source::pulsar::{FIRST_SYNC, ORIGIN, synced};
 
 /// The selected subscriptions after a handover.
+#[derive(Clone, Default)]
 pub(crate) struct Handover {
     /// Each with its backlog at the source.
     pub(crate) costs: Vec<(u64, Failover)>,
-    /// What the remote has differently, although nothing is lost or repeated.
-    pub(crate) warnings: Vec<String>,
+    /// The source's other subscriptions.
+    pub(crate) unselected: Vec<String>,
+    /// The subscriptions would also deliver messages that are no copies.
+    pub(crate) has_other_messages: bool,
     /// Where the oldest backlog starts, at the source and at the remote.
     pub(crate) oldest: Option<(Place, Place)>,
     /// The applications at the remote.
@@ -63,18 +66,7 @@ impl Handover {
         let behind = || positions.mark_deletes.iter().filter(|it| positions.backlog(it.0) > 0);
         let there = behind().map(|it| sync.mark_delete(it.0).unwrap_or(ORIGIN)).min();
         let oldest = behind().map(|it| *it.1).min().zip(there);
-        let is_own = |name: &&String| {
-            !positions.mark_deletes.contains_key(*name) && !positions.unselected.contains(name)
-        };
-        let unselected =
-            positions.unselected.iter().map(|it| format!("the subscription {it} is not selected"));
-        let own = clients.subscriptions.iter().filter(is_own).map(|it| {
-            format!("only the remote has the subscription {it}; delete it there unless it is used, or it retains every message")
-        });
-        let others = sync.has_other_messages().then(|| {
-            "the remote has messages that are no copies from the source, and the subscriptions get them too".to_owned()
-        });
-        let warnings = unselected.chain(own).chain(others).collect();
-        Ok(Self { costs, warnings, oldest, clients })
+        let has_other_messages = sync.has_other_messages();
+        Ok(Self { costs, unselected: positions.unselected, has_other_messages, oldest, clients })
     }
 }

@@ -1,0 +1,356 @@
+//! Turns the facts about a partition into its counts, blockers and warnings. It does no I/O.
+
+use georepl_cursor::Place;
+use georepl_replicator::pulsar::Threat;
+use georepl_replicator::pulsar::failover::Failover;
+use wildmatch::WildMatch;
+
+use super::facts::{Exclusion, Facts, RemoteTopic, Replication, Survey};
+use super::report::{Blocker, BlockerReason as Reason, PartitionEvidence, SubscriptionEvidence};
+use crate::error::ErrorKind;
+use crate::manager::Handover;
+
+/// What the operator has asked for.
+#[derive(Clone, Copy)]
+pub(super) struct Request<'a> {
+    pub(super) source: &'a str,
+    pub(super) remote: &'a str,
+    /// The globs of the subscriptions to move.
+    pub(super) selection: &'a [String],
+    /// The operator has given them.
+    pub(super) is_selection_explicit: bool,
+    pub(super) accepted: &'a [Reason],
+    pub(super) is_dry: bool,
+    pub(super) is_full: bool,
+    pub(super) carries_policies: bool,
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Verdict {
+    pub(super) evidence: PartitionEvidence,
+    pub(super) blockers: Vec<Blocker>,
+    /// The remote gets nothing of the partition.
+    pub(super) is_excluded: bool,
+    /// Moving the subscriptions would disturb the remote's own consumers.
+    pub(super) must_not_move: bool,
+    /// A dry run has found that the remote lacks a subscription.
+    pub(super) lacks_subscription: bool,
+}
+
+/// The driver also calls it between its steps, to learn whether it may continue.
+pub(super) fn decide(facts: &Facts, request: Request<'_>) -> Verdict {
+    let last_entry = facts.source.state.end.and_then(Place::entry_before);
+    let evidence = PartitionEvidence {
+        topic: facts.topic.clone(),
+        remote_topic: facts.remote_topic.clone(),
+        last_entry: last_entry.map(|position| position.to_string()),
+        comparison: facts.comparison.clone(),
+        terminated: facts.is_terminated,
+        ..PartitionEvidence::default()
+    };
+    let mut judge = Judge { facts, request, verdict: Verdict { evidence, ..Verdict::default() } };
+    judge.source_clients(&facts.source);
+    judge.exclusion();
+    judge.remote_clients();
+    judge.remote_topic();
+    judge.replication();
+    judge.subscriptions();
+    judge.content();
+    judge.threats();
+    judge.failures();
+    judge.rechecks();
+    judge.verdict
+}
+
+struct Judge<'a> {
+    facts: &'a Facts,
+    request: Request<'a>,
+    verdict: Verdict,
+}
+
+impl Judge<'_> {
+    fn source_clients(&mut self, survey: &Survey) {
+        for producer in &survey.clients.producers {
+            self.block(Reason::ProducerConnected, format!("{producer} is connected to the source"));
+        }
+        for (cluster, address) in &survey.clients.inbound {
+            if cluster != self.request.remote {
+                let detail =
+                    format!("the replicator of {cluster} at {address} is connected to the source");
+                self.block(Reason::ProducerConnected, detail);
+            }
+        }
+        for (name, consumer) in &survey.clients.consumers {
+            let detail = format!("{consumer} is connected to the source");
+            self.block_subscription(name, Reason::ConsumerConnected, detail);
+        }
+        if survey.clients.transactions > 0 {
+            self.block(Reason::OpenTransaction, "an open transaction has published to it");
+        }
+        for name in &survey.pending_acks {
+            let detail = "an open transaction has acknowledged entries";
+            self.block_subscription(name, Reason::OpenTransaction, detail);
+        }
+    }
+
+    fn exclusion(&mut self) {
+        let Some(exclusion) = &self.facts.exclusion else { return };
+        self.verdict.is_excluded = true;
+        let there = &self.facts.remote_topic;
+        match exclusion {
+            Exclusion::Unsupported(refusal) => self.block(Reason::UnsupportedTopic, refusal),
+            Exclusion::MappedTo(name) => self.block(
+                Reason::NotCopied,
+                format!("it was replicated to {name}, not to {there}; give cutover the same --map"),
+            ),
+            Exclusion::NewUnderOtherMap => self.block(
+                Reason::NotCopied,
+                "it is new, and other topics were replicated with another --map",
+            ),
+            Exclusion::Reversed => self.block(
+                Reason::NotCopied,
+                "it was replicated only in the other direction; swap --from and --to, or run \
+                 replicate first if you are moving back",
+            ),
+        }
+    }
+
+    fn remote_clients(&mut self) {
+        let Facts { source, remote_clients, earlier_selection, .. } = self.facts;
+        let earlier_blockers = self.verdict.blockers.len();
+        for name in source.state.subscriptions() {
+            if !selects(self.request.selection, name) {
+                continue;
+            }
+            self.remote_consumers(name, &remote_clients.consumers);
+            let was_left_out = !earlier_selection.is_empty() && !selects(earlier_selection, name);
+            if was_left_out
+                && !self.request.is_selection_explicit
+                && remote_clients.subscriptions.contains(name)
+            {
+                let detail = "replicate has left it out, and the remote has its own; say with \
+                              --subscription whether to move that";
+                self.block_subscription(name, Reason::Unchecked, detail);
+            }
+        }
+        let found = &self.verdict.blockers[earlier_blockers..];
+        self.verdict.must_not_move =
+            found.iter().any(|it| !self.request.accepted.contains(&it.reason));
+    }
+
+    fn remote_consumers(&mut self, subscription: &str, consumers: &[(String, String)]) {
+        for (name, consumer) in consumers {
+            if name == subscription {
+                let detail = format!("{consumer} is connected to the remote");
+                self.block_subscription(name, Reason::ConsumerConnected, detail);
+            }
+        }
+    }
+
+    fn remote_topic(&mut self) {
+        match self.facts.remote {
+            RemoteTopic::Terminated => self.block(
+                Reason::Differs,
+                "it is terminated at the remote, so no producer can move there",
+            ),
+            RemoteTopic::TerminatedLikeSource => self.warn("it is terminated in both clusters"),
+            RemoteTopic::Missing if self.request.is_dry && self.facts.is_copied() => {
+                self.block(
+                    Reason::NotCopied,
+                    "the remote lacks the topic; a run without --dry-run creates it again",
+                );
+            }
+            RemoteTopic::Missing | RemoteTopic::Open => {}
+        }
+    }
+
+    fn replication(&mut self) {
+        let Some(Replication { anchor, failure }) = &self.facts.replication else { return };
+        let Some(anchor) = anchor else {
+            return self
+                .block(Reason::NotCopied, failure.as_deref().unwrap_or("it was never replicated"));
+        };
+        self.verdict.evidence.replicated = Some(anchor.place.to_string());
+        if anchor.has_filtered {
+            let detail = "the entries that came from other clusters were not copied; only a copy \
+                          that has had --forward from its start has them";
+            match self.request.is_full {
+                true => self.block(Reason::Differs, detail),
+                false => self.warn(detail),
+            }
+        }
+        if let Some(gap) = &anchor.gap {
+            self.block(Reason::Gap, gap);
+        }
+        if !self.facts.is_copied() {
+            let behind = format!("{} entries are not replicated", anchor.backlog);
+            self.block(Reason::NotCopied, failure.as_ref().unwrap_or(&behind));
+        }
+        if let Some(loss) = &self.facts.lost_copies {
+            self.block(Reason::Differs, loss);
+        }
+    }
+
+    fn subscriptions(&mut self) {
+        if self.facts.is_compacted && !self.request.carries_policies {
+            self.warn(
+                "it is compacted; without --policies, compact it at the remote too, or its keys \
+                 vanish there",
+            );
+        }
+        let Some(handover) = &self.facts.handover else { return };
+        let Handover { costs, unselected, clients, .. } = handover;
+        for (backlog, cost) in costs {
+            self.remote_consumers(&cost.subscription, &clients.consumers);
+            self.cost(*backlog, cost);
+        }
+        for name in unselected {
+            self.warn(format!("the subscription {name} is not selected"));
+        }
+        for name in &clients.subscriptions {
+            let is_carried = costs.iter().any(|(_, cost)| cost.subscription == *name);
+            if !is_carried && !unselected.contains(name) {
+                self.warn(format!(
+                    "only the remote has the subscription {name}; delete it there unless it is \
+                     used, or it retains every message"
+                ));
+            }
+        }
+        if handover.has_other_messages {
+            self.warn(
+                "the remote has messages that are no copies from the source, and the subscriptions \
+                 get them too",
+            );
+        }
+    }
+
+    fn cost(&mut self, backlog: u64, cost: &Failover) {
+        let Failover { subscription: ref name, would_lose, would_repeat, would_skip, .. } = *cost;
+        let lost = format!("the remote would not deliver {would_lose} entries of its backlog");
+        if would_skip > 0 {
+            let detail = format!(
+                "{lost}, and has acknowledged {would_skip} of them. If its consumer has moved and has \
+                 processed them, accept this. If they are past the TTL, expire them at the source too. \
+                 Otherwise reset it there to the earliest message, and unload the topic"
+            );
+            self.block_subscription(name, Reason::WouldLose, detail);
+        } else if would_lose > 0 {
+            self.block_subscription(
+                name,
+                Reason::WouldLose,
+                cost.problem.as_ref().unwrap_or(&lost),
+            );
+        } else if let Some(problem) = &cost.problem {
+            // A dry run creates no subscription.
+            self.verdict.lacks_subscription |= self.request.is_dry;
+            let reason = if self.request.is_dry { Reason::NotCopied } else { Reason::Unchecked };
+            self.block_subscription(name, reason, problem);
+        }
+        if would_repeat > 0 {
+            let mut detail = format!(
+                "the remote would deliver {would_repeat} entries that it may have acknowledged"
+            );
+            if self.request.is_dry {
+                detail += "; a run without --dry-run carries most acknowledgements";
+            }
+            self.block_subscription(name, Reason::WouldRepeat, detail);
+        }
+        let evidence =
+            SubscriptionEvidence { subscription: name.clone(), backlog, would_lose, would_repeat };
+        self.verdict.evidence.subscriptions.push(evidence);
+    }
+
+    fn content(&mut self) {
+        if let Some(report) = &self.facts.comparison {
+            if let faults @ 1.. = report.faults() {
+                let Request { source, remote, .. } = self.request;
+                let first = report.findings.first().map(|it| it.describe(source, remote));
+                let detail = format!("{faults} entries differ: {}", first.unwrap_or_default());
+                self.block(Reason::Differs, detail);
+            }
+            if self.request.is_full
+                && let trimmed @ 1.. = report.trimmed_at_remote
+            {
+                self.block(Reason::Trimmed, format!("the remote no longer has {trimmed} entries"));
+            }
+        }
+        for difference in &self.facts.differences {
+            // A comparison also reports the anchor's gap.
+            if self.verdict.blockers.iter().all(|it| it.detail != *difference) {
+                self.block(Reason::Differs, difference);
+            }
+        }
+    }
+
+    fn threats(&mut self) {
+        for threat in &self.facts.threats {
+            match threat {
+                Threat::Backlog(cause) => self.block(Reason::WouldLose, cause),
+                Threat::UnknownTtl => {
+                    let remedy =
+                        "give the remote's namespace the source's TTL, which is 0 if it has none";
+                    self.block(Reason::Unchecked, format!("{threat}; {remedy}"));
+                }
+                risk => self.warn(risk),
+            }
+        }
+    }
+
+    fn failures(&mut self) {
+        // These name the cause of a failed run more precisely. Accepting any other must not hide it.
+        let causes = [Reason::Gap, Reason::NotCopied, Reason::WouldLose];
+        let is_named = self.verdict.blockers.iter().any(|it| causes.contains(&it.reason));
+        match (&self.facts.failure, &self.facts.replication) {
+            (Some(error), _) if error.kind() == ErrorKind::NotFound => {
+                self.verdict.is_excluded |= self.facts.baseline.is_none();
+                self.block(Reason::NoMatch, error);
+            }
+            (Some(error), _) => self.block(Reason::Unchecked, error),
+            (None, Some(Replication { failure: Some(failure), .. })) if !is_named => {
+                self.block(Reason::NotCopied, failure);
+            }
+            (None, _) => {}
+        }
+    }
+
+    fn rechecks(&mut self) {
+        let Some(baseline) = &self.facts.baseline else { return };
+        for recheck in &self.facts.rechecks {
+            match recheck {
+                Ok(survey) => {
+                    self.source_clients(survey);
+                    if let Some(change) = survey.state.change_since(baseline) {
+                        self.block(Reason::SourceMoved, change);
+                    }
+                }
+                Err(error) => self.block(Reason::Unchecked, error),
+            }
+        }
+    }
+
+    fn block(&mut self, reason: Reason, detail: impl ToString) {
+        self.add(Blocker::new(reason, Some(&self.facts.topic), detail));
+    }
+
+    fn block_subscription(&mut self, name: &str, reason: Reason, detail: impl ToString) {
+        let blocker = Blocker::new(reason, Some(&self.facts.topic), detail);
+        self.add(Blocker { subscription: Some(name.into()), ..blocker });
+    }
+
+    fn add(&mut self, blocker: Blocker) {
+        if !self.verdict.blockers.contains(&blocker) {
+            self.verdict.blockers.push(blocker);
+        }
+    }
+
+    fn warn(&mut self, warning: impl ToString) {
+        self.verdict.evidence.warnings.push(warning.to_string());
+    }
+}
+
+fn selects(globs: &[String], name: &str) -> bool {
+    globs.iter().any(|glob| WildMatch::new(glob).matches(name))
+}
+
+#[cfg(test)]
+mod tests;
