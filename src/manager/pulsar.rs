@@ -15,7 +15,7 @@ use georepl_replicator::{OpenError, OpenedSession, Opening, RemoteProducer, Sess
 use super::assess::describe_pause;
 use super::names::NameMap;
 use super::remote::{Diagnostics, Remote};
-use super::seeding::{Anchor, Found, Pair, scan_if_allowed};
+use super::seeding::{Anchor, Copies, Found, Pair, Reading};
 use super::subscriptions::{Destination, SubscriptionPositions, partition_count};
 use super::{Retries, repeats};
 use crate::error::{Error, ErrorKind};
@@ -275,13 +275,14 @@ impl PulsarTarget {
         }
         match Box::pin(Pair { source, client, link, there }.check(&anchor)).await? {
             Found::Overlap { refusal, .. } => Err(refusal),
-            Found::Clear { has_copies: true } if stored.is_none() && !state.has_replicator => {
+            Found::Clear(Copies::Direct) if stored.is_none() && !state.has_replicator => {
                 Err(Error::other(
                     "the remote has copies, but the source has no anchor for it, so replicate reports a gap; \
                      delete the topic at the remote, or accept that gap to continue after the copies",
                 ))
             }
-            Found::Clear { .. } => Ok(None),
+            Found::Clear(Copies::Unknown(cause)) => Ok(Some(cause.warning().into())),
+            Found::Clear(_) => Ok(None),
         }
     }
 }
@@ -313,7 +314,7 @@ impl Diagnostics for PulsarTarget {
     }
 
     async fn scan(&self, topic: &str) -> Result<Option<Scan<Stored>>, Error> {
-        scan_if_allowed(async { self.client.scan(&self.names.apply(topic)).await.map(Some) }).await
+        Ok(Reading::of(self.client.scan(&self.names.apply(topic)).await)?.into_scan())
     }
 }
 

@@ -40,21 +40,56 @@ pub(super) struct Anchor<'a> {
 }
 
 /// What a remote has of a source's topic.
-#[derive(PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq)]
 pub(super) enum Copies {
     None,
+    Unknown(Unsearched),
     /// The source has sent some.
     Direct,
     /// All came through a backup or another cluster.
     Relayed,
-    /// None names the source. This is the last one from another cluster: its name, and the entry there.
-    Foreign(String, (Position, Digest)),
+}
+
+/// Why a search cannot rule copies out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Unsearched {
+    /// The role or a policy allows no reader.
+    Refused,
+    TimedOut,
+}
+
+impl Unsearched {
+    pub(super) const fn warning(self) -> &'static str {
+        match self {
+            Self::Refused => {
+                "the remote allows georepl no reader, so it may have copies of an earlier \
+                 replication; if there was one, messages can be repeated or missing"
+            }
+            Self::TimedOut => {
+                "the remote's topic is too large to search it for copies of an earlier \
+                 replication; if there was one, run georepl verify"
+            }
+        }
+    }
+}
+
+/// The result of [`Pair::search`].
+pub(super) struct Search {
+    pub(super) copies: Copies,
+    /// If it has found none, the last copy from another cluster: its name, and the entry there.
+    foreign: Option<(String, (Position, Digest))>,
+}
+
+impl From<Copies> for Search {
+    fn from(copies: Copies) -> Self {
+        Self { copies, foreign: None }
+    }
 }
 
 /// The result of [`Pair::check`].
 pub(super) enum Found {
     /// The replication may start. Only a new anchor learns whether the source has sent copies before.
-    Clear { has_copies: bool },
+    Clear(Copies),
     /// The remote has a part of the backlog. If a seek can pass it, the anchor keeps `seed` as a note.
     Overlap { refusal: Error, seed: Option<String> },
 }
@@ -72,7 +107,7 @@ impl Pair<'_> {
     /// Fails if the remote is the source, or has lost the messages that a seek has passed.
     pub(super) async fn check(&self, anchor: &Anchor<'_>) -> Result<Found, Error> {
         let Self { source, client, link: (topic, _), there } = *self;
-        let mut copies = Copies::None;
+        let mut search = Search::from(Copies::None);
         if !has_sent(anchor.progress) {
             // The end of a run reports an admin API that fails.
             if let Ok(Some(cause)) = client.hiding(there).await {
@@ -85,8 +120,9 @@ impl Pair<'_> {
                 client.require_seed(there, (source, topic), (seed, anchor.place)).await?;
             }
             // Also without a backlog, because a sync would take another topic's copies for this one's.
-            copies = self.copies().await?;
+            search = self.search().await?;
         }
+        let Search { copies, foreign } = search;
         let has_copies = matches!(copies, Copies::Direct | Copies::Relayed);
         if has_copies || (topic != there && !has_sent(anchor.progress)) {
             let last = if has_copies { self.last_copy().await? } else { None };
@@ -94,58 +130,42 @@ impl Pair<'_> {
         }
         // A cluster that was itself restored has a copy there, which it does not send.
         let is_original = |it: Frame| it.facts().is_ok_and(|it| it.replicated_from().is_none());
+        if let Some((name, entry)) = &foreign
+            && anchor.is_new
+            && self.entry(*entry).await?.is_some_and(is_original)
+        {
+            return Err(source.other_sender(name).into());
+        }
         let is_suspect = match &copies {
-            Copies::Foreign(name, entry)
-                if anchor.is_new && self.entry(*entry).await?.is_some_and(is_original) =>
-            {
-                return Err(source.other_sender(name).into());
-            }
             _ if !anchor.has_backlog => false,
             Copies::Relayed => true,
             _ if has_restored(anchor.notes) => true,
             Copies::Direct => self.has_restored(anchor).await? || self.ends_with_restore().await,
             // They may name the lost cluster whose backup this one has.
-            Copies::Foreign(..) => self.has_restored(anchor).await?,
+            _ if foreign.is_some() => self.has_restored(anchor).await?,
             _ => has_sent(anchor.progress) && self.ends_with_restore().await,
         };
         let ours = || self.backlog(anchor);
         match is_suspect && repeats::overlaps(ours, self.indirect(anchor).await?).await? {
             true => self.describe_overlap(anchor).await,
-            false => Ok(Found::Clear { has_copies: copies == Copies::Direct }),
+            false => Ok(Found::Clear(copies)),
         }
     }
 
-    pub(super) async fn copies(&self) -> Result<Copies, Error> {
+    /// Searches the remote's topic for copies from the source.
+    pub(super) async fn search(&self) -> Result<Search, Error> {
         self.client.log_in().await?;
-        let Some(mut scan) = self.scan().await? else { return Ok(Copies::None) };
-        let (name, start, mut found) = (&**self.source.name(), Instant::now(), Copies::None);
-        // Direct copies may follow the relayed ones.
-        while (found == Copies::Relayed || start.elapsed() < COPY_SEARCH_TIMEOUT)
-            && let Some(batch) = scan.try_next().await?
-        {
-            let mut foreign = None;
-            for frame in batch.into_iter().filter_map(frame) {
-                let facts = frame.facts().ok().filter(|it| it.marker().is_none());
-                let Some(facts) = facts else { continue };
-                if is_direct(&facts, name) {
-                    return Ok(Copies::Direct);
-                } else if has_passed(&facts, name) {
-                    found = Copies::Relayed;
-                } else if facts.sender().is_some() {
-                    foreign = Some(frame);
-                }
-            }
-            if found != Copies::Relayed {
-                found = foreign.as_ref().and_then(as_foreign).unwrap_or(found);
-            }
+        match self.scan().await? {
+            Reading::Open(scan) => search(scan, self.source.name()).await,
+            Reading::NoTopic => Ok(Copies::None.into()),
+            Reading::Refused => Ok(Copies::Unknown(Unsearched::Refused).into()),
         }
-        Ok(found)
     }
 
     /// The original of the last message of the source among the remote's last entries.
     async fn last_copy(&self) -> Result<Option<(Position, Digest)>, Error> {
-        let tail = scan_if_allowed(async { self.client.tail(self.there).await.map(Some) }).await?;
-        let Some(tail) = tail else { return Ok(None) };
+        let tail = Reading::of(Box::pin(self.client.tail(self.there)).await)?;
+        let Some(tail) = tail.into_scan() else { return Ok(None) };
         let copies: Vec<_> = verify::copies(tail, self.source.name().clone()).try_concat().await?;
         Ok(copies.into_iter().rev().find_map(|item| match item {
             Item::Entry(copy) | Item::Other(_, copy) => Some((copy.source, copy.digest)),
@@ -236,7 +256,8 @@ impl Pair<'_> {
         let name = self.source.name().clone();
         // The originals of a restored backlog were in a deleted topic, or in a lost cluster.
         let is_restored = self.has_restored(anchor).await?;
-        let scan = self.scan().await?.unwrap_or_else(|| futures::stream::empty().boxed());
+        let scan =
+            self.scan().await?.into_scan().unwrap_or_else(|| futures::stream::empty().boxed());
         let ledger = anchor.place.ledger;
         Ok(digests(scan, move |_, facts| {
             let is_earlier = facts.source_position().is_some_and(|it| it.ledger < ledger);
@@ -246,15 +267,43 @@ impl Pair<'_> {
         }))
     }
 
-    async fn scan(&self) -> Result<Option<Scan<Stored>>, Error> {
-        scan_if_allowed(async {
-            match self.client.look_up(self.there).await? {
-                true => self.client.scan(self.there).await.map(Some),
-                false => Ok(None),
-            }
-        })
-        .await
+    async fn scan(&self) -> Result<Reading, Error> {
+        match self.client.look_up(self.there).await {
+            Ok(true) => Reading::of(Box::pin(self.client.scan(self.there)).await),
+            // A topic with other partitions does not have this one.
+            Ok(false) | Err(PulsarError::Unfit(_)) => Ok(Reading::NoTopic),
+            Err(error) => Reading::of(Err(error)),
+        }
     }
+}
+
+async fn search(mut scan: Scan<Stored>, source: &str) -> Result<Search, Error> {
+    let start = Instant::now();
+    let mut found = Search::from(Copies::None);
+    while let Some(batch) = scan.try_next().await? {
+        let mut last_foreign = None;
+        for frame in batch.into_iter().filter_map(frame) {
+            let facts = frame.facts().ok().filter(|it| it.marker().is_none());
+            let Some(facts) = facts else { continue };
+            if is_direct(&facts, source) {
+                return Ok(Copies::Direct.into());
+            } else if has_passed(&facts, source) {
+                found = Copies::Relayed.into();
+            } else if facts.sender().is_some() {
+                last_foreign = Some(frame);
+            }
+        }
+        // Direct copies may follow the relayed ones, so that search has no time limit.
+        if found.copies == Copies::Relayed {
+            continue;
+        }
+        found.foreign = last_foreign.as_ref().and_then(as_foreign).or(found.foreign);
+        if start.elapsed() >= COPY_SEARCH_TIMEOUT {
+            found.copies = Copies::Unknown(Unsearched::TimedOut);
+            break;
+        }
+    }
+    Ok(found)
 }
 
 /// Fails if a topic of the same name in another namespace is replicated to `there`, or has the
@@ -322,18 +371,37 @@ async fn entry(
     Ok(frame.filter(|it| it.facts().is_ok_and(|facts| Digest::of(&facts) == digest)))
 }
 
-/// `None` if the topic is missing, or the role or a policy allows no reader.
-pub(super) async fn scan_if_allowed(
-    open: impl Future<Output = Result<Option<Scan<Stored>>, PulsarError>>,
-) -> Result<Option<Scan<Stored>>, Error> {
-    // Some failures say nothing of the topic's contents, as while a broker unloads it.
-    Box::pin(open).await.or_else(|error| match error {
-        PulsarError::Server { code: ServerError::MetadataError, .. } => Err(error.into()),
-        // The topic allows no further consumer.
-        PulsarError::Server { code: ServerError::ConsumerBusy, .. } => Ok(None),
-        _ if error.remedy() == Remedy::Reconnect => Err(error.into()),
-        _ => Ok(None),
-    })
+/// An attempt to read a remote's topic.
+pub(super) enum Reading {
+    Open(Scan<Stored>),
+    NoTopic,
+    /// The role or a policy allows no reader.
+    Refused,
+}
+
+impl Reading {
+    pub(super) fn of(opened: Result<Scan<Stored>, PulsarError>) -> Result<Self, Error> {
+        match opened {
+            Ok(scan) => Ok(Self::Open(scan)),
+            Err(error) if error.is(ServerError::TopicNotFound) => Ok(Self::NoTopic),
+            // The topic allows no further consumer.
+            Err(error) if error.is(ServerError::ConsumerBusy) => Ok(Self::Refused),
+            // These may pass, as while a broker unloads the topic.
+            Err(error)
+                if error.is(ServerError::MetadataError) || error.remedy() == Remedy::Reconnect =>
+            {
+                Err(error.into())
+            }
+            Err(_) => Ok(Self::Refused),
+        }
+    }
+
+    pub(super) fn into_scan(self) -> Option<Scan<Stored>> {
+        match self {
+            Self::Open(scan) => Some(scan),
+            Self::NoTopic | Self::Refused => None,
+        }
+    }
 }
 
 fn frame(item: Item<Stored>) -> Option<Frame> {
@@ -351,8 +419,48 @@ fn is_direct(facts: &Facts<'_>, cluster: &str) -> bool {
     facts.sender() == Some(cluster) && !facts.is_restored()
 }
 
-fn as_foreign(frame: &Frame) -> Option<Copies> {
+fn as_foreign(frame: &Frame) -> Option<(String, (Position, Digest))> {
     let facts = frame.facts().ok()?;
     let entry = (facts.source_position()?, Digest::of(&facts));
-    Some(Copies::Foreign(facts.sender()?.to_owned(), entry))
+    Some((facts.sender()?.to_owned(), entry))
+}
+
+#[cfg(test)]
+mod tests {
+    use georepl_replicator::message::{MessageMetadata, compose};
+
+    use super::*;
+
+    /// One entry per second, each replicated from this cluster or published at the remote.
+    fn slow_scan(origins: Vec<Option<&'static str>>) -> Scan<Stored> {
+        let read = async |origin: Option<&'static str>| {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            let metadata = MessageMetadata {
+                replicated_from: origin.map(Into::into),
+                ..MessageMetadata::default()
+            };
+            Ok(vec![Item::Entry(("3:0".parse().unwrap(), compose(&metadata, b"m")))])
+        };
+        futures::stream::iter(origins).then(read).boxed()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn search_that_runs_out_of_time_does_not_rule_copies_out() {
+        for (local_entries, last, expected) in [
+            (3, Some("west"), Copies::Direct),
+            (3, Some("north"), Copies::None),
+            (30, Some("west"), Copies::Unknown(Unsearched::TimedOut)),
+        ] {
+            let scan = slow_scan([vec![None; local_entries], vec![last]].concat());
+            assert_eq!(search(scan, "west").await.unwrap().copies, expected);
+        }
+    }
+
+    #[test]
+    fn refused_reader_is_no_missing_topic() {
+        let reading = |code| Reading::of(Err(PulsarError::Server { code, message: String::new() }));
+        assert!(matches!(reading(ServerError::AuthorizationError), Ok(Reading::Refused)));
+        assert!(matches!(reading(ServerError::TopicNotFound), Ok(Reading::NoTopic)));
+        assert!(reading(ServerError::ServiceNotReady).is_err());
+    }
 }

@@ -16,7 +16,7 @@ use super::Supervisor;
 use super::runs::Reading;
 use crate::error::{Error, ErrorKind};
 use crate::manager::Retries;
-use crate::manager::seeding::{Copies, Pair};
+use crate::manager::seeding::{Copies, Pair, Unsearched};
 use crate::manager::subscriptions::{Destination, Follower, is_refusal};
 use crate::source::cut;
 use crate::source::pulsar::{
@@ -80,7 +80,8 @@ impl Supervisor {
         let of = Source { cluster: source.name().clone(), topic: there.as_str().into() };
         if let Some(Destination::Pulsar(client)) = &self.remote.destination
             && let pair = (Pair { source, client, link, there })
-            && pair.copies().await? == Copies::Direct
+            && let Copies::Direct | Copies::Unknown(Unsearched::TimedOut) =
+                pair.search().await?.copies
             && let Some(last) = client.last_copy(&of).await?
             && cursor.place() < Place::before(last.source)
             && pair.entry((last.source, last.digest)).await?.is_some()

@@ -22,7 +22,7 @@ use crate::error::{Error, ErrorKind};
 use crate::manager::NOTICES;
 use crate::manager::assess::{Reason, describe_pause};
 use crate::manager::replication::{Evicted, Finish, Phase};
-use crate::manager::seeding::{Anchor, Found, NAMESAKE, Pair, refuse_merge};
+use crate::manager::seeding::{Anchor, Copies, Found, NAMESAKE, Pair, refuse_merge};
 use crate::manager::subscriptions::{Destination, Step, is_refusal};
 use crate::manager::{Cause, Snapshot, Start, monitor, stall};
 use crate::source::{RunOptions, cut, has_sent, pulsar as source};
@@ -185,11 +185,15 @@ impl Supervisor {
             Anchor { place: cursor.place(), has_backlog, is_new, forwards, progress, notes };
         let (link, there) = ((topic, remote.name()), &remote.topic_name(topic));
         match (Pair { source, client, link, there }).check(&anchor).await? {
-            Found::Clear { has_copies } => {
+            Found::Clear(copies) => {
+                if let Copies::Unknown(cause) = copies {
+                    tracing::warn!(topic, remote = remote.name(), "{}", cause.warning());
+                    self.replication.add_notice(cause.warning());
+                }
                 if has_sent(progress) {
                     cursor.set_note(source::SEED, None).await?;
                 }
-                Ok(has_copies)
+                Ok(copies == Copies::Direct)
             }
             Found::Overlap { refusal, seed } => {
                 if seed.is_some() {
