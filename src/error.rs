@@ -10,6 +10,19 @@ pub struct Error {
     kind: ErrorKind,
     message: String,
     is_permanent: bool,
+    cause: Option<Cause>,
+}
+
+/// The failures that georepl itself reacts to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(not(feature = "pulsar"), expect(dead_code, reason = "all concern a Pulsar source"))]
+pub(crate) enum Cause {
+    /// Another process owns the anchor.
+    Standby,
+    /// A second topic of the source may have the same name at the remote, and cannot be inspected.
+    UnreadableNamesake,
+    /// A backup has refused the run, and is as whole as before.
+    BackupRefused,
 }
 
 /// The class of an [`Error`].
@@ -42,7 +55,7 @@ impl ErrorKind {
 impl Error {
     /// An error of the given kind.
     pub fn new(kind: ErrorKind, message: impl ToString) -> Self {
-        Self { kind, message: message.to_string(), is_permanent: false }
+        Self { kind, message: message.to_string(), is_permanent: false, cause: None }
     }
 
     /// An error of kind [`ErrorKind::InvalidInput`].
@@ -58,6 +71,14 @@ impl Error {
     /// A failure of a lower layer, with that layer's advice.
     pub(crate) fn advised(advice: Advice, message: impl ToString) -> Self {
         Self { is_permanent: advice == Advice::GiveUp, ..Self::other(message) }
+    }
+
+    pub(crate) fn with_cause(self, cause: impl Into<Option<Cause>>) -> Self {
+        Self { cause: cause.into(), ..self }
+    }
+
+    pub(crate) fn known_cause(&self) -> Option<Cause> {
+        self.cause
     }
 
     /// Whether no retry can succeed before an operator has acted.

@@ -18,7 +18,7 @@ use super::options::Options;
 use super::progress::{Counters, Progress};
 use super::remote::{Diagnostics, Remote};
 use super::stall;
-use crate::error::Error;
+use crate::error::{self, Error};
 use crate::source::{Gap, Link, ReplicationRecord};
 
 /// How long a stop waits for receipts. The next start resolves what is still in flight then.
@@ -484,14 +484,19 @@ impl Replication {
         self.0.state.send_modify(|state| state.counters.restarts += 1);
     }
 
+    #[cfg(feature = "pulsar")]
+    pub(crate) fn failure_cause(&self) -> Option<error::Cause> {
+        self.0.state.borrow().failure_cause()
+    }
+
     /// `failure` replaces the last failure.
     pub(super) fn finish(&self, finish: Finish, failure: Option<String>) {
         self.change(|state| {
             let Progress { why, failed, .. } = state.progress(self.link());
             state.take_totals(self.topic());
-            state.enter(
-                failure.or(failed).map_or(Phase::Stopped, |it| Phase::Failed(Error::other(it))),
-            );
+            let cause = state.failure_cause().filter(|_| failure.is_none());
+            let error = failure.or(failed).map(|it| Error::other(it).with_cause(cause));
+            state.enter(error.map_or(Phase::Stopped, Phase::Failed));
             (state.last.why, state.finish) = (why, Some(finish));
             state.was_stopped = state.stop.is_some();
         });
@@ -505,6 +510,13 @@ impl Replication {
 }
 
 impl State {
+    fn failure_cause(&self) -> Option<error::Cause> {
+        match &self.phase {
+            Phase::Failed(error) => error.known_cause(),
+            _ => None,
+        }
+    }
+
     fn enter(&mut self, phase: Phase) {
         if !matches!(self.phase, Phase::Waiting(..)) {
             self.last.backlog = self.backlog();

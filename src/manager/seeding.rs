@@ -18,14 +18,12 @@ use tokio::time::Instant;
 
 use super::Retries;
 use super::repeats::{self, Digests, digests, refusal};
-use crate::error::Error;
+use crate::error::{Cause, Error};
 use crate::source::pulsar::{SEED, has_restored};
 use crate::source::{Link, RunOptions, has_sent};
 
 /// How long the start of a remote topic is searched for earlier copies.
 const COPY_SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
-/// The start of the error for a second topic that cannot be inspected.
-pub(super) const NAMESAKE: &str = "the source's topic";
 const DELETE: &str = "delete the topic there (that loses the messages that only it has, so back it \
     up or let its consumers finish first)";
 
@@ -329,9 +327,10 @@ pub(super) async fn refuse_merge(
             };
             if !retries.follow(Some(&error)).await {
                 return Err(refusal(format!(
-                    "{NAMESAKE} {other} may have the same name in {remote}, and cannot be \
+                    "the source's topic {other} may have the same name in {remote}, and cannot be \
                      inspected: {error}; repair or delete that topic"
-                )));
+                ))
+                .with_cause(Cause::UnreadableNamesake));
             }
         };
         let Some(state) = state else { continue };

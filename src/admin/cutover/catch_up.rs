@@ -9,7 +9,7 @@ use wildmatch::WildMatch;
 use super::facts::{Facts, RemoteTopic};
 use super::partition::{Run, recorded_flags};
 use super::report::CutoverOptions;
-use crate::error::Error;
+use crate::error::{Cause, Error};
 use crate::manager::{Options, Replication};
 use crate::source::RunOptions;
 use crate::source::pulsar::{is_settled, paused_for, stall};
@@ -80,7 +80,7 @@ impl Run<'_> {
         let failure = drain(&started.0, self.options).await;
         let anchor = self.anchor(topic).await?;
         // Another process has connected first.
-        if failure.as_ref().is_some_and(|it| it.contains("standing by"))
+        if started.0.failure_cause() == Some(Cause::Standby)
             && anchor.as_ref().is_some_and(|it| it.owner.is_some())
         {
             return Box::pin(self.catch_up(facts, anchor)).await;

@@ -18,9 +18,9 @@ use wildmatch::WildMatch;
 
 use super::backup::SubscriptionPositions;
 use super::destination::Destination;
+use super::failure::StoreFailure;
 use super::overlap::{SAMPLE, Upcoming};
-use super::retention::DELETED;
-use super::store::{SubscriptionStore, is_refusal};
+use super::store::SubscriptionStore;
 use crate::error::{Error, ErrorKind};
 use crate::manager::NOTICES;
 use crate::source::pulsar::{
@@ -307,15 +307,15 @@ impl Follower {
                 stored.upcoming.clone_from(&self.upcoming);
                 match store.store_subscriptions(topic, stored).await {
                     Ok(()) => (synced, self.upcoming) = (new, None),
-                    Err(error) if is_refusal(&error) => {
-                        return Err(Error::invalid(error));
+                    Err(error) if let Some(refusal) = StoreFailure::refusal(&error) => {
+                        return Err(refusal);
                     }
                     Err(error) if new.is_empty() => return Err(error),
                     Err(error) => {
                         for name in new.into_keys() {
                             let backlog = positions.backlog_in(&name, &(ORIGIN..place));
                             let it = synced.entry(name).or_default();
-                            if error.to_string().contains(DELETED) {
+                            if StoreFailure::of(&error) == Some(StoreFailure::Trimmed) {
                                 it.missing = backlog;
                             }
                             it.problem = Some(error.to_string());

@@ -3,6 +3,7 @@
 
 mod backup;
 mod destination;
+mod failure;
 mod follower;
 mod handover;
 mod overlap;
@@ -16,6 +17,7 @@ mod store;
 pub(crate) use self::backup::Records;
 pub use self::backup::SubscriptionPositions;
 pub(super) use self::destination::Destination;
+pub(super) use self::failure::StoreFailure;
 pub(super) use self::follower::Follower;
 pub(crate) use self::handover::Handover;
 pub use self::policy_record::PolicyRecord;
@@ -26,5 +28,4 @@ pub(crate) use self::runs::Run;
 pub use self::runs::RunUpdate;
 pub(super) use self::runs::{Backup, Step};
 pub(super) use self::selection::Selection;
-pub(super) use self::store::is_refusal;
 pub use self::store::{SchemaHistory, SubscriptionStore};

@@ -4,10 +4,9 @@ use georepl_cursor::{ManagedLedger, Place};
 use georepl_storage::LedgerId;
 
 use super::backup::{SubscriptionPositions, origin};
+use super::failure::StoreFailure::Trimmed;
 use crate::error::Error;
 
-/// How each error starts. It crosses a socket as text.
-pub(super) const DELETED: &str = "the backup's retention has deleted";
 pub(crate) const LACKS_KEYS: &str = "the source's topic is compacted, and the backup's retention \
     has deleted entries that may hold a key's latest value; back it up without a retention";
 
@@ -31,7 +30,7 @@ pub(super) async fn check(
 ) -> Result<(), Error> {
     match starts(backup, stored).await? {
         Some(starts) if starts.is_empty() => Err(Error::other(format!(
-            "{DELETED} entries, and the backup does not show whether its subscriptions had consumed \
+            "{Trimmed} entries, and the backup does not show whether its subscriptions had consumed \
              them; they have the later ones"
         ))),
         starts => starts.into_iter().flatten().try_for_each(require_consumed),
@@ -72,7 +71,7 @@ async fn starts<'a>(
 fn require_consumed((stored, start): (&SubscriptionPositions, Place)) -> Result<(), Error> {
     match stored.subscriptions.iter().find(|it| it.1.through < Some(start)) {
         Some((name, _)) => Err(Error::other(format!(
-            "{DELETED} the entries up to {start} of {}, and the subscription {name} had not consumed \
+            "{Trimmed} the entries up to {start} of {}, and the subscription {name} had not consumed \
              them all; it has the later ones, so consume the earlier ones at the source, or make a new backup \
              with a longer retention",
             stored.cluster

@@ -12,6 +12,7 @@ use georepl_replicator::pulsar::failover::TopicStart;
 use georepl_storage::{Expected, MetadataError};
 use serde::{Deserialize, Serialize};
 
+use super::failure::StoreFailure::{NoRunRecords, SecondBackup};
 use crate::error::Error;
 use crate::region::Region;
 
@@ -19,9 +20,6 @@ const FORMAT: u64 = 1;
 const RUNS: &str = "runs";
 /// The region's metadata store commits concurrent writes together.
 const CONCURRENT_WRITES: usize = 64;
-/// The end of the refusal of a second backup.
-pub(super) const COPIED: &str = "and a second backup of that cluster would repeat or hide \
-    messages; copy this one into a new directory";
 
 /// The record of one topic and one source.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -137,8 +135,7 @@ impl State {
 
 impl RunUpdate {
     /// The error of a store that cannot record runs. The run continues, and warns.
-    pub const UNSUPPORTED: &str = "the process that owns the remote's directory is too old \
-        to record a run, so a restore may not notice an interruption; restart it with this program";
+    pub const UNSUPPORTED: &str = NoRunRecords.wording();
 
     pub(super) async fn apply(self, region: &Region) -> Result<(), Error> {
         let Self { cluster, topics, step } = &self;
@@ -152,8 +149,9 @@ impl RunUpdate {
                 let overlaps =
                     |it: &Run| it.state.backup.as_ref().is_some_and(|it| it.overlaps(backup));
                 if let Some(Run { cluster, .. }) = own.find(overlaps) {
-                    let cause =
-                        format!("{topic} is a copy of an earlier backup named {cluster}, {COPIED}");
+                    let cause = format!(
+                        "{topic} is a copy of an earlier backup named {cluster}, {SecondBackup}"
+                    );
                     return Err(Error::other(cause));
                 }
             }

@@ -7,23 +7,15 @@ use georepl_storage::Expected;
 use serde::{Deserialize, Serialize};
 
 use super::backup::{Records, SubscriptionPositions, folder, unreadable};
+use super::failure::StoreFailure::{NameTaken, Repeats};
 use super::policy_record::PolicyRecord;
-use super::runs::{COPIED, RunUpdate, Step};
+use super::runs::{RunUpdate, Step};
 use super::{overlap, retention};
 use crate::error::Error;
 use crate::region::Region;
 
 /// `replicate` prints the warnings of this log target, also without `--follow`.
 const NOTICES: &str = "georepl::manager::notices::backup";
-/// The ends of the refusals of a run. They cross a socket as text.
-const TWICE: &str = "would get its messages twice; back up into a new directory, and \
-    drop this anchor with georepl remote remove";
-const TAKEN: &str = "and cannot take those of a second topic; give this one its own name with \
-    --map, or give up the other one's backup with georepl topic delete";
-
-pub(crate) fn is_refusal(error: &Error) -> bool {
-    [TWICE, TAKEN, COPIED].iter().any(|it| error.to_string().contains(it))
-}
 
 /// Fails if `topic` gets the copies of another topic of the cluster than `source_topic`.
 async fn require_own(
@@ -35,7 +27,9 @@ async fn require_own(
     let positions = positions.iter().map(|it| (&it.cluster, it.source_topic.as_deref()));
     let names = positions.chain(runs.iter().map(|it| (&it.cluster, it.source_topic())));
     match names.filter(|it| it.0 == cluster).filter_map(|it| it.1).find(|it| *it != source_topic) {
-        Some(other) => Err(Error::other(format!("{topic} gets the copies of {other}, {TAKEN}"))),
+        Some(other) => {
+            Err(Error::other(format!("{topic} gets the copies of {other}, {NameTaken}")))
+        }
         None => Ok(()),
     }
 }
@@ -113,14 +107,14 @@ impl SubscriptionStore for Region {
         }
         if let Some(upcoming) = positions.upcoming.take() {
             if before.as_ref().is_some_and(|it| it.entries > Some(0)) {
-                return Err(Error::other(format!("this is a copy of a backup, and {TWICE}")));
+                return Err(Error::other(format!("this is a copy of a backup, and {Repeats}")));
             }
             if !upcoming.is_empty()
                 && let Some(backup) = self.inspect(topic).await?
                 && overlap::has_any(&backup, &positions.cluster, &upcoming).await?
             {
                 return Err(Error::other(format!(
-                    "the backup has this topic from another cluster or from before a restore, and {TWICE}"
+                    "the backup has this topic from another cluster or from before a restore, and {Repeats}"
                 )));
             }
         }

@@ -14,10 +14,10 @@ use tokio::time::sleep;
 
 use super::Supervisor;
 use super::runs::Reading;
-use crate::error::{Error, ErrorKind};
+use crate::error::{Cause, Error, ErrorKind};
 use crate::manager::Retries;
 use crate::manager::seeding::{Copies, Pair, Unsearched};
-use crate::manager::subscriptions::{Destination, Follower, is_refusal};
+use crate::manager::subscriptions::{Destination, Follower};
 use crate::source::cut;
 use crate::source::pulsar::{
     BACKED_UP, RESUME, SCHEMAS, forget_problems, note_unsynced, schema_problem, synced,
@@ -123,7 +123,7 @@ impl Supervisor {
         cursor.record_omissions(omissions).await?;
         cursor.set_note(BACKED_UP, None).await?;
         let reading = self.note_start(cursor).await;
-        if reading.as_ref().is_err_and(is_refusal) {
+        if reading.as_ref().is_err_and(|it| it.known_cause() == Some(Cause::BackupRefused)) {
             self.deselect().await;
         }
         let reading = reading?;

@@ -18,12 +18,12 @@ use tokio::time::Instant;
 
 use super::migration::Migration;
 use super::{Next, Outcome, RECONNECTS, Supervisor, drain};
-use crate::error::{Error, ErrorKind};
+use crate::error::{self, Error, ErrorKind};
 use crate::manager::NOTICES;
 use crate::manager::assess::{Reason, describe_pause};
 use crate::manager::replication::{Evicted, Finish, Phase};
-use crate::manager::seeding::{Anchor, Copies, Found, NAMESAKE, Pair, refuse_merge};
-use crate::manager::subscriptions::{Destination, Step, is_refusal};
+use crate::manager::seeding::{Anchor, Copies, Found, Pair, refuse_merge};
+use crate::manager::subscriptions::{Destination, Step};
 use crate::manager::{Cause, Snapshot, Start, monitor, stall};
 use crate::source::{RunOptions, cut, has_sent, pulsar as source};
 
@@ -257,7 +257,7 @@ impl Supervisor {
         };
         let has_copies = match Box::pin(self.in_turn(check)).await {
             Ok::<_, Error>(has_copies) => has_copies,
-            Err(error) if error.to_string().starts_with(NAMESAKE) => {
+            Err(error) if error.known_cause() == Some(error::Cause::UnreadableNamesake) => {
                 return Err(failed(CursorError::Refused(error.to_string())));
             }
             Err(error) => return Err(self.remote_refused(&error).await),
@@ -304,7 +304,7 @@ impl Supervisor {
 
     /// A backup that refuses this run is as whole as before.
     async fn remote_refused(&self, error: &Error) -> Next {
-        if error.is_permanent() || is_refusal(error) {
+        if error.is_permanent() {
             self.deselect().await;
         }
         self.remote_failed(error)
@@ -536,9 +536,9 @@ impl Supervisor {
                 if self.options.until_drained
                     && self.replication.snapshot().counters.restarts == 0 =>
             {
-                self.fail(Error::other(format!(
-                    "{detail}; stop it, or use --follow to take over when it exits"
-                )));
+                let message =
+                    format!("{detail}; stop it, or use --follow to take over when it exits");
+                self.fail(Error::other(message).with_cause(error::Cause::Standby));
                 STOPPED
             }
             CursorError::Standby(_) => {

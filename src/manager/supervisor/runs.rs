@@ -12,7 +12,7 @@ use georepl_replicator::source::LogSource;
 use super::Supervisor;
 use crate::error::{Error, ErrorKind};
 use crate::manager::subscriptions::{
-    Destination, Records, RunUpdate, Step, SubscriptionPositions, SubscriptionStore, is_refusal,
+    Destination, Records, RunUpdate, Step, StoreFailure, SubscriptionPositions, SubscriptionStore,
 };
 
 /// What a region knows of a run without subscriptions.
@@ -92,11 +92,11 @@ impl Supervisor {
         let Some(store) = self.store().filter(|_| !topics.is_empty()) else { return Ok(()) };
         let update = RunUpdate { cluster: self.source.name().to_string(), topics, step };
         match Box::pin(store.update_runs(update)).await {
-            Err(error) if error.to_string() == RunUpdate::UNSUPPORTED => {
+            Err(error) if StoreFailure::of(&error) == Some(StoreFailure::NoRunRecords) => {
                 self.replication.add_notice(RunUpdate::UNSUPPORTED);
                 Ok(())
             }
-            Err(error) if is_refusal(&error) => Err(Error::invalid(error)),
+            Err(error) if let Some(refusal) = StoreFailure::refusal(&error) => Err(refusal),
             updated => updated.map_err(|error| {
                 Error::new(error.kind(), format!("cannot record the run in the region: {error}"))
             }),

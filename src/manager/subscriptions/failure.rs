@@ -1,0 +1,87 @@
+//! The failures of a backup that its writer reacts to.
+//!
+//! They cross the control socket and an embedder's store as text, also from older releases. The
+//! message contains the failure's wording, so that wording must not change.
+
+use std::fmt;
+
+use crate::error::{Cause, Error};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum StoreFailure {
+    /// The backup has the topic's messages by another path.
+    Repeats,
+    /// Another topic of the cluster has this name in the backup.
+    NameTaken,
+    /// The region is a copy of another backup of the cluster.
+    SecondBackup,
+    /// A subscription needs entries that the backup has deleted.
+    Trimmed,
+    /// The region's owner is too old to record runs.
+    NoRunRecords,
+}
+
+impl StoreFailure {
+    const ALL: [Self; 5] =
+        [Self::Repeats, Self::NameTaken, Self::SecondBackup, Self::Trimmed, Self::NoRunRecords];
+
+    pub(crate) const fn wording(self) -> &'static str {
+        match self {
+            Self::Repeats => {
+                "would get its messages twice; back up into a new directory, and drop this anchor \
+                 with georepl remote remove"
+            }
+            Self::NameTaken => {
+                "and cannot take those of a second topic; give this one its own name with --map, \
+                 or give up the other one's backup with georepl topic delete"
+            }
+            Self::SecondBackup => {
+                "and a second backup of that cluster would repeat or hide messages; copy this one \
+                 into a new directory"
+            }
+            Self::Trimmed => "the backup's retention has deleted",
+            Self::NoRunRecords => {
+                "the process that owns the remote's directory is too old to record a run, so a \
+                 restore may not notice an interruption; restart it with this program"
+            }
+        }
+    }
+
+    pub(crate) fn of(error: &Error) -> Option<Self> {
+        let message = error.to_string();
+        Self::ALL.into_iter().find(|failure| message.contains(failure.wording()))
+    }
+
+    /// The error that ends a run, if the backup has refused that.
+    pub(crate) fn refusal(error: &Error) -> Option<Error> {
+        match Self::of(error)? {
+            Self::Repeats | Self::NameTaken | Self::SecondBackup => {
+                Some(Error::invalid(error).with_cause(Cause::BackupRefused))
+            }
+            Self::Trimmed | Self::NoRunRecords => None,
+        }
+    }
+}
+
+impl fmt::Display for StoreFailure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.wording())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_failure_is_recognised_in_a_message_that_has_crossed_a_socket() {
+        for (failure, is_refusal) in
+            StoreFailure::ALL.into_iter().zip([true, true, true, false, false])
+        {
+            let received = Error::other(format!("region backup: {failure}."));
+            assert_eq!(StoreFailure::of(&received), Some(failure));
+            assert_eq!(StoreFailure::refusal(&received).is_some(), is_refusal, "{failure:?}");
+        }
+        assert_eq!(StoreFailure::of(&Error::other("the disk is full")), None);
+    }
+}
