@@ -1,6 +1,6 @@
-//! The only client of Pulsar's admin API. It parses each response into a type, once.
+//! The only client of Pulsar's admin API. It parses stats, policies and broker settings into types.
 //!
-//! Only the copying of policies reads raw JSON, because it must pass on what it does not know.
+//! The copying of policies reads raw JSON, because it must pass on what it does not know.
 
 mod broker;
 mod error;
