@@ -193,7 +193,7 @@ impl ManagedCursor {
                 known.closed().await;
             }
             let cursor = Arc::<str>::from(name);
-            // Before anything is taken from whoever owns the topic by now.
+            // This check comes first, because another process may own the topic by now.
             ledger.still_owned().await?;
             ledger.decide_deletion().await?;
             let load = |error| OpenCursorError::Load { cursor: cursor.clone(), error };

@@ -190,7 +190,7 @@ impl RegionBuilder {
                 EmbeddedStore::open(disk.clone(), ids, Arc::new(store), &self.disk).await;
             let missing: Vec<_> =
                 failed.into_iter().map(|(bookie, error)| MissingBookie { bookie, error }).collect();
-            // Somebody who does not heed the lock writes to it. That is no bookie to go on without.
+            // A process that ignores the lock file is writing to this bookie, so it is not missing.
             if missing.iter().any(|missing| {
                 matches!(missing.error, OpenBookieError::File(OpenFileError::InUse { .. }))
             }) {

@@ -12,6 +12,8 @@ use super::Admin;
 use super::error::AdminError;
 use crate::partition::root;
 use crate::pulsar::client::address::topic_parts;
+use crate::pulsar::client::error::PulsarError;
+use crate::pulsar::wire::ServerError;
 
 /// The topics of a namespace share one request for so long.
 const LIFETIME: Duration = Duration::from_secs(4);
@@ -41,9 +43,14 @@ impl Admin<'_> {
         let names = match self.get(&format!("scalable/{namespace}")).await {
             Ok(listed) => serde_json::from_value::<Vec<String>>(listed).ok(),
             Err(error) if error.has_status(StatusCode::NOT_FOUND) => Some(Vec::new()),
-            Err(AdminError::Rejected(it)) if !it.status.is_server_error() && !it.is_transient() => {
-                None
+            // A broker that fails this listing counts as unreachable, whatever the server error.
+            Err(AdminError::Rejected(it)) if it.status.is_server_error() => {
+                let message = it.to_string();
+                return Err(
+                    PulsarError::Server { code: ServerError::ServiceNotReady, message }.into()
+                );
             }
+            Err(AdminError::Rejected(it)) if !it.is_transient() => None,
             Err(error) => return Err(error),
         };
         let as_persistent = |name: &String| name.replacen("topic://", "persistent://", 1);
