@@ -7,6 +7,7 @@ use georepl_cursor::{Position, Progress};
 use georepl_storage::{EntryId, LedgerId};
 
 use crate::message::{Facts, Marker, Relay};
+use crate::text_cause::TextCause;
 
 /// Why an entry is not sent. In the order in which the protocol looks at them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -84,7 +85,7 @@ const FOREIGN_BEFORE: [&str; 2] = ["foreign.ledger", "foreign.entry"];
 
 impl Scope {
     /// How a region rejects the first entry of a restore that could repeat its messages.
-    pub const NOT_EMPTY: &str = "a restore needs an empty topic, and this one has messages; delete it at the remote and restore again, or do without the restore";
+    pub const NOT_EMPTY: &str = TextCause::TopicNotEmpty.wording();
 
     /// Why a run without `--forward` is refused.
     #[doc(hidden)]

@@ -78,6 +78,7 @@ pub mod position_text;
 #[doc(hidden)]
 pub mod filter;
 mod session;
+mod text_cause;
 
 mod limits;
 mod rate;
@@ -191,5 +192,7 @@ pub use producer::{
 pub use schema::EmbeddedSchemas;
 #[doc(hidden)]
 pub use session::Irregularities;
+#[doc(hidden)]
+pub use text_cause::TextCause;
 #[doc(hidden)]
 pub use window::{Content, Delivered, Settled, Window};

@@ -134,7 +134,7 @@ impl Admin {
                 let mut differences = reader.differences(topic, partitions).await?;
                 if state.may_be_deleted && partitions == 0 {
                     differences
-                        .retain(|it| it != georepl_replicator::pulsar::PulsarRemote::NO_TOPIC);
+                        .retain(|it| !georepl_replicator::TextCause::NoRemoteTopic.is_in(it));
                 }
                 report.problems.extend(differences);
             }

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use georepl_replicator::metrics::ReplicationState as State;
-use georepl_replicator::{Diagnosis, Reason as Stall, Why};
+use georepl_replicator::{Diagnosis, Reason as Stall, TextCause, Why};
 
 use crate::error::{Error, ErrorKind};
 use crate::source::{Link, ReplicationRecord, Stop};
@@ -311,10 +311,10 @@ pub(super) fn describe_pause((topic, remote): Link<'_>) -> String {
 pub(super) fn describe(diagnosis: &Diagnosis) -> String {
     let Why { reason, .. } = &diagnosis.why;
     let hint = match reason {
-        Stall::RemoteNotWritable { message } if message.contains("ProducerBlockedQuota") => {
+        Stall::RemoteNotWritable { message } if TextCause::BrokerQuota.is_in(message) => {
             "; raise the remote's backlog quota, or let its consumers catch up"
         }
-        Stall::RemoteNotWritable { message } if message.contains("backlog quota") => {
+        Stall::RemoteNotWritable { message } if TextCause::RegionQuota.is_in(message) => {
             "; if the remote is a region, run georepl status there to see which cursors have a backlog"
         }
         Stall::RemoteBehind { watermark: None, .. } => {

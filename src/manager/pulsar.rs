@@ -7,10 +7,12 @@ use async_trait::async_trait;
 use futures::future::BoxFuture;
 use georepl_replicator::pulsar::source::{AnchorState, Checked};
 use georepl_replicator::pulsar::{
-    Grade, NOT_LOGGED_IN, Needs, PulsarError, PulsarRemote, PulsarSource, Remedy, partition_of,
+    Grade, Needs, PulsarError, PulsarRemote, PulsarSource, Remedy, partition_of,
 };
 use georepl_replicator::verify::{Scan, Stored};
-use georepl_replicator::{OpenError, OpenedSession, Opening, RemoteProducer, SessionEvents};
+use georepl_replicator::{
+    OpenError, OpenedSession, Opening, RemoteProducer, SessionEvents, TextCause,
+};
 
 use super::assess::describe_pause;
 use super::names::NameMap;
@@ -212,7 +214,7 @@ impl PulsarTarget {
             }
             for finding in &mut findings {
                 finding.topic = finding.topic.as_deref().map(|it| self.names.revert(it));
-                if finding.detail.contains(NOT_LOGGED_IN) {
+                if TextCause::NotLoggedIn.is_in(&finding.detail) {
                     finding.grade = Grade::Failed;
                 }
             }

@@ -9,6 +9,7 @@ use georepl_replicator::filter::Scope;
 use georepl_replicator::message::Frame;
 use georepl_replicator::{
     Change, OpenError, OpenedSession, Opening, Reason, RemoteProducer, Replicator, SessionEvents,
+    TextCause,
 };
 use georepl_storage::{EntryId, LedgerId};
 use tokio::sync::watch;
@@ -118,7 +119,7 @@ pub(super) async fn verdict(
     loop {
         let changed = replicator.changed();
         if let Reason::Refused { message, .. } = replicator.why().reason
-            && message.contains(Scope::NOT_EMPTY)
+            && TextCause::TopicNotEmpty.is_in(&message)
         {
             // The remote has stored nothing, so the cursor can return to where it was.
             return Err(match replicator.seek(previous(&cursor.progress())).await {

@@ -36,7 +36,7 @@ use georepl_replicator::pulsar::failover::{Failover, Subscriptions, Synced};
 use georepl_replicator::pulsar::source::{
     self as anchor, AnchorState, CursorError, CursorOptions, Ledgers, STALLED, TopicState,
 };
-use georepl_replicator::pulsar::{NOT_LOGGED_IN, PulsarCursor, PulsarSource};
+use georepl_replicator::pulsar::{PulsarCursor, PulsarSource};
 use georepl_replicator::source::LogSource;
 use georepl_replicator::verify::{Scan, Stored};
 use georepl_replicator::{Change, Replicator, SchemaSource};
@@ -479,12 +479,6 @@ async fn failover(
 fn existing(listed: Result<Vec<String>, CursorError>) -> Result<Vec<String>, Error> {
     match listed {
         Err(CursorError::NotFound(_)) => Ok(Vec::new()),
-        Err(CursorError::Refused(why)) if !why.contains(NOT_LOGGED_IN) => {
-            Err(Error::other(format!(
-                "{why}; grant the role consume on the namespace, and name the tenant and the namespace \
-             unless it is their administrator"
-            )))
-        }
         listed => Ok(listed?),
     }
 }

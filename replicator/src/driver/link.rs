@@ -16,6 +16,7 @@ use crate::producer::{
 };
 use crate::session::{Incarnation, OpenError, Outgoing, Revision, SessionId, Source, Watermark};
 use crate::source::{Fetched, LogSource, SourceError};
+use crate::text_cause::TextCause;
 
 /// The session that is open or being opened; at most one of each.
 ///
@@ -238,7 +239,7 @@ async fn opened(shared: &Arc<Shared>, remote: &dyn RemoteProducer, opening: Open
         }
         // An interrupted restore needs an operator, so a single run must not retry for ever.
         Err(OpenError::NotWritable(message) | OpenError::Unreachable(message))
-            if message.contains(History::RESTORING) =>
+            if TextCause::BeingRestored.is_in(&message) =>
         {
             Event::Input(Input::Failed(message))
         }

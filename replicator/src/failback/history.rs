@@ -11,6 +11,7 @@ use super::marks::{Audience, Mark, Marks, find_position, position_property};
 use super::tally::Tallies;
 use crate::message::Facts;
 use crate::session::{Incarnation, Watermark};
+use crate::text_cause::TextCause;
 
 /// A log ID is also the first incarnation of its cursors. This leaves room for the earlier log's seeks.
 const LOG_STEP: u64 = 1 << 20;
@@ -165,8 +166,6 @@ impl Returns {
 }
 
 impl History {
-    /// How a topic refuses a sender during its restore. The restorer's name follows.
-    pub(crate) const RESTORING: &str = "the remote's topic is being restored from";
     /// How the refusal of a terminated topic ends if it was restored. Its log ID follows.
     const RESTORED_AS: &str = "; it was restored with log ID ";
 
@@ -199,7 +198,7 @@ impl History {
             Some(restorer) if **restorer != *sender => Err(format!(
                 "{} {restorer}; wait for that restore, or run it again if it was interrupted; if \
                  it cannot be completed, delete the topic at the remote and restore it again",
-                Self::RESTORING
+                TextCause::BeingRestored
             )),
             _ => Ok(()),
         }

@@ -4,6 +4,7 @@ use super::broker_text::Phrase;
 use crate::pulsar::wire::ServerError;
 use crate::schema::SchemaError;
 use crate::session::OpenError;
+use crate::text_cause::TextCause;
 
 /// The error of an operation on a Pulsar cluster.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -85,14 +86,17 @@ impl PulsarError {
 
     /// A [`SchemaError`] has only text, from which [`of_schemas`](Self::of_schemas) recovers the class.
     pub(crate) fn for_schemas_of(self, topic: &str) -> SchemaError {
-        let class = if self.is_transient() { SOURCE_UNAVAILABLE } else { "" };
-        SchemaError { topic: topic.into(), reason: format!("{class}{self}") }
+        let reason = match self.is_transient() {
+            true => format!("{}: {self}", TextCause::SourceUnavailable),
+            false => self.to_string(),
+        };
+        SchemaError { topic: topic.into(), reason }
     }
 
     /// For a failure of the source's schemas.
     #[doc(hidden)]
     pub fn of_schemas(error: SchemaError) -> Self {
-        match error.reason.starts_with(SOURCE_UNAVAILABLE) {
+        match TextCause::SourceUnavailable.is_in(&error.reason) {
             true => Self::Server { code: ServerError::ServiceNotReady, message: error.to_string() },
             false => Self::Config(error.to_string()),
         }
@@ -101,6 +105,10 @@ impl PulsarError {
     /// Whether a broker's message has the phrase.
     pub(crate) fn says(&self, phrase: Phrase) -> bool {
         matches!(self, Self::Server { message, .. } if phrase.is_in(message))
+    }
+
+    pub(crate) fn has_cause(&self, cause: TextCause) -> bool {
+        matches!(self, Self::Unfit(message) if cause.is_in(message))
     }
 
     /// A broker has the same code for a subscription that is in use.
@@ -167,5 +175,4 @@ pub(crate) fn one_line(message: &str) -> String {
     words.join(" ").chars().take(MESSAGE_CHARS_MAX).collect()
 }
 
-const SOURCE_UNAVAILABLE: &str = "the source is unavailable: ";
 const MESSAGE_CHARS_MAX: usize = 400;

@@ -10,7 +10,7 @@ use super::table::{RETENTION, digest};
 use super::{Policies, Settings};
 use crate::partition::root;
 use crate::pulsar::PulsarError;
-use crate::pulsar::client::admin::topic_path;
+use crate::pulsar::client::admin::{offered, topic_path};
 
 const FIELDS: [&str; 2] = ["retentionTimeInMinutes", "retentionSizeInMB"];
 
@@ -31,9 +31,9 @@ impl Policies {
         let topics = partitions.iter().map(|it| root(it)).filter(|it| !it.contains("/__"));
         for topic in BTreeSet::from_iter(topics) {
             let path = format!("persistent/{}/{RETENTION}", topic_path(topic)?);
-            let get = async |query| match self.admin().get(&format!("{path}?{query}")).await {
-                Err(error) if error.is_transient() => Err(PulsarError::from(error)),
-                found => Ok(found.unwrap_or_default()),
+            let get = async |query: &str| -> Result<Value, PulsarError> {
+                let response = self.admin().get(&format!("{path}?{query}")).await;
+                Ok(offered(response)?.unwrap_or_default())
             };
             if get("").await?.is_null() && get("isGlobal=true").await?.is_null() {
                 return get("applied=true").await;

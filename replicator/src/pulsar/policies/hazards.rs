@@ -8,7 +8,7 @@ use super::{Policies, Resource};
 use crate::message::unix_time_ms;
 use crate::pulsar::PulsarError;
 use crate::pulsar::checks::retention::Limit;
-use crate::pulsar::client::admin::{QUOTAS, TopicStats, escaped, found, permitted};
+use crate::pulsar::client::admin::{QUOTAS, TopicStats, escaped, found, offered, permitted};
 
 /// The setting that deletes idle subscriptions.
 pub const EXPIRY: &str = "subscriptionExpirationTime";
@@ -132,9 +132,7 @@ impl Policies {
         resource: &Resource,
         policy: &Value,
     ) -> Result<(), PulsarError> {
-        let listed = permitted(self.admin().get("bookies/all").await)
-            .unwrap_or_default()
-            .unwrap_or_default();
+        let listed = offered(self.admin().get("bookies/all").await)?.unwrap_or_default();
         let needed = policy["bookkeeperEnsemble"].as_u64().unwrap_or(0);
         let cause = match (listed["bookies"].as_array().map_or(0, |it| it.len() as u64), resource) {
             // A new namespace's first write shows a shortage, and harms no other topic.

@@ -12,10 +12,10 @@ use crate::pulsar::client::connection::{Connection, Heard, Seat};
 use crate::pulsar::client::consumer::{EXCLUSIVE, FAILOVER, KEY_SHARED, SHARED, Subscribe};
 use crate::pulsar::client::error::PulsarError;
 use crate::pulsar::wire::{MessageId, ServerError};
+use crate::text_cause::TextCause;
 
 /// The fixed part of a non-durable subscription's name.
 pub(crate) const READER: &str = "georepl-reader";
-pub(crate) const UNREADABLE_HISTORY: &str = "the broker lets no client read the compacted history of a terminated topic that has no ledger; select only the other topics, or give the history up with georepl clear";
 
 /// Subscribes to one topic, and remembers the name prefix and the type that the broker accepted.
 pub(crate) struct Subscriber<'a> {
@@ -86,7 +86,7 @@ impl<'a> Subscriber<'a> {
                 return match seat.positions().await?.0.is_entry() {
                     false => Ok(seat),
                     true if self.read_compacted => {
-                        Err(PulsarError::Unfit(UNREADABLE_HISTORY.into()))
+                        Err(PulsarError::Unfit(TextCause::UnreadableHistory.to_string()))
                     }
                     true => result,
                 };

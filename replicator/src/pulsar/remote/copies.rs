@@ -17,6 +17,7 @@ use crate::pulsar::read::trims::with_trims;
 use crate::pulsar::wire::{MessageId, ServerError};
 use crate::pulsar::{PulsarError, PulsarRemote, Reader};
 use crate::session::Source;
+use crate::text_cause::TextCause;
 use crate::verify::{self, Copied, CopyReader, Digest, Item, Scan, Stored, VerifyError};
 
 /// The length of a [tail](PulsarRemote::tail).
@@ -25,7 +26,7 @@ const TAIL_ENTRIES: i64 = 16;
 impl PulsarRemote {
     /// One of the [differences](CopyReader::differences).
     #[doc(hidden)]
-    pub const NO_TOPIC: &str = "the remote does not have the topic";
+    pub const NO_TOPIC: &str = TextCause::NoRemoteTopic.wording();
 
     /// Scans a topic up to its current end. The broker may create the topic.
     ///

@@ -16,9 +16,7 @@ use crate::pulsar::client::connection::Connection;
 use crate::pulsar::client::error::{PulsarError, Remedy};
 use crate::pulsar::wire::{self, Packets, Schema, ServerError};
 use crate::schema::{SchemaError, look_up};
-
-const INCOMPATIBLE: &str =
-    "after a breaking change, set the remote's schemaCompatibilityStrategy to ALWAYS_COMPATIBLE";
+use crate::text_cause::TextCause;
 
 impl PulsarRemote {
     /// Registers the source's schemas that the topic lacks, whether or not a message uses them.
@@ -45,7 +43,7 @@ impl PulsarRemote {
             return Ok(false);
         };
         match self.copy_schemas(topic).await {
-            Err(PulsarError::Unfit(why)) if why.contains(INCOMPATIBLE) => {}
+            Err(error) if error.has_cause(TextCause::IncompatibleSchema) => {}
             copied => return copied.map(|()| false),
         }
         let theirs = schema_at(&*self.broker(topic).await?, topic, None).await?;
@@ -262,7 +260,7 @@ async fn register(
         Err(error) if error.remedy() == Remedy::RetryEntry => {
             let remedy = match error.says(Phrase::AutoUpdateDisabled) {
                 true => "set the remote's isAllowAutoUpdateSchema to true",
-                false => INCOMPATIBLE,
+                false => TextCause::IncompatibleSchema.wording(),
             };
             Err(PulsarError::Unfit(format!(
                 "the remote rejected its schema: {error}; {remedy} for the copy"

@@ -12,13 +12,14 @@ use super::PulsarSource;
 use super::error::CursorError;
 use super::machine::{Gap, GapKind};
 use super::record::{Record, Stamp};
-use crate::pulsar::client::admin::InternalStats;
+use crate::pulsar::client::admin::{InternalStats, offered};
+use crate::pulsar::client::broker_text::Phrase;
 use crate::pulsar::client::connection::{Heard, Seat};
 use crate::pulsar::client::consumer::Subscribe;
 use crate::pulsar::client::error::one_line;
-use crate::pulsar::client::ledgers::id_before;
-use crate::pulsar::client::ledgers::{Ledgers, ORIGIN};
+use crate::pulsar::client::ledgers::{Ledgers, ORIGIN, id_before};
 use crate::pulsar::wire::{Command, ServerError};
+use crate::text_cause::TextCause;
 
 /// A standby may win the anchor after each eviction.
 const EVICTIONS_MAX: usize = 8;
@@ -198,10 +199,10 @@ impl Anchor {
             self.seat.positions().await?;
             match self.source.write_record(&self.name, record).await {
                 // The broker writes the same metadata when it opens the cursor's ledger.
-                Err(error) if error.to_string().contains("BadVersion") && attempts < WRITES_MAX => {
+                Err(error) if error.says(Phrase::ConcurrentUpdate) && attempts < WRITES_MAX => {
                     tokio::time::sleep(WRITE_RETRY_DELAY * attempts).await;
                 }
-                result => return result,
+                result => return Ok(result?),
             }
         }
     }
@@ -291,15 +292,16 @@ impl PulsarSource {
         let (name, earlier) = (&self.name, one_line(earlier));
         CursorError::Refused(format!(
             "the remote's copies name their source {earlier}, not {name}; end the source's address \
-             with trust-name=true#{earlier}, or delete the copies, run georepl remote remove and \
-             start again"
+             with {}#{earlier}, or delete the copies, run georepl remote remove and \
+             start again",
+            TextCause::WrongName
         ))
     }
 
     /// A cluster that has migrated deletes each drained subscription, which looks like a lost anchor.
     pub(super) async fn refuse_migrated(&self) -> Result<(), CursorError> {
-        let state =
-            self.admin().get(&format!("clusters/{}/migrate", self.name)).await.unwrap_or_default();
+        let state = self.admin().get(&format!("clusters/{}/migrate", self.name)).await;
+        let Some(state) = offered(state)? else { return Ok(()) };
         let url = &state["migratedClusterUrl"];
         match state["migrated"] == true {
             true => Err(migrated(

@@ -6,6 +6,7 @@ use crate::pulsar::client::admin::AdminError;
 use crate::pulsar::client::broker_text::{Phrase, required_role};
 use crate::pulsar::client::error::{PulsarError, Remedy};
 use crate::pulsar::wire::ServerError;
+use crate::text_cause::TextCause;
 
 pub(crate) const NEEDS_EXCLUSIVE: &str = "the topic allows no Exclusive subscription, which georepl \
     needs to elect one owner; add Exclusive to its subscriptionTypesEnabled";
@@ -29,17 +30,20 @@ pub enum CursorError {
 }
 
 impl CursorError {
-    /// Whether the source was refused for its `#NAME`. Each such refusal names this option.
+    /// Whether the source was refused for its `#NAME`.
     #[doc(hidden)]
     pub fn is_wrong_name(&self) -> bool {
-        matches!(self, Self::Refused(why) if why.contains("trust-name=true"))
+        matches!(self, Self::Refused(why) if TextCause::WrongName.is_in(why))
     }
 
     /// Whether a broker has responded that its bookies have failed.
     #[doc(hidden)]
     pub fn is_storage_failure(&self) -> bool {
-        let causes = ["(PersistenceError)", "non-faulty bookies"];
-        matches!(self, Self::Unavailable(why) if causes.iter().any(|it| why.contains(it)))
+        matches!(self, Self::Unavailable(why) if Phrase::FailedBookies.is_in(why))
+    }
+
+    fn denied(message: &str) -> Self {
+        Self::Refused(format!("{message}; grant the role consume"))
     }
 
     fn of_other_cluster(message: &str) -> Self {
@@ -62,6 +66,7 @@ impl From<AdminError> for CursorError {
             _ if rejection.says(Phrase::NamespaceOfOtherCluster) => {
                 Self::of_other_cluster(&message)
             }
+            _ if rejection.is_denial() && !rejection.has_remedy() => Self::denied(&message),
             _ if rejection.may_pass() => Self::Unavailable(message),
             _ => Self::Refused(message),
         }
@@ -92,6 +97,7 @@ impl From<PulsarError> for CursorError {
             _ if Phrase::NamespaceOfOtherCluster.is_in(&message) => {
                 Self::of_other_cluster(&message)
             }
+            _ if error.is(ServerError::AuthorizationError) => Self::denied(&message),
             _ if error.is(ServerError::ConsumerBusy) => Self::Standby(message),
             _ if error.is(ServerError::MetadataError) => Self::Unavailable(message),
             Remedy::Reconnect => Self::Unavailable(message),

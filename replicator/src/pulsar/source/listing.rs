@@ -13,6 +13,7 @@ use super::error::CursorError;
 use super::inspect::TopicState;
 use super::{CONCURRENT_REQUESTS, PulsarSource};
 use crate::partition::{partition_of, root};
+use crate::pulsar::client::admin::AdminError;
 use crate::pulsar::client::error::PulsarError;
 
 /// The topics of one command, or of a daemon's start, share a listing of their tenant.
@@ -26,12 +27,18 @@ pub(super) type TenantListing = (Instant, Vec<(String, Option<BTreeSet<String>>)
 pub(super) type Namesake = (Instant, Arc<OnceCell<Option<TopicState>>>);
 
 impl PulsarSource {
+    async fn list(&self, path: &str) -> Result<Vec<String>, AdminError> {
+        let remedy = "grant the role consume on the namespace, and name the tenant and the \
+                      namespace unless it is their administrator";
+        self.admin().if_denied(Some(remedy)).names(path).await
+    }
+
     /// The tenants. It needs a superuser.
     ///
     /// # Errors
     /// [`CursorError`].
     pub async fn tenants(&self) -> Result<Vec<String>, CursorError> {
-        Ok(self.admin().names("tenants").await?)
+        Ok(self.list("tenants").await?)
     }
 
     /// A tenant's namespaces, as `tenant/namespace`. It needs an administrator of the tenant.
@@ -39,7 +46,7 @@ impl PulsarSource {
     /// # Errors
     /// [`CursorError`].
     pub async fn namespaces(&self, tenant: &str) -> Result<Vec<String>, CursorError> {
-        let mut namespaces = self.admin().names(&format!("namespaces/{tenant}")).await?;
+        let mut namespaces = self.list(&format!("namespaces/{tenant}")).await?;
         namespaces.retain(|namespace| namespace != "pulsar/system");
         Ok(namespaces)
     }
@@ -60,15 +67,12 @@ impl PulsarSource {
         Box::pin(async move {
             // Only the first version of the admin API knows `tenant/cluster/namespace`.
             if namespace.matches('/').count() > 1 {
-                let topics = self.admin().names(&format!("/persistent/{namespace}")).await?;
+                let topics = self.list(&format!("/persistent/{namespace}")).await?;
                 return Ok(topics.into_iter().filter(|topic| !is_system_topic(topic)).collect());
             }
-            let listed = self
-                .admin()
-                .names(&format!("namespaces/{namespace}/topics?mode=PERSISTENT"))
-                .await?;
-            let partitioned =
-                self.admin().names(&format!("persistent/{namespace}/partitioned")).await?;
+            let listed =
+                self.list(&format!("namespaces/{namespace}/topics?mode=PERSISTENT")).await?;
+            let partitioned = self.list(&format!("persistent/{namespace}/partitioned")).await?;
             let mut used = BTreeMap::from_iter(partitioned.into_iter().map(|root| (root, 0)));
             for (root, _) in listed.iter().filter_map(|topic| partition_of(topic)) {
                 used.get_mut(root).into_iter().for_each(|count| *count += 1);
@@ -107,11 +111,8 @@ impl PulsarSource {
         listings.retain(|_, (listed, _)| listed.elapsed() < TENANT_LISTING_LIFETIME);
         if !listings.contains_key(tenant) {
             let list = async |namespace: String| {
-                let names = self
-                    .admin()
-                    .names(&format!("persistent/{namespace}"))
-                    .await
-                    .map_err(CursorError::from);
+                let names =
+                    self.list(&format!("persistent/{namespace}")).await.map_err(CursorError::from);
                 Ok::<_, CursorError>((namespace, if_allowed(names)?.map(BTreeSet::from_iter)))
             };
             let namespaces = if_allowed(self.namespaces(tenant).await)?.unwrap_or_default();

@@ -60,8 +60,8 @@ pub use self::session::Omissions;
 use super::client::admin::{Admin, InternalStats};
 use super::client::broker_text::Phrase;
 pub use super::client::finding::Checked;
-use super::client::ledgers::ORIGIN;
-use super::client::ledgers::{id_before, id_or_earliest, place_after};
+use super::client::ledgers::{ORIGIN, id_before, id_or_earliest, place_after};
+use crate::text_cause::TextCause;
 
 // Public for the other crates, the tests and released programs, but not in the reference.
 #[doc(hidden)]
@@ -80,9 +80,8 @@ use super::client::error::{PulsarError, one_line};
 #[doc(hidden)]
 pub use super::client::ledgers::Ledgers;
 use super::client::options::PulsarOptions;
-use super::read::reader::Reader;
-use super::read::reader::without_broker_metadata;
-use super::read::subscription::{Subscriber, UNREADABLE_HISTORY};
+use super::read::reader::{Reader, without_broker_metadata};
+use super::read::subscription::Subscriber;
 use super::read::trims::with_trims;
 use super::remote::schemas::{latest_version, schema_at};
 use super::wire::{MessageId, ServerError};
@@ -413,7 +412,7 @@ impl PulsarSource {
             return Ok(0);
         }
         let mut reader = match self.history_reader(topic, range.start).await {
-            Err(PulsarError::Unfit(why)) if why == UNREADABLE_HISTORY => return Ok(compacted),
+            Err(error) if error.has_cause(TextCause::UnreadableHistory) => return Ok(compacted),
             reader => reader?,
         };
         let mut count = 0;
@@ -471,8 +470,9 @@ impl PulsarSource {
             Some(name) if name != &*self.name && Some(name) != remote => {
                 Err(CursorError::Refused(format!(
                     "the source's cluster name is {name}, not {}; check its admin=URL and end its \
-                     address with #{name}, or add trust-name=true to keep the other name in the copies",
-                    self.name
+                     address with #{name}, or add {} to keep the other name in the copies",
+                    self.name,
+                    TextCause::WrongName
                 )))
             }
             _ => Ok(()),

@@ -132,11 +132,7 @@ impl PulsarSource {
         self.subscriptions(topic).await?.remove(name).ok_or_else(|| not_shown(name))
     }
 
-    pub(super) async fn write_record(
-        &self,
-        name: &str,
-        record: &Record,
-    ) -> Result<(), CursorError> {
+    pub(super) async fn write_record(&self, name: &str, record: &Record) -> Result<(), AdminError> {
         let path = topic_resource(&record.topic, &format!("{}/properties", subscription(name)))?;
         self.admin().call(Method::PUT, &path, &json!({ PROPERTY: record.encode() })).await?;
         Ok(())

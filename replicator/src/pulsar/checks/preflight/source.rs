@@ -14,9 +14,7 @@ impl PulsarSource {
     pub async fn check(&self, topic: &str) -> Vec<Checked> {
         let checked = |aspect, outcome| Checked::new(Some(topic), aspect, outcome);
         if let Err(error) = Box::pin(self.rehearse(topic)).await {
-            let is_denied = matches!(&error, CursorError::Refused(why) if !why.contains("; "));
-            let remedy = if is_denied { "; grant the role consume" } else { "" };
-            return vec![checked("source-access", (Grade::Failed, format!("{error}{remedy}")))];
+            return vec![checked("source-access", (Grade::Failed, error.to_string()))];
         }
         let mut findings =
             vec![checked("source-access", ok("the role can read the topic and its stats"))];

@@ -8,11 +8,11 @@ use hyper::{Method, StatusCode};
 use crate::pulsar::client::broker_text::Phrase;
 use crate::pulsar::client::error::{PulsarError, one_line};
 use crate::pulsar::wire::ServerError;
+use crate::text_cause::TextCause;
 
 /// What a 401 without a reason means. A broker gives one for a missing permission.
 #[doc(hidden)]
-pub const NOT_LOGGED_IN: &str =
-    "the token is missing, invalid or expired, or a client certificate needs an https URL";
+pub const NOT_LOGGED_IN: &str = TextCause::NotLoggedIn.wording();
 const UNLOAD_TIME: Duration = Duration::from_secs(2);
 
 /// The failure of an admin request. Public methods convert it to a [`PulsarError`].
@@ -49,6 +49,11 @@ impl Rejection {
 
     pub(crate) fn is_failed_login(&self) -> bool {
         self.status == StatusCode::UNAUTHORIZED && self.reason.is_none()
+    }
+
+    /// Whether the message of this denial says what to do.
+    pub(crate) fn has_remedy(&self) -> bool {
+        self.remedy.is_some() || self.is_failed_login()
     }
 
     /// Whether it counts as a lost connection, so that the whole operation is retried. The broker
@@ -149,5 +154,13 @@ pub(crate) fn found<T>(response: Result<T, AdminError>) -> Result<Option<T>, Adm
     match response {
         Err(error) if error.has_status(StatusCode::NOT_FOUND) => Ok(None),
         response => response.map(Some),
+    }
+}
+
+/// `None` if the role, or the broker's version or settings, rule the request out.
+pub(crate) fn offered<T>(response: Result<T, AdminError>) -> Result<Option<T>, AdminError> {
+    match response {
+        Err(error) if error.has_status(StatusCode::METHOD_NOT_ALLOWED) => Ok(None),
+        response => Ok(permitted(found(response))?.flatten()),
     }
 }

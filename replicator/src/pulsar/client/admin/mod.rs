@@ -21,7 +21,7 @@ use serde_json::Value;
 use tokio::sync::Semaphore;
 
 pub use self::error::NOT_LOGGED_IN;
-pub(crate) use self::error::{AdminError, found, permitted};
+pub(crate) use self::error::{AdminError, found, offered, permitted};
 pub(crate) use self::internal_stats::{ClosedLedger, CursorStats, InternalStats};
 pub(crate) use self::paths::{escaped, namespace_path, topic_path, topic_resource};
 pub(crate) use self::policies::{EffectivePolicies, Policy};

@@ -2,7 +2,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
 
-use super::{Admin, Policy};
+use super::{Admin, Policy, offered};
 use crate::pulsar::client::settings::Settings;
 use crate::pulsar::{PulsarConfig, PulsarError};
 
@@ -70,5 +70,25 @@ async fn proxy_that_cannot_reach_the_broker_is_an_outage() {
         let config = admin_api((status, Value::Null), (200, Value::Null)).await;
         let error = Admin::of(&config).terminate(TOPIC).await.unwrap_err();
         assert_eq!(PulsarError::from(error).is_transient(), is_transient, "{status}");
+    }
+}
+
+#[tokio::test]
+async fn empty_response_is_no_topic_without_clients() {
+    for (body, is_valid) in
+        [(Value::Null, false), (json!({}), false), (json!({"subscriptions": {}}), true)]
+    {
+        let config = admin_api((200, body), (200, Value::Null)).await;
+        assert_eq!(Admin::of(&config).stats(TOPIC).await.is_ok(), is_valid);
+    }
+}
+
+#[tokio::test]
+async fn outage_is_no_request_that_the_broker_does_not_offer() {
+    for (status, is_ruled_out) in [(403, true), (404, true), (405, true), (500, false), (0, false)]
+    {
+        let config = admin_api((status, Value::Null), (200, Value::Null)).await;
+        let response = offered(Admin::of(&config).terminate(TOPIC).await);
+        assert_eq!(response == Ok(None), is_ruled_out, "{status}");
     }
 }

@@ -66,7 +66,11 @@ impl Admin<'_> {
         let path = topic_resource(topic, &format!("stats?{query}"))?;
         let mut reply = self.request(Method::GET, &path, &Value::Null).await?;
         let owner_address = reply.redirected_to.take();
-        Ok(TopicStats { owner_address, ..TopicStats::parse(&reply.ok()?) })
+        let stats = reply.ok()?;
+        if !stats["subscriptions"].is_object() {
+            return Err(AdminError::unexpected("stats", &path));
+        }
+        Ok(TopicStats { owner_address, ..TopicStats::parse(&stats) })
     }
 
     pub(crate) async fn internal_stats(self, topic: &str) -> Result<InternalStats, AdminError> {
