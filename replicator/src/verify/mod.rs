@@ -5,27 +5,33 @@
 //! forwarded entries are compared in further passes.
 
 mod comparison;
+mod content;
 mod encoding;
 mod passes;
+mod provenance;
 mod record;
 mod report;
 mod restored;
 mod scan;
 
+#[cfg(feature = "pulsar")]
+pub(crate) use self::content::{ENTRIES_MAX, RestoredEntries};
 #[doc(hidden)]
 pub use self::passes::Passes;
 #[doc(hidden)]
 pub use self::record::Series;
 pub use self::report::{Finding, FindingKind, Report};
-#[cfg(feature = "pulsar")]
-pub(crate) use self::restored::{OTHERS_MAX, RESTORED_MAX};
 pub use self::scan::CopyReader;
 
 // Public for the other crates, the tests and released programs, but not in the reference.
 #[doc(hidden)]
 pub use self::comparison::Comparison;
 #[doc(hidden)]
+pub use self::content::{ContentIndex, Search, Unsearched};
+#[doc(hidden)]
 pub use self::encoding::{decode_copies, encode_copies};
+#[doc(hidden)]
+pub use self::provenance::{Provenance, Route};
 #[doc(hidden)]
 pub use self::record::{Copied, Digest, Expectation, Item, Original, VerifyError};
 #[doc(hidden)]

@@ -12,9 +12,10 @@ use futures::{StreamExt, TryStreamExt};
 use georepl_cursor::{Place, Position, Progress};
 use parking_lot::Mutex;
 
+use super::content::{ContentIndex, ENTRIES_MAX, Search};
 use super::record::{Copied, Digest, Expectation, Item, Original, Series, VerifyError};
 use super::report::Report;
-use super::restored;
+use super::restored::Skipped;
 use super::scan::{CopyReader, Scan, Stored, compare, expectation, select_originals};
 use crate::failback::{Id, Record, Selection};
 use crate::filter::{Verdict, decide};
@@ -40,9 +41,9 @@ struct Source {
     /// What the cursor has skipped. The remote has a restored entry there only as a copy of its original.
     skipped: OnceLock<Range<Place>>,
     /// Those of its entries that the remote has, by content. No pass compares them.
-    matched: OnceLock<HashSet<[u8; 32]>>,
+    matched: OnceLock<HashSet<Digest>>,
     /// The contents of the remote's copies that name no position.
-    unplaced: OnceLock<HashSet<[u8; 32]>>,
+    unplaced: OnceLock<ContentIndex<()>>,
     /// The series of which either side has an entry that must be compared.
     found: Mutex<BTreeSet<Series>>,
 }
@@ -95,7 +96,9 @@ impl Passes {
 
     /// The remote has these [without a position](CopyReader::unplaced), so they are not missing.
     pub fn allow_unplaced(&mut self, copies: &[Digest]) {
-        let _ = self.source.unplaced.set(copies.iter().map(|it| it.0).collect());
+        let mut index = ContentIndex::new(ENTRIES_MAX);
+        let _ = copies.iter().try_for_each(|digest| index.insert(*digest, ()));
+        let _ = self.source.unplaced.set(index);
     }
 
     /// Whether [`match_restored`](Self::match_restored) has to precede the passes.
@@ -113,7 +116,8 @@ impl Passes {
         remote: (&dyn CopyReader, &Arc<str>),
     ) -> Result<usize, VerifyError> {
         let Some(skipped) = self.source.skipped.get().cloned() else { return Ok(0) };
-        let matched = restored::find((entries, skipped), remote).await?;
+        let (reader, topic) = remote;
+        let matched = Skipped::read(entries, skipped).await?.find_copies(reader, topic).await?;
         let count = self.source.matched.get_or_init(|| matched).len();
         self.report.matched += count as u64;
         Ok(count)
@@ -187,7 +191,7 @@ impl Passes {
 
 impl Source {
     fn is_matched(&self, digest: Digest) -> bool {
-        self.matched.get().is_some_and(|it| it.contains(&digest.0))
+        self.matched.get().is_some_and(|it| it.contains(&digest))
     }
 
     /// An entry's series and its position in it, if the remote may have it from this cluster.
@@ -205,7 +209,8 @@ impl Source {
             let is_sent = decide(facts, remote) == Verdict::Send;
             let is_due = is_sent || expected(true) == Expectation::Needed;
             let unplaced = self.unplaced.get().filter(|it| !it.is_empty());
-            let is_there = unplaced.is_some_and(|it| it.contains(&Digest::of(facts).0));
+            let is_there =
+                unplaced.is_some_and(|it| matches!(it.find(&Digest::of(facts)), Search::Found(_)));
             return is_due.then(|| (Series::Own(*log), at, expected(!is_there)));
         };
         let is_skipped = self.skipped.get().is_some_and(|it| it.contains(&Place::before(at)));

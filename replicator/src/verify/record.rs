@@ -6,7 +6,7 @@ use sha2::{Digest as _, Sha256};
 use crate::message::Facts;
 
 /// The SHA-256 of an entry's payload and of the metadata that replication does not change.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Digest(pub [u8; 32]);
 
 impl Digest {

@@ -10,9 +10,10 @@ use futures::{StreamExt, TryStreamExt};
 use georepl_cursor::{ManagedLedger, Offset, Position, ReadError};
 
 use super::comparison::Comparison;
+use super::provenance::{Provenance, Route};
 use super::record::{Copied, Digest, Expectation, Item, Original, Series, VerifyError};
 use super::report::Report;
-use crate::failback::{Id, follows_trimmed};
+use crate::failback::follows_trimmed;
 use crate::filter::{Verdict, decide};
 use crate::message::{Facts, Frame, FrameError};
 use crate::session::Source;
@@ -155,17 +156,14 @@ pub(super) fn expectation(
 /// and sent directly are [`Item::Entry`].
 pub fn copies(remote: Scan<Stored>, cluster: Arc<str>) -> Scan<Copied> {
     summarize(remote, move |position, facts| {
-        let is_own = facts.replicated_from() == Some(&*cluster);
-        let (series, source) = match is_own.then(|| Id::of(facts)).flatten() {
+        let provenance = Provenance::of(facts, &cluster);
+        let (series, source) = match provenance.published_as() {
             Some(id) => (Series::Own(id.log), id.position),
-            None if facts.sender() == Some(&*cluster) => {
-                (Series::Relayed(facts.origin_tag().sender_log), facts.source_position()?)
-            }
-            None => return None,
+            None => (Series::Relayed(facts.origin_tag().sender_log), provenance.sent_from()?),
         };
         let copy =
             Copied { source, position, digest: Digest::of(facts), stored_ms: stored_ms(facts) };
-        let is_plain = series == Series::Own(0) && facts.via().next().is_none();
+        let is_plain = series == Series::Own(0) && provenance.route == Route::Direct;
         Some(if is_plain { Item::Entry(copy) } else { Item::Other(series, copy) })
     })
 }

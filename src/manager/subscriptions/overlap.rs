@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use futures::TryStreamExt;
 use georepl_cursor::{ManagedLedger, Place, Position};
 use georepl_replicator::message::Facts;
-use georepl_replicator::verify::{Digest, scan_topic};
+use georepl_replicator::verify::{ContentIndex, Digest, Provenance, Route, Search, scan_topic};
 use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
@@ -33,8 +33,9 @@ impl Upcoming {
 
     /// This entry as `cluster` has sent it. `None` for a copy that came another way.
     fn sent_by(cluster: &str, copy: &Facts<'_>) -> Option<Self> {
-        let position = pair(copy.source_position().filter(|_| copy.sender() == Some(cluster))?);
-        Some(Self { id: id(copy), position, is_original: copy.via().next().is_none() })
+        let provenance = Provenance::of(copy, cluster);
+        let position = pair(provenance.sent_from()?);
+        Some(Self { id: id(copy), position, is_original: provenance.route == Route::Direct })
     }
 }
 
@@ -44,17 +45,15 @@ pub(super) async fn has_any(
     cluster: &str,
     upcoming: &[Upcoming],
 ) -> Result<bool, Error> {
-    let mut by_id = HashMap::<_, Vec<_>>::new();
-    upcoming.iter().for_each(|it| by_id.entry(it.id).or_default().push(*it));
+    let mut index = ContentIndex::new(upcoming.len());
+    let _ = upcoming.iter().try_for_each(|entry| index.insert(entry.id, *entry));
     let cluster = cluster.to_owned();
     let mut repeats = select(scan_topic(backup.clone()), move |_, copy| {
+        let Search::Found(entries) = index.find(&id(copy)) else { return None };
+        let Some(sent) = Upcoming::sent_by(&cluster, copy) else { return Some(()) };
         // A producer's retry is a second entry of the same topic.
-        let is_same = |entries: &[Upcoming]| {
-            let are_originals = entries.iter().all(|it| it.is_original);
-            Upcoming::sent_by(&cluster, copy)
-                .is_some_and(|it| entries.contains(&it) || (it.is_original && are_originals))
-        };
-        by_id.get(&id(copy)).filter(|entries| !is_same(entries)).map(drop)
+        let is_retry = sent.is_original && entries.iter().all(|entry| entry.is_original);
+        (!entries.contains(&sent) && !is_retry).then_some(())
     });
     Ok(repeats.try_next().await?.is_some())
 }
@@ -67,13 +66,11 @@ pub(super) async fn has_repeats(
 ) -> Result<bool, Error> {
     let messages = || {
         let (clusters, mut runs) = (clusters.clone(), Runs::default());
-        let is_source = move |name: Option<&str>| clusters.iter().any(|it| Some(&**it) == name);
         let all = select(scan_topic(backup.clone()), move |_, facts| {
             let path = facts.replicated_from().into_iter().chain(facts.via());
-            let position = match is_source(facts.sender()) {
-                true => facts.source_position(),
-                false => facts.origin_position().filter(|_| is_source(facts.replicated_from())),
-            };
+            let sources = clusters.iter().map(|name| Provenance::of(facts, name));
+            let nearest = sources.max_by_key(|copy| (copy.is_sent(), copy.is_own));
+            let position = nearest.and_then(|copy| copy.position());
             facts.marker().is_none().then(|| (id(facts), Vec::from_iter(path).join(","), position))
         });
         all.map_ok(move |(_, (id, path, position))| (id, runs.next(path, position)))
@@ -81,17 +78,25 @@ pub(super) async fn has_repeats(
     if !messages().try_any(|(_, (run, _))| std::future::ready(run > 1)).await? {
         return Ok(false);
     }
-    let (mut all, mut counts, mut first) = (messages(), HashMap::new(), HashMap::new());
+    let mut samples = ContentIndex::new(usize::MAX);
+    let mut lengths = HashMap::new();
+    let mut all = messages();
     while let Some((id, (run, follows_hole))) = all.try_next().await? {
-        let count = counts.entry(run).or_insert(0);
-        *count += 1;
-        if (*count <= SAMPLE || follows_hole) && *first.entry(id).or_insert(run) != run {
+        let length = lengths.entry(run).or_insert(0);
+        *length += 1;
+        if *length <= SAMPLE || follows_hole {
+            let _ = samples.insert(id, run);
+        }
+    }
+    let mut all = messages();
+    while let Some((id, (run, _))) = all.try_next().await? {
+        if let Search::Found(runs) = samples.find(&id)
+            && runs.iter().any(|other| *other != run)
+        {
             return Ok(true);
         }
     }
-    let is_repeat =
-        |(id, (run, _))| std::future::ready(first.get(&id).is_some_and(|it| *it != run));
-    messages().try_any(is_repeat).await
+    Ok(false)
 }
 
 /// Numbers the sequences of messages that have one path, and rising positions at the source.

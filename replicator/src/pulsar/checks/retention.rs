@@ -8,7 +8,7 @@ use crate::pulsar::client::admin::{
     Policy, Quota, Quotas, Retention, SubscriptionStats, TopicStats,
 };
 use crate::pulsar::{PulsarError, PulsarRemote};
-use crate::verify::{Item, VerifyError};
+use crate::verify::{Item, Provenance, VerifyError};
 
 /// What a policy of the remote does to the copies.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -106,7 +106,8 @@ impl PulsarRemote {
         let first = self.scan_from(topic, from).await?.try_next().await.map_err(unreadable)?;
         Ok(first.into_iter().flatten().any(|item| {
             let Item::Entry((at, entry)) = item else { return false };
-            let is_copy = |it: Frame| it.facts().is_ok_and(|it| it.sender() == Some(sender));
+            let is_copy =
+                |it: Frame| it.facts().is_ok_and(|it| Provenance::of(&it, sender).is_sent());
             Place::after(at) > from && Frame::parse(entry).is_ok_and(is_copy)
         }))
     }

@@ -6,7 +6,7 @@
 //! A backlog that the unacknowledged copies cover costs no request. Any other entry is read at the
 //! source, which withholds markers. It is then looked for among the remote's other messages.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
 
 use georepl_cursor::{Place, Position};
@@ -18,10 +18,7 @@ use super::topic::Topic;
 use crate::message::Facts;
 use crate::pulsar::PulsarError;
 use crate::pulsar::client::ledgers::Ledgers;
-use crate::verify::Digest;
-
-/// The entries that are looked for by content, at about 70 bytes each. Further ones count as missing.
-const SOUGHT_MAX: usize = 1 << 20;
+use crate::verify::{ContentIndex, Digest, ENTRIES_MAX, Search};
 
 /// The result for one subscription.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -120,7 +117,8 @@ async fn search(
     subjects: &mut [&mut Subject<'_>],
 ) -> Result<(), PulsarError> {
     let has_others = subjects.iter().any(|it| it.machine.has_local_messages());
-    let (mut sought, history_end) = (HashMap::new(), positions.history_end());
+    let mut sought = ContentIndex::new(ENTRIES_MAX);
+    let history_end = positions.history_end();
     let mut visited = from.max(history_end);
     let mut at_source = |entry: Scanned, facts: &Facts<'_>| {
         visited = visited.max(Place::after(entry.at));
@@ -133,8 +131,9 @@ async fn search(
                 }
             }
         }
-        if is_missing && has_others && sought.len() < SOUGHT_MAX {
-            sought.insert(Digest::of(facts).0, entry);
+        if is_missing && has_others {
+            // An entry that does not fit stays missing.
+            let _ = sought.insert(Digest::of(facts), entry);
         }
         ControlFlow::Continue(())
     };
@@ -156,7 +155,7 @@ async fn search(
     let Some(from) = from.filter(|_| !sought.is_empty()) else { return Ok(()) };
     // A third cluster or an old broker's replicator may have sent the same message.
     let at_remote = |copy: Scanned, facts: &Facts<'_>| {
-        let Some(entry) = sought.remove(&Digest::of(facts).0) else {
+        let Search::Found(entry) = sought.take(&Digest::of(facts)) else {
             return ControlFlow::Continue(());
         };
         for it in subjects.iter_mut().filter(|it| it.needs(entry.at)) {

@@ -6,7 +6,6 @@ mod runs;
 pub mod machine;
 
 mod report;
-mod restored;
 
 mod origin;
 
@@ -17,6 +16,8 @@ mod subscriptions;
 
 mod audit;
 mod foreign;
+
+mod scans;
 
 mod sync;
 

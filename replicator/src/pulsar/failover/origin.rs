@@ -4,8 +4,8 @@ use georepl_cursor::{Place, Position};
 use serde::{Deserialize, Serialize};
 
 use super::report::place_text;
-use crate::failback::Id;
 use crate::message::Facts;
+use crate::verify::{Provenance, Route};
 
 /// When a source topic was created, and where its retained entries start. The default is unknown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,18 +47,22 @@ impl TopicStart {
     /// A recreated topic has higher ledger IDs, so its subscriptions would seem to have consumed
     /// the deleted topic's messages. Those get no position.
     pub fn origin(&self, facts: &Facts<'_>, sender: &str) -> Option<Position> {
-        if facts.sender() != Some(sender) {
+        let copy = Provenance::of(facts, sender);
+        let is_older_than_topic = facts.publish_time() < self.created_ms;
+        match copy.route {
+            Route::Direct => {
+                let position = copy.sent_from()?;
+                let is_trimmed = Some(Place::before(position)) < self.retained_from;
+                (!(is_trimmed && is_older_than_topic)).then_some(position)
+            }
+            // Such a message can be older than the topic.
+            Route::Forwarded => copy.sent_from(),
             // It may have come through a backup, and a rebuilt cluster reuses positions.
-            let is_own = facts.replicated_from() == Some(sender)
-                && (1..=facts.publish_time()).contains(&self.created_ms);
-            return Id::of(facts).filter(|id| is_own && id.log == 0).map(|id| id.position);
+            Route::Relayed if self.created_ms > 0 && !is_older_than_topic => {
+                copy.published_as().filter(|id| id.log == 0).map(|id| id.position)
+            }
+            Route::Relayed | Route::Local | Route::Foreign => None,
         }
-        let position = facts.source_position()?;
-        // A forwarded message can be older than the topic.
-        let is_of_deleted_topic = Some(Place::before(position)) < self.retained_from
-            && facts.via().next().is_none()
-            && facts.publish_time() < self.created_ms;
-        (!is_of_deleted_topic).then_some(position)
     }
 }
 

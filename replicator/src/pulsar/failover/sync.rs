@@ -1,8 +1,7 @@
 //! Drives one [`Machine`] per subscription of a partition. The machines share each scan.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
-use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,15 +12,12 @@ use tokio::time::Instant;
 
 use super::audit::{self, Audit, Sides};
 use super::clients::Clients;
-use super::foreign::{FirstSync, Foreign};
-use super::machine::{Acks, Machine, Scanned, Side};
-use super::origin::TopicStart;
+use super::foreign::FirstSync;
+use super::machine::{Acked, Acks, Machine, Side};
 use super::report::{Failover, Synced};
-use super::restored::Restored;
-use super::runs::Runs;
+use super::scans::{Findings, Scans};
 use super::subscriptions::Positions;
 use super::topic::Topic;
-use crate::message::Facts;
 use crate::pulsar::client::admin::{InternalStats, found};
 use crate::pulsar::client::ledgers::{Ledgers, ORIGIN};
 use crate::pulsar::wire::ServerError;
@@ -44,18 +40,7 @@ pub struct SubscriptionSync {
     carries_individual: bool,
     /// It creates and acknowledges nothing.
     is_read_only: bool,
-    /// The source's entries that a scan has found to be chunks. Their acknowledgements are always carried,
-    /// because Pulsar's Shared dispatcher stops at a chunk whose first chunk is acknowledged.
-    chunks: BTreeSet<Position>,
-    /// Read once, if the remote would deliver a message that is older than the source's topic.
-    restored: Option<Restored>,
-    /// The remote's entries that may have come from the source cluster, and match no entry of its topic.
-    unmatched: Runs,
-    foreign: Foreign,
-    /// The last batch that a scan of the remote has read.
-    last_batch: Option<Position>,
-    /// The source place after the latest copy that a scan has read.
-    last_copy: Option<Place>,
+    found: Findings,
     /// The first entry that an open transaction at the remote has kept from the last scan.
     hidden: Option<Position>,
     /// The remote's end when everything was first examined. All copies are before it.
@@ -95,12 +80,7 @@ impl SubscriptionSync {
             next_audit,
             carries_individual: false,
             is_read_only: false,
-            chunks: BTreeSet::new(),
-            restored: None,
-            unmatched: Runs::new(ORIGIN),
-            foreign: Foreign::default(),
-            last_batch: None,
-            last_copy: None,
+            found: Findings::new(),
             hidden: None,
             copied_end: None,
             created_ms: None,
@@ -207,7 +187,7 @@ impl SubscriptionSync {
     /// The topics at the first sync. Store it with the anchor, and give it to the next process.
     #[doc(hidden)]
     pub fn first_sync(&mut self) -> &mut Option<FirstSync> {
-        &mut self.foreign.first
+        &mut self.found.foreign.first
     }
 
     /// Creates missing subscriptions, and acknowledges the messages before their `positions`.
@@ -250,20 +230,7 @@ impl SubscriptionSync {
                     result.is_transient = is_done.as_ref().is_err_and(PulsarError::is_transient);
                     match is_done {
                         Ok(false) => drop(pending.insert(name, state)),
-                        Ok(true) => {
-                            let ahead = self.machines[name].acked_through();
-                            let ahead = ahead.filter(|place| *place > state.consumed);
-                            let seen = self.last_copy.max(result.through).unwrap_or(ORIGIN);
-                            let through =
-                                self.hidden.map_or(state.consumed, |_| seen.min(state.consumed));
-                            let acked = self.machines[name].acked();
-                            let unmatched = self.unmatched.sources().flat_map(|run| {
-                                acked.divide(run.start, run.end.entries - run.start.entries)
-                            });
-                            let unmatched =
-                                unmatched.filter(|it| !it.1).map(|(it, _)| it.end - it.start).sum();
-                            *result = Synced { ahead, unmatched, ..Synced::through(through) };
-                        }
+                        Ok(true) => *result = self.result(name, state.consumed, result.through),
                         Err(error) if error.is(ServerError::ConsumerBusy) => {
                             result.problem = Some("a consumer is using it at the remote".into());
                         }
@@ -276,6 +243,26 @@ impl SubscriptionSync {
                 Box::pin(self.audit(positions, &ledgers, synced)).await;
             }
         })
+    }
+
+    /// For a subscription that needs no further acknowledgement. `earlier` is the previous sync's place.
+    fn result(&self, name: &str, consumed: Place, earlier: Option<Place>) -> Synced {
+        let machine = &self.machines[name];
+        let through = match self.hidden {
+            Some(_) => self.found.last_copy.max(earlier).unwrap_or(ORIGIN).min(consumed),
+            None => consumed,
+        };
+        let mut result = Synced::through(through);
+        result.ahead = machine.acked_through().filter(|place| *place > consumed);
+        for run in self.found.unmatched.sources() {
+            let entries = run.end.entries - run.start.entries;
+            for (part, is_acked) in machine.acked().divide(run.start, entries) {
+                if !is_acked {
+                    result.unmatched += part.end - part.start;
+                }
+            }
+        }
+        result
     }
 
     /// Marks the subscriptions as ahead that have acknowledged only a part of a batch at the remote.
@@ -293,7 +280,7 @@ impl SubscriptionSync {
                      {name}; stop the consumers there, and run this again once it has ended"
                 )));
             }
-            let end = self.last_batch.map(Place::after);
+            let end = self.found.last_batch.map(Place::after);
             let Some(end) = end.filter(|end| *end > machine.acked().mark_delete) else { continue };
             let batches = Box::pin(self.remote.partly_acked(name, (machine.acked(), end))).await;
             let batches = batches.map_err(|error| match error.is(ServerError::ConsumerBusy) {
@@ -358,117 +345,71 @@ impl SubscriptionSync {
     ) -> Result<Ledgers, PulsarError> {
         Box::pin(self.remote.cluster.require_admin(&self.remote.name)).await?;
         let InternalStats { ledgers, mut cursors, .. } = self.remote.internal_stats().await?;
-        let ranges = |name: &str| positions.acked.get(name).map(|it| it.ranges.clone());
         for &name in pending.keys() {
-            let individual = ranges(name).unwrap_or_default();
-            match (cursors.remove(name).map(|it| it.acked), self.machines.get_mut(name)) {
-                (Some(acked), Some(machine)) => {
-                    machine.on_individual(individual, Vec::new());
-                    if machine.on_cursor(acked) {
-                        self.audits.remove(name);
-                        tracing::warn!(
-                            topic = self.remote.name,
-                            subscription = name,
-                            "the remote subscription has moved back, by a reset or a broker restart; acknowledging again what was consumed at the source"
-                        );
-                    }
-                }
-                (Some(acked), None) => {
-                    let mut machine = Machine::new(acked, synced[name].through, self.runs_max);
-                    machine.on_individual(individual, Vec::new());
-                    (_, self.next_audit) = (self.audits.remove(name), None);
-                    self.machines.insert(name.into(), machine);
-                }
-                (None, _) => drop(self.machines.remove(name)),
+            match cursors.remove(name) {
+                Some(cursor) => self.on_cursor(name, cursor.acked, positions, &synced[name]),
+                None => drop(self.machines.remove(name)),
             }
         }
-        let echoes = self.echoes.as_ref().map(|(topic, name)| {
-            (Side::Source, topic, (&**name, TopicStart::default()), positions.ledgers.end())
-        });
         if self.created_ms.is_none() && ledgers.last().is_some() {
             self.created_ms = Some(self.remote.stats().await?.created_ms);
         }
-        let start = positions.start.at_remote(self.created_ms.unwrap_or(0));
-        let copies = (Side::Remote, &self.remote, (&*self.sender, start), ledgers.end());
-        self.foreign.begin(positions, ledgers.end());
-        let mut scans = Vec::from_iter(echoes.into_iter().chain([copies]));
-        while let Some((side, topic, other, end)) = scans.pop() {
-            let from = self.machines.values().filter_map(|machine| machine.scan_from(side)).min();
-            let is_new = |from: &Place| {
-                *from < end && (side == Side::Source || ledgers.next(*from).is_some())
-            };
-            let Some(from) = from.filter(is_new) else { continue };
-            let mut needs_restored = false;
-            let visit = |mut entry: Scanned, facts: &Facts<'_>| {
-                let is_unplaced = side == Side::Remote
-                    && entry.origin.is_none_or(|at| Place::before(at) < positions.ledgers.start());
-                if let Some(restored) = self.restored.as_ref().filter(|_| is_unplaced) {
-                    entry.origin = restored.find(facts).or(entry.origin);
-                } else if is_unplaced
-                    && echoes.is_some()
-                    && entry.publish_time_ms < start.created_ms
-                    && positions.ledgers.last().is_some()
-                    && self.machines.values().any(|it| !it.acked().contains(entry.at))
-                {
-                    needs_restored = true;
-                    return ControlFlow::Break(());
-                }
-                if side == Side::Remote && echoes.is_some() {
-                    let is_direct = facts.sender() == Some(&self.sender);
-                    if let Some(original) = facts.source_position()
-                        && is_direct
-                        && !facts.is_restored()
-                    {
-                        let time_ms = entry.publish_time_ms;
-                        self.foreign.on_copy((entry.at, original), time_ms, positions);
-                    }
-                    // The source may have had another name before a restore.
-                    let is_older = entry.publish_time_ms < start.created_ms
-                        && self.restored.as_ref().is_some_and(|it| !it.is_empty());
-                    let may_be_own = |name: &str| is_direct || is_older || name == &*self.sender;
-                    if entry.origin.is_none() && facts.replicated_from().is_some_and(may_be_own) {
-                        self.unmatched.insert(entry.at, entry.at);
-                    }
-                }
-                let at_source = if side == Side::Remote { entry.origin } else { Some(entry.at) };
-                self.chunks.extend(at_source.filter(|_| facts.is_chunk()));
-                let is_batch = side == Side::Remote && facts.messages() > 1;
-                self.last_batch = self.last_batch.max(is_batch.then_some(entry.at));
-                let original = entry.origin.filter(|_| side == Side::Remote);
-                self.last_copy = self.last_copy.max(original.map(Place::after));
-                self.machines.values_mut().for_each(|it| it.on_entry(side, entry, &ledgers));
-                match self.machines.values().any(|machine| machine.scan_from(side).is_some()) {
-                    true => ControlFlow::Continue(()),
-                    false => ControlFlow::Break(()),
-                }
-            };
-            Box::pin(topic.scan((from, end), other, visit)).await?;
-            if let Some((_, source, ..)) = echoes.filter(|_| needs_restored) {
-                self.restored = Some(Restored::read(source, &positions.ledgers).await?);
-                scans.push(copies);
-            }
+        let mut scans = Scans {
+            machines: &mut self.machines,
+            found: &mut self.found,
+            source: self.echoes.as_ref().map(|(source, _)| source),
+            sender: &self.sender,
+            positions,
+            start: positions.start.at_remote(self.created_ms.unwrap_or(0)),
+            remote_ledgers: &ledgers,
+        };
+        scans.read_copies(&self.remote).await?;
+        if let Some((_, remote_name)) = &self.echoes {
+            scans.read_echoes(remote_name).await?;
         }
-        if let Some(ledger) = self.foreign.find(positions) {
-            return Err(PulsarError::Unfit(format!(
-                "the remote's topic has copies from the ledger {} of another topic of {}, which \
-                 would pass for this one's; give each topic its own name there with --map",
-                ledger.get(),
-                self.sender
-            )));
+        self.choose_carried(positions);
+        Box::pin(self.find_hidden(&ledgers)).await?;
+        Ok(ledgers)
+    }
+
+    fn on_cursor(&mut self, name: &str, cursor: Acked, positions: &Positions, synced: &Synced) {
+        let individual = positions.acked.get(name).map(|it| it.ranges.clone()).unwrap_or_default();
+        let Some(machine) = self.machines.get_mut(name) else {
+            let mut machine = Machine::new(cursor, synced.through, self.runs_max);
+            machine.on_individual(individual, Vec::new());
+            self.machines.insert(name.into(), machine);
+            self.audits.remove(name);
+            self.next_audit = None;
+            return;
+        };
+        machine.on_individual(individual, Vec::new());
+        if machine.on_cursor(cursor) {
+            self.audits.remove(name);
+            tracing::warn!(
+                topic = self.remote.name,
+                subscription = name,
+                "the remote subscription has moved back, by a reset or a broker restart; \
+                 acknowledging again what was consumed at the source"
+            );
         }
+    }
+
+    /// The acknowledgements of chunks are always carried, because Pulsar's Shared dispatcher stops
+    /// at a chunk whose first chunk is acknowledged.
+    fn choose_carried(&mut self, positions: &Positions) {
+        let chunks = &mut self.found.chunks;
         let consumed = positions.mark_deletes.values().min();
-        self.chunks.retain(|it| consumed.is_some_and(|end| Place::after(*it) > *end));
+        chunks.retain(|chunk| consumed.is_some_and(|end| Place::after(*chunk) > *end));
         for (name, machine) in &mut self.machines {
             let Some(acked) = positions.acked.get(name) else { continue };
-            let later = self.chunks.iter().filter(|it| Place::before(**it) >= acked.mark_delete);
-            let chunks = later.filter(|it| acked.contains(**it));
+            let later = chunks.iter().filter(|it| Place::before(**it) >= acked.mark_delete);
+            let consumed = later.filter(|it| acked.contains(**it));
             let carried = match self.carries_individual {
                 true => acked.ranges.clone(),
-                false => chunks.map(|it| Place::before(*it)..Place::after(*it)).collect(),
+                false => consumed.map(|it| Place::before(*it)..Place::after(*it)).collect(),
             };
             machine.on_individual(acked.ranges.clone(), carried);
         }
-        Box::pin(self.find_hidden(&ledgers)).await.map(|()| ledgers)
     }
 
     /// Fails if everything has to be examined, and a transaction may hide copies.

@@ -18,7 +18,9 @@ use crate::pulsar::wire::{MessageId, ServerError};
 use crate::pulsar::{PulsarError, PulsarRemote, Reader};
 use crate::session::Source;
 use crate::text_cause::TextCause;
-use crate::verify::{self, Copied, CopyReader, Digest, Item, Scan, Stored, VerifyError};
+use crate::verify::{
+    self, Copied, CopyReader, Digest, Item, Provenance, Scan, Stored, VerifyError,
+};
 
 /// The length of a [tail](PulsarRemote::tail).
 const TAIL_ENTRIES: i64 = 16;
@@ -27,6 +29,20 @@ impl PulsarRemote {
     /// One of the [differences](CopyReader::differences).
     #[doc(hidden)]
     pub const NO_TOPIC: &str = TextCause::NoRemoteTopic.wording();
+
+    /// Whether a topic or a partition exists. It fails if the namespace is missing.
+    #[doc(hidden)]
+    pub async fn has_topic(&self, topic: &str) -> Result<bool, PulsarError> {
+        let exists = match (partition_of(topic), self.partitions(root(topic)).await?) {
+            (_, None) => false,
+            (None, Some(count)) => count == 0,
+            (Some((_, index)), Some(count)) => index < count,
+        };
+        if !exists {
+            self.cluster.owner(&self.entrance().await?, topic).await?;
+        }
+        Ok(exists)
+    }
 
     /// Scans a topic up to its current end. The broker may create the topic.
     ///
@@ -64,7 +80,7 @@ impl PulsarRemote {
     /// Scans a topic's last few entries.
     #[doc(hidden)]
     pub async fn tail(&self, topic: &str) -> Result<Scan<Stored>, PulsarError> {
-        if !self.look_up(topic).await? {
+        if !self.has_topic(topic).await? {
             return Ok(stream::empty().boxed());
         }
         let broker = self.broker(topic).await?;
@@ -111,11 +127,7 @@ impl PulsarRemote {
         source: &Source,
         from: Place,
     ) -> Result<Scan<Copied>, VerifyError> {
-        let index = partition_of(&source.topic).map(|(_, index)| index);
-        let count = self.partitions(root(&source.topic)).await?;
-        if !count.is_some_and(|count| index.map_or(count == 0, |index| index < count)) {
-            // It fails if the namespace is missing.
-            self.cluster.owner(&self.entrance().await?, &source.topic).await?;
+        if !self.has_topic(&source.topic).await? {
             return Ok(stream::empty().boxed());
         }
         let reader = match self.reader_from(&source.topic, from).await {
@@ -146,23 +158,22 @@ impl CopyReader for PulsarRemote {
 
     async fn unplaced(&self, source: &Source) -> Result<Vec<Digest>, VerifyError> {
         let mut found = VecDeque::new();
-        let mut scan = match self.look_up(&source.topic).await {
-            Ok(true) => self.scan(&source.topic).await?,
-            // The comparison reports a topic that is missing.
-            Ok(false) | Err(PulsarError::Unfit(_)) => return Ok(Vec::new()),
-            Err(error) => return Err(error.into()),
-        };
+        // The comparison reports a topic that is missing.
+        if !self.has_topic(&source.topic).await? {
+            return Ok(Vec::new());
+        }
+        let mut scan = self.scan(&source.topic).await?;
         while let Some(batch) = scan.try_next().await? {
             for item in batch {
                 let Item::Entry((_, entry)) = item else { continue };
                 let Ok(frame) = Frame::parse(entry) else { continue };
-                let is_copy = |it: &Facts<'_>| it.replicated_from() == Some(&*source.cluster);
+                let is_copy = |it: &Facts<'_>| Provenance::of(it, &source.cluster).is_own;
                 let Some(facts) = frame.facts().ok().filter(is_copy) else { continue };
                 if facts.source_position().is_some() {
                     return Ok(found.into());
                 }
                 // A backlog is at the end.
-                if found.len() == verify::RESTORED_MAX {
+                if found.len() == verify::ENTRIES_MAX {
                     found.pop_front();
                 }
                 found.push_back(Digest::of(&facts));
@@ -194,8 +205,9 @@ pub(crate) type SchemaVersions = Arc<Mutex<BTreeMap<u64, Position>>>;
 fn schema_version(item: &Item<Stored>, sender: &str) -> Option<(u64, Position)> {
     let Item::Entry((_, entry)) = item else { return None };
     let frame = Frame::parse(entry.clone()).ok()?;
-    let facts = frame.facts().ok().filter(|facts| facts.sender() == Some(sender))?;
-    facts.schema_version().try_into().ok().map(u64::from_be_bytes).zip(facts.source_position())
+    let facts = frame.facts().ok()?;
+    let original = Provenance::of(&facts, sender).sent_from();
+    facts.schema_version().try_into().ok().map(u64::from_be_bytes).zip(original)
 }
 
 impl From<PulsarError> for VerifyError {

@@ -1,0 +1,190 @@
+//! Reads the new entries of both topics, and tells the machines where each one is in the other topic.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
+
+use georepl_cursor::{Place, Position};
+
+use super::foreign::Foreign;
+use super::machine::{Machine, Scanned, Side};
+use super::origin::TopicStart;
+use super::runs::Runs;
+use super::subscriptions::Positions;
+use super::topic::Topic;
+use crate::message::Facts;
+use crate::pulsar::PulsarError;
+use crate::pulsar::client::ledgers::{Ledgers, ORIGIN};
+use crate::verify::{ContentIndex, Digest, Provenance, RestoredEntries, Route, Search};
+
+/// What the scans have found for all subscriptions.
+pub(super) struct Findings {
+    /// The source's entries that are chunks.
+    pub(super) chunks: BTreeSet<Position>,
+    /// The remote's entries that may have come from the source cluster, and match no entry of its topic.
+    pub(super) unmatched: Runs,
+    pub(super) foreign: Foreign,
+    /// The remote's last batch.
+    pub(super) last_batch: Option<Position>,
+    /// The source place after the latest copy.
+    pub(super) last_copy: Option<Place>,
+    /// Read once, if the remote would deliver a message that is older than the source's topic.
+    restored: Option<ContentIndex<Position>>,
+}
+
+impl Findings {
+    pub(super) fn new() -> Self {
+        Self {
+            chunks: BTreeSet::new(),
+            unmatched: Runs::new(ORIGIN),
+            foreign: Foreign::default(),
+            last_batch: None,
+            last_copy: None,
+            restored: None,
+        }
+    }
+}
+
+/// One pass over what the machines have not seen yet.
+pub(super) struct Scans<'a> {
+    pub(super) machines: &'a mut BTreeMap<String, Machine>,
+    pub(super) found: &'a mut Findings,
+    /// `None` in a restore.
+    pub(super) source: Option<&'a Topic>,
+    /// The cluster that the remote's copies name as their sender.
+    pub(super) sender: &'a str,
+    pub(super) positions: &'a Positions,
+    pub(super) start: TopicStart,
+    pub(super) remote_ledgers: &'a Ledgers,
+}
+
+impl Scans<'_> {
+    pub(super) async fn read_copies(&mut self, remote: &Topic) -> Result<(), PulsarError> {
+        let ledgers = self.remote_ledgers;
+        self.found.foreign.begin(self.positions, ledgers.end());
+        while let Some(from) = self.next(Side::Remote)
+            && ledgers.next(from).is_some()
+        {
+            let sender = (self.sender, self.start);
+            let mut needs_restored = false;
+            let visit = |entry: Scanned, facts: &Facts<'_>| {
+                needs_restored = self.needs_restored(entry);
+                if needs_restored { ControlFlow::Break(()) } else { self.on_copy(entry, facts) }
+            };
+            Box::pin(remote.scan((from, ledgers.end()), sender, visit)).await?;
+            let Some(source) = self.source.filter(|_| needs_restored) else { break };
+            self.found.restored = Some(read_restored(source, &self.positions.ledgers).await?);
+        }
+        match self.found.foreign.find(self.positions) {
+            None => Ok(()),
+            Some(ledger) => Err(PulsarError::Unfit(format!(
+                "the remote's topic has copies from the ledger {} of another topic of {}, which \
+                 would pass for this one's; give each topic its own name there with --map",
+                ledger.get(),
+                self.sender
+            ))),
+        }
+    }
+
+    /// Reads the source's copies of the remote's own messages.
+    pub(super) async fn read_echoes(&mut self, remote_name: &str) -> Result<(), PulsarError> {
+        let end = self.positions.ledgers.end();
+        let from = self.next(Side::Source).filter(|from| *from < end);
+        let (Some(source), Some(from)) = (self.source, from) else { return Ok(()) };
+        let visit = |entry: Scanned, facts: &Facts<'_>| {
+            if facts.is_chunk() {
+                self.found.chunks.insert(entry.at);
+            }
+            self.pass_on(Side::Source, entry)
+        };
+        Box::pin(source.scan((from, end), (remote_name, TopicStart::default()), visit)).await
+    }
+
+    fn on_copy(&mut self, mut entry: Scanned, facts: &Facts<'_>) -> ControlFlow<()> {
+        let mut may_be_restored = false;
+        if let Some(restored) = &self.found.restored
+            && self.is_unplaced(entry)
+        {
+            match restored.find(&Digest::of(facts)) {
+                // The copy is acknowledged only after all equal entries.
+                Search::Found(originals) => entry.origin = originals.last().copied(),
+                // The source may have trimmed the restored entry.
+                Search::Absent => may_be_restored = !restored.is_empty(),
+                Search::Unknown(_) => may_be_restored = true,
+            }
+        }
+        if self.source.is_some() {
+            let copy = Provenance::of(facts, self.sender);
+            if let Some(original) = copy.sent_from().filter(|_| copy.is_replicated()) {
+                self.found.foreign.on_copy(
+                    (entry.at, original),
+                    entry.publish_time_ms,
+                    self.positions,
+                );
+            }
+            // The source may have had another name before a restore.
+            let may_be_renamed =
+                may_be_restored && copy.route != Route::Local && self.is_older_than_topic(entry);
+            if entry.origin.is_none() && (copy.is_sent() || copy.is_own || may_be_renamed) {
+                self.found.unmatched.insert(entry.at, entry.at);
+            }
+        }
+        if facts.is_chunk() {
+            self.found.chunks.extend(entry.origin);
+        }
+        if facts.messages() > 1 {
+            self.found.last_batch = self.found.last_batch.max(Some(entry.at));
+        }
+        self.found.last_copy = self.found.last_copy.max(entry.origin.map(Place::after));
+        self.pass_on(Side::Remote, entry)
+    }
+
+    fn pass_on(&mut self, side: Side, entry: Scanned) -> ControlFlow<()> {
+        for machine in self.machines.values_mut() {
+            machine.on_entry(side, entry, self.remote_ledgers);
+        }
+        match self.next(side) {
+            Some(_) => ControlFlow::Continue(()),
+            None => ControlFlow::Break(()),
+        }
+    }
+
+    /// `None` if no machine needs more of this side.
+    fn next(&self, side: Side) -> Option<Place> {
+        self.machines.values().filter_map(|machine| machine.scan_from(side)).min()
+    }
+
+    fn needs_restored(&self, copy: Scanned) -> bool {
+        self.found.restored.is_none()
+            && self.source.is_some()
+            && self.is_unplaced(copy)
+            && self.is_older_than_topic(copy)
+            && self.positions.ledgers.last().is_some()
+            && self.machines.values().any(|machine| !machine.acked().contains(copy.at))
+    }
+
+    /// Whether it names no entry that the source retains.
+    fn is_unplaced(&self, copy: Scanned) -> bool {
+        copy.origin.is_none_or(|original| Place::before(original) < self.positions.ledgers.start())
+    }
+
+    fn is_older_than_topic(&self, copy: Scanned) -> bool {
+        copy.publish_time_ms < self.start.created_ms
+    }
+}
+
+async fn read_restored(
+    source: &Topic,
+    ledgers: &Ledgers,
+) -> Result<ContentIndex<Position>, PulsarError> {
+    let mut restored = RestoredEntries::new();
+    let visit = |entry: Scanned, facts: &Facts<'_>| {
+        restored.on_entry(facts.is_restored().then(|| (Digest::of(facts), entry.at)))
+    };
+    let span = (ledgers.start(), ledgers.end());
+    match Box::pin(source.scan(span, ("", TopicStart::default()), visit)).await {
+        // The anchor and its reader may be all that the topic allows.
+        Err(error) if error.is_consumer_limit() => restored.on_refusal(),
+        scanned => scanned?,
+    }
+    Ok(restored.index)
+}
