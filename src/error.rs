@@ -73,6 +73,17 @@ impl Error {
         Self { is_permanent: advice == Advice::GiveUp, ..Self::other(message) }
     }
 
+    /// A failure that lasts until an operator acts.
+    pub(crate) fn refusal(message: impl ToString) -> Self {
+        Self::advised(Advice::GiveUp, message)
+    }
+
+    /// An error of the same kind that first says what has failed.
+    #[cfg(feature = "pulsar")]
+    pub(crate) fn context(&self, what: &str) -> Self {
+        Self::new(self.kind, format!("{what}: {self}"))
+    }
+
     pub(crate) fn with_cause(self, cause: impl Into<Option<Cause>>) -> Self {
         Self { cause: cause.into(), ..self }
     }

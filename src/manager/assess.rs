@@ -307,6 +307,13 @@ pub(super) fn describe_pause((topic, remote): Link<'_>) -> String {
     )
 }
 
+pub(super) fn describe_mapping(earlier: &str, remote_topic: &str) -> String {
+    format!(
+        "earlier runs have sent this topic to {earlier}, and this one would continue in \
+         {remote_topic}; use the same mapping, or start over with georepl seek --to earliest"
+    )
+}
+
 /// A replicator's reason, with the command that helps.
 pub(super) fn describe(diagnosis: &Diagnosis) -> String {
     let Why { reason, .. } = &diagnosis.why;

@@ -8,6 +8,7 @@ use georepl_replicator::metrics::Metrics;
 use georepl_replicator::{MemoryBudget, RateLimiter};
 use parking_lot::Mutex;
 
+use super::job::Job;
 use super::losses::Losses;
 use super::options::Options;
 use super::remote::{Quota, Remote};
@@ -82,24 +83,19 @@ impl Context {
         };
         let occupy = || self.slots.occupy(&topic, &remote.name, create);
         let (replication, slot) = self.survey.attend((&topic, remote.name()), occupy)?;
-        Supervisor {
-            restores: Mutex::default(),
-            first_end: std::sync::OnceLock::new(),
-            #[cfg(feature = "pulsar")]
-            unloadable_since: <_>::default(),
-            #[cfg(feature = "pulsar")]
-            attempt_start: tokio::time::Instant::now().into(),
+        let hold = source.region().map(|it| it.holds().hold(&topic, Some(remote.name.clone())));
+        let job = Job {
+            source,
+            remote: remote.clone(),
+            quota: self.quota(remote.name()),
+            options,
+            replication: replication.clone(),
             #[cfg(feature = "pulsar")]
             sharding: self.sharding.get().cloned(),
-            hold: source.region().map(|it| it.holds().hold(&topic, Some(remote.name.clone()))),
-            quota: self.quota(remote.name()),
-            remote: remote.clone(),
-            replication: replication.clone(),
-            source,
             idle_timeout: options.idle_timeout,
-            options,
-        }
-        .spawn(slot);
+            attempt_start: tokio::time::Instant::now().into(),
+        };
+        Supervisor::spawn(job, hold, slot);
         Ok(replication)
     }
 

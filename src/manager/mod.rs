@@ -6,8 +6,13 @@
 //! [`Manager::start`] starts a single one.
 
 pub(crate) mod assess;
+#[cfg(feature = "pulsar")]
+mod backup;
 mod context;
+#[cfg(feature = "pulsar")]
+mod destination;
 mod discovery;
+mod job;
 mod losses;
 mod monitor;
 mod names;
@@ -21,22 +26,18 @@ mod progress;
 pub(crate) mod pulsar;
 mod reconciler;
 mod remote;
-mod repeats;
 mod replication;
 mod restore;
 mod retries;
 mod rules;
 #[cfg(feature = "pulsar")]
-mod seeding;
-#[cfg(feature = "pulsar")]
 mod shard;
 pub(crate) mod slots;
 mod stall;
 mod start;
-#[cfg(feature = "pulsar")]
-mod subscriptions;
 mod supervisor;
 mod survey;
+mod transfer;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -53,6 +54,10 @@ use georepl_replicator::pulsar::PulsarSource;
 use georepl_replicator::{MemoryUsage, SchemaSource};
 use parking_lot::Mutex;
 
+#[cfg(feature = "pulsar")]
+pub use self::backup::{PolicyRecord, RunUpdate, SchemaHistory};
+#[cfg(feature = "pulsar")]
+pub(crate) use self::backup::{Records, Run};
 use self::context::Context;
 pub(crate) use self::losses::Cause;
 pub use self::losses::Dropped;
@@ -74,13 +79,14 @@ pub use self::rules::{Policy, Route, Rule, Rules};
 use self::slots::Slots;
 pub use self::start::Start;
 #[cfg(feature = "pulsar")]
-pub(crate) use self::subscriptions::{Handover, Records, Run};
-#[cfg(feature = "pulsar")]
-pub use self::subscriptions::{PolicyRecord, RunUpdate, SchemaHistory};
+pub(crate) use self::transfer::{Handover, Shortfall};
 use crate::error::Error;
 pub use crate::pattern::Pattern;
 
 // Public for the other crates, the tests and released programs, but not in the reference.
+#[cfg(feature = "pulsar")]
+#[doc(hidden)]
+pub use self::backup::{SubscriptionPositions, SubscriptionStore};
 #[doc(hidden)]
 pub use self::discovery::TopicWatch;
 #[cfg(feature = "pulsar")]
@@ -88,9 +94,6 @@ pub(crate) use self::shard::Assignment;
 #[cfg(feature = "pulsar")]
 #[doc(hidden)]
 pub use self::shard::Shard;
-#[cfg(feature = "pulsar")]
-#[doc(hidden)]
-pub use self::subscriptions::{SubscriptionPositions, SubscriptionStore};
 use crate::region::Region;
 use crate::source::region::{RegionSource, lookup, stops};
 use crate::source::{Arrival, Link, TopicSource};

@@ -5,25 +5,22 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures::future::BoxFuture;
-use georepl_replicator::pulsar::source::{AnchorState, Checked};
+use georepl_replicator::pulsar::source::Checked;
 use georepl_replicator::pulsar::{
     Grade, Needs, PulsarError, PulsarRemote, PulsarSource, Remedy, partition_of,
 };
-use georepl_replicator::verify::{Scan, Stored};
 use georepl_replicator::{
     OpenError, OpenedSession, Opening, RemoteProducer, SessionEvents, TextCause,
 };
 
-use super::assess::describe_pause;
+use super::Retries;
+use super::backup::{SubscriptionPositions, partition_count};
+use super::destination::Destination;
 use super::names::NameMap;
 use super::remote::{Diagnostics, Remote};
-use super::seeding::{Anchor, Copies, Found, Pair, Reading};
-use super::subscriptions::{Destination, SubscriptionPositions, partition_count};
-use super::{Retries, repeats};
+use super::transfer::Pair;
 use crate::error::{Error, ErrorKind};
 use crate::region::Region;
-use crate::source::RunOptions;
-use crate::source::pulsar::{describe_gap, paused_for};
 
 /// Builds a [`Remote`] for a Pulsar cluster.
 #[derive(Debug)]
@@ -250,42 +247,8 @@ impl PulsarTarget {
                  check can compare it with that replication"
             )));
         }
-        let stored = name.as_deref().and_then(|name| state.anchors.get(name));
         let link = (topic, name.as_deref().unwrap_or("REMOTE"));
-        let (progress, notes) = <_>::default();
-        let mut anchor = Anchor {
-            place: state.ledgers.start(),
-            has_backlog: true,
-            is_new: true,
-            forwards: false,
-            progress: &progress,
-            notes: &notes,
-        };
-        if let Some(AnchorState { notes, progress, gap, place, backlog, .. }) = stored {
-            source.check_sender(notes, progress)?;
-            if paused_for(notes).is_some() {
-                return Err(Error::other(describe_pause(link)));
-            }
-            repeats::check_mapping(progress, there)?;
-            if let Some(gap) = gap {
-                return Err(Error::other(describe_gap(*gap, link).text));
-            }
-            client.require_copies(there, (source, topic), progress).await?;
-            let (has_backlog, forwards) = (*backlog > 0, RunOptions::of(progress).forwards);
-            let is_new = progress.incarnation == 0;
-            anchor = Anchor { place: *place, has_backlog, is_new, forwards, progress, notes };
-        }
-        match Box::pin(Pair { source, client, link, there }.check(&anchor)).await? {
-            Found::Overlap { refusal, .. } => Err(refusal),
-            Found::Clear(Copies::Direct) if stored.is_none() && !state.has_replicator => {
-                Err(Error::other(
-                    "the remote has copies, but the source has no anchor for it, so replicate reports a gap; \
-                     delete the topic at the remote, or accept that gap to continue after the copies",
-                ))
-            }
-            Found::Clear(Copies::Unknown(cause)) => Ok(Some(cause.warning().into())),
-            Found::Clear(_) => Ok(None),
-        }
+        Box::pin(Pair { source, client, link, there }.rehearse(&state)).await
     }
 }
 
@@ -313,10 +276,6 @@ impl Diagnostics for PulsarTarget {
 
     fn read_back_problem(&self, topic: &str) -> Option<String> {
         self.client.read_back_problem(&self.names.apply(topic))
-    }
-
-    async fn scan(&self, topic: &str) -> Result<Option<Scan<Stored>>, Error> {
-        Ok(Reading::of(self.client.scan(&self.names.apply(topic)).await)?.into_scan())
     }
 }
 

@@ -4,18 +4,19 @@ use std::fmt;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use georepl_replicator::verify::{Scan, Stored};
 use georepl_replicator::{
     EmbeddedRemote, Limits, MemoryShare, Rate, RateLimiter, RemoteProducer, ReplicatorConfig,
 };
 use tokio::sync::{Semaphore, SemaphorePermit};
 
+#[cfg(feature = "pulsar")]
+use super::backup::{Selection, SubscriptionStore};
+#[cfg(feature = "pulsar")]
+use super::destination::Destination;
 use super::names::NameMap;
 use super::options::Options;
 #[cfg(feature = "pulsar")]
 use super::policy_log::PolicyLog;
-#[cfg(feature = "pulsar")]
-use super::subscriptions::{Destination, Selection, SubscriptionStore};
 use crate::error::Error;
 use crate::region::Region;
 
@@ -76,9 +77,6 @@ pub(super) trait Diagnostics: Send + Sync {
 
     /// Why the remote could not be searched for duplicates.
     fn read_back_problem(&self, topic: &str) -> Option<String>;
-
-    /// `None` if the remote refuses a reader.
-    async fn scan(&self, topic: &str) -> Result<Option<Scan<Stored>>, Error>;
 }
 
 impl Remote {

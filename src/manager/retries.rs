@@ -18,6 +18,12 @@ pub(crate) struct Retries {
 }
 
 impl Retries {
+    /// Waits for the next attempt, or returns the error if there is none.
+    #[cfg(feature = "pulsar")]
+    pub(crate) async fn wait_or_fail(&mut self, error: Error) -> Result<(), Error> {
+        if self.follow(Some(&error)).await { Ok(()) } else { Err(error) }
+    }
+
     /// Returns true, after a delay, if the operation should run again.
     pub(crate) async fn follow(&mut self, failure: Option<&Error>) -> bool {
         self.failures += 1;

@@ -47,6 +47,11 @@ impl RunOptions {
         }
     }
 
+    /// The remote's topic that has the copies so far, unless that is `remote_topic`.
+    pub(crate) fn other_topic(progress: &Progress, remote_topic: &str) -> Option<String> {
+        Self::of(progress).topic.filter(|earlier| earlier != remote_topic && has_sent(progress))
+    }
+
     /// Writes only a change. It leaves [`restores`](Self::restores) to the restore.
     pub(crate) async fn store(&self, cursor: &dyn LogSource) -> Result<(), SourceError> {
         let stored = cursor.progress();

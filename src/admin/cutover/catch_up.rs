@@ -9,10 +9,11 @@ use wildmatch::WildMatch;
 use super::facts::{Facts, RemoteTopic};
 use super::partition::{Run, recorded_flags};
 use super::report::CutoverOptions;
-use crate::error::{Cause, Error};
+use crate::error::{Cause, Error, ErrorKind};
+use crate::manager::assess::Reason;
 use crate::manager::{Options, Replication};
 use crate::source::RunOptions;
-use crate::source::pulsar::{is_settled, paused_for, stall};
+use crate::source::pulsar::{Anchor, Obstacle};
 
 /// A replication that has made no progress for so long does not get to the end.
 const STALL_TIME: Duration = Duration::from_secs(30);
@@ -40,8 +41,9 @@ impl Run<'_> {
         let flags = self.flags_of(topic);
         let has_flags = anchor.as_ref().is_some_and(|it| recorded_flags(it) == flags);
         // A replication would only open a producer, which a released policy may refuse.
-        let is_finished = anchor.as_ref().is_some_and(|it| it.owner.is_none() && is_settled(it))
-            && facts.remote != RemoteTopic::Missing
+        let is_finished = anchor.as_ref().is_some_and(|it| {
+            it.owner.is_none() && it.is_recorded && Anchor::stored(it).is_settled()
+        }) && facts.remote != RemoteTopic::Missing
             && has_flags;
         while let Some(it) = anchor.as_ref().filter(|it| it.owner.is_some() || is_finished) {
             if facts.source.state.is_replicated(it.place, it.backlog) {
@@ -53,10 +55,13 @@ impl Run<'_> {
             if moved.0 != Some(it.place) {
                 moved = (Some(it.place), Instant::now());
             }
-            let is_paused = paused_for(&it.notes).is_some();
-            if is_paused || it.gap.is_some_and(|it| it.blocks()) || moved.1.elapsed() > STALL_TIME {
-                let paused = is_paused.then(|| "it is paused".to_owned());
-                let cause = paused.or_else(|| stall(&it.notes).map(|it| it.why));
+            let stored = Anchor::stored(it);
+            let obstacle = stored.obstacle(&facts.remote_topic);
+            if obstacle.is_some() || moved.1.elapsed() > STALL_TIME {
+                let cause = match obstacle {
+                    Some(Obstacle::Paused) => Some("it is paused".to_owned()),
+                    _ => stored.notes.stall().map(|stall| stall.why),
+                };
                 return Ok((
                     anchor,
                     cause.map(|it| format!("the running replication has stalled: {it}")),
@@ -77,15 +82,17 @@ impl Run<'_> {
             self.options.forward || anchor.is_some_and(|it| RunOptions::of(&it.progress).forwards);
         let options = if forwards { Options::new().forward() } else { Options::new() };
         let started = Started(self.admin.manager.start(topic, remote, options.until_drained())?);
-        let failure = drain(&started.0, self.options).await;
+        let end = drain(&started.0, self.options).await;
         let anchor = self.anchor(topic).await?;
-        // Another process has connected first.
-        if started.0.failure_cause() == Some(Cause::Standby)
-            && anchor.as_ref().is_some_and(|it| it.owner.is_some())
-        {
-            return Box::pin(self.catch_up(facts, anchor)).await;
+        match end {
+            End::Finished { failure } => Ok((anchor, failure)),
+            End::Displaced if anchor.as_ref().is_some_and(|it| it.owner.is_some()) => {
+                Box::pin(self.catch_up(facts, anchor)).await
+            }
+            End::Displaced => {
+                Err(Error::new(ErrorKind::Unreachable, "another process has used the anchor"))
+            }
         }
-        Ok((anchor, failure))
     }
 
     /// A replication stores its subscription globs, so it must not get a mistyped one.
@@ -102,8 +109,16 @@ impl Run<'_> {
     }
 }
 
-/// Waits for a replication's end, and returns why it has failed. It stops one that has stalled.
-async fn drain(replication: &Replication, options: &CutoverOptions) -> Option<String> {
+enum End {
+    Finished {
+        failure: Option<String>,
+    },
+    /// Another process has connected to the anchor.
+    Displaced,
+}
+
+/// Waits for a replication's end. It stops one that has stalled.
+async fn drain(replication: &Replication, options: &CutoverOptions) -> End {
     let (mut moved, mut reported) = ((None, Instant::now()), 0);
     loop {
         let drained = timeout(POLL_INTERVAL, replication.drained()).await;
@@ -112,11 +127,19 @@ async fn drain(replication: &Replication, options: &CutoverOptions) -> Option<St
             progress.published.saturating_sub(std::mem::replace(&mut reported, progress.published));
         options.progress.send_modify(|it| it.copied += new);
         if let Ok(drained) = drained {
-            return replication
-                .finished()
-                .await
-                .failed
-                .or_else(|| drained.err().map(|it| it.to_string()));
+            let failure = replication.finished().await.failed;
+            return match replication.failure_cause() {
+                Some(Cause::Standby) => End::Displaced,
+                _ => End::Finished {
+                    failure: failure.or_else(|| drained.err().map(|it| it.to_string())),
+                },
+            };
+        }
+        // After an unload, a replication waits for the anchor instead of failing.
+        if progress.waiting.as_deref() == Some(Reason::Standby.name()) {
+            replication.stop();
+            replication.finished().await;
+            return End::Displaced;
         }
         // The last sync of a long backlog sends nothing, and is no stall.
         let counts = Some((progress.published, progress.duplicate, progress.filtered));
@@ -127,7 +150,8 @@ async fn drain(replication: &Replication, options: &CutoverOptions) -> Option<St
         } else if moved.1.elapsed() > STALL_TIME {
             replication.stop();
             replication.finished().await;
-            return Some(format!("the replication has stalled: {}", progress.why));
+            let failure = Some(format!("the replication has stalled: {}", progress.why));
+            return End::Finished { failure };
         }
     }
 }

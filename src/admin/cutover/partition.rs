@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 
 use georepl_replicator::pulsar::failover::{SubscriptionSync, Subscriptions};
 use georepl_replicator::pulsar::policies::{Policies, Resource, TERMINATED};
-use georepl_replicator::pulsar::source::{AnchorState, CursorError, Omissions};
+use georepl_replicator::pulsar::source::{AnchorState, CursorError};
 use georepl_replicator::pulsar::{PulsarRemote, PulsarSource, Threat, partition_of};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -21,7 +21,7 @@ use crate::admin::Admin;
 use crate::error::Error;
 use crate::manager::{Handover, Remote, Retries};
 use crate::source::RunOptions;
-use crate::source::pulsar::describe_gap;
+use crate::source::pulsar::{Notes, describe_gap};
 
 /// What the partitions of one cut-over share.
 pub(super) struct Run<'a> {
@@ -249,7 +249,7 @@ impl Run<'_> {
             place: anchor.place,
             backlog: anchor.backlog,
             gap: anchor.gap.map(|gap| describe_gap(gap, link).text),
-            has_filtered: anchor.notes.contains_key(Omissions::NOTE),
+            has_filtered: Notes::parse(&anchor.notes).has_filtered,
         });
         facts.replication = Some(Replication { anchor: summary, failure });
         if let Some(anchor) = &anchor
@@ -277,8 +277,9 @@ impl Run<'_> {
         let positions = subscriptions.positions().await?;
         facts.is_compacted = positions.is_compacted;
         let sync = self.sync(facts).two_way(self.source, &facts.topic, self.remote.name());
-        let selected = (positions, &*self.remote.subscriptions);
-        facts.handover = Some(Handover::run(sync, selected, anchor, self.options.dry_run).await?);
+        let globs = &self.remote.subscriptions;
+        facts.handover =
+            Some(Handover::run(sync, positions, globs, anchor, self.options.dry_run).await?);
         Ok(())
     }
 

@@ -8,7 +8,7 @@ use wildmatch::WildMatch;
 use super::facts::{Exclusion, Facts, RemoteTopic, Replication, Survey};
 use super::report::{Blocker, BlockerReason as Reason, PartitionEvidence, SubscriptionEvidence};
 use crate::error::ErrorKind;
-use crate::manager::Handover;
+use crate::manager::{Handover, Shortfall};
 
 /// What the operator has asked for.
 #[derive(Clone, Copy)]
@@ -225,26 +225,32 @@ impl Judge<'_> {
     }
 
     fn cost(&mut self, backlog: u64, cost: &Failover) {
-        let Failover { subscription: ref name, would_lose, would_repeat, would_skip, .. } = *cost;
+        let Failover { subscription: ref name, would_lose, would_repeat, .. } = *cost;
         let lost = format!("the remote would not deliver {would_lose} entries of its backlog");
-        if would_skip > 0 {
-            let detail = format!(
-                "{lost}, and has acknowledged {would_skip} of them. If its consumer has moved and has \
+        match Shortfall::of(cost) {
+            Some(Shortfall::Acknowledged(would_skip)) => {
+                let detail = format!(
+                    "{lost}, and has acknowledged {would_skip} of them. If its consumer has moved and has \
                  processed them, accept this. If they are past the TTL, expire them at the source too. \
                  Otherwise reset it there to the earliest message, and unload the topic"
-            );
-            self.block_subscription(name, Reason::WouldLose, detail);
-        } else if would_lose > 0 {
-            self.block_subscription(
-                name,
-                Reason::WouldLose,
-                cost.problem.as_ref().unwrap_or(&lost),
-            );
-        } else if let Some(problem) = &cost.problem {
-            // A dry run creates no subscription.
-            self.verdict.lacks_subscription |= self.request.is_dry;
-            let reason = if self.request.is_dry { Reason::NotCopied } else { Reason::Unchecked };
-            self.block_subscription(name, reason, problem);
+                );
+                self.block_subscription(name, Reason::WouldLose, detail);
+            }
+            Some(Shortfall::Missing(_)) => {
+                self.block_subscription(
+                    name,
+                    Reason::WouldLose,
+                    cost.problem.as_ref().unwrap_or(&lost),
+                );
+            }
+            Some(Shortfall::Unchecked(problem)) => {
+                // A dry run creates no subscription.
+                self.verdict.lacks_subscription |= self.request.is_dry;
+                let reason =
+                    if self.request.is_dry { Reason::NotCopied } else { Reason::Unchecked };
+                self.block_subscription(name, reason, problem);
+            }
+            None => {}
         }
         if would_repeat > 0 {
             let mut detail = format!(

@@ -14,9 +14,10 @@ use georepl_replicator::pulsar::policies::{
 use tokio::time::{Instant, sleep};
 
 use super::Retries;
+use super::backup::{PolicyRecord, resources};
+use super::destination::Destination;
 use super::policy_log::{Pair, PolicyLog};
 use super::remote::Remote;
-use super::subscriptions::{Destination, PolicyRecord, resources};
 use crate::error::{Error, ErrorKind};
 use crate::pattern::Pattern;
 use crate::source::{Depth, ReplicationRecord, TopicSource};

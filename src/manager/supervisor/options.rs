@@ -4,75 +4,66 @@ use georepl_cursor::ManagedCursor;
 use georepl_replicator::filter::Scope;
 use georepl_replicator::message::Frame;
 use georepl_replicator::source::LogSource;
-use georepl_storage::Advice;
 
-use super::Supervisor;
 use crate::error::{Error, ErrorKind};
-use crate::manager::repeats;
+use crate::manager::job::Job;
 use crate::source::RunOptions;
 
 const READ_BYTES: u64 = 1 << 20;
 
-impl Supervisor {
-    /// Stores this run's options, and returns whether it must refuse the entries of other clusters.
-    ///
-    /// A run that only drains the backlog adds to the stored options. One that follows replaces them.
-    pub(super) async fn compare_options(&self, cursor: &dyn LogSource) -> Result<bool, Error> {
-        let Self { remote, options, replication, .. } = self;
-        let (topic, progress) = (replication.topic(), cursor.progress());
-        let (mut stored, there) = (RunOptions::of(&progress), remote.topic_name(topic));
-        if !options.restore {
-            repeats::check_mapping(&progress, &there)?;
-        }
-        if stored.topic.as_ref().is_some_and(|earlier| *earlier != there) && !options.restore {
-            replication
-                .add_notice("an earlier run had another name for it at the remote; check --map");
-        }
-        let has_forgotten = stored.forwards && !options.forward;
-        if has_forgotten && !options.until_drained {
-            self.warn(&"the last run had --forward; this one skips the entries of other clusters");
-        }
-        stored.topic = Some(there).filter(|it| it != topic || !remote.producer.keeps_watermark());
-        stored.forwards = options.forward || (has_forgotten && options.until_drained);
-        if self.source.region().is_none()
-            && !(remote.subscriptions.is_empty() && options.until_drained)
-        {
-            stored.subscriptions.clone_from(&remote.subscriptions);
-        }
-        if self.source.region().is_none() {
-            let keeps = options.until_drained;
-            if stored.policies && !remote.policies && !keeps {
-                let notice =
-                    "the last run had --policies; this one and a later cutover leave them out";
-                tracing::warn!(target: crate::manager::NOTICES, topic, remote = remote.name(), "{notice}");
-            }
-            stored.policies = remote.policies || (keeps && stored.policies);
-            stored.permissions =
-                (remote.policies && remote.permissions) || (keeps && stored.permissions);
-        }
-        stored.store(cursor).await.map_err(|it| Error::new(ErrorKind::Unreachable, it))?;
-        Ok(has_forgotten && options.until_drained)
-    }
+/// Stores this run's options, and returns whether it must refuse the entries of other clusters.
+///
+/// A run that only drains the backlog adds to the stored options. One that follows replaces them.
+pub(super) async fn compare_options(job: &Job, cursor: &dyn LogSource) -> Result<bool, Error> {
+    let Job { remote, options, replication, .. } = job;
+    let (topic, progress) = (replication.topic(), cursor.progress());
+    let (mut stored, there) = (RunOptions::of(&progress), remote.topic_name(topic));
 
-    /// Fails if the backlog has an entry that the remote gets only by forwarding.
-    pub(super) async fn refuse_forwardable(&self, cursor: &ManagedCursor) -> Result<(), Error> {
-        let (topic, progress) = (cursor.ledger(), cursor.progress());
-        let (mut at, end) = (cursor.mark_delete_offset(), topic.end());
-        while at < end {
-            for entry in topic.read(at, end, READ_BYTES).await.map_err(Error::other)? {
-                at = entry.offset.plus(1);
-                let Ok(frame) = Frame::parse(entry.payload) else { continue };
-                let Ok(facts) = frame.facts() else { continue };
-                let (local, remote) = (self.source.name(), self.remote.name());
-                let is_sent = |forward| {
-                    let scope = Scope::of(&progress, forward);
-                    scope.relay(&facts, entry.position, local, remote).is_some()
-                };
-                if is_sent(true) && !is_sent(false) {
-                    return Err(Error::advised(Advice::GiveUp, Scope::NEEDS_FORWARD));
-                }
+    if stored.topic.as_ref().is_some_and(|earlier| *earlier != there) && !options.restore {
+        replication.add_notice("an earlier run had another name for it at the remote; check --map");
+    }
+    let has_forgotten = stored.forwards && !options.forward;
+    if has_forgotten && !options.until_drained {
+        job.warn(&"the last run had --forward; this one skips the entries of other clusters");
+    }
+    stored.topic = Some(there).filter(|it| it != topic || !remote.producer.keeps_watermark());
+    stored.forwards = options.forward || (has_forgotten && options.until_drained);
+    if job.source.region().is_none() && !(remote.subscriptions.is_empty() && options.until_drained)
+    {
+        stored.subscriptions.clone_from(&remote.subscriptions);
+    }
+    if job.source.region().is_none() {
+        let keeps = options.until_drained;
+        if stored.policies && !remote.policies && !keeps {
+            let notice = "the last run had --policies; this one and a later cutover leave them out";
+            job.log_notice(&notice);
+        }
+        stored.policies = remote.policies || (keeps && stored.policies);
+        stored.permissions =
+            (remote.policies && remote.permissions) || (keeps && stored.permissions);
+    }
+    stored.store(cursor).await.map_err(|it| Error::new(ErrorKind::Unreachable, it))?;
+    Ok(has_forgotten && options.until_drained)
+}
+
+/// Fails if the backlog has an entry that the remote gets only by forwarding.
+pub(super) async fn refuse_forwardable(job: &Job, cursor: &ManagedCursor) -> Result<(), Error> {
+    let (topic, progress) = (cursor.ledger(), cursor.progress());
+    let (mut at, end) = (cursor.mark_delete_offset(), topic.end());
+    while at < end {
+        for entry in topic.read(at, end, READ_BYTES).await.map_err(Error::other)? {
+            at = entry.offset.plus(1);
+            let Ok(frame) = Frame::parse(entry.payload) else { continue };
+            let Ok(facts) = frame.facts() else { continue };
+            let (local, remote) = (job.source.name(), job.remote.name());
+            let is_sent = |forward| {
+                let scope = Scope::of(&progress, forward);
+                scope.relay(&facts, entry.position, local, remote).is_some()
+            };
+            if is_sent(true) && !is_sent(false) {
+                return Err(Error::refusal(Scope::NEEDS_FORWARD));
             }
         }
-        Ok(())
     }
+    Ok(())
 }

@@ -41,7 +41,8 @@ pub struct Positions {
     /// The subscriptions' cursors.
     pub(super) acked: BTreeMap<String, Acked>,
     /// The remote has been sent the entries before this place.
-    pub(super) replicated: Place,
+    #[doc(hidden)]
+    pub replicated: Place,
     /// The subscriptions that `restrict` has removed.
     #[doc(hidden)]
     pub unselected: Vec<String>,

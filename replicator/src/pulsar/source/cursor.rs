@@ -174,9 +174,22 @@ impl PulsarCursor {
         if self.notes().await.get(key) == note.as_ref() {
             return Ok(());
         }
-        let set = |session: &mut Session| match note {
-            Some(note) => drop(session.record.notes.insert(key.to_owned(), note)),
-            None => drop(session.record.notes.remove(key)),
+        self.set_notes(vec![(key, note)]).await
+    }
+
+    /// Stores or removes several notes in one write.
+    #[doc(hidden)]
+    pub async fn set_notes(&self, notes: Vec<(&str, Option<String>)>) -> Result<(), CursorError> {
+        if notes.is_empty() {
+            return Ok(());
+        }
+        let set = |session: &mut Session| {
+            for (key, note) in notes {
+                match note {
+                    Some(note) => session.record.notes.insert(key.to_owned(), note),
+                    None => session.record.notes.remove(key),
+                };
+            }
         };
         self.change(set, |session| session.store().boxed()).await
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use georepl_replicator::SchemaSource;
 use georepl_replicator::pulsar::{PulsarError, PulsarRemote, Schema, SchemaError};
 
-use super::store::{SchemaHistory, SubscriptionStore};
+use super::backup::{SchemaHistory, SubscriptionStore};
 use crate::error::{Error, ErrorKind};
 
 #[derive(Clone)]

@@ -3,8 +3,8 @@
 use georepl_cursor::{ManagedLedger, Place};
 use georepl_storage::LedgerId;
 
-use super::backup::{SubscriptionPositions, origin};
 use super::failure::StoreFailure::Trimmed;
+use super::positions::{SubscriptionPositions, origin};
 use crate::error::Error;
 
 pub(crate) const LACKS_KEYS: &str = "the source's topic is compacted, and the backup's retention \
@@ -24,7 +24,7 @@ pub(crate) async fn may_lack_keys(
 }
 
 /// Fails if a subscription needs deleted entries, or if the backup does not show that.
-pub(super) async fn check(
+pub(crate) async fn check(
     backup: &ManagedLedger,
     stored: &[SubscriptionPositions],
 ) -> Result<(), Error> {

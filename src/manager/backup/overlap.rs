@@ -15,18 +15,18 @@ use crate::error::Error;
 use crate::source::select;
 
 /// Two sequences with the same order overlap at the start of one, so the first messages suffice.
-pub(super) const SAMPLE: usize = 256;
+pub(crate) const SAMPLE: usize = 256;
 
 /// A message that a run is about to back up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Upcoming {
+pub(crate) struct Upcoming {
     id: u64,
     position: (u64, u64),
     is_original: bool,
 }
 
 impl Upcoming {
-    pub(super) fn new(position: Position, facts: &Facts<'_>) -> Self {
+    pub(crate) fn new(position: Position, facts: &Facts<'_>) -> Self {
         let is_original = facts.replicated_from().is_none();
         Self { id: id(facts), position: pair(position), is_original }
     }
@@ -60,7 +60,7 @@ pub(super) async fn has_any(
 
 /// Whether the backup of these `clusters` has a message twice: by different paths, or because a seek
 /// has sent it again. A repeat within a source's topic does not count.
-pub(super) async fn has_repeats(
+pub(crate) async fn has_repeats(
     backup: &ManagedLedger,
     clusters: Vec<String>,
 ) -> Result<bool, Error> {

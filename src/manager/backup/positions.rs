@@ -9,11 +9,13 @@ use georepl_replicator::pulsar::partition_of;
 use georepl_storage::LedgerId;
 use serde::{Deserialize, Serialize};
 
+use super::completeness::LastRun;
 use super::overlap::Upcoming;
 use super::policy_record::PolicyRecord;
 use super::runs::{self, Run};
 use crate::error::Error;
 use crate::region::Region;
+use crate::source::pulsar::place_of;
 
 const FORMAT: u64 = 1;
 const POSITIONS: &str = "subscriptions";
@@ -23,31 +25,31 @@ const EARLIER_MAX: usize = 64;
 /// The mark-delete positions of one topic's subscriptions in one source cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SubscriptionPositions {
-    pub(super) format: u64,
-    pub(super) cluster: String,
+    pub(crate) format: u64,
+    pub(crate) cluster: String,
     /// The topic's name in that cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) source_topic: Option<String>,
-    pub(super) topic: TopicStart,
-    pub(super) subscriptions: BTreeMap<String, Synced>,
+    pub(crate) source_topic: Option<String>,
+    pub(crate) topic: TopicStart,
+    pub(crate) subscriptions: BTreeMap<String, Synced>,
     /// The ledger, and the entries in it, up to which the topic is backed up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) replicated: Option<(u64, u64)>,
+    pub(crate) replicated: Option<(u64, u64)>,
     /// The topic's end when the last run started, until `replicated` has reached it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) awaited: Option<(u64, u64)>,
+    pub(crate) awaited: Option<(u64, u64)>,
     /// The partition count of the source's topic, if this is a partition.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) partitions: Option<u32>,
+    pub(crate) partitions: Option<u32>,
     /// The last positions in the deleted topics of this name, newest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(super) earlier: Vec<Self>,
+    pub(crate) earlier: Vec<Self>,
     /// The source's subscriptions that this run does not select. Their stored positions stay.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(super) unselected: Vec<String>,
+    pub(crate) unselected: Vec<String>,
     /// What the backup lacks of the topic, unless an operator has accepted that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) lacks: Option<String>,
+    pub(crate) lacks: Option<String>,
     /// The topic that has replaced the backed-up one, if `lacks` is only about that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) failed_in: Option<TopicStart>,
@@ -56,30 +58,30 @@ pub struct SubscriptionPositions {
     pub(crate) is_empty: bool,
     /// The end of the entries that a late start or a skip has left out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) unsent: Option<(u64, u64)>,
+    pub(crate) unsent: Option<(u64, u64)>,
     /// That of the anchor. A seek raises it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) incarnation: Option<u64>,
+    pub(crate) incarnation: Option<u64>,
     /// In a copy of a backup, the entries that the backup had.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) entries: Option<u64>,
+    pub(crate) entries: Option<u64>,
     /// In a copy of a backup whose retention has deleted entries, the entries that it has ever had.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) total: Option<u64>,
+    pub(crate) total: Option<u64>,
     /// The source's topic keeps each key's latest value.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) is_compacted: bool,
+    pub(crate) is_compacted: bool,
     /// They were not read from the source, and replace no positions that were.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) indirect: bool,
+    pub(crate) indirect: bool,
     /// Set in the first positions of a run from the source, and never stored. A run that has sent
     /// nothing yet lists its first messages.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) upcoming: Option<Vec<Upcoming>>,
+    pub(crate) upcoming: Option<Vec<Upcoming>>,
 }
 
 impl SubscriptionPositions {
-    pub(super) fn new(
+    pub(crate) fn new(
         cluster: &str,
         topic: TopicStart,
         subscriptions: BTreeMap<String, Synced>,
@@ -116,7 +118,7 @@ impl SubscriptionPositions {
     }
 
     /// Whether no run has read the topic under this cluster name.
-    pub(super) fn is_unread(&self) -> bool {
+    pub(crate) fn is_unread(&self) -> bool {
         self.lacks.is_some() && self.replicated.is_none()
     }
 
@@ -125,6 +127,17 @@ impl SubscriptionPositions {
         let (entries, trimmed) = (end.since(backup.start()), backup.trimmed_entries().await);
         let total = self.total.max((trimmed > 0).then_some(entries + trimmed));
         Self { indirect: true, entries: self.entries.max(Some(entries)), total, ..self }
+    }
+
+    fn last_run(&self) -> LastRun<'_> {
+        LastRun {
+            cluster: &self.cluster,
+            topic: self.topic,
+            is_unread: false,
+            awaited: self.awaited.map(place_of),
+            failure: self.lacks.as_deref(),
+            failed_in: self.failed_in,
+        }
     }
 
     pub(crate) fn is_of_copy(&self) -> bool {
@@ -140,7 +153,7 @@ impl SubscriptionPositions {
     }
 
     /// The subscriptions, and those that were deleted with an earlier topic and had a backlog.
-    pub(super) fn names(&self) -> impl Iterator<Item = &String> {
+    pub(crate) fn names(&self) -> impl Iterator<Item = &String> {
         let with_backlog = self.earlier.iter().flat_map(|topic| {
             let end = topic.replicated.map(|(id, entries)| Place { ledger: LedgerId(id), entries });
             topic.subscriptions.iter().filter(move |(_, it)| it.through < end)
@@ -150,7 +163,7 @@ impl SubscriptionPositions {
     }
 
     /// Takes over what still holds of the stored positions.
-    pub(super) fn succeed(&mut self, stored: Option<Self>) {
+    pub(crate) fn succeed(&mut self, stored: Option<Self>) {
         let unselected = std::mem::take(&mut self.unselected);
         let Some(mut stored) = stored else { return };
         let kept = unselected.iter().filter_map(|name| stored.subscriptions.get_key_value(name));
@@ -183,7 +196,7 @@ impl SubscriptionPositions {
         Ok(all)
     }
 
-    pub(super) fn decode(stored: &[u8]) -> Result<Self, String> {
+    pub(crate) fn decode(stored: &[u8]) -> Result<Self, String> {
         runs::decode(stored, FORMAT)
     }
 }
@@ -225,6 +238,11 @@ impl Records {
         Run::forget(region, topic).await
     }
 
+    pub(crate) fn last_runs(&self) -> Vec<LastRun<'_>> {
+        let with_subscriptions = self.positions.iter().map(SubscriptionPositions::last_run);
+        with_subscriptions.chain(self.runs.iter().map(Run::last_run)).collect()
+    }
+
     /// The Pulsar clusters that were backed up.
     pub(crate) fn origins(&self) -> BTreeSet<String> {
         let runs = self.runs.iter().filter(|it| it.source_topic().is_some()).map(|it| &it.cluster);
@@ -237,7 +255,7 @@ impl Records {
 }
 
 /// The positions of the cluster that sent an entry, and the entry's position there.
-pub(super) fn origin(
+pub(crate) fn origin(
     stored: &[SubscriptionPositions],
     entry: bytes::Bytes,
 ) -> Option<(&SubscriptionPositions, Position)> {
@@ -253,6 +271,11 @@ pub(super) fn unreadable(topic: &str, why: &str) -> Error {
 
 pub(super) fn folder(topic: &str) -> Result<String, Error> {
     Ok(format!("{POSITIONS}/{}", key_name(topic).map_err(Error::invalid)?))
+}
+
+/// The partition count that the source had, or 0.
+pub(crate) fn partition_count(stored: &[SubscriptionPositions]) -> u32 {
+    stored.iter().filter_map(|it| it.partitions).max().unwrap_or(0)
 }
 
 #[cfg(test)]

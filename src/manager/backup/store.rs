@@ -6,9 +6,9 @@ use georepl_replicator::pulsar::Schema;
 use georepl_storage::Expected;
 use serde::{Deserialize, Serialize};
 
-use super::backup::{Records, SubscriptionPositions, folder, unreadable};
 use super::failure::StoreFailure::{NameTaken, Repeats};
 use super::policy_record::PolicyRecord;
+use super::positions::{Records, SubscriptionPositions, folder, unreadable};
 use super::runs::{RunUpdate, Step};
 use super::{overlap, retention};
 use crate::error::Error;

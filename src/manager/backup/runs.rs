@@ -6,15 +6,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt, TryStreamExt, stream};
-use georepl_cursor::{Place, key_name};
-use georepl_replicator::message::Facts;
+use georepl_cursor::key_name;
 use georepl_replicator::pulsar::failover::TopicStart;
 use georepl_storage::{Expected, MetadataError};
 use serde::{Deserialize, Serialize};
 
+use super::completeness::LastRun;
 use super::failure::StoreFailure::{NoRunRecords, SecondBackup};
 use crate::error::Error;
 use crate::region::Region;
+use crate::source::pulsar::place_of;
 
 const FORMAT: u64 = 1;
 const RUNS: &str = "runs";
@@ -43,7 +44,7 @@ struct State {
     source_topic: Option<String>,
     /// Set if the source is a backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    backup: Option<Backup>,
+    backup: Option<BackupId>,
     /// The ledger, and the entries in it, that this run has yet to send.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     awaited: Option<(u64, u64)>,
@@ -57,7 +58,7 @@ struct State {
 
 /// A topic of a backup, as its copies know it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Backup {
+pub(crate) struct BackupId {
     /// The Pulsar clusters that it has backed up.
     pub(crate) origins: BTreeSet<String>,
     /// That of its region.
@@ -66,7 +67,7 @@ pub(crate) struct Backup {
     pub(crate) first_ledger: Option<u64>,
 }
 
-impl Backup {
+impl BackupId {
     /// Whether the two may have the same messages under different positions.
     fn overlaps(&self, other: &Self) -> bool {
         let is_recreated = self.first_ledger.zip(other.first_ledger).is_some_and(|(a, b)| a != b);
@@ -100,7 +101,7 @@ pub(crate) enum Step {
     /// The subscription positions have taken over.
     Replaced,
     /// The source is this backup. It is refused if another one has sent the topic.
-    Relaying(Backup),
+    Relaying(BackupId),
     /// The source is a backup with these records, and the region has caught up with it.
     Relayed(Vec<Run>),
     /// This step, for the topics that the region does not have.
@@ -173,27 +174,19 @@ impl RunUpdate {
 }
 
 impl Run {
-    /// Takes an entry that the region has.
-    pub(super) fn on_entry(&mut self, facts: &Facts<'_>) {
-        let after = TopicStart::default().origin(facts, &self.cluster).map(Place::after);
-        self.state
-            .awaited
-            .take_if(|end| Some(*end) <= after.map(|it| (it.ledger.get(), it.entries)));
-    }
-
-    /// Why the run has failed, unless it did so in the topic that was created at `restored_ms`. A
-    /// backup that is still running takes a restored topic for a gap.
-    pub(super) fn failure(&self, restored_ms: u64) -> Option<&str> {
-        let is_restored = self.state.failed_in.is_some_and(|it| it.was_created_at(restored_ms));
-        self.state.failure.as_deref().filter(|_| !is_restored)
+    pub(super) fn last_run(&self) -> LastRun<'_> {
+        LastRun {
+            cluster: &self.cluster,
+            topic: TopicStart::default(),
+            is_unread: self.state.selected > 0,
+            awaited: self.state.awaited.map(place_of),
+            failure: self.state.failure.as_deref(),
+            failed_in: self.state.failed_in,
+        }
     }
 
     pub(super) fn source_topic(&self) -> Option<&str> {
         self.state.source_topic.as_deref()
-    }
-
-    pub(super) const fn is_unfinished(&self) -> bool {
-        self.state.selected > 0 || self.state.awaited.is_some()
     }
 
     pub(crate) async fn load(region: &Region, topic: &str) -> Result<Vec<Self>, Error> {
@@ -212,7 +205,8 @@ impl Run {
         let mut missing = BTreeSet::new();
         for name in folders {
             let runs = Self::load_folder(region, &format!("{RUNS}/{name}")).await?.into_iter();
-            let runs = runs.filter(|it| it.is_unfinished() || it.state.failure.is_some());
+            let runs =
+                runs.filter(|it| it.last_run().is_unfinished() || it.state.failure.is_some());
             missing.extend(runs.map(|it| it.topic));
         }
         Ok(missing)
@@ -307,10 +301,10 @@ mod tests {
         let region = Region::builder().in_memory();
         assert_eq!(after(&region, "west", &[Step::Selected, Step::Deselected]).await, []);
         let steps = [Step::Selected, Step::Selected, Step::Deselected];
-        assert!(after(&region, "west", &steps).await[0].is_unfinished());
+        assert!(after(&region, "west", &steps).await[0].last_run().is_unfinished());
         assert_eq!(Run::missing_topics(&region).await.unwrap(), [TOPIC.to_owned()].into());
         let read = Step::Reading { source_topic: TOPIC.into(), awaited: None, lacks: None };
-        assert!(!after(&region, "west", &[read]).await[0].is_unfinished());
+        assert!(!after(&region, "west", &[read]).await[0].last_run().is_unfinished());
         assert_eq!(Run::missing_topics(&region).await.unwrap(), [].into());
     }
 
@@ -320,9 +314,13 @@ mod tests {
         let runs = after(&backup, "west", &[Step::Selected]).await;
         let mirrored = after(&copy, "backup", &[Step::Selected, Step::Relayed(runs)]).await;
         assert_eq!(Vec::from_iter(mirrored.iter().map(|it| &it.cluster)), ["west"]);
-        assert!(mirrored[0].is_unfinished());
+        assert!(mirrored[0].last_run().is_unfinished());
         assert_eq!(after(&copy, "backup", &[Step::Relayed(Vec::new())]).await, []);
-        assert!(after(&backup, "copy", &[Step::Relayed(Vec::new())]).await[0].is_unfinished());
+        assert!(
+            after(&backup, "copy", &[Step::Relayed(Vec::new())]).await[0]
+                .last_run()
+                .is_unfinished()
+        );
     }
 
     /// Format 1. Every later release must read it.
@@ -330,7 +328,7 @@ mod tests {
     fn stored_record_is_stable() {
         let stored = r#"{"format":1,"topic":"persistent://acme/eu/orders","cluster":"west","selected":2,"source_topic":"t","backup":{"origins":["east"],"instance":5,"first_ledger":2},"awaited":[3,9],"failure":"f","failed_in":{"created_ms":7},"is_relayed":true}"#;
         let run = Run::decode("key", stored.as_bytes()).unwrap();
-        assert_eq!((run.failure(6), run.failure(7)), (Some("f"), None));
+        assert_eq!((run.last_run().failure(6), run.last_run().failure(7)), (Some("f"), None));
         assert_eq!(serde_json::to_string(&run).unwrap(), stored);
     }
 }

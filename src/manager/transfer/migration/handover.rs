@@ -1,15 +1,12 @@
 //! The last sync of a partition's subscriptions. It does not own the anchor, so a replication may be running.
 
-use std::collections::BTreeMap;
-
-use georepl_cursor::{Place, Progress};
+use georepl_cursor::Place;
 use georepl_replicator::pulsar::failover::{Clients, Failover, Positions, SubscriptionSync};
 use georepl_replicator::pulsar::source::AnchorState;
-use wildmatch::WildMatch;
 
-use super::follower::restrict;
 use crate::error::{Error, ErrorKind};
-use crate::source::pulsar::{FIRST_SYNC, ORIGIN, synced};
+use crate::manager::transfer::parts::follower::restrict;
+use crate::source::pulsar::{Anchor, ORIGIN};
 
 /// The selected subscriptions after a handover.
 #[derive(Clone, Default)]
@@ -30,26 +27,21 @@ impl Handover {
     /// Carries the positions and the individual acknowledgements. A dry run only compares them.
     pub(crate) async fn run(
         mut sync: SubscriptionSync,
-        (mut positions, globs): (Positions, &[String]),
+        mut positions: Positions,
+        globs: &[String],
         anchor: Option<&AnchorState>,
         is_dry: bool,
     ) -> Result<Self, Error> {
-        let (progress, notes) = (Progress::default(), BTreeMap::new());
-        let stored @ (_, _, notes) =
-            anchor.map_or((ORIGIN, &progress, &notes), |it| (it.place, &it.progress, &it.notes));
-        restrict(
-            &mut positions,
-            &Vec::from_iter(globs.iter().map(|it| WildMatch::new(it))),
-            stored,
-        );
-        let first = notes.get(FIRST_SYNC).filter(|_| anchor.is_some_and(|it| it.gap.is_none()));
-        *sync.first_sync() = first.and_then(|note| serde_json::from_str(note).ok());
+        let anchor = anchor.map_or_else(|| Anchor::planned(ORIGIN), Anchor::stored);
+        restrict(&mut positions, globs, &anchor);
+        *sync.first_sync() = anchor.first_sync();
         sync.examine_everything();
         sync.carry_individual_acks();
         if is_dry {
             sync.only_observe();
         }
-        let (clients, mut synced) = (sync.clients().await?, synced(notes));
+        let clients = sync.clients().await?;
+        let mut synced = anchor.notes.subscriptions;
         sync.advance(&positions, &mut synced).await;
         if let Some(problem) =
             synced.values().find_map(|it| it.problem.as_ref().filter(|_| it.is_transient))

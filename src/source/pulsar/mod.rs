@@ -1,40 +1,18 @@
 //! A Pulsar cluster as a source. Its state is in the cluster, so operations work from any process.
-//!
-//! | note of an anchor | value |
-//! |---|---|
-//! | `paused` | when it was paused, in milliseconds since 1970 |
-//! | `stalled` | milliseconds since 1970, the reason's name, and the reason, with spaces between |
-//! | `skipped` | the entries that operators have skipped, until a replication has reported them |
-//! | `operations` | what operators have done, one per line, until a replication has logged it |
-//! | `filtered` | empty; the replication has filtered entries, which a later backup or `--forward` lacks |
-//! | `resume` | empty; the anchor replaces a lost one, and has to move to the remote's last copy |
-//! | `restored` | empty if the anchor replaces a lost one; then the first restored entry, until the remote was searched for it |
-//! | `backed-up` | empty; the last run was a backup that has succeeded and ended |
-//! | `evicted` | how many entries of the backlog only the connected process still has |
-//! | `shard` | the shard of the last process that replicated the topic, such as `2/4`, a space, and its selection as JSON |
-//! | `read-path` | with access to the bookies: `bookies`, or `broker: ` and the reason |
-//! | `schemas` | why the remote has rejected a schema version |
-//! | `policies` | why a policy was not copied |
-//! | `seed` | the last entry that the remote has from a restore or through another cluster, and its topic, as JSON |
-//! | `sender` | the source's name in the copies |
-//! | `unselected` | the last results of the subscriptions that the latest sync has not selected, as JSON |
-//! | `unsent` | two places around the entries that a late start or an operator has skipped, as JSON |
-//! | `unsynced` | the place from which no sync has compared, after a run without subscriptions or in an outage, as JSON |
-//! | `first` | the topic's creation time and its first ledger when subscriptions were first read, as JSON |
-//! | `first-sync` | the remote's end and the source's first ledger at the first sync, as JSON |
-//! | `subscriptions` | each subscription's [`Synced`], as JSON |
+
+mod anchor;
+mod notes;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt, stream};
 use georepl_cursor::{Loss, Place, Position, Progress, StartAt};
 use georepl_replicator::pulsar::failover::{Failover, Subscriptions, Synced};
 use georepl_replicator::pulsar::source::{
-    self as anchor, AnchorState, CursorError, CursorOptions, Ledgers, STALLED, TopicState,
+    AnchorState, CursorError, CursorOptions, GapKind, Ledgers, TopicState, gaps_found,
 };
 use georepl_replicator::pulsar::{PulsarCursor, PulsarSource};
 use georepl_replicator::source::LogSource;
@@ -43,35 +21,19 @@ use georepl_replicator::{Change, Replicator, SchemaSource};
 use georepl_storage::{Advice, EntryId, LedgerId};
 use wildmatch::WildMatch;
 
+pub(crate) use self::anchor::{Anchor, Obstacle, describe_gap};
+pub(crate) use self::notes::{
+    Notes, RestoreWatch, UNREAD, clear_stall, pair_of, place_of, record_stall,
+};
 use super::moves::guard;
 use super::{
-    CursorMove, CursorRecord, Depth, Gap, Link, Mode, Move, Replicated, ReplicationRecord, Stop,
-    TopicRecord, TopicSource, age, cut, never_replicated, now_ms,
+    CursorMove, CursorRecord, Depth, Link, Mode, Move, Replicated, ReplicationRecord, TopicRecord,
+    TopicSource, never_replicated,
 };
 use crate::error::{Error, ErrorKind};
 use crate::pattern::Pattern;
 
-const PAUSED: &str = "paused";
-const SKIPPED: &str = "skipped";
-const OPERATIONS: &str = "operations";
-const UNSENT: &str = "unsent";
-pub(crate) const UNSYNCED: &str = "unsynced";
-pub(crate) const UNSELECTED: &str = "unselected";
 pub(crate) const ORIGIN: Place = Place { ledger: LedgerId(0), entries: 0 };
-pub(crate) const EVICTED: &str = "evicted";
-pub(crate) const SHARD: &str = "shard";
-pub(crate) const RESUME: &str = "resume";
-pub(crate) const SEED: &str = "seed";
-pub(crate) const BACKED_UP: &str = "backed-up";
-pub(crate) const FIRST: &str = "first";
-pub(crate) const FIRST_SYNC: &str = "first-sync";
-pub(crate) const SCHEMAS: &str = "schemas";
-pub(crate) const POLICIES: &str = "policies";
-/// Stands for the subscriptions that could not be read, until the next sync.
-pub(crate) const UNREAD: &str = "*";
-const SUBSCRIPTIONS: &str = "subscriptions";
-/// The anchor's record must stay small while no replication runs.
-const OPERATIONS_MAX: usize = 8;
 /// How the line of an operation ends, by whether the gap was certain.
 const ACCEPTED_GAP: [(bool, &str); 2] =
     [(false, ", and accepted a possible gap"), (true, ", and accepted a gap")];
@@ -131,37 +93,39 @@ impl TopicSource for ClusterSource {
             let evicted = Some(evicted(&anchor)).filter(|it| *it > 0);
             let AnchorState { is_recorded, place, backlog, owner, gap, notes, progress, .. } =
                 anchor;
-            let (name, synced) = (self.0.anchor_name(&remote), synced(&notes));
+            let name = self.0.anchor_name(&remote);
+            let notes = Notes::parse(&notes);
             let mark_delete = mark_delete(&ledgers, place);
             let backlog = Some(backlog + evicted.unwrap_or(0));
             let mut record = ReplicationRecord {
                 cursor: CursorRecord { name, mark_delete, backlog, error: None },
                 lacks_position: !is_recorded,
-                has_unreported: notes.contains_key(OPERATIONS) || notes.contains_key(SKIPPED),
-                is_backed_up: notes.contains_key(BACKED_UP),
+                has_unreported: !notes.operations.is_empty() || notes.skipped > 0,
+                is_backed_up: notes.is_backed_up,
                 options: super::RunOptions::of(&progress),
-                paused_for: paused_for(&notes),
-                stop: stall(&notes),
-                shard: notes.get(SHARD).cloned(),
-                read_path: notes.get(anchor::READ_PATH).filter(|_| owner.is_some()).cloned(),
+                paused_for: notes.paused_for(),
+                stop: notes.stall(),
+                shard: notes.shard.clone(),
+                read_path: notes.read_path.clone().filter(|_| owner.is_some()),
                 owner,
                 loss: super::remote_loss(&progress).or_else(|| evicted.map(describe_evicted)),
                 lost_entries: lost_before(&ledgers, &progress, place),
                 resent: resent(&ledgers, &progress, place),
                 gap: gap.map(|gap| describe_gap(gap, (topic, &remote))),
-                sync_problems: first_problem(&synced)
+                sync_problems: notes
+                    .subscription_problem()
                     .into_iter()
-                    .chain(schema_problem(&notes))
-                    .chain(policy_problem(&notes))
+                    .chain(notes.schema_problem.map(Error::other))
+                    .chain(notes.policy_problem.map(Error::other))
                     .chain(replaced.clone())
                     .collect(),
                 ..ReplicationRecord::default()
             };
             let globs = &record.options.subscriptions;
-            if depth == Depth::Everything && !(synced.is_empty() && globs.is_empty()) {
-                let unchecked = progress.loss.map_or_else(|| unsynced(&notes), |_| Some(ORIGIN));
+            if depth == Depth::Everything && !(notes.subscriptions.is_empty() && globs.is_empty()) {
+                let unchecked = progress.loss.map_or(notes.unsynced, |_| Some(ORIGIN));
                 let subscriptions = Subscriptions::of(&self.0, topic);
-                let costs = failover(subscriptions, (synced, globs), unchecked, place);
+                let costs = failover(subscriptions, (notes.subscriptions, globs), unchecked, place);
                 record.subscriptions = Box::pin(costs).await?;
             }
             replications.insert(remote, record);
@@ -283,34 +247,36 @@ impl TopicSource for ClusterSource {
                 return Err(Error::other(error));
             }
         }
-        record_stall(&cursor, None).await;
-        let dropped = report.skipped.saturating_sub(resent(&ledgers, &anchor.progress, from));
-        let skipped = dropped + report.given_up + skipped(&cursor.notes().await);
-        cursor.set_note(SKIPPED, (skipped > 0).then(|| skipped.to_string())).await?;
-        // Entries that look resent may never have been sent, so they count here.
-        let start = if report.given_up > 0 { ledgers.start() } else { from };
-        note_move(&cursor, start..to, report.skipped + report.given_up).await?;
-        let was_lost = anchor.gap.is_some_and(|gap| gap.kind == anchor::GapKind::AnchorLost);
-        if is_seek || was_lost {
-            cursor.set_note(RESUME, (!is_seek).then(String::new)).await?;
-        }
-        // The topic may be restored in place, and the remote has the originals.
-        if was_lost || has_restored(&anchor.notes) {
-            cursor.set_note(anchor::RESTORED, Some(String::new())).await?;
-        }
-        // The anchor's state no longer shows which entries it may have sent.
-        if is_seek || anchor.gap.is_some() {
-            cursor.set_note(FIRST_SYNC, None).await?;
-        }
-        if resends_all {
-            cursor.set_note(anchor::Omissions::NOTE, None).await?;
-            cursor.set_note(SEED, None).await?;
-        }
-        let CursorMove { skipped, sent_again, .. } = report;
-        let gap = anchor.gap.map_or("", |gap| ACCEPTED_GAP[usize::from(gap.blocks())].1);
-        let what =
-            format!("moved the cursor, to skip {skipped} entries and resend {sent_again}{gap}");
-        note_operation(&cursor, &what).await?;
+        clear_stall(&cursor).await;
+        let CursorMove { skipped, sent_again, given_up, .. } = report;
+        let was_lost = anchor.gap.is_some_and(|gap| gap.kind == GapKind::AnchorLost);
+        Notes::update(&cursor, |notes| {
+            let dropped = skipped.saturating_sub(resent(&ledgers, &anchor.progress, from));
+            notes.skipped += dropped + given_up;
+            // Entries that look resent may never have been sent, so they count here.
+            let start = if given_up > 0 { ledgers.start() } else { from };
+            notes.add_move(start..to, skipped + given_up);
+            if is_seek || was_lost {
+                notes.must_resume = !is_seek;
+            }
+            // The topic may be restored in place, and the remote has the originals.
+            if was_lost || notes.has_restored() {
+                notes.restore = RestoreWatch::Watching;
+            }
+            // The anchor's state no longer shows which entries it may have sent.
+            if is_seek || anchor.gap.is_some() {
+                notes.first_sync = None;
+            }
+            if resends_all {
+                notes.has_filtered = false;
+                notes.seed = None;
+            }
+            let gap = anchor.gap.map_or("", |gap| ACCEPTED_GAP[usize::from(gap.blocks())].1);
+            notes.add_operation(format!(
+                "moved the cursor, to skip {skipped} entries and resend {sent_again}{gap}"
+            ));
+        })
+        .await?;
         cursor.close().await?;
         Ok(CursorMove {
             unrecoverable: anchor.gap.map(|gap| format!("accepted the {gap}")),
@@ -325,14 +291,17 @@ impl TopicSource for ClusterSource {
         _: bool,
     ) -> Result<bool, Error> {
         let (_, anchor) = anchor_of(&self.0, topic, remote).await?;
-        if paused_for(&anchor.notes).is_some() == paused {
+        if Notes::parse(&anchor.notes).paused_for().is_some() == paused {
             return Ok(false);
         }
         refuse_evicted(&anchor)?;
         let cursor = evict(&self.0, topic, remote).await?;
-        cursor.set_note(PAUSED, paused.then(|| now_ms().to_string())).await?;
         let verb = if paused { "paused" } else { "resumed" };
-        note_operation(&cursor, &format!("{verb} the replication")).await?;
+        Notes::update(&cursor, |notes| {
+            notes.set_paused(paused);
+            notes.add_operation(format!("{verb} the replication"));
+        })
+        .await?;
         cursor.close().await?;
         Ok(true)
     }
@@ -346,13 +315,14 @@ impl TopicSource for ClusterSource {
         let TopicState { ledgers, mut anchors, .. } = self.0.inspect(topic).await?;
         let anchor = anchors.remove(remote);
         let place = anchor.as_ref().map_or_else(|| ledgers.start(), |anchor| anchor.place);
-        let selected = anchor.as_ref().map(|anchor| synced(&anchor.notes)).unwrap_or_default();
+        let notes = anchor.as_ref().map(|anchor| Notes::parse(&anchor.notes)).unwrap_or_default();
+        let selected = notes.subscriptions;
         let mut subscriptions = match selected.is_empty() {
             true => BTreeMap::new().into(),
             false => Subscriptions::of(&self.0, topic).positions().await?,
         };
         subscriptions.restrict(|name| selected.contains_key(name), place);
-        subscriptions.skipped = anchor.as_ref().and_then(|anchor| unsent(&anchor.notes));
+        subscriptions.skipped = notes.unsent;
         let found = Replicated {
             ledgers: ledgers.clone(),
             may_be_deleted: anchor.is_some() && selected.is_empty(),
@@ -362,9 +332,9 @@ impl TopicSource for ClusterSource {
         let Some(anchor) = anchor else { return Ok(found) };
         let history = is_in_history(&ledgers, &anchor)
             .then(|| "the compacted history is not replicated yet".into());
-        let AnchorState { progress, gap, notes, .. } = anchor;
+        let AnchorState { progress, gap, .. } = anchor;
         // Only the sync compares the compacted history, and the entries that were not forwarded.
-        let has_filtered = notes.contains_key(anchor::Omissions::NOTE);
+        let has_filtered = notes.has_filtered;
         let needs_sync =
             |it: &Synced| has_filtered || it.through.is_some_and(|it| it < ledgers.start());
         let was_reset = |(name, it): &(&String, &Synced)| {
@@ -385,24 +355,6 @@ impl TopicSource for ClusterSource {
     async fn originals(&self, topic: &str) -> Result<(Scan<Stored>, Option<Position>), Error> {
         Ok(self.0.scan(topic).await?)
     }
-}
-
-/// Whether a run has replicated everything, and has left nothing for the next one to do or to check.
-pub(crate) fn is_settled(anchor: &AnchorState) -> bool {
-    let AnchorState { is_recorded, backlog, gap, progress, notes, .. } = anchor;
-    let is_result = |key: &String| {
-        [FIRST, FIRST_SYNC, SUBSCRIPTIONS, UNSELECTED, SHARD, anchor::READ_PATH, "sender"]
-            .contains(&&**key)
-    };
-    *is_recorded
-        && (*backlog, gap, &progress.loss) == (0, &None, &None)
-        && progress.incarnation > 0
-        && notes.keys().all(is_result)
-}
-
-/// Whether the backlog has restored entries for which the remote has not been searched.
-pub(crate) fn has_restored(notes: &BTreeMap<String, String>) -> bool {
-    notes.get(anchor::RESTORED).is_some_and(|entry| !entry.is_empty())
 }
 
 /// The topics and partitions that match any of the patterns, sorted. It lists only the tenants and
@@ -523,13 +475,6 @@ async fn evict(
     Ok(source.open(topic, remote, &options).await?)
 }
 
-pub(crate) fn describe_gap(gap: anchor::Gap, (topic, remote): Link<'_>) -> Gap {
-    let effect = if gap.blocks() { "continue without them" } else { "dismiss this" };
-    let text =
-        format!("{gap}; to {effect}, run georepl skip {topic} --remote {remote} --gap --yes");
-    Gap { text, blocks: gap.blocks() }
-}
-
 /// The retained entries before `to` that the remote has lost.
 fn lost_before(ledgers: &Ledgers, progress: &Progress, to: Place) -> u64 {
     let left =
@@ -543,100 +488,6 @@ fn resent(ledgers: &Ledgers, progress: &Progress, place: Place) -> u64 {
     last.map_or(0, |last| ledgers.count(place, Place::after(last.position)))
 }
 
-/// For how long the replication has been paused.
-pub(crate) fn paused_for(notes: &BTreeMap<String, String>) -> Option<Duration> {
-    notes.get(PAUSED).map(|since| age(since))
-}
-
-pub(crate) fn synced(notes: &BTreeMap<String, String>) -> BTreeMap<String, Synced> {
-    notes.get(SUBSCRIPTIONS).and_then(|note| serde_json::from_str(note).ok()).unwrap_or_default()
-}
-
-/// One that needs an operator comes before a transient one.
-pub(crate) fn first_problem(synced: &BTreeMap<String, Synced>) -> Option<Error> {
-    let problems =
-        synced.iter().filter_map(|(name, it)| Some((it.is_transient, name, it.problem.as_ref()?)));
-    let (is_transient, name, problem) = problems.min()?;
-    Some(Error::new(ErrorKind::of_failure(is_transient), format!("subscription {name}: {problem}")))
-}
-
-pub(crate) fn schema_problem(notes: &BTreeMap<String, String>) -> Option<Error> {
-    notes.get(SCHEMAS).map(Error::other)
-}
-
-pub(crate) fn policy_problem(notes: &BTreeMap<String, String>) -> Option<Error> {
-    notes.get(POLICIES).map(Error::other)
-}
-
-/// For a replication that no longer syncs subscriptions. Their positions stay for a later one.
-pub(crate) async fn forget_problems(cursor: &PulsarCursor) -> Result<(), CursorError> {
-    let mut synced = synced(&cursor.notes().await);
-    synced.remove(UNREAD);
-    synced.values_mut().for_each(|it| (it.problem, it.is_transient) = (None, false));
-    store_synced(cursor, &synced).await
-}
-
-pub(crate) async fn store_synced(
-    cursor: &PulsarCursor,
-    synced: &BTreeMap<String, Synced>,
-) -> Result<(), CursorError> {
-    let note = (!synced.is_empty()).then(|| serde_json::json!(synced).to_string());
-    cursor.set_note(SUBSCRIPTIONS, note).await
-}
-
-fn unsynced(notes: &BTreeMap<String, String>) -> Option<Place> {
-    let (ledger, entries) = serde_json::from_str(notes.get(UNSYNCED)?).ok()?;
-    Some(Place { ledger: LedgerId(ledger), entries })
-}
-
-/// Records that no sync compares the entries after `from`, as in a run without subscriptions.
-pub(crate) async fn note_unsynced(cursor: &PulsarCursor, from: Place) -> Result<(), CursorError> {
-    let notes = cursor.notes().await;
-    let Place { ledger, entries } = unsynced(&notes).map_or(from, |it| it.min(from));
-    let note = serde_json::json!([ledger.get(), entries]).to_string();
-    cursor.set_note(UNSYNCED, notes.contains_key(SUBSCRIPTIONS).then_some(note)).await
-}
-
-pub(crate) fn unsent(notes: &BTreeMap<String, String>) -> Option<Range<Place>> {
-    let places: [(u64, u64); 2] = serde_json::from_str(notes.get(UNSENT)?).ok()?;
-    let [start, end] = places.map(|(ledger, entries)| Place { ledger: LedgerId(ledger), entries });
-    Some(start..end)
-}
-
-/// Records a move, forward past `dropped` entries or back, for the subscriptions that need them.
-pub(crate) async fn note_move(
-    cursor: &PulsarCursor,
-    moved: Range<Place>,
-    dropped: u64,
-) -> Result<(), CursorError> {
-    let notes = cursor.notes().await;
-    let unsent = match unsent(&notes) {
-        Some(old) if dropped > 0 => Some(old.start.min(moved.start)..moved.end),
-        Some(old) => Some(old.start..old.end.min(moved.end)),
-        None => Some(moved).filter(|_| dropped > 0),
-    };
-    let pairs =
-        |it: Range<Place>| [it.start, it.end].map(|place| (place.ledger.get(), place.entries));
-    let note =
-        unsent.filter(|it| !it.is_empty()).map(|it| serde_json::json!(pairs(it)).to_string());
-    cursor.set_note(UNSENT, note).await?;
-    // The next sync replaces this upper bound.
-    let mut synced = synced(&notes);
-    synced.values_mut().for_each(|it| it.missing += dropped);
-    store_synced(cursor, &synced).await
-}
-
-fn skipped(notes: &BTreeMap<String, String>) -> u64 {
-    notes.get(SKIPPED).and_then(|note| note.parse().ok()).unwrap_or(0)
-}
-
-async fn note_operation(cursor: &PulsarCursor, what: &str) -> Result<(), CursorError> {
-    let earlier = cursor.notes().await.remove(OPERATIONS).unwrap_or_default();
-    let lines = Vec::from_iter(earlier.lines().chain([what]));
-    let latest = &lines[lines.len().saturating_sub(OPERATIONS_MAX)..];
-    cursor.set_note(OPERATIONS, Some(latest.join("\n"))).await
-}
-
 /// Logs what operators have done, in any process, since the last call, and returns the entries that
 /// they have skipped. It counts an accepted gap, unless this process `has_seen_gap`.
 pub(crate) async fn take_unreported(
@@ -644,21 +495,25 @@ pub(crate) async fn take_unreported(
     (topic, remote): Link<'_>,
     has_seen_gap: bool,
 ) -> Result<u64, CursorError> {
-    let notes = cursor.notes().await;
-    for what in notes.get(OPERATIONS).into_iter().flat_map(|it| it.lines()) {
+    let Notes { operations, skipped, .. } = Notes::of(cursor).await;
+    for what in operations {
         tracing::warn!(topic, remote, "an operator {what}");
         let accepted = ACCEPTED_GAP.into_iter().find(|it| what.ends_with(it.1) && !has_seen_gap);
         if let Some((is_certain, _)) = accepted {
-            anchor::gaps_found(is_certain).increment(1);
+            gaps_found(is_certain).increment(1);
         }
     }
-    cursor.set_note(OPERATIONS, None).await?;
-    cursor.set_note(SKIPPED, None).await.map(|()| skipped(&notes))
+    Notes::update(cursor, |notes| {
+        notes.operations.clear();
+        notes.skipped = 0;
+    })
+    .await?;
+    Ok(skipped)
 }
 
 /// The entries of the backlog that only the connected process still has.
 fn evicted(anchor: &AnchorState) -> u64 {
-    anchor.owner.as_ref().and_then(|_| anchor.notes.get(EVICTED)?.parse().ok()).unwrap_or(0)
+    if anchor.owner.is_some() { Notes::parse(&anchor.notes).evicted } else { 0 }
 }
 
 /// Every change of an anchor disconnects its process.
@@ -682,18 +537,6 @@ pub(crate) fn describe_evicted(entries: u64) -> String {
     )
 }
 
-pub(crate) fn stall(notes: &BTreeMap<String, String>) -> Option<Stop> {
-    let (since, rest) = notes.get(STALLED)?.split_once(' ')?;
-    let (name, why) = rest.split_once(' ')?;
-    Some(Stop { ago: age(since), reason: Some(name.to_owned()), why: why.to_owned() })
-}
-
-/// Writes or removes the record of a stall. A failure closes the cursor, which reports it.
-pub(crate) async fn record_stall(cursor: &PulsarCursor, stall: Option<(&str, String)>) {
-    let note = stall.map(|(reason, why)| anchor::stall_note(reason, cut(&why)));
-    let _ = cursor.set_note(STALLED, note).await;
-}
-
 impl From<CursorError> for Error {
     fn from(error: CursorError) -> Self {
         let kind = match error {
@@ -703,40 +546,5 @@ impl From<CursorError> for Error {
             _ => return Self::advised(Advice::GiveUp, error),
         };
         Self::new(kind, error)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn notes_of_release_0_1_2_are_read() {
-        let file =
-            concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/released/0.1.2/anchor.json");
-        let mut record: serde_json::Value = std::fs::read_to_string(file).unwrap().parse().unwrap();
-        let notes: BTreeMap<String, String> =
-            serde_json::from_value(record["notes"].take()).unwrap();
-        let place = |ledger, entries| Place { ledger: LedgerId(ledger), entries };
-        assert_eq!(skipped(&notes), 2);
-        assert_eq!(unsent(&notes), Some(place(14, 4)..place(14, 6)));
-        assert_eq!(unsynced(&notes), Some(place(14, 3)));
-        assert_eq!(synced(&notes)["billing"].through, Some(place(2, 2)));
-        assert_eq!(stall(&notes).unwrap().reason.unwrap(), "remote-not-writable");
-        assert!(paused_for(&notes).is_some());
-        assert!(schema_problem(&notes).is_some() && policy_problem(&notes).is_some());
-        for key in
-            [BACKED_UP, EVICTED, FIRST, FIRST_SYNC, OPERATIONS, RESUME, SEED, SHARD, UNSELECTED]
-        {
-            assert!(notes.contains_key(key), "{key}");
-        }
-    }
-
-    #[test]
-    fn stored_notes_are_read() {
-        let stored = r#"{"skipped":"4","unsent":"[[0,0],[3,5]]","subscriptions":"{\"app\":{\"through\":\"3:1\",\"missing\":2}}"}"#;
-        let notes = serde_json::from_str(stored).unwrap();
-        assert_eq!((skipped(&notes), synced(&notes)["app"].missing), (4, 2));
-        assert_eq!(unsent(&notes).unwrap().end, Place { ledger: LedgerId(3), entries: 5 });
     }
 }

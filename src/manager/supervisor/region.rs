@@ -1,0 +1,431 @@
+//! One attempt to replicate a topic of a region.
+
+use std::sync::{Arc, OnceLock};
+use std::time::SystemTime;
+
+use georepl_cursor::{ManagedCursor, ManagedLedger, Offset, StartAt};
+use georepl_replicator::metrics::ReplicationState;
+use georepl_replicator::{EmbeddedTopic, Reason, Replicator, StopReason, failback};
+use parking_lot::Mutex;
+use tokio::sync::{OwnedMutexGuard, watch};
+use tokio::time::{sleep, timeout};
+
+use super::attempt::{Next, Outcome, STOPPED, drain, in_turn, missing, run_replicator};
+use super::options::{compare_options, refuse_forwardable};
+use super::recheck;
+use crate::error::{Error, ErrorKind};
+use crate::manager::assess::{self, describe_mapping, describe_pause};
+use crate::manager::job::Job;
+use crate::manager::options::Options;
+use crate::manager::replication::{Finish, Phase, STOP_TIMEOUT};
+use crate::manager::restore::Probe;
+use crate::manager::transfer::{self, RegionTransfer};
+use crate::manager::{Cause, Retries, Start, monitor, restore, stall};
+use crate::region::Region;
+use crate::source::RunOptions;
+use crate::source::region::{lookup, loss, pause, search, stops};
+
+/// What a supervisor knows of its topic between two attempts.
+#[derive(Default)]
+pub(super) struct TopicWatch {
+    /// Subscribed before each replicator starts. See [`EmbeddedTopic::watch_restores`].
+    restores: Mutex<Option<watch::Receiver<(u64, bool, u64)>>>,
+    /// Where the topic ended at the first attempt.
+    first_end: OnceLock<Offset>,
+}
+
+impl TopicWatch {
+    /// Waits until a restore on either side makes the last handshake out of date. Cancel-safe.
+    pub(super) async fn restore_noticed(&self, job: &Job) {
+        let restores = self.restores.lock().clone().filter(|_| !job.options.until_drained);
+        if let Some(mut restores) = restores
+            && restores.changed().await.is_ok()
+        {
+            return;
+        }
+        std::future::pending().await
+    }
+}
+
+/// How the previous attempt has ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Previous {
+    /// It has failed, or there was none.
+    NotStarted,
+    /// It was idle, paused or reloaded.
+    Parked,
+    /// It has found that a restore can begin.
+    RemoteIsEmpty,
+}
+
+pub(super) struct RegionAttempt<'a> {
+    pub(super) job: &'a Job,
+    pub(super) region: &'a Arc<Region>,
+    pub(super) watch: &'a TopicWatch,
+    pub(super) previous: Previous,
+}
+
+enum Started<'a> {
+    Running(Running<'a>),
+    Paused(ManagedLedger),
+}
+
+struct Running<'a> {
+    cursor: Arc<ManagedCursor>,
+    replicator: Replicator,
+    transfer: Box<dyn RegionTransfer + 'a>,
+    probe: Option<Arc<Probe>>,
+    /// The cursor knew of a loss at the remote before.
+    knew_loss: bool,
+}
+
+impl<'a> RegionAttempt<'a> {
+    pub(super) async fn run(self) -> Next {
+        let Job { options, replication, .. } = self.job;
+        let started = tokio::select! {
+            started = Box::pin(self.start_with_retries()) => started,
+            // The region completes the opening by itself.
+            () = replication.stop_requested() => {
+                if self.previous != Previous::Parked && !options.until_deleted {
+                    let cause = "stopped while the topic was being opened; start it again";
+                    self.job.fail(Error::other(cause));
+                }
+                return STOPPED;
+            }
+        };
+        let error = match started {
+            Ok(Started::Running(running)) => return self.replicate(running).await,
+            Ok(Started::Paused(topic)) => return Next::Paused(topic),
+            Err(error) if error.kind() == ErrorKind::NotFound => return missing(self.job, error),
+            Err(error) => error,
+        };
+        let owner = tokio::select! {
+            owner = self.region.replicating_owner(replication.topic()) => owner,
+            () = replication.stop_requested() => None,
+        };
+        if let Some(owner) = owner {
+            replication.started(Phase::Waiting(assess::Reason::OwnedElsewhere, owner.to_string()));
+            return Next::OwnedElsewhere(self.region.clone());
+        }
+        self.job.fail(error);
+        Next::Retry
+    }
+
+    /// A restore reads the remote before it has a replicator, which would retry.
+    async fn start_with_retries(&self) -> Result<Started<'a>, Error> {
+        let is_only_attempt = self.job.options.restore && self.job.options.until_drained;
+        let mut retries = Retries::default();
+        loop {
+            let started = in_turn(self.job, self.start()).await;
+            if !is_only_attempt || !retries.follow(started.as_ref().err()).await {
+                return started;
+            }
+        }
+    }
+
+    async fn start(&self) -> Result<Started<'a>, Error> {
+        let Job { remote, options, replication, .. } = self.job;
+        let embedded = self.open_topic().await?;
+        let topic = embedded.ledger();
+        let _turn = replication.turn().await;
+        let first_end = *self.watch.first_end.get_or_init(|| topic.end());
+        let mut transfer = transfer::from_region(self.job, self.region, first_end).await?;
+        if pause::paused_for(&topic.properties().await, remote.name()).is_some() {
+            return self.stay_paused(topic).await;
+        }
+        if let Err(error) = transfer.prepare_remote().await {
+            stops::record(topic, remote.name(), Some(&error.to_string())).await;
+            return Err(error);
+        }
+
+        let cursor = self.open_cursor(topic).await?;
+        let begins_restore = options.restore
+            && (restore::must_begin(&cursor) || transfer.has_lost_restore().await?);
+        transfer.prepare(&cursor).await?;
+        self.check_options(&cursor).await?;
+        let mut producer = remote.producer.clone();
+        let mut probe = None;
+        if begins_restore && producer.keeps_watermark() && self.previous != Previous::RemoteIsEmpty
+        {
+            producer = probe.insert(Probe::new(producer)).clone();
+        } else if begins_restore {
+            self.begin_restore(&embedded, &cursor).await?;
+        } else if !options.restore && embedded.log_id() == 0 {
+            restore::resume_after(&cursor, remote.name()).await?;
+        }
+
+        let instance = self.region.instance().await.map_err(Error::other)?;
+        let knew_loss = cursor.progress().loss.is_some();
+        let replicator =
+            run_replicator(self.job, cursor.clone(), Some((embedded, instance)), producer).await?;
+        Ok(Started::Running(Running { cursor, replicator, transfer, probe, knew_loss }))
+    }
+
+    async fn open_topic(&self) -> Result<EmbeddedTopic, Error> {
+        let Job { remote, replication, .. } = self.job;
+        // A topic that does not open must not end every retry delay at once.
+        *self.watch.restores.lock() = None;
+        let topic = lookup::open_topic(self.region, replication.topic()).await?;
+        *self.watch.restores.lock() = Some(topic.watch_restores());
+        replication.metrics().watch_cursor(topic.ledger(), &lookup::cursor_name(remote.name()));
+        if let Some(name) = &remote.provisional_name {
+            stops::record(topic.ledger(), name, None).await;
+        }
+        Ok(topic)
+    }
+
+    async fn open_cursor(&self, topic: &ManagedLedger) -> Result<Arc<ManagedCursor>, Error> {
+        let remote = self.job.remote.name();
+        let start = match lookup::has_cursor(topic, remote) {
+            true => StartAt::Earliest,
+            false => self.first_start().await?.resolve(topic).await?,
+        };
+        lookup::open_cursor(topic, remote, start).await
+    }
+
+    /// What the rules have held for the remote counts as a cursor, which no later start moves.
+    async fn first_start(&self) -> Result<Start, Error> {
+        let Options { start, until_deleted, .. } = self.job.options;
+        let own = match start {
+            Start::Latest => SystemTime::now(),
+            Start::Time(time) if time <= SystemTime::now() => time,
+            _ => return Ok(start),
+        };
+        let link = self.job.link();
+        let since = self.region.covered_since(link, until_deleted).await.map_err(Error::other)?;
+        Ok(since.filter(|since| *since < own).map_or(start, Start::Time))
+    }
+
+    async fn stay_paused(&self, topic: &ManagedLedger) -> Result<Started<'a>, Error> {
+        let Job { remote, options, replication, .. } = self.job;
+        let cursor = self.open_cursor(topic).await?;
+        cursor.close().await.map_err(Error::other)?;
+        replication.set_quarantine(cursor.progress().kept.len());
+        replication.set_loss(loss::unresolved(&cursor, remote.name()).await);
+        replication.started(Phase::Paused(topic.clone(), cursor.mark_delete_offset()));
+        match options.until_drained {
+            true => Err(Error::other(describe_pause(self.job.link()))),
+            false => Ok(Started::Paused(topic.clone())),
+        }
+    }
+
+    async fn check_options(&self, cursor: &ManagedCursor) -> Result<(), Error> {
+        let remote_topic = self.job.remote_topic();
+        if !self.job.options.restore
+            && let Some(earlier) = RunOptions::other_topic(&cursor.progress(), &remote_topic)
+        {
+            return Err(Error::refusal(describe_mapping(&earlier, &remote_topic)));
+        }
+        if compare_options(self.job, cursor).await? {
+            Box::pin(refuse_forwardable(self.job, cursor)).await?;
+        }
+        Ok(())
+    }
+
+    async fn begin_restore(
+        &self,
+        topic: &EmbeddedTopic,
+        cursor: &ManagedCursor,
+    ) -> Result<(), Error> {
+        let Job { remote, replication, .. } = self.job;
+        let plan = topic.plan_restore(self.region.name(), remote.name()).await;
+        let mut plan = plan.map_err(|it| Error::other(format!("cannot plan the restore: {it}")))?;
+        if !remote.producer.keeps_watermark() {
+            plan = plan.without_handshake();
+        }
+        let gone = loss::unrecoverable(cursor).await;
+        restore::begin(cursor, &plan, remote.diagnostics.is_some()).await?;
+        if let Some((what, entries)) = gone {
+            tracing::warn!(topic = replication.topic(), remote = remote.name(), "{what}");
+            replication.report_dropped(Cause::Skip, entries);
+        }
+        Ok(())
+    }
+
+    /// Runs one replicator, closes its cursor, and records why it stopped.
+    async fn replicate(&self, running: Running<'_>) -> Next {
+        let mut outcome = self.outcome(&running).await;
+        let Running { ref cursor, replicator, probe, knew_loss, .. } = running;
+        let (topic, remote) = (cursor.ledger(), self.job.remote.name());
+        if !self.job.options.restore && is_recreated(cursor, &replicator).await {
+            let _turn = self.job.replication.turn().await;
+            let next = search::position_at(topic, cursor.mark_delete_offset());
+            if let Ok(Ok(_)) = timeout(STOP_TIMEOUT, replicator.seek(next)).await {
+                outcome = Outcome::Outdated;
+            }
+        }
+        // After the shutdown, the reason is only "stopped".
+        let mut why = replicator.diagnose();
+        replicator.shutdown(self.job.replication.stop_timeout()).await;
+        let closed = cursor.close().await;
+        why.why.backlog = cursor.backlog();
+        let acknowledged = cursor.mark_delete_offset();
+        let unfinished = why.why.backlog > 0 || cursor.progress().releases();
+        let reason = Some(&why.why.reason);
+        let (reason, phase, next) = match (&outcome, closed) {
+            (Outcome::RemoteIsEmpty, Ok(())) => (None, Phase::Starting, Next::Restore),
+            // The handshake has found that the remote lost everything.
+            (Outcome::Blocked(_), Ok(()))
+                if self.job.options.restore
+                    && probe.is_none()
+                    && restore::is_empty(&cursor.progress()) =>
+            {
+                (None, Phase::Starting, Next::Restore)
+            }
+            // A replicator stops when it has stored a loss after a failback. The next one reports it.
+            (Outcome::Crashed(_) | Outcome::Blocked(_), Ok(()))
+                if stall::has_crashed(&why.why)
+                    && !knew_loss
+                    && cursor.progress().loss.is_some() =>
+            {
+                (reason, Phase::Starting, Next::Reload)
+            }
+            (Outcome::Outdated, _) => (reason, Phase::Starting, Next::Reload),
+            (Outcome::Blocked(cause), _) => {
+                let notes =
+                    loss::notes(cursor).await.into_iter().filter(|note| !cause.contains(note));
+                let cause = notes.fold(cause.clone(), |text, note| format!("{text}; {note}"));
+                (reason, Phase::Failed(Error::refusal(cause)), STOPPED)
+            }
+            // It is retried, because a change at the remote can resolve it too.
+            (Outcome::Crashed(cause), _) if failback::explain(&cursor.progress()).is_some() => {
+                (reason, Phase::Failed(Error::refusal(cause)), Next::Retry)
+            }
+            (Outcome::Crashed(cause), _) => {
+                (reason, Phase::Failed(Error::other(cause)), Next::Retry)
+            }
+            (Outcome::Parked { .. } | Outcome::RemoteIsEmpty, Err(error)) => {
+                (None, Phase::Failed(Error::other(error)), Next::Retry)
+            }
+            (Outcome::Drained | Outcome::Stopped, Err(error)) => {
+                stops::record(topic, remote, Some(&error.to_string())).await;
+                self.job.warn(&error);
+                self.job.replication.detach(&why, Phase::Failed(Error::other(error)));
+                return STOPPED;
+            }
+            (Outcome::Drained, Ok(())) => {
+                let quarantined = self.job.replication.snapshot().counters.quarantined;
+                if cursor.progress().kept.len() as u64 > quarantined {
+                    self.job.replication.add_notice(
+                        "the remote lacks entries that are in quarantine; see georepl quarantine list",
+                    );
+                }
+                (reason.filter(|_| unfinished), Phase::Stopped, Next::Finish(Finish::Drained))
+            }
+            (Outcome::Stopped, Ok(())) => (reason.filter(|_| unfinished), Phase::Stopped, STOPPED),
+            // A pause does not resolve it.
+            (Outcome::Parked { .. }, Ok(())) if stall::is_conflict(&why.why) => {
+                (reason, Phase::Starting, Next::Reload)
+            }
+            (Outcome::Parked { .. }, Ok(())) if unfinished => (None, Phase::Starting, Next::Reload),
+            // After a pause, the reload that it has requested ends the wait at once.
+            (Outcome::Parked { .. }, Ok(())) => {
+                let phase = Phase::Idle(topic.clone(), acknowledged);
+                (None, phase, Next::Idle(topic.clone(), acknowledged))
+            }
+        };
+        match (&outcome, &phase) {
+            // The replicator has succeeded, and the rest of a restore has failed.
+            (Outcome::Blocked(_), Phase::Failed(cause))
+                if why.state() == ReplicationState::Replicating =>
+            {
+                let option = if self.job.options.restore { "; the run had --restore" } else { "" };
+                stops::record(topic, remote, Some(&format!("{cause}{option}"))).await;
+            }
+            _ => stops::record_reason(topic, remote, reason).await,
+        }
+        if let Phase::Failed(cause) = &phase {
+            self.job.warn(cause);
+        }
+        self.job.replication.detach(&why, phase);
+        next
+    }
+
+    async fn outcome(&self, running: &Running<'_>) -> Outcome {
+        let Job { remote, options, replication, .. } = self.job;
+        let Running { cursor, replicator, transfer, probe, .. } = running;
+        let record = |reason: Option<Reason>| async move {
+            stops::record_reason(cursor.ledger(), remote.name(), reason.as_ref()).await;
+        };
+        let monitor = monitor::run(
+            record,
+            (replicator, replication),
+            options.stop_when_blocked,
+            !options.until_drained,
+        );
+        let work = async {
+            let outcome = tokio::select! {
+                outcome = drain(replicator), if options.until_drained => outcome,
+                cause = transfer.follow(cursor, replicator) => Outcome::Blocked(cause.to_string()),
+            };
+            if matches!(outcome, Outcome::Drained)
+                && let Err(error) = transfer.finish(cursor).await
+            {
+                return Outcome::Blocked(error.to_string());
+            }
+            outcome
+        };
+        tokio::select! {
+            biased;
+            verdict = restore::verdict(cursor, replicator, probe.as_deref(), remote), if options.restore => {
+                verdict.map_or_else(Outcome::Blocked, |()| Outcome::RemoteIsEmpty)
+            }
+            outcome = work => outcome,
+            () = replication.stop_requested() => Outcome::at_stop(replicator),
+            why = monitor => Outcome::of(&why),
+            () = recheck::loss_outdated(self.job, replicator) => Outcome::Outdated,
+            never = recheck::while_quiet(self.job, replicator) => match never {},
+            () = recreation(cursor, replicator), if !options.restore => Outcome::Outdated,
+            turn = self.park(replicator) => Outcome::Parked { _turn: turn },
+        }
+    }
+
+    /// Waits until the replicator is idle or has to be replaced, and no operation is using it.
+    async fn park(&self, replicator: &Replicator) -> OwnedMutexGuard<()> {
+        let is_done = || replicator.is_idle() || stall::is_complete(&replicator.why());
+        // The replicator of a terminated topic stops instead of becoming idle.
+        let terminated = async || {
+            let mut state = replicator.watch();
+            while !is_done() {
+                state.changed().await.expect("the replicator owns the sender");
+            }
+            sleep(self.job.idle_timeout).await;
+        };
+        loop {
+            tokio::select! {
+                () = self.job.replication.reload_requested() => return self.job.replication.turn().await,
+                () = self.watch.restore_noticed(self.job) => return self.job.replication.turn().await,
+                () = replicator.idle() => {}
+                () = terminated(), if !self.job.options.idle_timeout.is_zero() => {}
+            }
+            let turn = self.job.replication.turn().await;
+            if is_done() {
+                return turn;
+            }
+        }
+    }
+}
+
+/// Whether the remote objects only because of a seek or a quarantine in a deleted topic of the same
+/// name. A new incarnation then repeats and skips nothing.
+async fn is_recreated(cursor: &ManagedCursor, replicator: &Replicator) -> bool {
+    let watermark = match replicator.why().reason {
+        Reason::CursorBehind { watermark, .. } => watermark,
+        Reason::Stopped(StopReason::LaterIncarnation { watermark, .. }) => {
+            watermark.map(|it| it.position)
+        }
+        _ => None,
+    };
+    let (topic, progress) = (cursor.ledger(), cursor.progress());
+    watermark.is_some_and(|it| topic.is_trimmed(it))
+        && progress.last_published.is_none()
+        && progress.noted() == 0
+        && topic.trimmed_entries().await == 0
+}
+
+/// Returns only if the first handshake shows that the topic [`is_recreated`].
+async fn recreation(cursor: &ManagedCursor, replicator: &Replicator) {
+    if stall::handshake(replicator).await.is_ok() || !is_recreated(cursor, replicator).await {
+        std::future::pending().await
+    }
+}

@@ -1,0 +1,214 @@
+//! From Pulsar to Pulsar.
+
+mod handover;
+mod preconditions;
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+
+use async_trait::async_trait;
+use georepl_cursor::{Place, StartAt};
+use georepl_replicator::Source;
+use georepl_replicator::pulsar::failover::{Positions, SubscriptionSync};
+use georepl_replicator::pulsar::source::Omissions;
+use georepl_replicator::pulsar::{PulsarCursor, PulsarRemote, PulsarSource, partition_of};
+use georepl_replicator::source::LogSource;
+use georepl_replicator::verify::Unsearched;
+
+pub(crate) use self::handover::Handover;
+pub(crate) use self::preconditions::Pair;
+use self::preconditions::{Copies, Found};
+use super::parts::anchored::{Following, Metadata, PulsarTransfer, defer_problem, note_new_remote};
+use super::parts::follower::{Follower, Results, Round, Sink};
+use super::parts::merges::Original;
+use super::parts::repeats::warn_unsearched;
+use super::parts::schemas::Schemas;
+use super::parts::target;
+use crate::error::Error;
+use crate::manager::Retries;
+use crate::manager::job::Job;
+use crate::source::pulsar::{Anchor, Notes};
+
+const MORE_PARTITIONS: &str = "the remote has more partitions than the source, so a key maps to \
+    another partition there; delete the topic at the remote, or add partitions at the source";
+
+pub(super) struct Migration<'a> {
+    pub(super) job: &'a Job,
+    pub(super) source: &'a PulsarSource,
+    pub(super) client: &'a PulsarRemote,
+}
+
+#[async_trait]
+impl PulsarTransfer for Migration<'_> {
+    async fn prepare_remote(&self) -> Result<(), Error> {
+        target::prepare(self.job).await
+    }
+
+    async fn check(&self, cursor: &PulsarCursor, anchor: &Anchor) -> Result<bool, Error> {
+        let copies = match self.pair(&self.job.remote_topic()).check(anchor).await? {
+            Found::Clear(copies) => copies,
+            Found::Overlap { refusal, seed } => {
+                if seed.is_some() {
+                    Notes::update(cursor, |notes| notes.seed = seed).await?;
+                }
+                return Err(refusal);
+            }
+        };
+        if let Copies::Unknown(cause) = copies {
+            warn_unsearched(self.job, cause);
+        }
+        if anchor.has_sent() {
+            Notes::update(cursor, |notes| notes.seed = None).await?;
+        } else if anchor.is_new || anchor.has_backlog {
+            // The topic may have been restored since the anchor was created.
+            note_new_remote(self.job, cursor).await?;
+        }
+        Ok(copies == Copies::Direct)
+    }
+
+    async fn prepare<'a>(
+        &'a self,
+        cursor: &PulsarCursor,
+    ) -> Result<Box<dyn Following + 'a>, Error> {
+        let Self { job, source, client } = *self;
+        let (topic, remote) = job.link();
+        if Notes::of(cursor).await.must_resume {
+            self.skip_copied(cursor).await?;
+            Notes::update(cursor, |notes| notes.must_resume = false).await?;
+        }
+        let omissions = match job.options.forward {
+            true => Omissions::Earlier,
+            false => Omissions::Forwardable(job.remote.name.clone()),
+        };
+        let mut metadata = Metadata::begin(job, source, cursor, omissions).await?;
+        if self.has_more_partitions().await {
+            tracing::warn!(topic, remote, "{MORE_PARTITIONS}");
+            job.replication.add_notice(MORE_PARTITIONS);
+        }
+        if !job.remote.subscriptions.is_empty() {
+            let sink = Box::new(self.sync().two_way(source, topic, remote));
+            let follower = metadata.follower.insert(Follower::new(job, source, cursor, sink));
+            defer_problem(job, self.create_subscriptions(follower, cursor).await)?;
+        }
+        Ok(Box::new(Running { job, client, metadata }))
+    }
+}
+
+impl Migration<'_> {
+    fn pair<'a>(&'a self, there: &'a str) -> Pair<'a> {
+        Pair { source: self.source, client: self.client, link: self.job.link(), there }
+    }
+
+    fn sync(&self) -> SubscriptionSync {
+        SubscriptionSync::new(self.client, &self.job.remote_topic(), self.source.name())
+    }
+
+    /// Moves an anchor that replaces a lost one to the remote's last copy, because a read-back has too
+    /// little time for a whole topic.
+    async fn skip_copied(&self, cursor: &PulsarCursor) -> Result<(), Error> {
+        let (topic, remote) = self.job.link();
+        let there = self.job.remote_topic();
+        let copies = self.pair(&there).search().await?.copies;
+        if !matches!(copies, Copies::Direct | Copies::Unknown(Unsearched::TooLarge)) {
+            return Ok(());
+        }
+        let sender = Source { cluster: self.source.name().clone(), topic: there.into() };
+        let Some(last) = self.client.last_copy(&sender).await? else { return Ok(()) };
+        let original = Original { position: last.source, digest: last.digest };
+        if cursor.place() < Place::before(last.source)
+            && original.read(self.source, topic).await?.is_some()
+        {
+            cursor.seek(StartAt::Position(last.source), &|_| {}).await.map_err(Error::other)?;
+            tracing::info!(topic, remote, entry = %last.source, "continuing at the remote's last copy");
+        }
+        Ok(())
+    }
+
+    /// Only a topic's first partition asks. The replicator reports a cluster that does not respond.
+    async fn has_more_partitions(&self) -> bool {
+        let Some((root, 0)) = partition_of(self.job.topic()) else { return false };
+        let there = self.job.remote.topic_name(root);
+        let counts = tokio::try_join!(self.source.partitions(root), self.client.partitions(&there));
+        matches!(counts, Ok((Some(ours), Some(theirs))) if theirs > ours)
+    }
+
+    /// They precede the first copy, because Pulsar deletes messages that no subscription needs.
+    async fn create_subscriptions(
+        &self,
+        follower: &mut Follower<'_>,
+        cursor: &PulsarCursor,
+    ) -> Result<(), Error> {
+        target::create_topic(self.job).await?;
+        let positions = follower.positions(cursor).await?;
+        let names = Vec::from_iter(positions.mark_deletes.keys().map(String::as_str));
+        if names.is_empty() {
+            return Ok(());
+        }
+        let created = self.sync().create_all(&names).await.map_err(Error::from);
+        created.map_err(|error| error.context("cannot create the subscriptions at the remote"))
+    }
+}
+
+struct Running<'a> {
+    job: &'a Job,
+    client: &'a PulsarRemote,
+    metadata: Metadata<'a>,
+}
+
+#[async_trait]
+impl Following for Running<'_> {
+    async fn follow(&mut self, cursor: &PulsarCursor) -> Infallible {
+        self.metadata.follow(cursor).await
+    }
+
+    async fn finish(&mut self, cursor: &PulsarCursor) -> Result<(), Error> {
+        let mut retries = Retries::default();
+        while let Err(error) = self.last_sync(cursor).await {
+            retries.wait_or_fail(error).await?;
+        }
+        self.metadata.finish(cursor).await
+    }
+}
+
+impl Running<'_> {
+    async fn last_sync(&mut self, cursor: &PulsarCursor) -> Result<(), Error> {
+        let Self { job, client, .. } = *self;
+        let subscriptions = match &mut self.metadata.follower {
+            Some(follower) => follower.finish(cursor).await?,
+            None => Vec::new(),
+        };
+        let mut schemas = Schemas::new(job);
+        schemas.sync(cursor).await?;
+        if schemas.copied > Some(0)
+            && Box::pin(client.schema_difference(&job.remote_topic(), &BTreeMap::new()))
+                .await?
+                .is_some()
+        {
+            job.replication
+                .add_notice("the remote's latest schema is not the source's; see georepl verify");
+        }
+        target::check_kept(job, client, &subscriptions).await
+    }
+}
+
+#[async_trait]
+impl Sink for SubscriptionSync {
+    async fn pass_on(
+        &mut self,
+        round: Round,
+        cursor: &PulsarCursor,
+        positions: &Positions,
+        results: &mut Results,
+    ) -> Result<(), Error> {
+        if round == Round::Last {
+            self.examine_everything();
+        }
+        *self.first_sync() = Anchor::of(cursor).await.first_sync();
+        self.advance(positions, results).await;
+        Notes::update(cursor, |notes| notes.first_sync = *self.first_sync()).await?;
+        if round == Round::Last && results.values().all(|result| result.problem.is_none()) {
+            Box::pin(self.find_partial_acks(results)).await?;
+        }
+        Ok(())
+    }
+}
