@@ -103,6 +103,11 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The Pulsar source of {{ $labels.instance }} deleted messages before they were replicated. Run georepl why."
+      - alert: GeoreplSourceQuota
+        expr: max_over_time(georepl_source_anchors_near_quota[2m]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "A backlog of {{ $labels.instance }} has filled half of a quota that blocks the source's producers. Run georepl status."
       - alert: GeoreplSourceFiltered
         expr: |
           increase(georepl_source_filtered_total[1h]) > 0

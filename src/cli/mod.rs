@@ -52,6 +52,7 @@ pub(crate) async fn run() -> ExitCode {
             }
             _ => "off",
         };
+        let default = format!("{default},georepl::source::notices=warn");
         let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(default));
         let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
         // Reporting a failed write would panic if standard error is closed.

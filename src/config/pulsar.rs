@@ -134,6 +134,11 @@ impl Pulsar {
                     .parse()
                     .map_err(|_| "accept-filtered in the address must be true or false")?;
             }
+            ("accept-quota", value) => {
+                self.options.accept_quota = value
+                    .parse()
+                    .map_err(|_| "accept-quota in the address must be true or false")?;
+            }
             ("payload-processors", "none") => self.options.assume_no_payload_processors = true,
             ("payload-processors", _) => {
                 return Err("payload-processors in the address can only be none".into());
@@ -211,6 +216,7 @@ impl fmt::Display for Pulsar {
                 .as_ref()
                 .map(|prefix| format!("subscription-prefix={prefix}")),
             options.accept_filtered.then(|| "accept-filtered=true".to_owned()),
+            options.accept_quota.then(|| "accept-quota=true".to_owned()),
             options.assume_no_payload_processors.then(|| "payload-processors=none".to_owned()),
             options.trust_name.then(|| "trust-name=true".to_owned()),
             (options.connections != default.connections)
@@ -245,7 +251,7 @@ const OAUTH2_CREDENTIALS: &str = "oauth2-credentials";
 const OAUTH2_CA: &str = "oauth2-ca";
 const OAUTH2: [&str; 3] = ["oauth2-issuer", "oauth2-audience", "oauth2-scope"];
 const SECRETS: [&str; 6] = [CA, CERT, KEY, TOKEN, OAUTH2_CREDENTIALS, OAUTH2_CA];
-const OTHER_OPTIONS: &str = "oauth2-issuer, oauth2-audience, oauth2-scope, admin, order, timeout, listener, replicator-prefix, subscription-prefix, accept-filtered, payload-processors, trust-name or connections";
+const OTHER_OPTIONS: &str = "oauth2-issuer, oauth2-audience, oauth2-scope, admin, order, timeout, listener, replicator-prefix, subscription-prefix, accept-filtered, accept-quota, payload-processors, trust-name or connections";
 
 #[cfg(test)]
 mod tests {
@@ -259,7 +265,7 @@ mod tests {
             "zk://a:2181/ledgers#east",
             "pulsar://a:6650,b:6650",
             "pulsar://a?oauth2-credentials=file:/k&oauth2-ca=env:C&oauth2-issuer=https://i/r&oauth2-scope=a+b",
-            "pulsar://a?listener=l&replicator-prefix=r&subscription-prefix=s&payload-processors=none&trust-name=true&connections=2#east",
+            "pulsar://a?listener=l&replicator-prefix=r&subscription-prefix=s&accept-quota=true&payload-processors=none&trust-name=true&connections=2#east",
             "pulsar+ssl://a?ca=file:/ca&cert=env:C&key=env:K&token=file:/t&admin=https://a:8443&order=strict&timeout=9#east",
         ] {
             let remote = Remote::read(text.into()).unwrap();

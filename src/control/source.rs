@@ -49,6 +49,7 @@ pub(super) async fn check(
     findings.extend(unmatched.map(|it| Checked::new(None, "map", (Grade::Warning, it))));
     for topic in &topics {
         findings.extend(source.check(topic).await);
+        findings.extend(source.check_anchor(topic, to.and_then(Pulsar::name)).await);
     }
     if let Some(to) = to {
         to.name().map(|name| admin.manager().check_remote_name(name)).transpose()?;
@@ -59,15 +60,16 @@ pub(super) async fn check(
             let equal = (Grade::Ok, "the remote has the source's policies".into());
             findings.extend(differences.is_empty().then(|| Checked::new(None, "policies", equal)));
         }
-        // A namespace that `replicate --policies` creates has nothing to check yet.
         let is_missing = |topic: &String| {
             let mut missing = differences.iter().filter(|it| it.setting == "namespace");
             missing.any(|it| topic.starts_with(&format!("persistent://{}/", it.resource)))
         };
-        let existing = Vec::from_iter(topics.iter().filter(|it| !is_missing(it)).cloned());
-        findings.extend(
-            pulsar::target(admin, to, names, None)?.check(source, to.name(), &existing).await,
-        );
+        let (planned, existing): (Vec<_>, Vec<_>) = topics.into_iter().partition(is_missing);
+        let target = pulsar::target(admin, to, names, None)?;
+        findings.extend(target.check(source, to.name(), &existing).await);
+        for topic in &planned {
+            findings.extend(Box::pin(target.check_planned(source, topic)).await);
+        }
         findings.extend(differences.iter().map(difference));
     }
     findings.sort_by(|a, b| a.topic.cmp(&b.topic));

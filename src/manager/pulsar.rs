@@ -136,6 +136,26 @@ impl PulsarTarget {
         self.check_boxed(source, name, topics).await
     }
 
+    /// For a topic whose namespace `replicate` will create. That starts with the brokers' defaults.
+    #[doc(hidden)]
+    pub async fn check_planned(&self, source: &PulsarSource, topic: &str) -> Vec<Checked> {
+        let (client, there) = (&self.client, &self.names.apply(topic));
+        let untried = "not checked, because the remote does not have the namespace yet";
+        let mut findings = vec![
+            Checked::new(None, "produce", (Grade::Warning, untried.into())),
+            client.check_ttl(there).await,
+            client.check_quota(there).await,
+            client.check_inactivity(there).await,
+            Box::pin(client.check_subscriptions(there, (source, topic))).await,
+            client.check_message_ids(there, source, topic).await,
+        ];
+        findings.extend(client.check_delivery_delay(there).await);
+        for finding in &mut findings {
+            finding.topic = Some(topic.into());
+        }
+        findings
+    }
+
     fn check_boxed<'a>(
         &'a self,
         source: &'a PulsarSource,
@@ -162,6 +182,7 @@ impl PulsarTarget {
             let mut findings =
                 Vec::from_iter(self.client.check(&needs).await.into_iter().map(Checked::from));
             findings.extend(self.client.check_seek_by_time().await);
+            findings.push(self.client.check_defaults(source).await);
             findings.extend(self.client.check_message_size(source, None).await);
             let mut plans = Vec::new();
             for Needs { topic, .. } in &needs {
@@ -208,6 +229,7 @@ impl PulsarTarget {
                 findings.extend(self.client.check_delivery_delay(topic).await);
                 findings.push(self.client.check_quota(topic).await);
                 findings.push(self.client.check_inactivity(topic).await);
+                findings.push(self.client.check_message_ids(topic, source, at_source).await);
             }
             for finding in &mut findings {
                 finding.topic = finding.topic.as_deref().map(|it| self.names.revert(it));

@@ -87,6 +87,7 @@ struct Last {
     /// A subscription that is ahead at the remote.
     warning: Option<String>,
     notices: Vec<&'static str>,
+    repeats: Vec<String>,
     /// When it found that the remote keeps a backlog only for some time.
     expiry_checked: Option<std::time::Instant>,
 }
@@ -456,6 +457,17 @@ impl Replication {
     #[doc(hidden)]
     pub fn notices(&self) -> Vec<&'static str> {
         self.0.state.borrow().last.notices.clone()
+    }
+
+    /// What the subscriptions of a restore may get again.
+    #[doc(hidden)]
+    pub fn repeats(&self) -> Vec<String> {
+        self.0.state.borrow().last.repeats.clone()
+    }
+
+    #[cfg(feature = "pulsar")]
+    pub(super) fn set_repeats(&self, repeats: Vec<String>) {
+        self.0.state.send_modify(|state| state.last.repeats = repeats);
     }
 
     pub(super) fn add_notice(&self, notice: &'static str) {

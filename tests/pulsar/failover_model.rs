@@ -56,6 +56,9 @@ struct Model {
     /// The entry that it has acknowledged out of order, now and at the last poll.
     single: [Option<usize>; 2],
     has_singles: bool,
+    /// The first entries of both topics, which an earlier cut-over has moved from the remote. The source
+    /// trims them once they are consumed.
+    handed_over: usize,
     acked: BTreeSet<usize>,
     machine: Option<Machine>,
     cumulative: Option<usize>,
@@ -98,6 +101,7 @@ impl Model {
             polled,
             single: [None; 2],
             has_singles: false,
+            handed_over: 0,
             acked,
             machine,
             cumulative,
@@ -138,11 +142,16 @@ impl Model {
         let individual = Vec::from_iter(self.single[1].iter().map(range));
         machine.on_individual(individual.clone(), individual);
         machine.on_cursor(acked);
+        let handed_over = (0..self.handed_over).map(|index| range(&index)).collect();
+        machine.on_handed_over(handed_over, place(self.handed_over));
         let source = &self.source[..self.polled.1];
         for (side, log, other) in
             [(Side::Remote, &*self.remote, &*self.source), (Side::Source, source, &*self.remote)]
         {
             for (index, message) in log.iter().enumerate() {
+                if side == Side::Source && index < self.handed_over.min(self.consumed) {
+                    continue;
+                }
                 let is_copy = matches!(message, Message::West(_)) == (side == Side::Remote);
                 let origin = other.iter().position(|it| it == message).filter(|_| is_copy);
                 let (Message::West(number) | Message::East(number)) = *message else { continue };
@@ -299,6 +308,17 @@ fn thorough_individual_acknowledgements_are_carried_and_do_not_make_the_remote_a
         [([2, 1], 1), ([3, 1], 0)]
             .map(|(limits, faults)| Model { has_singles: true, ..Model::new(9, limits, faults) }),
     );
+}
+
+#[test]
+fn move_back_acknowledges_the_trimmed_messages_and_no_others() {
+    let moved = vec![Message::East(0), Message::East(1), Message::East(2)];
+    check([9, 1].map(|runs_max| Model {
+        source: moved.clone(),
+        remote: moved.clone(),
+        handed_over: 3,
+        ..Model::new(runs_max, [1, 4], 0)
+    }));
 }
 
 #[test]

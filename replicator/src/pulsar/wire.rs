@@ -18,7 +18,7 @@ use prost::Message as _;
 
 use self::commands::Envelope;
 pub use self::commands::*;
-pub(super) use self::extensions::{leading_has_ack_set, leading_mark_delete};
+pub(super) use self::extensions::{AckSet, leading_ack_set, leading_mark_delete};
 
 /// What a broker takes beyond its largest message, for the command and the metadata.
 pub const PADDING_BYTES: usize = 10 << 10;

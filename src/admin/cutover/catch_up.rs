@@ -47,6 +47,12 @@ impl Run<'_> {
             && has_flags;
         while let Some(it) = anchor.as_ref().filter(|it| it.owner.is_some() || is_finished) {
             if facts.source.state.is_replicated(it.place, it.backlog) {
+                // An idle replication does not notice that the remote has deleted an inactive topic.
+                if facts.remote == RemoteTopic::Missing {
+                    self.client
+                        .revive(&facts.remote_topic, self.partition_count(topic).await?)
+                        .await?;
+                }
                 let copied = self.client.copy_schemas(&self.remote.topic_name(topic)).await;
                 let failure =
                     copied.err().map(|it| format!("cannot copy the topic's schemas: {it}"));

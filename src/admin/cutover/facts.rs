@@ -33,6 +33,10 @@ pub(super) struct Facts {
     pub(super) comparison: Option<Report>,
     /// In the partition counts, the schemas and the like.
     pub(super) differences: Vec<String>,
+    /// Those of a compacted topic that a table view at the remote has otherwise.
+    pub(super) differing_keys: u64,
+    /// After so many seconds without a producer, the remote deletes the topic.
+    pub(super) inactive_lifetime: Option<u64>,
     pub(super) threats: Vec<Threat>,
     /// The error that has ended the examination.
     pub(super) failure: Option<Error>,

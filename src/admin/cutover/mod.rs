@@ -14,6 +14,7 @@ use std::sync::OnceLock;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use georepl_replicator::pulsar::Grade;
 use georepl_replicator::pulsar::policies::{PolicyFinding, PolicyOutcome};
 use tokio::sync::Semaphore;
 use wildmatch::WildMatch;
@@ -30,10 +31,9 @@ use crate::manager::{PolicySync, Remote};
 
 /// Each comparison has its own window of entries in memory.
 const CONCURRENT_COMPARISONS: usize = 4;
-const NOT_CARRIED: [&str; 5] = [
+const NOT_CARRIED: [&str; 4] = [
     "message IDs",
     "producers' sequence IDs",
-    "acknowledgements of a part of a batch",
     "redelivery counts",
     "non-persistent topics, functions and connectors",
 ];
@@ -199,6 +199,10 @@ impl Admin {
         }
         if topics.is_empty() {
             found.warnings = unselected::deleted(run, &names).await;
+        }
+        let defaults = run.client.check_defaults(run.source).await;
+        if defaults.grade != Grade::Ok {
+            found.warnings.push(defaults.detail);
         }
         self.carry_policies(run, topics, found).await;
         let left_behind = unselected::left_behind(run, &names, &found.policies()).await?;

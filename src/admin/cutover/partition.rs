@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use georepl_replicator::pulsar::failover::{SubscriptionSync, Subscriptions};
+use georepl_replicator::pulsar::failover::{Compaction, SubscriptionSync, Subscriptions};
 use georepl_replicator::pulsar::policies::{Policies, Resource, TERMINATED};
-use georepl_replicator::pulsar::source::{AnchorState, CursorError};
+use georepl_replicator::pulsar::source::{AnchorState, Begin, CursorError};
 use georepl_replicator::pulsar::{PulsarRemote, PulsarSource, Threat, partition_of};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -15,13 +15,16 @@ use tokio::time::Instant;
 use super::comparison;
 use super::facts::{Anchor, Exclusion, Facts, RemoteTopic, Replication, SourceState, Survey};
 use super::implied::Flags;
-use super::report::CutoverOptions;
+use super::report::{BlockerReason, CutoverOptions};
 use super::verdict::{Request, Verdict, decide};
 use crate::admin::Admin;
-use crate::error::Error;
+use crate::error::{Error, ErrorKind};
 use crate::manager::{Handover, Remote, Retries};
 use crate::source::RunOptions;
 use crate::source::pulsar::{Notes, describe_gap};
+
+/// How often a handover is repeated after the cut-over itself has changed a topic.
+const CORRECTIONS_MAX: usize = 2;
 
 /// What the partitions of one cut-over share.
 pub(super) struct Run<'a> {
@@ -75,11 +78,22 @@ impl Run<'_> {
             let mut facts =
                 Facts { topic: topic.clone(), remote_topic, baseline, ..Facts::default() };
             facts.failure = Box::pin(self.collect(&mut facts)).await.err();
+            if self.has_vanished(&facts).await {
+                facts.failure =
+                    facts.failure.map(|error| Error::new(ErrorKind::Unreachable, error));
+            }
             if !retries.follow(facts.failure.as_ref()).await {
                 return Partition { verdict: self.decide(&facts), facts };
             }
             baseline = facts.baseline;
         }
+    }
+
+    /// Whether the examination has failed because the remote has deleted an inactive topic meanwhile.
+    async fn has_vanished(&self, facts: &Facts) -> bool {
+        facts.failure.is_some()
+            && facts.is_copied()
+            && self.remote_topic(facts).await == Ok(RemoteTopic::Missing)
     }
 
     /// Checks that the source is still as it was examined. If it `terminates`, it does so before and after that.
@@ -170,11 +184,19 @@ impl Run<'_> {
 
         facts.remote = self.remote_topic(facts).await?;
         let anchor = Box::pin(self.replicate(facts, anchor)).await?;
-        Box::pin(self.hand_over(facts, subscriptions, anchor.as_ref())).await?;
+        Box::pin(self.hand_over(facts, &mut subscriptions, anchor.as_ref())).await?;
+        for _ in 0..CORRECTIONS_MAX {
+            let has_compacted = self.compact_evenly(facts).await?;
+            if !self.has_dropped_markers(facts, &mut subscriptions).await? && !has_compacted {
+                break;
+            }
+            Box::pin(self.hand_over(facts, &mut subscriptions, anchor.as_ref())).await?;
+        }
         // Only a replication creates a missing topic.
         let has_topic = facts.remote != RemoteTopic::Missing || !self.options.dry_run;
         if facts.is_copied() && has_topic {
             Box::pin(self.compare(facts)).await?;
+            Box::pin(self.compare_table(facts)).await?;
             self.find_threats(facts).await?;
         }
         Ok(())
@@ -196,6 +218,10 @@ impl Run<'_> {
         if let Some(anchor) = anchor {
             let earlier = RunOptions::of(&anchor.progress).topic;
             return Ok(earlier.filter(|name| *name != facts.remote_topic).map(Exclusion::MappedTo));
+        }
+        match Box::pin(self.source.admit(&facts.topic, self.remote.name(), &Begin::Latest)).await {
+            Err(CursorError::Refused(refusal)) => return Ok(Some(Exclusion::Unsupported(refusal))),
+            admitted => admitted?,
         }
         if self.has_other_map.load(Ordering::Relaxed) {
             return Ok(Some(Exclusion::NewUnderOtherMap));
@@ -267,7 +293,7 @@ impl Run<'_> {
     async fn hand_over(
         &self,
         facts: &mut Facts,
-        mut subscriptions: Subscriptions,
+        subscriptions: &mut Subscriptions,
         anchor: Option<&AnchorState>,
     ) -> Result<(), Error> {
         // Only a replication creates an unused partition.
@@ -275,18 +301,89 @@ impl Run<'_> {
             return Ok(());
         }
         let positions = subscriptions.positions().await?;
-        facts.is_compacted = positions.is_compacted;
+        facts.is_compacted = positions.has_compactor;
         let sync = self.sync(facts).two_way(self.source, &facts.topic, self.remote.name());
         let globs = &self.remote.subscriptions;
-        facts.handover =
-            Some(Handover::run(sync, positions, globs, anchor, self.options.dry_run).await?);
+        facts.handover = Some(
+            Handover::run(
+                sync,
+                positions,
+                globs,
+                anchor,
+                &facts.source.clients,
+                self.options.dry_run,
+            )
+            .await?,
+        );
         Ok(())
+    }
+
+    /// Compacts both sides up to their ends, if a backlog needs that. Returns whether it has.
+    async fn compact_evenly(&self, facts: &Facts) -> Result<bool, Error> {
+        let Some(Handover { settlement, .. }) = &facts.handover else { return Ok(false) };
+        let is_needed = settlement.subscriptions.values().any(|it| it.is_compacted_unevenly);
+        if !is_needed || self.options.dry_run || !self.is_at_rest(facts) {
+            return Ok(false);
+        }
+        let compaction = self.compaction(facts);
+        if settlement.has_uncompacted && !compaction.hasten_source().await? {
+            return Ok(false);
+        }
+        compaction.compact_remote().await?;
+        Ok(true)
+    }
+
+    /// A broker acknowledges the markers and aborted messages in a backlog that georepl receives. Returns
+    /// whether a backlog has changed, and makes the new state the one that the next handover must match.
+    async fn has_dropped_markers(
+        &self,
+        facts: &mut Facts,
+        subscriptions: &mut Subscriptions,
+    ) -> Result<bool, Error> {
+        if !facts.handover.as_ref().is_some_and(|it| it.settlement.has_received) {
+            return Ok(false);
+        }
+        let now = SourceState::of(&subscriptions.positions().await?).backlogs;
+        let Some(baseline) = facts.baseline.as_mut().filter(|it| it.backlogs != now) else {
+            return Ok(false);
+        };
+        baseline.backlogs = now;
+        Ok(true)
+    }
+
+    async fn compare_table(&self, facts: &mut Facts) -> Result<(), Error> {
+        if !facts.is_compacted || !self.is_at_rest(facts) {
+            return Ok(());
+        }
+        let compaction = self.compaction(facts);
+        if !self.options.dry_run {
+            compaction.keep_keys().await?;
+        }
+        let _turn = self.comparisons.acquire().await;
+        facts.differing_keys = compaction.differing_keys().await?;
+        Ok(())
+    }
+
+    /// Whether the remote has everything, and no producer blocks the switch.
+    fn is_at_rest(&self, facts: &Facts) -> bool {
+        let is_accepted = self.options.accept.contains(&BlockerReason::ProducerConnected);
+        facts.is_copied() && (facts.source.clients.producers.is_empty() || is_accepted)
+    }
+
+    fn compaction(&self, facts: &Facts) -> Compaction {
+        Compaction::new(self.source, &facts.topic, self.client, &facts.remote_topic)
+    }
+
+    /// Of the source's topic that has this partition, or 0.
+    pub(super) async fn partition_count(&self, topic: &str) -> Result<u32, Error> {
+        let root = partition_of(topic).map_or(topic, |(root, _)| root);
+        Ok(self.source.partitions(root).await?.unwrap_or(0))
     }
 
     async fn compare(&self, facts: &mut Facts) -> Result<(), Error> {
         let topic = &*facts.topic;
         let root = partition_of(topic).map_or(topic, |it| it.0);
-        let count = self.source.partitions(root).await?.unwrap_or(0);
+        let count = self.partition_count(topic).await?;
         // The replication of a new partition may not have raised it yet.
         if count > 0 && !self.options.dry_run {
             self.client.grow_topic(&self.remote.topic_name(root), count).await?;
@@ -315,6 +412,7 @@ impl Run<'_> {
             false => verdict.evidence.subscriptions.iter().map(|it| &*it.subscription).collect(),
         };
         facts.threats = self.client.threats(&facts.remote_topic, &names).await?;
+        facts.inactive_lifetime = self.client.inactive_lifetime(&facts.remote_topic).await?;
         // The subscriptions have been idle at the remote since the copy began.
         if facts.threats.contains(&Threat::IdleExpiry) && !self.options.dry_run {
             self.sync(facts).mark_active().await?;

@@ -1,8 +1,8 @@
 //! Turns the facts about a partition into its counts, blockers and warnings. It does no I/O.
 
 use georepl_cursor::Place;
-use georepl_replicator::pulsar::Threat;
-use georepl_replicator::pulsar::failover::Failover;
+use georepl_replicator::pulsar::failover::{Compaction, Failover, Settled};
+use georepl_replicator::pulsar::{PulsarRemote, Threat};
 use wildmatch::WildMatch;
 
 use super::facts::{Exclusion, Facts, RemoteTopic, Replication, Survey};
@@ -193,16 +193,31 @@ impl Judge<'_> {
 
     fn subscriptions(&mut self) {
         if self.facts.is_compacted && !self.request.carries_policies {
-            self.warn(
-                "it is compacted; without --policies, compact it at the remote too, or its keys \
-                 vanish there",
-            );
+            self.warn(Compaction::NEEDS_THRESHOLD);
         }
         let Some(handover) = &self.facts.handover else { return };
-        let Handover { costs, unselected, clients, .. } = handover;
+        let Handover { costs, unselected, clients, settlement, .. } = handover;
         for (backlog, cost) in costs {
             self.remote_consumers(&cost.subscription, &clients.consumers);
-            self.cost(*backlog, cost);
+            let settled =
+                settlement.subscriptions.get(&cost.subscription).cloned().unwrap_or_default();
+            self.cost(*backlog, cost, &settled);
+            self.messages(&cost.subscription, &settled);
+        }
+        if settlement.subscriptions.values().any(|it| it.partial_batches > it.repeated_batches) {
+            self.warn(
+                "it has partly acknowledged batches; Pulsar forgets those acknowledgements when it \
+                 unloads a topic, in either cluster, so start the consumers soon",
+            );
+        }
+        if settlement.has_lower_ids {
+            self.warn(PulsarRemote::LOWER_IDS);
+        }
+        if settlement.is_unrecorded {
+            self.warn(
+                "the role may not set a topic property at the remote, so a move back may not know \
+                 what was consumed there; make it an administrator of the tenant",
+            );
         }
         for name in unselected {
             self.warn(format!("the subscription {name} is not selected"));
@@ -224,7 +239,7 @@ impl Judge<'_> {
         }
     }
 
-    fn cost(&mut self, backlog: u64, cost: &Failover) {
+    fn cost(&mut self, backlog: u64, cost: &Failover, settled: &Settled) {
         let Failover { subscription: ref name, would_lose, would_repeat, .. } = *cost;
         let lost = format!("the remote would not deliver {would_lose} entries of its backlog");
         match Shortfall::of(cost) {
@@ -261,12 +276,61 @@ impl Judge<'_> {
             }
             self.block_subscription(name, Reason::WouldRepeat, detail);
         }
+        let would_repeat =
+            would_repeat + settled.repeated_batches + settled.history + settled.strays;
         let evidence =
             SubscriptionEvidence { subscription: name.clone(), backlog, would_lose, would_repeat };
         self.verdict.evidence.subscriptions.push(evidence);
     }
 
+    /// What the remote would deliver otherwise although it has the same entries in the backlog.
+    fn messages(&mut self, name: &str, settled: &Settled) {
+        let Settled { repeated_batches, history, strays, .. } = *settled;
+        let mut repeats = Vec::from_iter(settled.exceeded_limit.clone());
+        if repeated_batches > 0 {
+            let remedy = match self.request.is_dry {
+                true => "a run without --dry-run carries those acknowledgements",
+                false => "set acknowledgmentAtBatchIndexLevelEnabled=true in the remote's brokers",
+            };
+            repeats.push(format!(
+                "the remote would deliver {repeated_batches} batches with their acknowledged messages; {remedy}"
+            ));
+        }
+        if history > 0 {
+            repeats.push(format!(
+                "the remote would deliver {history} entries of the compacted history, which the source \
+                 delivers only with readCompacted; accept this for such a consumer, or let it \
+                 acknowledge one more message at the source"
+            ));
+        }
+        if settled.is_compacted_unevenly {
+            repeats.push(
+                "only one cluster has compacted a part of its backlog, so readCompacted would deliver \
+                 other values; run pulsar-admin topics compact at the source".into(),
+            );
+        }
+        if strays > 0 {
+            repeats.push(format!(
+                "the remote would also deliver {strays} earlier entries that the source does not have, \
+                 and that it may have consumed there; skip them at the remote unless they are new to it"
+            ));
+        }
+        for detail in repeats {
+            self.block_subscription(name, Reason::WouldRepeat, detail);
+        }
+        if let Some(cause) = &settled.unread_batches {
+            let detail = format!("cannot compare its partly acknowledged batches: {cause}");
+            self.block_subscription(name, Reason::Unchecked, detail);
+        }
+    }
+
     fn content(&mut self) {
+        if let keys @ 1.. = self.facts.differing_keys {
+            self.block(
+                Reason::Differs,
+                format!("a table view at the remote would differ in {keys} keys"),
+            );
+        }
         if let Some(report) = &self.facts.comparison {
             if let faults @ 1.. = report.faults() {
                 let Request { source, remote, .. } = self.request;
@@ -289,6 +353,12 @@ impl Judge<'_> {
     }
 
     fn threats(&mut self) {
+        if let Some(seconds) = self.facts.inactive_lifetime {
+            self.warn(format!(
+                "the remote deletes it as inactive after {seconds} s without a producer, with its schema \
+                 and grants; start its applications in time, or disable deleteWhileInactive there"
+            ));
+        }
         for threat in &self.facts.threats {
             match threat {
                 Threat::Backlog(cause) => self.block(Reason::WouldLose, cause),

@@ -173,11 +173,12 @@ impl<'a> Group<'a> {
     pub(super) fn warnings(&self) -> Vec<String> {
         let mut topics = BTreeMap::<_, Vec<_>>::new();
         for replication in self.started() {
-            for notice in replication.notices() {
+            let notices = replication.notices().into_iter().map(String::from);
+            for notice in notices.chain(replication.repeats()) {
                 topics.entry(notice).or_default().push(replication.topic());
             }
         }
-        let describe = |(notice, topics): (&str, Vec<&str>)| match topics.len() {
+        let describe = |(notice, topics): (String, Vec<&str>)| match topics.len() {
             1 => format!("{}: {notice}", topics[0]),
             count => format!("{} and {} more topics: {notice}", topics[0], count - 1),
         };

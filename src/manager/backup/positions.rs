@@ -32,6 +32,10 @@ pub struct SubscriptionPositions {
     pub(crate) source_topic: Option<String>,
     pub(crate) topic: TopicStart,
     pub(crate) subscriptions: BTreeMap<String, Synced>,
+    /// By subscription, the ranges that it has acknowledged after its mark-delete position. A name is
+    /// absent if they were not stored.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) acked: BTreeMap<String, Vec<[(u64, u64); 2]>>,
     /// The ledger, and the entries in it, up to which the topic is backed up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) replicated: Option<(u64, u64)>,
@@ -93,6 +97,7 @@ impl SubscriptionPositions {
             source_topic: None,
             topic,
             subscriptions,
+            acked: BTreeMap::new(),
             replicated,
             awaited: None,
             partitions,
@@ -140,6 +145,15 @@ impl SubscriptionPositions {
         }
     }
 
+    /// `None` if the topic had no such subscription.
+    pub(crate) fn has_consumed(&self, subscription: &str, entry: Position) -> Option<bool> {
+        let place = Place::before(entry);
+        let ranges = self.acked.get(subscription).map_or(&[][..], Vec::as_slice);
+        let next = ranges.get(ranges.partition_point(|[_, end]| place_of(*end) <= place));
+        let is_in_range = next.is_some_and(|[start, _]| place_of(*start) <= place);
+        Some(self.subscriptions.get(subscription)?.through > Some(place) || is_in_range)
+    }
+
     pub(crate) fn is_of_copy(&self) -> bool {
         self.entries.is_some()
     }
@@ -168,6 +182,8 @@ impl SubscriptionPositions {
         let Some(mut stored) = stored else { return };
         let kept = unselected.iter().filter_map(|name| stored.subscriptions.get_key_value(name));
         self.subscriptions.extend(kept.map(|(name, it)| (name.clone(), it.clone())));
+        self.acked
+            .extend(stored.acked.clone().into_iter().filter(|(name, _)| unselected.contains(name)));
         self.earlier = std::mem::take(&mut stored.earlier);
         if self.topic.is_later_than(&stored.topic) {
             self.earlier.truncate(EARLIER_MAX - 1);
@@ -292,12 +308,15 @@ mod tests {
 
     #[test]
     fn optional_fields_are_stable() {
-        let stored = r#"{"format":1,"cluster":"west","source_topic":"t","topic":{"created_ms":1},"subscriptions":{"a":{"through":"3:1","missing":2,"problem":"p"}},"replicated":[3,4],"awaited":[3,9],"partitions":2,"lacks":"l","failed_in":{"created_ms":2},"is_empty":true,"unsent":[3,2],"incarnation":1,"entries":4,"total":6,"is_compacted":true,"indirect":true}"#;
+        let stored = r#"{"format":1,"cluster":"west","source_topic":"t","topic":{"created_ms":1},"subscriptions":{"a":{"through":"3:1","missing":2,"problem":"p"}},"acked":{"a":[[[3,3],[3,5]]]},"replicated":[3,4],"awaited":[3,9],"partitions":2,"lacks":"l","failed_in":{"created_ms":2},"is_empty":true,"unsent":[3,2],"incarnation":1,"entries":4,"total":6,"is_compacted":true,"indirect":true}"#;
         let read = SubscriptionPositions::decode(stored.as_bytes()).unwrap();
         assert_eq!(
             (read.replicated, read.awaited, read.partitions),
             (Some((3, 4)), Some((3, 9)), Some(2))
         );
+        let consumed = ["3:1", "3:2", "3:3", "3:4", "3:5"]
+            .map(|it| read.has_consumed("a", it.parse().unwrap()));
+        assert_eq!(consumed, [true, false, true, true, false].map(Some));
         assert_eq!(serde_json::to_string(&read).unwrap(), stored);
     }
 

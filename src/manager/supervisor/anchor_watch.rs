@@ -3,16 +3,19 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use georepl_replicator::pulsar::PulsarCursor;
+use georepl_replicator::pulsar::{PulsarCursor, PulsarSource};
 use georepl_replicator::source::LogSource;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::manager::Cause;
 use crate::manager::job::Job;
 use crate::manager::replication::Evicted;
-use crate::source::pulsar::{Notes, clear_stall, describe_evicted, describe_gap, record_stall};
+use crate::source::pulsar::{
+    NOTICES, Notes, clear_stall, describe_evicted, describe_gap, record_stall,
+};
 
 pub(super) const BACKLOG_INTERVAL: Duration = Duration::from_secs(5);
+const SURVEYS_PER_QUOTA_CHECK: u32 = 2;
 const TRANSACTION_OPEN: &str = "transaction-open";
 
 /// A note that it cannot store closes the cursor, which reports that.
@@ -54,6 +57,30 @@ impl AnchorWatch<'_> {
                 () = cursor.has_withheld() => {}
             }
             self.report();
+        }
+    }
+
+    /// Warns before the anchor's backlog reaches a quota that blocks the source's producers.
+    pub(super) async fn quota(self, source: &PulsarSource) -> Infallible {
+        let Self { job, cursor } = self;
+        let (topic, remote) = job.link();
+        let mut alarm = None;
+        loop {
+            let end = cursor.acknowledged().plus(cursor.backlog());
+            sleep(source.survey_interval() * SURVEYS_PER_QUOTA_CHECK).await;
+            let keeps_up = cursor.acknowledged() >= end && alarm.is_none();
+            if keeps_up {
+                continue;
+            }
+            match Box::pin(source.quota_warning(topic, cursor.place())).await {
+                Ok(Some(warning)) if alarm.is_none() => {
+                    tracing::warn!(target: NOTICES, topic, remote, "{warning}");
+                    alarm = Some(QuotaAlarm::raise());
+                }
+                Ok(None) => alarm = None,
+                // The cursor reports a source that does not respond.
+                Ok(Some(_)) | Err(_) => {}
+            }
         }
     }
 
@@ -109,5 +136,22 @@ impl AnchorWatch<'_> {
                 job.log_notice(&cause);
             }
         }
+    }
+}
+
+/// Counts one anchor in the gauge for as long as it exists.
+struct QuotaAlarm(metrics::Gauge);
+
+impl QuotaAlarm {
+    fn raise() -> Self {
+        let gauge = metrics::gauge!("georepl_source_anchors_near_quota");
+        gauge.increment(1);
+        Self(gauge)
+    }
+}
+
+impl Drop for QuotaAlarm {
+    fn drop(&mut self) {
+        self.0.decrement(1);
     }
 }

@@ -78,6 +78,14 @@ impl<'a> PulsarAttempt<'a> {
             }
             Err(error) => return self.source_failed(error),
         };
+        tokio::select! {
+            next = Box::pin(self.own(cursor.clone())) => next,
+            never = self.watch(&cursor).quota(self.source) => match never {},
+        }
+    }
+
+    async fn own(&self, cursor: Arc<PulsarCursor>) -> Next {
+        let replication = &self.job.replication;
         let started = tokio::select! {
             biased;
             () = replication.stop_requested() => Err(STOPPED),

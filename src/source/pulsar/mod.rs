@@ -4,7 +4,7 @@ mod anchor;
 mod notes;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::SystemTime;
 
 use async_trait::async_trait;
@@ -38,6 +38,16 @@ pub(crate) const ORIGIN: Place = Place { ledger: LedgerId(0), entries: 0 };
 const ACCEPTED_GAP: [(bool, &str); 2] =
     [(false, ", and accepted a possible gap"), (true, ", and accepted a gap")];
 const CONCURRENT_LISTINGS: usize = 8;
+/// Every command prints the warnings of this log target.
+pub(crate) const NOTICES: &str = "georepl::source::notices";
+/// Their copies would corrupt the state of the remote's workers, and fence their leader.
+const WORKER_TOPICS: [&str; 3] = [
+    "persistent://public/functions/assignments",
+    "persistent://public/functions/coordinate",
+    "persistent://public/functions/metadata",
+];
+const WORKER_TOPICS_NOTE: &str = "wildcards leave out the function workers' own topics in \
+    public/functions; deploy the functions at the remote instead";
 
 pub(crate) struct ClusterSource(pub(crate) Arc<PulsarSource>);
 
@@ -88,6 +98,13 @@ impl TopicSource for ClusterSource {
     async fn inspect(&self, topic: &str, depth: Depth) -> Result<TopicRecord, Error> {
         let TopicState { ledgers, anchors, entries, bytes, .. } = self.0.inspect(topic).await?;
         let replaced = self.0.refuse_scalable(topic).await.err().map(Error::from);
+        let behind = anchors.values().filter(|anchor| anchor.backlog > 0);
+        let warning = match behind.map(|anchor| anchor.place).min() {
+            Some(oldest) if depth == Depth::Everything => {
+                Box::pin(self.0.quota_warning(topic, oldest)).await?
+            }
+            _ => None,
+        };
         let mut replications = BTreeMap::new();
         for (remote, anchor) in anchors {
             let evicted = Some(evicted(&anchor)).filter(|it| *it > 0);
@@ -121,6 +138,7 @@ impl TopicSource for ClusterSource {
                     .collect(),
                 ..ReplicationRecord::default()
             };
+
             let globs = &record.options.subscriptions;
             if depth == Depth::Everything && !(notes.subscriptions.is_empty() && globs.is_empty()) {
                 let unchecked = progress.loss.map_or(notes.unsynced, |_| Some(ORIGIN));
@@ -131,7 +149,7 @@ impl TopicSource for ClusterSource {
             replications.insert(remote, record);
         }
         let state = "LedgerOpened".to_owned();
-        Ok(TopicRecord { state, entries, bytes, replications, ..TopicRecord::default() })
+        Ok(TopicRecord { state, entries, bytes, replications, warning, ..TopicRecord::default() })
     }
 
     async fn oldest_ms(&self, (topic, remote): Link<'_>) -> Option<u64> {
@@ -217,6 +235,9 @@ impl TopicSource for ClusterSource {
             backlog,
             ..CursorMove::default()
         };
+        if to < from {
+            Box::pin(source.admit_seek(topic, to)).await?;
+        }
         guard(&report, mode)?;
         if !mode.applies() || (!is_seek && report.skipped == 0 && anchor.gap.is_none()) {
             return Ok(report);
@@ -365,6 +386,13 @@ async fn list(source: &PulsarSource, patterns: &[Pattern]) -> Result<Vec<String>
     let mut topics: Vec<String> =
         listings.buffer_unordered(CONCURRENT_LISTINGS).try_concat().await?;
     topics.retain(|topic| patterns.iter().any(|pattern| pattern.matches(topic)));
+    let is_named = |topic: &String| patterns.iter().any(|pattern| pattern.full_glob() == *topic);
+    let of_workers =
+        topics.extract_if(.., |it| WORKER_TOPICS.contains(&it.as_str()) && !is_named(it));
+    if of_workers.count() > 0 {
+        static NOTED: Once = Once::new();
+        NOTED.call_once(|| tracing::warn!(target: NOTICES, "{WORKER_TOPICS_NOTE}"));
+    }
     topics.sort();
     Ok(topics)
 }

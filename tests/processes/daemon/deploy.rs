@@ -44,7 +44,8 @@ fn dashboard_and_alerts_use_exported_metrics_and_labels_are_escaped() {
         assert!(metric_names(&file).len() > 10);
         // The tests of certificates and of a Pulsar source see these.
         let elsewhere = metric_names(
-            "georepl_certificate_expiry_timestamp_seconds georepl_source_gaps_total georepl_source_filtered_total",
+            "georepl_certificate_expiry_timestamp_seconds georepl_source_gaps_total georepl_source_filtered_total \
+             georepl_source_anchors_near_quota",
         );
         assert_eq!(&(&metric_names(&file) - &exported) - &elsewhere, BTreeSet::new());
     }

@@ -4,6 +4,7 @@ use futures::TryStreamExt;
 use georepl_cursor::Place;
 
 use crate::message::{Frame, unix_time_ms};
+use crate::partition::partition_of;
 use crate::pulsar::client::admin::{
     Policy, Quota, Quotas, Retention, SubscriptionStats, TopicStats,
 };
@@ -110,6 +111,27 @@ impl PulsarRemote {
                 |it: Frame| it.facts().is_ok_and(|it| Provenance::of(&it, sender).is_sent());
             Place::after(at) > from && Frame::parse(entry).is_ok_and(is_copy)
         }))
+    }
+
+    /// After how many seconds without a producer the broker deletes the topic with its schema, grants
+    /// and subscriptions. A partition without subscriptions loses nothing by that.
+    #[doc(hidden)]
+    pub async fn inactive_lifetime(&self, topic: &str) -> Result<Option<u64>, PulsarError> {
+        let admin = self.cluster.limited_admin();
+        let policies = admin.policies(topic);
+        let policy = policies.inactivity().await?.if_set().filter(|policy| policy.deletes);
+        let Some(policy) = policy.filter(|it| it.when_caught_up || partition_of(topic).is_none())
+        else {
+            return Ok(None);
+        };
+        let stats = admin.stats(topic).await?;
+        let is_subscribed = stats.durable().any(|(_, it)| it.has_backlog || !policy.when_caught_up);
+        if is_subscribed {
+            return Ok(None);
+        }
+        let is_retained = !stats.is_empty()
+            && policies.retention().await?.if_set().is_some_and(|it| it.minutes != 0);
+        Ok((!is_retained).then_some(policy.after_seconds))
     }
 
     /// The [`threats`](Self::threats), by their severity.

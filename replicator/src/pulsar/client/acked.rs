@@ -53,6 +53,17 @@ impl Acked {
         parts
     }
 
+    /// The parts of a range within one ledger that are not acknowledged.
+    pub(crate) fn open_parts(&self, range: Range<Place>) -> Vec<Range<Place>> {
+        let start = range.start;
+        let at = |index| Place { entries: start.entries + index, ..start };
+        let parts = self.divide(start, range.end.entries - start.entries).into_iter();
+        parts
+            .filter(|(_, is_acked)| !is_acked)
+            .map(|(part, _)| at(part.start)..at(part.end))
+            .collect()
+    }
+
     pub(crate) fn contains(&self, entry: Position) -> bool {
         self.skip(Place::before(entry)) > Place::before(entry)
     }

@@ -35,8 +35,8 @@ pub(crate) struct Route {
 /// What a producer or a reader hears.
 pub(crate) enum Heard {
     Receipt(wire::SendReceipt),
-    /// With whether the subscription has acknowledged a part of the batch.
-    Message(wire::MessageId, Bytes, bool),
+    /// With the open messages of a partly acknowledged batch.
+    Message(wire::MessageId, Bytes, Option<Box<wire::AckSet>>),
     Other(Box<Command>),
     Ended(Box<PulsarError>),
 }
@@ -405,7 +405,7 @@ impl Shared {
             }
             buffer.advance(buffer.len() - left.len());
             let mark_delete = wire::leading_mark_delete(buffer);
-            let has_ack_set = wire::leading_has_ack_set(buffer);
+            let ack_set = wire::leading_ack_set(buffer);
             let Some(Packet { command, message }) = take(buffer, bytes_max, &self.route.address)?
             else {
                 return Ok(());
@@ -416,7 +416,7 @@ impl Shared {
                     news.push((receipt.producer_id, Heard::Receipt(receipt)));
                 }
                 Command::Message(wire::Message { consumer_id, message_id }) => {
-                    news.push((consumer_id, Heard::Message(message_id, message, has_ack_set)));
+                    news.push((consumer_id, Heard::Message(message_id, message, ack_set)));
                 }
                 Command::SendError(wire::SendError { producer_id: id, .. })
                 | Command::CloseProducer(wire::CloseProducer { producer_id: id, .. })

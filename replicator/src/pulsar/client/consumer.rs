@@ -77,6 +77,11 @@ impl Seat {
         self.connection.post(Packets::ack(self.id, false, entries, &[]));
     }
 
+    /// The broker sends no response. It ignores this without `acknowledgmentAtBatchIndexLevelEnabled`.
+    pub(crate) fn ack_part(&self, batch: MessageId, open: &wire::AckSet) {
+        self.connection.post(Packets::ack_part(self.id, batch, open));
+    }
+
     /// The topic's last deliverable entry, and the subscription's mark-delete position.
     pub(crate) async fn positions(&self) -> Result<(MessageId, Option<MessageId>), PulsarError> {
         let request =

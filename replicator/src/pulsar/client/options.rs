@@ -19,6 +19,9 @@ pub struct PulsarOptions {
     /// For a source: skips the messages that the broker's entry filters keep from georepl's reader, instead of stopping at
     /// them. Default false.
     pub accept_filtered: bool,
+    /// For a source: creates or moves an anchor although its backlog nearly fills a quota that blocks the
+    /// source's producers. Default false.
+    pub accept_quota: bool,
     /// For a source that reads from its bookies: takes the brokers' `brokerEntryPayloadProcessors` to be empty if the role may
     /// not read that setting. Otherwise the broker serves everything for such a role. Default false.
     pub assume_no_payload_processors: bool,
@@ -39,6 +42,7 @@ impl Default for PulsarOptions {
             subscription_prefix: None,
             listener: None,
             accept_filtered: false,
+            accept_quota: false,
             assume_no_payload_processors: false,
             trust_name: false,
             connections: const { NonZeroU16::new(64).unwrap() },

@@ -29,6 +29,10 @@ pub(super) struct Audit {
     pub(super) first: Option<Position>,
     /// The remote still has the copy of `first`, before the subscription's mark-delete position.
     pub(super) is_acked: bool,
+    /// In two-way replication, the place after the last echo whose original the remote has acknowledged.
+    pub(super) ahead: Option<Place>,
+    /// The entries that the latest run has found by content.
+    pub(super) matched: u64,
 }
 
 /// The two topics, and their cluster names.
@@ -40,6 +44,7 @@ pub(super) struct Sides<'a> {
     pub(super) ledgers: &'a Ledgers,
     /// An open transaction hides the remote's last entries.
     pub(super) is_partial: bool,
+    pub(super) is_two_way: bool,
 }
 
 struct Subject<'a> {
@@ -51,6 +56,10 @@ struct Subject<'a> {
 }
 
 impl Subject<'_> {
+    fn has_consumed_original(&self, echo: Scanned) -> bool {
+        echo.origin.is_some_and(|original| self.machine.acked().contains(original))
+    }
+
     fn needs(&self, entry: Position) -> bool {
         let at = Place::before(entry);
         let range = self.uncovered.get(self.uncovered.partition_point(|range| range.end <= at));
@@ -78,7 +87,15 @@ pub(super) async fn run(
         let to = scanned.map_or(positions.replicated, |it| it.min(positions.replicated)).max(from);
         let covered = machine.deliverable().chain(acked.ranges.iter().cloned());
         let uncovered = uncovered(from..to, covered, (history_end, &positions.ledgers));
-        let audit = Audit { complete: start..to, missing: 0, first: None, is_acked: false };
+        let ahead = audits.get(name).and_then(|it| it.ahead).filter(|it| *it > acked.mark_delete);
+        let audit = Audit {
+            complete: start..to,
+            missing: 0,
+            first: None,
+            is_acked: false,
+            ahead,
+            matched: 0,
+        };
         subjects.insert(name, Subject { machine, uncovered, audit, digest: None });
     }
     let ranges = || subjects.values().flat_map(|it| &it.uncovered);
@@ -111,7 +128,7 @@ pub(super) async fn run(
 }
 
 async fn search(
-    Sides { source, remote, remote_name, ledgers, .. }: &Sides<'_>,
+    Sides { source, remote, remote_name, ledgers, is_two_way, .. }: &Sides<'_>,
     (from, to): (Place, Place),
     positions: &Positions,
     subjects: &mut [&mut Subject<'_>],
@@ -124,7 +141,12 @@ async fn search(
         visited = visited.max(Place::after(entry.at));
         let mut is_missing = false;
         for it in subjects.iter_mut() {
-            if it.needs(entry.at) && !it.machine.delivers_original(entry, ledgers) {
+            if !it.needs(entry.at) || it.machine.delivers_original(entry, ledgers) {
+                continue;
+            }
+            if *is_two_way && it.has_consumed_original(entry) {
+                it.audit.ahead = it.audit.ahead.max(Some(Place::after(entry.at)));
+            } else {
                 (it.audit.missing, is_missing) = (it.audit.missing + 1, true);
                 if *it.audit.first.get_or_insert(entry.at) == entry.at {
                     it.digest = Some(Digest::of(facts));
@@ -159,8 +181,12 @@ async fn search(
             return ControlFlow::Continue(());
         };
         for it in subjects.iter_mut().filter(|it| it.needs(entry.at)) {
-            let was_counted = !it.machine.delivers_original(entry, ledgers);
-            it.audit.missing -= u64::from(was_counted && !it.machine.acked().contains(copy.at));
+            let is_ahead = *is_two_way && it.has_consumed_original(entry);
+            let was_counted = !is_ahead && !it.machine.delivers_original(entry, ledgers);
+            if was_counted && !it.machine.acked().contains(copy.at) {
+                it.audit.missing -= 1;
+                it.audit.matched += 1;
+            }
         }
         if sought.is_empty() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     };

@@ -23,7 +23,8 @@ pub struct Clients {
 impl Clients {
     pub(super) fn of(stats: &TopicStats) -> Self {
         let mut clients = Self {
-            producers: applications(&stats.producers).collect(),
+            producers: applications(stats.producers.iter().filter(|it| !is_replicator(it, stats)))
+                .collect(),
             transactions: stats.open_transactions,
             inbound: stats.inbound.clone().into_iter().collect(),
             ..Self::default()
@@ -32,7 +33,7 @@ impl Clients {
             if name == "__compaction" {
                 continue;
             }
-            let consumers = applications(&subscription.consumers);
+            let consumers = applications(subscription.consumers.iter());
             clients.consumers.extend(consumers.map(|consumer| (name.clone(), consumer)));
             match is_carried(name, subscription) {
                 true => clients.subscriptions.push(name.clone()),
@@ -43,8 +44,8 @@ impl Clients {
     }
 }
 
-fn applications(clients: &[Client]) -> impl Iterator<Item = String> {
-    clients.iter().filter(|it| !it.is_georepl).map(|it| format!("{} at {}", it.name, it.address))
+fn applications<'a>(clients: impl Iterator<Item = &'a Client>) -> impl Iterator<Item = String> {
+    clients.filter(|it| !it.is_georepl).map(|it| format!("{} at {}", it.name, it.address))
 }
 
 /// Whether a subscription is durable, and is no anchor.
@@ -54,4 +55,10 @@ pub(super) fn is_carried(name: &str, subscription: &SubscriptionStats) -> bool {
     let is_new_anchor = name.contains("georepl.") && has_our_consumer;
     let is_anchor = is_new_anchor || subscription.properties.contains_key(RECORD_PROPERTY);
     subscription.is_durable && !is_anchor
+}
+
+/// A broker lists the feeder of a shadow topic as a publisher. Pulsar 3.0 also lists an inbound replicator.
+fn is_replicator(producer: &Client, stats: &TopicStats) -> bool {
+    let is_inbound = stats.inbound.values().any(|address| *address == producer.address);
+    is_inbound || producer.name.contains("-->persistent://")
 }

@@ -20,6 +20,12 @@ pub struct FirstSync {
     source_ledger: u64,
 }
 
+impl FirstSync {
+    pub(super) const fn remote_end(self) -> Place {
+        Place { ledger: LedgerId(self.remote_end.0), entries: self.remote_end.1 }
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Foreign {
     pub(super) first: Option<FirstSync>,

@@ -6,7 +6,8 @@
 //! # Invariants
 //!
 //! 1. An entry is acknowledged only if the source subscription has acknowledged its message,
-//!    or if the remote has confirmed that it is a marker or aborted.
+//!    or if the remote has confirmed that it is a marker or aborted. A message that the source
+//!    subscription has once had, and that is not in its backlog, counts as acknowledged.
 //! 2. A cumulative acknowledgement covers only a gapless sequence of such entries and of entries
 //!    that are acknowledged already. It never relies on a scan having found nothing.
 //! 3. An acknowledgement counts only when the remote's cursor shows it. If the cursor loses one,
@@ -17,7 +18,7 @@ use std::ops::Range;
 use georepl_cursor::{Place, Position};
 use georepl_storage::EntryId;
 
-use super::runs::Runs;
+use super::runs::{Runs, plus};
 pub use crate::pulsar::client::acked::Acked;
 pub use crate::pulsar::client::ledgers::Ledgers;
 use crate::pulsar::client::ledgers::ORIGIN;
@@ -36,6 +37,10 @@ pub struct Machine {
     individual: Acked,
     /// The part of it that the machine acknowledges.
     carried: Vec<Range<Place>>,
+    /// The remote's own messages that it has handed to the source subscription in an earlier cut-over.
+    handed_over: Vec<Range<Place>>,
+    /// The source has stored their copies before this place.
+    handed_over_end: Place,
 }
 
 /// The topic that a scan reads.
@@ -85,6 +90,8 @@ impl Machine {
             acked_through: None,
             individual: Acked::new(ORIGIN, Vec::new()),
             carried: Vec::new(),
+            handed_over: Vec::new(),
+            handed_over_end: ORIGIN,
         }
     }
 
@@ -92,6 +99,12 @@ impl Machine {
     /// that has them is not ahead. The machine acknowledges only the part that is `carried`.
     pub fn on_individual(&mut self, ranges: Vec<Range<Place>>, carried: Vec<Range<Place>>) {
         (self.individual, self.carried) = (Acked::new(ORIGIN, ranges), carried);
+    }
+
+    /// Takes the remote's own messages that the source subscription has once had. Each range is within
+    /// one ledger. Their echoes were stored before `end`, and the source may have trimmed them.
+    pub fn on_handed_over(&mut self, messages: Vec<Range<Place>>, end: Place) {
+        (self.handed_over, self.handed_over_end) = (messages, end);
     }
 
     /// Takes the remote subscription's current cursor. Returns whether it has moved back.
@@ -158,6 +171,10 @@ impl Machine {
         let consumed = Acked::new(consumed, self.carried.clone());
         let mut ranges: Vec<_> =
             self.copies.consumed(&consumed).chain(self.echoes.consumed(&consumed)).collect();
+        // Every echo that the source subscription may still need is known by then.
+        if self.echoes.scanned.max(consumed.mark_delete) >= self.handed_over_end {
+            ranges.extend(self.without_echo(&self.handed_over));
+        }
         ranges.sort_by_key(|range| range.start);
         let (mut acks, mut prefix) = (Acks::default(), self.acked.mark_delete);
         for range in ranges {
@@ -198,11 +215,23 @@ impl Machine {
         self.runs_max = usize::MAX;
     }
 
-    /// The place after a copy's original, unless the source subscription has acknowledged that individually.
-    pub(super) fn unconsumed_original(&self, copy: Position) -> Option<Place> {
-        let before = self.copies.source_of(copy)?;
-        (self.individual.skip(before) == before)
-            .then_some(Place { entries: before.entries + 1, ..before })
+    /// The parts of these ranges that the remote would deliver, and that the source does not have.
+    pub(super) fn without_echo(&self, ranges: &[Range<Place>]) -> Vec<Range<Place>> {
+        let echoed = Acked::new(ORIGIN, self.echoes.ranges().collect());
+        let open = ranges.iter().flat_map(|range| self.acked.open_parts(range.clone()));
+        open.flat_map(|range| echoed.open_parts(range)).collect()
+    }
+
+    /// The runs that neither subscription has acknowledged, each with its place at the remote.
+    pub(super) fn open_runs(&self, consumed: Place) -> Vec<(Place, Range<Place>)> {
+        let consumed = Acked::new(consumed, self.individual.ranges.clone());
+        let mut runs = Vec::new();
+        for (remote, source) in self.copies.pairs().chain(self.echoes.pairs()) {
+            for part in consumed.open_parts(source.clone()) {
+                runs.push((plus(remote, part.start.entries - source.start.entries), part));
+            }
+        }
+        runs
     }
 
     pub(super) fn acked(&self) -> &Acked {

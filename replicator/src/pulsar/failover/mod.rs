@@ -7,11 +7,15 @@ pub mod machine;
 
 mod report;
 
+mod arrival;
+mod limits;
 mod origin;
 
 mod clients;
 mod topic;
 
+mod batches;
+mod compaction;
 mod subscriptions;
 
 mod audit;
@@ -19,13 +23,19 @@ mod foreign;
 
 mod scans;
 
+mod last_sync;
+
 mod sync;
 
 #[doc(hidden)]
 pub use self::clients::Clients;
 #[doc(hidden)]
+pub use self::compaction::Compaction;
+#[doc(hidden)]
 pub use self::foreign::FirstSync;
 pub use self::report::Failover;
+#[doc(hidden)]
+pub use self::report::{Settled, Settlement};
 
 // Public for the other crates, the tests and released programs, but not in the reference.
 #[doc(hidden)]

@@ -1,5 +1,7 @@
 //! How far a subscription is synced, and what a failover would cost.
 
+use std::collections::BTreeMap;
+
 use georepl_cursor::Place;
 use serde::{Deserialize, Serialize};
 
@@ -30,6 +32,9 @@ pub struct Synced {
     /// Whether `problem` is an outage or an unload, so that the next sync may succeed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_transient: bool,
+    /// The remote replicates back, so it is ahead whenever its own consumer is.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_two_way: bool,
 }
 
 fn is_zero(count: &u64) -> bool {
@@ -53,6 +58,43 @@ pub struct Failover {
     pub would_skip: u64,
     /// Why the latest sync failed.
     pub problem: Option<String>,
+}
+
+/// What a cut-over finds beyond the entries of each [`Failover`].
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Settlement {
+    /// By name.
+    pub subscriptions: BTreeMap<String, Settled>,
+    /// A backlog was received at the source, whose broker then acknowledges the markers in it.
+    pub has_received: bool,
+    /// The source has entries that it has not compacted.
+    pub has_uncompacted: bool,
+    /// The remote's next message IDs are not above the source's last.
+    pub has_lower_ids: bool,
+    /// The role may not record the cut-over in the remote's topic.
+    pub is_unrecorded: bool,
+}
+
+/// One subscription of a [`Settlement`]. The counts are entries.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Settled {
+    /// The source's partly acknowledged batches.
+    pub partial_batches: u64,
+    /// Those that the remote would deliver with acknowledged messages.
+    pub repeated_batches: u64,
+    /// Why the batches were not compared, unless that is a connected application.
+    pub unread_batches: Option<String>,
+    /// The compacted history that the remote would deliver to every consumer. The source delivers it
+    /// only with `readCompacted`.
+    pub history: u64,
+    /// Its backlog has entries that only one cluster has compacted.
+    pub is_compacted_unevenly: bool,
+    /// The remote's messages that the source no longer has or never had, and that may have been consumed.
+    pub strays: u64,
+    /// The broker setting that keeps the remote from storing the acknowledgements.
+    pub exceeded_limit: Option<String>,
 }
 
 impl Synced {

@@ -22,7 +22,7 @@ struct Run {
     entries: u64,
 }
 
-fn plus(place: Place, entries: u64) -> Place {
+pub(super) fn plus(place: Place, entries: u64) -> Place {
     Place { entries: place.entries + entries, ..place }
 }
 
@@ -80,6 +80,22 @@ impl Runs {
         (plus(run.source, run.entries) <= consumed).then(|| plus(*start, run.entries))
     }
 
+    /// Each run's place at the remote, and its entries at the source.
+    pub(super) fn pairs(&self) -> impl Iterator<Item = (Place, Range<Place>)> {
+        self.runs.keys().copied().zip(self.sources())
+    }
+
+    /// The remote's entries.
+    pub(super) fn ranges(&self) -> impl Iterator<Item = Range<Place>> {
+        self.runs.iter().map(|(start, run)| *start..plus(*start, run.entries))
+    }
+
+    /// Those before a place.
+    pub(super) fn before(&self, end: Place) -> Vec<Range<Place>> {
+        let earlier = self.ranges().take_while(|range| range.start < end);
+        earlier.map(|range| range.start..range.end.min(end)).collect()
+    }
+
     pub(super) fn sources(&self) -> impl Iterator<Item = Range<Place>> {
         self.runs.values().map(|run| run.source..plus(run.source, run.entries))
     }
@@ -91,4 +107,9 @@ impl Runs {
             parts.map(|(part, _)| plus(*start, part.start)..plus(*start, part.end))
         })
     }
+}
+
+/// Each range is within one ledger.
+pub(super) fn entries_in(ranges: impl IntoIterator<Item = Range<Place>>) -> u64 {
+    ranges.into_iter().map(|range| range.end.entries - range.start.entries).sum()
 }

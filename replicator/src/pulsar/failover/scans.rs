@@ -27,8 +27,38 @@ pub(super) struct Findings {
     pub(super) last_batch: Option<Position>,
     /// The source place after the latest copy.
     pub(super) last_copy: Option<Place>,
+    /// Set for a cut-over.
+    pub(super) census: Option<Census>,
     /// Read once, if the remote would deliver a message that is older than the source's topic.
     restored: Option<ContentIndex<Position>>,
+}
+
+/// What only a cut-over needs of the scans. It grows with the backlog.
+pub(super) struct Census {
+    /// The messages that were published to the remote.
+    pub(super) local: Runs,
+    /// Those that a third cluster has sent there.
+    pub(super) foreign: Runs,
+    /// The source has a message of the remote that names no position.
+    pub(super) has_unplaced_echo: bool,
+    /// The remote's place after the last copy.
+    pub(super) copies_end: Place,
+    /// The remote's place after the last entry that only one cluster has compacted.
+    pub(super) uneven_end: Place,
+    pub(super) has_uncompacted: bool,
+}
+
+impl Census {
+    pub(super) fn new() -> Self {
+        Self {
+            local: Runs::new(ORIGIN),
+            foreign: Runs::new(ORIGIN),
+            has_unplaced_echo: false,
+            copies_end: ORIGIN,
+            uneven_end: ORIGIN,
+            has_uncompacted: false,
+        }
+    }
 }
 
 impl Findings {
@@ -39,6 +69,7 @@ impl Findings {
             foreign: Foreign::default(),
             last_batch: None,
             last_copy: None,
+            census: None,
             restored: None,
         }
     }
@@ -55,6 +86,7 @@ pub(super) struct Scans<'a> {
     pub(super) positions: &'a Positions,
     pub(super) start: TopicStart,
     pub(super) remote_ledgers: &'a Ledgers,
+    pub(super) remote_horizon: Place,
 }
 
 impl Scans<'_> {
@@ -94,6 +126,13 @@ impl Scans<'_> {
             if facts.is_chunk() {
                 self.found.chunks.insert(entry.at);
             }
+            match (entry.origin, &mut self.found.census) {
+                (Some(original), _) => self.compare_compaction(entry.at, original),
+                (None, Some(census)) => {
+                    census.has_unplaced_echo |= Provenance::of(facts, remote_name).is_own
+                }
+                (None, None) => {}
+            }
             self.pass_on(Side::Source, entry)
         };
         Box::pin(source.scan((from, end), (remote_name, TopicStart::default()), visit)).await
@@ -126,7 +165,18 @@ impl Scans<'_> {
                 may_be_restored && copy.route != Route::Local && self.is_older_than_topic(entry);
             if entry.origin.is_none() && (copy.is_sent() || copy.is_own || may_be_renamed) {
                 self.found.unmatched.insert(entry.at, entry.at);
+            } else if let Some(census) = &mut self.found.census {
+                match (entry.origin, copy.route) {
+                    (Some(_), _) => {
+                        census.copies_end = census.copies_end.max(Place::after(entry.at))
+                    }
+                    (None, Route::Local) => census.local.insert(entry.at, entry.at),
+                    (None, _) => census.foreign.insert(entry.at, entry.at),
+                }
             }
+        }
+        if let Some(original) = entry.origin {
+            self.compare_compaction(original, entry.at);
         }
         if facts.is_chunk() {
             self.found.chunks.extend(entry.origin);
@@ -136,6 +186,16 @@ impl Scans<'_> {
         }
         self.found.last_copy = self.found.last_copy.max(entry.origin.map(Place::after));
         self.pass_on(Side::Remote, entry)
+    }
+
+    /// For the two entries of one message.
+    fn compare_compaction(&mut self, source: Position, remote: Position) {
+        let Some(census) = &mut self.found.census else { return };
+        let is_compacted = Place::before(source) < self.positions.horizon;
+        census.has_uncompacted |= !is_compacted;
+        if is_compacted != (Place::before(remote) < self.remote_horizon) {
+            census.uneven_end = census.uneven_end.max(Place::after(remote));
+        }
     }
 
     fn pass_on(&mut self, side: Side, entry: Scanned) -> ControlFlow<()> {

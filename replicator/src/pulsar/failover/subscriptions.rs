@@ -1,17 +1,18 @@
 //! Reads the subscriptions of a source topic.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Range;
 
 use georepl_cursor::{Place, Position};
 
+use super::arrival::Arrival;
 use super::clients::{Clients, is_carried};
 use super::origin::TopicStart;
 use super::report::{Failover, Synced};
 use super::topic::Topic;
 use crate::pulsar::client::acked::Acked;
-use crate::pulsar::client::admin::{InternalStats, TopicStats, found};
+use crate::pulsar::client::admin::{COMPACTION_CURSOR, InternalStats, TopicStats, found};
 use crate::pulsar::client::ledgers::{Ledgers, ORIGIN};
 use crate::pulsar::source::not_loaded;
 use crate::pulsar::{PulsarCursor, PulsarError, PulsarRemote, PulsarSource};
@@ -26,6 +27,7 @@ pub struct Subscriptions {
     /// A process that was killed can leave it without the record that marks an anchor.
     anchor: Option<String>,
     created_ms: u64,
+    shared: BTreeSet<String>,
 }
 
 /// The mark-delete positions of a topic's subscriptions.
@@ -54,6 +56,15 @@ pub struct Positions {
     pub published: Option<Position>,
     #[doc(hidden)]
     pub is_compacted: bool,
+    /// The topic keeps each key's latest value.
+    #[doc(hidden)]
+    pub has_compactor: bool,
+    /// The compacted ledger stands for the entries before this place.
+    pub(super) horizon: Place,
+    /// The subscriptions whose type rules `readCompacted` out.
+    pub(super) shared: BTreeSet<String>,
+    /// The cut-overs to this cluster, by their source.
+    pub(super) arrivals: BTreeMap<String, Arrival>,
 }
 
 impl Positions {
@@ -68,22 +79,55 @@ impl Positions {
     }
 
     /// A broker gives the compacted history to a subscription that stands before its first ledger.
-    /// It may instead have consumed everything, which only an earlier sync can show.
+    /// It may instead have consumed everything, which only an earlier sync or cut-over can show.
     #[doc(hidden)]
     pub fn keep_history(&mut self, synced: &BTreeMap<String, Synced>) {
-        for (name, place) in self.mark_deletes.iter_mut().filter(|_| self.is_compacted) {
-            let through = synced.get(name).and_then(|it| it.through);
-            let has_consumed = through.is_some_and(|it| ORIGIN < it && it <= *place);
-            if place.entries == 0 && *place <= self.ledgers.start() && !has_consumed {
-                *place = ORIGIN;
-                self.acked.entry(name.clone()).and_modify(|it| it.mark_delete = ORIGIN);
+        let start = self.ledgers.start();
+        let is_at_start = |place: Place| place.entries == 0 && place <= start;
+        for (name, place) in &mut self.mark_deletes {
+            if !self.is_compacted || !is_at_start(*place) {
+                continue;
             }
+            let through = synced.get(name).and_then(|it| it.through).filter(|it| *it > ORIGIN);
+            let has_consumed = through.is_some_and(|it| it <= *place || is_at_start(it))
+                || self.arrivals.values().any(|arrival| arrival.has_moved(name));
+            // A new subscription names a ledger that is already trimmed.
+            let position = if has_consumed || self.shared.contains(name) { start } else { ORIGIN };
+            *place = position;
+            self.acked.entry(name.clone()).and_modify(|it| it.mark_delete = position);
         }
     }
 
     /// The entries before this place are in the compacted history, and in no ledger.
     pub(super) fn history_end(&self) -> Place {
         if self.is_compacted { self.ledgers.start() } else { ORIGIN }
+    }
+
+    /// The end of the compacted history, if a subscription may need that and no later entry is replicated.
+    #[doc(hidden)]
+    pub fn history_ahead(&self) -> Option<Place> {
+        let end = self.history_end();
+        let is_needed = self.is_compacted && self.acked.values().any(|it| it.mark_delete == ORIGIN);
+        (is_needed && self.ledgers.count(end, self.replicated) == 0).then_some(end)
+    }
+
+    /// The place after the last compacted entry, if that is not replicated yet, and a subscription may
+    /// read it with `readCompacted`.
+    #[doc(hidden)]
+    pub fn horizon_ahead(&self) -> Option<Place> {
+        let horizon = match self.horizon.entries {
+            0 => self.ledgers.end_before(self.horizon)?,
+            _ => self.horizon,
+        };
+        let mut unshared = self.acked.iter().filter(|(name, _)| !self.shared.contains(*name));
+        let is_needed = unshared.any(|(_, acked)| acked.mark_delete < horizon);
+        (is_needed && self.ledgers.count(self.replicated, horizon) > 0).then_some(horizon)
+    }
+
+    /// What a subscription has acknowledged after its mark-delete position.
+    #[doc(hidden)]
+    pub fn individual_acks(&self, subscription: &str) -> &[Range<Place>] {
+        self.acked.get(subscription).map_or(&[], |acked| &acked.ranges)
     }
 
     /// Positions with individual acknowledgements.
@@ -137,6 +181,10 @@ impl From<BTreeMap<String, Place>> for Positions {
             skipped: None,
             published: None,
             is_compacted: false,
+            has_compactor: false,
+            horizon: ORIGIN,
+            shared: BTreeSet::new(),
+            arrivals: BTreeMap::new(),
         }
     }
 }
@@ -146,7 +194,14 @@ impl Subscriptions {
     pub fn of(source: &PulsarSource, topic: &str) -> Self {
         let topic = Topic::at_source(source, topic);
         let replicators = source.replicator_cursor("");
-        Self { topic, is_wanted: BTreeMap::new(), replicators, anchor: None, created_ms: 0 }
+        Self {
+            topic,
+            is_wanted: BTreeMap::new(),
+            replicators,
+            anchor: None,
+            created_ms: 0,
+            shared: BTreeSet::new(),
+        }
     }
 
     /// As [`of`](Self::of), and never with the anchor of this remote.
@@ -220,6 +275,8 @@ impl Subscriptions {
         self.is_wanted =
             subscriptions.map(|(name, it)| (name.clone(), is_carried(name, it))).collect();
         self.created_ms = stats.created_ms;
+        let shared = stats.subscriptions.iter().filter(|(_, it)| it.is_shared);
+        self.shared = shared.map(|(name, _)| name.clone()).collect();
     }
 
     async fn select(&mut self, stats: &InternalStats) -> Result<Positions, PulsarError> {
@@ -247,7 +304,16 @@ impl Subscriptions {
         acked.retain(|name, _| self.is_wanted.get(name) == Some(&true));
         let start =
             TopicStart { created_ms: self.created_ms, retained_from: Some(ledgers.start()) };
-        Ok(Positions { start, ledgers, is_compacted, ..Positions::of(acked) })
+        Ok(Positions {
+            start,
+            ledgers,
+            is_compacted,
+            has_compactor: stats.cursors.contains_key(COMPACTION_CURSOR),
+            horizon: stats.horizon,
+            shared: self.shared.clone(),
+            arrivals: Arrival::all_in(&stats.properties),
+            ..Positions::of(acked)
+        })
     }
 
     /// What a failover would cost each of the `synced` subscriptions that still exists. The remote
@@ -275,4 +341,4 @@ impl fmt::Debug for Subscriptions {
 }
 
 /// The cursors that a broker creates for itself.
-const INTERNAL: [&str; 2] = ["pulsar.dedup", "__compaction"];
+const INTERNAL: [&str; 2] = ["pulsar.dedup", COMPACTION_CURSOR];

@@ -13,9 +13,11 @@ use tokio::time::Instant;
 use super::audit::{self, Audit, Sides};
 use super::clients::Clients;
 use super::foreign::FirstSync;
+use super::last_sync::{LastSync, RemoteView};
 use super::machine::{Acked, Acks, Machine, Side};
-use super::report::{Failover, Synced};
-use super::scans::{Findings, Scans};
+use super::report::{Failover, Settlement, Synced};
+use super::runs::entries_in;
+use super::scans::{Census, Findings, Scans};
 use super::subscriptions::Positions;
 use super::topic::Topic;
 use crate::pulsar::client::admin::{InternalStats, found};
@@ -47,6 +49,8 @@ pub struct SubscriptionSync {
     copied_end: Option<Place>,
     /// When the remote's topic was created, in Unix milliseconds. 0 if the broker does not report it.
     created_ms: Option<u64>,
+    /// The remote's topic at the last refresh.
+    latest: Option<RemoteView>,
 }
 
 /// Per topic, subscription and side. A run takes about 64 bytes.
@@ -84,6 +88,7 @@ impl SubscriptionSync {
             hidden: None,
             copied_end: None,
             created_ms: None,
+            latest: None,
         }
     }
 
@@ -155,7 +160,11 @@ impl SubscriptionSync {
     /// Whether a subscription would deliver messages that are no copies, as of the last sync.
     #[doc(hidden)]
     pub fn has_other_messages(&self) -> bool {
-        self.machines.values().any(Machine::has_local_messages)
+        let Some(census) = &self.found.census else {
+            return self.machines.values().any(Machine::has_local_messages);
+        };
+        let others = Vec::from_iter(census.local.ranges().chain(census.foreign.ranges()));
+        self.machines.values().any(|machine| !machine.without_echo(&others).is_empty())
     }
 
     /// What a failover would cost after [`advance`](Self::advance) has examined everything. Its
@@ -254,46 +263,59 @@ impl SubscriptionSync {
         };
         let mut result = Synced::through(through);
         result.ahead = machine.acked_through().filter(|place| *place > consumed);
-        for run in self.found.unmatched.sources() {
-            let entries = run.end.entries - run.start.entries;
-            for (part, is_acked) in machine.acked().divide(run.start, entries) {
-                if !is_acked {
-                    result.unmatched += part.end - part.start;
-                }
-            }
-        }
+        let unmatched = self.found.unmatched.ranges();
+        result.unmatched = entries_in(unmatched.flat_map(|run| machine.acked().open_parts(run)));
         result
     }
 
-    /// Marks the subscriptions as ahead that have acknowledged only a part of a batch at the remote.
-    /// Fails for one with acknowledgements in an open transaction. Call it after [`advance`](Self::advance).
+    /// Marks the subscriptions as ahead that have acknowledged more of a batch at the remote than at the
+    /// source. Fails for one with acknowledgements in an open transaction. Call it after
+    /// [`advance`](Self::advance).
     #[doc(hidden)]
     pub async fn find_partial_acks(
         &self,
         synced: &mut BTreeMap<String, Synced>,
     ) -> Result<(), PulsarError> {
-        for (name, machine) in &self.machines {
-            let Some(result) = synced.get_mut(name) else { continue };
-            if machine.deliverable().next().is_some() && self.remote.has_pending_acks(name).await? {
-                return Err(PulsarError::Unfit(format!(
-                    "an open transaction at the remote has acknowledged entries of the subscription \
-                     {name}; stop the consumers there, and run this again once it has ended"
-                )));
-            }
-            let end = self.found.last_batch.map(Place::after);
-            let Some(end) = end.filter(|end| *end > machine.acked().mark_delete) else { continue };
-            let batches = Box::pin(self.remote.partly_acked(name, (machine.acked(), end))).await;
-            let batches = batches.map_err(|error| match error.is(ServerError::ConsumerBusy) {
-                true => PulsarError::Unfit(format!(
-                    "cannot check the backlog of the remote's subscription {name}: {error}; stop the \
-                     consumers there"
-                )),
-                false => error,
-            })?;
-            let originals = batches.into_iter().filter_map(|it| machine.unconsumed_original(it));
-            result.ahead = result.ahead.max(originals.max());
+        Box::pin(self.last_sync().find_partial_acks(synced)).await
+    }
+
+    /// The sync of a cut-over, for a value that has not synced before. It also carries individual and
+    /// batch acknowledgements, and records the move at the remote. It leaves the batches of the
+    /// subscriptions that are `in_use` alone, because reading them would disturb a consumer.
+    #[doc(hidden)]
+    pub async fn settle(
+        &mut self,
+        positions: &Positions,
+        synced: &mut BTreeMap<String, Synced>,
+        in_use: &[String],
+    ) -> Result<Settlement, PulsarError> {
+        self.examine_everything();
+        self.carry_individual_acks();
+        self.found.census = Some(Census::new());
+        self.advance(positions, synced).await;
+        if synced.values().any(|result| result.is_transient) {
+            return Ok(Settlement::default());
         }
-        Ok(())
+        Box::pin(self.last_sync().settle(positions, synced, in_use)).await
+    }
+
+    /// By subscription, the broker setting that keeps the remote from storing its acknowledgements.
+    #[doc(hidden)]
+    pub async fn exceeded_limits(&self) -> Result<BTreeMap<String, String>, PulsarError> {
+        self.last_sync().exceeded_limits().await
+    }
+
+    fn last_sync(&self) -> LastSync<'_> {
+        LastSync {
+            source: self.echoes.as_ref().map(|(source, _)| source),
+            remote: &self.remote,
+            sender: &self.sender,
+            view: self.latest.as_ref(),
+            machines: &self.machines,
+            audits: &self.audits,
+            found: &self.found,
+            is_read_only: self.is_read_only,
+        }
     }
 
     /// The copies from `consumed` on that a subscription would deliver, as of the last sync.
@@ -312,16 +334,20 @@ impl SubscriptionSync {
         synced: &mut BTreeMap<String, Synced>,
     ) {
         let Some((source, remote_name)) = &self.echoes else { return };
+        let is_two_way = self.latest.as_ref().is_some_and(|remote| remote.sent_back.is_some());
         let (start, mut audited) = (Instant::now(), Ok(()));
         if self.next_audit.is_none_or(|due| due <= start) {
             let (remote, sender) = (&self.remote, &*self.sender);
             let is_partial = self.hidden.is_some();
-            let sides = Sides { source, remote, sender, remote_name, ledgers, is_partial };
+            let sides =
+                Sides { source, remote, sender, remote_name, ledgers, is_partial, is_two_way };
             audited = audit::run(sides, positions, &self.machines, &mut self.audits).await;
             self.next_audit = audited.is_ok().then(|| start + start.elapsed() * 10);
         }
         for (name, result) in synced {
             let found = self.audits.get(name).and_then(|it| Some((it, it.first?)));
+            result.is_two_way = is_two_way;
+            result.ahead = result.ahead.max(self.audits.get(name).and_then(|audit| audit.ahead));
             result.missing = found.map_or(0, |(audit, _)| audit.missing);
             let problem = match (&audited, found) {
                 (Err(error), _) => {
@@ -344,7 +370,9 @@ impl SubscriptionSync {
         synced: &BTreeMap<String, Synced>,
     ) -> Result<Ledgers, PulsarError> {
         Box::pin(self.remote.cluster.require_admin(&self.remote.name)).await?;
-        let InternalStats { ledgers, mut cursors, .. } = self.remote.internal_stats().await?;
+        let stats = self.remote.internal_stats().await?;
+        self.latest = Some(RemoteView::of(&stats, &self.remote, &self.sender));
+        let InternalStats { ledgers, mut cursors, horizon, .. } = stats;
         for &name in pending.keys() {
             match cursors.remove(name) {
                 Some(cursor) => self.on_cursor(name, cursor.acked, positions, &synced[name]),
@@ -362,12 +390,14 @@ impl SubscriptionSync {
             positions,
             start: positions.start.at_remote(self.created_ms.unwrap_or(0)),
             remote_ledgers: &ledgers,
+            remote_horizon: horizon,
         };
         scans.read_copies(&self.remote).await?;
         if let Some((_, remote_name)) = &self.echoes {
             scans.read_echoes(remote_name).await?;
         }
         self.choose_carried(positions);
+        self.take_back(positions);
         Box::pin(self.find_hidden(&ledgers)).await?;
         Ok(ledgers)
     }
@@ -390,6 +420,25 @@ impl SubscriptionSync {
                 subscription = name,
                 "the remote subscription has moved back, by a reset or a broker restart; \
                  acknowledging again what was consumed at the source"
+            );
+        }
+    }
+
+    /// In a cut-over, tells the machines what an earlier one has moved in the other direction.
+    fn take_back(&mut self, positions: &Positions) {
+        let (Some(census), Some((_, remote_name))) = (&self.found.census, &self.echoes) else {
+            return;
+        };
+        let Some(arrival) = positions.arrivals.get(&**remote_name) else { return };
+        if census.has_unplaced_echo
+            || !arrival.is_from(&self.remote.name, self.created_ms.unwrap_or(0))
+        {
+            return;
+        }
+        for (name, machine) in &mut self.machines {
+            machine.on_handed_over(
+                census.local.before(arrival.handed_over(name)),
+                arrival.copies_end.place(),
             );
         }
     }

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use georepl_cursor::{Place, Position};
@@ -11,13 +10,11 @@ use georepl_storage::Mailbox;
 use hyper::{Method, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
-use tokio::time::{Instant, timeout};
 
 use super::machine::Scanned;
 use super::origin::TopicStart;
 use crate::message::{Facts, Frame};
 use crate::partition::partition_of;
-use crate::pulsar::client::acked::Acked;
 use crate::pulsar::client::admin::{
     Admin, AdminError, InternalStats, TopicStats, found, topic_resource,
 };
@@ -27,7 +24,7 @@ use crate::pulsar::client::connection::{Heard, Seat};
 use crate::pulsar::client::consumer::{EXCLUSIVE, FAILOVER, KEY_SHARED, SHARED, Subscribe};
 use crate::pulsar::client::error::{PulsarError, Remedy};
 use crate::pulsar::client::ledgers::{Ledgers, ORIGIN, id_before, place_after};
-use crate::pulsar::read::reader::{Reader, THROTTLED};
+use crate::pulsar::read::reader::Reader;
 use crate::pulsar::read::subscription::Subscriber;
 use crate::pulsar::source::{Bookies, Content, Scanner, subscription};
 use crate::pulsar::wire::{MessageId, ServerError};
@@ -148,58 +145,6 @@ impl Topic {
         Ok(self.admin().has_pending_acks(&self.name, name).await?)
     }
 
-    /// The batches at the start of a backlog of which the subscription has acknowledged a part. Only
-    /// a delivery shows that, so it receives what a consumer prefetches, and acknowledges nothing.
-    pub(super) async fn partly_acked(
-        &self,
-        name: &str,
-        (acked, end): (&Acked, Place),
-    ) -> Result<Vec<Position>, PulsarError> {
-        let (mut messages, mut awaited) = (0, BTreeSet::new());
-        let visit = |entry: Scanned, facts: &Facts<'_>| {
-            if !acked.contains(entry.at) {
-                messages += facts.messages();
-                awaited.extend((facts.messages() > 1).then_some(entry.at));
-            }
-            if messages < PREFETCH { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-        };
-        Box::pin(self.scan((acked.mark_delete, end), ("", TopicStart::default()), visit)).await?;
-        let (mailbox, mut found, mut news) = (Arc::new(Mailbox::new()), Vec::new(), Vec::new());
-        if awaited.is_empty() {
-            return Ok(found);
-        }
-        let seat =
-            self.attach_as(name, [EXCLUSIVE, FAILOVER, SHARED, KEY_SHARED], &mailbox).await?;
-        let (address, mut heard_at) = (&seat.connection.route().address, Instant::now());
-        seat.flow(messages);
-        while !awaited.is_empty() {
-            if timeout(QUIET, mailbox.recv_into(&mut news)).await.is_ok() {
-                heard_at = Instant::now();
-            } else {
-                let stats = self.stats().await?.subscriptions.remove(name);
-                if stats.as_ref().is_some_and(|it| it.consumers.len() > 1) {
-                    let message = "another consumer is connected".into();
-                    return Err(PulsarError::Server { code: ServerError::ConsumerBusy, message });
-                }
-                // No consumer can have received more than its limit of unacknowledged messages.
-                if stats.is_some_and(|it| it.is_blocked) {
-                    awaited.clear();
-                } else if heard_at.elapsed() >= self.cluster.config.request_timeout {
-                    return Err(PulsarError::link(address, THROTTLED));
-                }
-                mailbox.take_into(&mut news);
-            }
-            for heard in news.drain(..) {
-                let Heard::Message(id, _, has_ack_set) = heard else {
-                    return Err(PulsarError::link(address, "the broker closed the consumer"));
-                };
-                let received = place_after(id).entry_before();
-                found.extend(received.filter(|it| awaited.remove(it) && has_ack_set));
-            }
-        }
-        seat.leave().await.map(|()| found)
-    }
-
     /// The first entry between two places that an open transaction has kept from a scan. The scan has
     /// visited none of them.
     pub(super) async fn hidden(
@@ -235,7 +180,7 @@ impl Topic {
     }
 
     /// Takes the first subscription type that the topic allows.
-    async fn attach_as(
+    pub(super) async fn attach_as(
         &self,
         name: &str,
         [preferred @ .., last]: [i32; 4],
@@ -338,6 +283,3 @@ fn visit_entry(
 }
 
 const ACKS_PER_COMMAND: usize = 1_000;
-/// The default receiver queue of Pulsar's clients, in messages.
-const PREFETCH: u32 = 1_000;
-const QUIET: Duration = Duration::from_secs(1);

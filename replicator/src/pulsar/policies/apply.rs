@@ -1,8 +1,10 @@
 //! Gives one resource of the remote the source's settings.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use futures::future::BoxFuture;
+use georepl_storage::Backoff;
 use serde_json::Value;
 
 use super::default_retention::{Current, Inherited, inherit, retains};
@@ -16,6 +18,10 @@ use super::table::{
 };
 use super::{Policies, PolicyFinding, PolicyOutcome, Resource, Rules, Settings};
 use crate::pulsar::PulsarError;
+
+const PROPAGATION: Backoff =
+    Backoff { first: Duration::from_millis(50), longest: Duration::from_millis(500) };
+const PROPAGATION_POLLS: usize = 5;
 
 fn is_pending(finding: &PolicyFinding) -> bool {
     finding.outcome == PolicyOutcome::Pending
@@ -91,6 +97,7 @@ impl Policies {
             sync.findings.extend(if exists { sync.review(steps, returning).await? } else { steps });
             sync.confirm_removals().await?;
             if !rules.writes {
+                sync.foresee_refusals().await?;
                 return Ok(sync.findings);
             }
             let (writing, mut source) = (sync.digests_to_write(), stored.source.clone());
@@ -126,6 +133,35 @@ impl Change<'_> {
         Ok(state.map(|it| State { settings: it.with_defaults(is_wanted), ..it }))
     }
 
+    /// Behind a load balancer, the next broker may show a write a little later.
+    async fn read_until(
+        &self,
+        is_current: impl Fn(&Settings) -> bool,
+    ) -> Result<Option<State>, PulsarError> {
+        for delay in PROPAGATION.delays().take(PROPAGATION_POLLS) {
+            match self.read().await? {
+                Some(state) if is_current(&state.settings) => return Ok(Some(state)),
+                _ => tokio::time::sleep(delay).await,
+            }
+        }
+        self.read().await
+    }
+
+    /// Lets a comparison report the values that the remote would refuse.
+    async fn foresee_refusals(&mut self) -> Result<(), PulsarError> {
+        for finding in &mut self.findings {
+            let is_due = matches!(finding.outcome, PolicyOutcome::Pending | PolicyOutcome::Waiting);
+            let Some(value) = finding.source.as_ref().filter(|_| is_due) else { continue };
+            if let Some(refusal) =
+                self.policies.refusal(self.resource, &finding.setting, value).await?
+            {
+                finding.outcome = PolicyOutcome::Failed;
+                finding.detail = refusal;
+            }
+        }
+        Ok(())
+    }
+
     /// `None` only in a comparison.
     async fn find_or_create(&mut self, cluster: &str) -> Result<Option<State>, PulsarError> {
         let (mut found, writes) = (self.read().await?, self.rules.writes);
@@ -134,7 +170,7 @@ impl Change<'_> {
             self.findings.push(self.finding("namespace", outcome));
             if writes {
                 self.policies.create(namespace, cluster).await?;
-                found = self.read().await?;
+                found = self.read_until(|_| true).await?;
             }
         }
         match (found, self.resource) {
@@ -306,18 +342,21 @@ impl Change<'_> {
         let is_refused = matches!(results.get(RETENTION), Some(Err(it)) if !it.is_transient());
         let mut interim = self.interim_retention(&self.findings).filter(|_| is_refused);
         if let Some(wanted) = self.source.get(RETENTION).filter(|_| is_refused)
-            && self.policies.is_below_default_quota(wanted).await?
+            && let Some(refusal) = self.policies.refusal(self.resource, RETENTION, wanted).await?
         {
-            let why = "it is below the default backlog quota of the remote's brokers; lower \
-                       backlogQuotaDefaultLimitGB there, or set a larger retention";
-            results.insert(RETENTION, Err(PulsarError::Unfit(why.into())));
+            results.insert(RETENTION, Err(PulsarError::Unfit(refusal)));
             interim = None;
         }
         if interim.is_some() {
             let change = (None, interim.as_ref());
             results.insert(RETENTION, self.policies.write(self.resource, RETENTION, change).await);
         }
-        let (now, mut transient) = (self.read().await?.unwrap_or_default().settings, None);
+        let shows_writes = |now: &Settings| {
+            let mut written = results.iter().filter(|(_, result)| result.is_ok());
+            written.all(|(name, _)| now.get(*name) != self.remote.get(*name))
+        };
+        let now = self.read_until(shows_writes).await?.unwrap_or_default().settings;
+        let mut transient = None;
         for PolicyFinding { setting: name, source, .. } in &pending {
             let (wanted, outcome) = match &interim {
                 Some(interim) if name == RETENTION => (Some(interim), PolicyOutcome::Waiting),

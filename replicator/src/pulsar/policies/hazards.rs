@@ -3,12 +3,14 @@
 use hyper::{Method, StatusCode};
 use serde_json::Value;
 
-use super::table::{COMPACTION_CURSOR, default_quotas, split};
+use super::table::{default_quotas, split};
 use super::{Policies, Resource};
 use crate::message::unix_time_ms;
 use crate::pulsar::PulsarError;
 use crate::pulsar::checks::retention::Limit;
-use crate::pulsar::client::admin::{QUOTAS, TopicStats, escaped, found, offered, permitted};
+use crate::pulsar::client::admin::{
+    COMPACTION_CURSOR, QUOTAS, TopicStats, escaped, found, offered, permitted,
+};
 
 /// The setting that deletes idle subscriptions.
 pub const EXPIRY: &str = "subscriptionExpirationTime";
@@ -117,34 +119,57 @@ impl Policies {
         }
     }
 
-    /// Whether the brokers' default quota rules the retention out, whatever quota the resource gets.
-    pub(super) async fn is_below_default_quota(
+    /// Why the remote cannot take a value, as far as that shows without writing it.
+    pub(super) async fn refusal(
         &self,
-        retention: &Value,
-    ) -> Result<bool, PulsarError> {
+        resource: &Resource,
+        setting: &str,
+        value: &Value,
+    ) -> Result<Option<String>, PulsarError> {
+        let cause = match setting {
+            "persistence" => return self.bookie_shortage(resource, value).await,
+            "resourcegroup" => return self.obstacle(resource, (setting, value)).await,
+            "retention"
+                if (value["retentionTimeInMinutes"] == 0) != (value["retentionSizeInMB"] == 0) =>
+            {
+                "only one of its two limits is 0, which current brokers refuse; correct it at the source"
+            }
+            "retention" if self.is_below_default_quota(value).await? => {
+                "it is below the default backlog quota of the remote's brokers; lower \
+                 backlogQuotaDefaultLimitGB there, or set a larger retention"
+            }
+            _ => return Ok(None),
+        };
+        Ok(Some(cause.into()))
+    }
+
+    /// Whether the brokers' default quota rules the retention out, whatever quota the resource gets.
+    async fn is_below_default_quota(&self, retention: &Value) -> Result<bool, PulsarError> {
         let quotas = default_quotas(&self.admin().default_policy(QUOTAS).await?);
         Ok(quotas.iter().any(|(name, quota)| exceeds_retention((name, quota), retention)))
     }
 
     /// A broker accepts any ensemble size, and then fails to load the topics.
-    pub(super) async fn require_bookies(
+    pub(super) async fn bookie_shortage(
         &self,
         resource: &Resource,
         policy: &Value,
-    ) -> Result<(), PulsarError> {
+    ) -> Result<Option<String>, PulsarError> {
         let listed = offered(self.admin().get("bookies/all").await)?.unwrap_or_default();
         let needed = policy["bookkeeperEnsemble"].as_u64().unwrap_or(0);
         let cause = match (listed["bookies"].as_array().map_or(0, |it| it.len() as u64), resource) {
             // A new namespace's first write shows a shortage, and harms no other topic.
-            (0, Resource::Namespace(name)) if needed > 1 && !self.partitions(name).await?.is_empty() => {
+            (0, Resource::Namespace(name)) if needed > 1
+                && self.admin().find(&resource.path()?).await?.is_some()
+                && !self.partitions(name).await?.is_empty() => {
                 "the role may not count the remote's, whose topics would fail without them; set it there yourself".into()
             }
             (count @ 1.., _) if count < needed => {
                 format!("the remote has {count}; add bookies, or set another persistence there")
             }
-            _ => return Ok(()),
+            _ => return Ok(None),
         };
-        Err(PulsarError::Unfit(format!("it needs {needed} bookies, and {cause}")))
+        Ok(Some(format!("it needs {needed} bookies, and {cause}")))
     }
 }
 

@@ -10,13 +10,13 @@ use tokio::time::Instant;
 
 use super::events::Events;
 use super::table::{
-    self, AUTO_UPDATE, COMPACTED, COMPACTION_CURSOR, PERMISSION, PROPERTY, SUBSCRIPTION_PROPERTIES,
+    self, AUTO_UPDATE, COMPACTED, PERMISSION, PROPERTY, SUBSCRIPTION_PROPERTIES,
     SUBSCRIPTION_ROLES, TENANT_ADMIN, TERMINATED, UNREADABLE, entries, is_empty,
 };
 use super::{CUT_OVER, OWN, Policies, Resource, Settings};
 use crate::partition::{partition_of, root};
 use crate::pulsar::PulsarError;
-use crate::pulsar::client::admin::{QUOTAS, Reply, escaped, found, permitted};
+use crate::pulsar::client::admin::{COMPACTION_CURSOR, QUOTAS, Reply, escaped, found, permitted};
 use crate::pulsar::source::RECORD_PROPERTY;
 
 /// What a resource has.
@@ -55,7 +55,9 @@ impl State {
                 || ["migrated", "pulsar.topic.epoch"].contains(&&**key);
             if key.starts_with(OWN) {
                 self.own.insert(key.clone(), text.into());
-            } else if is_topic && (is_internal || key.starts_with("PULSAR.")) {
+            } else if is_topic && is_internal {
+                // The remote's brokers write their own.
+            } else if is_topic && key.starts_with("PULSAR.") {
                 self.settings.insert(format!("local/{key}"), true.into());
             } else {
                 self.settings.insert(format!("{PROPERTY}/{key}"), value.clone());
@@ -111,7 +113,10 @@ impl Policies {
                     if internals.is_compacted {
                         state.settings.insert(table::HISTORY.into(), true.into());
                     }
-                    if internals.is_terminated && !state.own.contains_key(CUT_OVER) {
+                    if internals.is_terminated
+                        && !internals.is_migrated()
+                        && !state.own.contains_key(CUT_OVER)
+                    {
                         state.settings.insert(TERMINATED.into(), true.into());
                     }
                     let stats = self.admin().stats(topic).await?;

@@ -5,7 +5,7 @@ use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 
 use super::{Resource, Settings};
-use crate::pulsar::client::admin::escaped;
+use crate::pulsar::client::admin::{COMPACTION_CURSOR, escaped};
 
 pub(super) const PROPERTY: &str = "property";
 pub(super) const PERMISSION: &str = "permission";
@@ -26,7 +26,6 @@ pub(super) const RETENTION: &str = "retention";
 /// The brokers' default, for a namespace without a retention. Null if the role cannot see it, and
 /// empty if no topic uses it.
 pub(super) const DEFAULT_RETENTION: &str = "defaultRetention";
-pub(super) const COMPACTION_CURSOR: &str = "__compaction";
 pub(super) const AUTO_UPDATE: &str = "isAllowAutoUpdateSchema";
 const LOCAL: &str = "local";
 const UNKNOWN: &str = "unknown";
@@ -194,6 +193,8 @@ fn flatten(document: &Value, field_of: fn(&Row) -> &str) -> Settings {
         match POLICIES.iter().find(|row| field_of(row) == field).map(|row| row.0) {
             _ if is_empty(value) || value == "UNDEFINED" => {}
             Some("dispatcherPauseOnAckStatePersistent") if value == false => {}
+            // Pulsar 2 stored -1 for a limit that is not set. Later brokers refuse to write it.
+            Some(_) if value.as_i64().is_some_and(i64::is_negative) => {}
             Some(QUOTA) => settings.extend(
                 entries(value).map(|(kind, it)| (format!("{QUOTA}/{kind}"), quota(kind, it))),
             ),

@@ -29,7 +29,11 @@ impl Policies {
             ((TENANT_ADMIN, role), _) => {
                 return self.set_admin(&namespace, role, new.is_some()).await;
             }
-            (("persistence", _), Some(policy)) => self.require_bookies(resource, policy).await?,
+            (("persistence", _), Some(policy)) => {
+                if let Some(shortage) = self.bookie_shortage(resource, policy).await? {
+                    return Err(PulsarError::Unfit(shortage));
+                }
+            }
             _ => {}
         }
         for (method, path, body) in table::requests(resource, name, change) {

@@ -33,6 +33,7 @@ use super::read::reader::Reader;
 use super::read::subscription::Subscriber;
 use super::wire::MessageId;
 use crate::limits::Limits;
+use crate::partition::root;
 use crate::producer::{OpenedSession, Opening, RemoteProducer, SessionEvents};
 use crate::session::{OpenError, SessionId, Source};
 
@@ -119,6 +120,14 @@ impl PulsarRemote {
         let entrance = self.entrance().await?;
         let exists = shape(&entrance, topic).await?.is_some();
         self.cluster.owner(&entrance, topic).await.map(|_| exists)
+    }
+
+    /// Creates a topic, or one of so many partitions, that a broker has deleted as inactive.
+    #[doc(hidden)]
+    pub async fn revive(&self, topic: &str, partitions: u32) -> Result<(), PulsarError> {
+        self.create_topic(root(topic), partitions).await?;
+        let prefix = &self.cluster.options.replicator_prefix;
+        producer::try_replicator(&self.broker(topic).await?, prefix, topic).await.map(drop)
     }
 
     /// Why the clients of Pulsar 5 would not find the copies in this topic.

@@ -256,7 +256,7 @@ pub(super) fn closed(heard: &Heard) -> CursorError {
     }
 }
 
-fn migrated(url: Option<&str>) -> CursorError {
+pub(super) fn migrated(url: Option<&str>) -> CursorError {
     CursorError::Refused(format!(
         "the topic has moved to {} in a blue-green migration; replicate from that cluster",
         one_line(url.unwrap_or("another cluster"))

@@ -12,10 +12,46 @@ use crate::message::{Compression, Frame, MessageMetadata, compose};
 
 #[derive(Message)]
 struct Header {
+    #[prost(string, optional, tag = 2)]
+    partition_key: Option<String>,
     #[prost(uint32, required, tag = 3)]
     payload_size: u32,
     #[prost(bool, tag = 4)]
     compacted_out: bool,
+}
+
+/// The messages of a batch that compaction has left.
+pub(crate) struct Batch(pub(crate) Vec<Batched>);
+
+pub(crate) struct Batched {
+    pub(crate) key: Option<String>,
+    pub(crate) value: Bytes,
+    /// With its header.
+    encoded: Bytes,
+}
+
+impl Batch {
+    /// `None` for any other entry, also an encrypted or a damaged one.
+    pub(crate) fn parse(metadata: &MessageMetadata, payload: &[u8]) -> Option<Self> {
+        let count =
+            metadata.num_messages_in_batch.filter(|_| metadata.encryption_keys.is_empty())?;
+        let codec = Compression::try_from(metadata.compression.unwrap_or(0)).ok()?;
+        // Java's client sends a small batch uncompressed, and without its size.
+        let size = metadata.uncompressed_size.map_or(payload.len(), |size| size as usize);
+        let mut rest = Bytes::from(decompress(codec, payload, size)?);
+        let mut messages = Vec::new();
+        for _ in 0..count {
+            let header_bytes = 4 + rest.get(..4)?.get_u32() as usize;
+            let header = Header::decode(rest.get(4..header_bytes)?).ok()?;
+            let length = rest.get(..header_bytes + header.payload_size as usize)?.len();
+            let encoded = rest.split_to(length);
+            if !header.compacted_out {
+                let value = encoded.slice(header_bytes..);
+                messages.push(Batched { key: header.partition_key, value, encoded });
+            }
+        }
+        Some(Self(messages))
+    }
 }
 
 /// Any other entry is returned as it is, also an encrypted or a damaged one.
@@ -25,26 +61,15 @@ pub(super) fn without_compacted_out(entry: Bytes) -> Bytes {
 
 fn rewrite(entry: Bytes) -> Option<Bytes> {
     let frame = Frame::parse(entry).ok().filter(|frame| frame.verify().is_ok())?;
-    let metadata = frame.metadata().ok().filter(|it| it.encryption_keys.is_empty())?;
-    let (count, size) = (metadata.num_messages_in_batch?, metadata.uncompressed_size?);
-    let codec = Compression::try_from(metadata.compression.unwrap_or(0)).ok()?;
-    let batch = decompress(codec, &frame.payload(), size as usize)?;
-    let (mut rest, mut kept, mut messages) = (&batch[..], Vec::new(), 0);
-    for _ in 0..count {
-        let header_bytes = 4 + rest.get(..4)?.get_u32() as usize;
-        let header = Header::decode(rest.get(4..header_bytes)?).ok()?;
-        let (message, next) = rest.split_at_checked(header_bytes + header.payload_size as usize)?;
-        if !header.compacted_out {
-            kept.extend_from_slice(message);
-            messages += 1;
-        }
-        rest = next;
-    }
-    if !(1..count).contains(&messages) {
+    let metadata = frame.metadata().ok()?;
+    let Batch(left) = Batch::parse(&metadata, &frame.payload())?;
+    let messages = left.len().try_into().ok()?;
+    if !(1..metadata.num_messages_in_batch?).contains(&messages) {
         return None;
     }
+    let kept = Vec::from_iter(left.into_iter().map(|message| message.encoded)).concat();
     // Every client has LZ4, and the batch stays about as small as it was.
-    let compression = (codec != Compression::None).then_some(Compression::Lz4 as i32);
+    let compression = (metadata.compression > Some(0)).then_some(Compression::Lz4 as i32);
     let metadata = MessageMetadata {
         num_messages_in_batch: Some(messages),
         uncompressed_size: Some(kept.len().try_into().ok()?),

@@ -52,6 +52,13 @@ impl PulsarCursor {
         self.shared.queue.lock().place()
     }
 
+    /// Makes reads wait at a place, until this is called again.
+    #[doc(hidden)]
+    pub fn hold_at(&self, place: Option<Place>) {
+        self.shared.queue.lock().set_gate(place);
+        self.shared.wake.notify_one();
+    }
+
     /// The gap that no operator has accepted yet. A seek or a skip accepts it, also a skip of 0.
     pub fn gap(&self) -> Option<Gap> {
         self.shared.status.borrow().gap

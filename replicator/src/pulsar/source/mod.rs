@@ -16,6 +16,7 @@ mod prefetch;
 mod queue;
 mod record;
 
+mod admission;
 mod anchor;
 mod bookies;
 mod holes;
@@ -47,6 +48,7 @@ use self::anchor::Anchor;
 #[doc(hidden)]
 pub use self::bookies::READ_PATH;
 pub(super) use self::bookies::{Bookies, Scanner};
+pub(super) use self::compacted::Batch;
 pub use self::error::CursorError;
 pub(super) use self::error::NEEDS_EXCLUSIVE;
 pub(super) use self::holes::Content;
@@ -114,6 +116,8 @@ pub struct PulsarSource {
     namesakes: Mutex<HashMap<String, listing::Namesake>>,
     /// The topics that had a ledger when an anchor was first opened.
     with_ledger: Mutex<BTreeSet<String>>,
+    /// The anchors that had another owner at the last attempt, and so exist.
+    owned_elsewhere: Mutex<BTreeSet<AnchorKey>>,
     /// The messages that entry filters have withheld.
     filtered: AtomicU64,
     /// The name that the cluster reports. `None` if the role may not ask.
@@ -183,6 +187,7 @@ impl PulsarSource {
             tenant_listings: <_>::default(),
             namesakes: Mutex::default(),
             with_ledger: Mutex::default(),
+            owned_elsewhere: Mutex::default(),
             filtered: AtomicU64::new(0),
             own_name: OnceCell::new(),
         }))
@@ -272,6 +277,9 @@ impl PulsarSource {
             let open = async {
                 self.refuse_scalable(topic).await?;
                 self.verify_name(Some(remote)).await?;
+                if !self.owned_elsewhere.lock().remove(&key) {
+                    Box::pin(self.admit(topic, remote, &options.start)).await?;
+                }
                 let (anchor, erased) =
                     Anchor::connect(self.clone(), topic, remote, options.evict).await?;
                 let loaded = anchor.load(&options.start, remembered, erased).await?;
@@ -286,6 +294,10 @@ impl PulsarSource {
                         "the broker does not report the last message ID of {topic}, as Pulsar 3.0 does once it \
                          has reloaded a terminated topic; upgrade the source, or leave the topic out"
                     )))
+                }
+                Err(error @ CursorError::Standby(_)) => {
+                    self.owned_elsewhere.lock().insert(key);
+                    Err(error)
                 }
                 opened => Ok(PulsarCursor::spawn(opened?)),
             }

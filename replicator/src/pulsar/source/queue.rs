@@ -26,6 +26,8 @@ pub(super) struct Queue {
     pub(super) ready_bytes: usize,
     /// The machine's place after the last entry that it has delivered.
     end: Place,
+    /// Reads wait before the entries after this place.
+    gate: Option<Place>,
     waiting: Option<(ReadLimits, Arc<dyn ReadSink>)>,
     /// Set from the first read until a rewind drops entries.
     pub(super) is_wanted: bool,
@@ -56,6 +58,7 @@ impl Queue {
             ready: VecDeque::new(),
             ready_bytes: 0,
             end: place,
+            gate: None,
             waiting: None,
             is_wanted: false,
             dropped: None,
@@ -106,7 +109,7 @@ impl Queue {
         if self.waiting.is_some() {
             return Err(ReadRefused::AlreadyWaiting);
         }
-        let (id, waits) = (self.next_read(), self.ready.is_empty());
+        let (id, waits) = (self.next_read(), self.readable() == 0);
         (self.waiting, self.is_wanted) = (Some((limits, sink)), true);
         self.serve();
         Ok(if waits { ReadStart::Waiting(id) } else { ReadStart::Dispatched(id) })
@@ -140,6 +143,11 @@ impl Queue {
         self.clear(place);
         self.acknowledged = self.acknowledged.plus(skipped);
         self.generation += 1;
+    }
+
+    pub(super) fn set_gate(&mut self, gate: Option<Place>) {
+        self.gate = gate;
+        self.serve();
     }
 
     pub(super) fn note_filtered(&mut self, total: u64) {
@@ -212,9 +220,17 @@ impl Queue {
         ReadId { generation: Generation::new(self.generation), from }
     }
 
+    fn readable(&self) -> usize {
+        match self.gate {
+            Some(gate) => self.ready.partition_point(|(at, _)| Place::before(*at) < gate),
+            None => self.ready.len(),
+        }
+    }
+
     fn serve(&mut self) {
-        let Some((limits, sink)) = self.waiting.take_if(|_| !self.ready.is_empty()) else { return };
-        let (id, count) = (self.next_read(), self.ready.len().min(limits.entries.max(1) as usize));
+        let readable = self.readable();
+        let Some((limits, sink)) = self.waiting.take_if(|_| readable > 0) else { return };
+        let (id, count) = (self.next_read(), readable.min(limits.entries.max(1) as usize));
         let (mut entries, mut bytes) = (Vec::with_capacity(count), 0);
         while let Some((_, next)) = self.ready.front().filter(|_| entries.len() < count)
             && (entries.is_empty() || (bytes + next.len()) as u64 <= limits.bytes)

@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 use bytes::BufMut;
 use prost::Message;
-use prost::encoding::{bool as bool_field, bytes as bytes_field, int32, string};
+use prost::encoding::{bool as bool_field, bytes as bytes_field, int32, int64, string};
 
 use super::{GetOrCreateSchema, Lookup, MessageId, Packets, SIZE_BYTES, Schema, Subscribe, size};
 
@@ -63,6 +63,15 @@ impl Packets {
         Self::of_encoded(ACK, ack.encode_to_vec())
     }
 
+    /// Acknowledges the messages of a batch that are not in `open`.
+    pub(in super::super) fn ack_part(consumer_id: u64, batch: MessageId, open: &AckSet) -> Self {
+        let mut id = batch.encode_to_vec();
+        int64::encode_repeated(ACK_SET_FIELD, &open.0, &mut id);
+        let mut command = Ack { consumer_id, ..Ack::default() }.encode_to_vec();
+        bytes_field::encode(ACKED_ID_FIELD, &id, &mut command);
+        Self::of_encoded(ACK, command)
+    }
+
     fn of_encoded(kind: u8, command: Vec<u8>) -> Self {
         let mut envelope = Vec::new();
         int32::encode(1, &kind.into(), &mut envelope);
@@ -83,13 +92,17 @@ pub(in super::super) fn leading_mark_delete(bytes: &[u8]) -> Option<MessageId> {
     Envelope::decode(command).ok()?.response?.mark_delete
 }
 
-/// Whether the first packet in `bytes` delivers a batch of which the subscription has acknowledged a part.
-pub(in super::super) fn leading_has_ack_set(bytes: &[u8]) -> bool {
+/// The messages of a batch that a subscription has not acknowledged, one bit for each.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct AckSet(pub(crate) Vec<i64>);
+
+/// `None` unless the first packet in `bytes` delivers a partly acknowledged batch.
+pub(in super::super) fn leading_ack_set(bytes: &[u8]) -> Option<Box<AckSet>> {
     let command = size(bytes).and_then(|(_, rest)| size(rest)).and_then(|(n, rest)| rest.get(..n));
     // Without either tag of the field, no second decoding is needed.
     let command = command.filter(|it| it.iter().any(|byte| matches!(byte, 0x20 | 0x22)));
     let delivery = command.and_then(|it| Envelope::decode(it).ok()?.delivery);
-    delivery.is_some_and(|it| !it.ack_set.is_empty())
+    delivery.filter(|it| !it.ack_set.is_empty()).map(|it| Box::new(AckSet(it.ack_set)))
 }
 
 #[derive(Message)]
@@ -138,6 +151,8 @@ const ACK: u8 = 10;
 const LOOKUP: u8 = 23;
 const GET_OR_CREATE_SCHEMA: u8 = 39;
 const PRODUCER_NAME_FIELD: u32 = 4;
+const ACKED_ID_FIELD: u32 = 3;
+const ACK_SET_FIELD: u32 = 5;
 const LISTENER_FIELD: u32 = 7;
 const CONSUMER_NAME_FIELD: u32 = 6;
 const READ_COMPACTED_FIELD: u32 = 11;

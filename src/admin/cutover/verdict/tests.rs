@@ -49,6 +49,10 @@ impl Facts {
         &mut self.handover().costs[0].1
     }
 
+    fn settled(&mut self) -> &mut Settled {
+        self.handover().settlement.subscriptions.entry("app".into()).or_default()
+    }
+
     fn report(&mut self) -> &mut Report {
         self.comparison.as_mut().unwrap()
     }
@@ -119,6 +123,16 @@ fn each_fact_has_its_blocker_or_warning() {
         (|it| it.handover().clients.consumers.push(client("app")), "consumer-connected"),
         (|it| it.handover().clients.subscriptions.push("app".into()), ""),
         (|it| it.handover().clients.subscriptions.push("other".into()), "warning"),
+        (|it| it.settled().partial_batches = 1, "warning"),
+        (|it| it.settled().repeated_batches = 1, "would-repeat"),
+        (|it| it.settled().unread_batches = Some("filter".into()), "unchecked"),
+        (|it| it.settled().history = 1, "would-repeat"),
+        (|it| it.settled().is_compacted_unevenly = true, "would-repeat"),
+        (|it| it.settled().strays = 1, "would-repeat"),
+        (|it| it.settled().exceeded_limit = Some("ranges".into()), "would-repeat"),
+        (|it| it.handover().settlement.has_lower_ids = true, "warning"),
+        (|it| it.differing_keys = 1, "differs"),
+        (|it| it.inactive_lifetime = Some(60), "warning"),
         (|it| it.report().missing = 1, "differs"),
         (|it| it.report().trimmed_at_remote = 1, ""),
         (|it| it.differences.push("partitions".into()), "differs"),

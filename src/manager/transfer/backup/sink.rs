@@ -1,5 +1,7 @@
 //! Stores a partition's subscription positions in a backup.
 
+use std::collections::BTreeMap;
+
 use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt};
 use georepl_cursor::Place;
@@ -14,6 +16,9 @@ use crate::manager::job::Job;
 use crate::manager::transfer::parts::follower::{Results, Round, Sink};
 use crate::source::pulsar::{Anchor, ORIGIN, UNREAD, pair_of};
 use crate::source::select;
+
+/// The ranges of one partition. Its record then stays below ZooKeeper's limit of 1 MB.
+const RANGES_MAX: usize = 20_000;
 
 pub(super) struct PositionSink<'a> {
     job: &'a Job,
@@ -58,6 +63,7 @@ impl<'a> PositionSink<'a> {
         let is_unproven = round == Round::First || progress.loss.is_some();
         SubscriptionPositions {
             source_topic: Some(self.job.topic().into()),
+            acked: individual_acks(positions),
             replicated: Some(pair_of(cursor.place())),
             awaited: self.awaited.filter(|end| is_unproven || *end > cursor.place()).map(pair_of),
             partitions: self.partitions,
@@ -112,6 +118,21 @@ impl Sink for PositionSink<'_> {
         }
         Ok(())
     }
+}
+
+/// It leaves out the subscriptions whose ranges do not fit, and a restore reports those.
+fn individual_acks(positions: &Positions) -> BTreeMap<String, Vec<[(u64, u64); 2]>> {
+    let mut stored = BTreeMap::new();
+    let mut room = RANGES_MAX;
+    for name in positions.mark_deletes.keys() {
+        let ranges = positions.individual_acks(name);
+        if ranges.len() <= room {
+            room -= ranges.len();
+            let pairs = ranges.iter().map(|range| [pair_of(range.start), pair_of(range.end)]);
+            stored.insert(name.clone(), pairs.collect());
+        }
+    }
+    stored
 }
 
 fn results_of(positions: &Positions) -> Results {

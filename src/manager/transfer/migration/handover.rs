@@ -1,7 +1,9 @@
 //! The last sync of a partition's subscriptions. It does not own the anchor, so a replication may be running.
 
 use georepl_cursor::Place;
-use georepl_replicator::pulsar::failover::{Clients, Failover, Positions, SubscriptionSync};
+use georepl_replicator::pulsar::failover::{
+    Clients, Failover, Positions, Settlement, SubscriptionSync,
+};
 use georepl_replicator::pulsar::source::AnchorState;
 
 use crate::error::{Error, ErrorKind};
@@ -21,6 +23,7 @@ pub(crate) struct Handover {
     pub(crate) oldest: Option<(Place, Place)>,
     /// The applications at the remote.
     pub(crate) clients: Clients,
+    pub(crate) settlement: Settlement,
 }
 
 impl Handover {
@@ -30,27 +33,28 @@ impl Handover {
         mut positions: Positions,
         globs: &[String],
         anchor: Option<&AnchorState>,
+        at_source: &Clients,
         is_dry: bool,
     ) -> Result<Self, Error> {
         let anchor = anchor.map_or_else(|| Anchor::planned(ORIGIN), Anchor::stored);
         restrict(&mut positions, globs, &anchor);
         *sync.first_sync() = anchor.first_sync();
-        sync.examine_everything();
-        sync.carry_individual_acks();
         if is_dry {
             sync.only_observe();
         }
         let clients = sync.clients().await?;
         let mut synced = anchor.notes.subscriptions;
-        sync.advance(&positions, &mut synced).await;
+        let consumers = at_source.consumers.iter().chain(&clients.consumers);
+        let mut in_use = Vec::from_iter(consumers.map(|(subscription, _)| subscription.clone()));
+        // In a rehearsal, a consumer may connect at any time.
+        if is_dry && !at_source.producers.is_empty() {
+            in_use.extend(positions.mark_deletes.keys().cloned());
+        }
+        let settlement = sync.settle(&positions, &mut synced, &in_use).await?;
         if let Some(problem) =
             synced.values().find_map(|it| it.problem.as_ref().filter(|_| it.is_transient))
         {
             return Err(Error::new(ErrorKind::Unreachable, problem));
-        }
-        // It takes deliveries, which would disturb a consumer.
-        if !is_dry && clients.consumers.iter().all(|it| !synced.contains_key(&it.0)) {
-            Box::pin(sync.find_partial_acks(&mut synced)).await?;
         }
         let cost =
             |(name, it): (&String, _)| (positions.backlog(name), sync.cost(name, &positions, it));
@@ -59,6 +63,13 @@ impl Handover {
         let there = behind().map(|it| sync.mark_delete(it.0).unwrap_or(ORIGIN)).min();
         let oldest = behind().map(|it| *it.1).min().zip(there);
         let has_other_messages = sync.has_other_messages();
-        Ok(Self { costs, unselected: positions.unselected, has_other_messages, oldest, clients })
+        Ok(Self {
+            costs,
+            unselected: positions.unselected,
+            has_other_messages,
+            oldest,
+            clients,
+            settlement,
+        })
     }
 }

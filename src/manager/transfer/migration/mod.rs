@@ -1,6 +1,7 @@
 //! From Pulsar to Pulsar.
 
 mod handover;
+mod mirror;
 mod preconditions;
 
 use std::collections::BTreeMap;
@@ -9,13 +10,14 @@ use std::convert::Infallible;
 use async_trait::async_trait;
 use georepl_cursor::{Place, StartAt};
 use georepl_replicator::Source;
-use georepl_replicator::pulsar::failover::{Positions, SubscriptionSync};
+use georepl_replicator::pulsar::failover::{Compaction, Positions, SubscriptionSync};
 use georepl_replicator::pulsar::source::Omissions;
 use georepl_replicator::pulsar::{PulsarCursor, PulsarRemote, PulsarSource, partition_of};
 use georepl_replicator::source::LogSource;
 use georepl_replicator::verify::Unsearched;
 
 pub(crate) use self::handover::Handover;
+use self::mirror::Mirror;
 pub(crate) use self::preconditions::Pair;
 use self::preconditions::{Copies, Found};
 use super::parts::anchored::{Following, Metadata, PulsarTransfer, defer_problem, note_new_remote};
@@ -85,12 +87,20 @@ impl PulsarTransfer for Migration<'_> {
             tracing::warn!(topic, remote, "{MORE_PARTITIONS}");
             job.replication.add_notice(MORE_PARTITIONS);
         }
+        let mut mirror =
+            Mirror::new(job, source, Compaction::new(source, topic, client, &job.remote_topic()));
         if !job.remote.subscriptions.is_empty() {
             let sink = Box::new(self.sync().two_way(source, topic, remote));
             let follower = metadata.follower.insert(Follower::new(job, source, cursor, sink));
-            defer_problem(job, self.create_subscriptions(follower, cursor).await)?;
+            let prepared = async {
+                target::create_topic(job).await?;
+                let positions = follower.positions(cursor).await?;
+                self.create_subscriptions(&positions).await?;
+                mirror.plan(&positions, cursor).await
+            };
+            defer_problem(job, prepared.await)?;
         }
-        Ok(Box::new(Running { job, client, metadata }))
+        Ok(Box::new(Running { job, client, metadata, mirror }))
     }
 }
 
@@ -133,13 +143,7 @@ impl Migration<'_> {
     }
 
     /// They precede the first copy, because Pulsar deletes messages that no subscription needs.
-    async fn create_subscriptions(
-        &self,
-        follower: &mut Follower<'_>,
-        cursor: &PulsarCursor,
-    ) -> Result<(), Error> {
-        target::create_topic(self.job).await?;
-        let positions = follower.positions(cursor).await?;
+    async fn create_subscriptions(&self, positions: &Positions) -> Result<(), Error> {
         let names = Vec::from_iter(positions.mark_deletes.keys().map(String::as_str));
         if names.is_empty() {
             return Ok(());
@@ -153,15 +157,29 @@ struct Running<'a> {
     job: &'a Job,
     client: &'a PulsarRemote,
     metadata: Metadata<'a>,
+    mirror: Mirror<'a>,
 }
 
 #[async_trait]
 impl Following for Running<'_> {
     async fn follow(&mut self, cursor: &PulsarCursor) -> Infallible {
-        self.metadata.follow(cursor).await
+        loop {
+            tokio::select! {
+                never = self.metadata.follow(cursor) => return never,
+                () = self.mirror.paused(cursor) => {}
+            }
+            if let Some(follower) = &mut self.metadata.follower {
+                self.mirror.resume(follower, cursor).await;
+            }
+        }
     }
 
     async fn finish(&mut self, cursor: &PulsarCursor) -> Result<(), Error> {
+        while let (Some(_), Some(follower)) =
+            (self.mirror.next_pause(), &mut self.metadata.follower)
+        {
+            self.mirror.resume(follower, cursor).await;
+        }
         let mut retries = Retries::default();
         while let Err(error) = self.last_sync(cursor).await {
             retries.wait_or_fail(error).await?;

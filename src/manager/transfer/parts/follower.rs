@@ -94,7 +94,7 @@ impl<'a> Follower<'a> {
                 self.job.log_notice(error);
             }
             if failure.is_none()
-                && let Ok(found) = Box::pin(self.ahead(cursor)).await
+                && let Ok(found) = Box::pin(self.ahead(Round::Periodic, cursor)).await
             {
                 if let (Some(warning), None) = (&found, &ahead) {
                     self.job.log_notice(warning);
@@ -117,7 +117,7 @@ impl<'a> Follower<'a> {
         self.passed_on = None;
         let positions = self.subscriptions.positions().await;
         Box::pin(self.sync(Round::Last, positions, cursor)).await?;
-        if let Some(cause) = self.ahead(cursor).await? {
+        if let Some(cause) = self.ahead(Round::Last, cursor).await? {
             return Err(Error::other(cause));
         }
         let results = Notes::of(cursor).await.subscriptions;
@@ -134,9 +134,11 @@ impl<'a> Follower<'a> {
     }
 
     /// Describes a subscription whose consumer would skip entries at the remote.
-    async fn ahead(&self, cursor: &PulsarCursor) -> Result<Option<String>, Error> {
+    async fn ahead(&self, round: Round, cursor: &PulsarCursor) -> Result<Option<String>, Error> {
         let results = Notes::of(cursor).await.subscriptions;
-        if results.values().all(|result| result.ahead.is_none()) {
+        // The sync in the other direction is about to catch up.
+        let is_expected = |result: &Synced| result.is_two_way && round == Round::Periodic;
+        if results.values().all(|result| result.ahead.is_none() || is_expected(result)) {
             return Ok(None);
         }
         for cost in self.subscriptions.failover(&results, cursor.place()).await? {

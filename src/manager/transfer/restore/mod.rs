@@ -178,9 +178,10 @@ impl<'a> Restore<'a> {
         stored: Vec<SubscriptionPositions>,
     ) -> Result<Vec<String>, Error> {
         let mut names = Vec::new();
-        if let Some(subscriptions) = self.subscriptions(stored) {
+        if let Some(mut subscriptions) = self.subscriptions(stored) {
             names.extend(subscriptions.names().cloned());
             let has_unplaced = subscriptions.advance(cursor).await?;
+            self.job.replication.set_repeats(subscriptions.repeats());
             if has_unplaced {
                 self.job.replication.add_notice(UNPLACED);
             }

@@ -26,6 +26,7 @@ pub(super) struct Subscriptions {
     /// One of those entries names no position in a cluster that was backed up.
     has_unplaced: bool,
     chunks: FirstChunks,
+    exceeded_limits: BTreeMap<String, String>,
 }
 
 /// Which subscriptions have consumed the first chunk of each unfinished message, by its UUID.
@@ -54,6 +55,10 @@ struct Consumed {
     mark_delete: Place,
     ranges: Vec<Range<Place>>,
     backlog: u64,
+    /// The messages of the backlog that it may have acknowledged as a part of a batch.
+    batched: u64,
+    /// Those for which the backup has no individual acknowledgements.
+    unrecorded: u64,
 }
 
 impl Consumed {
@@ -78,6 +83,7 @@ impl Subscriptions {
             translated: None,
             has_unplaced: false,
             chunks: FirstChunks::default(),
+            exceeded_limits: BTreeMap::new(),
         })
     }
 
@@ -106,7 +112,7 @@ impl Subscriptions {
 
     /// Moves the subscriptions once the remote has the backup's messages. Returns whether they may
     /// deliver consumed ones, whose positions the backup lacks.
-    pub(super) async fn advance(mut self, cursor: &ManagedCursor) -> Result<bool, Error> {
+    pub(super) async fn advance(&mut self, cursor: &ManagedCursor) -> Result<bool, Error> {
         self.catch_up(cursor).await?;
         for (name, consumed) in &self.consumed {
             self.require_backlog(name, consumed)?;
@@ -120,7 +126,28 @@ impl Subscriptions {
                  subscription {name}; unless that is intended, delete the topic there and restore again"
             )));
         }
+        self.exceeded_limits = self.sync.exceeded_limits().await?;
         retention::check(cursor.ledger(), &self.stored).await.map(|()| self.has_unplaced)
+    }
+
+    /// What each subscription may get again.
+    pub(super) fn repeats(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for (name, Consumed { batched, unrecorded, .. }) in &self.consumed {
+            let cause = match (batched, unrecorded) {
+                (0, 0) => continue,
+                (_, 0) => "a backup does not show which part of a batch was acknowledged",
+                _ => "the backup has only its mark-delete position",
+            };
+            let messages = batched + unrecorded;
+            warnings.push(format!(
+                "the subscription {name} may repeat up to {messages} messages, because {cause}"
+            ));
+        }
+        for (name, limit) in &self.exceeded_limits {
+            warnings.push(format!("subscription {name}: {limit}"));
+        }
+        warnings
     }
 
     fn require_backlog(&self, name: &str, consumed: &Consumed) -> Result<(), Error> {
@@ -153,7 +180,8 @@ impl Subscriptions {
             (cursor.ledger(), Scope::of(&cursor.progress(), false).restore_before);
         if self.translated.is_none() {
             let mark_delete = Place { ledger: LedgerId(0), entries: 0 };
-            let none = Consumed { mark_delete, ranges: Vec::new(), backlog: 0 };
+            let none =
+                Consumed { mark_delete, ranges: Vec::new(), backlog: 0, batched: 0, unrecorded: 0 };
             self.consumed = self.names().map(|name| (name.clone(), none.clone())).collect();
         }
         let (mut at, end) =
@@ -167,16 +195,28 @@ impl Subscriptions {
                 let origin = origin(&self.stored, entry.payload.clone());
                 self.has_unplaced |= origin.is_none();
                 let has_passed = |name: &String| {
-                    origin.is_some_and(|(stored, position)| match stored.subscriptions.get(name) {
-                        Some(it) => it.through > Some(Place::before(position)),
-                        // A deleted topic's messages were never for a later subscription.
-                        None => self.stored.iter().all(|it| it.topic != stored.topic),
+                    origin.is_some_and(|(stored, position)| {
+                        match stored.has_consumed(name, position) {
+                            Some(has_consumed) => has_consumed,
+                            // A deleted topic's messages were never for a later subscription.
+                            None => self.stored.iter().all(|it| it.topic != stored.topic),
+                        }
                     })
                 };
                 let passed = self.consumed.keys().map(has_passed).collect();
+                let messages =
+                    Frame::parse(entry.payload.clone()).and_then(|it| Ok(it.facts()?.messages()));
+                let messages = u64::from(messages.unwrap_or(1));
                 let consumers = self.chunks.consumers(entry.payload, passed);
-                for (consumed, is_consumed) in self.consumed.values_mut().zip(consumers) {
+                for ((name, consumed), is_consumed) in self.consumed.iter_mut().zip(consumers) {
                     consumed.add(entry.position, is_consumed);
+                    match origin.filter(|_| !is_consumed) {
+                        Some((stored, _)) if !stored.acked.contains_key(name) => {
+                            consumed.unrecorded += messages
+                        }
+                        Some(_) => consumed.batched += messages.saturating_sub(1),
+                        None => {}
+                    }
                 }
                 at = entry.offset.plus(1);
                 self.translated = Some(at);

@@ -1,6 +1,7 @@
 //! What would fail if a topic were replicated. These checks change nothing.
 
 mod creation;
+mod defaults;
 mod judge;
 mod remote;
 pub(crate) mod session;

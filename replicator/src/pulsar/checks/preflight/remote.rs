@@ -152,7 +152,8 @@ impl PulsarRemote {
     async fn judge_subscriptions(&self, topic: &str, count: u64) -> Result<Outcome, AdminError> {
         let policies = self.policies(topic);
         let own = policies.subscriptions_max().await?.allowed()?.if_set();
-        let namespace = self.cluster.admin().get(&namespace_path(topic)).await?;
+        let namespace =
+            self.cluster.admin().find(&namespace_path(topic)).await?.unwrap_or_default();
         if let Some(limit @ 1..) = own.or_else(|| namespace["max_subscriptions_per_topic"].as_u64())
             && limit <= count
         {

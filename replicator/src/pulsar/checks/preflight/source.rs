@@ -6,7 +6,7 @@ use crate::pulsar::client::finding::{Checked, Grade};
 use crate::pulsar::failover::Subscriptions;
 use crate::pulsar::read::reader::Reader;
 use crate::pulsar::read::subscription::{READER, Subscriber};
-use crate::pulsar::source::{CursorError, NEEDS_EXCLUSIVE, PulsarSource, not_shown};
+use crate::pulsar::source::{Begin, CursorError, NEEDS_EXCLUSIVE, PulsarSource, not_shown};
 use crate::pulsar::wire::{MessageId, ServerError};
 
 impl PulsarSource {
@@ -40,6 +40,19 @@ impl PulsarSource {
             ),
         ]);
         findings
+    }
+
+    /// Reports a topic that must not get a new anchor. [`check`](Self::check) reports one that cannot be read.
+    #[doc(hidden)]
+    pub async fn check_anchor(&self, topic: &str, remote: Option<&str>) -> Option<Checked> {
+        let error = Box::pin(self.admit(topic, remote.unwrap_or_default(), &Begin::Earliest))
+            .await
+            .err()?;
+        let anchors = self.inspect(topic).await.ok()?.anchors;
+        // Without the remote's name, an existing anchor may be its own.
+        let grade =
+            if remote.is_some() || anchors.is_empty() { Grade::Failed } else { Grade::Warning };
+        Some(Checked::new(Some(topic), "source-anchor", (grade, error.to_string())))
     }
 
     /// Checks the source's name, where the role may read it.

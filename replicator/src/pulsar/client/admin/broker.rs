@@ -18,7 +18,7 @@ const PATH: &str = "brokers/configuration/runtime";
 const LIFETIME: Duration = Duration::from_secs(60);
 
 /// It is empty for a role that may not read it.
-pub(crate) struct BrokerSettings(Value);
+pub(crate) struct BrokerSettings(pub(crate) Value);
 
 /// The last settings, and when they were read.
 type LastSettings = tokio::sync::Mutex<Option<(Instant, Arc<BrokerSettings>)>>;
@@ -46,6 +46,13 @@ impl BrokerSettings {
             "isAllowAutoUpdateSchema" => {
                 (self.text("isAllowAutoUpdateSchemaEnabled")? == "true").into()
             }
+            "inactiveTopicPolicies" => json!({
+                "deleteWhileInactive": self.text("brokerDeleteInactiveTopicsEnabled")? == "true",
+                "inactiveTopicDeleteMode": self.text("brokerDeleteInactiveTopicsMode"),
+                "maxInactiveDurationSeconds": self
+                    .number("brokerDeleteInactiveTopicsMaxInactiveDurationSeconds")
+                    .or_else(|| self.number("brokerDeleteInactiveTopicsFrequencySeconds")),
+            }),
             "messageTTL" => self.number("ttlDurationDefaultInSeconds")?.into(),
             "retention" => json!({
                 "retentionTimeInMinutes": self.number("defaultRetentionTimeInMinutes")?,

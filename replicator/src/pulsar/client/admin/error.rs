@@ -77,8 +77,12 @@ impl Rejection {
 
     /// For how long the request itself is repeated.
     pub(super) fn retry_time(&self, method: &Method, request_timeout: Duration) -> Duration {
+        let is_namespace_write =
+            [Method::PUT, Method::POST].contains(method) && self.path.starts_with("namespaces/");
         match self.status {
             StatusCode::TOO_MANY_REQUESTS => request_timeout,
+            // Behind a load balancer, a broker may not know yet what another one has just created.
+            StatusCode::NOT_FOUND if is_namespace_write => UNLOAD_TIME,
             // A late write could follow that of an anchor's next owner.
             _ if method != Method::GET => Duration::ZERO,
             _ if self.says(Phrase::TransactionsDisabled) => Duration::ZERO,

@@ -12,6 +12,8 @@ use super::stats::{count, entries};
 use crate::pulsar::client::acked::Acked;
 use crate::pulsar::client::ledgers::{Ledgers, ORIGIN, parse_place};
 
+pub(crate) const COMPACTION_CURSOR: &str = "__compaction";
+
 pub(crate) struct InternalStats {
     pub(crate) ledgers: Ledgers,
     /// False for a terminated topic without entries.
@@ -26,6 +28,8 @@ pub(crate) struct InternalStats {
     pub(crate) is_compacted: bool,
     /// The entries of the compacted ledger. The retained ledgers may have some of them too.
     pub(crate) compacted: u64,
+    /// The compacted ledger stands for the entries before this place.
+    pub(crate) horizon: Place,
     /// The topic's properties. Older brokers leave them out.
     pub(crate) properties: Value,
     /// The size of the response, which other subscriptions' acknowledgements can inflate.
@@ -74,6 +78,8 @@ impl InternalStats {
             .iter()
             .filter_map(|(name, cursor)| Some((cursor_name(name), CursorStats::parse(cursor)?)));
         let compacted = count(&stats["compactedLedger"]["entries"]);
+        let has_compacted_ledger = stats["compactedLedger"]["ledgerId"].is_u64();
+        let compactor = place(&stats["cursors"][COMPACTION_CURSOR]["markDeletePosition"]);
         Some(Self {
             ledgers: Ledgers::new(ends),
             has_ledger,
@@ -84,9 +90,27 @@ impl InternalStats {
             is_terminated: stats["state"] == "Terminated",
             is_compacted: compacted > 0,
             compacted,
+            horizon: compactor.filter(|_| has_compacted_ledger).unwrap_or(ORIGIN),
             properties: stats["properties"].clone(),
             response_bytes: 0,
         })
+    }
+
+    /// Whether a blue-green migration has terminated the topic.
+    pub(crate) fn is_migrated(&self) -> bool {
+        self.properties["migrated"] == "true"
+    }
+
+    /// An estimate from the average size of each ledger's entries.
+    pub(crate) fn bytes_after(&self, place: Place) -> u64 {
+        let closed_bytes: u64 = self.closed.iter().map(|ledger| ledger.bytes).sum();
+        let open = (self.ledgers.end(), self.bytes.saturating_sub(closed_bytes));
+        let mut total = 0;
+        for (end, bytes) in self.closed.iter().map(|it| (it.end, it.bytes)).chain([open]) {
+            let later = self.ledgers.count(place.max(Place { entries: 0, ..end }), end);
+            total += bytes.div_ceil(end.entries.max(1)) * later;
+        }
+        total
     }
 
     pub(crate) fn entries(&self) -> u64 {

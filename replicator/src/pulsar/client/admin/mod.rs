@@ -20,9 +20,12 @@ use hyper::Method;
 use serde_json::Value;
 use tokio::sync::Semaphore;
 
+pub(crate) use self::broker::BrokerSettings;
 pub use self::error::NOT_LOGGED_IN;
 pub(crate) use self::error::{AdminError, found, offered, permitted};
-pub(crate) use self::internal_stats::{ClosedLedger, CursorStats, InternalStats};
+pub(crate) use self::internal_stats::{
+    COMPACTION_CURSOR, ClosedLedger, CursorStats, InternalStats,
+};
 pub(crate) use self::paths::{escaped, namespace_path, topic_path, topic_resource};
 pub(crate) use self::policies::{EffectivePolicies, Policy};
 pub(crate) use self::policy_values::{DispatchRate, Inactivity, QUOTAS, Quota, Quotas, Retention};

@@ -99,6 +99,10 @@ impl<'a> EffectivePolicies<'a> {
         Ok(self.raw("subscriptionExpirationTime").await?.parse(positive))
     }
 
+    pub(crate) async fn compaction_threshold(self) -> Result<Policy<u64>, AdminError> {
+        Ok(self.raw("compactionThreshold").await?.parse(positive))
+    }
+
     pub(crate) async fn subscriptions_max(self) -> Result<Policy<u64>, AdminError> {
         Ok(self.raw("maxSubscriptionsPerTopic").await?.parse(Value::as_u64))
     }
@@ -180,8 +184,10 @@ impl<'a> EffectivePolicies<'a> {
         Ok(if value.is_null() { Policy::HiddenDefault } else { Policy::Set(value) })
     }
 
+    /// A namespace that does not exist yet will have no policy.
     async fn of_namespace(self, name: &str) -> Result<Value, AdminError> {
-        self.admin.get(&format!("{}/{name}", namespace_path(self.topic))).await
+        let path = format!("{}/{name}", namespace_path(self.topic));
+        Ok(self.admin.find(&path).await?.unwrap_or_default())
     }
 }
 

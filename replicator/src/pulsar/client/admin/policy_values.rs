@@ -70,6 +70,14 @@ impl Quota {
         quota.is_object().then(|| Self { limit: positive(&quota[limit_field]), evicts })
     }
 
+    /// The limit at which a broker may block the producers, as an unknown quota does by default.
+    pub(crate) fn blocking_limit(quota: Option<Self>, in_stats: Option<u64>) -> Option<u64> {
+        match quota {
+            Some(Self { limit, evicts }) => limit.filter(|_| !evicts),
+            None => in_stats.filter(|limit| *limit > 0),
+        }
+    }
+
     /// The limit at which a broker may evict. An unknown quota may do so at the limit in the stats.
     pub(crate) fn eviction_limit(quota: Option<Self>, in_stats: Option<u64>) -> Option<u64> {
         match quota {

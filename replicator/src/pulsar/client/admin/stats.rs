@@ -30,6 +30,8 @@ pub(crate) struct TopicStats {
 
 pub(crate) struct SubscriptionStats {
     pub(crate) is_durable: bool,
+    /// Its last consumer was Shared or Key_Shared. An unload resets this.
+    pub(crate) is_shared: bool,
     pub(crate) has_backlog: bool,
     pub(crate) backlog_bytes: u64,
     /// The publish time of the backlog's first entry, in Unix milliseconds.
@@ -93,6 +95,7 @@ impl SubscriptionStats {
             .filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned())));
         Self {
             is_durable: stats["isDurable"] == true || stats["durable"] == true,
+            is_shared: stats["type"] == "Shared" || stats["type"] == "Key_Shared",
             has_backlog: stats["msgBacklog"] != 0,
             backlog_bytes: count(&stats["backlogSize"]),
             oldest_ms: positive(&stats["earliestMsgPublishTimeInBacklog"]),

@@ -2,22 +2,24 @@
 
 use std::time::Duration;
 
-use hyper::Method;
+use hyper::{Method, StatusCode};
 use parking_lot::Mutex;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::Admin;
 use super::error::{AdminError, permitted};
-use super::internal_stats::{InternalStats, cursor_name};
+use super::internal_stats::{COMPACTION_CURSOR, InternalStats, cursor_name};
 use super::paths::{TRANSACTIONS, escaped, topic_path, topic_resource};
 use super::stats::{TopicStats, entries};
 use crate::pulsar::client::broker_text::Phrase;
-use crate::pulsar::client::error::PulsarError;
+use crate::pulsar::client::error::{PulsarError, one_line};
 use crate::pulsar::wire::ServerError;
 
 /// The partitions of a topic share a response for so long. A broker takes longer to restart.
 pub(super) const SHARED_TIME: Duration = Duration::from_secs(2);
+
+const COMPACTION_POLL: Duration = Duration::from_millis(200);
 
 /// When a broker last responded that its transaction coordinator is disabled.
 #[derive(Default)]
@@ -40,6 +42,55 @@ impl Admin<'_> {
 
     pub(crate) async fn terminate(self, topic: &str) -> Result<(), AdminError> {
         self.call(Method::POST, &topic_resource(topic, "terminate")?, &Value::Null).await.map(drop)
+    }
+
+    /// Stores the cursors, closes the ledger and disconnects the clients.
+    pub(crate) async fn unload(self, topic: &str) -> Result<(), AdminError> {
+        self.call(Method::PUT, &topic_resource(topic, "unload")?, &Value::Null).await.map(drop)
+    }
+
+    /// It keeps the other properties.
+    pub(crate) async fn set_property(
+        self,
+        topic: &str,
+        key: &str,
+        value: &str,
+    ) -> Result<(), AdminError> {
+        let path = topic_resource(topic, "properties")?;
+        self.call(Method::PUT, &path, &json!({ key: value })).await.map(drop)
+    }
+
+    /// Creates the compactor's cursor, which retains each entry until it is compacted.
+    pub(crate) async fn keep_for_compaction(self, topic: &str) -> Result<(), AdminError> {
+        let path = topic_resource(topic, &format!("subscription/{COMPACTION_CURSOR}"))?;
+        match self.call(Method::PUT, &path, &json!({ "ledgerId": -1, "entryId": -1 })).await {
+            Err(error) if error.has_status(StatusCode::CONFLICT) => Ok(()),
+            created => created.map(drop),
+        }
+    }
+
+    /// Compacts the topic up to its end, and waits for that.
+    pub(crate) async fn compact(self, topic: &str) -> Result<(), AdminError> {
+        let path = topic_resource(topic, "compaction")?;
+        // A compaction that is running may end at an earlier entry.
+        self.compaction_result(&path).await?;
+        self.call(Method::PUT, &path, &Value::Null).await?;
+        let result = self.compaction_result(&path).await?;
+        if result["status"] == "ERROR" {
+            let cause = one_line(result["lastError"].as_str().unwrap_or_default());
+            return Err(PulsarError::Unfit(format!("cannot compact {topic}: {cause}")).into());
+        }
+        Ok(())
+    }
+
+    async fn compaction_result(self, path: &str) -> Result<Value, AdminError> {
+        loop {
+            let state = self.get(path).await?;
+            if state["status"] != "RUNNING" {
+                return Ok(state);
+            }
+            tokio::time::sleep(COMPACTION_POLL).await;
+        }
     }
 
     /// 0 if the topic is not partitioned, and `None` if it does not exist.

@@ -33,7 +33,7 @@ pub(crate) struct Reply {
     body: Value,
     pub(super) bytes: usize,
     /// The broker to which the request was redirected.
-    pub(super) redirected_to: Option<Address>,
+    pub(crate) redirected_to: Option<Address>,
     path: String,
     pub(super) remedy: Option<&'static str>,
 }
@@ -180,7 +180,16 @@ impl<'a> Transport<'a> {
         let mut address = host.clone();
         for redirects in 0..REDIRECTS_MAX {
             let exchange = self.exchange(&address, method.clone(), &target, body.to_owned());
-            let response = exchange.await?;
+            let response = match exchange.await {
+                Err(PulsarError::Link { reason, .. }) if redirects > 0 => {
+                    let reason = format!(
+                        "{reason}, after a redirect from {host}; make each broker's admin port \
+                         reachable, or use Pulsar's proxy as admin=URL"
+                    );
+                    return Err(PulsarError::link(&address, reason));
+                }
+                response => response?,
+            };
             match (response.status(), self.redirect(&response)) {
                 (StatusCode::TEMPORARY_REDIRECT, Some(next)) => (address, target) = next,
                 (status, _) => {

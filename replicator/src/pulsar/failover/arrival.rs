@@ -1,0 +1,107 @@
+//! What a cut-over records in the remote's topic, so that the subscriptions can move back.
+//!
+//! The new cluster trims the copies that its consumers have acknowledged. Only this record then shows
+//! that they have had the originals. It is a topic property, so it is deleted with the copies.
+
+use std::collections::BTreeMap;
+
+use georepl_cursor::Place;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::report::place_text;
+use crate::pulsar::client::ledgers::ORIGIN;
+
+/// The old cluster's name follows it.
+pub(super) const PROPERTY: &str = "georepl.moved-from.";
+const FORMAT: u64 = 1;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Arrival {
+    format: u64,
+    /// The topic in the old cluster, and when it was created there.
+    topic: String,
+    created_ms: u64,
+    /// Its end at the cut-over.
+    pub(super) end: End,
+    /// For each of its subscriptions, the end when that has moved.
+    pub(super) subscriptions: BTreeMap<String, Option<End>>,
+    /// The place after the last copy in the new cluster.
+    pub(super) copies_end: End,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct End(#[serde(with = "place_text")] Option<Place>);
+
+impl End {
+    pub(super) const fn at(place: Place) -> Self {
+        Self(Some(place))
+    }
+
+    pub(super) fn place(self) -> Place {
+        self.0.unwrap_or(ORIGIN)
+    }
+}
+
+impl Arrival {
+    pub(super) fn new(topic: &str, created_ms: u64) -> Self {
+        let start = End::at(ORIGIN);
+        Self {
+            format: FORMAT,
+            topic: topic.into(),
+            created_ms,
+            end: start,
+            subscriptions: BTreeMap::new(),
+            copies_end: start,
+        }
+    }
+
+    /// By the old cluster's name. A record that this release cannot read proves nothing.
+    pub(super) fn all_in(properties: &Value) -> BTreeMap<String, Self> {
+        let parse = |(key, value): (&String, &Value)| {
+            let cluster = key.strip_prefix(PROPERTY)?;
+            let arrival: Self = serde_json::from_str(value.as_str()?).ok()?;
+            (arrival.format == FORMAT).then(|| (cluster.to_owned(), arrival))
+        };
+        properties.as_object().into_iter().flatten().filter_map(parse).collect()
+    }
+
+    pub(super) fn is_from(&self, topic: &str, created_ms: u64) -> bool {
+        self.topic == topic && self.created_ms == created_ms
+    }
+
+    pub(super) fn has_moved(&self, subscription: &str) -> bool {
+        matches!(self.subscriptions.get(subscription), Some(Some(_)))
+    }
+
+    /// The new cluster decides about the old one's messages before this place. That is all of them for
+    /// a subscription that was created there.
+    pub(super) fn handed_over(&self, subscription: &str) -> Place {
+        let end = self.subscriptions.get(subscription).copied().unwrap_or(Some(self.end));
+        end.map_or(ORIGIN, End::place)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// Format 1. Every later release must read it.
+    const STORED: &str = r#"{"format":1,"topic":"persistent://a/b/c","created_ms":7,"end":"3:9","subscriptions":{"earlier":"3:4","stayed":null},"copies_end":"8:9"}"#;
+
+    #[test]
+    fn stored_record_hands_over_nothing_of_a_subscription_that_has_stayed() {
+        let newer = STORED.replace(r#""format":1"#, r#""format":2"#);
+        let all = Arrival::all_in(
+            &json!({"georepl.moved-from.west": STORED, "georepl.moved-from.north": newer}),
+        );
+        assert_eq!(Vec::from_iter(all.keys()), ["west"]);
+        let entries =
+            ["earlier", "stayed", "new"].map(|name| all["west"].handed_over(name).entries);
+        assert_eq!(entries, [5, 0, 10]);
+        assert!(!all["west"].is_from("persistent://a/b/c", 8));
+        assert_eq!(serde_json::to_string(&all["west"]).unwrap(), STORED);
+    }
+}

@@ -1,0 +1,250 @@
+//! Reads and carries the acknowledgements of a part of a batch.
+//!
+//! Only a delivery shows them, so georepl receives a backlog without acknowledging it. It does that
+//! as an Exclusive consumer, which gets delayed messages at once, has no limit of unacknowledged
+//! messages, and raises no redelivery count.
+
+use std::collections::BTreeMap;
+use std::ops::{ControlFlow, Range};
+use std::sync::Arc;
+use std::time::Duration;
+
+use georepl_cursor::Place;
+use georepl_storage::Mailbox;
+use tokio::time::{Instant, timeout};
+
+use super::runs::plus;
+use super::topic::Topic;
+use crate::message::Frame;
+use crate::pulsar::PulsarError;
+use crate::pulsar::client::admin::Policy;
+use crate::pulsar::client::connection::Heard;
+use crate::pulsar::client::consumer::{EXCLUSIVE, FAILOVER, KEY_SHARED, SHARED};
+use crate::pulsar::client::ledgers::{ORIGIN, id_before, place_after};
+use crate::pulsar::read::reader::THROTTLED;
+use crate::pulsar::wire::{AckSet, ServerError};
+
+/// The default receiver queue of Pulsar's clients, in messages.
+const PREFETCH: u32 = 1_000;
+const QUIET: Duration = Duration::from_secs(1);
+
+/// The open messages of the partly acknowledged batches, by the place after each.
+pub(super) type Parts = BTreeMap<Place, AckSet>;
+
+/// The entries that one subscription has in its backlog on both sides.
+pub(super) struct Backlog<'a> {
+    pub(super) name: &'a str,
+    /// Each run's place at the remote, and its entries at the source.
+    pub(super) runs: Vec<(Place, Range<Place>)>,
+}
+
+/// How the remote's batches differ from the source's.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Difference {
+    /// The batches that it would deliver with acknowledged messages.
+    pub(super) repeated: u64,
+    /// The source place after the last batch of which it would skip messages.
+    pub(super) ahead: Option<Place>,
+}
+
+impl Backlog<'_> {
+    /// The source's partly acknowledged batches, by the places of their copies. `None` if an
+    /// application is consuming there.
+    pub(super) async fn read_source(&self, source: &Topic) -> Result<Option<Parts>, PulsarError> {
+        let Some(stats) = source.stats().await?.subscriptions.remove(self.name) else {
+            return Ok(None);
+        };
+        if stats.consumers.iter().any(|consumer| !consumer.is_georepl) {
+            return Ok(None);
+        }
+        let filters = source.admin().policies(&source.name).entry_filters().await?;
+        if stats.is_filtered || matches!(filters, Policy::Set(_)) {
+            let cause = "the source has an entry filter, which could consume the messages that it keeps from georepl";
+            return Err(PulsarError::Unfit(cause.into()));
+        }
+        let end = self.runs.iter().map(|(_, source)| source.end).max().unwrap_or(ORIGIN);
+        let mut originals = Parts::new();
+        let visit = |delivery: Delivery| {
+            originals.extend(delivery.open.map(|open| (delivery.end, open)));
+            ControlFlow::Continue(())
+        };
+        receive(source, self.name, end, visit).await?;
+        // The stats show the last consumer's type.
+        if stats.is_shared {
+            source.attach(self.name).await?.leave().await?;
+        }
+        let mut copies = Parts::new();
+        for (remote, source) in &self.runs {
+            for (end, open) in originals.range(plus(source.start, 1)..=source.end) {
+                copies.insert(plus(*remote, end.entries - source.start.entries), open.clone());
+            }
+        }
+        Ok(Some(copies))
+    }
+
+    pub(super) async fn carry(&self, remote: &Topic, wanted: &Parts) -> Result<(), PulsarError> {
+        let seat = remote.attach(self.name).await?;
+        for (end, open) in wanted {
+            seat.ack_part(id_before(*end), open);
+        }
+        seat.leave().await
+    }
+
+    /// Receives the batches in `wanted`, and at least what a consumer at the remote has prefetched.
+    pub(super) async fn read_remote(
+        &self,
+        remote: &Topic,
+        wanted: &Parts,
+    ) -> Result<Parts, PulsarError> {
+        let ends = self
+            .runs
+            .iter()
+            .map(|(start, source)| plus(*start, source.end.entries - source.start.entries));
+        let end = ends.max().unwrap_or(ORIGIN);
+        let last_wanted = wanted.keys().next_back().copied().unwrap_or(ORIGIN);
+        // A batch that is not delivered has no open message.
+        let mut found = Parts::from_iter(wanted.keys().map(|end| (*end, AckSet(Vec::new()))));
+        let mut further = 0;
+        let visit = |delivery: Delivery| {
+            further =
+                if delivery.open.is_some() { 0 } else { further + u64::from(delivery.messages) };
+            match delivery.open {
+                Some(open) => found.insert(delivery.end, open),
+                None => found.remove(&delivery.end),
+            };
+            match delivery.end >= last_wanted && further >= u64::from(PREFETCH) {
+                true => ControlFlow::Break(()),
+                false => ControlFlow::Continue(()),
+            }
+        };
+        receive(remote, self.name, end, visit).await?;
+        Ok(found)
+    }
+
+    pub(super) fn compare(&self, wanted: &Parts, found: &Parts) -> Difference {
+        let repeats = wanted.iter().filter(|(end, open)| has_more(found.get(end), open));
+        let mut difference = Difference { repeated: repeats.count() as u64, ahead: None };
+        for (remote, source) in &self.runs {
+            let last = plus(*remote, source.end.entries - source.start.entries);
+            for (end, open) in found.range(plus(*remote, 1)..=last) {
+                if has_more(wanted.get(end), open) {
+                    let original = plus(source.start, end.entries - remote.entries);
+                    difference.ahead = difference.ahead.max(Some(original));
+                }
+            }
+        }
+        difference
+    }
+}
+
+/// Whether a batch has an open message that `other` lacks. Without a set, all its messages are open.
+fn has_more(open: Option<&AckSet>, other: &AckSet) -> bool {
+    let Some(AckSet(words)) = open else { return true };
+    let others = other.0.iter().chain(std::iter::repeat(&0));
+    words.iter().zip(others).any(|(word, other)| word & !other != 0)
+}
+
+struct Delivery {
+    /// The place after the entry.
+    end: Place,
+    messages: u32,
+    open: Option<AckSet>,
+}
+
+/// Visits a subscription's backlog up to `end`.
+async fn receive(
+    topic: &Topic,
+    name: &str,
+    end: Place,
+    mut visit: impl FnMut(Delivery) -> ControlFlow<()>,
+) -> Result<(), PulsarError> {
+    let _turn = topic.cluster.scans.acquire().await;
+    let mailbox = Arc::new(Mailbox::new());
+    let seat = topic.attach_as(name, [EXCLUSIVE, FAILOVER, SHARED, KEY_SHARED], &mailbox).await?;
+    let address = seat.connection.route().address.clone();
+    let mut news = Vec::new();
+    let mut heard_at = Instant::now();
+    let mut is_dispatched = false;
+    seat.flow(PREFETCH);
+    loop {
+        if timeout(QUIET, mailbox.recv_into(&mut news)).await.is_err() {
+            // The response follows whatever the broker has sent before it.
+            seat.positions().await?;
+            mailbox.take_into(&mut news);
+        }
+        if news.is_empty() && is_dispatched {
+            return seat.leave().await;
+        }
+        if news.is_empty() {
+            is_dispatched = has_dispatched(topic, name, end).await?;
+            if !is_dispatched && heard_at.elapsed() >= topic.cluster.config.request_timeout {
+                return Err(PulsarError::link(&address, THROTTLED));
+            }
+            continue;
+        }
+        heard_at = Instant::now();
+        let mut permits = 0_u32;
+        for heard in news.drain(..) {
+            let Heard::Message(id, entry, open) = heard else {
+                return Err(PulsarError::link(&address, "the broker closed the consumer"));
+            };
+            let messages =
+                Frame::parse(entry).and_then(|it| Ok(it.facts()?.messages())).unwrap_or(1);
+            let delivery =
+                Delivery { end: place_after(id), messages, open: open.map(|open| *open) };
+            if visit(delivery).is_break() || place_after(id) >= end {
+                return seat.leave().await;
+            }
+            permits = permits.saturating_add(messages);
+        }
+        seat.flow(permits.max(1));
+    }
+}
+
+/// Whether a broker that sends nothing has read past `end`, as it has if the last entry has expired.
+async fn has_dispatched(topic: &Topic, name: &str, end: Place) -> Result<bool, PulsarError> {
+    if let Some(stats) = topic.stats().await?.subscriptions.get(name) {
+        if stats.consumers.len() > 1 {
+            let message = "another consumer is connected".into();
+            return Err(PulsarError::Server { code: ServerError::ConsumerBusy, message });
+        }
+        // The topic allows only shared subscriptions, and no consumer can have received more.
+        if stats.is_blocked {
+            return Ok(true);
+        }
+    }
+    let cursor = topic.internal_stats().await?.cursors.remove(name);
+    Ok(cursor
+        .and_then(|cursor| cursor.read_position)
+        .is_some_and(|next| Place::before(next) >= end))
+}
+
+#[cfg(test)]
+mod tests {
+    use georepl_storage::LedgerId;
+
+    use super::*;
+
+    #[test]
+    fn batch_is_exact_only_with_the_same_open_messages() {
+        let at = |ledger, entries| Place { ledger: LedgerId(ledger), entries };
+        let backlog = Backlog { name: "app", runs: vec![(at(9, 0), at(3, 5)..at(3, 8))] };
+        let parts =
+            |open: Option<&[i64]>| Parts::from_iter(open.map(|it| (at(9, 2), AckSet(it.into()))));
+        for (source, remote, repeated, skips) in [
+            (Some(&[0b101][..]), Some(&[0b101, 0][..]), 0, false),
+            (Some(&[0b101]), None, 1, false),
+            (Some(&[0b101]), Some(&[0b101, 1]), 1, false),
+            (Some(&[0b101]), Some(&[0b110]), 1, true),
+            (Some(&[0b101]), Some(&[]), 0, true),
+            (None, Some(&[0b101]), 0, true),
+        ] {
+            let expected = Difference { repeated, ahead: skips.then_some(at(3, 7)) };
+            assert_eq!(
+                backlog.compare(&parts(source), &parts(remote)),
+                expected,
+                "{source:?} {remote:?}"
+            );
+        }
+    }
+}

@@ -1,0 +1,237 @@
+//! What remains once the entries are acknowledged: batches, compaction and the record for moving back.
+
+use std::collections::BTreeMap;
+
+use georepl_cursor::Place;
+
+use super::arrival::{self, Arrival, End};
+use super::audit::Audit;
+use super::batches::{Backlog, Parts};
+use super::foreign::FirstSync;
+use super::limits;
+use super::machine::Machine;
+use super::report::{Settled, Settlement, Synced};
+use super::runs::entries_in;
+use super::scans::{Census, Findings};
+use super::subscriptions::Positions;
+use super::topic::Topic;
+use crate::pulsar::PulsarError;
+use crate::pulsar::client::admin::{InternalStats, found, permitted};
+use crate::pulsar::client::ledgers::ORIGIN;
+use crate::pulsar::wire::ServerError;
+
+/// The remote's topic, apart from its subscriptions.
+#[derive(Clone)]
+pub(super) struct RemoteView {
+    end: Place,
+    /// How far georepl or Pulsar has replicated it to the source.
+    pub(super) sent_back: Option<Place>,
+    /// The record of an earlier cut-over in the same direction.
+    arrival: Option<Arrival>,
+}
+
+impl RemoteView {
+    pub(super) fn of(stats: &InternalStats, remote: &Topic, sender: &str) -> Self {
+        let anchor = format!("georepl.{sender}");
+        let replicator = format!("{}.{sender}", remote.cluster.options.replicator_prefix);
+        let back = stats
+            .cursors
+            .iter()
+            .filter(|(name, _)| name.ends_with(&anchor) || **name == replicator);
+        Self {
+            end: stats.ledgers.end(),
+            sent_back: back.map(|(_, cursor)| cursor.acked.mark_delete).max(),
+            arrival: Arrival::all_in(&stats.properties).remove(sender),
+        }
+    }
+}
+
+pub(super) struct LastSync<'a> {
+    /// `None` in a restore.
+    pub(super) source: Option<&'a Topic>,
+    pub(super) remote: &'a Topic,
+    pub(super) sender: &'a str,
+    /// `None` if no subscription was synced.
+    pub(super) view: Option<&'a RemoteView>,
+    pub(super) machines: &'a BTreeMap<String, Machine>,
+    pub(super) audits: &'a BTreeMap<String, Audit>,
+    pub(super) found: &'a Findings,
+    pub(super) is_read_only: bool,
+}
+
+impl LastSync<'_> {
+    pub(super) async fn find_partial_acks(
+        &self,
+        synced: &mut BTreeMap<String, Synced>,
+    ) -> Result<(), PulsarError> {
+        for (name, result) in synced {
+            let Some(backlog) = self.batched_backlog(name, result).await? else { continue };
+            let mut wanted = Parts::new();
+            let found = backlog
+                .read_remote(self.remote, &wanted)
+                .await
+                .map_err(|it| describe_busy(name, it))?;
+            // An earlier cut-over may have carried them.
+            if let Some(source) = self.source.filter(|_| !found.is_empty()) {
+                wanted = backlog.read_source(source).await?.unwrap_or_default();
+            }
+            result.ahead = result.ahead.max(backlog.compare(&wanted, &found).ahead);
+        }
+        Ok(())
+    }
+
+    pub(super) async fn settle(
+        &self,
+        positions: &Positions,
+        synced: &mut BTreeMap<String, Synced>,
+        in_use: &[String],
+    ) -> Result<Settlement, PulsarError> {
+        let (Some(source), Some(census)) = (self.source, &self.found.census) else {
+            return Err(PulsarError::Config("a cut-over needs the source's topic".into()));
+        };
+        let mut settlement = Settlement {
+            has_uncompacted: census.has_uncompacted,
+            has_lower_ids: self.view.is_some_and(|remote| remote.end < positions.ledgers.end()),
+            ..Settlement::default()
+        };
+        let mut exceeded_limits = self.exceeded_limits().await?;
+        let mut moved = Vec::new();
+        for (name, result) in synced {
+            let Some(machine) = self.machines.get(name) else { continue };
+            let mut settled = self.count(name, machine, positions, census);
+            settled.exceeded_limit = exceeded_limits.remove(name);
+            if !in_use.contains(name)
+                && let Some(backlog) = self.batched_backlog(name, result).await?
+            {
+                settlement.has_received = true;
+                match self.carry_batches(source, &backlog, &mut settled).await {
+                    Ok(ahead) => result.ahead = result.ahead.max(ahead),
+                    Err(error) if error.is_transient() => return Err(error),
+                    Err(error) => settled.unread_batches = Some(error.to_string()),
+                }
+            }
+            if result.problem.is_none() && result.ahead.is_none() {
+                moved.push(name.clone());
+            }
+            settlement.subscriptions.insert(name.clone(), settled);
+        }
+        if !self.is_read_only && positions.retained_end().is_some() {
+            settlement.is_unrecorded = !self.record(source, positions, moved, census).await?;
+        }
+        Ok(settlement)
+    }
+
+    pub(super) async fn exceeded_limits(&self) -> Result<BTreeMap<String, String>, PulsarError> {
+        let mut exceeded = BTreeMap::new();
+        for (name, machine) in self.machines {
+            if !machine.acked().ranges.is_empty() {
+                let settings = self.remote.admin().broker_settings().await?;
+                exceeded.extend(
+                    limits::exceeded(machine.acked(), &settings).map(|it| (name.clone(), it)),
+                );
+            }
+        }
+        Ok(exceeded)
+    }
+
+    fn count(
+        &self,
+        name: &str,
+        machine: &Machine,
+        positions: &Positions,
+        census: &Census,
+    ) -> Settled {
+        let mut settled = Settled::default();
+        if positions.mark_deletes.get(name) == Some(&ORIGIN) {
+            settled.history =
+                entries_in(machine.deliverable().filter(|run| run.end <= positions.history_end()));
+        }
+        settled.is_compacted_unevenly =
+            machine.acked().mark_delete < census.uneven_end && !positions.shared.contains(name);
+        // Later ones are from producers that have moved first.
+        let first_sync = self.found.foreign.first.map(FirstSync::remote_end);
+        let earlier_end = first_sync.max(self.view.and_then(|remote| remote.sent_back));
+        let mut others = census.local.before(earlier_end.unwrap_or(ORIGIN));
+        others.extend(census.foreign.ranges());
+        let matched = self.audits.get(name).map_or(0, |audit| audit.matched);
+        settled.strays = entries_in(machine.without_echo(&others)).saturating_sub(matched);
+        settled
+    }
+
+    /// `None` if it has no batch. Fails if an open transaction at the remote has acknowledged a part.
+    async fn batched_backlog<'a>(
+        &self,
+        name: &'a str,
+        result: &Synced,
+    ) -> Result<Option<Backlog<'a>>, PulsarError> {
+        let Some(machine) = self.machines.get(name) else { return Ok(None) };
+        let runs = machine.open_runs(result.through.unwrap_or(ORIGIN));
+        if !runs.is_empty() && self.remote.has_pending_acks(name).await? {
+            return Err(PulsarError::Unfit(format!(
+                "an open transaction at the remote has acknowledged entries of the subscription \
+                 {name}; stop the consumers there, and run this again once it has ended"
+            )));
+        }
+        let last_batch = self.found.last_batch.map(Place::before);
+        let has_batch = runs.iter().any(|(start, _)| Some(*start) <= last_batch);
+        Ok(has_batch.then_some(Backlog { name, runs }))
+    }
+
+    /// Returns the source place up to which the remote is ahead.
+    async fn carry_batches(
+        &self,
+        source: &Topic,
+        backlog: &Backlog<'_>,
+        settled: &mut Settled,
+    ) -> Result<Option<Place>, PulsarError> {
+        let Some(wanted) = backlog.read_source(source).await? else {
+            return Err(PulsarError::Unfit("a consumer has connected to the source".into()));
+        };
+        if !wanted.is_empty() && !self.is_read_only {
+            backlog.carry(self.remote, &wanted).await?;
+        }
+        let difference =
+            backlog.compare(&wanted, &backlog.read_remote(self.remote, &wanted).await?);
+        settled.partial_batches = wanted.len() as u64;
+        settled.repeated_batches = difference.repeated;
+        Ok(difference.ahead)
+    }
+
+    /// Returns false if the role may not.
+    async fn record(
+        &self,
+        source: &Topic,
+        positions: &Positions,
+        moved: Vec<String>,
+        census: &Census,
+    ) -> Result<bool, PulsarError> {
+        let created_ms = positions.start.created_ms;
+        let earlier = self.view.and_then(|remote| remote.arrival.clone());
+        let earlier = earlier.filter(|arrival| arrival.is_from(&source.name, created_ms));
+        let mut arrival = earlier.clone().unwrap_or_else(|| Arrival::new(&source.name, created_ms));
+        arrival.end = End::at(positions.replicated);
+        arrival.copies_end = arrival.copies_end.max(End::at(census.copies_end));
+        for name in positions.mark_deletes.keys().chain(&positions.unselected) {
+            arrival.subscriptions.entry(name.clone()).or_default();
+        }
+        for name in moved {
+            arrival.subscriptions.insert(name, Some(arrival.end));
+        }
+        if earlier.as_ref() == Some(&arrival) {
+            return Ok(true);
+        }
+        let key = format!("{}{}", arrival::PROPERTY, self.sender);
+        let value = serde_json::json!(arrival).to_string();
+        let written = self.remote.admin().set_property(&self.remote.name, &key, &value).await;
+        Ok(permitted(found(written))?.is_some())
+    }
+}
+
+fn describe_busy(name: &str, error: PulsarError) -> PulsarError {
+    match error.is(ServerError::ConsumerBusy) {
+        true => PulsarError::Unfit(format!(
+            "cannot check the backlog of the remote's subscription {name}: {error}; stop the consumers there"
+        )),
+        false => error,
+    }
+}
