@@ -24,6 +24,14 @@ static SHARED: LazyLock<Clusters> = LazyLock::new(|| {
     Clusters::up("--conf backlogQuotaCheckIntervalInSeconds=1 --east-conf maxMessageSize=100000")
 });
 
+/// Pulsar's default, with a shorter time in east. West waits longer, as if its producers were connected.
+const DELETES_INACTIVE: &str = "--conf brokerDeleteInactiveTopicsEnabled=true \
+    --conf brokerDeleteInactiveTopicsFrequencySeconds=2 \
+    --west-conf brokerDeleteInactiveTopicsMaxInactiveDurationSeconds=600 \
+    --east-conf brokerDeleteInactiveTopicsMaxInactiveDurationSeconds=10";
+
+static DEFAULTS: LazyLock<Clusters> = LazyLock::new(|| Clusters::up(DELETES_INACTIVE));
+
 static TRANSACTIONAL: LazyLock<Clusters> = LazyLock::new(|| Clusters::up("--transactions"));
 
 struct Clusters {

@@ -7,13 +7,13 @@ use super::Route;
 use crate::real::{SHARED, TRANSACTIONAL};
 
 impl Route<'_> {
-    fn cutover(&self, options: &str, status: i32) -> Value {
+    pub(super) fn cutover(&self, options: &str, status: i32) -> Value {
         let selection = format!("--match {}/*{options}", self.namespace);
         self.shell.json(&self.line("cutover", &selection), status)
     }
 
     /// The distinct reasons of a NO-GO.
-    fn blocked(&self, options: &str) -> Vec<String> {
+    pub(super) fn blocked(&self, options: &str) -> Vec<String> {
         let report = self.cutover(options, 1);
         println!("{report}");
         let all =
@@ -31,7 +31,7 @@ impl Route<'_> {
         topic
     }
 
-    fn create_partitions(&self, name: &str, count: u32) {
+    pub(super) fn create_partitions(&self, name: &str, count: u32) {
         let admin = self.clusters.servers.variable("WEST_ADMIN");
         let url = format!("{admin}/admin/v2/persistent/{}/{name}/partitions", self.namespace);
         super::rest("PUT", &url, &json!(count)).unwrap();

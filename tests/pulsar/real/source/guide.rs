@@ -5,7 +5,7 @@ use std::process::Command;
 
 use georepl_tests::daemon::until;
 
-use super::super::SHARED;
+use super::super::DEFAULTS;
 use super::Route;
 use crate::shell::{Background, Shell};
 
@@ -25,7 +25,7 @@ impl Route<'_> {
         let mut bash = Command::new("bash");
         bash.args(["-euc", script]).current_dir(self.shell.0.path());
         bash.env("PATH", format!("{binaries}:{}", std::env::var("PATH").unwrap()));
-        bash.envs(["WEST_ADMIN", "EAST_ADMIN"].map(|name| (name, SHARED.servers.variable(name))));
+        bash.envs(["WEST_ADMIN", "EAST_ADMIN"].map(|name| (name, DEFAULTS.servers.variable(name))));
         bash.envs([("WEST", &self.west), ("EAST", &self.east), ("NAMESPACE", &self.namespace)]);
         // The other tests' namespaces are in the tenant `public`.
         let scope = Some(self.tenant()).filter(|it| *it != "public").unwrap_or(&self.namespace);
@@ -54,8 +54,8 @@ impl Route<'_> {
 }
 
 #[test]
-fn namespace_is_migrated() {
-    let route = Route::west_only(&SHARED);
+fn namespace_is_migrated_and_moved_back() {
+    let route = Route::west_only(&DEFAULTS);
     route.admin(format!("retain {}", route.namespace));
     let topic = route.topic("orders");
     route.admin(format!("subscribe {topic} app"));
@@ -65,24 +65,34 @@ fn namespace_is_migrated() {
     let following = route.follow(blocks::<1>("Copy and follow")[0]);
     route.arrive(&topic, 0..5);
     route.until_synced();
-    route.produce(&topic, 5..8);
-    route.consume(&topic, "app --count 6");
+    DEFAULTS.java(format!("produce west {topic} --from 5 --count 6 --batch 3"));
+    route.consume(&topic, "app --count 9 --leave 2,6");
     route.run(blocks::<1>("Switch the applications")[0]);
     drop(following);
     until("the anchor to be free", || (route.why(&topic)["reason"] == "not-running").then_some(()));
-    assert_eq!(SHARED.numbers("east", &topic), Vec::from_iter(0..8));
-    assert_eq!(route.backlog_in_east(&topic, "app"), [6, 7]);
+    assert_eq!(DEFAULTS.numbers("east", &topic), Vec::from_iter(0..11));
+    assert_eq!(route.deliveries("east", &topic, "app"), [2, 6, 9, 10]);
 
     route.run(blocks::<1>("Clean up")[0]);
     assert!(route.admin(format!("stats {topic}"))["subscriptions"]["georepl.east"].is_null());
+
+    let [follow_back, switch_back] = blocks("Move back");
+    let _following = route.follow(follow_back);
+    DEFAULTS.java(format!("produce east {topic} --from 11 --count 2 --batch 2"));
+    DEFAULTS.java(format!("consume east {topic} app --count 6 --leave 9"));
+    DEFAULTS.java_until(format!("numbers west {topic}"), |read| {
+        read.as_array().is_some_and(|it| it.contains(&12.into()))
+    });
+    route.run(switch_back);
+    assert_eq!(route.deliveries("west", &topic, "app"), [9, 12]);
 }
 
 #[test]
 fn pulsars_replicator_is_replaced_under_load() {
-    let route = Route { namespace: SHARED.namespace("west,east"), ..Route::new(&SHARED) };
+    let route = Route { namespace: DEFAULTS.namespace("west,east"), ..Route::new(&DEFAULTS) };
     for cluster in ["west", "east"] {
-        SHARED.java(format!("admin {cluster} deduplicate {}", route.namespace));
-        SHARED.java(format!("admin {cluster} retain {}", route.namespace));
+        DEFAULTS.java(format!("admin {cluster} deduplicate {}", route.namespace));
+        DEFAULTS.java(format!("admin {cluster} retain {}", route.namespace));
     }
     let topic = route.topic("orders");
     route.admin(format!("subscribe {topic} app"));
@@ -90,11 +100,11 @@ fn pulsars_replicator_is_replaced_under_load() {
     route.arrive(&topic, 0..5);
 
     let mixed = route.topic("mixed");
-    SHARED.java(format!("admin west schemas {} taken", route.namespace));
-    SHARED.java(format!("admin east schemas {} taken", route.namespace));
+    DEFAULTS.java(format!("admin west schemas {} taken", route.namespace));
+    DEFAULTS.java(format!("admin east schemas {} taken", route.namespace));
 
     let [start, look, remove, restart] = blocks("Take over");
-    SHARED.java(format!("load west {topic} --from 5 --rate 50"));
+    DEFAULTS.java(format!("load west {topic} --from 5 --rate 50"));
     let following = route.follow(start);
     until("both anchors", || (route.bash(look).output().unwrap().stdout == b"2\n").then_some(()));
     // Pulsar copies these after georepl's start position.
@@ -106,18 +116,18 @@ fn pulsars_replicator_is_replaced_under_load() {
         "--schema json2",
     ];
     for kind in kinds {
-        SHARED.java(format!("produce west {mixed} {kind}"));
+        DEFAULTS.java(format!("produce west {mixed} {kind}"));
     }
     let entries = |cluster| {
-        SHARED.java.lock().ask(&[&format!("admin {cluster} internals {mixed}")])["numberOfEntries"]
+        DEFAULTS.java.lock().ask(&[&format!("admin {cluster} internals {mixed}")])["numberOfEntries"]
             .take()
     };
     until("Pulsar's copies", || (entries("east") == entries("west")).then_some(()));
     route.run(remove);
-    SHARED.java_until(format!("admin west internals {topic}"), |stats| {
+    DEFAULTS.java_until(format!("admin west internals {topic}"), |stats| {
         stats["cursors"].as_object().is_some_and(|it| !it.contains_key("pulsar.repl.east"))
     });
-    let end = SHARED.java(format!("finish west {topic}")).as_u64().unwrap();
+    let end = DEFAULTS.java(format!("finish west {topic}")).as_u64().unwrap();
     route.produce(&topic, end..end + 3);
     route.arrive(&topic, 0..end + 3);
 
@@ -128,7 +138,7 @@ fn pulsars_replicator_is_replaced_under_load() {
     route.arrive(&later, 0..2);
 
     route.produce(&mixed, 0..1);
-    SHARED.java_until(format!("admin west internals {mixed}"), |stats| {
+    DEFAULTS.java_until(format!("admin west internals {mixed}"), |stats| {
         stats["cursors"]["georepl.east"]["markDeletePosition"] == stats["lastConfirmedEntry"]
     });
     assert_eq!(entries("east"), entries("west"));
@@ -136,7 +146,7 @@ fn pulsars_replicator_is_replaced_under_load() {
 
     // Pulsar's own copies are acknowledged too.
     route.consume(&topic, &format!("app --count {}", end + 1));
-    SHARED.java_until(format!("admin east stats {topic}"), |stats| {
+    DEFAULTS.java_until(format!("admin east stats {topic}"), |stats| {
         stats["subscriptions"]["app"]["msgBacklog"] == 2
     });
     assert_eq!(route.backlog_in_east(&topic, "app"), [end + 1, end + 2]);

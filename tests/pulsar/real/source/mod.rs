@@ -4,6 +4,7 @@ mod bookies;
 mod conformance;
 mod copying;
 mod cutover;
+mod exact;
 mod failover;
 mod faults;
 mod gaps;
@@ -119,12 +120,25 @@ impl<'a> Route<'a> {
         assert_eq!(self.clusters.numbers("east", topic), expected);
     }
 
+    /// The messages that a subscription delivers, in order. It publishes one without a number.
+    fn deliveries(&self, cluster: &str, topic: &str, subscription: &str) -> Vec<u64> {
+        serde_json::from_value(
+            self.clusters.java(format!("backlog {cluster} {topic} {subscription}")),
+        )
+        .unwrap()
+    }
+
     /// Closes the topic's ledger, and waits until Pulsar has deleted all closed ledgers.
     fn trim(&self, topic: &str) {
-        self.admin(format!("unload {topic}"));
+        self.trim_in("west", topic);
+    }
+
+    fn trim_in(&self, cluster: &str, topic: &str) {
+        self.clusters.java(format!("admin {cluster} unload {topic}"));
         until("the ledgers to be trimmed", || {
-            let ask =
-                |it: &str| self.clusters.java.lock().ask(&[&format!("admin west {it} {topic}")]);
+            let ask = |it: &str| {
+                self.clusters.java.lock().ask(&[&format!("admin {cluster} {it} {topic}")])
+            };
             ask("trim");
             (ask("internals")["ledgers"].as_array()?.len() == 1).then_some(())
         });

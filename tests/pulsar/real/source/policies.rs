@@ -87,7 +87,7 @@ impl<'a> Route<'a> {
         route
     }
 
-    fn space(&self) -> String {
+    pub(super) fn space(&self) -> String {
         format!("namespaces/{}", self.namespace)
     }
 

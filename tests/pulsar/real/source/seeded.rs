@@ -3,8 +3,9 @@
 //! The official client is the only judge. If the commands exit with 0, each subscription receives in
 //! east whatever it would receive in west. If nothing harmful was picked, they exit with 0.
 //!
-//! A direct migration ends with `cutover`. After GO, no subscription receives an acknowledged entry in east.
-//! Two seeds in ten leave the last copy to it.
+//! A direct migration ends with `cutover`. After GO, both clusters deliver the same messages in the same
+//! order, also after an unload, and a table view has the same values. Two seeds in ten leave the last copy
+//! to `cutover`. Two others then use east for a while, and move back.
 //!
 //! Two seeds in ten go through a backup directory and a restore, and some of those through a copy of it.
 //!
@@ -12,6 +13,7 @@
 //!
 //! `GEOREPL_SEED` is the first seed, and `GEOREPL_SEEDS` their number.
 
+use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use fastrand::Rng;
@@ -19,7 +21,7 @@ use georepl_tests::daemon::until;
 use serde_json::{Value, json};
 
 use super::rest;
-use crate::real::Clusters;
+use crate::real::{Clusters, DELETES_INACTIVE};
 use crate::shell::Shell;
 
 const COMMON: &str = "--transactions --heap 512 --conf forceDeleteNamespaceAllowed=true";
@@ -31,8 +33,10 @@ const BROKERS: [&str; 2] = [
      --conf preciseTimeBasedBacklogQuotaCheck=true --east-conf allowAutoTopicCreationType=partitioned \
      --east-conf defaultNumPartitions=5",
 ];
+const PRODUCTION: &str = " --production --heap 768 --conf managedLedgerMaxEntriesPerLedger=60 \
+    --conf managedLedgerMinLedgerRolloverTimeMinutes=0 --conf retentionCheckIntervalInSeconds=1";
 const KINDS: [&str; 8] = [
-    "--size 20",
+    "--batch 1000",
     "--batch 3",
     "--batch 4 --compression zstd --key k%",
     "--batch 2 --by-key --key k% --properties a=b",
@@ -51,6 +55,7 @@ struct Site {
     clusters: Clusters,
     admins: [String; 2],
     addresses: [String; 2],
+    is_production: bool,
 }
 
 #[derive(Clone)]
@@ -71,10 +76,10 @@ struct Run<'a> {
     remote: &'static str,
     has_bookies: bool,
     topics: Vec<Topic>,
-    /// The numbers that a reader of the compacted topic `table` must find.
-    table: Vec<u64>,
-    /// The numbers of each call that has published batches.
-    batched: Vec<std::ops::Range<u64>>,
+    /// A compacted topic. Its subscription `view` uses `readCompacted`, and `app` does not.
+    table: Option<String>,
+    /// Where the applications run.
+    home: usize,
     next_number: u64,
     east_retains: bool,
     options: &'static str,
@@ -86,17 +91,20 @@ struct Run<'a> {
 
 impl Site {
     fn up(brokers: &str) -> Self {
-        let clusters = Clusters::up(&format!("{COMMON}{brokers}"));
+        let clusters = Clusters::up(&format!("{COMMON} {DELETES_INACTIVE}{brokers}"));
         let variable = |side: usize, name| {
             clusters.servers.variable(&format!("{}_{name}", NAMES[side].to_uppercase()))
         };
-        let entrance = if brokers.contains("--proxy") { "PROXY" } else { "BROKER" };
+        let is_production = brokers == PRODUCTION;
+        let admin = if is_production { "PROXY_ADMIN" } else { "ADMIN" };
+        let entrance =
+            if is_production || brokers.contains("--proxy") { "PROXY" } else { "BROKER" };
         let addresses = [WEST, EAST].map(|side| {
-            let (broker, admin) = (variable(side, entrance), variable(side, "ADMIN"));
+            let (broker, admin) = (variable(side, entrance), variable(side, admin));
             format!("{broker}?admin={admin}&timeout=60#{}", NAMES[side])
         });
         let admins = [WEST, EAST].map(|side| variable(side, "ADMIN"));
-        Self { clusters, admins, addresses }
+        Self { clusters, admins, addresses, is_production }
     }
 }
 
@@ -146,6 +154,9 @@ impl Run<'_> {
 
     fn line(&self, command: &str) -> String {
         let (Site { addresses: [west, east], .. }, namespace) = (self.site, &self.namespace);
+        if self.home == EAST {
+            return format!("{command} --from {east} --to {west} --match {namespace}/*");
+        }
         let to = match self.remote {
             "east" => east,
             _ if command.starts_with("replicate") => "backup --forward",
@@ -266,10 +277,59 @@ impl Run<'_> {
         ));
         self.java(format!("produce west {topic} --null --key k1"));
         assert_eq!(self.java(format!("admin west compact {topic}")), "SUCCESS");
-        for command in ["unsubscribe TOPIC keep", "unload TOPIC", "internals TOPIC", "trim TOPIC"] {
-            self.java(format!("admin west {}", command.replace("TOPIC", &topic)));
+        self.java(format!("admin west unsubscribe {topic} keep"));
+        if self.rng.bool() {
+            self.roll_over(WEST, &topic);
         }
-        self.table = vec![from + 2, from + 3];
+        for subscription in ["app", "view"] {
+            self.java(format!("admin west subscribe {topic} {subscription}"));
+        }
+        self.table = Some(topic);
+        if self.rng.bool() {
+            self.update_table();
+        }
+    }
+
+    fn update_table(&mut self) {
+        let Some(topic) = self.table.clone() else { return };
+        for _ in 0..self.rng.u32(1..3) {
+            self.produce(&topic, 2, "--key k% --batch 2");
+            if self.rng.bool() {
+                self.java(format!("admin {} compact {topic}", NAMES[self.home]));
+            }
+        }
+    }
+
+    /// Closes a ledger, and lets the broker trim. The topic may not exist.
+    fn roll_over(&mut self, side: usize, partition: &str) {
+        for request in ["PUT TOPIC/unload", "GET TOPIC/stats", "POST TOPIC/trim"] {
+            self.try_admin(side, &request.replace("TOPIC", &path(partition)), &Value::Null);
+        }
+    }
+
+    /// Waits until east has deleted the topics that are inactive now.
+    fn idle(&mut self) {
+        let witness = format!("persistent/{}/witness", self.namespace);
+        self.admin(EAST, &format!("PUT {witness}"), &Value::Null);
+        let url = format!("{}/admin/v2/{witness}/stats", self.site.admins[EAST]);
+        until("an inactive topic's deletion", || rest("GET", &url, &Value::Null).err());
+    }
+
+    /// Moves the first ledgers of each partition from the bookies to files.
+    fn offload(&mut self) {
+        let settings = format!("PUT namespaces/{}/offloadDeletionLagMs", self.namespace);
+        self.admin(WEST, &settings, &json!(0));
+        for partition in Vec::from_iter(self.topics.iter().flat_map(Topic::partitions)) {
+            let internals = self.java(format!("admin west internals {partition}"));
+            let Some(second) = internals["ledgers"].get(1) else { continue };
+            let end = json!({ "ledgerId": second["ledgerId"], "entryId": 0, "partitionIndex": -1 });
+            self.admin(WEST, &format!("PUT {}/offload", path(&partition)), &end);
+            let url = format!("{}/admin/v2/{}/offload", self.site.admins[WEST], path(&partition));
+            let state = until("the offload", || {
+                rest("GET", &url, &Value::Null).ok().filter(|it| !it.contains("RUNNING"))
+            });
+            assert!(state.contains("SUCCESS"), "{state}");
+        }
     }
 
     fn numbers(&mut self, count: u64) -> u64 {
@@ -284,13 +344,14 @@ impl Run<'_> {
     }
 
     fn produce(&mut self, partition: &str, count: u64, kind: &str) {
+        let home = NAMES[self.home];
         let from = self.numbers(count);
-        self.batched.extend(kind.contains("--batch").then_some(from..from + count));
-        self.java(format!("produce west {partition} --from {from} --count {count} {kind}"));
+        self.java(format!("produce {home} {partition} --from {from} --count {count} {kind}"));
     }
 
     /// `phase` selects the schema.
     fn use_topics(&mut self, phase: usize) {
+        let home = NAMES[self.home];
         for _ in 0..self.rng.u32(..5) {
             let ((index, partition), count) = (self.pick(), self.rng.u64(1..14));
             let Topic { subscriptions, schemas, .. } = &self.topics[index];
@@ -299,25 +360,35 @@ impl Run<'_> {
             match (self.rng.u32(..6), schema) {
                 (0, _) => {
                     let from = self.numbers(count);
-                    self.java(format!("begin west {partition} --from {from} --count {count}"));
+                    self.java(format!("begin {home} {partition} --from {from} --count {count}"));
                     let end = if self.rng.bool() { "commit" } else { "abort" };
-                    self.java(format!("{end} west {partition}"));
+                    self.java(format!("{end} {home} {partition}"));
                     continue;
                 }
-                (_, Some(schema)) => self.produce(&partition, count, &format!("--schema {schema}")),
+                (_, Some(schema)) => {
+                    self.produce(&partition, count, &format!("--schema {schema} --batch 5"))
+                }
                 (_, None) => {
                     let kind = self.rng.choice(KINDS).unwrap();
                     self.produce(&partition, count, kind);
                     if self.has_bookies {
                         self.produce(&partition, 80, "--size 1000");
-                        self.java(format!("admin west unload {partition}"));
+                        self.java(format!("admin {home} unload {partition}"));
                     }
                 }
             }
             for subscription in subscriptions {
-                let (count, left) = (self.rng.u64(..=count), self.rng.u64(..self.next_number));
+                let left = Vec::from_iter(
+                    (0..self.next_number)
+                        .filter(|_| self.rng.u32(..4) == 0)
+                        .chain([0])
+                        .map(|it| it.to_string()),
+                )
+                .join(",");
+                let count = self.rng.u64(..=count);
+                let nack = if self.rng.bool() { " --nack" } else { "" };
                 self.java(format!(
-                    "consume west {partition} {subscription} --count {count} --leave {left}"
+                    "consume {home} {partition} {subscription} --count {count} --leave {left}{nack}"
                 ));
             }
         }
@@ -342,9 +413,7 @@ impl Run<'_> {
     }
 
     fn await_anchors(&self, consumers: usize) {
-        let table =
-            (!self.table.is_empty()).then(|| format!("persistent://{}/table", self.namespace));
-        for partition in self.topics.iter().flat_map(Topic::partitions).chain(table) {
+        for partition in self.topics.iter().flat_map(Topic::partitions).chain(self.table.clone()) {
             until("the anchor", || {
                 let stats = self.site.clusters.java(format!("admin west stats {partition}"));
                 let anchor = format!("georepl.{}", self.remote);
@@ -359,7 +428,7 @@ impl Run<'_> {
         let ((index, partition), side) = (self.pick(), self.rng.usize(..2));
         let name = self.topics[index].name.clone();
         match self.rng.u32(..24) {
-            0 => {
+            0 if !self.site.is_production => {
                 // A broker stores its cursors when it shuts down, but the rig does not wait for that.
                 self.admin(
                     side,
@@ -390,15 +459,9 @@ impl Run<'_> {
                 self.topics[index].subscriptions.push("late");
                 self.java(format!("admin west subscribe {name} late"));
             }
-            _ => {
-                for request in ["PUT TOPIC/unload", "GET TOPIC/stats", "POST TOPIC/trim"] {
-                    self.try_admin(
-                        side,
-                        &request.replace("TOPIC", &path(&partition)),
-                        &Value::Null,
-                    );
-                }
-            }
+            10 => self.idle(),
+            11..=14 => self.update_table(),
+            _ => self.roll_over(side, &partition),
         }
     }
 
@@ -468,10 +531,13 @@ impl Run<'_> {
     fn prepare(&mut self) {
         self.configure();
         (0..self.rng.u32(1..4)).for_each(|index| self.create_topic(index));
-        if self.one_in(5) {
+        if self.one_in(3) {
             self.create_table();
         }
         self.use_topics(0);
+        if self.site.is_production {
+            self.offload();
+        }
         if self.one_in(3) {
             self.events();
         }
@@ -489,7 +555,7 @@ impl Run<'_> {
         if self.one_in(20) {
             let ((_, partition), from) = (self.pick(), self.numbers(1));
             self.java(format!("begin west {partition} --from {from}"));
-            self.produce(&partition, 2, KINDS[0]);
+            self.produce(&partition, 2, "--size 20");
             self.harm.push("a transaction is open");
             self.open_transaction = Some(partition);
         }
@@ -517,51 +583,132 @@ impl Run<'_> {
 
     /// Returns whether the answer is GO.
     fn cut_over(&mut self) -> bool {
-        let is_go = self.georepl("cutover");
+        let mut is_go = self.georepl("cutover");
+        if let Some(table) = self.table.clone().filter(|_| self.has_said("topics compact")) {
+            self.java(format!("admin {} compact {table}", NAMES[self.home]));
+            is_go = self.georepl("cutover");
+        }
         self.commit();
         assert!(is_go || !self.harm.is_empty(), "a harmless cut-over is NO-GO");
         is_go
     }
 
-    /// With `is_exact`, east must also deliver nothing but the backlog.
-    fn judge(&mut self, is_exact: bool) {
-        let allowed = json!({ "allowAutoSubscriptionCreation": true });
-        self.policy(EAST, "autoSubscriptionCreation", &allowed);
-        for topic in self.topics.clone() {
-            let [west, east] =
-                NAMES.map(|side| self.java(format!("admin {side} partitions-of {}", topic.name)));
-            assert_eq!(west, east, "the partition count");
-            let [west, east] =
-                NAMES.map(|side| self.java(format!("admin {side} schemas-of {}", topic.name)));
-            assert!(east.as_array().unwrap().ends_with(west.as_array().unwrap()), "{west} {east}");
-            for partition in topic.partitions() {
-                for subscription in &topic.subscriptions {
-                    let [west, east]: [Vec<u64>; 2] = NAMES.map(|side| {
-                        let numbers =
-                            self.java(format!("backlog {side} {partition} {subscription}"));
-                        serde_json::from_value(numbers).unwrap()
-                    });
-                    // A partly acknowledged batch is an entry of the backlog.
-                    let is_due = |number: &u64| {
-                        let mut calls = self.batched.iter().filter(|it| it.contains(number));
-                        west.contains(number)
-                            || calls.any(|call| west.iter().any(|it| call.contains(it)))
-                    };
-                    let is_once = east.iter().enumerate().all(|(at, it)| !east[..at].contains(it));
-                    let is_whole = west.iter().all(|it| east.contains(it));
-                    assert!(
-                        is_whole && (!is_exact || (is_once && east.iter().all(is_due))),
-                        "west delivers {west:?}, and east {east:?}"
-                    );
-                }
+    fn has_said(&self, words: &str) -> bool {
+        self.story.iter().rfind(|line| line.starts_with("georepl ")).unwrap().contains(words)
+    }
+
+    /// Uses east for a while after GO, and migrates back.
+    fn move_back(&mut self) -> bool {
+        if self.rng.bool() {
+            let (west, namespace) = (&self.site.addresses[WEST], &self.namespace);
+            assert!(self.succeeds(&format!(
+                "remote remove east --region {west} --match {namespace}/* --yes"
+            )));
+        }
+        self.home = EAST;
+        if self.rng.bool() || self.topics.iter().any(|topic| topic.subscriptions.is_empty()) {
+            assert!(self.georepl("replicate --subscriptions"));
+        }
+        for (partition, subscription) in self.subscriptions() {
+            if self.rng.bool() {
+                self.java(format!("admin east clear {partition} {subscription}"));
+                self.roll_over(EAST, &partition);
             }
         }
-        if !self.table.is_empty() && self.east_retains && self.options.is_empty() {
-            let read = self.java(format!("numbers east persistent://{}/table", self.namespace));
+        self.use_topics(1);
+        self.update_table();
+        assert!(self.georepl("replicate --subscriptions"));
+        self.cut_over()
+    }
+
+    fn subscriptions(&self) -> Vec<(String, &'static str)> {
+        let mut all = Vec::new();
+        for topic in &self.topics {
+            for partition in topic.partitions() {
+                all.extend(topic.subscriptions.iter().map(|name| (partition.clone(), *name)));
+            }
+        }
+        all
+    }
+
+    /// In west and in east.
+    fn deliveries(&mut self, partition: &str, subscription: &str) -> [Vec<u64>; 2] {
+        NAMES.map(|side| {
+            serde_json::from_value(self.java(format!("backlog {side} {partition} {subscription}")))
+                .unwrap()
+        })
+    }
+
+    /// East may have deleted a topic without subscriptions by now. After GO, only with a warning.
+    fn judge_topics(&mut self, may_vanish: bool) {
+        let allowed = json!({ "allowAutoSubscriptionCreation": true });
+        for side in [WEST, EAST] {
+            self.policy(side, "autoSubscriptionCreation", &allowed);
+        }
+        for Topic { name, partitions, subscriptions, .. } in self.topics.clone() {
+            let [counts, [west, east]] = ["partitions-of", "schemas-of"].map(|what| {
+                NAMES.map(|side| {
+                    self.site.clusters.java.lock().ask(&[&format!("admin {side} {what} {name}")])
+                })
+            });
+            let stats = format!("GET {}/stats", path(&name));
+            if may_vanish
+                && partitions == 0
+                && subscriptions.is_empty()
+                && !self.try_admin(EAST, &stats, &Value::Null)
+            {
+                continue;
+            }
+            assert_eq!(counts, [partitions; 2], "the partition count");
+            assert!(east.as_array().unwrap().ends_with(west.as_array().unwrap()), "{west} {east}");
+        }
+    }
+
+    fn judge_table(&mut self) {
+        let Some(topic) = self.table.clone() else { return };
+        let [west, east] = NAMES.map(|side| self.java(format!("table {side} {topic}")));
+        assert_eq!(west, east, "the table views");
+    }
+
+    /// East may repeat messages, and must miss none.
+    fn judge_copy(&mut self) {
+        self.judge_topics(true);
+        for (partition, subscription) in self.subscriptions() {
+            let [west, east] = self.deliveries(&partition, subscription);
             assert!(
-                self.table.iter().all(|it| read.as_array().unwrap().contains(&json!(it))),
-                "{read}"
+                west.iter().all(|it| east.contains(it)),
+                "west delivers {west:?}, and east {east:?}"
             );
+        }
+        self.judge_table();
+    }
+
+    fn judge_go(&mut self) {
+        let has_partial_batches = self.has_said("partly acknowledged batches");
+        self.judge_topics(self.has_said("as inactive"));
+        let mut all = self.subscriptions();
+        if let Some(table) = &self.table {
+            all.extend(["app", "view --compacted"].map(|name| (table.clone(), name)));
+        }
+        let mut unloaded = vec![1 - self.home];
+        // At an unload, any broker forgets the acknowledgements of a part of a batch.
+        if has_partial_batches {
+            self.require_same_deliveries(&all);
+            unloaded.push(self.home);
+        }
+        for side in unloaded {
+            for partition in BTreeSet::from_iter(all.iter().map(|(partition, _)| partition)) {
+                self.java(format!("admin {} unload {partition}", NAMES[side]));
+            }
+        }
+        self.require_same_deliveries(&all);
+        self.judge_table();
+    }
+
+    fn require_same_deliveries(&mut self, subscriptions: &[(String, &str)]) {
+        for (partition, subscription) in subscriptions {
+            let [west, east] = self.deliveries(partition, subscription);
+            assert_eq!(west, east, "{subscription} of {partition}");
         }
     }
 }
@@ -576,8 +723,8 @@ fn play(site: &Site, seed: u64) -> Option<bool> {
         remote: if matches!(seed % 10, 0 | 9) { "backup" } else { "east" },
         has_bookies: seed % 4 >= 2,
         topics: Vec::new(),
-        table: Vec::new(),
-        batched: Vec::new(),
+        table: None,
+        home: WEST,
         next_number: 1,
         east_retains: false,
         options: "",
@@ -588,11 +735,19 @@ fn play(site: &Site, seed: u64) -> Option<bool> {
     let played = catch_unwind(AssertUnwindSafe(|| {
         run.prepare();
         let is_copied = seed % 5 != 3 && run.copy();
-        is_copied.then(|| run.judge(false));
-        match run.remote {
-            "east" => run.cut_over().then(|| run.judge(true)).is_some(),
-            _ => is_copied,
+        // The judge publishes on both sides, which would leave messages that only west has.
+        let moves_back = matches!(seed % 10, 1 | 6) && run.harm.is_empty();
+        if is_copied && !moves_back {
+            run.judge_copy();
         }
+        if run.remote != "east" {
+            return is_copied;
+        }
+        let is_go = run.cut_over() && (!moves_back || run.move_back());
+        if is_go {
+            run.judge_go();
+        }
+        is_go
     }));
     if played.is_err() {
         eprintln!(
@@ -643,4 +798,14 @@ fn exit_status_0_means_that_no_consumer_misses_a_message() {
 #[ignore = "slow: .ci/full servers"]
 fn exit_status_0_means_that_no_consumer_misses_a_message_in_200_migrations() {
     play_seeds(200);
+}
+
+#[test]
+#[ignore = "slow: .ci/full servers"]
+fn go_is_exact_with_two_brokers_a_proxy_and_striped_and_offloaded_ledgers() {
+    let site = Site::up(PRODUCTION);
+    let results = [2, 3, 6, 7].map(|seed| play(&site, seed));
+    assert!(results.iter().all(Option::is_some) && results.contains(&Some(true)), "{results:?}");
+    let files = format!("{}/offloaded", site.clusters.servers.variable("RIG_DIR"));
+    assert!(std::fs::read_dir(files).unwrap().count() > 0, "no ledger was offloaded");
 }

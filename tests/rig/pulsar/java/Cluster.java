@@ -30,11 +30,13 @@ import org.apache.pulsar.common.policies.data.BundlesData;
 import org.apache.pulsar.common.policies.data.ClusterData;
 import org.apache.pulsar.common.policies.data.Policies;
 import org.apache.pulsar.common.policies.data.TenantInfo;
+import org.apache.pulsar.metadata.api.MetadataStoreConfig;
+import org.apache.pulsar.metadata.api.extended.MetadataStoreExtended;
 import org.apache.zookeeper.server.NIOServerCnxnFactory;
 import org.apache.zookeeper.server.ZooKeeperServer;
 
 /**
- * One cluster in this process: ZooKeeper, a bookie and a broker on loopback. Its folder has their {@code ports} and the
+ * One cluster in this process: ZooKeeper, the bookies and a broker on loopback. Its folder has their {@code ports} and the
  * {@code settings}: {@code conf.K=V} for the broker, {@code tls=DIR} and {@code secret=FILE}. A folder such as
  * {@code west2} runs only a second broker of {@code west}, with that cluster's settings.
  */
@@ -65,7 +67,11 @@ public final class Cluster {
         try {
             if (!cluster.isSecond) {
                 cluster.startZooKeeper();
-                cluster.startBookie();
+                for (String bookie : cluster.ports.keySet()) {
+                    if (bookie.startsWith("bookie")) {
+                        cluster.startBookie(bookie);
+                    }
+                }
             }
             if (!"off".equals(cluster.settings.get("conf.broker"))) {
                 cluster.startBroker();
@@ -127,11 +133,11 @@ public final class Cluster {
         }, 2, 2, TimeUnit.SECONDS);
     }
 
-    private void startBookie() throws Exception {
-        String home = Files.createDirectories(dir.resolve("bookie")).toString();
+    private void startBookie(String bookie) throws Exception {
+        String home = Files.createDirectories(dir.resolve(bookie)).toString();
         ServerConfiguration conf = new ServerConfiguration();
         conf.setProperty("metadataServiceUri", "zk+null://" + LOOPBACK + ":" + ports.get("zookeeper") + "/ledgers");
-        conf.setBookiePort(Integer.parseInt(ports.get("bookie")));
+        conf.setBookiePort(Integer.parseInt(ports.get(bookie)));
         conf.setZkTimeout(60_000); // a pause stops ZooKeeper too, and nobody would start the bookie again
         conf.setAllowLoopback(true);
         conf.setListeningInterface("lo");
@@ -219,8 +225,11 @@ public final class Cluster {
             }
         });
         PulsarService broker = new PulsarService(PulsarConfigurationLoader.create(set, ServiceConfiguration.class));
+        // The extensible load manager needs its namespace while the broker starts.
+        try (var store = MetadataStoreExtended.create(set.getProperty("metadataStoreUrl"), MetadataStoreConfig.builder().build())) {
+            prepare(new PulsarResources(store, store));
+        }
         broker.start();
-        prepare(broker.getPulsarResources());
     }
 
     /** Clusters, tenant and namespaces; what is there is left. */

@@ -4,12 +4,13 @@ import java.util.Arrays;
 import java.util.List;
 import java.util.UUID;
 import java.util.concurrent.TimeUnit;
-import org.apache.pulsar.client.api.SubscriptionInitialPosition;
 import org.apache.pulsar.client.api.SubscriptionType;
 
 /**
  * Receives {@code --count} messages of a subscription, or its whole backlog, and answers their numbers. It acknowledges
- * each one, except those in {@code --leave}, or none with {@code --no-ack}. The whole backlog needs unbatched messages.
+ * each one, except those in {@code --leave}, or none with {@code --no-ack}. With {@code --nack}, it negatively
+ * acknowledges those that it leaves. {@code --compacted} makes it Exclusive, with readCompacted. The whole backlog needs
+ * unbatched messages.
  */
 final class Consume {
     private Consume() {}
@@ -22,7 +23,8 @@ final class Consume {
         List<Long> numbers = new ArrayList<>();
         // A subscription that does not exist starts at the end, as an application's does by default.
         try (var consumer = tool.client(cluster).newConsumer().topic(topic).subscriptionName(name)
-                .subscriptionType(SubscriptionType.Shared).subscriptionInitialPosition(SubscriptionInitialPosition.Latest)
+                .subscriptionType(options.has("compacted") ? SubscriptionType.Exclusive : SubscriptionType.Shared)
+                .readCompacted(options.has("compacted")).negativeAckRedeliveryDelay(1, TimeUnit.MILLISECONDS)
                 .cryptoKeyReader(Produce.keys(tool)).isAckReceiptEnabled(true).acknowledgmentGroupTime(0, TimeUnit.SECONDS).subscribe()) {
             long count = options.has("count") ? options.number("count", 0)
                     : tool.admin(cluster).topics().getStats(topic, true).getSubscriptions().get(name).getMsgBacklog();
@@ -35,6 +37,8 @@ final class Consume {
                 numbers.add(number);
                 if (!options.has("no-ack") && !left.contains(Long.toString(number))) {
                     consumer.acknowledge(message);
+                } else if (options.has("nack")) {
+                    consumer.negativeAcknowledge(message);
                 }
             }
         }
@@ -45,11 +49,11 @@ final class Consume {
      * The numbers that a subscription delivers. It acknowledges none. To find their end, it publishes one more message,
      * which has no number.
      */
-    static List<Long> backlog(Tool tool, String cluster, String topic, String name) throws Exception {
+    static List<Long> backlog(Tool tool, String cluster, String topic, String name, boolean isCompacted) throws Exception {
         List<Long> numbers = new ArrayList<>();
         byte[] end = UUID.randomUUID().toString().getBytes(StandardCharsets.US_ASCII);
         try (var consumer = tool.client(cluster).newConsumer().topic(topic).subscriptionName(name)
-                .subscriptionInitialPosition(SubscriptionInitialPosition.Latest).cryptoKeyReader(Produce.keys(tool)).subscribe();
+                .readCompacted(isCompacted).cryptoKeyReader(Produce.keys(tool)).subscribe();
                 var producer = tool.client(cluster).newProducer().topic(topic).enableBatching(false).create()) {
             producer.send(end);
             while (true) {

@@ -79,6 +79,14 @@ final class Read {
         return found;
     }
 
+    static Map<String, Long> table(Tool tool, String cluster, String topic) throws Exception {
+        Map<String, Long> found = new TreeMap<>();
+        try (var view = tool.client(cluster).newTableView(Schema.BYTES).topic(topic).createAsync().get(60, TimeUnit.SECONDS)) {
+            view.forEach((key, value) -> found.put(key, number(value)));
+        }
+        return found;
+    }
+
     /** -1 for a message without a number. */
     static long number(byte[] payload) {
         byte[] bytes = payload == null ? new byte[0] : payload;

@@ -24,8 +24,9 @@ public final class Tool {
             produce CLUSTER TOPIC [--count 1] [--from 0] [--size 100] [--KIND …]     see Produce
             read    CLUSTER TOPIC                  all that is there, as its readers see it
             numbers CLUSTER TOPIC                  only what payloads begin with, m-NUMBER-
-            consume CLUSTER TOPIC SUBSCRIPTION [--count N] [--leave 3,5] [--no-ack]     see Consume
-            backlog CLUSTER TOPIC SUBSCRIPTION     the numbers that it delivers; see Consume
+            consume CLUSTER TOPIC SUBSCRIPTION [--count N] [--leave 3,5] [--nack] [--no-ack] [--compacted]     see Consume
+            backlog CLUSTER TOPIC SUBSCRIPTION [--compacted]     the numbers that it delivers; see Consume
+            table   CLUSTER TOPIC                  the number that a table view has for each key
             load    CLUSTER TOPIC [--from 0] [--rate 500] [--size 100]     publishes in the background
             finish  CLUSTER TOPIC                  ends that, and answers the next number
             stored  CLUSTER TOPIC                  the entries in hexadecimal, from the bookies
@@ -109,7 +110,8 @@ public final class Tool {
                 yield true;
             }
             case "consume" -> Consume.run(this, options);
-            case "backlog" -> Consume.backlog(this, cluster, words.get(1), words.get(2));
+            case "backlog" -> Consume.backlog(this, cluster, words.get(1), words.get(2), options.has("compacted"));
+            case "table" -> Read.table(this, cluster, words.get(1));
             case "load" -> loads.put(cluster + words.get(1), new Load(client(cluster), options));
             case "finish" -> loads.remove(cluster + words.get(1)).finish();
             case "begin" -> begin(cluster, words.get(1), options);

@@ -3,6 +3,7 @@ import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.Optional;
 import java.util.Properties;
+import javax.servlet.Servlet;
 import org.apache.pulsar.broker.authentication.AuthenticationProviderToken;
 import org.apache.pulsar.broker.authentication.AuthenticationService;
 import org.apache.pulsar.broker.authentication.utils.AuthTokenUtils;
@@ -12,9 +13,11 @@ import org.apache.pulsar.client.impl.auth.AuthenticationToken;
 import org.apache.pulsar.common.configuration.PulsarConfigurationLoader;
 import org.apache.pulsar.proxy.server.ProxyConfiguration;
 import org.apache.pulsar.proxy.server.ProxyService;
+import org.apache.pulsar.proxy.server.WebServer;
+import org.eclipse.jetty.servlet.ServletHolder;
 
 /**
- * Pulsar's proxy for the binary protocol, on loopback. Its folder, such as {@code west-proxy}, has its {@code ports}
+ * Pulsar's proxy on loopback. Its folder, such as {@code west-proxy}, has its {@code ports}
  * and {@code settings}, and lies beside that of its cluster.
  */
 public final class PulsarProxy {
@@ -44,6 +47,11 @@ public final class PulsarProxy {
         set.put("advertisedAddress", LOOPBACK);
         set.put("servicePort", read(dir.resolve("ports")).get("proxy"));
         set.put("brokerServiceURL", "pulsar://" + LOOPBACK + ":" + read(cluster.resolve("ports")).get("broker"));
+        String adminPort = read(dir.resolve("ports")).getProperty("http");
+        if (adminPort != null) {
+            set.put("webServicePort", adminPort);
+            set.put("brokerWebServiceURL", "http://" + LOOPBACK + ":" + read(cluster.resolve("ports")).get("http"));
+        }
         set.put("brokerProxyAllowedIPAddresses", LOOPBACK);
         set.put("brokerProxyAllowedTargetPorts", "*");
         Authentication own = AuthenticationDisabled.INSTANCE;
@@ -58,7 +66,16 @@ public final class PulsarProxy {
         }
         read(dir.resolve("settings")).forEach((key, value) -> set.put(key.toString().substring("conf.".length()), value));
         ProxyConfiguration conf = PulsarConfigurationLoader.create(set, ProxyConfiguration.class);
-        new ProxyService(conf, new AuthenticationService(PulsarConfigurationLoader.convertFrom(conf)), own).start();
+        var logins = new AuthenticationService(PulsarConfigurationLoader.convertFrom(conf));
+        new ProxyService(conf, logins, own).start();
+        if (adminPort != null) {
+            // Only the proxy's starter may create the handler, and that needs the jars of a whole distribution.
+            var handler = Class.forName("org.apache.pulsar.proxy.server.AdminProxyHandler").getDeclaredConstructors()[0];
+            handler.setAccessible(true);
+            WebServer server = new WebServer(conf, logins);
+            server.addServlet("/admin", new ServletHolder((Servlet) handler.newInstance(conf, null, own)));
+            server.start();
+        }
     }
 
     /** Lines of {@code K=V}; none if there is no file. */
