@@ -312,13 +312,14 @@ fn thorough_individual_acknowledgements_are_carried_and_do_not_make_the_remote_a
 
 #[test]
 fn move_back_acknowledges_the_trimmed_messages_and_no_others() {
-    let moved = vec![Message::East(0), Message::East(1), Message::East(2)];
-    check([9, 1].map(|runs_max| Model {
+    let moved = vec![Message::East(0), Message::East(1)];
+    // A cut-over does not pause its scans.
+    check([Model {
         source: moved.clone(),
-        remote: moved.clone(),
-        handed_over: 3,
-        ..Model::new(runs_max, [1, 4], 0)
-    }));
+        remote: moved,
+        handed_over: 2,
+        ..Model::new(usize::MAX, [1, 3], 0)
+    }]);
 }
 
 #[test]

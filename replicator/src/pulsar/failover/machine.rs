@@ -102,7 +102,8 @@ impl Machine {
     }
 
     /// Takes the remote's own messages that the source subscription has once had. Each range is within
-    /// one ledger. Their echoes were stored before `end`, and the source may have trimmed them.
+    /// one ledger. Their echoes were stored before `end`, and the source may have trimmed them. It
+    /// acknowledges none while a paused scan has not reached `end`.
     pub fn on_handed_over(&mut self, messages: Vec<Range<Place>>, end: Place) {
         (self.handed_over, self.handed_over_end) = (messages, end);
     }
