@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use georepl_cursor::Place;
 use georepl_replicator::pulsar::Threat;
-use georepl_replicator::pulsar::failover::{Clients, Positions};
+use georepl_replicator::pulsar::failover::{Clients, Positions, ViewDifference};
 use georepl_replicator::verify::Report;
 
 use crate::error::Error;
@@ -33,8 +33,7 @@ pub(super) struct Facts {
     pub(super) comparison: Option<Report>,
     /// In the partition counts, the schemas and the like.
     pub(super) differences: Vec<String>,
-    /// Those of a compacted topic that a table view at the remote has otherwise.
-    pub(super) differing_keys: u64,
+    pub(super) compacted_view: ViewDifference,
     /// After so many seconds without a producer, the remote deletes the topic.
     pub(super) inactive_lifetime: Option<u64>,
     pub(super) threats: Vec<Threat>,

@@ -360,7 +360,8 @@ impl Run<'_> {
             compaction.keep_keys().await?;
         }
         let _turn = self.comparisons.acquire().await;
-        facts.differing_keys = compaction.differing_keys().await?;
+        let backlog = facts.handover.as_ref().and_then(|it| it.settlement.oldest_compacted);
+        facts.compacted_view = compaction.compare(backlog).await?;
         Ok(())
     }
 

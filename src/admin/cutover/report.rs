@@ -215,7 +215,8 @@ impl BlockerReason {
             }
             Self::Differs => {
                 "see georepl verify; if the remote's topic has nothing that the source lacks, delete \
-                 it there, run georepl remote remove for it, and run cutover again"
+                 it there, run georepl remote remove for it, and run cutover again, with --forward if you \
+                 are moving back"
             }
             Self::Trimmed => {
                 "raise the remote's retention and copy the topic again, or accept this if nothing reads the history"

@@ -325,7 +325,14 @@ impl Judge<'_> {
     }
 
     fn content(&mut self) {
-        if let keys @ 1.. = self.facts.differing_keys {
+        if let messages @ 1.. = self.facts.compacted_view.keyless {
+            let detail = format!(
+                "with readCompacted, only one cluster would deliver {messages} messages without a key; \
+                 give the remote's brokers the source's topicCompactionRetainNullKey"
+            );
+            self.block(Reason::Differs, detail);
+        }
+        if let keys @ 1.. = self.facts.compacted_view.keys {
             self.block(
                 Reason::Differs,
                 format!("a table view at the remote would differ in {keys} keys"),

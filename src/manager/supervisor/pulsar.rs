@@ -62,6 +62,10 @@ impl<'a> PulsarAttempt<'a> {
 
     pub(super) async fn run(self) -> Next {
         let replication = &self.job.replication;
+        let has_seen_anchor = !replication.progress().backlog_unknown;
+        if !has_seen_anchor && let Err(refusal) = self.transfer.admit().await {
+            return self.remote_failed(&refusal);
+        }
         let opened = tokio::select! {
             opened = Box::pin(in_turn(self.job, self.open())) => opened,
             () = replication.stop_requested() => return STOPPED,

@@ -2,4 +2,5 @@
 
 pub(super) mod preflight;
 pub(super) mod retention;
+mod reverse_anchor;
 mod topic_loss;

@@ -5,6 +5,7 @@ pub(super) mod address;
 pub(super) mod admin;
 pub(super) mod broker_text;
 pub(super) mod cluster;
+mod compactor;
 pub(super) mod config;
 pub(super) mod connection;
 pub(super) mod consumer;

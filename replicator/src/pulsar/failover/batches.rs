@@ -18,10 +18,12 @@ use super::topic::Topic;
 use crate::message::Frame;
 use crate::pulsar::PulsarError;
 use crate::pulsar::client::admin::Policy;
+use crate::pulsar::client::broker_text::Phrase;
 use crate::pulsar::client::connection::Heard;
-use crate::pulsar::client::consumer::{EXCLUSIVE, FAILOVER, KEY_SHARED, SHARED};
+use crate::pulsar::client::consumer::{EXCLUSIVE, FAILOVER, KEY_SHARED, SHARED, Subscribe};
 use crate::pulsar::client::ledgers::{ORIGIN, id_before, place_after};
-use crate::pulsar::read::reader::THROTTLED;
+use crate::pulsar::read::reader::{THROTTLED, throttled_time};
+use crate::pulsar::source::Batch;
 use crate::pulsar::wire::{AckSet, ServerError};
 
 /// The default receiver queue of Pulsar's clients, in messages.
@@ -36,6 +38,8 @@ pub(super) struct Backlog<'a> {
     pub(super) name: &'a str,
     /// Each run's place at the remote, and its entries at the source.
     pub(super) runs: Vec<(Place, Range<Place>)>,
+    /// Set if its position at the source is in the compacted history.
+    pub(super) history_end: Option<Place>,
 }
 
 /// How the remote's batches differ from the source's.
@@ -63,12 +67,14 @@ impl Backlog<'_> {
             return Err(PulsarError::Unfit(cause.into()));
         }
         let end = self.runs.iter().map(|(_, source)| source.end).max().unwrap_or(ORIGIN);
-        let mut originals = Parts::new();
+        let mut originals = self.read_history(source).await?;
         let visit = |delivery: Delivery| {
             originals.extend(delivery.open.map(|open| (delivery.end, open)));
             ControlFlow::Continue(())
         };
-        receive(source, self.name, end, visit).await?;
+        if Some(end) > self.history_end {
+            receive(source, Subscribe::durable(&source.name, self.name), end, visit).await?;
+        }
         // The stats show the last consumer's type.
         if stats.is_shared {
             source.attach(self.name).await?.leave().await?;
@@ -80,6 +86,34 @@ impl Backlog<'_> {
             }
         }
         Ok(Some(copies))
+    }
+
+    /// The partly acknowledged batches that only `readCompacted` delivers, with their copies' indexes.
+    async fn read_history(&self, source: &Topic) -> Result<Parts, PulsarError> {
+        let mut parts = Parts::new();
+        let Some(end) = self.history_end else { return Ok(parts) };
+        let visit = |delivery: Delivery| {
+            if delivery.end <= end {
+                parts.extend(delivery.open_in_copy().map(|open| (delivery.end, open)));
+            }
+            ControlFlow::Continue(())
+        };
+        let subscribe =
+            Subscribe { read_compacted: true, ..Subscribe::durable(&source.name, self.name) };
+        match receive(source, subscribe, end, visit).await {
+            // The topic allows no subscription type that can read it.
+            Err(error) if error.says(Phrase::SubscriptionType) => {}
+            received => received?,
+        }
+        let has_open_copy =
+            |end: &Place| self.runs.iter().any(|(_, run)| run.start < *end && *end <= run.end);
+        if !parts.keys().all(has_open_copy) {
+            return Err(PulsarError::Unfit(
+                "it has stopped inside a batch of the compacted history, which the remote would deliver \
+                 whole; let it consume further at the source, or unload the topic there".into(),
+            ));
+        }
+        Ok(parts)
     }
 
     pub(super) async fn carry(&self, remote: &Topic, wanted: &Parts) -> Result<(), PulsarError> {
@@ -117,7 +151,9 @@ impl Backlog<'_> {
                 false => ControlFlow::Continue(()),
             }
         };
-        receive(remote, self.name, end, visit).await?;
+        if !self.runs.is_empty() {
+            receive(remote, Subscribe::durable(&remote.name, self.name), end, visit).await?;
+        }
         Ok(found)
     }
 
@@ -149,22 +185,69 @@ struct Delivery {
     end: Place,
     messages: u32,
     open: Option<AckSet>,
+    frame: Option<Frame>,
+}
+
+impl Delivery {
+    /// A copy of the compacted history has no placeholders for superseded messages.
+    fn open_in_copy(&self) -> Option<AckSet> {
+        let open = self.open.as_ref()?;
+        let parse = |frame: &Frame| Batch::parse(&frame.metadata().ok()?, &frame.payload());
+        match self.frame.as_ref().and_then(parse) {
+            Some(Batch(kept)) => renumber(open, &Vec::from_iter(kept.iter().map(|it| it.index))),
+            None => Some(open.clone()),
+        }
+    }
+}
+
+/// The open messages of a batch that has only the `kept` indexes. `None` if all are open.
+fn renumber(open: &AckSet, kept: &[usize]) -> Option<AckSet> {
+    let is_open =
+        |index: usize| open.0.get(index / 64).is_some_and(|word| word >> (index % 64) & 1 == 1);
+    let mut indexes = Vec::from_iter((0..kept.len()).filter(|new| is_open(kept[*new])));
+    if indexes.len() == kept.len() {
+        return None;
+    }
+    // Only a placeholder keeps the original in the backlog. An index past the end does that for the copy.
+    if indexes.is_empty() {
+        indexes.push(kept.len());
+    }
+    let mut words = vec![0; kept.len() / 64 + 1];
+    for index in indexes {
+        words[index / 64] |= 1 << (index % 64);
+    }
+    Some(AckSet(words))
 }
 
 /// Visits a subscription's backlog up to `end`.
 async fn receive(
     topic: &Topic,
-    name: &str,
-    end: Place,
+    subscribe: Subscribe<'_>,
+    mut end: Place,
     mut visit: impl FnMut(Delivery) -> ControlFlow<()>,
 ) -> Result<(), PulsarError> {
     let _turn = topic.cluster.scans.acquire().await;
     let mailbox = Arc::new(Mailbox::new());
-    let seat = topic.attach_as(name, [EXCLUSIVE, FAILOVER, SHARED, KEY_SHARED], &mailbox).await?;
+    let Subscribe { name, read_compacted, .. } = subscribe;
+    let types: &[i32] = if read_compacted {
+        &[EXCLUSIVE, FAILOVER]
+    } else {
+        &[EXCLUSIVE, FAILOVER, SHARED, KEY_SHARED]
+    };
+    let seat = topic.attach_as(subscribe, types, &mailbox).await?;
+    if read_compacted {
+        // Compaction may have removed the last entries.
+        let (last, mark_delete) = seat.positions().await?;
+        if !last.is_entry() || mark_delete >= Some(last) {
+            return seat.leave().await;
+        }
+        end = end.min(place_after(last));
+    }
     let address = seat.connection.route().address.clone();
     let mut news = Vec::new();
     let mut heard_at = Instant::now();
     let mut is_dispatched = false;
+    let mut received = 0;
     seat.flow(PREFETCH);
     loop {
         if timeout(QUIET, mailbox.recv_into(&mut news)).await.is_err() {
@@ -177,7 +260,8 @@ async fn receive(
         }
         if news.is_empty() {
             is_dispatched = has_dispatched(topic, name, end).await?;
-            if !is_dispatched && heard_at.elapsed() >= topic.cluster.config.request_timeout {
+            let longest = topic.cluster.config.request_timeout + throttled_time(received);
+            if !is_dispatched && heard_at.elapsed() >= longest {
                 return Err(PulsarError::link(&address, THROTTLED));
             }
             continue;
@@ -188,10 +272,12 @@ async fn receive(
             let Heard::Message(id, entry, open) = heard else {
                 return Err(PulsarError::link(&address, "the broker closed the consumer"));
             };
+            let frame = Frame::parse(entry).ok();
             let messages =
-                Frame::parse(entry).and_then(|it| Ok(it.facts()?.messages())).unwrap_or(1);
+                frame.as_ref().and_then(|it| Some(it.facts().ok()?.messages())).unwrap_or(1);
+            received += u64::from(messages);
             let delivery =
-                Delivery { end: place_after(id), messages, open: open.map(|open| *open) };
+                Delivery { end: place_after(id), messages, open: open.map(|open| *open), frame };
             if visit(delivery).is_break() || place_after(id) >= end {
                 return seat.leave().await;
             }
@@ -228,7 +314,8 @@ mod tests {
     #[test]
     fn batch_is_exact_only_with_the_same_open_messages() {
         let at = |ledger, entries| Place { ledger: LedgerId(ledger), entries };
-        let backlog = Backlog { name: "app", runs: vec![(at(9, 0), at(3, 5)..at(3, 8))] };
+        let backlog =
+            Backlog { name: "app", runs: vec![(at(9, 0), at(3, 5)..at(3, 8))], history_end: None };
         let parts =
             |open: Option<&[i64]>| Parts::from_iter(open.map(|it| (at(9, 2), AckSet(it.into()))));
         for (source, remote, repeated, skips) in [

@@ -5,6 +5,8 @@ use std::fmt;
 use std::hash::{BuildHasher, RandomState};
 use std::ops::ControlFlow;
 
+use georepl_cursor::Place;
+
 use super::machine::Scanned;
 use super::origin::TopicStart;
 use super::topic::Topic;
@@ -20,8 +22,24 @@ pub struct Compaction {
     remote: Topic,
 }
 
-/// What a table view has, as the hashes of its keys and values. A key takes about 30 bytes.
-type Table = HashMap<u64, u64>;
+/// What `readCompacted` delivers.
+#[derive(Default)]
+struct View {
+    /// The hashes of a table view's keys and values. A key takes about 30 bytes.
+    table: HashMap<u64, u64>,
+    /// The messages without a key that compaction has left in a backlog.
+    keyless: u64,
+}
+
+/// How the remote's compacted view differs from the source's.
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct ViewDifference {
+    /// The keys that a table view lacks, has in addition, or has with another value.
+    pub keys: u64,
+    /// The messages without a key that only one cluster's compaction has left in a backlog.
+    pub keyless: u64,
+}
 
 impl Compaction {
     /// For a migration without the policies.
@@ -43,7 +61,7 @@ impl Compaction {
 
     /// Makes the remote retain each key's latest value.
     pub async fn keep_keys(&self) -> Result<(), PulsarError> {
-        Ok(self.remote.admin().keep_for_compaction(&self.remote.name).await?)
+        Box::pin(self.remote.cluster.keep_for_compaction(&self.remote.name)).await
     }
 
     /// Returns the entries of the remote's compacted ledger.
@@ -70,27 +88,42 @@ impl Compaction {
         Ok(())
     }
 
-    /// The keys that a table view at the remote lacks, has in addition, or has with another value.
-    pub async fn differing_keys(&self) -> Result<u64, PulsarError> {
+    /// `backlog` is a [`Settlement::oldest_compacted`](super::Settlement::oldest_compacted).
+    pub async fn compare(
+        &self,
+        backlog: Option<(Place, Place)>,
+    ) -> Result<ViewDifference, PulsarError> {
         let hasher = RandomState::new();
-        let (source, mut remote) =
-            tokio::try_join!(table(&self.source, &hasher), table(&self.remote, &hasher))?;
-        let differing =
-            source.into_iter().filter(|(key, value)| remote.remove(key) != Some(*value));
-        Ok((differing.count() + remote.len()) as u64)
+        let (here, there) = backlog.unzip();
+        let (source, mut remote) = tokio::try_join!(
+            view(&self.source, here, &hasher),
+            view(&self.remote, there, &hasher)
+        )?;
+        let differing = source
+            .table
+            .into_iter()
+            .filter(|(key, value)| remote.table.remove(key) != Some(*value));
+        Ok(ViewDifference {
+            keys: (differing.count() + remote.table.len()) as u64,
+            keyless: source.keyless.abs_diff(remote.keyless),
+        })
     }
 }
 
-async fn table(topic: &Topic, hasher: &RandomState) -> Result<Table, PulsarError> {
-    let mut table = Table::new();
-    let mut put = |key: Option<String>, value: &[u8]| {
-        let Some(key) = key else { return };
-        match value.is_empty() {
-            true => table.remove(&hasher.hash_one(key)),
-            false => table.insert(hasher.hash_one(key), hasher.hash_one(value)),
+async fn view(
+    topic: &Topic,
+    backlog: Option<Place>,
+    hasher: &RandomState,
+) -> Result<View, PulsarError> {
+    let stats = topic.internal_stats().await?;
+    let compacted_backlog = backlog.unwrap_or(stats.horizon)..stats.horizon;
+    let mut view = View::default();
+    let visit = |entry: Scanned, facts: &Facts<'_>| {
+        let mut put = |key: Option<String>, value: &[u8]| match key {
+            None => view.keyless += u64::from(compacted_backlog.contains(&Place::before(entry.at))),
+            Some(key) if value.is_empty() => drop(view.table.remove(&hasher.hash_one(key))),
+            Some(key) => drop(view.table.insert(hasher.hash_one(key), hasher.hash_one(value))),
         };
-    };
-    let visit = |_: Scanned, facts: &Facts<'_>| {
         let payload = facts.frame().payload();
         let metadata = facts.frame().metadata().unwrap_or_default();
         match Batch::parse(&metadata, &payload) {
@@ -100,9 +133,9 @@ async fn table(topic: &Topic, hasher: &RandomState) -> Result<Table, PulsarError
         }
         ControlFlow::Continue(())
     };
-    let end = topic.internal_stats().await?.ledgers.end();
+    let end = stats.ledgers.end();
     Box::pin(topic.read(true, (ORIGIN, end), ("", TopicStart::default()), visit)).await?;
-    Ok(table)
+    Ok(view)
 }
 
 impl fmt::Debug for Compaction {

@@ -98,6 +98,12 @@ impl LastSync<'_> {
         let mut moved = Vec::new();
         for (name, result) in synced {
             let Some(machine) = self.machines.get(name) else { continue };
+            let (here, there) = (positions.mark_deletes[name], machine.acked().mark_delete);
+            settlement.has_lower_ids |= there < here;
+            if here < positions.horizon && !positions.shared.contains(name) {
+                let oldest = settlement.oldest_compacted.get_or_insert((here, there));
+                *oldest = (here, there).min(*oldest);
+            }
             let mut settled = self.count(name, machine, positions, census);
             settled.exceeded_limit = exceeded_limits.remove(name);
             if !in_use.contains(name)
@@ -158,7 +164,7 @@ impl LastSync<'_> {
         settled
     }
 
-    /// `None` if it has no batch. Fails if an open transaction at the remote has acknowledged a part.
+    /// `None` if it cannot have a batch. Fails if an open transaction at the remote has acknowledged a part.
     async fn batched_backlog<'a>(
         &self,
         name: &'a str,
@@ -174,7 +180,8 @@ impl LastSync<'_> {
         }
         let last_batch = self.found.last_batch.map(Place::before);
         let has_batch = runs.iter().any(|(start, _)| Some(*start) <= last_batch);
-        Ok(has_batch.then_some(Backlog { name, runs }))
+        let history_end = self.found.in_history.get(name).copied();
+        Ok((has_batch || history_end.is_some()).then_some(Backlog { name, runs, history_end }))
     }
 
     /// Returns the source place up to which the remote is ahead.

@@ -30,7 +30,7 @@ mod sync;
 #[doc(hidden)]
 pub use self::clients::Clients;
 #[doc(hidden)]
-pub use self::compaction::Compaction;
+pub use self::compaction::{Compaction, ViewDifference};
 #[doc(hidden)]
 pub use self::foreign::FirstSync;
 pub use self::report::Failover;

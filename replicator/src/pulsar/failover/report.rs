@@ -70,7 +70,10 @@ pub struct Settlement {
     pub has_received: bool,
     /// The source has entries that it has not compacted.
     pub has_uncompacted: bool,
-    /// The remote's next message IDs are not above the source's last.
+    /// Where the oldest backlog starts that `readCompacted` would read from the compacted ledger, at the
+    /// source and at the remote.
+    pub oldest_compacted: Option<(Place, Place)>,
+    /// The remote may deliver a message with a lower ID than one that was acknowledged at the source.
     pub has_lower_ids: bool,
     /// The role may not record the cut-over in the remote's topic.
     pub is_unrecorded: bool,

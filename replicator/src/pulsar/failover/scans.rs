@@ -25,6 +25,8 @@ pub(super) struct Findings {
     pub(super) foreign: Foreign,
     /// The remote's last batch.
     pub(super) last_batch: Option<Position>,
+    /// The end of the compacted history, for each subscription whose position is in it.
+    pub(super) in_history: BTreeMap<String, Place>,
     /// The source place after the latest copy.
     pub(super) last_copy: Option<Place>,
     /// Set for a cut-over.
@@ -68,6 +70,7 @@ impl Findings {
             unmatched: Runs::new(ORIGIN),
             foreign: Foreign::default(),
             last_batch: None,
+            in_history: BTreeMap::new(),
             last_copy: None,
             census: None,
             restored: None,
@@ -93,6 +96,7 @@ impl Scans<'_> {
     pub(super) async fn read_copies(&mut self, remote: &Topic) -> Result<(), PulsarError> {
         let ledgers = self.remote_ledgers;
         self.found.foreign.begin(self.positions, ledgers.end());
+        self.found.in_history.clone_from(&self.positions.in_history);
         while let Some(from) = self.next(Side::Remote)
             && ledgers.next(from).is_some()
         {

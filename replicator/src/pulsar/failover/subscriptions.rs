@@ -63,6 +63,8 @@ pub struct Positions {
     pub(super) horizon: Place,
     /// The subscriptions whose type rules `readCompacted` out.
     pub(super) shared: BTreeSet<String>,
+    /// The end of the compacted history, for each other subscription whose position is in it.
+    pub(super) in_history: BTreeMap<String, Place>,
     /// The cut-overs to this cluster, by their source.
     pub(super) arrivals: BTreeMap<String, Arrival>,
 }
@@ -184,6 +186,7 @@ impl From<BTreeMap<String, Place>> for Positions {
             has_compactor: false,
             horizon: ORIGIN,
             shared: BTreeSet::new(),
+            in_history: BTreeMap::new(),
             arrivals: BTreeMap::new(),
         }
     }
@@ -304,7 +307,14 @@ impl Subscriptions {
         acked.retain(|name, _| self.is_wanted.get(name) == Some(&true));
         let start =
             TopicStart { created_ms: self.created_ms, retained_from: Some(ledgers.start()) };
+        let mut in_history = BTreeMap::new();
+        for (name, cursor) in &acked {
+            if is_compacted && cursor.mark_delete < ledgers.start() && !self.shared.contains(name) {
+                in_history.insert(name.clone(), ledgers.start());
+            }
+        }
         Ok(Positions {
+            in_history,
             start,
             ledgers,
             is_compacted,

@@ -176,25 +176,23 @@ impl Topic {
 
     /// Connects a consumer that receives nothing.
     pub(super) async fn attach(&self, name: &str) -> Result<Seat, PulsarError> {
-        self.attach_as(name, [SHARED, FAILOVER, KEY_SHARED, EXCLUSIVE], &Arc::default()).await
+        let types = [SHARED, FAILOVER, KEY_SHARED, EXCLUSIVE];
+        self.attach_as(Subscribe::durable(&self.name, name), &types, &Arc::default()).await
     }
 
     /// Takes the first subscription type that the topic allows.
     pub(super) async fn attach_as(
         &self,
-        name: &str,
-        [preferred @ .., last]: [i32; 4],
+        mut subscribe: Subscribe<'_>,
+        mut types: &[i32],
         mailbox: &Arc<Mailbox<Heard>>,
     ) -> Result<Seat, PulsarError> {
         let broker = self.cluster.broker(&self.cluster.service, &self.name).await?;
-        let mut types = preferred.into_iter();
+        subscribe.creates_topic = partition_of(&self.name).is_some();
         loop {
-            let sub_type = types.next().unwrap_or(last);
-            let creates_topic = partition_of(&self.name).is_some();
-            let subscribe =
-                Subscribe { sub_type, creates_topic, ..Subscribe::durable(&self.name, name) };
+            (subscribe.sub_type, types) = (types[0], &types[1..]);
             match subscribe.send(&broker, mailbox.clone()).await {
-                Err(error) if error.is(ServerError::NotAllowedError) && sub_type != last => {}
+                Err(error) if error.is(ServerError::NotAllowedError) && !types.is_empty() => {}
                 seat => return seat,
             }
         }

@@ -289,10 +289,7 @@ impl Policies {
     /// # Errors
     /// [`PulsarError`].
     pub async fn keep_for_compaction(&self, partition: &Resource) -> Result<(), PulsarError> {
-        match self.state(partition, false, None).await? {
-            Some(state) if state.settings.contains_key(COMPACTED) => Ok(()),
-            _ => self.write(partition, COMPACTED, (None, Some(&true.into()))).await,
-        }
+        self.write(partition, COMPACTED, (None, Some(&true.into()))).await
     }
 
     /// `None` if the topic does not exist, or is a partition that no client has used.

@@ -5,7 +5,7 @@ use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 
 use super::{Resource, Settings};
-use crate::pulsar::client::admin::{COMPACTION_CURSOR, escaped};
+use crate::pulsar::client::admin::escaped;
 
 pub(super) const PROPERTY: &str = "property";
 pub(super) const PERMISSION: &str = "permission";
@@ -261,12 +261,6 @@ pub(super) fn requests(
             (Method::PUT, format!("subscription/{}/properties", escaped(&argument)), properties)
         }
         (TERMINATED, _) => (method, "terminate".into(), Value::Null),
-        // The subscription retains the entries until the first compaction.
-        (COMPACTED, _) => (
-            Method::PUT,
-            format!("subscription/{COMPACTION_CURSOR}"),
-            json!({"ledgerId": -1, "entryId": -1}),
-        ),
         (QUOTA, _) => (method, format!("{QUOTA}?backlogQuotaType={argument}"), body),
         ("dispatchRate", _) if !raw.is_empty() => (method, format!("{argument}/{path}"), body),
         ("resourcegroup", Some(group)) => {

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::hazards::NO_TOPIC_POLICIES;
 use super::read::tenant_path;
-use super::table::{self, Kind, TENANT_ADMIN, split};
+use super::table::{self, COMPACTED, Kind, TENANT_ADMIN, split};
 use super::{Policies, Resource};
 use crate::pulsar::PulsarError;
 use crate::pulsar::client::admin::permitted;
@@ -28,6 +28,9 @@ impl Policies {
         match (split(name), new) {
             ((TENANT_ADMIN, role), _) => {
                 return self.set_admin(&namespace, role, new.is_some()).await;
+            }
+            ((COMPACTED, _), _) if let Resource::Partition(topic) = resource => {
+                return Box::pin(self.cluster.keep_for_compaction(topic)).await;
             }
             (("persistence", _), Some(policy)) => {
                 if let Some(shortage) = self.bookie_shortage(resource, policy).await? {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::{StreamExt, stream};
 use georepl_cursor::{Place, Position};
 use georepl_storage::{Backoff, EntryId, LedgerId, Mailbox};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::subscription::Subscriber;
 use crate::message::Frame;
@@ -40,6 +40,8 @@ pub struct Reader {
     is_disordered: bool,
     /// The broker has responded to the last poll of the current wait.
     has_responded: bool,
+    /// The messages that the broker has delivered.
+    received: u64,
 }
 
 impl Reader {
@@ -62,6 +64,7 @@ impl Reader {
             ahead: AHEAD_FIRST,
             is_disordered: false,
             has_responded: false,
+            received: 0,
             is_shared: subscriber.misses_delayed(),
         })
     }
@@ -141,6 +144,7 @@ impl Reader {
         let (mut entries, mut news) = (Vec::new(), Vec::new());
         let connection = self.seat.connection.clone();
         let address = &connection.route().address;
+        let start = Instant::now();
         while entries.is_empty() && self.end.is_entry() && self.at < self.end {
             self.ask_for_more();
             let (before, span) = (connection.bytes_read(), connection.config().request_timeout);
@@ -151,6 +155,7 @@ impl Reader {
             // On a slow link a large entry takes longer than a request.
             if heard.is_err() && connection.bytes_read() - before < PROGRESS_BYTES {
                 return Err(match self.has_responded {
+                    true if start.elapsed() < throttled_time(self.received) => continue,
                     true => PulsarError::link(address, THROTTLED),
                     false => silent(address, span),
                 });
@@ -203,6 +208,7 @@ impl Reader {
         let messages = Frame::parse(entry.clone()).and_then(|frame| Ok(frame.facts()?.messages()));
         let messages = i64::from(messages.unwrap_or(1));
         self.permits -= messages;
+        self.received += messages.unsigned_abs();
         self.first.get_or_insert(id);
         if self.is_shared {
             self.seat.ack_each(&[id]);
@@ -230,6 +236,14 @@ impl fmt::Debug for Reader {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Reader").field("at", &self.at).field("end", &self.end).finish()
     }
+}
+
+/// For how long a dispatch rate may hold back a consumer that has received so many messages. A broker
+/// reads 100 entries at a time, whatever their batch size, and then pauses until the rate is met.
+pub(crate) fn throttled_time(received: u64) -> Duration {
+    const SLOWEST_RATE: u64 = 100;
+    const LONGEST: Duration = Duration::from_secs(300);
+    Duration::from_secs(received / SLOWEST_RATE).min(LONGEST)
 }
 
 pub(crate) const DELAYED: &str = "the topic allows only shared subscriptions, which hide delayed messages; enable Exclusive or Failover";

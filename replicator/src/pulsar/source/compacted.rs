@@ -24,6 +24,8 @@ struct Header {
 pub(crate) struct Batch(pub(crate) Vec<Batched>);
 
 pub(crate) struct Batched {
+    /// Its batch index at the source.
+    pub(crate) index: usize,
     pub(crate) key: Option<String>,
     pub(crate) value: Bytes,
     /// With its header.
@@ -40,14 +42,14 @@ impl Batch {
         let size = metadata.uncompressed_size.map_or(payload.len(), |size| size as usize);
         let mut rest = Bytes::from(decompress(codec, payload, size)?);
         let mut messages = Vec::new();
-        for _ in 0..count {
+        for index in 0..usize::try_from(count).ok()? {
             let header_bytes = 4 + rest.get(..4)?.get_u32() as usize;
             let header = Header::decode(rest.get(4..header_bytes)?).ok()?;
             let length = rest.get(..header_bytes + header.payload_size as usize)?.len();
             let encoded = rest.split_to(length);
             if !header.compacted_out {
                 let value = encoded.slice(header_bytes..);
-                messages.push(Batched { key: header.partition_key, value, encoded });
+                messages.push(Batched { index, key: header.partition_key, value, encoded });
             }
         }
         Some(Self(messages))

@@ -6,6 +6,7 @@ mod preconditions;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use georepl_cursor::{Place, StartAt};
@@ -15,6 +16,7 @@ use georepl_replicator::pulsar::source::Omissions;
 use georepl_replicator::pulsar::{PulsarCursor, PulsarRemote, PulsarSource, partition_of};
 use georepl_replicator::source::LogSource;
 use georepl_replicator::verify::Unsearched;
+use tokio::time::timeout;
 
 pub(crate) use self::handover::Handover;
 use self::mirror::Mirror;
@@ -31,6 +33,7 @@ use crate::manager::Retries;
 use crate::manager::job::Job;
 use crate::source::pulsar::{Anchor, Notes};
 
+const ADMISSION_TIMEOUT: Duration = Duration::from_secs(5);
 const MORE_PARTITIONS: &str = "the remote has more partitions than the source, so a key maps to \
     another partition there; delete the topic at the remote, or add partitions at the source";
 
@@ -42,6 +45,25 @@ pub(super) struct Migration<'a> {
 
 #[async_trait]
 impl PulsarTransfer for Migration<'_> {
+    async fn admit(&self) -> Result<(), Error> {
+        if self.job.options.until_drained {
+            return Ok(());
+        }
+        let (topic, remote) = self.job.link();
+        let (there, name) = (self.job.remote_topic(), self.source.name());
+        let found = timeout(ADMISSION_TIMEOUT, self.client.has_blocking_anchor(&there, name)).await;
+        // During an outage the anchor has to retain the messages. It warns of the source's quota.
+        let Ok(Ok(true)) = found else { return Ok(()) };
+        if self.source.inspect(topic).await?.anchors.contains_key(remote) {
+            return Ok(());
+        }
+        Err(Error::refusal(format!(
+            "{remote} still has georepl's subscription for {name}, which would retain every copy until \
+             the backlog quota blocks producers; run georepl remote remove {name} there, or keep \
+             replicating in that direction too"
+        )))
+    }
+
     async fn prepare_remote(&self) -> Result<(), Error> {
         target::prepare(self.job).await
     }

@@ -19,7 +19,12 @@ use crate::source::pulsar::{Anchor, Notes};
 /// The supervisor calls the methods in this order, and again after a failure.
 #[async_trait]
 pub(crate) trait PulsarTransfer: Send + Sync {
-    /// Runs first, also for a replication that is paused.
+    /// Fails if the topic has no anchor, and the remote shows that it must not get one.
+    async fn admit(&self) -> Result<(), Error> {
+        Ok(())
+    }
+
+    /// Runs once the anchor is open, also for a replication that is paused.
     async fn announce(&self) -> Result<(), Error> {
         Ok(())
     }

@@ -8,11 +8,11 @@ use georepl_replicator::filter::Scope;
 use georepl_replicator::message::Frame;
 use georepl_replicator::pulsar::failover::machine::Acked;
 use georepl_replicator::pulsar::failover::{Positions, SubscriptionSync, Synced};
-use georepl_storage::LedgerId;
 
 use crate::error::{Error, ErrorKind};
 use crate::manager::backup::{SubscriptionPositions, origin, retention};
 use crate::manager::transfer::parts::shortfall::Shortfall;
+use crate::source::pulsar::ORIGIN;
 
 pub(super) const READ_BYTES: u64 = 1 << 20;
 
@@ -57,7 +57,7 @@ struct Consumed {
     backlog: u64,
     /// The messages of the backlog that it may have acknowledged as a part of a batch.
     batched: u64,
-    /// Those for which the backup has no individual acknowledgements.
+    /// Those of which the backup does not show at all whether they were acknowledged.
     unrecorded: u64,
 }
 
@@ -136,6 +136,9 @@ impl Subscriptions {
         for (name, Consumed { batched, unrecorded, .. }) in &self.consumed {
             let cause = match (batched, unrecorded) {
                 (0, 0) => continue,
+                _ if self.stored.iter().any(|it| is_before_history(it, name)) => {
+                    "the remote delivers the compacted history also without readCompacted"
+                }
                 (_, 0) => "a backup does not show which part of a batch was acknowledged",
                 _ => "the backup has only its mark-delete position",
             };
@@ -179,9 +182,13 @@ impl Subscriptions {
         let (backup, restored) =
             (cursor.ledger(), Scope::of(&cursor.progress(), false).restore_before);
         if self.translated.is_none() {
-            let mark_delete = Place { ledger: LedgerId(0), entries: 0 };
-            let none =
-                Consumed { mark_delete, ranges: Vec::new(), backlog: 0, batched: 0, unrecorded: 0 };
+            let none = Consumed {
+                mark_delete: ORIGIN,
+                ranges: Vec::new(),
+                backlog: 0,
+                batched: 0,
+                unrecorded: 0,
+            };
             self.consumed = self.names().map(|name| (name.clone(), none.clone())).collect();
         }
         let (mut at, end) =
@@ -211,7 +218,10 @@ impl Subscriptions {
                 for ((name, consumed), is_consumed) in self.consumed.iter_mut().zip(consumers) {
                     consumed.add(entry.position, is_consumed);
                     match origin.filter(|_| !is_consumed) {
-                        Some((stored, _)) if !stored.acked.contains_key(name) => {
+                        Some((stored, _))
+                            if !stored.acked.contains_key(name)
+                                || is_before_history(stored, name) =>
+                        {
                             consumed.unrecorded += messages
                         }
                         Some(_) => consumed.batched += messages.saturating_sub(1),
@@ -224,6 +234,11 @@ impl Subscriptions {
         }
         Ok(())
     }
+}
+
+/// Such a subscription may have consumed the whole history, which Pulsar does not show.
+fn is_before_history(stored: &SubscriptionPositions, subscription: &str) -> bool {
+    stored.subscriptions.get(subscription).is_some_and(|it| it.through == Some(ORIGIN))
 }
 
 fn failed(subscription: &str, cause: impl std::fmt::Display, is_transient: bool) -> Error {

@@ -125,9 +125,108 @@ fn trimmed_history_reaches_only_consumers_with_read_compacted() {
     }
     route.put(&topic, 9, 1);
     route.copy_all();
+    route.back_up(&route.west, "backup", 0);
     route.cutover("", 0);
     route.both_deliver(&topic, "app", &[9]);
     route.both_deliver(&topic, "view --compacted", &[6, 7, 8, 9]);
+
+    DEFAULTS.java(format!("admin east delete {topic}"));
+    let said = route
+        .shell
+        .run(&format!("replicate --from backup --to {} --all --restore", route.east), 0)
+        .concat();
+    assert!(said.contains("app may repeat up to 4 messages"), "{said}");
+}
+
+#[test]
+fn position_inside_a_batch_of_the_trimmed_history_is_carried_or_named() {
+    let route = Route::west_only(&DEFAULTS);
+    let topic = route.topic("table");
+    for messages in
+        ["--count 3 --key a%", "--from 3 --count 5 --key k%", "--from 8 --count 1 --key k1"]
+    {
+        DEFAULTS.java(format!("produce west {topic} {messages} --batch 9"));
+    }
+    route.admin(format!("compact {topic}"));
+    route.trim(&topic);
+    for (name, count) in [("first", 1), ("middle", 4), ("last", 5)] {
+        route.admin(format!("subscribe {topic} {name}"));
+        route.consume(&topic, &format!("{name} --count {count} --compacted --cumulative"));
+    }
+    route.copy_all();
+    assert_eq!(route.blocked(""), ["unchecked"]);
+    route.admin(format!("unsubscribe {topic} first"));
+    route.cutover("", 0);
+    route.both_deliver(&topic, "middle --compacted", &[6, 8]);
+    route.both_deliver(&topic, "last --compacted", &[8]);
+}
+
+#[test]
+fn first_compaction_after_the_copy_keeps_every_key_at_the_remote() {
+    let route = Route::west_only(&DEFAULTS);
+    let topic = route.topic("table");
+    route.put(&topic, 0, 9);
+    route.copy_all();
+    route.admin(format!("compact {topic}"));
+    // Version 0.1.2 has created the cursor like this.
+    DEFAULTS.java(format!("admin east subscribe {topic} __compaction"));
+    assert!(route.cutover("", 1).to_string().contains("their keys would vanish"));
+    DEFAULTS.java(format!("admin east unsubscribe {topic} __compaction"));
+    route.cutover("", 0);
+    DEFAULTS.java(format!("admin east compact {topic}"));
+    route.trim_in("east", &topic);
+    assert_eq!(
+        DEFAULTS.java(format!("table east {topic}")),
+        DEFAULTS.java(format!("table west {topic}"))
+    );
+}
+
+#[test]
+#[ignore = "slow: .ci/full servers"]
+fn dispatch_rate_only_slows_the_cut_over() {
+    let mut route = Route::new(&DEFAULTS);
+    let topic = route.topic("t");
+    route.admin(format!("subscribe {topic} app"));
+    DEFAULTS.java(format!("produce west {topic} --count 5050 --batch 50"));
+    route.copy_all();
+    let rate = json!({ "dispatchThrottlingRateInMsg": 700, "dispatchThrottlingRateInByte": -1, "ratePeriodInSecond": 1 });
+    route.set("west", &route.space(), &format!("POST subscriptionDispatchRate {rate}"));
+    let address = |name| DEFAULTS.servers.variable(name);
+    route.west =
+        format!("{}?admin={}&timeout=4#west", address("WEST_BROKER"), address("WEST_ADMIN"));
+    route.cutover("", 0);
+}
+
+#[test]
+fn way_back_waits_until_the_old_anchor_cannot_fill_a_quota() {
+    let route = Route::new(&DEFAULTS);
+    let topic = route.with_backlog("t");
+    route.cutover("", 0);
+    route.admin(format!("quota {} 100000", route.namespace));
+    let config = format!(
+        "source = '{}'\n{HTTP}[remote.west]\nurl = '{}'\n[[rule]]\nmatch = '{topic}'\nto = 'west'\n",
+        route.east, route.west
+    );
+    let daemon = Daemon::start(env!("CARGO_BIN_EXE_georepl"), route.shell.0.path(), &config);
+    until("the refusal", || {
+        daemon.http().send("GET /v1/overview").body.contains("remote remove east").then_some(())
+    });
+    let has_anchor =
+        || route.show("east", &topic, "stats")["subscriptions"]["georepl.west"].is_object();
+    assert!(!has_anchor());
+    route.shell.run(&format!("remote remove east {topic} --region {} --yes", route.west), 0);
+    until("the anchor", || has_anchor().then_some(()));
+}
+
+#[test]
+#[ignore = "slow: .ci/full servers"]
+fn keyless_messages_that_only_the_source_keeps_are_no_go() {
+    let clusters = Clusters::up("--heap 320 --west-conf topicCompactionRetainNullKey=true");
+    let route = Route::new(&clusters);
+    let topic = route.with_backlog("table");
+    route.put(&topic, 100, 3);
+    route.admin(format!("compact {topic}"));
+    assert!(route.cutover("", 1).to_string().contains("messages without a key"));
 }
 
 #[test]

@@ -493,16 +493,16 @@ async fn consumed_message_with_interleaved_chunks_leaves_none_at_the_remote_or_i
     route.produce(&topic, 5..7);
     route.consume(&topic, "app --count 4 --leave 1,5");
 
-    let delivers_only_the_second = || {
+    let delivers_only_the_second = |backlog: u64| {
         let stats = SHARED.java(format!("admin east stats {topic}"));
-        // The acknowledgement of 6 is no chunk's, and stays in west.
-        assert_eq!(stats["subscriptions"]["app"]["msgBacklog"], 4);
+        assert_eq!(stats["subscriptions"]["app"]["msgBacklog"], backlog);
         assert_eq!(SHARED.java(format!("consume east {topic} app --no-ack --count 1"))[0], 1);
     };
     route.replicate(&format!("{topic} --subscriptions --forward"), 0);
-    delivers_only_the_second();
+    // The acknowledgement of 6 is no chunk's, so only a cut-over or a backup carries it.
+    delivers_only_the_second(4);
     route.back_up(west, "backup", 0);
     SHARED.java(format!("admin east delete {topic}"));
     shell.run(&format!("replicate --from backup --to {east} --all --restore"), 0);
-    delivers_only_the_second();
+    delivers_only_the_second(3);
 }

@@ -703,6 +703,15 @@ impl Run<'_> {
         }
         self.require_same_deliveries(&all);
         self.judge_table();
+        // The keys must outlive the backlogs.
+        if let Some(table) = self.table.clone() {
+            let side = 1 - self.home;
+            for subscription in ["app", "view"] {
+                self.java(format!("admin {} clear {table} {subscription}", NAMES[side]));
+            }
+            self.roll_over(side, &table);
+            self.judge_table();
+        }
     }
 
     fn require_same_deliveries(&mut self, subscriptions: &[(String, &str)]) {

@@ -9,8 +9,8 @@ import org.apache.pulsar.client.api.SubscriptionType;
 /**
  * Receives {@code --count} messages of a subscription, or its whole backlog, and answers their numbers. It acknowledges
  * each one, except those in {@code --leave}, or none with {@code --no-ack}. With {@code --nack}, it negatively
- * acknowledges those that it leaves. {@code --compacted} makes it Exclusive, with readCompacted. The whole backlog needs
- * unbatched messages.
+ * acknowledges those that it leaves. {@code --compacted} makes it Exclusive, with readCompacted, and then allows
+ * {@code --cumulative}. The whole backlog needs unbatched messages.
  */
 final class Consume {
     private Consume() {}
@@ -35,7 +35,9 @@ final class Consume {
                 }
                 long number = Read.number(message.getData());
                 numbers.add(number);
-                if (!options.has("no-ack") && !left.contains(Long.toString(number))) {
+                if (options.has("cumulative")) {
+                    consumer.acknowledgeCumulative(message);
+                } else if (!options.has("no-ack") && !left.contains(Long.toString(number))) {
                     consumer.acknowledge(message);
                 } else if (options.has("nack")) {
                     consumer.negativeAcknowledge(message);

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use hyper::{Method, StatusCode};
+use hyper::Method;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::Admin;
 use super::error::{AdminError, permitted};
-use super::internal_stats::{COMPACTION_CURSOR, InternalStats, cursor_name};
+use super::internal_stats::{InternalStats, cursor_name};
 use super::paths::{TRANSACTIONS, escaped, topic_path, topic_resource};
 use super::stats::{TopicStats, entries};
 use crate::pulsar::client::broker_text::Phrase;
@@ -58,15 +58,6 @@ impl Admin<'_> {
     ) -> Result<(), AdminError> {
         let path = topic_resource(topic, "properties")?;
         self.call(Method::PUT, &path, &json!({ key: value })).await.map(drop)
-    }
-
-    /// Creates the compactor's cursor, which retains each entry until it is compacted.
-    pub(crate) async fn keep_for_compaction(self, topic: &str) -> Result<(), AdminError> {
-        let path = topic_resource(topic, &format!("subscription/{COMPACTION_CURSOR}"))?;
-        match self.call(Method::PUT, &path, &json!({ "ledgerId": -1, "entryId": -1 })).await {
-            Err(error) if error.has_status(StatusCode::CONFLICT) => Ok(()),
-            created => created.map(drop),
-        }
     }
 
     /// Compacts the topic up to its end, and waits for that.
