@@ -309,6 +309,18 @@ impl Judge<'_> {
                  other values; run pulsar-admin topics compact at the source".into(),
             );
         }
+        if settled.replays_unevenly && settled.has_read_history {
+            repeats.push(
+                "with readCompacted, the remote would deliver the compacted history again; let it \
+                 acknowledge one more message at the source"
+                    .into(),
+            );
+        } else if settled.replays_unevenly {
+            self.warn(format!(
+                "only one cluster has the subscription {name} at the start of a ledger, where \
+                 readCompacted delivers each key's latest value again"
+            ));
+        }
         if strays > 0 {
             repeats.push(format!(
                 "the remote would also deliver {strays} earlier entries that the source does not have, \

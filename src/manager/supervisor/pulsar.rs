@@ -63,11 +63,17 @@ impl<'a> PulsarAttempt<'a> {
     pub(super) async fn run(self) -> Next {
         let replication = &self.job.replication;
         let has_seen_anchor = !replication.progress().backlog_unknown;
-        if !has_seen_anchor && let Err(refusal) = self.transfer.admit().await {
-            return self.remote_failed(&refusal);
-        }
+        let open = async {
+            if !has_seen_anchor {
+                self.transfer.admit().await?;
+            }
+            Ok::<_, Error>(self.open().await)
+        };
         let opened = tokio::select! {
-            opened = Box::pin(in_turn(self.job, self.open())) => opened,
+            admitted = Box::pin(in_turn(self.job, open)) => match admitted {
+                Ok(opened) => opened,
+                Err(refusal) => return self.remote_failed(&refusal),
+            },
             () = replication.stop_requested() => return STOPPED,
         };
         if !opened.as_ref().is_err_and(CursorError::is_storage_failure) {

@@ -2,5 +2,4 @@
 
 pub(super) mod preflight;
 pub(super) mod retention;
-mod reverse_anchor;
 mod topic_loss;

@@ -24,6 +24,7 @@ use crate::pulsar::wire::ServerError;
 #[derive(Clone)]
 pub(super) struct RemoteView {
     end: Place,
+    is_compacted: bool,
     /// How far georepl or Pulsar has replicated it to the source.
     pub(super) sent_back: Option<Place>,
     /// The record of an earlier cut-over in the same direction.
@@ -40,6 +41,7 @@ impl RemoteView {
             .filter(|(name, _)| name.ends_with(&anchor) || **name == replicator);
         Self {
             end: stats.ledgers.end(),
+            is_compacted: stats.is_compacted,
             sent_back: back.map(|(_, cursor)| cursor.acked.mark_delete).max(),
             arrival: Arrival::all_in(&stats.properties).remove(sender),
         }
@@ -154,6 +156,12 @@ impl LastSync<'_> {
         }
         settled.is_compacted_unevenly =
             machine.acked().mark_delete < census.uneven_end && !positions.shared.contains(name);
+        let is_at_start = positions.mark_deletes[name].entries == 0;
+        let replays_there = self.view.is_some_and(|remote| remote.is_compacted)
+            && machine.acked().mark_delete.entries == 0;
+        settled.replays_unevenly = (positions.is_compacted && is_at_start) != replays_there
+            && !positions.shared.contains(name);
+        settled.has_read_history = positions.in_history.contains_key(name) && !is_at_start;
         // Later ones are from producers that have moved first.
         let first_sync = self.found.foreign.first.map(FirstSync::remote_end);
         let earlier_end = first_sync.max(self.view.and_then(|remote| remote.sent_back));

@@ -1,5 +1,6 @@
 //! Carries subscription positions to a Pulsar remote, so that consumers can fail over.
 
+mod round_trip;
 mod runs;
 
 #[doc(hidden)]
@@ -36,6 +37,8 @@ pub use self::foreign::FirstSync;
 pub use self::report::Failover;
 #[doc(hidden)]
 pub use self::report::{Settled, Settlement};
+#[doc(hidden)]
+pub use self::round_trip::RoundTrip;
 
 // Public for the other crates, the tests and released programs, but not in the reference.
 #[doc(hidden)]

@@ -92,6 +92,10 @@ pub struct Settled {
     /// The compacted history that the remote would deliver to every consumer. The source delivers it
     /// only with `readCompacted`.
     pub history: u64,
+    /// Only one cluster has it at the start of a ledger, where `readCompacted` delivers the compacted ledger again.
+    pub replays_unevenly: bool,
+    /// Its position shows that it has read the source's compacted history.
+    pub has_read_history: bool,
     /// Its backlog has entries that only one cluster has compacted.
     pub is_compacted_unevenly: bool,
     /// The remote's messages that the source no longer has or never had, and that may have been consumed.

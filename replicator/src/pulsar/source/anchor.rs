@@ -208,11 +208,15 @@ impl Anchor {
     }
 
     /// Releases the entries before the record's place. A broker ignores a backward ack.
-    pub(super) fn acknowledge(&self, record: &Record, ledgers: &Ledgers) {
+    pub(super) fn acknowledge(&self, record: &Record, ledgers: &Ledgers, mark_delete: Place) {
         let (floor, properties) = (record.floor(), record.stamp().properties());
         // A broker moves a cursor into an empty ledger only from the end of the previous one.
         if let Some(previous) = ledgers.end_before(floor).filter(|_| floor.entries == 0) {
             self.seat.ack_cumulative(id_before(previous), &properties);
+        }
+        // If that ledger is trimmed, the cursor cannot move at all, and takes the stamp where it is.
+        if floor == ledgers.start() && mark_delete < floor {
+            self.seat.ack_cumulative(id_before(mark_delete), &properties);
         }
         self.seat.ack_cumulative(id_before(floor), &properties);
     }

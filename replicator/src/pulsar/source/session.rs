@@ -26,8 +26,7 @@ use crate::message::{Frame, unix_time_ms};
 use crate::pulsar::client::admin::InternalStats;
 use crate::pulsar::client::connection::{Heard, Seat};
 use crate::pulsar::client::error::one_line;
-use crate::pulsar::client::ledgers::{Ledgers, ORIGIN};
-use crate::pulsar::client::ledgers::{id_before, place_after};
+use crate::pulsar::client::ledgers::{Ledgers, ORIGIN, id_before, place_after};
 use crate::pulsar::read::reader::without_broker_metadata;
 use crate::pulsar::read::subscription::{READER, Subscriber};
 use crate::pulsar::wire::MessageId;
@@ -81,6 +80,8 @@ pub(super) struct Session {
     pub(super) record: Record,
     stored: Option<Record>,
     stamped: Option<Stamp>,
+    /// The anchor's, at the last survey.
+    mark_delete: Place,
     machine: Machine<Bytes>,
     reader: Option<Reader>,
     /// It is open only while `reader` is not.
@@ -166,6 +167,7 @@ impl Session {
             record,
             stored,
             stamped: None,
+            mark_delete: ORIGIN,
             reader: None,
             milestone: None,
             awaited: None,
@@ -591,8 +593,9 @@ impl Session {
     ) -> Result<(), CursorError> {
         self.follow_queue();
         if !self.record.is_blocked() {
-            self.machine
-                .surveyed(internals.survey(internals.cursor(&self.anchor.name)?, is_stamped));
+            let anchor = internals.cursor(&self.anchor.name)?;
+            self.mark_delete = anchor.mark_delete;
+            self.machine.surveyed(internals.survey(anchor, is_stamped));
         }
         self.bookies.iter_mut().for_each(|bookies| bookies.surveyed(&internals.closed));
         self.milestone.get_or_insert_with(|| (internals.ledgers.end(), time));
@@ -753,7 +756,7 @@ impl Session {
     }
 
     fn acknowledge(&mut self) {
-        self.anchor.acknowledge(&self.record, self.machine.ledgers());
+        self.anchor.acknowledge(&self.record, self.machine.ledgers(), self.mark_delete);
         if let Some((reader, place)) = self.reader.as_ref().zip(self.machine.reader_ack()) {
             reader.seat.ack_cumulative(id_before(place), &[]);
         }

@@ -128,6 +128,12 @@ fn each_fact_has_its_blocker_or_warning() {
         (|it| it.settled().unread_batches = Some("filter".into()), "unchecked"),
         (|it| it.settled().history = 1, "would-repeat"),
         (|it| it.settled().is_compacted_unevenly = true, "would-repeat"),
+        (|it| it.settled().replays_unevenly = true, "warning"),
+        (|it| it.settled().has_read_history = true, ""),
+        (
+            |it| (it.settled().replays_unevenly, it.settled().has_read_history) = (true, true),
+            "would-repeat",
+        ),
         (|it| it.settled().strays = 1, "would-repeat"),
         (|it| it.settled().exceeded_limit = Some("ranges".into()), "would-repeat"),
         (|it| it.handover().settlement.has_lower_ids = true, "warning"),

@@ -6,7 +6,6 @@ mod preconditions;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::time::Duration;
 
 use async_trait::async_trait;
 use georepl_cursor::{Place, StartAt};
@@ -16,7 +15,6 @@ use georepl_replicator::pulsar::source::Omissions;
 use georepl_replicator::pulsar::{PulsarCursor, PulsarRemote, PulsarSource, partition_of};
 use georepl_replicator::source::LogSource;
 use georepl_replicator::verify::Unsearched;
-use tokio::time::timeout;
 
 pub(crate) use self::handover::Handover;
 use self::mirror::Mirror;
@@ -33,7 +31,8 @@ use crate::manager::Retries;
 use crate::manager::job::Job;
 use crate::source::pulsar::{Anchor, Notes};
 
-const ADMISSION_TIMEOUT: Duration = Duration::from_secs(5);
+const SECOND_MIGRATION: &str = "it continues after an earlier migration's copies; the remote does \
+    not get what the source has trimmed since the move back";
 const MORE_PARTITIONS: &str = "the remote has more partitions than the source, so a key maps to \
     another partition there; delete the topic at the remote, or add partitions at the source";
 
@@ -46,17 +45,12 @@ pub(super) struct Migration<'a> {
 #[async_trait]
 impl PulsarTransfer for Migration<'_> {
     async fn admit(&self) -> Result<(), Error> {
-        if self.job.options.until_drained {
+        let (name, remote) = (self.source.name(), self.job.remote.name());
+        // The anchor reports a source that fails. During the remote's outage it has to retain the messages.
+        let Ok(Some(round_trip)) = self.pair(&self.job.remote_topic()).round_trip().await else {
             return Ok(());
-        }
-        let (topic, remote) = self.job.link();
-        let (there, name) = (self.job.remote_topic(), self.source.name());
-        let found = timeout(ADMISSION_TIMEOUT, self.client.has_blocking_anchor(&there, name)).await;
-        // During an outage the anchor has to retain the messages. It warns of the source's quota.
-        let Ok(Ok(true)) = found else { return Ok(()) };
-        if self.source.inspect(topic).await?.anchors.contains_key(remote) {
-            return Ok(());
-        }
+        };
+        let Ok(true) = round_trip.would_fill_quota().await else { return Ok(()) };
         Err(Error::refusal(format!(
             "{remote} still has georepl's subscription for {name}, which would retain every copy until \
              the backlog quota blocks producers; run georepl remote remove {name} there, or keep \
@@ -80,6 +74,10 @@ impl PulsarTransfer for Migration<'_> {
         };
         if let Copies::Unknown(cause) = copies {
             warn_unsearched(self.job, cause);
+        }
+        if copies == Copies::BeforeMoveBack {
+            Notes::update(cursor, |notes| notes.must_resume = true).await?;
+            self.job.replication.add_notice(SECOND_MIGRATION);
         }
         if anchor.has_sent() {
             Notes::update(cursor, |notes| notes.seed = None).await?;

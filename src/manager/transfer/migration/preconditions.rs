@@ -10,6 +10,7 @@ use futures::TryStreamExt;
 use georepl_cursor::Place;
 use georepl_replicator::filter::{self, Scope, Verdict};
 use georepl_replicator::message::Frame;
+use georepl_replicator::pulsar::failover::RoundTrip;
 use georepl_replicator::pulsar::source::TopicState;
 use georepl_replicator::pulsar::{PulsarRemote, PulsarSource};
 use georepl_replicator::verify::{
@@ -34,6 +35,8 @@ pub(super) enum Copies {
     Unknown(Unsearched),
     /// The source has sent some.
     Direct,
+    /// It has sent them in a migration that has ended with a cut-over and a move back.
+    BeforeMoveBack,
     /// All came through a backup or another cluster.
     Relayed,
 }
@@ -119,11 +122,19 @@ impl Pair<'_> {
             // Also without a backlog, because a sync would take another topic's copies for this one's.
             search = self.search().await?;
         }
-        let Survey { copies, foreign } = search;
+        let Survey { mut copies, foreign } = search;
         let has_copies = matches!(copies, Copies::Direct | Copies::Relayed);
         if has_copies || (topic != there && !anchor.has_sent()) {
             let last = if has_copies { self.last_copy().await? } else { None };
+            let copied = last.as_ref().map(|it| Place::after(it.position));
             refuse_merge(source, self.link, there, last, anchor.is_new).await?;
+            if anchor.is_new
+                && copies == Copies::Direct
+                && let Some(round_trip) = self.round_trip().await?
+                && round_trip.earlier_end().await?.is_some_and(|end| copied <= Some(end))
+            {
+                copies = Copies::BeforeMoveBack;
+            }
         }
         // A cluster that was itself restored has a copy there, which it does not send.
         let is_original = |it: Frame| it.facts().is_ok_and(|it| it.replicated_from().is_none());
@@ -137,7 +148,9 @@ impl Pair<'_> {
             _ if !anchor.has_backlog => false,
             Copies::Relayed => true,
             _ if anchor.notes.has_restored() => true,
-            Copies::Direct => self.has_restored(anchor).await? || self.ends_with_restore().await,
+            Copies::Direct | Copies::BeforeMoveBack => {
+                self.has_restored(anchor).await? || self.ends_with_restore().await
+            }
             // They may name the lost cluster whose backup this one has.
             _ if foreign.is_some() => self.has_restored(anchor).await?,
             _ => anchor.has_sent() && self.ends_with_restore().await,
@@ -152,6 +165,11 @@ impl Pair<'_> {
             Search::Unknown(cause) => return Ok(Found::Clear(Copies::Unknown(cause))),
         };
         if has_overlap { self.describe_overlap(anchor).await } else { Ok(Found::Clear(copies)) }
+    }
+
+    pub(super) async fn round_trip(&self) -> Result<Option<RoundTrip>, Error> {
+        let (topic, remote) = self.link;
+        Ok(Box::pin(RoundTrip::find(self.source, topic, self.client, self.there, remote)).await?)
     }
 
     /// Searches the remote's topic for copies from the source.

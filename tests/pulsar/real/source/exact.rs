@@ -203,19 +203,35 @@ fn way_back_waits_until_the_old_anchor_cannot_fill_a_quota() {
     let topic = route.with_backlog("t");
     route.cutover("", 0);
     route.admin(format!("quota {} 100000", route.namespace));
-    let config = format!(
-        "source = '{}'\n{HTTP}[remote.west]\nurl = '{}'\n[[rule]]\nmatch = '{topic}'\nto = 'west'\n",
-        route.east, route.west
-    );
-    let daemon = Daemon::start(env!("CARGO_BIN_EXE_georepl"), route.shell.0.path(), &config);
-    until("the refusal", || {
-        daemon.http().send("GET /v1/overview").body.contains("remote remove east").then_some(())
-    });
-    let has_anchor =
-        || route.show("east", &topic, "stats")["subscriptions"]["georepl.west"].is_object();
-    assert!(!has_anchor());
+    let said = route.failure(&route.back("replicate"));
+    assert!(said.contains("remote remove east"), "{said}");
+    assert!(route.show("east", &topic, "stats")["subscriptions"]["georepl.west"].is_null());
     route.shell.run(&format!("remote remove east {topic} --region {} --yes", route.west), 0);
-    until("the anchor", || has_anchor().then_some(()));
+    route.shell.run(&route.back("replicate"), 0);
+}
+
+#[test]
+fn second_migration_continues_after_the_first_ones_copies() {
+    let route = Route::new(&DEFAULTS);
+    let topic = route.with_holes();
+    let clean_up = |region, remote| {
+        route.shell.run(&format!("remote remove {remote} {topic} --region {region} --yes"), 0)
+    };
+    route.cutover("", 0);
+    clean_up(&route.west, "east");
+    DEFAULTS.java(format!("produce east {topic} --from 6"));
+    route.shell.run(&route.back("cutover"), 0);
+    clean_up(&route.east, "west");
+    route.consume(&topic, "app --count 2");
+    route.produce(&topic, 7..8);
+    route.copy_all();
+    route.cutover("", 0);
+    route.both_deliver(&topic, "app", &[5, 6, 7]);
+
+    // An anchor that has sent more since then is missed.
+    route.copy_all();
+    clean_up(&route.west, "east");
+    assert!(route.failure(&route.line("replicate", &topic)).contains("--gap"));
 }
 
 #[test]
@@ -227,6 +243,17 @@ fn keyless_messages_that_only_the_source_keeps_are_no_go() {
     route.put(&topic, 100, 3);
     route.admin(format!("compact {topic}"));
     assert!(route.cutover("", 1).to_string().contains("messages without a key"));
+}
+
+#[test]
+fn unload_of_a_topic_that_was_trimmed_before_its_anchor_is_no_gap() {
+    let route = Route::west_only(&DEFAULTS);
+    let topic = route.topic("t");
+    route.produce(&topic, 0..3);
+    route.trim(&topic);
+    route.copy_all();
+    route.admin(format!("unload {topic}"));
+    route.cutover("", 0);
 }
 
 #[test]

@@ -7,9 +7,16 @@ use serde_json::Value;
 use super::super::SHARED;
 use super::{Route, rest};
 
-/// The fields that contain wording or a ledger ID, and the size, which includes producer names.
-const VARYING: &[&str] =
-    &[".remedy", ".not_carried", ".mark_delete", ".last_entry", ".replicated", ".bytes"];
+/// The fields that contain wording or depend on a ledger ID, and the size, which includes producer names.
+const VARYING: &[&str] = &[
+    ".partitions.warnings",
+    ".remedy",
+    ".not_carried",
+    ".mark_delete",
+    ".last_entry",
+    ".replicated",
+    ".bytes",
+];
 
 #[test]
 fn reports_of_a_migration_are_unchanged() {
