@@ -42,11 +42,17 @@ impl Run<'_> {
         let has_flags = anchor.as_ref().is_some_and(|it| recorded_flags(it) == flags);
         // A replication would only open a producer, which a released policy may refuse.
         let is_finished = anchor.as_ref().is_some_and(|it| {
-            it.owner.is_none() && it.is_recorded && Anchor::stored(it).is_settled()
+            let stored = Anchor::stored(it);
+            it.owner.is_none()
+                && it.is_recorded
+                && stored.is_settled()
+                && !stored.notes.will_compact
         }) && facts.remote != RemoteTopic::Missing
             && has_flags;
         while let Some(it) = anchor.as_ref().filter(|it| it.owner.is_some() || is_finished) {
-            if facts.source.state.is_replicated(it.place, it.backlog) {
+            let stored = Anchor::stored(it);
+            if facts.source.state.is_replicated(it.place, it.backlog) && !stored.notes.will_compact
+            {
                 // An idle replication does not notice that the remote has deleted an inactive topic.
                 if facts.remote == RemoteTopic::Missing {
                     self.client
@@ -61,7 +67,6 @@ impl Run<'_> {
             if moved.0 != Some(it.place) {
                 moved = (Some(it.place), Instant::now());
             }
-            let stored = Anchor::stored(it);
             let obstacle = stored.obstacle(&facts.remote_topic);
             if obstacle.is_some() || moved.1.elapsed() > STALL_TIME {
                 let cause = match obstacle {

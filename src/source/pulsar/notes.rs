@@ -40,6 +40,8 @@ pub(crate) struct Notes {
     pub(crate) restore: RestoreWatch,
     /// The last run was a backup that has succeeded and ended.
     pub(crate) is_backed_up: bool,
+    /// The connected process has yet to compact the remote's topic like the source's.
+    pub(crate) will_compact: bool,
     /// The entries of the backlog that only the connected process still has.
     pub(crate) evicted: u64,
     /// Why the remote has rejected a schema version.
@@ -90,6 +92,7 @@ impl Notes {
             ("resume", &mut self.must_resume),
             (RESTORED, &mut self.restore),
             ("backed-up", &mut self.is_backed_up),
+            ("will-compact", &mut self.will_compact),
             ("evicted", &mut self.evicted),
             ("schemas", &mut self.schema_problem),
             ("policies", &mut self.policy_problem),

@@ -32,6 +32,11 @@ pub(super) struct RemoteView {
 }
 
 impl RemoteView {
+    /// Whether a subscription gets the whole compacted ledger with `readCompacted`.
+    pub(super) fn replays_to(&self, machine: &Machine) -> bool {
+        self.is_compacted && machine.acked().mark_delete.entries == 0
+    }
+
     pub(super) fn of(stats: &InternalStats, remote: &Topic, sender: &str) -> Self {
         let anchor = format!("georepl.{sender}");
         let replicator = format!("{}.{sender}", remote.cluster.options.replicator_prefix);
@@ -157,8 +162,7 @@ impl LastSync<'_> {
         settled.is_compacted_unevenly =
             machine.acked().mark_delete < census.uneven_end && !positions.shared.contains(name);
         let is_at_start = positions.mark_deletes[name].entries == 0;
-        let replays_there = self.view.is_some_and(|remote| remote.is_compacted)
-            && machine.acked().mark_delete.entries == 0;
+        let replays_there = self.view.is_some_and(|remote| remote.replays_to(machine));
         settled.replays_unevenly = (positions.is_compacted && is_at_start) != replays_there
             && !positions.shared.contains(name);
         settled.has_read_history = positions.in_history.contains_key(name) && !is_at_start;

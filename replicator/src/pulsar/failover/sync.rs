@@ -239,7 +239,11 @@ impl SubscriptionSync {
                     result.is_transient = is_done.as_ref().is_err_and(PulsarError::is_transient);
                     match is_done {
                         Ok(false) => drop(pending.insert(name, state)),
-                        Ok(true) => *result = self.result(name, state.consumed, result.through),
+                        Ok(true) => {
+                            let consumed =
+                                self.shared_history(name, positions).unwrap_or(state.consumed);
+                            *result = self.result(name, consumed, result.through);
+                        }
                         Err(error) if error.is(ServerError::ConsumerBusy) => {
                             result.problem = Some("a consumer is using it at the remote".into());
                         }
@@ -252,6 +256,18 @@ impl SubscriptionSync {
                 Box::pin(self.audit(positions, &ledgers, synced)).await;
             }
         })
+    }
+
+    /// The end of the compacted history, if a subscription is before it and both clusters have it only
+    /// in their compacted ledgers. A cut-over compares those.
+    fn shared_history(&self, name: &str, positions: &Positions) -> Option<Place> {
+        let (machine, end) = (self.machines.get(name)?, positions.history_end());
+        let is_shared = positions.mark_deletes[name] == ORIGIN
+            && positions.skipped.is_none()
+            && positions.replicated >= end
+            && self.latest.as_ref()?.replays_to(machine)
+            && machine.deliverable().all(|run| run.start >= end);
+        is_shared.then_some(end)
     }
 
     /// For a subscription that needs no further acknowledgement. `earlier` is the previous sync's place.
@@ -341,7 +357,13 @@ impl SubscriptionSync {
             let is_partial = self.hidden.is_some();
             let sides =
                 Sides { source, remote, sender, remote_name, ledgers, is_partial, is_two_way };
-            audited = audit::run(sides, positions, &self.machines, &mut self.audits).await;
+            let mut positions = positions.clone();
+            for name in self.machines.keys() {
+                if let Some(end) = self.shared_history(name, &positions) {
+                    positions.acked.entry(name.clone()).and_modify(|it| it.mark_delete = end);
+                }
+            }
+            audited = audit::run(sides, &positions, &self.machines, &mut self.audits).await;
             self.next_audit = audited.is_ok().then(|| start + start.elapsed() * 10);
         }
         for (name, result) in synced {

@@ -40,6 +40,8 @@ pub struct Reader {
     is_disordered: bool,
     /// The broker has responded to the last poll of the current wait.
     has_responded: bool,
+    /// It ends in the compacted history, which is before its mark-delete position from the start.
+    ends_in_history: bool,
     /// The messages that the broker has delivered.
     received: u64,
 }
@@ -64,6 +66,7 @@ impl Reader {
             ahead: AHEAD_FIRST,
             is_disordered: false,
             has_responded: false,
+            ends_in_history: subscriber.read_compacted && mark_delete >= Some(end),
             received: 0,
             is_shared: subscriber.misses_delayed(),
         })
@@ -188,7 +191,7 @@ impl Reader {
             let polled = self.seat.positions().await;
             self.has_responded = polled.is_ok();
             let Ok((_, acked)) = polled else { continue };
-            if acked >= Some(self.end) {
+            if acked >= Some(self.end) && !self.ends_in_history {
                 self.at = self.end;
                 break;
             }

@@ -53,8 +53,14 @@ impl<'a> Mirror<'a> {
         }
         self.history_end = positions.history_ahead();
         self.horizon = positions.horizon_ahead();
-        cursor.hold_at(self.next_pause());
-        Ok(())
+        self.announce_pause(cursor).await
+    }
+
+    /// A cut-over in another process waits for the last pause to end.
+    async fn announce_pause(&self, cursor: &PulsarCursor) -> Result<(), Error> {
+        let pause = self.next_pause();
+        cursor.hold_at(pause);
+        Ok(Notes::update(cursor, |notes| notes.will_compact = pause.is_some()).await?)
     }
 
     pub(super) fn next_pause(&self) -> Option<Place> {
@@ -83,7 +89,8 @@ impl<'a> Mirror<'a> {
         if self.history_end.take().is_none() {
             self.horizon = None;
         }
-        cursor.hold_at(self.next_pause());
+        // A failure closes the cursor, and the replication starts again.
+        let _ = self.announce_pause(cursor).await;
     }
 
     async fn compact(

@@ -179,6 +179,33 @@ fn first_compaction_after_the_copy_keeps_every_key_at_the_remote() {
         DEFAULTS.java(format!("table east {topic}")),
         DEFAULTS.java(format!("table west {topic}"))
     );
+
+    // Both clusters have only the compacted ledger for a new subscription.
+    route.trim(&topic);
+    route.put(&topic, 9, 1);
+    route.copy_all();
+    route.admin(format!("subscribe {topic} view"));
+    route.cutover("", 0);
+    route.both_deliver(&topic, "view --compacted", &[6, 7, 8, 9]);
+}
+
+#[test]
+#[ignore = "slow: .ci/full servers"]
+fn cut_over_waits_for_a_throttled_history_and_reads_all_of_it() {
+    let route = Route::west_only(&DEFAULTS);
+    let topic = route.topic("table");
+    for key in ["a", "b", "c"] {
+        DEFAULTS.java(format!("produce west {topic} --count 3 --key {key}% --batch 3"));
+    }
+    route.admin(format!("compact {topic}"));
+    route.trim(&topic);
+    route.admin(format!("subscribe {topic} app"));
+    let rate = json!({ "dispatchThrottlingRateInMsg": 1, "dispatchThrottlingRateInByte": -1, "ratePeriodInSecond": 1 });
+    route.set("west", &route.space(), &format!("POST subscriptionDispatchRate {rate}"));
+    let follow = format!("{topic} --policies --subscriptions --follow");
+    let _following = route.shell.spawn(&route.line("replicate", &follow));
+    route.until_reason(&topic, "owned-elsewhere");
+    route.cutover("", 0);
 }
 
 #[test]

@@ -95,7 +95,13 @@ fn check_warns_of_policies_and_what_needs_a_region_is_refused() {
     let (topic, Route { shell, west, east, namespace, .. }) = (route.topic("t"), &route);
     route.replicate(&topic, 0);
     let both = format!("--from {west} --to {east} {topic}");
-    assert_eq!(shell.check(&both, 0, "warning"), ["seek-by-time", "message-size"]);
+    let warnings = || {
+        let mut aspects = shell.check(&both, 0, "warning");
+        // The other tests decide which cluster has the higher ledger IDs.
+        aspects.retain(|aspect| aspect != "message-ids");
+        aspects
+    };
+    assert_eq!(warnings(), ["seek-by-time", "message-size"]);
     route.admin(format!("ttl {namespace} 600"));
     route.admin(format!("quota {namespace} 1000000"));
     route.post("west", &format!("namespaces/{namespace}/subscriptionExpirationTime"), "60");
@@ -114,7 +120,7 @@ fn check_warns_of_policies_and_what_needs_a_region_is_refused() {
         "delivery-delay",
         "inactive-topics",
     ];
-    until("the policies", || (shell.check(&both, 0, "warning") == expected).then_some(()));
+    until("the policies", || (warnings() == expected).then_some(()));
     assert_eq!(shell.check(&format!("--from {west} {topic}-none"), 1, "failed"), ["source-access"]);
 
     let [west_admin, east_admin] =

@@ -277,14 +277,16 @@ fn subscription_before_the_first_ledger_keeps_the_compacted_history() {
     route.admin(format!("compact {topic}"));
     route.trim(&topic);
     route.admin(format!("subscribe {topic} view"));
+    SHARED.java(format!("admin east subscribe {topic} retains"));
+    route.produce(&topic, 4..5);
     // A sync runs while the history is being copied.
     let copy = route.line("replicate", &format!("{topic} --subscriptions --rate 1"));
     route.shell.run(&copy, 0);
-    assert_eq!(route.deliveries("east", &topic, "view --compacted"), [1, 2, 3]);
+    assert_eq!(route.deliveries("east", &topic, "view --compacted"), [1, 2, 3, 4]);
     // The copy does not pause again for a later one.
     route.admin(format!("subscribe {topic} app"));
     assert!(route.shell.run(&copy, 0)[1].contains("has consumed the compacted history"));
-    assert_eq!(SHARED.java(format!("backlog east {topic} app")), json!([1, 2, 3]));
+    assert_eq!(SHARED.java(format!("backlog east {topic} app")), json!([1, 2, 3, 4]));
     SHARED.java(format!("consume east {topic} app --count 2"));
     assert!(route.refusal(&format!("{topic} --subscriptions")).contains("has acknowledged"));
 }
