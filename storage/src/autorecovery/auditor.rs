@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use tokio::sync::watch;
 
 use super::AutoRecovery;
-use super::check_queue::Reason;
+use super::check_queue::{Reason, may_lack_tail};
 use super::daemon::View;
 use super::losses::Scope;
 use super::plan::{Ledger, Task};
@@ -183,8 +183,7 @@ impl AutoRecovery {
             // The bookies are read after the metadata, so a new bookie does not look lost.
             let ledger = Ledger { id, metadata: &metadata, bookies: &self.bookies_now() };
             let (wiped, is_suspect) = self.wiped_members(ledger, scope).await?;
-            let has_changed = metadata.ensembles().len() > 1 && !metadata.records_instances();
-            if is_suspect || (scope.ensemble_changes && has_changed) {
+            if is_suspect || (scope.foreign_changes && may_lack_tail(&metadata)) {
                 audited.lock().suspect.insert(id);
             }
             let missing = [self.lost_members(ledger, scope.delays), wiped].concat();
@@ -235,7 +234,7 @@ impl AutoRecovery {
         Ok(())
     }
 
-    fn lost_members(&self, ledger: Ledger<'_>, delays: bool) -> Vec<BookieId> {
+    pub(super) fn lost_members(&self, ledger: Ledger<'_>, delays: bool) -> Vec<BookieId> {
         let is_lost =
             |bookie: &&_| ledger.is_lost(bookie) && !(delays && self.is_spared(ledger, bookie));
         let lost: Vec<_> = ledger.members().into_iter().filter(is_lost).cloned().collect();

@@ -72,6 +72,12 @@ impl CheckQueue {
     }
 }
 
+/// Whether another client may have stopped writing to a member that lacked entries.
+pub(super) fn may_lack_tail(metadata: &LedgerMetadata) -> bool {
+    let has_changed = metadata.state() != LedgerState::Open || metadata.ensembles().len() > 1;
+    has_changed && !metadata.records_instances()
+}
+
 /// Notices when another client's ledger closes or changes its ensemble. georepl's own writers mark
 /// their missing replicas, so their ledgers are left out.
 #[derive(Debug, Default)]
@@ -109,7 +115,7 @@ impl Closes {
             self.open.insert(id, (state, fragments));
         }
         match (is_old, fragments > 1) {
-            _ if is_own || (state, fragments) == before => None,
+            _ if !may_lack_tail(metadata) || (state, fragments) == before => None,
             (true, true) => Some(Reason::Backlog),
             (true, false) => Some(Reason::Preexisting),
             (false, true) => Some(Reason::EnsembleChange),

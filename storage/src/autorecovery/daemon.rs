@@ -101,7 +101,7 @@ impl AutoRecovery {
                 skipped = self.check(self.all_ledgers().await?, progress).await?;
             }
             let new = self.registered().iter().map(|it| (it.id.clone(), it.instance)).collect();
-            let scope = Scope { new, ensemble_changes: true, ..Scope::default() };
+            let scope = Scope { new, foreign_changes: true, ..Scope::default() };
             let mut audited = self.audit(&scope, progress).await?;
             audited.suspect.extend(self.recorded_unverified().await?);
             if !check && !audited.suspect.is_empty() {

@@ -253,6 +253,31 @@ impl AutoRecovery {
         })
     }
 
+    /// The unregistered or wiped bookies that these ledgers name, each with its ledgers.
+    ///
+    /// # Errors
+    /// The metadata of a ledger cannot be read.
+    #[doc(hidden)]
+    pub fn lost_bookies_of(
+        &self,
+        ledgers: BTreeSet<LedgerId>,
+    ) -> BoxFuture<'_, Result<BTreeMap<BookieId, Vec<LedgerId>>, Blocker>> {
+        Box::pin(async move {
+            let visit = |id, metadata| {
+                let ledger = Ledger { id, metadata: &metadata, bookies: &self.bookies_now() };
+                let lost = self.lost_members(ledger, false);
+                std::future::ready(Ok((!lost.is_empty()).then_some(lost)))
+            };
+            let mut by_bookie = BTreeMap::<_, Vec<_>>::new();
+            for (ledger, lost) in self.scan(ledgers, Phase::Audit, &mut |_| {}, visit).await {
+                for bookie in lost? {
+                    by_bookie.entry(bookie).or_default().push(ledger);
+                }
+            }
+            Ok(by_bookie)
+        })
+    }
+
     /// The bookies that have a cookie.
     pub(super) async fn cookies(&self) -> Result<Vec<BookieId>, MetadataError> {
         Ok(self.children(COOKIES).await?.into_iter().map(BookieId::from).collect())

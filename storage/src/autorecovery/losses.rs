@@ -21,8 +21,8 @@ pub(super) struct Scope {
     pub(super) new: BTreeMap<BookieId, Instance>,
     /// Those of them that this daemon has seen with another instance.
     pub(super) wiped: BTreeSet<BookieId>,
-    /// Whether another client's ensemble change calls for a check. A daemon notices those itself.
-    pub(super) ensemble_changes: bool,
+    /// Whether another client's close or ensemble change calls for a check. A daemon notices those itself.
+    pub(super) foreign_changes: bool,
 }
 
 /// Every daemon follows the bookies, whether or not it is the auditor. The default spares none.
@@ -164,7 +164,7 @@ impl Losses {
         self.expire(now);
         self.next_audit = None;
         let (new, wiped) = (self.new.clone(), self.wiped.clone());
-        Scope { delays: true, new, wiped, ensemble_changes: false }
+        Scope { delays: true, new, wiped, foreign_changes: false }
     }
 
     /// An audit has covered every ledger. A bookie that was wiped again meanwhile stays new.

@@ -325,13 +325,16 @@ async fn seed_001_a_ledger_that_closed_while_nobody_audited_is_checked() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn seed_001_a_single_run_restores_the_tail_of_a_replaced_member() {
+async fn seed_001_a_single_run_restores_the_tail_of_a_replaced_member_and_of_a_closed_ledger() {
     let cluster = Cluster::new(4);
     let ensembles = vec![(0, vec![1, 2, 3]), (15, vec![1, 2, 4])];
-    let ledger = cluster.ledger(&Spec { ensembles, ..Spec::on(&[1, 2, 3]) });
-    cluster.bookies.remove_entry(&b(3), ledger, EntryId(14));
-    assert_eq!(cluster.recovery().run_once(|_| {}).await.unwrap().repaired, [ledger]);
-    assert!(cluster.is_whole(ledger));
+    let replaced = Spec { ensembles, ..Spec::on(&[1, 2, 3]) };
+    for (spec, last) in [(replaced, 14), (Spec::on(&[1, 2, 3]), 19)] {
+        let ledger = cluster.ledger(&spec);
+        cluster.bookies.remove_entry(&b(3), ledger, EntryId(last));
+        assert_eq!(cluster.recovery().run_once(|_| {}).await.unwrap().repaired, [ledger]);
+        assert!(cluster.is_whole(ledger));
+    }
 }
 
 #[tokio::test(start_paused = true)]
