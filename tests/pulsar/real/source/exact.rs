@@ -451,3 +451,23 @@ fn unset_limits_of_pulsar_2_pass_and_check_finds_what_the_remote_would_refuse() 
         route.failure(&route.line("check", &format!("--match {}/* --policies", route.namespace)));
     assert!(said.contains("needs 3 bookies"), "{said}");
 }
+
+#[test]
+fn remote_has_the_subscriptions_before_the_first_copy() {
+    let route = Route::new(&DEFAULTS);
+    let topic = route.topic("t");
+    route.admin(format!("subscribe {topic} app"));
+    route.produce(&topic, 0..1);
+    let _following =
+        route.shell.spawn(&route.line("replicate", &format!("{topic} --subscriptions --follow")));
+    let url = format!(
+        "{}/admin/v2/persistent/{}/t/internalStats",
+        DEFAULTS.servers.variable("EAST_ADMIN"),
+        route.namespace
+    );
+    let stats = until("the copy", || {
+        let stats: serde_json::Value = super::rest("GET", &url, &json!(null)).ok()?.parse().ok()?;
+        (stats["entriesAddedCounter"] == 1).then_some(stats)
+    });
+    assert!(stats["cursors"]["app"].is_object(), "{stats}");
+}
