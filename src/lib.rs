@@ -82,7 +82,7 @@ pub use georepl_replicator::message::Message;
 pub use manager::Manager;
 pub use region::{
     Absent, CloseRegionError, ClusterError, Messages, MissingBookie, OpenRegionError, Region,
-    RegionBuilder, SetQuorumsError, TopicReader,
+    RegionBuilder, ReplicaHealth, SetQuorumsError, TopicReader,
 };
 
 // Public for the other crates, the tests and released programs, but not in the reference.

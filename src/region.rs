@@ -16,14 +16,19 @@ mod holds;
 mod identity;
 mod inspect;
 mod instance;
+mod json_keys;
 mod messages;
 mod orphans;
 mod owners;
 mod quorums;
 mod reader;
 mod relocation;
+mod remote_losses;
 mod renewal;
 mod repair;
+mod replica_health;
+mod replicas;
+mod requests;
 mod retention;
 mod rules;
 mod sharing;
@@ -47,6 +52,8 @@ pub use owners::TopicHeld;
 pub use quorums::SetQuorumsError;
 pub use reader::{TopicReader, resolve_position};
 pub use relocation::{MoveBookieError, MovedBookie};
+pub use replica_health::ReplicaHealth;
+pub(crate) use requests::{Action, Received, Request};
 pub(crate) use stored_rules::{StoredRule, StoredRules, now_ms};
 
 #[cfg(test)]

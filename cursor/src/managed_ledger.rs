@@ -103,6 +103,7 @@ struct Inner {
     epoch: AtomicU64,
     /// The stored cursors of a read-only view, by name. `None` for the topic's owner.
     view: Option<BTreeMap<String, Bytes>>,
+    has_other_owner: bool,
     /// The topic started to close, or an attempt to resume appends ended.
     lifecycle: Notify,
     /// The end moved, or the topic stopped taking appends.

@@ -81,6 +81,24 @@ impl OwnedLedgers<'_> {
         Ok(reader)
     }
 
+    /// Stands in for [`recover`](Self::recover) while the ledger's writer is alive.
+    pub(crate) async fn observe(self, ledger: LedgerId) -> Result<LedgerReader, recover::Error> {
+        let opened = self.open(ledger).await;
+        opened
+            .map_err(|error| recover::Error::Metadata { ledger, reason: error.to_string().into() })
+    }
+
+    /// As [`observe`](Self::observe), with every entry that the writer has acknowledged.
+    pub(crate) async fn catch_up(self, ledger: LedgerId) -> Result<LedgerReader, recover::Error> {
+        let reader = self.observe(ledger).await?;
+        let reason = match reader.catch_up().await {
+            Ok(true) => return Ok(reader),
+            Ok(false) => "its writer has not confirmed the last entries".into(),
+            Err(error) => error.to_string().into(),
+        };
+        Err(recover::Error::Metadata { ledger, reason })
+    }
+
     /// Fences, closes and opens a ledger.
     pub(crate) async fn recover(self, ledger: LedgerId) -> Result<LedgerReader, recover::Error> {
         let unusable = |reason: String| recover::Error::Unusable { ledger, reason: reason.into() };

@@ -176,13 +176,14 @@ impl Snapshots {
         Ok((snapshots, Some(found)))
     }
 
-    /// Reads a cursor's state. A view uses the metadata it was opened with, which names no live writer's ledger.
+    /// Reads a cursor's state. A view that fences uses the metadata it was opened with, which names no live writer's ledger.
     pub(crate) async fn inspect(
         topic: &ManagedLedger,
         cursor: Arc<str>,
         key: String,
     ) -> Result<Found, LoadError> {
-        let stored = match topic.is_read_only() {
+        // A live owner may have replaced the cursor ledger since.
+        let stored = match topic.is_read_only() && !topic.has_other_owner() {
             true => topic.viewed_cursor(&cursor).cloned(),
             false => topic.store().get(&key).await?.map(|stored| stored.value),
         };
@@ -232,7 +233,12 @@ impl Snapshots {
         let Some(ledger) = self.record.cursor_ledger else {
             return Ok(Found { state, notes });
         };
-        let reader = match self.topic.cursor_ledgers(&self.cursor).recover(ledger).await {
+        let ledgers = self.topic.cursor_ledgers(&self.cursor);
+        let opened = match self.topic.has_other_owner() {
+            true => ledgers.observe(ledger).await,
+            false => ledgers.recover(ledger).await,
+        };
+        let reader = match opened {
             Ok(reader) => reader,
             Err(recover::Error::NoSuchLedger { .. }) => {
                 notes.push(format!("cursor ledger {ledger} does not exist"));

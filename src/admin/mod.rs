@@ -13,6 +13,7 @@ mod policies;
 mod pulsar;
 mod quarantine;
 mod remotes;
+mod requests;
 mod status;
 mod topics;
 mod verify;

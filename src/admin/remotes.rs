@@ -9,6 +9,8 @@ use super::Admin;
 use super::why::Unopened;
 use crate::error::{Error, ErrorKind};
 use crate::manager::Cause;
+use crate::region::{Action, Request};
+use crate::source::region::plan_resend;
 use crate::source::{Depth, Mode, never_replicated};
 
 /// The remotes that a region's topics are replicated to.
@@ -20,7 +22,7 @@ pub struct Remotes {
     pub remotes: Vec<RemoteSummary>,
     /// Topics that do not open in this process, with the cause. Their remotes are unknown.
     pub unopened: BTreeMap<String, String>,
-    /// The number of topics that other daemons own and report.
+    /// The number of topics that other daemons own.
     pub owned_elsewhere: usize,
 }
 
@@ -43,7 +45,7 @@ pub struct RemoteSummary {
     pub backlog: u64,
 }
 
-/// The effect of pausing, resuming or removing a remote.
+/// The effect of pausing, resuming, removing or resending to a remote.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -62,7 +64,7 @@ pub struct RemoteChange {
     pub backlog: u64,
     /// Its quarantined entries before the change.
     pub quarantined: usize,
-    /// For a removal: an estimate of the entries that the remote has confirmed and then lost.
+    /// An estimate of the entries that the remote has lost, and that a removal or a resend gives up.
     #[serde(skip_serializing_if = "is_zero")]
     pub lost: u64,
 }
@@ -94,17 +96,20 @@ impl Admin {
                 (BTreeMap::new(), BTreeMap::new(), 0);
             let assess = async |topic: String| {
                 let assessed = self.assess(&topic, Depth::Replications, false).await;
-                (topic, assessed.map(|it| it.replications))
+                (topic, assessed)
             };
             for (topic, assessed) in self.for_topics(&[], assess).await? {
-                let replications =
-                    assessed.unwrap_or_else(|Unopened { error, is_owned_elsewhere }| {
+                owned_elsewhere +=
+                    usize::from(assessed.as_ref().is_ok_and(|it| it.is_owned_elsewhere));
+                let replications = assessed.map(|it| it.replications).unwrap_or_else(
+                    |Unopened { error, is_owned_elsewhere }| {
                         match is_owned_elsewhere {
                             true => owned_elsewhere += 1,
                             false => drop(unopened.insert(topic, error.to_string())),
                         }
                         Vec::new()
-                    });
+                    },
+                );
                 for (remote, stored, found) in replications {
                     let new = RemoteSummary { remote: remote.clone(), ..RemoteSummary::default() };
                     let summary = remotes.entry(remote).or_insert(new);
@@ -163,6 +168,51 @@ impl Admin {
         self.carry_out(plan, async |topic| self.resume(&topic, remote).await).await
     }
 
+    /// Seeks each of these topics, or of all if none is given, to the first entry that the remote has lost.
+    /// The report has those entries as its `backlog`. The source must be a region.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Unconfirmed`] if there is anything to resend, or as for [`pause_remote`](Self::pause_remote).
+    pub async fn resend(
+        &self,
+        remote: &str,
+        topics: &[String],
+        mode: Mode,
+    ) -> Result<RemoteChange, Error> {
+        let region = self.try_region()?;
+        let (mut plan, _) = self.plan_change(remote, topics).await?;
+        let topics = std::mem::take(&mut plan.changed);
+        let plan_one =
+            |topic: String| Box::pin(async move { plan_resend(region, (&topic, remote)).await });
+        let moves = self.for_topics(&topics, plan_one).await?;
+        plan.backlog = 0;
+        for (topic, planned) in topics.into_iter().zip(moves) {
+            match planned {
+                Ok(Some((_, effect))) => {
+                    plan.backlog += effect.sent_again;
+                    plan.lost += effect.dropped;
+                    plan.changed.push(topic);
+                }
+                Ok(None) => plan.unchanged.push(topic),
+                Err(error) => drop(plan.failed.insert(topic, error.to_string())),
+            }
+        }
+        if plan.changed.is_empty() || !mode.applies() {
+            return Ok(RemoteChange { done: mode.applies(), ..plan });
+        }
+        let mut cost = format!(
+            "{} entries of {} topics would be sent again",
+            plan.backlog,
+            plan.changed.len()
+        );
+        if plan.lost > 0 {
+            cost += &format!(", and {} that the source has deleted would be given up", plan.lost);
+        }
+        mode.guard(cost)?;
+        self.carry_out(plan, |topic| self.at_owner(Request::new(Action::Resend, &topic, remote)))
+            .await
+    }
+
     /// Deletes a remote's cursor from these topics, or from all if none is given. Retention can then
     /// delete the entries that the cursor held back. Nothing is deleted at the remote.
     ///
@@ -186,6 +236,7 @@ impl Admin {
     ) -> BoxFuture<'a, Result<RemoteChange, Error>> {
         Box::pin(async move {
             let (mut plan, mut shares) = self.plan_change(remote, topics).await?;
+            self.leave_to_owners(&mut plan, &mut shares).await?;
             let slots = plan.changed.iter().map(|topic| self.manager.slots().lock(topic, remote));
             let _slots: Vec<_> = slots.collect::<Result<_, _>>()?;
             for topic in &plan.changed {
@@ -229,7 +280,40 @@ impl Admin {
         })
     }
 
+    /// Takes the topics of other processes out of a removal.
+    async fn leave_to_owners(
+        &self,
+        plan: &mut RemoteChange,
+        shares: &mut BTreeMap<String, Share>,
+    ) -> Result<(), Error> {
+        let Some(region) = self.source().region() else { return Ok(()) };
+        for topic in std::mem::take(&mut plan.changed) {
+            let Some(owner) = region.other_owner(&topic).await else {
+                plan.changed.push(topic);
+                continue;
+            };
+            let share = shares.remove(&topic).unwrap_or_default();
+            plan.backlog -= share.backlog;
+            plan.quarantined -= share.quarantined;
+            plan.failed.insert(topic, owner.to_string());
+        }
+        match plan.failed.values().next() {
+            Some(cause) if plan.changed.is_empty() => Err(Error::new(ErrorKind::NotFound, cause)),
+            _ => Ok(()),
+        }
+    }
+
     async fn set_paused(&self, topic: &str, remote: &str, paused: bool) -> Result<bool, Error> {
+        let action = if paused { Action::Pause } else { Action::Resume };
+        self.at_owner(Request::new(action, topic, remote)).await
+    }
+
+    pub(super) async fn set_paused_here(
+        &self,
+        topic: &str,
+        remote: &str,
+        paused: bool,
+    ) -> Result<bool, Error> {
         let access = self.manager.slots().access(topic, remote).await?;
         let replication = access.replication().cloned();
         let changed =
@@ -252,7 +336,9 @@ impl Admin {
         let mut record = self.source().inspect(&topic, Depth::Replications).await?;
         let stored = match (record.replications.remove(remote), &record.ledger) {
             // Only a rule has named the remote.
-            (None, Some(ledger)) => Some(crate::source::region::replication(ledger, remote).await),
+            (None, Some(ledger)) => {
+                Some(crate::source::region::replication(self.try_region()?, ledger, remote).await)
+            }
             (stored, _) => stored,
         };
         self.manager.expect_removal((&topic, remote));

@@ -4,6 +4,7 @@
 mod shards;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use georepl_cursor::{ManagedCursor, ManagedLedgerInternalStats, Position};
@@ -15,6 +16,7 @@ use super::why::{Assessed, Unopened};
 use super::{Admin, text};
 use crate::error::Error;
 use crate::manager::State;
+use crate::region::ReplicaHealth;
 use crate::source::{Arrival, CursorRecord, Depth};
 
 const HEALTHY_TOPIC_STATES: [&str; 4] =
@@ -35,12 +37,12 @@ pub struct Status {
     pub healthy: bool,
     /// The bookies, sorted by ID.
     pub bookies: Vec<BookieStatus>,
-    /// Ledgers whose writers have marked them as under-replicated.
+    /// Ledgers whose writers have marked them as under-replicated, or that name a lost bookie.
     #[serde(default)]
     pub under_replicated_ledgers: Vec<u64>,
     /// The requested topics.
     pub topics: Vec<TopicStatus>,
-    /// Conditions that stop appends now or soon.
+    /// Conditions that stop appends now or soon, missing replicas and unfinished restores.
     #[serde(default)]
     pub warnings: Vec<String>,
 }
@@ -66,7 +68,7 @@ pub enum BookieState {
     Writable,
     /// It serves only reads.
     ReadOnly,
-    /// Its file did not open.
+    /// Its file did not open, or the region's ledgers name it and it is not registered.
     Missing,
     /// It failed after it had opened. The region retries it.
     Failed,
@@ -78,8 +80,8 @@ pub enum BookieState {
 pub struct TopicStatus {
     /// The topic's full name.
     pub topic: String,
-    /// Pulsar's name for the managed ledger's state, `Unopened`, or `OwnedElsewhere` if rules are in
-    /// force and another process owns the topic.
+    /// Pulsar's name for the managed ledger's state, `Unopened`, or `OwnedElsewhere` if another
+    /// daemon owns the topic.
     pub state: String,
     /// Why the topic does not open or rejects appends.
     pub reason: Option<String>,
@@ -116,7 +118,7 @@ pub struct CursorStatus {
     pub replicating: bool,
     /// Whether an operator has paused the replication.
     pub paused: bool,
-    /// For a Pulsar source, the address of the process that is connected to the subscription.
+    /// The process that is connected to a Pulsar source's subscription, or the region's other daemon.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
     /// For a Pulsar source, the shard of the last such process, such as `2/4`.
@@ -160,11 +162,16 @@ impl Admin {
     fn status_boxed<'a>(&'a self, topics: &'a [String]) -> BoxFuture<'a, Result<Status, Error>> {
         Box::pin(async move {
             let is_named = !topics.is_empty();
-            let (topics, bookies) = (self.partitions_of(topics).await?, self.bookies());
+            let topics = self.partitions_of(topics).await?;
+            let replicas = match self.source().region() {
+                Some(region) => region.scan_replicas(&topics).await,
+                None => Arc::default(),
+            };
+            let bookies = self.bookies_with(&replicas);
             let topics = self.for_topics(&topics, |name| self.topic_status(name, is_named)).await?;
             let (topics, warnings): (Vec<_>, Vec<_>) = topics.into_iter().unzip();
             let (mut warnings, mut marked, region) =
-                (warnings.concat(), Vec::new(), self.source().region());
+                (warnings.concat(), replicas.ledgers(), self.source().region());
             let writable = bookies.iter().filter(|it| it.state == BookieState::Writable).count();
             if let Some(region) = region {
                 let ensemble = region.quorums().ensemble();
@@ -174,7 +181,8 @@ impl Admin {
                          space, or lower the ensemble size with georepl quorums"
                     ));
                 }
-                marked = region.client().marked().await.map_err(Error::other)?;
+                marked.extend(region.client().marked().await.map_err(Error::other)?);
+                warnings.extend(replicas.warning.clone());
             }
             #[cfg(feature = "pulsar")]
             let mut topics = topics;
@@ -207,7 +215,7 @@ impl Admin {
     /// # Errors
     /// As for [`inspect_topic`](Self::inspect_topic).
     pub async fn internal_stats(&self, topic: &str) -> Result<InternalStats, Error> {
-        let topic = self.inspect_topic(topic).await?;
+        let topic = self.try_region()?.observe(topic).await?;
         let (mut stats, mut unopened_cursors) = (topic.internal_stats(), BTreeMap::new());
         for cursor in topic.cursors() {
             match ManagedCursor::inspect(&topic, &cursor).await {
@@ -229,8 +237,15 @@ impl Admin {
         Ok(self.for_topics(&[], stats).await?.into_iter().collect())
     }
 
-    /// The health of the bookies, sorted by ID. It reads no metadata.
+    /// The health of the bookies, sorted by ID. It reads no metadata, so on BookKeeper the missing ones
+    /// are those that the last [`status`](Self::status) of all topics has found.
     pub fn bookies(&self) -> Vec<BookieStatus> {
+        self.bookies_with(
+            &self.source().region().map(|region| region.replica_health()).unwrap_or_default(),
+        )
+    }
+
+    fn bookies_with(&self, replicas: &ReplicaHealth) -> Vec<BookieStatus> {
         let Some(region) = self.source().region() else { return Vec::new() };
         let mut bookies = Vec::new();
         let mut add = |bookie, state, reason| bookies.push(BookieStatus { bookie, state, reason });
@@ -249,13 +264,19 @@ impl Admin {
         for missing in region.missing() {
             add(missing.bookie.to_string(), BookieState::Missing, Some(missing.error.to_string()));
         }
+        for (bookie, ledgers) in &replicas.lost {
+            if region.registered().iter().all(|registered| registered.id != *bookie) {
+                let reason = format!("it is not registered, and {} ledgers name it", ledgers.len());
+                add(bookie.to_string(), BookieState::Missing, Some(reason));
+            }
+        }
         bookies.sort_by(|a, b| a.bookie.cmp(&b.bookie));
         bookies
     }
 
     /// Also returns the topic's warnings.
     async fn topic_status(&self, topic: String, is_named: bool) -> (TopicStatus, Vec<String>) {
-        let Assessed { record, replications } = match self
+        let Assessed { record, replications, .. } = match self
             .assess(&topic, Depth::Everything, is_named)
             .await
         {

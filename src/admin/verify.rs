@@ -118,7 +118,8 @@ impl Admin {
                 passes.compare(series, (originals.boxed(), end), copies, |_, _| on_entry()).await?;
             }
             let mut report = passes.finish();
-            if state.progress.loss.is_some() && report.trimmed_at_remote > 0 {
+            if (state.progress.loss.is_some() || state.is_unchecked) && report.trimmed_at_remote > 0
+            {
                 report.problems.push(
                     "the remote has lost entries that it had confirmed; see georepl why".into(),
                 );

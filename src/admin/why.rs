@@ -10,6 +10,7 @@ use crate::TopicHeld;
 use crate::error::{Error, ErrorKind};
 use crate::manager::Replication;
 use crate::manager::assess::{Assessment, Reason, Subject, assess};
+use crate::region::Region;
 use crate::source::{Depth, ReplicationRecord, TopicRecord, region};
 
 /// The state of one topic's replication to one remote.
@@ -43,6 +44,7 @@ pub struct ReplicationStatus {
 pub(super) struct Assessed {
     pub(super) record: TopicRecord,
     pub(super) replications: Vec<(String, ReplicationRecord, Assessment)>,
+    pub(super) is_owned_elsewhere: bool,
 }
 
 /// Why a topic cannot be assessed.
@@ -141,6 +143,13 @@ impl Admin {
         is_named: bool,
     ) -> Result<Assessed, Unopened> {
         let has_rules = self.manager.has_rules();
+        if let Some(region) = self.source().region()
+            && let Some(owner) = region.other_daemon(topic).await
+        {
+            let assessed =
+                self.unless_stalled(Box::pin(self.assess_foreign(region, &owner, depth))).await;
+            return assessed.map_err(|error| Unopened { error, is_owned_elsewhere: false });
+        }
         let inspect = async {
             let record = self.inspect(topic, depth).await?;
             if is_named && record.replications.is_empty() {
@@ -178,7 +187,37 @@ impl Admin {
         };
         let replications =
             std::mem::take(&mut record.replications).into_iter().map(assess).collect();
-        Ok(Assessed { record, replications })
+        Ok(Assessed { record, replications, is_owned_elsewhere: false })
+    }
+
+    /// Reports what another daemon has stored.
+    async fn assess_foreign(
+        &self,
+        region: &Region,
+        owner: &TopicHeld,
+        depth: Depth,
+    ) -> Result<Assessed, Error> {
+        let TopicHeld { topic, process, host } = owner;
+        let ledger = region.observe(topic).await?;
+        let mut record = region::describe(region, ledger.clone(), depth).await?;
+        record.state = "OwnedElsewhere".into();
+        record.refusal = Some(format!("process {process} on {host} owns the topic"));
+        for remote in region.holding_remotes(topic).await.map_err(Error::other)? {
+            let mut stored = match record.replications.remove(&remote) {
+                Some(stored) => stored,
+                None => region::replication(region, &ledger, &remote).await,
+            };
+            stored.owner = Some(format!("{host} (ID {process})"));
+            record.replications.insert(remote, stored);
+        }
+        let mut replications = Vec::new();
+        for (remote, stored) in std::mem::take(&mut record.replications) {
+            let subject =
+                Subject { topic, remote: &remote, address: Some(&self.address), has_rules: true };
+            let found = assess(subject, &stored, None);
+            replications.push((remote, stored, found));
+        }
+        Ok(Assessed { record, replications, is_owned_elsewhere: true })
     }
 
     /// The topic's record, with the replications that have stored nothing yet.
@@ -204,7 +243,7 @@ impl Admin {
                     let lacks_position = ledger.retention() != Retention::FOREVER;
                     ReplicationRecord {
                         lacks_position,
-                        ..region::replication(ledger, &remote).await
+                        ..region::replication(self.try_region()?, ledger, &remote).await
                     }
                 }
                 None => ReplicationRecord { lacks_position: true, ..ReplicationRecord::default() },
@@ -241,7 +280,7 @@ mod tests {
             progress.loss = Some(Loss { left: None });
         };
         cursor.store_progress(lose).await.unwrap();
-        let lost = region::replication(topic.ledger(), "east").await.loss.unwrap();
+        let lost = region::replication(admin.region(), topic.ledger(), "east").await.loss.unwrap();
         assert!(lost.contains(&last.to_string()), "{lost}");
         let check = async |reason| {
             let statuses = admin.why(&[]).await.unwrap();

@@ -5,11 +5,13 @@ use georepl::TopicReader;
 use georepl::admin::resolve_position;
 use georepl::cursor::{Entry, Position, ReadLimits};
 use georepl::replicator::message::Frame as Message;
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::failure::Failure;
 use super::framing::{Frame, FramingError, Inbox, Outbox};
 use super::owner::Owner;
 use super::protocol::{ConsumeRequest, Consumed, Reply, Start, Until, position};
+use super::read_budget::ReadBudget;
 
 /// The content of a data frame.
 #[derive(Debug, PartialEq, Eq)]
@@ -28,7 +30,7 @@ pub(super) async fn run(
     let (region, topic) = (owner.region()?, &request.topic);
     let is_resumed = matches!(request.from, Start::After { .. });
     let mut waits = request.until == Until::Stopped;
-    let ledger = match owner.admin.inspect_topic(topic).await {
+    let ledger = match region.readable_topic(topic).await {
         // The earlier owner may have crashed, and its ownership lease has not expired yet.
         Err(error) if is_resumed && region.other_owner(topic).await.is_some() => {
             // The view ends at the LAC, which may be before the rest of the range.
@@ -45,7 +47,7 @@ pub(super) async fn run(
         Start::Latest => ledger.last_confirmed().map_or(Start::Earliest, Start::after),
         from => from,
     };
-    let reader = TopicReader::new(region, ledger, from.at())?;
+    let reader = TopicReader::new(region, ledger, from.at())?.limited();
     let mut reader = if waits { reader.following() } else { reader };
     let mut consumed = Consumed { topic: request.topic, entries: 0, last: None, left: 0 };
     let count = request.count.unwrap_or(u64::MAX);
@@ -76,13 +78,13 @@ pub(super) async fn run(
                 consumed.left = if request.until == Until::End { wanted } else { 0 };
                 return Ok(consumed);
             }
-            read = reader.next(ReadLimits { entries, bytes: READ_BYTES }) => read,
+            read = read_within(&owner.read_budget, &mut reader, entries) => read,
         };
         let read = read.map_err(|error| match reader.after_lost() {
             Some(next) => Failure::failed(format!("{error}; continue after it with --from {next}")),
             None => Failure::failed(error),
         });
-        let Some(entries) = read? else { return Ok(consumed) };
+        let Some((entries, _reservation)) = read? else { return Ok(consumed) };
         for entry in entries {
             consumed.entries += 1;
             consumed.last = Some(entry.position.to_string());
@@ -95,6 +97,26 @@ pub(super) async fn run(
         }
         outbox.flush().await?;
     }
+}
+
+/// The next entries, with their share of the budget. It holds no entry while it waits for that.
+async fn read_within(
+    budget: &ReadBudget,
+    reader: &mut TopicReader<'_>,
+    entries: u32,
+) -> Result<Option<(Vec<Entry>, OwnedSemaphorePermit)>, georepl::Error> {
+    let limits = ReadLimits { entries, bytes: budget.read_size(READ_BYTES) };
+    let Some(read) = reader.next(limits).await? else { return Ok(None) };
+    // The connection's buffer gets a copy.
+    let size = |entry: &Entry| 2 * entry.payload.len();
+    if let Some(reservation) = budget.try_reserve(read.iter().map(size).sum()) {
+        return Ok(Some((read, reservation)));
+    }
+    reader.rewind_to(&read[0])?;
+    let bytes = size(&read[0]);
+    drop(read);
+    let reservation = budget.reserve(bytes).await;
+    Ok(reader.next(ReadLimits { entries: 1, ..limits }).await?.map(|read| (read, reservation)))
 }
 
 /// Position, then payload. An entry that is not a valid message is sent as stored.
@@ -125,3 +147,25 @@ pub(crate) fn decode(mut data: Bytes) -> Result<ConsumedEntry, FramingError> {
 const READ_ENTRIES: u32 = 500;
 /// Bytes read at once.
 const READ_BYTES: u64 = 1 << 20;
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use georepl::{Region, StartAt};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn large_read_waits_for_the_budget_and_then_skips_nothing() {
+        let (region, topic) = (Region::builder().in_memory(), "persistent://a/b/c");
+        let first = region.publish(topic, georepl::Message::now(vec![0; 100_000])).await.unwrap();
+        let mut reader = TopicReader::open(&region, topic, StartAt::Earliest).await.unwrap();
+        let budget = ReadBudget::default();
+        let others = budget.try_reserve(usize::MAX).unwrap();
+        let mut read = Box::pin(read_within(&budget, &mut reader, 10));
+        assert!(tokio::time::timeout(Duration::from_secs(60), &mut read).await.is_err());
+        drop(others);
+        assert_eq!(read.await.unwrap().unwrap().0[0].position, first);
+    }
+}

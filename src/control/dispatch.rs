@@ -202,6 +202,10 @@ async fn execute(
             let remove = admin.remove_remote(&remote, &topics, run.mode(consent)).boxed();
             report(with_progress(outbox, progress.subscribe(), Value::clone, remove).await?)
         }
+        Command::Resend { remote, topics, run, consent } => {
+            let resend = admin.resend(&remote, &topics, run.mode(consent)).boxed();
+            report(with_progress(outbox, progress.subscribe(), Value::clone, resend).await?)
+        }
         Command::Pause { remote, topics, paused } => {
             let change = match paused {
                 true => admin.pause_remote(&remote, &topics).boxed(),

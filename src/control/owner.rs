@@ -19,6 +19,7 @@ use super::framing::Duplex;
 use super::lock_file::LockFile;
 use super::overrides::Overrides;
 use super::protocol::Purpose;
+use super::read_budget::ReadBudget;
 use super::socket;
 use crate::config::{Location, Pulsar};
 
@@ -43,7 +44,8 @@ pub(crate) struct Owner {
     pub(super) purpose: Purpose,
     pub(super) handler: Handler,
     pub(super) overrides: Overrides,
-    location: Location,
+    pub(super) read_budget: ReadBudget,
+    pub(super) location: Location,
     /// With its lock file, unless it is in a region's directory. A Pulsar source has a socket only
     /// in a daemon, because any process works on it directly.
     socket: OnceLock<(PathBuf, Option<LockFile>)>,
@@ -122,6 +124,7 @@ impl Owner {
             handler,
             location,
             overrides: Overrides::default(),
+            read_budget: ReadBudget::default(),
             socket: OnceLock::new(),
             reloader: OnceLock::new(),
             closing: watch::Sender::new(false),

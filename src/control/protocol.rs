@@ -18,7 +18,7 @@ use crate::config::{Peer, Pulsar, Remote, Secret};
 
 /// The newest protocol version. An owner refuses newer requests, so raise it with every new field
 /// that an older owner must not ignore.
-pub(crate) const VERSION: u64 = 6;
+pub(crate) const VERSION: u64 = 7;
 
 /// The first line of a connection.
 #[derive(Debug, Serialize, Deserialize)]
@@ -31,17 +31,14 @@ impl Request {
     /// A request has the oldest version that can express it, so that an older owner serves it.
     pub(crate) fn new(command: Command) -> Self {
         let georepl = match &command {
+            Command::Resend { .. } => VERSION,
             Command::StorePolicies(_)
             | Command::Reload { .. }
             | Command::CheckPeer { .. }
             | Command::HandOver
-            | Command::RemoveRetention { .. } => VERSION,
-            Command::Check { map, patterns, .. } if !(map.is_empty() && patterns.is_empty()) => {
-                VERSION
-            }
-            Command::Replicate(request) if request.settings.policies != PolicyFlags::default() => {
-                VERSION
-            }
+            | Command::RemoveRetention { .. } => 6,
+            Command::Check { map, patterns, .. } if !(map.is_empty() && patterns.is_empty()) => 6,
+            Command::Replicate(request) if request.settings.policies != PolicyFlags::default() => 6,
             Command::Replicate(request) if request.settings != ReplicateSettings::default() => 5,
             Command::Move { how: Move::SeekTime(_), .. }
             | Command::Matching { .. }
@@ -174,6 +171,12 @@ pub(crate) enum Command {
         run: Run,
         consent: Consent,
     },
+    Resend {
+        remote: String,
+        topics: Vec<String>,
+        run: Run,
+        consent: Consent,
+    },
     /// Pauses or resumes.
     Pause {
         remote: String,
@@ -243,6 +246,7 @@ impl Command {
             Self::Move { .. }
                 | Self::Settle { .. }
                 | Self::RemoveRemote { .. }
+                | Self::Resend { .. }
                 | Self::Retention { .. }
                 | Self::RemoveRetention { .. }
                 | Self::TrimTopic { .. }

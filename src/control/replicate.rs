@@ -5,7 +5,7 @@ mod group;
 mod hold;
 mod selection;
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::convert::Infallible;
 use std::time::{Duration, SystemTime};
 
@@ -128,12 +128,46 @@ pub(super) async fn run(
     let closed = target.close().await;
     report.policies = policies.and_then(|it| closed.map(|()| it))?;
     warn(outbox, group.warnings()).await?;
+    warn(outbox, commands_for_owners(owner, &request, &report).await).await?;
     match &report.topics[..] {
         [Progress { topic, failed: Some(reason), .. }] => {
             Err(Failure::failed(format!("{topic}: {reason}")))
         }
         _ => Ok(report),
     }
+}
+
+/// Only a topic's owner can replicate it. Returns the command for each other owner's topics.
+async fn commands_for_owners(
+    owner: &Owner,
+    request: &ReplicateRequest,
+    report: &Replicated,
+) -> Vec<String> {
+    let Ok(region) = owner.region() else { return Vec::new() };
+    let mut by_owner = BTreeMap::<_, Vec<_>>::new();
+    for progress in report.topics.iter().filter(|progress| progress.failed.is_some()) {
+        if let Some(held) = region.other_owner(&progress.topic).await {
+            by_owner.entry((held.host, held.process)).or_default().push(progress.topic.as_str());
+        }
+    }
+    let settings = &request.settings;
+    let mut options = Vec::from_iter(settings.restore.then_some("--restore"));
+    options.extend(settings.forward.then_some("--forward"));
+    options.extend(settings.policies.policies.then_some("--policies"));
+    options.extend(settings.policies.permissions.then_some("--permissions"));
+    for rename in &settings.map.0 {
+        options.extend(["--map", rename]);
+    }
+    let from = owner.location.to_string();
+    let mut commands = Vec::new();
+    for ((host, process), topics) in by_owner {
+        let words = [&["--from", &from], &options[..], &topics].concat();
+        commands.push(format!(
+            "process {process} on {host} owns {} topics; run this there: georepl replicate --to <address of {}> {}",
+            topics.len(), report.to, shlex::try_join(words).unwrap_or_default()
+        ));
+    }
+    commands
 }
 
 /// Copies the namespaces that have no topic, and so no replication.

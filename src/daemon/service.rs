@@ -105,6 +105,7 @@ impl Service {
         }
         if let Some(division) = &self.host.division {
             self.tasks.spawn(division.clone().run());
+            self.tasks.spawn(self.host.admin.clone().serve_requests());
         }
         let host = self.host.clone();
         self.tasks.spawn(stalls::log(move || host.samples()));

@@ -8,6 +8,8 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::extract::{Path, Query};
 use axum::http::StatusCode;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
@@ -18,7 +20,8 @@ use georepl::replicator::{EmbeddedTopics, PublishError};
 use georepl::storage::net::Ticket;
 use georepl::{Admin, Error, TopicReader};
 use serde::de::{Error as _, SeqAccess, Visitor};
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::error::{ApiError, Result};
 use super::state::{App, TopicPath};
@@ -94,7 +97,8 @@ pub(super) struct ReadQuery {
 
 #[derive(Default, Serialize)]
 pub(super) struct Page {
-    messages: Vec<Outgoing>,
+    #[serde(serialize_with = "serialize_messages")]
+    messages: Vec<Entry>,
     /// The `from` of the next request.
     next: String,
     /// Retention may have deleted messages at or after the requested position.
@@ -201,7 +205,7 @@ pub(super) async fn read(
     Extension(ticket): Extension<Arc<Ticket>>,
     Path(path): Path<TopicPath>,
     Query(query): Query<ReadQuery>,
-) -> Result<Json<Page>> {
+) -> Result<Response> {
     let from = match query.from.as_deref() {
         None | Some("earliest") => StartAt::Earliest,
         Some("latest") => StartAt::Latest,
@@ -221,8 +225,37 @@ pub(super) async fn read(
         ticket.set_idle();
         let _ = tokio::time::timeout(wait, app.drain_started()).await;
     };
-    let (topic, limits) = (path.name()?, ReadLimits { entries, bytes: READ_BYTES });
-    app.on_topic(&topic, read_page(app.admin()?, &topic, from, limits, give_up)).await.map(Json)
+    let (topic, limits) =
+        (path.name()?, ReadLimits { entries, bytes: app.read_budget.read_size(READ_BYTES) });
+    let page = app.on_topic(&topic, read_page(app.admin()?, &topic, from, limits, give_up)).await?;
+    let json = serde_json::to_vec(&page).map_err(Error::other)?.into_boxed_slice();
+    let Some(_reservation) = app.read_budget.try_reserve(json.len()) else {
+        return Err(ApiError::unavailable(
+            "other readers are using the memory for responses; try again",
+        ));
+    };
+    let body = Bytes::from_owner(Reserved { json, _reservation });
+    Ok(([(CONTENT_TYPE, "application/json")], body).into_response())
+}
+
+/// A response that keeps its share of the budget until the connection has sent it.
+struct Reserved {
+    json: Box<[u8]>,
+    _reservation: OwnedSemaphorePermit,
+}
+
+impl AsRef<[u8]> for Reserved {
+    fn as_ref(&self) -> &[u8] {
+        &self.json
+    }
+}
+
+/// Unpacks one entry at a time, because its messages take far more memory than their JSON.
+fn serialize_messages<S: Serializer>(
+    entries: &[Entry],
+    serializer: S,
+) -> std::result::Result<S::Ok, S::Error> {
+    serializer.collect_seq(entries.iter().cloned().flat_map(describe))
 }
 
 /// Reads the next entries. If there are none, it waits for them until `give_up` completes.
@@ -233,7 +266,8 @@ async fn read_page(
     limits: ReadLimits,
     give_up: impl Future<Output = ()>,
 ) -> std::result::Result<Page, Error> {
-    let mut reader = TopicReader::open(admin.try_region()?, topic, from).await?.following();
+    let mut reader =
+        TopicReader::open(admin.try_region()?, topic, from).await?.following().limited();
     let is_empty = reader.backlog() == 0;
     let read = tokio::select! {
         biased;
@@ -247,7 +281,7 @@ async fn read_page(
         },
         trimmed: reader.take_missed(),
         terminated: read.is_none(),
-        messages: read.into_iter().flatten().flat_map(describe).collect(),
+        messages: read.unwrap_or_default(),
     })
 }
 

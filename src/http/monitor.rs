@@ -56,6 +56,6 @@ impl Monitor {
             region.store().get("daemons").await.map_err(|error| error.to_string())?;
             Ok(region.auto_recovery().status().await.ok().map(RecoveryStatus::from))
         };
-        probe.run(read).await;
+        tokio::join!(probe.run(read), region.watch_replicas());
     }
 }

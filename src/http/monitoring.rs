@@ -48,7 +48,10 @@ pub(super) async fn ready(app: App) -> (StatusCode, String) {
 pub(super) async fn metrics(app: App) -> Result<impl IntoResponse> {
     gauge!("georepl_ready").set(u8::from(not_ready(&app).is_none()));
     if let Some(repairs) = &*app.probe.repairs.lock() {
-        gauge!("georepl_under_replicated_ledgers").set(repairs.marked as f64);
+        // Without an auditor, no ledger gets a marker.
+        let region = app.admin().ok().and_then(|admin| admin.manager().source_region());
+        let found = region.map_or(0, |region| region.replica_health().ledgers().len());
+        gauge!("georepl_under_replicated_ledgers").set(repairs.marked.max(found) as f64);
     }
     if let Ok(monitor) = app.monitor() {
         let admin = monitor.host.admin();

@@ -62,6 +62,8 @@ pub(super) async fn get(app: App, Query(selection): Query<Selection>) -> Result<
     let mut warnings = monitor.host.warnings();
     warnings.extend(history.remotes.iter().filter_map(RemoteRow::warning));
     warnings.extend(dropped.iter().filter_map(warn_if_recent));
+    let replicas = admin.manager().source_region().map(|region| region.replica_health());
+    warnings.extend(replicas.and_then(|health| health.warning.clone()));
     warnings.extend(not_ready(&app).map(|why| format!("Not ready: {why}")));
     warnings.extend(app.probe.error.lock().as_ref().map(|it| format!("Metadata store: {it}")));
     Ok(Json(json!({

@@ -163,6 +163,8 @@ async fn serve(
     let mut builder = http1::Builder::new();
     builder.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
     builder.max_buf_size(HEADER_BYTES_MAX);
+    // Otherwise it may copy a response, which ends its reservation.
+    builder.writev(true);
     let mut connection = std::pin::pin!(builder.serve_connection(TokioIo::new(stream), service));
     let mut is_closing = false;
     loop {

@@ -15,6 +15,7 @@ use super::monitor::Monitor;
 use super::probe::Probe;
 use super::tls::Tls;
 use super::upload;
+use crate::control::ReadBudget;
 
 /// The settings that can change while the server runs.
 #[derive(Clone)]
@@ -64,6 +65,7 @@ pub(super) struct State {
     pub(super) probe: Arc<Probe>,
     pub(super) draining: watch::Sender<bool>,
     pub(super) publish_buffer: upload::Buffer,
+    pub(super) read_budget: ReadBudget,
 }
 
 /// The path segments that name a topic.
@@ -96,6 +98,7 @@ impl State {
             monitor: OnceLock::new(),
             draining: watch::Sender::new(false),
             publish_buffer: upload::Buffer::default(),
+            read_budget: ReadBudget::default(),
         }
     }
 

@@ -183,8 +183,19 @@ pub(crate) fn assess(
         .iter()
         .filter(|_| !matches!(reason.state(), State::Retrying | State::Paused));
     let is_lasting = |problem: &Error| is_unattended || problem.kind() != ErrorKind::Unreachable;
-    let is_blocked =
-        has_failed || problems.clone().any(is_lasting) || (is_left_behind && subject.has_rules);
+    let unfinished = match reason.state() {
+        State::Replicating => None,
+        _ if record.is_unchecked => Some(format!(
+            "{} has lost data, and this topic was not compared with it since",
+            subject.remote
+        )),
+        _ => (record.is_restoring && is_unattended)
+            .then(|| "the restore has not finished".to_owned()),
+    };
+    let is_blocked = unfinished.is_some()
+        || has_failed
+        || problems.clone().any(is_lasting)
+        || (is_left_behind && subject.has_rules);
     let problems = Vec::from_iter(problems.map(Error::to_string));
     let is_replicating = match reason {
         Reason::Idle | Reason::OfReplicator(..) => true,
@@ -200,10 +211,19 @@ pub(crate) fn assess(
     }
     let state = if is_blocked { State::Blocked } else { reason.state() };
     let gap = record.gap.as_ref().map(|gap| format!("{}{}", gap.text, subject.region_option()));
-    for note in gap.iter().chain(&record.loss).chain(&problems).chain(&record.notes) {
+    for note in
+        gap.iter().chain(&unfinished).chain(&record.loss).chain(&problems).chain(&record.notes)
+    {
         if !detail.contains(note) {
             detail += &format!("{}{note}", if detail.is_empty() { "" } else { "; " });
         }
+    }
+    if record.can_resend && (is_unattended || record.owner.is_some()) {
+        detail += &format!(
+            "; georepl resend --remote {}{} seeks all topics",
+            subject.remote,
+            subject.region_option()
+        );
     }
     let needs_operator = state == State::Blocked || is_left_behind;
     Assessment { state, reason, needs_operator, is_replicating, since, backlog, detail }
@@ -325,8 +345,9 @@ pub(super) fn describe(diagnosis: &Diagnosis) -> String {
             "; if the remote is a region, run georepl status there to see which cursors have a backlog"
         }
         Stall::RemoteBehind { watermark: None, .. } => {
-            "; from a region, replicate --restore refills an empty remote"
+            "; from a region, georepl resend seeks all topics, and replicate --restore refills an empty remote"
         }
+        Stall::RemoteBehind { .. } => "; from a region, georepl resend seeks all topics",
         Stall::Refused { .. } if diagnosis.state() == State::Blocked => {
             "; allow the entry at the remote, or skip it; in a region you can also quarantine it, and \
              one that was released needs georepl quarantine discard instead of a skip"

@@ -388,6 +388,12 @@ impl Replication {
         self.change(|state| state.last.evicted = evicted.map(Box::new));
     }
 
+    pub(super) fn set_gap(&self, gap: Option<Gap>) {
+        if self.0.state.borrow().last.gap != gap {
+            self.change(|state| state.last.gap = gap);
+        }
+    }
+
     pub(super) fn evicted(&self) -> Option<Box<Evicted>> {
         self.0.state.borrow().last.evicted.clone()
     }

@@ -18,6 +18,7 @@ use super::remote::Remote;
 use super::stall;
 use crate::error::Error;
 use crate::source::RESTORES;
+use crate::source::region::restores::is_in_progress;
 
 /// The cursor properties that store where it was before the restore.
 const PREVIOUS: [&str; 2] = ["restore.previous.ledger", "restore.previous.entry"];
@@ -26,9 +27,7 @@ const PREVIOUS: [&str; 2] = ["restore.previous.ledger", "restore.previous.entry"
 /// confirmed nothing and no restore is in progress.
 pub(super) fn must_begin(cursor: &ManagedCursor) -> bool {
     let progress = cursor.progress();
-    let next = cursor.ledger().position_of(cursor.mark_delete_offset());
-    let is_in_progress = next.zip(end(&progress)).is_some_and(|(next, end)| next < end);
-    is_empty(&progress) || (progress.last_published.is_none() && !is_in_progress)
+    is_empty(&progress) || (progress.last_published.is_none() && !is_in_progress(cursor))
 }
 
 /// Whether the last handshake found that the remote had lost everything.
@@ -66,11 +65,13 @@ pub(super) async fn begin(
 pub(super) struct Probe {
     remote: Arc<dyn RemoteProducer>,
     has_watermark: watch::Sender<Option<bool>>,
+    /// Why the earlier restore, if the remote still has it, does not do.
+    left_out: Option<String>,
 }
 
 impl Probe {
-    pub(super) fn new(remote: Arc<dyn RemoteProducer>) -> Arc<Self> {
-        Arc::new(Self { remote, has_watermark: watch::Sender::new(None) })
+    pub(super) fn new(remote: Arc<dyn RemoteProducer>, left_out: Option<String>) -> Arc<Self> {
+        Arc::new(Self { remote, has_watermark: watch::Sender::new(None), left_out })
     }
 }
 
@@ -110,7 +111,7 @@ pub(super) async fn verdict(
         let _ = probe.has_watermark.subscribe().wait_for(Option::is_some).await;
         return match *probe.has_watermark.borrow() {
             Some(false) => Ok(()),
-            _ => Err(would_repeat()),
+            _ => Err(probe.left_out.clone().unwrap_or_else(would_repeat)),
         };
     }
     if end(&cursor.progress()).is_none() && stall::handshake(replicator).await.is_ok() {

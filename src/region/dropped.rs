@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use georepl_storage::{Expected, MetadataError};
 use serde::{Deserialize, Serialize};
 
 use super::handle::Region;
@@ -25,34 +24,14 @@ impl Region {
         &self,
         change: impl Fn(&mut Vec<Unreported>),
     ) -> Result<Vec<Unreported>, Arc<str>> {
-        loop {
-            let found = self.in_time(self.store.get(KEY)).await?;
-            let decoded = found.as_ref().map(|it| serde_json::from_slice(&it.value)).transpose();
-            let before: Vec<Unreported> =
-                decoded.map_err(|error| format!("invalid key {KEY}: {error}"))?.unwrap_or_default();
-            let mut after = before.clone();
-            change(&mut after);
-            if after == before {
-                return Ok(before);
-            }
-            self.before_write().await?;
-            let value = serde_json::to_vec(&after).expect("it consists of text and numbers");
-            let expected = found.map_or(Expected::Absent, |it| Expected::Version(it.version));
-            let put = async {
-                match self.store.put(KEY, value.into(), expected).await {
-                    Err(MetadataError::VersionConflict { .. }) => Ok(false),
-                    written => written.map(|_| true),
-                }
-            };
-            if self.in_time(put).await? {
-                return Ok(before);
-            }
-        }
+        self.update_json(KEY, change).await
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use georepl_storage::Expected;
+
     use super::*;
 
     #[tokio::test]

@@ -1,5 +1,6 @@
 //! `Region`: opens, deletes and closes topics.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use georepl_storage::{
     Advice, BookieRegistry, ClientConfig, EmbeddedStore, LedgerClient, MemoryBookieRegistry,
     MemoryBookies, MetadataError, MetadataStore, QuorumSizes, RegisteredBookie,
 };
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::JoinSet;
 
 use super::directory::{self, Absent, HeldDisk, Misplaced};
@@ -27,6 +28,7 @@ use super::error::{CloseRegionError, FailedBookie, MissingBookie, message};
 use super::events::Events;
 use super::holds::Holds;
 use super::owners::Claimed;
+use super::replica_health::ReplicaHealth;
 use super::tenure::Tenure;
 use super::topics::Topics;
 use super::trimming::{Aging, note_time, trim_periodically};
@@ -88,11 +90,18 @@ pub struct Region {
     pub(super) closed: Notify,
     pub(super) events: Events,
     pub(super) holds: Holds,
+    /// By remote, as this process has last read them.
+    pub(super) remote_losses: watch::Sender<Option<BTreeMap<String, u64>>>,
+    pub(super) replica_health: parking_lot::Mutex<Arc<ReplicaHealth>>,
+    /// Bounds the storage reads of all clients, and so the memory of those in progress.
+    pub(super) client_reads: Arc<Semaphore>,
     pub(super) instance: tokio::sync::OnceCell<u64>,
     pub(super) tasks: parking_lot::Mutex<JoinSet<()>>,
     pub(super) tenure: Tenure,
     pub(super) replicating_owners: std::sync::OnceLock<OwnerFilter>,
 }
+
+const CLIENT_READS_MAX: usize = 16;
 
 type OwnerFilter = Box<dyn Fn(&super::owners::TopicHeld) -> bool + Send + Sync>;
 
@@ -193,6 +202,13 @@ impl Region {
         };
         let recovery =
             Arc::new(AutoRecovery::new(client.clone(), options.clone().unwrap_or_default()));
+        if matches!(tenure, Tenure::Claims(_)) {
+            tasks.spawn(repair::roll_over_damaged(
+                Arc::downgrade(&topics),
+                Arc::downgrade(&recovery),
+                registry.clone(),
+            ));
+        }
         let writing = watch::Sender::new(!settings.defer_cleanup);
         if options.is_some() {
             tasks.spawn(repair::run(Arc::downgrade(&recovery), writing.subscribe()));
@@ -207,6 +223,9 @@ impl Region {
             closed: Notify::new(),
             replicating_owners: std::sync::OnceLock::new(),
             events: Events::default(),
+            remote_losses: watch::Sender::default(),
+            replica_health: parking_lot::Mutex::default(),
+            client_reads: Arc::new(Semaphore::new(CLIENT_READS_MAX)),
             holds,
             instance: tokio::sync::OnceCell::new(),
             settings,

@@ -21,7 +21,10 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum OwnedElsewhere {
     Fail,
+    /// Read it up to its LAC.
     Tail,
+    /// Read every entry that the owner has acknowledged.
+    CatchUp,
 }
 
 impl Region {
@@ -39,6 +42,35 @@ impl Region {
     #[doc(hidden)]
     pub async fn inspect_topic(&self, name: &str) -> Result<Option<ManagedLedger>, Arc<str>> {
         self.inspect(name).await.map_err(message)
+    }
+
+    /// As [`inspect`](Self::inspect), also if another process owns the topic. It has every acknowledged
+    /// entry, for which it may wait about a second.
+    ///
+    /// # Errors
+    /// The topic does not exist, the storage fails, or the owner does not confirm its last entries.
+    #[doc(hidden)]
+    pub async fn readable_topic(&self, name: &str) -> Result<ManagedLedger, Error> {
+        self.shared_view(name, OwnedElsewhere::CatchUp)
+            .await?
+            .ok_or_else(|| self.no_such_topic(name))
+    }
+
+    /// As [`readable_topic`](Self::readable_topic), without the wait.
+    pub(crate) async fn observe(&self, name: &str) -> Result<ManagedLedger, Error> {
+        self.shared_view(name, OwnedElsewhere::Tail).await?.ok_or_else(|| self.no_such_topic(name))
+    }
+
+    async fn shared_view(
+        &self,
+        name: &str,
+        elsewhere: OwnedElsewhere,
+    ) -> Result<Option<ManagedLedger>, Error> {
+        match self.view(name, elsewhere).await {
+            // A new owner may have replaced the last ledger between two reads.
+            Err(_) if self.is_shared() => self.view(name, elsewhere).await,
+            view => view,
+        }
     }
 
     /// The topic, if this process has it open.
@@ -72,12 +104,7 @@ impl Region {
                 () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
         }
-        match self.view(name, OwnedElsewhere::Tail).await {
-            // A new owner may have replaced the last ledger between two reads.
-            Err(_) => self.view(name, OwnedElsewhere::Tail).await,
-            view => view,
-        }
-        .map_err(message)
+        self.shared_view(name, OwnedElsewhere::Tail).await.map_err(message)
     }
 
     fn view<'a>(
@@ -112,7 +139,15 @@ impl Region {
             let view = match unowned {
                 Ok(()) => stored.inspect(config).await,
                 Err(ClaimError::Held(_)) if elsewhere == OwnedElsewhere::Tail => {
-                    stored.tail(config).await
+                    stored.observe(config).await
+                }
+                Err(ClaimError::Held(owner)) if elsewhere == OwnedElsewhere::CatchUp => {
+                    // It fences nothing, so other readers need not wait.
+                    drop(place);
+                    let view = stored.catch_up(config).await;
+                    return view
+                        .map(Some)
+                        .map_err(|error| Error::other(format!("{error}; {owner}")));
                 }
                 Err(error) => return Err(Error::other(error)),
             };

@@ -46,8 +46,8 @@ pub(super) enum Claimed {
 /// Another process has the topic.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "topic {topic} is owned by process {process} on {host}; stop that process first, or, if it was killed, \
-     wait a few seconds for its ZooKeeper session to expire"
+    "topic {topic} is owned by process {process} on {host}; run the same command on that host as that \
+     process's user, or, if it was killed, wait a few seconds for its ZooKeeper session to expire"
 )]
 pub struct TopicHeld {
     /// The topic.

@@ -31,12 +31,13 @@ pub struct TopicReader<'a> {
     /// Where a view has failed to read, and whether that view is still in use.
     failed: Option<(StartAt, bool)>,
     after_lost: Option<Position>,
+    is_limited: bool,
 }
 
 impl<'a> TopicReader<'a> {
     /// A reader that stops at the topic's current end.
     pub async fn open(region: &'a Region, topic: &str, from: StartAt) -> Result<Self, Error> {
-        let ledger = region.inspect(topic).await?.ok_or_else(|| region.no_such_topic(topic))?;
+        let ledger = region.readable_topic(topic).await?;
         if let StartAt::Position(at) = from
             && !ledger.is_trimmed(at)
         {
@@ -59,6 +60,7 @@ impl<'a> TopicReader<'a> {
             has_missed: may_have_missed(&ledger, from),
             failed: None,
             after_lost: None,
+            is_limited: false,
             ledger,
             cursor,
         })
@@ -67,6 +69,19 @@ impl<'a> TopicReader<'a> {
     /// Makes it wait for new entries.
     pub fn following(self) -> Self {
         Self { end: None, ..self }
+    }
+
+    /// Makes it share a bounded number of storage reads with the region's other clients. Poll
+    /// [`next`](Self::next) until it ends, or drop its future.
+    pub fn limited(self) -> Self {
+        Self { is_limited: true, ..self }
+    }
+
+    /// Returns to the first entry of the last read.
+    pub fn rewind_to(&mut self, entry: &Entry) -> Result<(), Error> {
+        self.next = (StartAt::Position(entry.position), entry.offset);
+        self.cursor = ManagedCursor::reader(&self.ledger, self.next.0).map_err(Error::other)?;
+        Ok(())
     }
 
     /// Where another reader would continue. It is never `Latest`.
@@ -122,7 +137,14 @@ impl<'a> TopicReader<'a> {
                 self.refresh().await?;
                 continue;
             }
-            match self.cursor.read_entries_or_wait(limits).await {
+            // Readers that wait at the end share the new entries in the cache.
+            let turn = match self.is_limited && backlog > 0 {
+                true => self.region.client_reads.acquire().await.ok(),
+                false => None,
+            };
+            let read = self.cursor.read_entries_or_wait(limits).await;
+            drop(turn);
+            match read {
                 Ok(entries) => {
                     if let Some((first, last)) = entries.first().zip(entries.last()) {
                         self.has_missed |= first.offset > self.next.1;
@@ -152,8 +174,11 @@ impl<'a> TopicReader<'a> {
                 // The topic was deleted, or released to another owner.
                 Err(_) if !is_view && !is_live(&self.ledger) => self.refresh().await?,
                 Err(error) => {
-                    self.region.inspect(self.ledger.name()).await?.ok_or_else(|| self.deleted())?;
-                    return Err(Error::other(error));
+                    return Err(match self.region.observe(self.ledger.name()).await {
+                        Err(cause) if cause.kind() == ErrorKind::NotFound => self.deleted(),
+                        Err(cause) => cause,
+                        Ok(_) => Error::other(error),
+                    });
                 }
             }
         }

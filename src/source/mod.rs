@@ -55,6 +55,8 @@ pub(crate) struct Replicated {
     /// A Pulsar source's ledgers. A scan may end before them.
     #[cfg(feature = "pulsar")]
     pub(crate) ledgers: georepl_replicator::pulsar::source::Ledgers,
+    /// See [`ReplicationRecord::is_unchecked`].
+    pub(crate) is_unchecked: bool,
     /// What a comparison of the retained entries cannot show.
     pub(crate) problems: Vec<String>,
     /// The topic was replicated without subscriptions, so a remote may have deleted it as inactive.

@@ -56,7 +56,7 @@ pub(crate) struct ReplicationRecord {
     pub(crate) options: super::RunOptions,
     pub(crate) paused_for: Option<Duration>,
     pub(crate) stop: Option<Stop>,
-    /// The address of the process that is connected to a Pulsar source's anchor.
+    /// The process that is connected to a Pulsar source's anchor, or the region's other daemon.
     pub(crate) owner: Option<String>,
     /// The anchor's note `shard`.
     pub(crate) shard: Option<String>,
@@ -66,6 +66,12 @@ pub(crate) struct ReplicationRecord {
     pub(crate) sync_problems: Vec<Error>,
     /// The entries that the remote or the source has lost, until an operator resolves that.
     pub(crate) loss: Option<String>,
+    /// Another topic has shown that the remote has lost data, and this one has had no handshake since.
+    pub(crate) is_unchecked: bool,
+    /// The cursor has not reached the end of its restore.
+    pub(crate) is_restoring: bool,
+    /// The remote of a region has lost entries, and no failback is blocked.
+    pub(crate) can_resend: bool,
     /// How many the remote has lost.
     pub(crate) lost_entries: u64,
     /// The entries of the backlog that the remote has already, after a seek back.
@@ -100,7 +106,8 @@ pub(crate) struct Stop {
     pub(crate) why: String,
 }
 
-/// Entries that a Pulsar source has deleted, or may have deleted, before they were replicated.
+/// Entries that a Pulsar source has deleted, or may have deleted, before they were replicated. In a
+/// region, messages that its restore lacked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Gap {
     /// With the command that accepts it.

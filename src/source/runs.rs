@@ -3,12 +3,14 @@
 //! They are properties of the cursor. Those hold numbers, so text is a part of the name.
 
 use georepl_cursor::Progress;
+use georepl_replicator::filter::Scope;
 use georepl_replicator::source::{LogSource, SourceError};
 
 const PREFIX: &str = "run.";
 const TOPIC: &str = "run.topic/";
 const SUBSCRIPTION: &str = "run.subscription/";
 const FORWARDS: &str = "run.forward";
+const WAS_RESTORE: &str = "run.restore";
 const POLICIES: &str = "run.policies";
 const PERMISSIONS: &str = "run.permissions";
 /// A seek removes it, like every property of a restore.
@@ -16,7 +18,7 @@ pub(crate) const RESTORES: &str = "restore.unfinished";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RunOptions {
-    /// The topic's name at the remote, if that is Pulsar or the name differs.
+    /// The topic's name at the remote. Earlier releases may not have stored it.
     pub(crate) topic: Option<String>,
     pub(crate) forwards: bool,
     pub(crate) policies: bool,
@@ -25,6 +27,8 @@ pub(crate) struct RunOptions {
     pub(crate) subscriptions: Vec<String>,
     /// A restore into Pulsar has not moved its subscriptions yet.
     pub(crate) restores: bool,
+    /// The last run to a region had `--restore`, and no seek has ended that restore.
+    pub(crate) was_restore: bool,
 }
 
 /// Whether the remote has confirmed an entry since the start or the last seek.
@@ -44,6 +48,8 @@ impl RunOptions {
             permissions: progress.others.contains_key(PERMISSIONS),
             subscriptions: after(SUBSCRIPTION).collect(),
             restores: progress.others.contains_key(RESTORES),
+            was_restore: progress.others.contains_key(WAS_RESTORE)
+                && Scope::of(progress, false).restore_before.is_some(),
         }
     }
 
@@ -67,8 +73,12 @@ impl RunOptions {
         progress.others.retain(|name, _| !name.starts_with(PREFIX));
         let topic = self.topic.iter().map(|name| format!("{TOPIC}{name}"));
         let globs = self.subscriptions.iter().map(|glob| format!("{SUBSCRIPTION}{glob}"));
-        let flags =
-            [(self.forwards, FORWARDS), (self.policies, POLICIES), (self.permissions, PERMISSIONS)];
+        let flags = [
+            (self.forwards, FORWARDS),
+            (self.was_restore, WAS_RESTORE),
+            (self.policies, POLICIES),
+            (self.permissions, PERMISSIONS),
+        ];
         let names =
             topic.chain(globs).chain(flags.into_iter().filter(|it| it.0).map(|it| it.1.to_owned()));
         progress.others.extend(names.map(|name| (name, 1)));
@@ -94,7 +104,7 @@ impl RunOptions {
             (self.policies, "--policies"),
             (self.permissions, "--permissions"),
             (self.forwards, "--forward"),
-            (self.restores, "--restore"),
+            (self.restores || self.was_restore, "--restore"),
         ];
         words.extend(flags.into_iter().filter(|it| it.0).map(|it| it.1.to_owned()));
         let quote = |word: &String| format!(" {}", shlex::try_quote(word).unwrap_or_default());

@@ -90,6 +90,38 @@ fn daemons_divide_the_topics_and_take_over_from_a_killed_one() {
     assert!(refused.error(409, "owned-elsewhere").contains(&format!("process {} ", second.id())));
     assert!(refused.body.contains(&format!(r#""owner":"http://{}""#, second.http().address)));
 
+    // Any process reads and pauses the topics of both daemons.
+    let verify = ["verify", "--from", &address, "--to", &format!("georepl://{}", east.listener())];
+    let paused = user.report(&["pause", "--region", &address, "--remote", "east"]);
+    assert_eq!(paused["changed"].as_array().unwrap().len(), TOPICS);
+    let why = first.http().send("GET /v1/why").json();
+    assert_eq!(
+        why.as_array().unwrap().iter().filter(|it| it["reason"] == "paused").count(),
+        TOPICS
+    );
+    user.answer(&["resume", "--region", &address, "--remote", "east"]);
+    until("the comparison", || user.run(&verify).status.success().then_some(()));
+    assert_eq!(first.read(shares[1].first().unwrap(), 20), lines(0, 20));
+    user.answer(&["status", "--region", &address]);
+    user.publish(&address, "unowned", &lines(0, 1));
+    let restore = user.run(&[
+        "replicate",
+        "--from",
+        &address,
+        "--to",
+        &user.directory("spare"),
+        "--all",
+        "--restore",
+    ]);
+    assert_eq!(
+        String::from_utf8_lossy(&restore.stderr)
+            .matches("run this there: georepl replicate")
+            .count(),
+        2,
+        "{restore:?}"
+    );
+    user.answer(&["topic", "delete", "--region", &address, "unowned", "--yes"]);
+
     // A peer finds each topic's owner among the hosts in its address.
     topics.iter().for_each(|topic| assert_eq!(east.read(topic, 20), lines(0, 20)));
     east.reload(
@@ -147,4 +179,39 @@ fn follower_gets_the_expired_topics_that_another_daemon_owned() {
     until("the trim", || other.read("free", 0).is_empty().then_some(()));
     assert!(other.stop("TERM").success());
     assert_eq!(east.read("held-first", 5), lines(0, 5));
+}
+
+#[test]
+fn lost_bookie_is_reported_until_its_ledgers_are_repaired() {
+    let rig = Rig::up(&["--bookies", "4", "--no-autorecovery"]);
+    let (user, cluster) = (User::new(), rig.uri().to_string());
+    let address = format!("{cluster}#real");
+    let daemon = Daemon::start(
+        BINARY,
+        &user.home.path().join("daemon"),
+        &format!("region = '{address}'\n{HTTP}"),
+    );
+    daemon.publish("quiet", &lines(0, 5));
+    let ledgers =
+        || user.report(&["stats-internal", "--region", &address, "quiet"])["ledgers"].clone();
+    let ledger = ledgers()[0]["ledgerId"].to_string();
+    let shown = user.answer(&["ledger", "show", "--metadata", &cluster, &ledger]);
+    let member = rig.bookies().iter().position(|bookie| shown.contains(bookie)).unwrap();
+    rig.run(&["stop-bookie", &(member + 1).to_string()]);
+
+    let shows = |count| {
+        daemon
+            .http()
+            .send("GET /metrics")
+            .body
+            .contains(&format!("georepl_bookies{{state=\"missing\"}} {count}"))
+    };
+    until("the gauge", || shows(1).then_some(()));
+    assert!(daemon.http().send("GET /v1/overview").body.contains("nothing will repair them"));
+    assert_eq!(user.run(&["status", "--region", &address]).status.code(), Some(1));
+
+    until("the rollover", || ledgers().get(1).map(drop));
+    user.answer(&["autorecovery", "run", "--once", "--metadata", &cluster]);
+    until("the repair", || shows(0).then_some(()));
+    user.answer(&["status", "--region", &address]);
 }

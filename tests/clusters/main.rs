@@ -264,7 +264,8 @@ fn topic_is_on_one_machine_at_a_time_and_its_processes_share_it() {
     server.says("serving the region");
     here.publish(&real, "shared", &lines(5, 10));
     let held = format!("is owned by process {} on ", server.0.id());
-    let refused = elsewhere.run(&["consume", "--region", &real, "shared"]);
+    assert_eq!(elsewhere.consumed(&real, "shared"), lines(0, 10));
+    let refused = elsewhere.run(&["topic", "terminate", "--region", &real, "shared", "--yes"]);
     assert_refused(&refused, 1, &held);
     let again = here.run(&["serve", "--region", &real]);
     assert_refused(&again, 1, "is already served");

@@ -1,6 +1,8 @@
 //! Restores, forwarding, and the schemas that travel with them.
 
+mod history;
 mod mesh;
+mod reports;
 
 use std::sync::Arc;
 use std::time::Duration;

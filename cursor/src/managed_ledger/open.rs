@@ -8,8 +8,8 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use georepl_storage::{
-    CreateError, EntryId, LedgerClient, LedgerEnd, LedgerReader, LedgerState, LedgerWriter,
-    MetadataError, MetadataStore, Version, recover,
+    CreateError, EntryId, LedgerClient, LedgerEnd, LedgerId, LedgerReader, LedgerState,
+    LedgerWriter, MetadataError, MetadataStore, Version, recover,
 };
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -23,7 +23,7 @@ use crate::chain::Chain;
 use crate::names::{persistence_path, topic_key};
 use crate::own_record::OwnRecord;
 use crate::owned_ledgers::OwnedLedgers;
-use crate::records::{ListedEnd, ListedLedger, TopicRecord};
+use crate::records::{CursorRecord, ListedEnd, ListedLedger, TopicRecord};
 use crate::store::Store;
 
 /// What a topic is opened for.
@@ -37,6 +37,8 @@ pub(crate) enum Purpose {
     Inspection,
     /// To read it while another process owns it.
     Tailing,
+    /// The same, up to the last entry that the owner has acknowledged.
+    CatchingUp,
 }
 
 /// A topic's stored metadata, from which a read-only view is opened.
@@ -77,6 +79,15 @@ impl StoredTopic {
         (self.cursors.iter().flat_map(BTreeMap::keys), self.record.properties.keys())
     }
 
+    /// The ledgers of the topic and of its cursors.
+    #[doc(hidden)]
+    pub fn ledgers(&self) -> impl Iterator<Item = LedgerId> {
+        let cursors = self.cursors.iter().flat_map(BTreeMap::values);
+        let of_cursors =
+            cursors.filter_map(|record| CursorRecord::decode(record).ok()?.cursor_ledger);
+        self.record.ledgers.iter().map(|listed| listed.ledger).chain(of_cursors)
+    }
+
     /// Its own retention, or else `default`.
     #[doc(hidden)]
     pub fn retention(&self, default: super::Retention) -> super::Retention {
@@ -106,6 +117,18 @@ impl StoredTopic {
     /// [`OpenError`].
     pub async fn tail(self, config: ManagedLedgerConfig) -> Result<ManagedLedger, OpenError> {
         Self { cursors: Some(BTreeMap::new()), ..self }.load(config, Purpose::Tailing).await
+    }
+
+    /// As [`tail`](Self::tail), with the cursors as of their LACs. It fences nothing.
+    #[doc(hidden)]
+    pub async fn observe(self, config: ManagedLedgerConfig) -> Result<ManagedLedger, OpenError> {
+        self.load(config, Purpose::Tailing).await
+    }
+
+    /// As [`observe`](Self::observe), with every acknowledged entry. It may wait for an explicit LAC.
+    #[doc(hidden)]
+    pub async fn catch_up(self, config: ManagedLedgerConfig) -> Result<ManagedLedger, OpenError> {
+        self.load(config, Purpose::CatchingUp).await
     }
 
     async fn or_empty(
@@ -138,9 +161,8 @@ impl StoredTopic {
             (Purpose::Deletion, _) => return Ok(ListedEnd::default()),
             (_, Some(end)) => return Ok(end),
             (Purpose::Use | Purpose::Inspection, None) => ledgers.recover(ledger).await?,
-            (Purpose::Tailing, None) => ledgers.open(ledger).await.map_err(|error| {
-                recover::Error::Metadata { ledger, reason: error.to_string().into() }
-            })?,
+            (Purpose::Tailing, None) => ledgers.observe(ledger).await?,
+            (Purpose::CatchingUp, None) => ledgers.catch_up(ledger).await?,
         };
         let end = known_end(&reader);
         let found = EntryId::following(end.last_entry).get();
@@ -183,7 +205,9 @@ impl StoredTopic {
             (Some(_), _) => Intake::Refused(Refusal::Terminated { topic: topic.clone() }),
             (None, Purpose::Use) => Intake::Open,
             (None, Purpose::Deletion) => refused("it is being deleted"),
-            (None, Purpose::Inspection | Purpose::Tailing) => refused("this handle is read-only"),
+            (None, Purpose::Inspection | Purpose::Tailing | Purpose::CatchingUp) => {
+                refused("this handle is read-only")
+            }
         };
         let cursors = self.cursors.as_ref().map(|stored| register::listed(stored, &chain));
         let opened_at = chain.end();
@@ -212,6 +236,7 @@ impl StoredTopic {
             end: AtomicU64::new(opened_at.get()),
             epoch: AtomicU64::new(0),
             view: self.cursors,
+            has_other_owner: matches!(purpose, Purpose::Tailing | Purpose::CatchingUp),
             lifecycle: Notify::new(),
             activity: Notify::new(),
             state: Mutex::new(state),
@@ -294,6 +319,11 @@ impl ManagedLedger {
     /// Whether this is a read-only view of a topic that this process has not opened.
     pub fn is_read_only(&self) -> bool {
         self.0.view.is_some()
+    }
+
+    /// Whether this is a view of a topic with a live owner, whose ledgers it must not fence.
+    pub(crate) fn has_other_owner(&self) -> bool {
+        self.0.has_other_owner
     }
 
     /// The cursor metadata that a view was opened with.

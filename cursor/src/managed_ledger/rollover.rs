@@ -95,6 +95,31 @@ impl ManagedLedger {
         }
     }
 
+    /// The ledger that takes the appends.
+    #[doc(hidden)]
+    pub fn open_ledger(&self) -> Option<LedgerId> {
+        self.0.state.lock().current.as_ref().map(|current| current.writer.id())
+    }
+
+    /// Rolls this ledger over, if it is still open and its successor can have a full ensemble. Waits for the attempt.
+    #[doc(hidden)]
+    pub async fn roll_over(&self, ledger: LedgerId) {
+        let rollover = {
+            let mut state = self.0.state.lock();
+            let (_, writable) = self.0.client.bookie_counts();
+            if !matches!(state.intake, Intake::Open) || writable < state.sizes.ensemble() {
+                return;
+            }
+            let Some(current) = &mut state.current else { return };
+            if current.writer.id() != ledger || current.progress != Progress::Writing {
+                return;
+            }
+            current.progress = Progress::RollingOver;
+            self.0.start_rollover()
+        };
+        let _ = rollover.await;
+    }
+
     /// Rolls over a fully acknowledged last ledger of any age, if the retention keeps nothing. Waits for the attempt.
     #[doc(hidden)]
     pub async fn roll_over_expired(&self) {

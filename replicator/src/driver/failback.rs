@@ -118,7 +118,9 @@ pub(super) async fn examine(
     }
     let (cause, position) = match handshake.decide(evidence(shared, events, &handshake).await?) {
         Decision::Resync(resync) => {
-            if let Some(theirs) = theirs.filter(|_| shared.log_id() != 0) {
+            // Only these skip entries that no watermark of theirs covers.
+            let skips = shared.log_id() != 0 || (own.is_some() && Record::of(&progress).forwards);
+            if let Some(theirs) = theirs.filter(|_| skips) {
                 shared.source.store(&|progress| Record::note_had(progress, theirs, local)).await?;
             }
             return Ok(Outcome::Resync(resync));

@@ -14,7 +14,7 @@ use crate::session::{Incarnation, Watermark};
 use crate::text_cause::TextCause;
 
 /// A log ID is also the first incarnation of its cursors. This leaves room for the earlier log's seeks.
-const LOG_STEP: u64 = 1 << 20;
+pub(super) const LOG_STEP: u64 = 1 << 20;
 
 const PREFIX: &str = "history/";
 const LOG: &str = "history/log";

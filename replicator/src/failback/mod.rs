@@ -28,6 +28,7 @@ mod marks;
 mod plan;
 mod record;
 mod selection;
+mod state;
 mod tally;
 #[cfg(test)]
 mod tests;
@@ -38,6 +39,7 @@ pub(crate) use plan::{AtMark, Decision, Evidence, Handshake, Recheck, Resync};
 pub use record::{Announcement, explain};
 pub(crate) use record::{Cause, Record};
 pub(crate) use selection::{Route, Selection};
+pub use state::{RestoreState, continues_removed, last_kept, remote_log};
 
 /// The failback fields of a handshake's request or response. Transports pass them on unchanged.
 pub type Properties = std::collections::BTreeMap<String, i64>;

@@ -124,11 +124,12 @@ impl Handshake<'_> {
     /// messages, so the watermark does not reveal their loss. Call it unless the handshake is due.
     pub(crate) fn recheck(&self) -> Option<Recheck> {
         let (noticed, incarnation) = (Record::of(self.progress).lost, self.progress.incarnation);
-        let (has, had) = (self.theirs?.marks.only(self.local), Record::had(self.progress));
+        let (has, had) = (&self.theirs?.marks, Record::had(self.progress));
         if has.includes(&had) {
             // An older backup of the remote can have more than the remote that it replaces.
             let is_untouched = self.watermark.is_none_or(|it| it.incarnation.0 < self.own_log());
-            let has_more = self.own_log() != 0 && is_untouched && has != had;
+            let has_more =
+                self.own_log() != 0 && is_untouched && has.only(self.local) != had.only(self.local);
             return (has_more || noticed.is_some()).then_some(Recheck::Returned { has_more });
         }
         let is_accepted = noticed.is_some_and(|at| at < incarnation);

@@ -211,10 +211,15 @@ impl Record {
         }
     }
 
-    /// Records what the remote has of the lost logs of `local`. Store it before a [`Resync`](super::Resync).
+    /// Records what the remote has, and the cursor will skip. Store it before a [`Resync`](super::Resync).
     pub(crate) fn note_had(progress: &mut Progress, theirs: &History, local: &str) {
         progress.others.retain(|name, _| !name.starts_with(HAD) && name != LOST);
-        progress.others.extend(theirs.marks.only(local).to_properties(HAD));
+        // A forwarder also skips the restored messages of other origins that the remote has.
+        let skipped = match progress.others.contains_key(FORWARDS) {
+            true => theirs.marks.clone(),
+            false => theirs.marks.only(local),
+        };
+        progress.others.extend(skipped.to_properties(HAD));
     }
 
     /// As [`note_had`](Self::note_had), after the remote has lost some.

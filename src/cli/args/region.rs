@@ -272,6 +272,20 @@ Examples:
   georepl resume --region data/west orders --remote east
   georepl resume --region data/west --remote east")]
     Resume(PauseArgs),
+    /// Send again what a remote has lost, in all topics.
+    ///
+    /// It seeks each topic to the first entry that the remote lacks. A daemon then sends the entries;
+    /// without one, run replicate before and after it.
+    #[command(after_help = "\
+Examples:
+  georepl resend --region data/west --remote east --dry-run
+  georepl resend --region data/west --remote east --yes")]
+    Resend {
+        #[command(flatten)]
+        of: PauseArgs,
+        #[command(flatten)]
+        confirm: Confirmation,
+    },
     /// Reset a replication cursor to a position or a time.
     #[command(after_help = "\
 Examples:
@@ -301,7 +315,7 @@ Examples:
         #[arg(value_name = "ENTRIES", value_parser = clap::value_parser!(u64).range(1..))]
         #[arg(required_unless_present = "gap")]
         entries: Option<u64>,
-        /// Accept a gap at a Pulsar source, and skip no entry that still exists
+        /// Accept the gap that why reports, and skip no entry that still exists
         #[arg(long, conflicts_with = "entries")]
         gap: bool,
         #[command(flatten)]

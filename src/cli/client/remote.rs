@@ -1,4 +1,4 @@
-//! The clients of `remote`, `pause` and `resume`.
+//! The clients of `remote`, `pause`, `resume` and `resend`.
 
 use std::io::{self, Write};
 
@@ -6,7 +6,7 @@ use georepl::admin::{RemoteChange, RemoteSummary, Remotes};
 
 use super::connection::print_response;
 use super::show;
-use crate::cli::args::{PauseArgs, RemoteCommand};
+use crate::cli::args::{Confirmation, PauseArgs, RemoteCommand};
 use crate::cli::exit::Health;
 use crate::cli::interrupt::Interrupt;
 use crate::control::Failure;
@@ -39,6 +39,33 @@ pub(super) async fn set_paused(
     print_response(&at.region, command, &output, interrupt, format).await
 }
 
+pub(super) async fn resend(
+    args: PauseArgs,
+    confirm: &Confirmation,
+    interrupt: Interrupt,
+) -> Result<Health, Failure> {
+    let PauseArgs { at, topics, matching, remote, output } = args;
+    let command =
+        Command::Resend { remote, topics, run: confirm.run(), consent: confirm.consent() };
+    print_response(&at.region, command.matching(matching.patterns), &output, interrupt, resent)
+        .await
+}
+
+fn resent(out: &mut dyn Write, report: &RemoteChange) -> io::Result<Health> {
+    let RemoteChange { remote, done, changed, unchanged, backlog, lost, .. } = report;
+    let will = if *done { "will" } else { "would" };
+    writeln!(
+        out,
+        "{backlog} entries of {} topics {will} be sent to {remote} again; {} topics have no known loss",
+        changed.len(),
+        unchanged.len()
+    )?;
+    if *lost > 0 {
+        writeln!(out, "{lost} entries cannot be sent, because the source has deleted them")?;
+    }
+    failures(out, report)
+}
+
 fn remotes(out: &mut dyn Write, report: &Remotes) -> io::Result<Health> {
     let mut table = show::table(&["remote", "topics", "replicating", "paused", "backlog", "stuck"]);
     for RemoteSummary { remote, topics, replicating, paused, backlog, stuck, .. } in &report.remotes
@@ -60,7 +87,7 @@ fn remotes(out: &mut dyn Write, report: &Remotes) -> io::Result<Health> {
         writeln!(out, "a stuck topic needs an operator; see georepl why")?;
     }
     if report.owned_elsewhere > 0 {
-        writeln!(out, "{} topics of other daemons are not counted", report.owned_elsewhere)?;
+        writeln!(out, "{} topics belong to other daemons", report.owned_elsewhere)?;
     }
     for (topic, cause) in &report.unopened {
         writeln!(out, "{topic} is not counted: {cause}")?;
@@ -92,6 +119,10 @@ fn changes(
     for (topics, what) in [(&report.changed, changed), (&report.unchanged, unchanged)] {
         topics.iter().try_for_each(|topic| writeln!(out, "{topic} to {remote}: {what}"))?;
     }
+    failures(out, report)
+}
+
+fn failures(out: &mut dyn Write, report: &RemoteChange) -> io::Result<Health> {
     for (topic, cause) in &report.failed {
         writeln!(out, "{topic} is not changed: {cause}")?;
     }

@@ -285,9 +285,15 @@ pub(super) fn status(out: &mut dyn Write, report: &Status) -> Shown {
         writeln!(out, "{rows}")?;
     }
     if !under_replicated_ledgers.is_empty() {
-        let ledgers: Vec<_> = under_replicated_ledgers.iter().map(ToString::to_string).collect();
-        let ledgers = ledgers.join(" ");
-        writeln!(out, "under-replicated ledgers: {ledgers}; see georepl ledger check {ledgers}")?;
+        const SHOWN: usize = 8;
+        let ledgers =
+            Vec::from_iter(under_replicated_ledgers.iter().take(SHOWN).map(u64::to_string))
+                .join(" ");
+        let more = if under_replicated_ledgers.len() > SHOWN { " and more" } else { "" };
+        writeln!(
+            out,
+            "under-replicated ledgers: {ledgers}{more}; see georepl ledger check {ledgers}"
+        )?;
     }
     let mut rows = table(&[
         "topic",

@@ -101,3 +101,26 @@ fn commented_token_is_revoked_and_its_scope_stays_closed() {
         }
     }
 }
+
+#[test]
+fn stalled_readers_use_up_only_the_budget_for_large_responses() {
+    let fixture = Fixture::new();
+    for size in [4 << 20, 1] {
+        // JSON takes six bytes for each zero, so no socket buffer holds the response.
+        let body = json!({ "payload_base64": "A".repeat(size * 4 / 3 + 1) });
+        fixture.admin.send_body(&format!("POST {ORDERS}/messages"), body).json();
+    }
+    let read = format!("GET {ORDERS}/messages");
+    let stalled = hold(
+        &fixture,
+        6,
+        &format!("{read} HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer token\r\n\r\n"),
+    );
+    georepl_tests::daemon::until("their responses", || (!any_waits(&stalled)).then_some(()));
+    assert!(fixture.admin.send(&read).error(503, "unavailable").contains("other readers"));
+    assert_eq!(fixture.admin.send(&format!("{read}?from=0:1")).json()["next"], "0:2");
+    drop(stalled);
+    georepl_tests::daemon::until("the memory", || {
+        (fixture.admin.send(&read).status == 200).then_some(())
+    });
+}

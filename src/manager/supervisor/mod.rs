@@ -8,7 +8,9 @@
 #[cfg(feature = "pulsar")]
 mod anchor_watch;
 mod attempt;
+mod evidence;
 mod options;
+mod predecessor;
 #[cfg(feature = "pulsar")]
 mod pulsar;
 mod recheck;
@@ -111,12 +113,12 @@ impl Supervisor {
             self.job.idle_timeout = self.job.options.idle_timeout;
 
             let is_idle = matches!(next, Next::Idle(..));
-            let watches_restores = is_idle || matches!(next, Next::Retry);
+            let watches_remote = is_idle || matches!(next, Next::Retry);
             tokio::select! {
                 biased;
                 () = self.job.replication.stop_requested() => return Finish::StoppedOrFailed,
                 () = self.job.replication.reload_requested() => {}
-                () = self.watch.restore_noticed(&self.job), if watches_restores => {}
+                () = self.watch.handshake_outdated(&self.job), if watches_remote => {}
                 () = self.wait(&next, failures) => rechecks = 0,
                 () = recheck::due(&self.job, rechecks), if is_idle => {
                     rechecks += 1;

@@ -2,14 +2,12 @@
 
 use georepl_cursor::ManagedCursor;
 use georepl_replicator::filter::Scope;
-use georepl_replicator::message::Frame;
 use georepl_replicator::source::LogSource;
 
 use crate::error::{Error, ErrorKind};
 use crate::manager::job::Job;
-use crate::source::RunOptions;
-
-const READ_BYTES: u64 = 1 << 20;
+use crate::source::region::restores::first_forwardable;
+use crate::source::{RunOptions, has_sent};
 
 /// Stores this run's options, and returns whether it must refuse the entries of other clusters.
 ///
@@ -19,14 +17,23 @@ pub(super) async fn compare_options(job: &Job, cursor: &dyn LogSource) -> Result
     let (topic, progress) = (replication.topic(), cursor.progress());
     let (mut stored, there) = (RunOptions::of(&progress), remote.topic_name(topic));
 
-    if stored.topic.as_ref().is_some_and(|earlier| *earlier != there) && !options.restore {
+    let keeps_watermark = remote.producer.keeps_watermark();
+    let may_have_sent = progress.last_published.is_some() || !keeps_watermark;
+    if stored.topic.as_ref().is_some_and(|earlier| *earlier != there)
+        && may_have_sent
+        && !options.restore
+    {
         replication.add_notice("an earlier run had another name for it at the remote; check --map");
     }
     let has_forgotten = stored.forwards && !options.forward;
     if has_forgotten && !options.until_drained {
         job.warn(&"the last run had --forward; this one skips the entries of other clusters");
     }
-    stored.topic = Some(there).filter(|it| it != topic || !remote.producer.keeps_watermark());
+    // Under a wrong name the handshake fails, and that run must leave no trace.
+    if !(keeps_watermark && has_sent(&progress)) {
+        stored.topic = Some(there);
+    }
+    stored.was_restore = options.restore && keeps_watermark;
     stored.forwards = options.forward || (has_forgotten && options.until_drained);
     if job.source.region().is_none() && !(remote.subscriptions.is_empty() && options.until_drained)
     {
@@ -48,22 +55,9 @@ pub(super) async fn compare_options(job: &Job, cursor: &dyn LogSource) -> Result
 
 /// Fails if the backlog has an entry that the remote gets only by forwarding.
 pub(super) async fn refuse_forwardable(job: &Job, cursor: &ManagedCursor) -> Result<(), Error> {
-    let (topic, progress) = (cursor.ledger(), cursor.progress());
-    let (mut at, end) = (cursor.mark_delete_offset(), topic.end());
-    while at < end {
-        for entry in topic.read(at, end, READ_BYTES).await.map_err(Error::other)? {
-            at = entry.offset.plus(1);
-            let Ok(frame) = Frame::parse(entry.payload) else { continue };
-            let Ok(facts) = frame.facts() else { continue };
-            let (local, remote) = (job.source.name(), job.remote.name());
-            let is_sent = |forward| {
-                let scope = Scope::of(&progress, forward);
-                scope.relay(&facts, entry.position, local, remote).is_some()
-            };
-            if is_sent(true) && !is_sent(false) {
-                return Err(Error::refusal(Scope::NEEDS_FORWARD));
-            }
-        }
+    let backlog = cursor.mark_delete_offset()..cursor.ledger().end();
+    match first_forwardable(cursor, job.source.name(), job.remote.name(), backlog).await? {
+        Some(_) => Err(Error::refusal(Scope::NEEDS_FORWARD)),
+        None => Ok(()),
     }
-    Ok(())
 }

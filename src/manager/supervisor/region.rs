@@ -1,17 +1,20 @@
 //! One attempt to replicate a topic of a region.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
 use georepl_cursor::{ManagedCursor, ManagedLedger, Offset, StartAt};
 use georepl_replicator::metrics::ReplicationState;
-use georepl_replicator::{EmbeddedTopic, Reason, Replicator, StopReason, failback};
+use georepl_replicator::{EmbeddedTopic, Reason, Replicator, failback};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedMutexGuard, watch};
 use tokio::time::{sleep, timeout};
 
 use super::attempt::{Next, Outcome, STOPPED, drain, in_turn, missing, run_replicator};
+use super::evidence::{Evidence, Known};
 use super::options::{compare_options, refuse_forwardable};
+use super::predecessor::{continue_removed, is_recreated, predecessor_found};
 use super::recheck;
 use crate::error::{Error, ErrorKind};
 use crate::manager::assess::{self, describe_mapping, describe_pause};
@@ -23,6 +26,7 @@ use crate::manager::transfer::{self, RegionTransfer};
 use crate::manager::{Cause, Retries, Start, monitor, restore, stall};
 use crate::region::Region;
 use crate::source::RunOptions;
+use crate::source::region::restores::Restores;
 use crate::source::region::{lookup, loss, pause, search, stops};
 
 /// What a supervisor knows of its topic between two attempts.
@@ -30,20 +34,31 @@ use crate::source::region::{lookup, loss, pause, search, stops};
 pub(super) struct TopicWatch {
     /// Subscribed before each replicator starts. See [`EmbeddedTopic::watch_restores`].
     restores: Mutex<Option<watch::Receiver<(u64, bool, u64)>>>,
+    /// The remote's losses before the last replicator started.
+    losses: AtomicU64,
     /// Where the topic ended at the first attempt.
     first_end: OnceLock<Offset>,
 }
 
 impl TopicWatch {
-    /// Waits until a restore on either side makes the last handshake out of date. Cancel-safe.
-    pub(super) async fn restore_noticed(&self, job: &Job) {
+    /// Waits for a restore on either side, or for a loss that another topic has found. Cancel-safe.
+    pub(super) async fn handshake_outdated(&self, job: &Job) {
         let restores = self.restores.lock().clone().filter(|_| !job.options.until_drained);
-        if let Some(mut restores) = restores
-            && restores.changed().await.is_ok()
-        {
-            return;
+        let (Some(mut restores), Some(region)) = (restores, job.source.region()) else {
+            return std::future::pending().await;
+        };
+        loop {
+            let known = self.losses.load(Ordering::Relaxed);
+            tokio::select! {
+                biased;
+                Ok(()) = restores.changed() => return,
+                () = region.next_loss(job.remote.name(), known) => {}
+            }
+            // Otherwise this topic has found it.
+            if self.losses.load(Ordering::Relaxed) == known {
+                return;
+            }
         }
-        std::future::pending().await
     }
 }
 
@@ -66,7 +81,7 @@ pub(super) struct RegionAttempt<'a> {
 }
 
 enum Started<'a> {
-    Running(Running<'a>),
+    Running(Running<'a>, Evidence<'a>),
     Paused(ManagedLedger),
 }
 
@@ -94,7 +109,9 @@ impl<'a> RegionAttempt<'a> {
             }
         };
         let error = match started {
-            Ok(Started::Running(running)) => return self.replicate(running).await,
+            Ok(Started::Running(running, evidence)) => {
+                return self.replicate(running, evidence).await;
+            }
             Ok(Started::Paused(topic)) => return Next::Paused(topic),
             Err(error) if error.kind() == ErrorKind::NotFound => return missing(self.job, error),
             Err(error) => error,
@@ -139,26 +156,56 @@ impl<'a> RegionAttempt<'a> {
         }
 
         let cursor = self.open_cursor(topic).await?;
+        let left_out = self.left_out(&embedded, &cursor, first_end).await?;
         let begins_restore = options.restore
-            && (restore::must_begin(&cursor) || transfer.has_lost_restore().await?);
+            && (restore::must_begin(&cursor)
+                || left_out.is_some()
+                || transfer.has_lost_restore().await?);
         transfer.prepare(&cursor).await?;
-        self.check_options(&cursor).await?;
         let mut producer = remote.producer.clone();
         let mut probe = None;
         if begins_restore && producer.keeps_watermark() && self.previous != Previous::RemoteIsEmpty
         {
-            producer = probe.insert(Probe::new(producer)).clone();
+            producer = probe.insert(Probe::new(producer, left_out)).clone();
         } else if begins_restore {
             self.begin_restore(&embedded, &cursor).await?;
         } else if !options.restore && embedded.log_id() == 0 {
             restore::resume_after(&cursor, remote.name()).await?;
         }
 
+        // A refused restore changes nothing.
+        if probe.is_none() {
+            self.check_options(&cursor).await?;
+        }
+        let evidence = Evidence {
+            job: self.job,
+            region: self.region,
+            topic: embedded.clone(),
+            cursor: cursor.clone(),
+            losses: &self.watch.losses,
+            known: Known::of(&cursor.progress()),
+        };
         let instance = self.region.instance().await.map_err(Error::other)?;
         let knew_loss = cursor.progress().loss.is_some();
         let replicator =
             run_replicator(self.job, cursor.clone(), Some((embedded, instance)), producer).await?;
-        Ok(Started::Running(Running { cursor, replicator, transfer, probe, knew_loss }))
+        Ok(Started::Running(Running { cursor, replicator, transfer, probe, knew_loss }, evidence))
+    }
+
+    /// What this restore would leave out if it only completed an earlier one.
+    async fn left_out(
+        &self,
+        topic: &EmbeddedTopic,
+        cursor: &ManagedCursor,
+        end: Offset,
+    ) -> Result<Option<String>, Error> {
+        let Job { remote, options, .. } = self.job;
+        if !options.restore {
+            return Ok(None);
+        }
+        let state = &topic.restore_state();
+        let restores = Restores { state, cursor, local: self.region.name(), remote: remote.name() };
+        Box::pin(restores.left_out(end, options.forward)).await
     }
 
     async fn open_topic(&self) -> Result<EmbeddedTopic, Error> {
@@ -166,6 +213,8 @@ impl<'a> RegionAttempt<'a> {
         // A topic that does not open must not end every retry delay at once.
         *self.watch.restores.lock() = None;
         let topic = lookup::open_topic(self.region, replication.topic()).await?;
+        let losses = self.region.losses_of(remote.name()).await.map_err(Error::other)?;
+        self.watch.losses.store(losses, Ordering::Relaxed);
         *self.watch.restores.lock() = Some(topic.watch_restores());
         replication.metrics().watch_cursor(topic.ledger(), &lookup::cursor_name(remote.name()));
         if let Some(name) = &remote.provisional_name {
@@ -214,7 +263,12 @@ impl<'a> RegionAttempt<'a> {
         if !self.job.options.restore
             && let Some(earlier) = RunOptions::other_topic(&cursor.progress(), &remote_topic)
         {
-            return Err(Error::refusal(describe_mapping(&earlier, &remote_topic)));
+            let refusal = describe_mapping(&earlier, &remote_topic);
+            // The region's other daemons report only what is stored.
+            if self.region.is_shared() && !self.job.options.until_drained {
+                stops::record_retry(cursor.ledger(), self.job.remote.name(), &refusal).await;
+            }
+            return Err(Error::refusal(refusal));
         }
         if compare_options(self.job, cursor).await? {
             Box::pin(refuse_forwardable(self.job, cursor)).await?;
@@ -243,8 +297,14 @@ impl<'a> RegionAttempt<'a> {
     }
 
     /// Runs one replicator, closes its cursor, and records why it stopped.
-    async fn replicate(&self, running: Running<'_>) -> Next {
-        let mut outcome = self.outcome(&running).await;
+    async fn replicate(&self, running: Running<'_>, mut evidence: Evidence<'_>) -> Next {
+        let log = evidence.topic.log_id();
+        let mut outcome = tokio::select! {
+            biased;
+            never = evidence.follow(&running.replicator) => match never {},
+            outcome = self.outcome(&running, log) => outcome,
+        };
+        let _ = timeout(STOP_TIMEOUT, evidence.pass_on(&running.replicator)).await;
         let Running { ref cursor, replicator, probe, knew_loss, .. } = running;
         let (topic, remote) = (cursor.ledger(), self.job.remote.name());
         if !self.job.options.restore && is_recreated(cursor, &replicator).await {
@@ -257,6 +317,9 @@ impl<'a> RegionAttempt<'a> {
         // After the shutdown, the reason is only "stopped".
         let mut why = replicator.diagnose();
         replicator.shutdown(self.job.replication.stop_timeout()).await;
+        if !self.job.options.restore && continue_removed(cursor, log, &why.why.reason).await {
+            outcome = Outcome::Outdated;
+        }
         let closed = cursor.close().await;
         why.why.backlog = cursor.backlog();
         let acknowledged = cursor.mark_delete_offset();
@@ -325,9 +388,9 @@ impl<'a> RegionAttempt<'a> {
             }
         };
         match (&outcome, &phase) {
-            // The replicator has succeeded, and the rest of a restore has failed.
+            // The replicator has succeeded, and the rest of a restore has failed or was refused.
             (Outcome::Blocked(_), Phase::Failed(cause))
-                if why.state() == ReplicationState::Replicating =>
+                if why.state() == ReplicationState::Replicating || probe.is_some() =>
             {
                 let option = if self.job.options.restore { "; the run had --restore" } else { "" };
                 stops::record(topic, remote, Some(&format!("{cause}{option}"))).await;
@@ -341,7 +404,7 @@ impl<'a> RegionAttempt<'a> {
         next
     }
 
-    async fn outcome(&self, running: &Running<'_>) -> Outcome {
+    async fn outcome(&self, running: &Running<'_>, log: u64) -> Outcome {
         let Job { remote, options, replication, .. } = self.job;
         let Running { cursor, replicator, transfer, probe, .. } = running;
         let record = |reason: Option<Reason>| async move {
@@ -375,7 +438,7 @@ impl<'a> RegionAttempt<'a> {
             why = monitor => Outcome::of(&why),
             () = recheck::loss_outdated(self.job, replicator) => Outcome::Outdated,
             never = recheck::while_quiet(self.job, replicator) => match never {},
-            () = recreation(cursor, replicator), if !options.restore => Outcome::Outdated,
+            () = predecessor_found(cursor, replicator, log), if !options.restore => Outcome::Outdated,
             turn = self.park(replicator) => Outcome::Parked { _turn: turn },
         }
     }
@@ -394,7 +457,7 @@ impl<'a> RegionAttempt<'a> {
         loop {
             tokio::select! {
                 () = self.job.replication.reload_requested() => return self.job.replication.turn().await,
-                () = self.watch.restore_noticed(self.job) => return self.job.replication.turn().await,
+                () = self.watch.handshake_outdated(self.job) => return self.job.replication.turn().await,
                 () = replicator.idle() => {}
                 () = terminated(), if !self.job.options.idle_timeout.is_zero() => {}
             }
@@ -403,29 +466,5 @@ impl<'a> RegionAttempt<'a> {
                 return turn;
             }
         }
-    }
-}
-
-/// Whether the remote objects only because of a seek or a quarantine in a deleted topic of the same
-/// name. A new incarnation then repeats and skips nothing.
-async fn is_recreated(cursor: &ManagedCursor, replicator: &Replicator) -> bool {
-    let watermark = match replicator.why().reason {
-        Reason::CursorBehind { watermark, .. } => watermark,
-        Reason::Stopped(StopReason::LaterIncarnation { watermark, .. }) => {
-            watermark.map(|it| it.position)
-        }
-        _ => None,
-    };
-    let (topic, progress) = (cursor.ledger(), cursor.progress());
-    watermark.is_some_and(|it| topic.is_trimmed(it))
-        && progress.last_published.is_none()
-        && progress.noted() == 0
-        && topic.trimmed_entries().await == 0
-}
-
-/// Returns only if the first handshake shows that the topic [`is_recreated`].
-async fn recreation(cursor: &ManagedCursor, replicator: &Replicator) {
-    if stall::handshake(replicator).await.is_ok() || !is_recreated(cursor, replicator).await {
-        std::future::pending().await
     }
 }

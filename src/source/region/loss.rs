@@ -1,10 +1,11 @@
 //! Describes entries that a remote has lost, and those of them that the source has since deleted.
 
-use georepl_cursor::{ManagedCursor, Position, Progress};
-use georepl_replicator::failback;
+use georepl_cursor::{ManagedCursor, Position, Progress, StartAt};
+use georepl_replicator::failback::{self, RestoreState};
 
 use super::stops;
-use crate::source::remote_loss;
+use crate::error::Error;
+use crate::source::{RunOptions, remote_loss};
 
 /// The loss on either side that the last handshake revealed, unless an operator has resolved it.
 pub(crate) async fn unresolved(cursor: &ManagedCursor, remote: &str) -> Option<String> {
@@ -65,6 +66,30 @@ fn all_deleted(left: Option<Position>, last: Position, trimmed: u64) -> (String,
          cannot resend"
     );
     (text, entries)
+}
+
+/// The first entry that the remote has lost and the topic still has. `None` without a loss.
+pub(super) fn resend_from(
+    cursor: &ManagedCursor,
+    state: &RestoreState,
+    remote: &str,
+) -> Result<Option<StartAt>, Error> {
+    let progress = cursor.progress();
+    let kept = failback::last_kept(&progress).map_err(Error::other)?;
+    let Some(loss) = progress.loss else { return Ok(None) };
+    // Only a restore lets it replicate to this region again, and it would refuse that afterwards.
+    if loss.left.is_none()
+        && (state.has_received_from(remote) || RunOptions::of(&progress).was_restore)
+    {
+        return Err(Error::other(format!(
+            "{remote} needs more than this region's own messages; refill it with georepl replicate \
+             --restore, or send only those with georepl seek --to earliest"
+        )));
+    }
+    Ok(Some(match kept.filter(|kept| !cursor.ledger().is_trimmed(*kept)) {
+        Some(kept) => StartAt::Position(Position::new(kept.ledger, kept.entry.next())),
+        None => StartAt::Earliest,
+    }))
 }
 
 #[cfg(test)]

@@ -1,9 +1,11 @@
 //! A region as a source.
 
+pub(crate) mod checks;
 pub(crate) mod lookup;
 pub(crate) mod loss;
 mod moves;
 pub(crate) mod pause;
+pub(crate) mod restores;
 pub(crate) mod search;
 pub(crate) mod stops;
 
@@ -13,9 +15,11 @@ use std::time::SystemTime;
 
 use async_trait::async_trait;
 use georepl_cursor::{ManagedCursor, ManagedLedger, Position, StartAt, StoredTopic};
+use georepl_replicator::failback;
 use georepl_replicator::verify::{Scan, Stored, scan_topic};
 use georepl_replicator::{EmbeddedTopic, KEEPER, Replicator, SchemaSource};
 
+use self::restores::Restores;
 use super::{
     Arrival, CursorMove, CursorRecord, Depth, Link, Mode, Move, Replicated, ReplicationRecord,
     TopicRecord, TopicSource, never_replicated,
@@ -28,6 +32,29 @@ use crate::region::Region;
 pub(crate) const LATE_START: &str = "late-start";
 
 pub(crate) struct RegionSource(pub(crate) Arc<Region>);
+
+impl RegionSource {
+    /// `None` if the replication has no gap.
+    async fn accept_gap(
+        &self,
+        (topic, remote): Link<'_>,
+        mode: Mode,
+    ) -> Result<Option<CursorMove>, Error> {
+        let view = lookup::topic_for(&self.0, topic, Mode::DryRun).await?;
+        let record = replication(&self.0, &view, remote).await;
+        if record.gap.is_none() {
+            return Ok(None);
+        }
+        let cost = format!("only {remote} has some messages of {}", self.name());
+        mode.guard(cost.clone())?;
+        if mode.applies() {
+            let ledger = lookup::topic_for(&self.0, topic, mode).await?;
+            restores::accept_gap(&*lookup::cursor_for(&ledger, remote, mode).await?).await?;
+        }
+        let backlog = record.cursor.backlog.unwrap_or(0);
+        Ok(Some(CursorMove { unrecoverable: Some(cost), backlog, ..CursorMove::default() }))
+    }
+}
 
 #[async_trait]
 impl TopicSource for RegionSource {
@@ -58,36 +85,7 @@ impl TopicSource for RegionSource {
 
     async fn inspect(&self, topic: &str, depth: Depth) -> Result<TopicRecord, Error> {
         let ledger = lookup::topic_for(&self.0, topic, Mode::DryRun).await?;
-        let (cursors, properties) = (ledger.cursors(), ledger.properties().await);
-        let mut record = TopicRecord::default();
-        for remote in remotes(cursors.iter(), properties.keys()) {
-            let (paused_for, stop) =
-                (pause::paused_for(&properties, remote), stops::last(&properties, remote));
-            let stored =
-                ReplicationRecord { paused_for, stop, ..replication(&ledger, remote).await };
-            record.replications.insert(remote.to_owned(), stored);
-        }
-        if depth == Depth::Everything {
-            for name in cursors.into_iter().filter(|name| lookup::remote_of(name).is_none()) {
-                record.cursors.push(cursor(&ledger, name).await.0);
-            }
-            let stats = ledger.internal_stats();
-            (record.state, record.entries, record.bytes) =
-                (stats.state, stats.number_of_entries, stats.total_size);
-            let refusal =
-                ledger.refusal().filter(|_| !ledger.is_read_only() || ledger.is_terminated());
-            record.refusal = refusal.map(|refusal| refusal.to_string());
-            record.warning = ledger.metadata_warning().await.map(|it| it.to_string());
-            let senders = match self.0.open_handle(topic).await {
-                Some(open) => Ok(open.arrivals()),
-                None => EmbeddedTopic::stored_arrivals(&ledger).await,
-            };
-            match senders {
-                Ok(senders) => record.arrivals = arrivals(senders),
-                Err(error) => record.warning = Some(error.to_string()),
-            }
-        }
-        Ok(TopicRecord { ledger: Some(ledger), ..record })
+        describe(&self.0, ledger, depth).await
     }
 
     async fn partitions_of(&self, topic: String) -> Vec<String> {
@@ -126,6 +124,11 @@ impl TopicSource for RegionSource {
         mode: Mode,
         replicator: Option<&Replicator>,
     ) -> Result<CursorMove, Error> {
+        if matches!(how, Move::Skip(0))
+            && let Some(report) = self.accept_gap((topic, remote), mode).await?
+        {
+            return Ok(report);
+        }
         // Opening a topic may trim it, and a refused move must change nothing.
         if mode == Mode::Guarded && self.0.open_handle(topic).await.is_none() {
             let view = lookup::topic_for(&self.0, topic, Mode::DryRun).await?;
@@ -169,29 +172,81 @@ impl TopicSource for RegionSource {
         // The cursor goes last, so that a repeated call still finds the topic.
         pause::record(&ledger, remote, false).await?;
         stops::record(&ledger, remote, None).await;
+        checks::record(&ledger, remote, 0).await?;
         ManagedCursor::remove(&ledger, &lookup::cursor_name(remote)).await.map_err(Error::other)
     }
 
     async fn replicated(&self, (topic, remote): Link<'_>) -> Result<Replicated, Error> {
-        let ledger = lookup::topic_for(&self.0, topic, Mode::DryRun).await?;
+        let ledger = self.0.observe(topic).await?;
         let log_id = EmbeddedTopic::stored_log_id(&ledger).await.map_err(Error::other)?;
+        let state = &restores::state(&self.0, &ledger).await?;
+        let mut problems = Vec::from_iter(restores::describe_unfinished(state));
         if !lookup::has_cursor(&ledger, remote) {
-            return Ok(Replicated { log_id, ..Replicated::default() });
+            return Ok(Replicated { log_id, problems, ..Replicated::default() });
         }
-        let cursor = lookup::cursor_for(&ledger, remote, Mode::DryRun).await?;
+        let cursor = &*lookup::cursor_for(&ledger, remote, Mode::DryRun).await?;
+        let progress = cursor.progress();
+        let restores = Restores { state, cursor, local: self.name(), remote };
+        problems.extend(restores.gap().map(|gap| gap.text));
+        problems.extend(loss::unrecoverable(cursor).await.map(|(text, _)| text));
+        if super::RunOptions::of(&progress).was_restore {
+            problems.extend(restores.left_out(ledger.end(), false).await?);
+        }
         Ok(Replicated {
             log_id,
-            progress: cursor.progress(),
+            progress,
             mark_delete: cursor.mark_delete_position(),
+            is_unchecked: checks::is_due(&self.0, cursor, remote).await?,
+            problems,
             ..Replicated::default()
         })
     }
 
     async fn originals(&self, topic: &str) -> Result<(Scan<Stored>, Option<Position>), Error> {
-        let ledger = lookup::topic_for(&self.0, topic, Mode::DryRun).await?;
+        let ledger = self.0.readable_topic(topic).await?;
         let last = ledger.last_confirmed();
         Ok((scan_topic(ledger), last))
     }
+}
+
+pub(crate) async fn describe(
+    region: &Region,
+    ledger: ManagedLedger,
+    depth: Depth,
+) -> Result<TopicRecord, Error> {
+    let (cursors, properties) = (ledger.cursors(), ledger.properties().await);
+    let mut record = TopicRecord::default();
+    for remote in remotes(cursors.iter(), properties.keys()) {
+        let (paused_for, stop) =
+            (pause::paused_for(&properties, remote), stops::last(&properties, remote));
+        let stored =
+            ReplicationRecord { paused_for, stop, ..replication(region, &ledger, remote).await };
+        record.replications.insert(remote.to_owned(), stored);
+    }
+    if depth == Depth::Everything {
+        for name in cursors.into_iter().filter(|name| lookup::remote_of(name).is_none()) {
+            record.cursors.push(cursor(&ledger, name).await.0);
+        }
+        let stats = ledger.internal_stats();
+        (record.state, record.entries, record.bytes) =
+            (stats.state, stats.number_of_entries, stats.total_size);
+        let refusal = ledger.refusal().filter(|_| !ledger.is_read_only() || ledger.is_terminated());
+        record.refusal = refusal.map(|refusal| refusal.to_string());
+        record.warning = ledger.metadata_warning().await.map(|it| it.to_string());
+        let senders = match region.open_handle(ledger.name()).await {
+            Some(open) => Ok(open.arrivals()),
+            None => EmbeddedTopic::stored_arrivals(&ledger).await,
+        };
+        match senders {
+            Ok(senders) => record.arrivals = arrivals(senders),
+            Err(error) => record.warning = Some(error.to_string()),
+        }
+        if record.warning.is_none() {
+            record.warning =
+                restores::describe_unfinished(&restores::state(region, &ledger).await?);
+        }
+    }
+    Ok(TopicRecord { ledger: Some(ledger), ..record })
 }
 
 /// A remote that was never reached has a stop record but no cursor.
@@ -204,28 +259,70 @@ fn remotes<'a>(
 }
 
 /// What the remote's cursor has stored.
-pub(crate) async fn replication(ledger: &ManagedLedger, remote: &str) -> ReplicationRecord {
+pub(crate) async fn replication(
+    region: &Region,
+    ledger: &ManagedLedger,
+    remote: &str,
+) -> ReplicationRecord {
     let (name, none) = (lookup::cursor_name(remote), ReplicationRecord::default());
     if !lookup::has_cursor(ledger, remote) {
         let backlog = Some(ledger.end().since(ledger.start()));
         let cursor = CursorRecord { name, backlog, ..CursorRecord::default() };
         return ReplicationRecord { cursor, lacks_position: true, ..none };
     }
-    match cursor(ledger, name).await {
-        (cursor, Some(open)) => ReplicationRecord {
-            cursor,
-            reached: Some(open.mark_delete_offset()),
-            loss: loss::unresolved(&open, remote).await,
-            lost_entries: moves::lost_before(&open, open.mark_delete_offset())
-                + loss::unrecoverable(&open).await.map_or(0, |(_, entries)| entries),
-            resent: moves::resent(&open),
-            notes: loss::notes(&open).await,
-            options: super::RunOptions::of(&open.progress()),
-            quarantine: open.progress().kept,
-            ..none
-        },
-        (cursor, None) => ReplicationRecord { cursor, ..none },
+    let (cursor, open) = cursor(ledger, name).await;
+    let Some(open) = open else { return ReplicationRecord { cursor, ..none } };
+    match Box::pin(stored_with(region, &open, remote)).await {
+        Ok(record) => ReplicationRecord { cursor, ..record },
+        Err(error) => {
+            ReplicationRecord { cursor: CursorRecord { error: Some(error), ..cursor }, ..none }
+        }
     }
+}
+
+async fn stored_with(
+    region: &Region,
+    cursor: &ManagedCursor,
+    remote: &str,
+) -> Result<ReplicationRecord, Error> {
+    let state = &restores::state(region, cursor.ledger()).await?;
+    Ok(ReplicationRecord {
+        reached: Some(cursor.mark_delete_offset()),
+        loss: loss::unresolved(cursor, remote).await,
+        lost_entries: moves::lost_before(cursor, cursor.mark_delete_offset())
+            + loss::unrecoverable(cursor).await.map_or(0, |(_, entries)| entries),
+        resent: moves::resent(cursor),
+        notes: loss::notes(cursor).await,
+        gap: Restores { state, cursor, local: region.name(), remote }.gap(),
+        can_resend: cursor.progress().loss.is_some()
+            && failback::last_kept(&cursor.progress()).is_ok(),
+        is_restoring: restores::is_in_progress(cursor),
+        is_unchecked: checks::is_due(region, cursor, remote).await?,
+        options: super::RunOptions::of(&cursor.progress()),
+        quarantine: cursor.progress().kept,
+        ..ReplicationRecord::default()
+    })
+}
+
+/// Where a seek resends what the remote has lost, and what that does. `None` if it has lost nothing.
+pub(crate) async fn plan_resend(
+    region: &Region,
+    (topic, remote): Link<'_>,
+) -> Result<Option<(StartAt, CursorMove)>, Error> {
+    let ledger = region.observe(topic).await?;
+    if !lookup::has_cursor(&ledger, remote) {
+        return Ok(None);
+    }
+    let cursor = lookup::cursor_for(&ledger, remote, Mode::DryRun).await?;
+    if checks::is_due(region, &cursor, remote).await? {
+        let remedy = "run georepl replicate, or wait for the daemon, and then run this again";
+        return Err(Error::other(format!(
+            "it was not compared with {remote} since the loss; {remedy}"
+        )));
+    }
+    let state = restores::state(region, &ledger).await?;
+    let Some(to) = loss::resend_from(&cursor, &state, remote)? else { return Ok(None) };
+    Ok(Some((to, moves::run(&ledger, remote, (Move::Seek(to), Mode::DryRun), None).await?)))
 }
 
 async fn cursor(

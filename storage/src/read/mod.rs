@@ -157,6 +157,29 @@ impl LedgerReader {
         Ok(self.lac.get())
     }
 
+    /// Waits until the LAC covers each entry that the writer has acknowledged before this reader was
+    /// opened. Returns false if a bookie has the next entry, and the writer does not confirm it.
+    ///
+    /// # Errors
+    /// [`LacError`].
+    #[doc(hidden)]
+    pub async fn catch_up(&self) -> Result<bool, LacError> {
+        const ATTEMPTS: u32 = 3;
+        let is_closed = || matches!(self.metadata().state(), LedgerState::Closed(_));
+        let next = EntryId::following(self.lac.get());
+        if is_closed() || self.fetch_stored(next, next).await?.into_entries().0.is_empty() {
+            return Ok(true);
+        }
+        let interval = self.core.config.explicit_lac_interval.unwrap_or_default();
+        for _ in 0..ATTEMPTS {
+            tokio::time::sleep(interval + interval / 4).await;
+            if self.read_last_add_confirmed().await? >= Some(next) || is_closed() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Waits until the LAC is above `beyond`, or the ledger is closed.
     ///
     /// It long-polls the bookies of the last ensemble. They get the writer's LAC with its next
@@ -303,6 +326,12 @@ impl LedgerReader {
         if Some(last) > last_add_confirmed {
             return Err(ReadError::BeyondLac { ledger, last, last_add_confirmed });
         }
+        Ok(self.fetch_stored(first, last).await?)
+    }
+
+    /// It does not check that the entries are confirmed.
+    async fn fetch_stored(&self, first: EntryId, last: EntryId) -> Result<Range, RecordError> {
+        let ledger = self.ledger;
         let patience = Patience {
             speculative_delay: self.core.config.speculative_read_delay,
             request_timeout: self.core.config.request_timeout,

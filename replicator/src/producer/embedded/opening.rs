@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use georepl_cursor::{
     Entry, Lost, ManagedCursor, ManagedLedger, Offset, OpenCursorError, Position, ReadError,
     Refusal,
@@ -11,7 +12,7 @@ use parking_lot::Mutex;
 
 use super::keeping::{Checkpoint, InvalidSource, KEEPER, Keeper};
 use super::{EmbeddedTopic, EmbeddedTopicConfig, Inner, State, open_error};
-use crate::failback::Arrival;
+use crate::failback::{Arrival, RestoreState};
 use crate::message::{Facts, Frame, Origin};
 use crate::session::{Incarnation, Watermark};
 
@@ -113,13 +114,36 @@ impl EmbeddedTopic {
     /// [`OpenTopicError`].
     #[doc(hidden)]
     pub async fn stored_arrivals(ledger: &ManagedLedger) -> Result<Arrivals, OpenTopicError> {
+        Ok(stored_state(ledger).await?.arrivals())
+    }
+
+    /// What the topic knows of its restores.
+    #[doc(hidden)]
+    pub fn restore_state(&self) -> RestoreState {
+        RestoreState(self.history())
+    }
+
+    /// The [`restore_state`](Self::restore_state) of a read-only view.
+    ///
+    /// # Errors
+    /// [`OpenTopicError`].
+    #[doc(hidden)]
+    pub async fn stored_restore_state(
+        ledger: &ManagedLedger,
+    ) -> Result<RestoreState, OpenTopicError> {
+        Ok(RestoreState(stored_state(ledger).await?.history))
+    }
+}
+
+fn stored_state(ledger: &ManagedLedger) -> BoxFuture<'_, Result<State, OpenTopicError>> {
+    Box::pin(async move {
         if !ledger.cursors().iter().any(|name| name == KEEPER) {
-            return Ok(Vec::new());
+            return Ok(State::default());
         }
         let cursor = ManagedCursor::inspect(ledger, KEEPER).await?;
         let (from, known) = (cursor.mark_delete_offset(), Checkpoint::of(&cursor)?);
-        Ok(replay(ledger, from, ledger.end(), known).await?.arrivals())
-    }
+        Ok(replay(ledger, from, ledger.end(), known).await?)
+    })
 }
 
 impl Inner {

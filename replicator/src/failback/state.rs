@@ -1,0 +1,72 @@
+//! What reports and operators need to know of a topic's restores.
+
+use georepl_cursor::{Position, Progress, Published};
+
+use super::history::{History, LOG_STEP};
+use super::record::Record;
+
+/// A topic's stored restore state. Each `progress` is that of one of its replication cursors.
+#[derive(Clone, Debug, Default)]
+pub struct RestoreState(pub(crate) History);
+
+impl RestoreState {
+    /// The cluster whose restore of this topic has not finished.
+    pub fn unfinished_from(&self) -> Option<&str> {
+        self.0.restoring_from().map(|cluster| &**cluster)
+    }
+
+    /// Whether the topic has this cluster's own messages, or those that it has restored or returned.
+    pub fn has_received_from(&self, cluster: &str) -> bool {
+        let history = &self.0;
+        let may_have_returned =
+            history.first_returned.is_some() && history.knew_before(cluster, u64::MAX);
+        history.marks.of(cluster).next().is_some()
+            || history.restorer.as_deref() == Some(cluster)
+            || may_have_returned
+    }
+
+    /// Whether the cursor's remote has messages of the lost cluster `local` that this topic lacks.
+    pub fn is_behind(&self, progress: &Progress, local: &str) -> bool {
+        Record::had(progress).of(local).filter(|theirs| theirs.log != self.0.log).any(|theirs| {
+            self.0.marks.last(local, theirs.log).is_none_or(|own| own.position < theirs.position)
+        })
+    }
+
+    /// Whether the restored `remote` replaces no cluster that has replicated to this topic. No other
+    /// region can then be expected to complete it.
+    pub fn is_spare(&self, progress: &Progress, remote: &str) -> bool {
+        remote_log(progress).is_some_and(|log| !self.0.knew_before(remote, log))
+    }
+}
+
+/// The log ID of the cursor's remote, once a handshake has shown that either side was restored.
+pub fn remote_log(progress: &Progress) -> Option<u64> {
+    Record::of(progress).remote_log.filter(|log| *log != 0)
+}
+
+/// The last entry of this topic that a remote has kept in its loss. The error says why only an
+/// operator can choose where to continue.
+pub fn last_kept(progress: &Progress) -> Result<Option<Position>, &'static str> {
+    let Record { blocked, own_log, .. } = Record::of(progress);
+    if let Some((cause, incarnation)) = blocked
+        && incarnation == progress.incarnation
+    {
+        return Err(cause.describe());
+    }
+    let left = progress.loss.and_then(|loss| loss.left);
+    Ok(left.filter(|left| !(1..own_log).contains(&left.incarnation)).map(|left| left.position))
+}
+
+/// Whether an unused cursor of the log `log` can continue a removed one, whose incarnation the remote
+/// knows as `newest`. The next handshake still compares the watermark with the log.
+pub fn continues_removed(
+    progress: &Progress,
+    log: u64,
+    newest: u64,
+    watermark: Option<Published>,
+) -> bool {
+    let is_unused = progress.incarnation == log.max(1)
+        && progress.last_published.is_none()
+        && progress.noted() == 0;
+    is_unused && newest < log + LOG_STEP && watermark.is_none_or(|it| it.incarnation == newest)
+}

@@ -1,0 +1,108 @@
+//! What a daemon reports after a loss or a mistake.
+
+use georepl::manager::{NameMap, Rule, Rules, State};
+use georepl::replicator::EmbeddedTopic;
+use georepl::{ErrorKind, Message};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::*;
+
+const QUIET: &str = "persistent://public/default/quiet";
+
+/// An address at which another region can appear.
+struct Address(Mutex<Arc<Region>>);
+
+#[async_trait::async_trait]
+impl EmbeddedTopics for Address {
+    async fn topic(&self, name: &str) -> Result<EmbeddedTopic, Arc<str>> {
+        let region = self.0.lock().clone();
+        region.topic(name).await
+    }
+}
+
+async fn daemon(region: &Arc<Region>, remote: Remote) -> Admin {
+    let manager = Manager::new(region.clone());
+    let rule = Rule::new("*").to(remote.name());
+    manager.apply(Rules::new().remote(remote).rule(rule)).await.unwrap();
+    Admin::new(manager)
+}
+
+async fn until_all(admin: &Admin, state: State) {
+    until(|| admin.manager().snapshot().iter().all(|it| it.state == state)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn loss_in_one_topic_wakes_the_idle_ones_and_one_command_resends_what_is_missing() {
+    let (west, backup) = (region("west"), region("east"));
+    publish(&west, "w1").await;
+    copy(&west, &backup, Options::new()).await;
+    Admin::new(Manager::new(west.clone())).remove_remote("east", &[], Mode::Force).await.unwrap();
+    publish(&west, "w2").await;
+    west.publish(QUIET, Message::now("q")).await.unwrap();
+    let address = Arc::new(Address(region("east").into()));
+    let admin =
+        daemon(&west, Remote::new("east", Arc::new(EmbeddedRemote::new(address.clone())))).await;
+    until_all(&admin, State::Idle).await;
+
+    *address.0.lock() = backup.clone();
+    let start = Instant::now();
+    publish(&west, "w3").await;
+    until_all(&admin, State::Blocked).await;
+    assert!(start.elapsed() < Duration::from_secs(5), "it has waited for the periodic handshake");
+    assert_eq!(west.store().get("remote-losses").await.unwrap().unwrap().value, r#"{"east":1}"#);
+
+    let refused = admin.resend("east", &[], Mode::Guarded).await.unwrap_err();
+    assert_eq!(refused.kind(), ErrorKind::Unconfirmed);
+    let resent = admin.resend("east", &[], Mode::Force).await.unwrap();
+    assert_eq!((resent.changed.len(), resent.backlog), (2, 2), "{resent:?}");
+    until_all(&admin, State::Idle).await;
+    assert_eq!(contents(&backup).await, ["w1@west", "w2@west", "w3@west"]);
+    assert_eq!(admin.verify(QUIET, "east", &*backup, || ()).await.unwrap().matched, 1);
+    assert!(admin.status(&[]).await.unwrap().healthy);
+}
+
+#[tokio::test(start_paused = true)]
+async fn remote_that_has_more_than_the_restore_is_a_gap_until_it_returns_that_or_an_operator_accepts_it()
+ {
+    for is_accepted in [false, true] {
+        let (west, east, north) = (region("west"), region("east"), region("north"));
+        for remote in [&east, &north] {
+            publish(&west, remote.name()).await;
+            copy(&west, remote, Options::new()).await;
+        }
+        let west = region("west");
+        copy(&east, &west, Options::new().restore()).await;
+        let admin = daemon(&west, Remote::region(north.clone())).await;
+        until_all(&admin, State::Blocked).await;
+        assert_eq!(admin.why(&[]).await.unwrap()[0].reason, "gap");
+        if is_accepted {
+            admin.skip(ORDERS, "north", 0, Mode::Guarded).await.unwrap_err();
+            admin.skip(ORDERS, "north", 0, Mode::Force).await.unwrap();
+        } else {
+            assert_eq!(copy(&north, &west, Options::new()).await, 1);
+        }
+        until_all(&admin, State::Idle).await;
+        assert!(admin.status(&[]).await.unwrap().healthy);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn mapping_that_has_sent_nothing_leaves_no_trace() {
+    let (west, east) = (region("west"), region("east"));
+    publish(&west, "w1").await;
+    copy(&west, &east, Options::new()).await;
+    let names = NameMap::new(["public/default=dr/west".parse().unwrap()]).unwrap();
+    let manager = Manager::new(west.clone());
+    let mapped = manager.start(
+        ORDERS,
+        &Remote::region(east.clone()).map(names),
+        Options::new().until_drained(),
+    );
+    assert!(mapped.unwrap().finished().await.failed.unwrap().contains("use the same mapping"));
+
+    assert!(Admin::new(manager).status(&[]).await.unwrap().healthy);
+    publish(&west, "w2").await;
+    assert_eq!(copy(&west, &east, Options::new()).await, 1);
+    assert_eq!(east.topics().await.unwrap(), [ORDERS]);
+}
