@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use georepl_cursor::{ManagedCursor, ManagedLedgerInternalStats, Position};
+use georepl_replicator::failback::Sender;
 use georepl_storage::{LedgerId, bookie_rules};
 use serde::{Deserialize, Serialize};
 
@@ -17,6 +18,7 @@ use super::{Admin, text};
 use crate::error::Error;
 use crate::manager::State;
 use crate::region::ReplicaHealth;
+use crate::source::region::restores::describe_forgotten;
 use crate::source::{Arrival, CursorRecord, Depth};
 
 const HEALTHY_TOPIC_STATES: [&str; 4] =
@@ -150,6 +152,13 @@ pub struct InternalStats {
     pub unopened_cursors: BTreeMap<String, String>,
 }
 
+#[derive(Default)]
+struct TopicReport {
+    status: TopicStatus,
+    warnings: Vec<String>,
+    senders: Vec<Sender>,
+}
+
 impl Admin {
     /// The health of the region and of these topics, or of all topics if none is given.
     ///
@@ -168,10 +177,18 @@ impl Admin {
                 None => Arc::default(),
             };
             let bookies = self.bookies_with(&replicas);
-            let topics = self.for_topics(&topics, |name| self.topic_status(name, is_named)).await?;
-            let (topics, warnings): (Vec<_>, Vec<_>) = topics.into_iter().unzip();
-            let (mut warnings, mut marked, region) =
-                (warnings.concat(), replicas.ledgers(), self.source().region());
+            let reports =
+                self.for_topics(&topics, |name| self.topic_status(name, is_named)).await?;
+            let (mut topics, mut warnings, mut senders) = (Vec::new(), Vec::new(), Vec::new());
+            for report in reports {
+                senders.extend(
+                    report.senders.into_iter().map(|sender| (report.status.topic.clone(), sender)),
+                );
+                warnings.extend(report.warnings);
+                topics.push(report.status);
+            }
+            warnings.extend(describe_forgotten(&senders));
+            let (mut marked, region) = (replicas.ledgers(), self.source().region());
             let writable = bookies.iter().filter(|it| it.state == BookieState::Writable).count();
             if let Some(region) = region {
                 let ensemble = region.quorums().ensemble();
@@ -184,8 +201,6 @@ impl Admin {
                 marked.extend(region.client().marked().await.map_err(Error::other)?);
                 warnings.extend(replicas.warning.clone());
             }
-            #[cfg(feature = "pulsar")]
-            let mut topics = topics;
             #[cfg(feature = "pulsar")]
             if let Some(source) = self.source().pulsar() {
                 let own = self.manager.assignments();
@@ -274,19 +289,17 @@ impl Admin {
         bookies
     }
 
-    /// Also returns the topic's warnings.
-    async fn topic_status(&self, topic: String, is_named: bool) -> (TopicStatus, Vec<String>) {
-        let Assessed { record, replications, .. } = match self
-            .assess(&topic, Depth::Everything, is_named)
-            .await
-        {
-            Ok(assessed) => assessed,
-            Err(Unopened { error, is_owned_elsewhere }) => {
-                let state = if is_owned_elsewhere { "OwnedElsewhere" } else { "Unopened" };
-                let (state, reason) = (state.to_owned(), Some(error.to_string()));
-                return (TopicStatus { topic, state, reason, ..Default::default() }, Vec::new());
-            }
-        };
+    async fn topic_status(&self, topic: String, is_named: bool) -> TopicReport {
+        let Assessed { record, replications, .. } =
+            match self.assess(&topic, Depth::Everything, is_named).await {
+                Ok(assessed) => assessed,
+                Err(Unopened { error, is_owned_elsewhere }) => {
+                    let state = if is_owned_elsewhere { "OwnedElsewhere" } else { "Unopened" };
+                    let (state, reason) = (state.to_owned(), Some(error.to_string()));
+                    let status = TopicStatus { topic, state, reason, ..Default::default() };
+                    return TopicReport { status, ..TopicReport::default() };
+                }
+            };
         let mut warnings = Vec::from_iter(record.warning.map(|it| format!("topic {topic}: {it}")));
         let mut cursors = Vec::from_iter(record.cursors.into_iter().map(CursorStatus::of));
         for (remote, stored, found) in replications {
@@ -319,7 +332,9 @@ impl Admin {
         let (state, reason, received) = (record.state, record.refusal, record.arrivals);
         let (entries, bytes) = (record.entries, record.bytes);
         let unowned = Vec::new();
-        (TopicStatus { topic, state, reason, entries, bytes, cursors, received, unowned }, warnings)
+        let status =
+            TopicStatus { topic, state, reason, entries, bytes, cursors, received, unowned };
+        TopicReport { status, warnings, senders: record.senders }
     }
 }
 

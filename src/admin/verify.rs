@@ -6,7 +6,7 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use georepl_replicator::Source;
 use georepl_replicator::verify::{
-    CopyReader, Digest, Item, Passes, Report, Scan, Stored, VerifyError,
+    Copied, CopyReader, Digest, Item, Passes, Report, Scan, Series, Stored, VerifyError,
 };
 use parking_lot::Mutex;
 
@@ -87,7 +87,11 @@ impl Admin {
             // In this order, the remote's scan includes every acknowledged entry, and the source's
             // scan includes the original of every copy.
             let mut state = self.source().replicated((topic, remote)).await?;
-            if RunOptions::of(&state.progress).forwards {
+            // Without the cursor, only the remote shows that it is meant to get other clusters' entries.
+            let lacks_cursor = state.mark_delete.is_none() && self.source().region().is_some();
+            if RunOptions::of(&state.progress).forwards
+                || (lacks_cursor && has_relayed(reader, &source).await?)
+            {
                 Passes::expect_forwarded(&mut state.progress);
             }
             #[cfg(feature = "pulsar")]
@@ -179,6 +183,16 @@ impl Admin {
         }
         Ok(())
     }
+}
+
+/// Whether the source has restored or forwarded another cluster's entry to the remote.
+async fn has_relayed(reader: &dyn CopyReader, source: &Source) -> Result<bool, VerifyError> {
+    let is_relayed = |item: &Item<Copied>| matches!(item, Item::Other(Series::Relayed(_), _));
+    reader
+        .copies(source)
+        .await?
+        .try_any(|batch| std::future::ready(batch.iter().any(is_relayed)))
+        .await
 }
 
 #[cfg(feature = "pulsar")]

@@ -350,6 +350,13 @@ async fn open_any(owner: &Owner, request: &ReplicateRequest) -> Result<(), NotRe
     if owner.admin.manager().has_pulsar_source() {
         return Err(NotReady::Fatal(failure));
     }
+    // The report names the command for each owner.
+    if let (Ok(region), [first, _, ..]) = (owner.region(), &topics[..])
+        && settings.restore
+        && region.other_owner(first).await.is_some()
+    {
+        return Ok(());
+    }
     match owner.admin.topics().await {
         Ok(existing) if !topics.iter().any(|topic| existing.contains(topic)) => {
             Err(NotReady::Fatal(failure))

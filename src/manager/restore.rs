@@ -98,7 +98,9 @@ pub(super) async fn verdict(
 ) -> Result<(), String> {
     let would_repeat = || {
         let remedy = match remote.producer.keeps_watermark() {
-            true => "delete the topic there first, or replicate without --restore",
+            true => {
+                "delete the topic there first; a run without --restore sends only this region's own messages"
+            }
             false => "if its topic is empty now, run georepl remote remove for this topic first",
         };
         let name = remote.name();

@@ -46,7 +46,7 @@ pub(super) enum Claimed {
 /// Another process has the topic.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "topic {topic} is owned by process {process} on {host}; run the same command on that host as that \
+    "topic {topic} is owned by process {process} on {host}; run the command for it on that host as that \
      process's user, or, if it was killed, wait a few seconds for its ZooKeeper session to expire"
 )]
 pub struct TopicHeld {

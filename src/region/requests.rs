@@ -131,3 +131,20 @@ impl Region {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Daemons of later releases must understand it.
+    const STORED: &str =
+        r#"{"action":"resend","topic":"t","remote":"east","response":{"Ok":true}}"#;
+
+    #[test]
+    fn request_keeps_its_format() {
+        let request =
+            Request { response: Some(Ok(true)), ..Request::new(Action::Resend, "t", "east") };
+        assert_eq!(request.encode(), STORED);
+        assert_eq!(serde_json::from_str::<Request>(STORED).unwrap().encode(), STORED);
+    }
+}

@@ -27,6 +27,7 @@ pub(crate) struct TopicRecord {
     /// The cursors that belong to no replication.
     pub(crate) cursors: Vec<CursorRecord>,
     pub(crate) arrivals: Vec<Arrival>,
+    pub(crate) senders: Vec<georepl_replicator::failback::Sender>,
     /// A region's topic, or a read-only view of it.
     pub(crate) ledger: Option<ManagedLedger>,
 }

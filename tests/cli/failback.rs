@@ -40,6 +40,17 @@ fn a_run_that_filters_everything_names_the_options_and_restore_refills_a_lost_re
     );
     replicate(east, &north, &["--forward"]);
     assert_eq!(Site::consumed(&north), ["a", "b", "c", "d"]);
+    replicate(east, west, &["--restore", "--forward"]);
+
+    std::fs::remove_dir_all(&north).unwrap();
+    assert_refused(
+        &run(&["replicate", "--from", east, "--to", &north, "--all", "--forward"]),
+        1,
+        "georepl resend",
+    );
+    assert_ok(&run(&["resend", "--region", east, "--remote", "north", "--yes"]));
+    replicate(east, &north, &["--forward"]);
+    assert_eq!(Site::consumed(&north), ["a", "b", "c", "d"]);
     let follow = ["replicate", "--from", east, "--to", west, "--all", "--restore", "--follow"];
     assert_refused(&run(&follow), 2, "--follow");
 }

@@ -103,7 +103,6 @@ fn daemons_divide_the_topics_and_take_over_from_a_killed_one() {
     until("the comparison", || user.run(&verify).status.success().then_some(()));
     assert_eq!(first.read(shares[1].first().unwrap(), 20), lines(0, 20));
     user.answer(&["status", "--region", &address]);
-    user.publish(&address, "unowned", &lines(0, 1));
     let restore = user.run(&[
         "replicate",
         "--from",
@@ -120,7 +119,6 @@ fn daemons_divide_the_topics_and_take_over_from_a_killed_one() {
         2,
         "{restore:?}"
     );
-    user.answer(&["topic", "delete", "--region", &address, "unowned", "--yes"]);
 
     // A peer finds each topic's owner among the hosts in its address.
     topics.iter().for_each(|topic| assert_eq!(east.read(topic, 20), lines(0, 20)));

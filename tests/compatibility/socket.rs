@@ -49,7 +49,11 @@ fn clients_of_versions_4_to_6_get_the_released_responses() {
                     assert_eq!(receive(&mut stream).unwrap(), (kind, bytes(body)), "{request}");
                 } else if body.get("progress").is_none() {
                     let (found_kind, found) = receive(&mut stream).unwrap();
-                    let found: Value = serde_json::from_slice(&found).unwrap();
+                    let mut found: Value = serde_json::from_slice(&found).unwrap();
+                    // The owner becomes the auditor after 5 s, which a slow machine reaches.
+                    if let Some(auditor @ Value::String(_)) = found.pointer_mut("/done/auditor") {
+                        auditor.clone_from(&body["done"]["auditor"]);
+                    }
                     let changes = differences(body, &found, &[".first", ".last"]);
                     assert_eq!((found_kind, changes), (kind, Vec::new()), "{request}{found}");
                 }

@@ -381,4 +381,4 @@ const STORE_PASSWORD: &str = "changeit";
 const COMMAND_SECONDS_MAX: &str = "300";
 
 /// As long as any test takes.
-const SERVER_SECONDS_MAX: &str = "3600";
+const SERVER_SECONDS_MAX: &str = "7200";

@@ -59,7 +59,7 @@ impl Allocator {
         mut wake: impl FnMut(MemberId),
     ) -> Option<u64> {
         let before = *self.active.entry(id).or_default();
-        let granted = if demand.wanted > 0 { before.granted } else { 0 };
+        let granted = before.granted.min(demand.wanted);
         self.used = self.used - before.demand.held - before.granted + demand.held + granted;
         let size = self.size(demand);
         let queues = size > 0 && granted == 0 && self.may_grow(demand.held, size);

@@ -56,7 +56,7 @@ pub(crate) struct History {
     /// The origins of which it has messages that no mark covers.
     pub(super) unidentified: BTreeSet<Arc<str>>,
     /// For each sender, the instance ID of the region that its watermark belongs to.
-    instances: BTreeMap<Arc<str>, u64>,
+    pub(super) instances: BTreeMap<Arc<str>, u64>,
     /// For each sender, the instance ID of the region that wrote its log 0. A topic that is created
     /// in a replaced region has that log ID too.
     pub(super) first_logs: BTreeMap<Arc<str>, u64>,
@@ -65,7 +65,7 @@ pub(crate) struct History {
     /// For each sender, the incarnation of its first handshake.
     first_incarnations: BTreeMap<Arc<str>, u64>,
     /// The log ID of each sender that was restored.
-    sender_logs: BTreeMap<Arc<str>, u64>,
+    pub(super) sender_logs: BTreeMap<Arc<str>, u64>,
 }
 
 /// What a sender adds to its handshake.

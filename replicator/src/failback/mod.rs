@@ -39,7 +39,7 @@ pub(crate) use plan::{AtMark, Decision, Evidence, Handshake, Recheck, Resync};
 pub use record::{Announcement, explain};
 pub(crate) use record::{Cause, Record};
 pub(crate) use selection::{Route, Selection};
-pub use state::{RestoreState, continues_removed, last_kept, remote_log};
+pub use state::{RestoreState, Sender, continues_removed, is_restored, last_kept, remote_log};
 
 /// The failback fields of a handshake's request or response. Transports pass them on unchanged.
 pub type Properties = std::collections::BTreeMap<String, i64>;

@@ -9,7 +9,36 @@ use super::record::Record;
 #[derive(Clone, Debug, Default)]
 pub struct RestoreState(pub(crate) History);
 
+/// A region that has connected to a topic, as of its last accepted handshake.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Sender {
+    /// Its name.
+    pub cluster: String,
+    /// It changes when the region is replaced.
+    pub instance: u64,
+    /// The time of its topic's restore, or 0.
+    pub log: u64,
+    /// Whether the topic has messages that were published there.
+    pub has_published: bool,
+}
+
 impl RestoreState {
+    /// The regions that have connected to the topic.
+    pub fn senders(&self) -> Vec<Sender> {
+        let History { instances, sender_logs, marks, .. } = &self.0;
+        let mut senders = Vec::new();
+        for (cluster, &instance) in instances {
+            senders.push(Sender {
+                cluster: cluster.to_string(),
+                instance,
+                log: sender_logs.get(cluster).copied().unwrap_or(0),
+                has_published: marks.of(cluster).next().is_some(),
+            });
+        }
+        senders
+    }
+
     /// The cluster whose restore of this topic has not finished.
     pub fn unfinished_from(&self) -> Option<&str> {
         self.0.restoring_from().map(|cluster| &**cluster)
@@ -27,9 +56,15 @@ impl RestoreState {
 
     /// Whether the cursor's remote has messages of the lost cluster `local` that this topic lacks.
     pub fn is_behind(&self, progress: &Progress, local: &str) -> bool {
-        Record::had(progress).of(local).filter(|theirs| theirs.log != self.0.log).any(|theirs| {
-            self.0.marks.last(local, theirs.log).is_none_or(|own| own.position < theirs.position)
-        })
+        is_restored(progress)
+            && Record::had(progress).of(local).filter(|theirs| theirs.log != self.0.log).any(
+                |theirs| {
+                    self.0
+                        .marks
+                        .last(local, theirs.log)
+                        .is_none_or(|own| own.position < theirs.position)
+                },
+            )
     }
 
     /// Whether the restored `remote` replaces no cluster that has replicated to this topic. No other
@@ -39,7 +74,12 @@ impl RestoreState {
     }
 }
 
-/// The log ID of the cursor's remote, once a handshake has shown that either side was restored.
+/// Whether the cursor has had a handshake for a restored topic. No other one can [be behind](RestoreState::is_behind).
+pub fn is_restored(progress: &Progress) -> bool {
+    Record::of(progress).own_log != 0
+}
+
+/// The log ID of the cursor's remote, once a handshake has shown that it was restored.
 pub fn remote_log(progress: &Progress) -> Option<u64> {
     Record::of(progress).remote_log.filter(|log| *log != 0)
 }

@@ -26,7 +26,7 @@ pub(crate) struct SettingsArgs {
     start: Option<manager::Start>,
     /// Refill the remote's empty topics with all messages, also those of other clusters. They keep
     /// their origin
-    #[arg(long, conflicts_with_all = ["follow", "start", "forward", "ttl", "quarantine_after"])]
+    #[arg(long, conflicts_with_all = ["follow", "start", "ttl", "quarantine_after"])]
     restore: bool,
     /// Also send messages that arrived from other clusters, for a chain A -> B -> C. This cannot loop
     #[arg(long)]

@@ -105,11 +105,12 @@ fn commented_token_is_revoked_and_its_scope_stays_closed() {
 #[test]
 fn stalled_readers_use_up_only_the_budget_for_large_responses() {
     let fixture = Fixture::new();
-    for size in [4 << 20, 1] {
+    let [_, small] = [4 << 20, 1].map(|size| {
         // JSON takes six bytes for each zero, so no socket buffer holds the response.
         let body = json!({ "payload_base64": "A".repeat(size * 4 / 3 + 1) });
-        fixture.admin.send_body(&format!("POST {ORDERS}/messages"), body).json();
-    }
+        fixture.admin.send_body(&format!("POST {ORDERS}/messages"), body).json()["positions"][0]
+            .take()
+    });
     let read = format!("GET {ORDERS}/messages");
     let stalled = hold(
         &fixture,
@@ -118,7 +119,8 @@ fn stalled_readers_use_up_only_the_budget_for_large_responses() {
     );
     georepl_tests::daemon::until("their responses", || (!any_waits(&stalled)).then_some(()));
     assert!(fixture.admin.send(&read).error(503, "unavailable").contains("other readers"));
-    assert_eq!(fixture.admin.send(&format!("{read}?from=0:1")).json()["next"], "0:2");
+    let page = fixture.admin.send(&format!("{read}?from={}", small.as_str().unwrap())).json();
+    assert_eq!(page["messages"][0]["position"], small);
     drop(stalled);
     georepl_tests::daemon::until("the memory", || {
         (fixture.admin.send(&read).status == 200).then_some(())

@@ -317,7 +317,7 @@ impl<'a> RegionAttempt<'a> {
         // After the shutdown, the reason is only "stopped".
         let mut why = replicator.diagnose();
         replicator.shutdown(self.job.replication.stop_timeout()).await;
-        if !self.job.options.restore && continue_removed(cursor, log, &why.why.reason).await {
+        if continue_removed(cursor, log, &why.why.reason).await {
             outcome = Outcome::Outdated;
         }
         let closed = cursor.close().await;

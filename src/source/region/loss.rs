@@ -9,10 +9,15 @@ use crate::source::{RunOptions, remote_loss};
 
 /// The loss on either side that the last handshake revealed, unless an operator has resolved it.
 pub(crate) async fn unresolved(cursor: &ManagedCursor, remote: &str) -> Option<String> {
-    let progress = cursor.progress();
-    if let Some(loss) = remote_loss(&progress) {
-        return Some(loss);
+    match remote_loss(&cursor.progress()) {
+        None => conflict(cursor, remote).await,
+        loss => loss,
     }
+}
+
+/// The [`unresolved`] loss of the source.
+pub(super) async fn conflict(cursor: &ManagedCursor, remote: &str) -> Option<String> {
+    let progress = cursor.progress();
     let stop = stops::last(&cursor.ledger().properties().await, remote)?;
     let is_conflict = matches!(&*stop.reason?, "remote-ahead" | "cursor-behind" | "stopped");
     (is_conflict && progress.newest_incarnation > progress.incarnation).then_some(stop.why)

@@ -15,9 +15,8 @@ use std::time::SystemTime;
 
 use async_trait::async_trait;
 use georepl_cursor::{ManagedCursor, ManagedLedger, Position, StartAt, StoredTopic};
-use georepl_replicator::failback;
 use georepl_replicator::verify::{Scan, Stored, scan_topic};
-use georepl_replicator::{EmbeddedTopic, KEEPER, Replicator, SchemaSource};
+use georepl_replicator::{EmbeddedTopic, KEEPER, Replicator, SchemaSource, failback};
 
 use self::restores::Restores;
 use super::{
@@ -188,6 +187,8 @@ impl TopicSource for RegionSource {
         let progress = cursor.progress();
         let restores = Restores { state, cursor, local: self.name(), remote };
         problems.extend(restores.gap().map(|gap| gap.text));
+        // The copies of entries that the source has lost would pass for those of trimmed ones.
+        problems.extend(loss::conflict(cursor, remote).await);
         problems.extend(loss::unrecoverable(cursor).await.map(|(text, _)| text));
         if super::RunOptions::of(&progress).was_restore {
             problems.extend(restores.left_out(ledger.end(), false).await?);
@@ -241,9 +242,10 @@ pub(crate) async fn describe(
             Ok(senders) => record.arrivals = arrivals(senders),
             Err(error) => record.warning = Some(error.to_string()),
         }
-        if record.warning.is_none() {
-            record.warning =
-                restores::describe_unfinished(&restores::state(region, &ledger).await?);
+        if !record.arrivals.is_empty() {
+            let state = restores::state(region, &ledger).await?;
+            record.warning = record.warning.or_else(|| restores::describe_unfinished(&state));
+            record.senders = state.senders();
         }
     }
     Ok(TopicRecord { ledger: Some(ledger), ..record })
@@ -285,7 +287,12 @@ async fn stored_with(
     cursor: &ManagedCursor,
     remote: &str,
 ) -> Result<ReplicationRecord, Error> {
-    let state = &restores::state(region, cursor.ledger()).await?;
+    let mut gap = None;
+    // Reading the state of a topic that is not open needs its last entries.
+    if failback::is_restored(&cursor.progress()) {
+        let state = &restores::state(region, cursor.ledger()).await?;
+        gap = Restores { state, cursor, local: region.name(), remote }.gap();
+    }
     Ok(ReplicationRecord {
         reached: Some(cursor.mark_delete_offset()),
         loss: loss::unresolved(cursor, remote).await,
@@ -293,7 +300,7 @@ async fn stored_with(
             + loss::unrecoverable(cursor).await.map_or(0, |(_, entries)| entries),
         resent: moves::resent(cursor),
         notes: loss::notes(cursor).await,
-        gap: Restores { state, cursor, local: region.name(), remote }.gap(),
+        gap,
         can_resend: cursor.progress().loss.is_some()
             && failback::last_kept(&cursor.progress()).is_ok(),
         is_restoring: restores::is_in_progress(cursor),

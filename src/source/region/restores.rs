@@ -1,8 +1,10 @@
 //! What a topic's restores have left undone. `replicate`, `status`, `why` and `verify` all read it here.
 
+use std::collections::BTreeMap;
+
 use georepl_cursor::{ManagedCursor, ManagedLedger, Offset, Progress};
 use georepl_replicator::EmbeddedTopic;
-use georepl_replicator::failback::RestoreState;
+use georepl_replicator::failback::{RestoreState, Sender};
 use georepl_replicator::filter::Scope;
 use georepl_replicator::message::Frame;
 
@@ -26,6 +28,28 @@ pub(crate) async fn state(region: &Region, topic: &ManagedLedger) -> Result<Rest
 pub(super) fn describe_unfinished(state: &RestoreState) -> Option<String> {
     let from = state.unfinished_from()?;
     Some(format!("its restore from {from} has not finished; if that was interrupted, run it again"))
+}
+
+/// Warns of the topics that a replaced and restored region has not connected to. It may not know them.
+pub(crate) fn describe_forgotten(senders: &[(String, Sender)]) -> Vec<String> {
+    let mut latest = BTreeMap::<&str, &Sender>::new();
+    for (_, sender) in senders {
+        if sender.log > latest.get(&*sender.cluster).map_or(0, |known| known.log) {
+            latest.insert(&sender.cluster, sender);
+        }
+    }
+    let mut warnings = Vec::new();
+    for (topic, Sender { cluster, instance, has_published, .. }) in senders {
+        if *has_published
+            && latest.get(&**cluster).is_some_and(|restored| restored.instance != *instance)
+        {
+            warnings.push(format!(
+                "topic {topic}: {cluster} was restored and has not replicated it since; restore it from \
+                 here if {cluster} lacks it, and then replicate it from {cluster}"
+            ));
+        }
+    }
+    warnings
 }
 
 /// Whether the cursor has begun a restore, and has not reached its end.

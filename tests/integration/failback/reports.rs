@@ -51,6 +51,8 @@ async fn loss_in_one_topic_wakes_the_idle_ones_and_one_command_resends_what_is_m
     until_all(&admin, State::Blocked).await;
     assert!(start.elapsed() < Duration::from_secs(5), "it has waited for the periodic handshake");
     assert_eq!(west.store().get("remote-losses").await.unwrap().unwrap().value, r#"{"east":1}"#);
+    let quiet = west.topic(QUIET).await.unwrap();
+    assert_eq!(quiet.ledger().properties().await["georepl.checked@east"], "1");
 
     let refused = admin.resend("east", &[], Mode::Guarded).await.unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::Unconfirmed);
@@ -105,4 +107,57 @@ async fn mapping_that_has_sent_nothing_leaves_no_trace() {
     publish(&west, "w2").await;
     assert_eq!(copy(&west, &east, Options::new()).await, 1);
     assert_eq!(east.topics().await.unwrap(), [ORDERS]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn remote_names_a_topic_that_the_restored_region_does_not_know() {
+    let (west, east, north) = (region("west"), region("east"), region("north"));
+    for remote in [&east, &north] {
+        west.publish(QUIET, Message::now("q")).await.unwrap();
+        let admin = daemon(&west, Remote::region(remote.clone())).await;
+        until_all(&admin, State::Idle).await;
+        admin.manager().shutdown().await;
+    }
+    publish(&west, "w1").await;
+    copy(&west, &north, Options::new()).await;
+
+    let west = region("west");
+    let (restorer, restore) = (Manager::new(east), Options::new().restore().until_drained());
+    restorer.start(QUIET, &Remote::region(west.clone()), restore).unwrap().drained().await.unwrap();
+    let sender = Manager::new(west.clone());
+    sender
+        .start(QUIET, &Remote::region(north.clone()), Options::new())
+        .unwrap()
+        .drained()
+        .await
+        .unwrap();
+    let admin = Admin::new(Manager::new(north.clone()));
+    assert!(
+        admin.status(&[]).await.unwrap().warnings.concat().contains("orders: west was restored")
+    );
+
+    west.topic(ORDERS).await.unwrap();
+    assert!(run(&west, &north, Options::new()).await.failed.is_some());
+    let report = Admin::new(sender).verify(ORDERS, "north", &*north, || ()).await.unwrap();
+    assert!(report.problems.concat().contains("the source lost data"), "{report:?}");
+
+    copy(&north, &west, restore).await;
+    copy(&west, &north, Options::new()).await;
+    assert!(admin.status(&[]).await.unwrap().healthy);
+}
+
+#[tokio::test(start_paused = true)]
+async fn spare_of_an_ended_drill_passes_neither_a_restore_nor_a_comparison() {
+    let (west, east, spare) = (region("west"), region("east"), region("spare"));
+    let admin = Admin::new(Manager::new(east.clone()));
+    publish(&west, "w1").await;
+    copy(&west, &east, Options::new()).await;
+    copy(&east, &spare, Options::new().restore()).await;
+    admin.remove_remote("spare", &[], Mode::Force).await.unwrap();
+    publish(&west, "w2").await;
+    copy(&west, &east, Options::new()).await;
+
+    let refusal = run(&east, &spare, Options::new().restore()).await.failed.unwrap();
+    assert!(refusal.contains("delete the topic there first"), "{refusal}");
+    assert_eq!(admin.verify(ORDERS, "spare", &*spare, || ()).await.unwrap().backlog, 1);
 }

@@ -182,3 +182,13 @@ fn entry_larger_than_the_limit_passes_beside_a_stalled_member() {
     members.collect();
     assert_eq!(members.held(2), 10 * MIB);
 }
+
+#[test]
+fn uncollected_grant_shrinks_with_its_request() {
+    let mut members = Members::new(0);
+    members.want(0, 1, 1);
+    members.want(1, 400, 1);
+    members.resize(MIB);
+    members.want(1, 1, 1);
+    assert_eq!(members.allocator.used, 2);
+}

@@ -151,7 +151,9 @@ async fn a_target_that_fails_is_exchanged_and_a_source_that_hangs_is_skipped() {
         cluster.kill(3);
         cluster.transport.inject(&b(broken), fault);
         cluster.transport.inject(&b(1), Fault::LoseRequests);
-        assert_eq!(codes(&cluster.recovery().run_once(|_| {}).await.unwrap()), []);
+        // The silent member may lack its tail.
+        let unverified = ledgers.map(|ledger| (ledger, "unverified"));
+        assert_eq!(codes(&cluster.recovery().run_once(|_| {}).await.unwrap()), unverified);
         assert!(ledgers.iter().all(|ledger| cluster.ensembles(*ledger) == [[1, 2, 9 - broken]]));
     }
 }

@@ -609,15 +609,24 @@ impl Run<'_> {
         if self.rng.bool() || self.topics.iter().any(|topic| topic.subscriptions.is_empty()) {
             assert!(self.georepl("replicate --subscriptions"));
         }
+        let mut is_unloaded = false;
         for (partition, subscription) in self.subscriptions() {
             if self.rng.bool() {
+                is_unloaded = true;
                 self.java(format!("admin east clear {partition} {subscription}"));
                 self.roll_over(EAST, &partition);
             }
         }
         self.use_topics(1);
         self.update_table();
-        assert!(self.georepl("replicate --subscriptions"));
+        // An unload has made east forget the acknowledged part of a batch, which west would skip.
+        if !self.georepl("replicate --subscriptions") {
+            assert!(is_unloaded && self.has_said("unload the topic there"));
+            for (partition, _) in self.subscriptions() {
+                self.roll_over(WEST, &partition);
+            }
+            assert!(self.georepl("replicate --subscriptions"));
+        }
         self.cut_over()
     }
 
