@@ -34,6 +34,9 @@ impl ReplicaHealth {
             }
             Some(_) => "AutoRecovery is running; see georepl autorecovery list",
         };
-        format!("{} ledgers lack their replicas on {bookies}; {remedy}", self.ledgers().len())
+        format!(
+            "{} ledgers have replicas on lost or wiped bookies ({bookies}); {remedy}",
+            self.ledgers().len()
+        )
     }
 }

@@ -52,7 +52,10 @@ fn released_region_opens_and_resumes_its_replication() {
     let (user, west) = (User::new(), rig.uri().to_string());
     unpack("cluster-remote.tar.gz", user.home.path());
 
-    let status = user.report(&["status", "--region", &west]);
+    // These bookies have other cookies than the fixture's, so they count as wiped until a repair.
+    let status = user.run(&["status", "--region", &west, "--json"]).stdout;
+    let status: serde_json::Value = serde_json::from_slice(&status).unwrap();
+    assert!(status["warnings"].to_string().contains("bk1, bk2, bk3"), "{status}");
     assert_eq!(status["region"], "west");
     assert_eq!(status["topics"][0]["cursors"][0]["backlog"], 3);
     user.publish(&west, "orders", &["six".to_owned()]);
@@ -61,4 +64,6 @@ fn released_region_opens_and_resumes_its_replication() {
     for region in [&west, &east] {
         assert_eq!(user.consumed(region, "orders"), ["one", "two", "three", "four", "five", "six"]);
     }
+    user.answer(&["autorecovery", "run", "--once", "--metadata", &west]);
+    user.answer(&["status", "--region", &west]);
 }

@@ -328,6 +328,18 @@ pub(crate) async fn plan_resend(
         )));
     }
     let state = restores::state(region, &ledger).await?;
+    let progress = cursor.progress();
+    let has_no_watermark =
+        progress.last_published.is_none() && failback::remote_log(&progress).is_none();
+    if has_no_watermark
+        && state.has_received_from(remote)
+        && checks::read(&ledger, remote).await > 0
+    {
+        return Err(Error::other(format!(
+            "only {remote} has published to it, so no handshake shows a loss; if it is empty there, \
+         refill it with georepl replicate --restore"
+        )));
+    }
     let Some(to) = loss::resend_from(&cursor, &state, remote)? else { return Ok(None) };
     Ok(Some((to, moves::run(&ledger, remote, (Move::Seek(to), Mode::DryRun), None).await?)))
 }

@@ -161,3 +161,21 @@ async fn spare_of_an_ended_drill_passes_neither_a_restore_nor_a_comparison() {
     assert!(refusal.contains("delete the topic there first"), "{refusal}");
     assert_eq!(admin.verify(ORDERS, "spare", &*spare, || ()).await.unwrap().backlog, 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn resend_names_a_topic_to_which_only_the_lost_remote_has_published() {
+    let (west, east) = (region("west"), region("east"));
+    publish(&east, "e1").await;
+    copy(&east, &west, Options::new()).await;
+    west.publish(QUIET, Message::now("q")).await.unwrap();
+    for east in [east, region("east")] {
+        let manager = Manager::new(west.clone());
+        for topic in [QUIET, ORDERS] {
+            let options = Options::new().until_drained();
+            manager.start(topic, &Remote::region(east.clone()), options).unwrap().finished().await;
+        }
+    }
+    let resent = Admin::new(Manager::new(west)).resend("east", &[], Mode::Force).await.unwrap();
+    assert_eq!(resent.changed, [QUIET]);
+    assert!(resent.failed[ORDERS].contains("--restore"), "{resent:?}");
+}
