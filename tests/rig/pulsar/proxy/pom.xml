@@ -66,6 +66,12 @@
       <artifactId>jetty-servlets</artifactId>
       <version>${jetty.version}</version>
     </dependency>
+    <dependency>
+      <groupId>io.prometheus</groupId>
+      <artifactId>simpleclient_jetty</artifactId>
+      <version>0.16.0</version>
+      <exclusions><exclusion><groupId>*</groupId><artifactId>*</artifactId></exclusion></exclusions>
+    </dependency>
     <!-- for tokens; later versions lack methods that the proxy calls -->
     <dependency>
       <groupId>io.jsonwebtoken</groupId>
