@@ -344,6 +344,6 @@ const REPLICA_BITS: u32 = 6;
 /// Bits of a request id that hold place and pass.
 const PLACE_BITS: u32 = REPLICA_BITS + 1;
 
-fn is_denial(error: &ReplicaError) -> bool {
+pub(super) fn is_denial(error: &ReplicaError) -> bool {
     matches!(error, ReplicaError::Bookie(error) if error.evidence() == Evidence::Absent)
 }

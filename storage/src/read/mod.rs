@@ -158,7 +158,7 @@ impl LedgerReader {
     }
 
     /// Waits until the LAC covers each entry that the writer has acknowledged before this reader was
-    /// opened. Returns false if a bookie has the next entry, and the writer does not confirm it.
+    /// opened. Returns false if a bookie may have the next entry, and the writer does not confirm it.
     ///
     /// # Errors
     /// [`LacError`].
@@ -167,7 +167,7 @@ impl LedgerReader {
         const ATTEMPTS: u32 = 3;
         let is_closed = || matches!(self.metadata().state(), LedgerState::Closed(_));
         let next = EntryId::following(self.lac.get());
-        if is_closed() || self.fetch_stored(next, next).await?.into_entries().0.is_empty() {
+        if is_closed() || self.is_unacknowledged(next).await? {
             return Ok(true);
         }
         let interval = self.core.config.explicit_lac_interval.unwrap_or_default();
@@ -178,6 +178,17 @@ impl LedgerReader {
             }
         }
         Ok(false)
+    }
+
+    /// Whether so many bookies lack the entry that it cannot have reached its ack quorum.
+    async fn is_unacknowledged(&self, entry: EntryId) -> Result<bool, RecordError> {
+        Ok(match self.fetch_stored(entry, entry).await?.into_entries().1 {
+            Err(ReadError::NoSuchEntry { answers, .. } | ReadError::Unreadable { answers, .. }) => {
+                let denials = answers.0.iter().filter(|(_, error)| entries::is_denial(error));
+                denials.count() >= self.metadata().sizes().absence()
+            }
+            _ => false,
+        })
     }
 
     /// Waits until the LAC is above `beyond`, or the ledger is closed.

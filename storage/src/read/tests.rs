@@ -508,3 +508,13 @@ async fn d7_an_answer_after_the_end_of_its_read_harms_nobody() {
         assert_eq!(read.expect("another replica")[0].id, EntryId(1));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn reader_has_caught_up_only_if_enough_bookies_deny_the_next_entry() {
+    let cluster = Cluster::new();
+    let (_writer, reader) = cluster.written_and_read(0).await;
+    cluster.transport.inject(&bookie(1), Fault::LoseResponses);
+    assert_eq!(reader.catch_up().await, Ok(true));
+    cluster.transport.inject(&bookie(2), Fault::LoseResponses);
+    assert_ne!(reader.catch_up().await, Ok(true));
+}
