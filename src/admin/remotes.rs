@@ -6,7 +6,7 @@ use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
 use super::Admin;
-use super::why::Unopened;
+use super::why::{Assessed, Unopened};
 use crate::error::{Error, ErrorKind};
 use crate::manager::Cause;
 use crate::region::{Action, Request};
@@ -22,7 +22,7 @@ pub struct Remotes {
     pub remotes: Vec<RemoteSummary>,
     /// Topics that do not open in this process, with the cause. Their remotes are unknown.
     pub unopened: BTreeMap<String, String>,
-    /// The number of topics that other daemons own.
+    /// The number of topics that other daemons own and report.
     pub owned_elsewhere: usize,
 }
 
@@ -99,17 +99,20 @@ impl Admin {
                 (topic, assessed)
             };
             for (topic, assessed) in self.for_topics(&[], assess).await? {
-                owned_elsewhere +=
-                    usize::from(assessed.as_ref().is_ok_and(|it| it.is_owned_elsewhere));
-                let replications = assessed.map(|it| it.replications).unwrap_or_else(
-                    |Unopened { error, is_owned_elsewhere }| {
-                        match is_owned_elsewhere {
-                            true => owned_elsewhere += 1,
-                            false => drop(unopened.insert(topic, error.to_string())),
-                        }
-                        Vec::new()
-                    },
-                );
+                let replications = match assessed {
+                    Ok(Assessed { is_owned_elsewhere: true, .. })
+                    | Err(Unopened { is_owned_elsewhere: true, .. })
+                        if self.manager.has_rules() =>
+                    {
+                        owned_elsewhere += 1;
+                        continue;
+                    }
+                    Ok(assessed) => assessed.replications,
+                    Err(Unopened { error, .. }) => {
+                        unopened.insert(topic, error.to_string());
+                        continue;
+                    }
+                };
                 for (remote, stored, found) in replications {
                     let new = RemoteSummary { remote: remote.clone(), ..RemoteSummary::default() };
                     let summary = remotes.entry(remote).or_insert(new);

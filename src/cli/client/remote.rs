@@ -87,7 +87,7 @@ fn remotes(out: &mut dyn Write, report: &Remotes) -> io::Result<Health> {
         writeln!(out, "a stuck topic needs an operator; see georepl why")?;
     }
     if report.owned_elsewhere > 0 {
-        writeln!(out, "{} topics belong to other daemons", report.owned_elsewhere)?;
+        writeln!(out, "{} topics of other daemons are not counted", report.owned_elsewhere)?;
     }
     for (topic, cause) in &report.unopened {
         writeln!(out, "{topic} is not counted: {cause}")?;
