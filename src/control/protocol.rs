@@ -32,6 +32,7 @@ impl Request {
     pub(crate) fn new(command: Command) -> Self {
         let georepl = match &command {
             Command::Resend { .. } => VERSION,
+            Command::Matching { command, .. } => Self::new((**command).clone()).georepl.max(5),
             Command::StorePolicies(_)
             | Command::Reload { .. }
             | Command::CheckPeer { .. }
@@ -41,7 +42,6 @@ impl Request {
             Command::Replicate(request) if request.settings.policies != PolicyFlags::default() => 6,
             Command::Replicate(request) if request.settings != ReplicateSettings::default() => 5,
             Command::Move { how: Move::SeekTime(_), .. }
-            | Command::Matching { .. }
             | Command::Verify { .. }
             | Command::Copies { .. }
             | Command::StoreSubscriptions { .. }
