@@ -53,11 +53,11 @@ impl<'a> Mirror<'a> {
         }
         self.history_end = positions.history_ahead();
         self.horizon = positions.horizon_ahead();
-        self.announce_pause(cursor).await
+        Ok(())
     }
 
     /// A cut-over in another process waits for the last pause to end.
-    async fn announce_pause(&self, cursor: &PulsarCursor) -> Result<(), Error> {
+    pub(super) async fn announce_pause(&self, cursor: &PulsarCursor) -> Result<(), Error> {
         let pause = self.next_pause();
         cursor.hold_at(pause);
         Ok(Notes::update(cursor, |notes| notes.will_compact = pause.is_some()).await?)

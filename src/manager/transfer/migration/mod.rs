@@ -120,6 +120,7 @@ impl PulsarTransfer for Migration<'_> {
             };
             defer_problem(job, prepared.await)?;
         }
+        mirror.announce_pause(cursor).await?;
         Ok(Box::new(Running { job, client, metadata, mirror }))
     }
 }
