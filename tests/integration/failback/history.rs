@@ -2,7 +2,7 @@
 //!
 //! The advice must end green. Each surviving message must then be in every region once.
 
-use std::cell::Cell;
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
 
@@ -57,8 +57,8 @@ struct World {
     random: fastrand::Rng,
     regions: BTreeMap<String, Arc<Region>>,
     published: u64,
-    /// The operator does without expired messages that a source still has. `verify` reports those.
-    has_accepted_hole: Cell<bool>,
+    /// The topics of which the operator does without expired messages that a source still has. `verify` reports those.
+    accepted_holes: RefCell<BTreeSet<String>>,
     /// By topic, the messages that no loss has destroyed and no retention may have deleted.
     surviving: BTreeMap<&'static str, BTreeSet<u64>>,
 }
@@ -117,7 +117,7 @@ impl World {
             random,
             regions: BTreeMap::new(),
             published: 0,
-            has_accepted_hole: Cell::new(false),
+            accepted_holes: RefCell::default(),
             surviving: BTreeMap::new(),
         };
         for name in topology.members() {
@@ -231,7 +231,9 @@ impl World {
         println!("why, {from} to {to}, {topic}: {why}");
         let mut options = self.topology.options(from, to);
         if why.contains("with a seek to earliest") {
-            self.has_accepted_hole.update(|earlier| earlier || why.contains("do without them"));
+            if why.contains("do without them") {
+                self.accepted_holes.borrow_mut().insert(topic.clone());
+            }
             admin.seek(topic, to, StartAt::Earliest, Mode::Force).await.unwrap();
         } else if why.contains("replicate this topic from") {
             self.replicate(to, from, topic).await;
@@ -272,7 +274,8 @@ impl World {
             }
             for (from, to) in self.topology.links() {
                 assert!(
-                    self.is_verified(from, to, topic).await || self.has_accepted_hole.get(),
+                    self.is_verified(from, to, topic).await
+                        || self.accepted_holes.borrow().contains(topic),
                     "{from} to {to}, {topic}"
                 );
             }
