@@ -31,6 +31,7 @@ pub struct Pattern {
     literal: WildMatch,
     /// The full form, if the glob is a short one.
     full: Option<WildMatch>,
+    exceptions: Vec<Self>,
 }
 
 impl Pattern {
@@ -43,10 +44,19 @@ impl Pattern {
         pattern.check().map(|()| pattern)
     }
 
+    /// Leaves out the topics that another pattern matches. Its text stays the same, so a rule ignores this.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without(mut self, exception: Self) -> Self {
+        self.exceptions.push(exception);
+        self
+    }
+
     /// Whether the pattern matches a topic's full name.
     pub fn matches(&self, topic: &str) -> bool {
         let matches = |name| self.full.iter().chain([&self.literal]).any(|it| it.matches(name));
-        matches(topic) || partition_of(topic).is_some_and(|(name, _)| matches(name))
+        (matches(topic) || partition_of(topic).is_some_and(|(name, _)| matches(name)))
+            && !self.exceptions.iter().any(|it| it.matches(topic))
     }
 
     /// The full form of a topic name or a glob.
@@ -113,6 +123,7 @@ impl Pattern {
     pub fn describe_unmatched(&self) -> String {
         let is_short = self.full_glob().starts_with("persistent://public/default/");
         let usual = match is_short {
+            _ if !self.exceptions.is_empty() => "check it and --except with georepl topic list",
             true => {
                 "if it should, check its spelling; a name without `/` is in public/default, and `TENANT/*` selects a tenant"
             }
@@ -123,7 +134,11 @@ impl Pattern {
 
     pub(crate) fn unchecked(glob: &str) -> Self {
         let full = Some(Self::expand(glob)).filter(|it| it != glob);
-        Self { literal: WildMatch::new(glob), full: full.as_deref().map(WildMatch::new) }
+        Self {
+            literal: WildMatch::new(glob),
+            full: full.as_deref().map(WildMatch::new),
+            exceptions: Vec::new(),
+        }
     }
 
     pub(crate) fn check(&self) -> Result<(), Error> {

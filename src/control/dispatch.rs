@@ -19,7 +19,7 @@ use super::framing::{Duplex, Inbox, Outbox};
 use super::ledgers::LedgerServer;
 use super::owner::Owner;
 use super::protocol::{
-    Changed, Command, Move, OwnerInfo, Purpose, Run, Settle, Settled, StatsOrError, position,
+    Changed, Command, Globs, Move, OwnerInfo, Purpose, Run, Settle, Settled, StatsOrError, position,
 };
 use super::request::{self, Accepted, ProgressSender, cancellable, report, with_progress};
 use super::{
@@ -77,9 +77,9 @@ async fn execute(
     let sender = progress.clone();
     let (patterns, command) = match command {
         Command::Matching { patterns, command } => (patterns, *command),
-        command => (Vec::new(), command),
+        command => (Globs::default(), command),
     };
-    let patterns = replicate::patterns(&patterns)?;
+    let patterns = patterns.parse()?;
     let admin = &owner.admin.clone().matching(patterns).on_progress(move |done, total| {
         sender.send_replace(json!({ "looked_at": done, "of": total }));
     });
@@ -154,8 +154,7 @@ async fn execute(
         }
         Command::CheckSource { to, policies, map, topics, patterns } => {
             let topics = replicate::named_or_matching(admin, topics, &patterns).await?;
-            let (names, admin) =
-                (map.parse()?, &admin.clone().matching(replicate::patterns(&patterns)?));
+            let (names, admin) = (map.parse()?, &admin.clone().matching(patterns.parse()?));
             let check = Box::pin(source::check(admin, to.as_ref(), (&names, policies), &topics));
             cancellable(inbox, outbox, &progress, check).await?
         }

@@ -11,6 +11,7 @@ mod copies;
 mod dispatch;
 mod failure;
 pub(crate) mod framing;
+mod globs;
 mod ledgers;
 mod lock_file;
 mod overrides;

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::failure::Failure;
+pub(crate) use super::globs::Globs;
 use crate::config::{Peer, Pulsar, Remote, Secret};
 
 /// The newest protocol version. An owner refuses newer requests, so raise it with every new field
@@ -32,6 +33,7 @@ impl Request {
     pub(crate) fn new(command: Command) -> Self {
         let georepl = match &command {
             Command::Resend { .. } => VERSION,
+            _ if command.globs().is_some_and(|it| !it.except.is_empty()) => VERSION,
             Command::Matching { command, .. } => Self::new((**command).clone()).georepl.max(5),
             Command::StorePolicies(_)
             | Command::Reload { .. }
@@ -83,14 +85,14 @@ pub(crate) enum Command {
         topics: Vec<String>,
         #[serde(default, skip_serializing_if = "Renames::is_empty")]
         map: Renames,
-        #[serde(default, skip_serializing_if = "Vec::is_empty")]
-        patterns: Vec<String>,
+        #[serde(default, skip_serializing_if = "Globs::is_empty")]
+        patterns: Globs,
     },
     CheckPeer {
         to: Peer,
         map: Renames,
         topics: Vec<String>,
-        patterns: Vec<String>,
+        patterns: Globs,
     },
     /// Only for a daemon. It refuses another file than its own.
     Reload {
@@ -103,12 +105,12 @@ pub(crate) enum Command {
         policies: PolicyFlags,
         map: Renames,
         topics: Vec<String>,
-        #[serde(default, skip_serializing_if = "Vec::is_empty")]
-        patterns: Vec<String>,
+        #[serde(default, skip_serializing_if = "Globs::is_empty")]
+        patterns: Globs,
     },
     /// Runs a command with the matching topics in place of all topics.
     Matching {
-        patterns: Vec<String>,
+        patterns: Globs,
         command: Box<Self>,
     },
     /// Only for a Pulsar source, on which each command works directly.
@@ -119,8 +121,8 @@ pub(crate) enum Command {
         #[serde(default)]
         map: Renames,
         topics: Vec<String>,
-        #[serde(default, skip_serializing_if = "Vec::is_empty")]
-        patterns: Vec<String>,
+        #[serde(default, skip_serializing_if = "Globs::is_empty")]
+        patterns: Globs,
     },
     /// The digests of a cluster's entries come back as data frames.
     Copies {
@@ -227,8 +229,20 @@ pub(crate) enum Command {
 }
 
 impl Command {
-    pub(crate) fn matching(self, patterns: Vec<String>) -> Self {
+    pub(crate) fn matching(self, patterns: Globs) -> Self {
         if patterns.is_empty() { self } else { Self::Matching { patterns, command: self.into() } }
+    }
+
+    fn globs(&self) -> Option<&Globs> {
+        match self {
+            Self::Matching { patterns, .. }
+            | Self::Check { patterns, .. }
+            | Self::CheckPeer { patterns, .. }
+            | Self::CheckSource { patterns, .. }
+            | Self::Verify { patterns, .. } => Some(patterns),
+            Self::Replicate(request) => Some(&request.settings.patterns),
+            _ => None,
+        }
     }
 
     /// Whether its client continues with the next owner when this one shuts down.
@@ -296,6 +310,17 @@ pub(crate) struct CutoverRequest {
     pub(crate) full: bool,
     pub(crate) terminate: bool,
     pub(crate) policies: PolicyFlags,
+    #[serde(default)]
+    pub(crate) live: LiveFlags,
+}
+
+/// The options of a cut-over beside running applications.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct LiveFlags {
+    pub(crate) rehearse: bool,
+    pub(crate) wait: bool,
+    pub(crate) timeout: Option<Duration>,
+    pub(crate) consumers_only: bool,
 }
 
 /// The values of `--policies` and `--permissions`.
@@ -319,7 +344,7 @@ impl PolicyFlags {
 #[serde(default)]
 pub(crate) struct ReplicateSettings {
     /// Globs for full topic names. They replace the request's topics.
-    pub(crate) patterns: Vec<String>,
+    pub(crate) patterns: Globs,
     pub(crate) start: InitialPosition,
     pub(crate) restore: bool,
     pub(crate) forward: bool,

@@ -24,7 +24,7 @@ use super::failure::{Exit, Failure};
 use super::framing::{Inbox, Outbox};
 use super::overrides::Limit;
 use super::owner::Owner;
-use super::protocol::{InitialPosition, ReplicateRequest, Replicated, Reply, Until};
+use super::protocol::{Globs, InitialPosition, ReplicateRequest, Replicated, Reply, Until};
 use super::remote::Target;
 use super::request::report;
 use super::startup::{CONCURRENT_TOPICS, NotReady, first_success};
@@ -41,7 +41,7 @@ pub(super) async fn run(
     let mut seen = HashSet::new();
     request.topics.retain(|topic| seen.insert(topic.clone()));
     let (manager, selected) =
-        (owner.admin.manager(), [&*request.topics, &request.settings.patterns].concat());
+        (owner.admin.manager(), request.settings.patterns.and(&request.topics));
     let (region, start) = (manager.source_region(), SystemTime::now());
     let (mut hold, mut created) = (Hold::new(region.map(|it| &**it), &request), Vec::new());
     let prepare = async {
@@ -91,7 +91,7 @@ pub(super) async fn run(
     let budget = request.settings.memory_budget.map(Limit::MemoryBudget);
     let rate = request.remote_rate().map(|rate| Limit::RemoteRate(remote.name().to_owned(), rate));
     let overrides = [budget, rate].map(|it| it.map(|it| owner.overrides.begin(manager, it)));
-    manager.set_selection(remote.name(), &selected);
+    manager.set_selection_except(remote.name(), &selected.matching, &selected.except);
     let mut group = Group::new(manager, &remote, &request, selection);
     let cancelled = tokio::select! {
         biased;
@@ -176,7 +176,7 @@ async fn follow_namespaces(
     remote: &Remote,
     request: &ReplicateRequest,
 ) -> Infallible {
-    let admin = admin.clone().matching(patterns(&request.settings.patterns).unwrap_or_default());
+    let admin = admin.clone().matching(request.settings.patterns.parse().unwrap_or_default());
     if !request.settings.policies.policies || request.until != Until::Stopped {
         return std::future::pending().await;
     }
@@ -198,7 +198,7 @@ async fn finish_policies(
     if !settings.policies.policies || !is_done {
         return Ok(remote.policy_findings());
     }
-    let admin = admin.clone().matching(patterns(&settings.patterns)?);
+    let admin = admin.clone().matching(settings.patterns.parse()?);
     if !(settings.restore && to.has_admin()) {
         admin.copy_namespaces(remote).await?;
         return Ok(remote.policy_findings());
@@ -207,10 +207,6 @@ async fn finish_policies(
     findings.retain(|it| it.outcome == PolicyOutcome::Copied);
     findings.extend(admin.release_policies(remote, topics).await?);
     Ok(findings)
-}
-
-pub(super) fn patterns(globs: &[String]) -> Result<Vec<Pattern>, georepl::Error> {
-    globs.iter().map(|glob| Pattern::new(glob)).collect()
 }
 
 async fn warn_of_unmatched_subscriptions(
@@ -252,7 +248,7 @@ async fn warn(outbox: &mut Outbox, warnings: Vec<String>) -> Result<(), Failure>
 pub(super) async fn named_or_matching(
     admin: &Admin,
     named: Vec<String>,
-    patterns: &[String],
+    patterns: &Globs,
 ) -> Result<Vec<String>, Failure> {
     if patterns.is_empty() {
         return Ok(named);
@@ -273,7 +269,8 @@ async fn select(
     if patterns.is_empty() {
         // A partitioned topic of Pulsar can gain partitions.
         let grows = manager.has_pulsar_source() && request.until == Until::Stopped;
-        let selection = grows.then(|| Selection::new(manager, &request.topics)).transpose()?;
+        let selection =
+            grows.then(|| Selection::new(manager, &patterns.and(&request.topics))).transpose()?;
         request.topics = admin.partitions_of(&request.topics).await?;
         return Ok(selection);
     }
@@ -283,7 +280,10 @@ async fn select(
     if request.topics.is_empty() && request.until == Until::End {
         let hint = unmatched.iter().find_map(|it| it.likely_mistake());
         let hint = hint.unwrap_or("see georepl topic list, or wait for one with --follow");
-        return Err(Failure::failed(format!("no topic matches {}; {hint}", patterns.join(" or "))));
+        return Err(Failure::failed(format!(
+            "no topic matches {}; {hint}",
+            patterns.matching.join(" or ")
+        )));
     }
     let doubtful = unmatched.into_iter().filter(|it| it.to_string() != "*");
     warn(outbox, doubtful.map(Pattern::describe_unmatched).collect()).await?;

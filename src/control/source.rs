@@ -113,6 +113,7 @@ pub(super) async fn cut_over(
         full,
         terminate,
         policies,
+        live,
     } = request;
     let unnamed =
         || Error::invalid("cutover needs the remote's cluster name; end its address with #NAME");
@@ -120,6 +121,10 @@ pub(super) async fn cut_over(
     let mut options = CutoverOptions::default();
     (options.dry_run, options.accept) = (run == Run::Dry, accept);
     (options.forward, options.full, options.terminate) = (forward, full, terminate);
+    options.rehearse = live.rehearse;
+    options.wait = live.wait;
+    options.timeout = live.timeout;
+    options.consumers_only = live.consumers_only;
     let remote = policies.apply(remote.subscriptions(subscriptions));
     let mut cutover = admin.cutover(&remote, &topics, &options);
     loop {

@@ -79,7 +79,7 @@ pub use self::rules::{Policy, Route, Rule, Rules};
 use self::slots::Slots;
 pub use self::start::Start;
 #[cfg(feature = "pulsar")]
-pub(crate) use self::transfer::{Handover, Shortfall};
+pub(crate) use self::transfer::{Handover, HandoverPlan, Shortfall};
 use crate::error::Error;
 pub use crate::pattern::Pattern;
 

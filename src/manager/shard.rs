@@ -125,7 +125,14 @@ impl Manager {
     /// For a shard without rules: the names or globs of what all shards send to the remote.
     #[doc(hidden)]
     pub fn set_selection(&self, remote: &str, globs: &[String]) {
-        let rules = globs.iter().map(|glob| (remote, vec![glob.clone()]));
+        self.set_selection_except(remote, globs, &[]);
+    }
+
+    /// As [`set_selection`](Self::set_selection), with exceptions to each glob.
+    #[doc(hidden)]
+    pub fn set_selection_except(&self, remote: &str, globs: &[String], except: &[String]) {
+        let rules =
+            globs.iter().map(|glob| (remote, [std::slice::from_ref(glob), except].concat()));
         self.0.context.sharding.get().inspect(|it| it.select(rules));
     }
 

@@ -35,9 +35,22 @@ impl Region {
     /// and address replaces it.
     #[doc(hidden)]
     pub async fn hold_for(&self, wait: Wait<'_>, time: Duration) -> Result<(), Error> {
+        self.hold_except(wait, &[], time).await
+    }
+
+    /// As [`hold_for`](Self::hold_for), without the topics that these globs match.
+    #[doc(hidden)]
+    pub async fn hold_except(
+        &self,
+        wait: Wait<'_>,
+        except: &[String],
+        time: Duration,
+    ) -> Result<(), Error> {
         let now = now_ms();
         let until = now.saturating_add(time.as_millis().try_into().unwrap_or(u64::MAX));
-        self.update_rules(|rules| rules.set_awaited(wait, until, now)).await.map_err(Error::other)
+        self.update_rules(|rules| rules.set_awaited(wait, except, until, now))
+            .await
+            .map_err(Error::other)
     }
 
     /// Whether a manager has left rules with the region.

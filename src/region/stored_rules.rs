@@ -125,10 +125,16 @@ impl StoredRules {
     }
 
     /// Records a command's wait, or ends it if `until` has passed.
-    pub(super) fn set_awaited(&mut self, (patterns, to, name): Wait<'_>, until: u64, now_ms: u64) {
+    pub(super) fn set_awaited(
+        &mut self,
+        (patterns, to, name): Wait<'_>,
+        except: &[String],
+        until: u64,
+        now_ms: u64,
+    ) {
         self.awaited.retain(|it| it.patterns != patterns || it.to != to);
         let (patterns, to, name) = (patterns.to_vec(), to.into(), name.map(Into::into));
-        self.awaited.push(Awaited { patterns, except: Vec::new(), to, name, until });
+        self.awaited.push(Awaited { patterns, except: except.to_vec(), to, name, until });
         self.awaited.retain(|it| it.until > now_ms);
     }
 
@@ -261,7 +267,7 @@ mod tests {
         let found = [("ab", 8), ("ab", 9), ("b", 8)]
             .map(|(topic, now)| rules.awaited_for(topic, now).count() == 1);
         assert_eq!((found, rules.encode()), ([true, false, false], stored.into()));
-        rules.set_awaited((&["a*".into()], "georepl://h:1", None), 5, 5);
+        rules.set_awaited((&["a*".into()], "georepl://h:1", None), &[], 5, 5);
         assert_eq!(rules, StoredRules::default());
 
         let named = stored.replace(r#""until""#, r#""name":"east","until""#);
@@ -270,7 +276,7 @@ mod tests {
             (rules.awaited[0].name.as_deref(), rules.encode()),
             (Some("east"), named.into())
         );
-        rules.set_awaited((&["b*".into(), "c".into()], "east", Some("east")), 9, 5);
+        rules.set_awaited((&["b*".into(), "c".into()], "east", Some("east")), &[], 9, 5);
         rules.remove_remote("east", &["b".into()]);
         assert_eq!(["ab", "b", "c"].map(|it| rules.awaited_for(it, 8).count()), [1, 0, 1]);
     }

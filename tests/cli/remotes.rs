@@ -158,3 +158,20 @@ fn ttl_and_rates_reach_the_replicator() {
         assert_ok(&following.outcome());
     }
 }
+
+#[test]
+fn exception_leaves_a_topic_out_of_each_command_and_of_the_hold() {
+    let site = Site::new();
+    publish(&site, "orders");
+    publish(&site, "audit");
+    let _following = follow(&site, &["--all", "--except", "au*"]);
+    arrives(&site, "orders", "one\n");
+    assert_eq!(report(&run(&["topic", "list", "--region", &site.east, "--json"])), json!([ORDERS]));
+    assert_eq!(report(&site.on_west(&["why", "audit", "--json"])), json!([]));
+    assert_eq!(
+        column(&site.on_west(&["status", "--except", "audit", "--json"]), "topic"),
+        json!([ORDERS])
+    );
+    assert_ok(&run(&["verify", "--from", &site.west, "--to", &site.east, "--except", "audit"]));
+    assert_refused(&site.on_west(&["topic", "list", "--except", "*"]), 1, "--except");
+}

@@ -54,7 +54,8 @@ impl Shell {
     pub(crate) fn command(&self, line: &str) -> Command {
         let mut command = Command::new("timeout");
         command.args(["300", env!("CARGO_BIN_EXE_georepl")]).args(line.split(' '));
-        command.current_dir(self.0.path());
+        // The tests search the output for whole phrases.
+        command.current_dir(self.0.path()).env("COLUMNS", "10000");
         command
     }
 

@@ -7,8 +7,8 @@ use tokio::time::{Instant, sleep, timeout};
 use wildmatch::WildMatch;
 
 use super::facts::{Facts, RemoteTopic};
-use super::partition::{Run, recorded_flags};
 use super::report::CutoverOptions;
+use super::run::{Run, Started, recorded_flags};
 use crate::error::{Cause, Error, ErrorKind};
 use crate::manager::assess::Reason;
 use crate::manager::{Options, Replication};
@@ -17,16 +17,7 @@ use crate::source::pulsar::{Anchor, Obstacle};
 
 /// A replication that has made no progress for so long does not get to the end.
 const STALL_TIME: Duration = Duration::from_secs(30);
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
-
-/// Stops a replication if the cut-over is cancelled.
-struct Started(Replication);
-
-impl Drop for Started {
-    fn drop(&mut self) {
-        self.0.stop();
-    }
-}
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Run<'_> {
     /// Replicates the surveyed entries, or waits for the process that does. Returns the anchor,
@@ -49,7 +40,17 @@ impl Run<'_> {
                 && !stored.notes.will_compact
         }) && facts.remote != RemoteTopic::Missing
             && has_flags;
-        while let Some(it) = anchor.as_ref().filter(|it| it.owner.is_some() || is_finished) {
+        // A replication that starts in the last pass would read the whole backlog for its sync.
+        let keeps_up = facts.is_live()
+            && !self.options.consumers_only
+            && facts.remote != RemoteTopic::TerminatedLikeSource;
+        if is_finished && keeps_up && !self.has_started(topic) {
+            self.start(facts, anchor.as_ref(), Options::new())?;
+        }
+        while let Some(it) = anchor
+            .as_ref()
+            .filter(|it| it.owner.is_some() || is_finished || self.has_started(topic))
+        {
             let stored = Anchor::stored(it);
             if facts.source.state.is_replicated(it.place, it.backlog) && !stored.notes.will_compact
             {
@@ -67,22 +68,90 @@ impl Run<'_> {
             if moved.0 != Some(it.place) {
                 moved = (Some(it.place), Instant::now());
             }
-            let obstacle = stored.obstacle(&facts.remote_topic);
-            if obstacle.is_some() || moved.1.elapsed() > STALL_TIME {
-                let cause = match obstacle {
-                    Some(Obstacle::Paused) => Some("it is paused".to_owned()),
-                    _ => stored.notes.stall().map(|stall| stall.why),
-                };
-                return Ok((
-                    anchor,
-                    cause.map(|it| format!("the running replication has stalled: {it}")),
-                ));
+            if stored.obstacle(&facts.remote_topic).is_some() || moved.1.elapsed() > STALL_TIME {
+                return Ok((anchor, stall(facts, &stored)));
             }
             sleep(POLL_INTERVAL).await;
             anchor = self.anchor(topic).await?;
         }
+        let replication = self.start(facts, anchor.as_ref(), Options::new().until_drained())?;
+        let end = drain(&replication, self.options).await;
+        self.replications.lock().remove(topic);
+        let anchor = self.anchor(topic).await?;
+        match end {
+            End::Finished { failure } => {
+                if keeps_up && failure.is_none() {
+                    self.start(facts, anchor.as_ref(), Options::new())?;
+                }
+                Ok((anchor, failure))
+            }
+            End::Displaced if anchor.as_ref().is_some_and(|it| it.owner.is_some()) => {
+                Box::pin(self.catch_up(facts, anchor)).await
+            }
+            End::Displaced => {
+                Err(Error::new(ErrorKind::Unreachable, "another process has used the anchor"))
+            }
+        }
+    }
+
+    /// For a rehearsal. Waits until a running replication shows that it works.
+    pub(super) async fn await_progress(
+        &self,
+        facts: &Facts,
+        mut anchor: Option<AnchorState>,
+    ) -> Result<(Option<AnchorState>, Option<String>), Error> {
+        let (first, start) = (anchor.as_ref().map(|it| it.place), Instant::now());
+        while let Some(it) = &anchor {
+            let stored = Anchor::stored(it);
+            if stored.obstacle(&facts.remote_topic).is_some() || it.owner.is_none() {
+                return Ok((anchor, stall(facts, &stored)));
+            }
+            if Some(it.place) != first
+                || facts.source.state.is_replicated(it.place, it.backlog)
+                || facts.source.clients.transactions > 0
+            {
+                break;
+            }
+            if start.elapsed() > STALL_TIME {
+                let cause = stall(facts, &stored)
+                    .unwrap_or_else(|| "the running replication makes no progress".into());
+                return Ok((anchor, Some(cause)));
+            }
+            sleep(POLL_INTERVAL).await;
+            anchor = self.anchor(&facts.topic).await?;
+        }
+        Ok((anchor, None))
+    }
+
+    /// Whether a healthy replication outlasts the cut-over.
+    pub(super) fn is_running(&self, facts: &Facts, anchor: &AnchorState) -> bool {
+        let stored = Anchor::stored(anchor);
+        anchor.owner.is_some()
+            && !self.has_started(&facts.topic)
+            && stored.obstacle(&facts.remote_topic).is_none()
+            && stored.notes.stall().is_none()
+    }
+
+    pub(super) async fn stop_replications(&self) {
+        let started = std::mem::take(&mut *self.replications.lock());
+        for replication in Vec::from_iter(started.into_values().map(|it| it.0.clone())) {
+            replication.finished().await;
+        }
+    }
+
+    fn has_started(&self, topic: &str) -> bool {
+        self.replications.lock().get(topic).is_some_and(|it| !it.0.has_finished())
+    }
+
+    fn start(
+        &self,
+        facts: &Facts,
+        anchor: Option<&AnchorState>,
+        options: Options,
+    ) -> Result<Replication, Error> {
+        let flags = self.flags_of(&facts.topic);
         // The retention comes before any message. Without one, the policies are a later step.
-        let prepares = !has_flags || anchor.as_ref().is_some_and(|it| it.backlog > 0);
+        let prepares = anchor.is_none_or(|it| recorded_flags(it) != flags || it.backlog > 0);
         let remote = &self
             .remote
             .clone()
@@ -91,19 +160,10 @@ impl Run<'_> {
             .permissions(flags.permissions);
         let forwards =
             self.options.forward || anchor.is_some_and(|it| RunOptions::of(&it.progress).forwards);
-        let options = if forwards { Options::new().forward() } else { Options::new() };
-        let started = Started(self.admin.manager.start(topic, remote, options.until_drained())?);
-        let end = drain(&started.0, self.options).await;
-        let anchor = self.anchor(topic).await?;
-        match end {
-            End::Finished { failure } => Ok((anchor, failure)),
-            End::Displaced if anchor.as_ref().is_some_and(|it| it.owner.is_some()) => {
-                Box::pin(self.catch_up(facts, anchor)).await
-            }
-            End::Displaced => {
-                Err(Error::new(ErrorKind::Unreachable, "another process has used the anchor"))
-            }
-        }
+        let options = if forwards { options.forward() } else { options };
+        let replication = self.admin.manager.start(&facts.topic, remote, options)?;
+        self.replications.lock().insert(facts.topic.clone(), Started(replication.clone()));
+        Ok(replication)
     }
 
     /// A replication stores its subscription globs, so it must not get a mistyped one.
@@ -118,6 +178,14 @@ impl Run<'_> {
         }
         globs
     }
+}
+
+fn stall(facts: &Facts, anchor: &Anchor) -> Option<String> {
+    let cause = match anchor.obstacle(&facts.remote_topic) {
+        Some(Obstacle::Paused) => "it is paused".to_owned(),
+        _ => anchor.notes.stall()?.why,
+    };
+    Some(format!("the replication has stalled: {cause}"))
 }
 
 enum End {

@@ -1,46 +1,152 @@
-//! Compares one partition by content.
+//! Compares one partition by content. A later pass continues where the last one has ended.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use futures::{StreamExt, TryStreamExt};
 use georepl_cursor::Place;
 use georepl_replicator::Source;
-use georepl_replicator::pulsar::PulsarRemote;
-use georepl_replicator::verify::{Copied, CopyReader, Report, Scan, VerifyError};
+use georepl_replicator::pulsar::{PulsarRemote, partition_of};
+use georepl_replicator::verify::{Copied, CopyReader, Digest, Item, Report, Scan, VerifyError};
+use parking_lot::Mutex;
 
-use crate::admin::Admin;
+use super::facts::Facts;
+use super::run::{Compared, Places, Run};
 use crate::error::Error;
-use crate::manager::Remote;
+use crate::source::pulsar::ORIGIN;
 
-/// The remote's topic from a place on.
-struct Rest(Arc<PulsarRemote>, Place);
+/// Reads the copies that follow a part, and extends it.
+#[derive(Clone)]
+struct Rest {
+    client: Arc<PulsarRemote>,
+    from: Place,
+    part: Arc<Mutex<Compared>>,
+}
+
+impl Compared {
+    const fn empty(start: Places) -> Self {
+        Self { start, end: start, matched: 0, schemas: BTreeMap::new() }
+    }
+
+    fn contains(&self, (here, there): Places) -> bool {
+        (self.start.0..self.end.0).contains(&here) && (self.start.1..self.end.1).contains(&there)
+    }
+}
 
 #[async_trait]
 impl CopyReader for Rest {
     async fn copies(&self, source: &Source) -> Result<Scan<Copied>, VerifyError> {
-        self.0.copies_from(source, self.1).await
+        let part = self.part.clone();
+        let extend = move |batch: &Vec<Item<Copied>>| {
+            if let Some(Item::Entry(last)) = batch.last() {
+                part.lock().end = (Place::after(last.source), Place::after(last.position));
+            }
+        };
+        Ok(self.client.copies_from(source, self.from).await?.inspect_ok(extend).boxed())
     }
 
     async fn differences(&self, topic: &str, partitions: u32) -> Result<Vec<String>, VerifyError> {
-        self.0.differences(topic, partitions).await
+        let schemas = self.client.add_scanned_schemas(topic, &self.part.lock().schemas);
+        self.part.lock().schemas = schemas;
+        self.client.differences(topic, partitions).await
+    }
+
+    async fn unplaced(&self, source: &Source) -> Result<Vec<Digest>, VerifyError> {
+        self.client.unplaced(source).await
     }
 }
 
-/// Compares the entries after `starts`, at the source and at the remote, or else all. Any doubt about
-/// that part leads to a whole comparison, because copies of a restore or a seek may be elsewhere.
-pub(super) async fn compare(
-    (admin, remote, client): (&Admin, &Remote, &Arc<PulsarRemote>),
-    topic: &str,
-    starts: Option<(Place, Place)>,
-    mut on_entry: impl FnMut() + Send,
-) -> Result<Report, Error> {
-    if let Some((here, there)) = starts {
-        let rest = remote.names.copies(Arc::new(Rest(client.clone(), there)));
-        let report =
-            admin.compare((topic, remote.name()), (&*rest, &[]), Some(here), &mut on_entry).await?;
-        if report.faults() + report.trimmed_at_remote + report.backlog == 0 {
-            return Ok(report);
+impl Run<'_> {
+    /// Compares the partition counts, the schemas, and the entries from the oldest backlog on.
+    pub(super) async fn compare(
+        &self,
+        facts: &mut Facts,
+        compared: &mut Option<Compared>,
+    ) -> Result<(), Error> {
+        let topic = &*facts.topic;
+        let count = self.partition_count(topic).await?;
+        // The replication of a new partition may not have raised it yet.
+        if count > 0 && !self.options.dry_run {
+            let root = partition_of(topic).map_or(topic, |it| it.0);
+            self.client.grow_topic(&self.remote.topic_name(root), count).await?;
         }
+        let handover = facts.handover.as_ref();
+        let start = if self.options.full {
+            Some((ORIGIN, ORIGIN))
+        } else {
+            handover.and_then(|it| it.oldest)
+        };
+        let Some(start) = start else {
+            facts.differences = self.client.differences(&facts.remote_topic, count).await?;
+            return Ok(());
+        };
+        let copies_end = handover.and_then(|it| it.settlement.copies_end);
+        let report = match compared.clone().filter(|part| part.contains(start)) {
+            Some(part)
+                if facts.source.state.end <= Some(part.end.0) && copies_end == Some(part.end.1) =>
+            {
+                let mut report = Report::default();
+                report.matched = part.matched;
+                report.problems =
+                    self.rest_after(part).differences(&facts.remote_topic, count).await?;
+                report
+            }
+            earlier => {
+                let (report, part) = self.compare_entries(facts, earlier, start).await?;
+                *compared = (report.faults() == 0).then_some(part);
+                report
+            }
+        };
+        facts.differences = report.problems.clone();
+        facts.comparison = Some(report);
+        Ok(())
     }
-    admin.verify(topic, remote.name(), &*remote.names.copies(client.clone()), on_entry).await
+
+    /// Any doubt about a part leads to a whole comparison, because copies of a restore or a seek may be elsewhere.
+    async fn compare_entries(
+        &self,
+        facts: &Facts,
+        earlier: Option<Compared>,
+        start: Places,
+    ) -> Result<(Report, Compared), Error> {
+        let _turn = self.comparisons.acquire().await;
+        let (topic, remote) = (&*facts.topic, self.remote.name());
+        let mut on_entry = || self.options.progress.send_modify(|it| it.compared += 1);
+        let is_growing = facts.is_live()
+            || self.options.consumers_only
+            || !facts.source.clients.producers.is_empty();
+        let backlog = (!self.options.full).then(|| Compared::empty(start));
+        for part in earlier.into_iter().chain(backlog) {
+            let rest = self.rest_after(part.clone());
+            let reader = self.remote.names.copies(Arc::new(rest.clone()));
+            let report = self
+                .admin
+                .compare((topic, remote), (&*reader, &[]), Some(part.end.0), &mut on_entry)
+                .await?;
+            let may_repeat_part = part.matched > 0 && report.trimmed_at_source > 0;
+            if report.faults() + report.trimmed_at_remote == 0
+                && (report.backlog == 0 || is_growing)
+                && !may_repeat_part
+            {
+                return Ok(rest.finish(report));
+            }
+        }
+        let whole = self.rest_after(Compared::empty((ORIGIN, ORIGIN)));
+        let reader = self.remote.names.copies(Arc::new(whole.clone()));
+        Ok(whole.finish(self.admin.verify(topic, remote, &*reader, on_entry).await?))
+    }
+
+    fn rest_after(&self, part: Compared) -> Rest {
+        Rest { client: self.client.clone(), from: part.end.1, part: Arc::new(part.into()) }
+    }
+}
+
+impl Rest {
+    fn finish(self, mut report: Report) -> (Report, Compared) {
+        let mut part = self.part.lock().clone();
+        part.matched += report.matched;
+        report.matched = part.matched;
+        (report, part)
+    }
 }

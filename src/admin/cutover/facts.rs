@@ -4,26 +4,30 @@ use std::collections::BTreeMap;
 
 use georepl_cursor::Place;
 use georepl_replicator::pulsar::Threat;
-use georepl_replicator::pulsar::failover::{Clients, Positions, ViewDifference};
+use georepl_replicator::pulsar::failover::{Clients, Departure, Positions, Usage, ViewDifference};
 use georepl_replicator::verify::Report;
 
 use crate::error::Error;
 use crate::manager::Handover;
+use crate::source::pulsar::ORIGIN;
 
 /// In the order in which they are collected. A step that was not reached leaves its default.
 #[derive(Clone, Default)]
 pub(super) struct Facts {
     pub(super) topic: String,
     pub(super) remote_topic: String,
+    pub(super) pass: Pass,
     pub(super) source: Survey,
     /// The source's state in the first attempt, so that a retry hides no change.
     pub(super) baseline: Option<SourceState>,
     pub(super) exclusion: Option<Exclusion>,
     /// The subscription globs of the earlier runs.
     pub(super) earlier_selection: Vec<String>,
-    /// The applications at the remote before anything is moved. A dry run does not read them.
+    /// The applications at the remote before anything is moved.
     pub(super) remote_clients: Clients,
     pub(super) remote: RemoteTopic,
+    /// The subscriptions that an earlier GO has moved, and that this run leaves alone.
+    pub(super) departures: BTreeMap<String, Departure>,
     pub(super) replication: Option<Replication>,
     /// Why the remote no longer has the copies that it has confirmed.
     pub(super) lost_copies: Option<String>,
@@ -43,6 +47,16 @@ pub(super) struct Facts {
     pub(super) rechecks: Vec<Result<Survey, Error>>,
     /// This run has terminated the source's partition.
     pub(super) is_terminated: bool,
+    /// Why GO is not recorded at the remote.
+    pub(super) unrecorded: Option<Error>,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Pass {
+    /// The applications may be running. Only what their stop will not cure is a blocker.
+    Live,
+    #[default]
+    Last,
 }
 
 /// One reading of the source. The default is a partition that no client has used.
@@ -52,6 +66,9 @@ pub(super) struct Survey {
     /// The subscriptions of which an open transaction has acknowledged entries.
     pub(super) pending_acks: Vec<String>,
     pub(super) state: SourceState,
+    pub(super) usage: BTreeMap<String, Usage>,
+    /// An unload has just disconnected its applications.
+    pub(super) may_reconnect: bool,
 }
 
 /// What an application can change at the source.
@@ -59,7 +76,7 @@ pub(super) struct Survey {
 pub(super) struct SourceState {
     pub(super) end: Option<Place>,
     /// By subscription. `None` for a partition that no client has used.
-    pub(super) backlogs: Option<BTreeMap<String, u64>>,
+    pub(super) backlogs: Option<BTreeMap<String, i64>>,
 }
 
 /// Why the remote gets nothing of a partition.
@@ -98,9 +115,15 @@ pub(super) struct Anchor {
     pub(super) gap: Option<String>,
     /// It has left out entries that came from other clusters.
     pub(super) has_filtered: bool,
+    /// A replication that outlasts the cut-over is connected, and reports no obstacle.
+    pub(super) is_running: bool,
 }
 
 impl Facts {
+    pub(super) fn is_live(&self) -> bool {
+        self.pass == Pass::Live
+    }
+
     /// Whether the replication has passed every entry that the source had when it was surveyed.
     pub(super) fn is_copied(&self) -> bool {
         let anchor = self.replication.as_ref().and_then(|it| it.anchor.as_ref());
@@ -110,9 +133,25 @@ impl Facts {
 
 impl SourceState {
     pub(super) fn of(positions: &Positions) -> Self {
-        let backlogs = positions.mark_deletes.keys().map(|it| (it.clone(), positions.backlog(it)));
+        let backlogs = positions
+            .mark_deletes
+            .keys()
+            .map(|it| (it.clone(), positions.backlog(it).cast_signed()));
         // The end of a compacted history moves with each trim.
         let end = positions.retained_end().filter(|it| it.entries > 0);
+        Self { end, backlogs: Some(backlogs.collect()) }
+    }
+
+    /// Without the other subscriptions, and without what was published after the `baseline`.
+    pub(super) fn of_consumers(
+        positions: &Positions,
+        is_selected: impl Fn(&str) -> bool,
+        baseline: Option<&Self>,
+    ) -> Self {
+        let end = baseline.map_or_else(|| Self::of(positions).end, |it| it.end);
+        let names = positions.mark_deletes.keys().filter(|name| is_selected(name));
+        let backlogs =
+            names.map(|name| (name.clone(), positions.backlog_as_of(name, end.unwrap_or(ORIGIN))));
         Self { end, backlogs: Some(backlogs.collect()) }
     }
 

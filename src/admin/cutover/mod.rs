@@ -1,30 +1,36 @@
 //! Finishes a migration between Pulsar clusters, and decides whether the applications can move.
 
+mod attendance;
 mod catch_up;
 mod comparison;
 mod facts;
 mod implied;
 mod partition;
 mod report;
+mod run;
+mod survey;
 mod unselected;
 mod verdict;
+mod waiting;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::OnceLock;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use georepl_replicator::pulsar::Grade;
 use georepl_replicator::pulsar::policies::{PolicyFinding, PolicyOutcome};
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use wildmatch::WildMatch;
 
+use self::facts::Pass;
 use self::implied::{Flags, implied};
-use self::partition::{Partition, Run};
+use self::partition::Partition;
 pub use self::report::{
     Blocker, BlockerReason, Cutover, CutoverOptions, CutoverProgress, PartitionEvidence,
     SubscriptionEvidence,
 };
+use self::run::Run;
 use super::Admin;
 use crate::error::{Error, ErrorKind};
 use crate::manager::{PolicySync, Remote};
@@ -47,11 +53,18 @@ struct Found<'a> {
     warnings: Vec<String>,
     /// A failure has ended the run before its last step.
     is_unfinished: bool,
+    /// A real run would copy the pending policies.
+    is_rehearsal: bool,
     /// With the partitions whose policies are carried.
     policies: Option<(PolicySync<'a>, Vec<String>)>,
 }
 
 impl Found<'_> {
+    fn partition(&self, topic: &str) -> &Partition {
+        let index = self.partitions.binary_search_by(|it| it.facts.topic.as_str().cmp(topic));
+        &self.partitions[index.expect("it was examined")]
+    }
+
     fn policies(&self) -> Vec<PolicyFinding> {
         self.policies.iter().flat_map(|it| it.0.findings()).collect()
     }
@@ -59,10 +72,10 @@ impl Found<'_> {
     /// Accepting a reason excuses the topics that have it, and never an empty or unfinished run.
     fn blockers(&self, accepted: &[BlockerReason]) -> Vec<Blocker> {
         use PolicyOutcome::{Failed, Held, Pending, Unsupported};
-        let missing = self
-            .policies()
-            .into_iter()
-            .filter(|it| [Pending, Held, Unsupported, Failed].contains(&it.outcome));
+        let missing = self.policies().into_iter().filter(|it| {
+            [Held, Unsupported, Failed].contains(&it.outcome)
+                || (it.outcome == Pending && !self.is_rehearsal)
+        });
         let missing = missing.map(|it| {
             let detail = format!("{}: {}", it.setting.escape_debug(), it.detail);
             Blocker::new(BlockerReason::Policies, Some(&it.resource), detail)
@@ -85,6 +98,7 @@ impl Found<'_> {
     async fn release(&self, options: &CutoverOptions) {
         if let Some((sync, partitions)) = &self.policies
             && !options.dry_run
+            && !options.consumers_only
             && self.is_go(&options.accept)
         {
             options.progress.send_modify(|it| it.step = "applying the waiting policies");
@@ -118,6 +132,15 @@ impl Admin {
                 )
             })?;
             self.manager.check_remote_name(remote.name())?;
+            if options.consumers_only && options.terminate {
+                return Err(Error::invalid(
+                    "the source cannot be terminated while its producers stay",
+                ));
+            }
+            let dry_run = options.dry_run || options.rehearse;
+            let options =
+                &CutoverOptions { dry_run, wait: options.wait && !dry_run, ..options.clone() };
+            options.progress.send_modify(|it| it.ready = false);
             let has_selection = !remote.subscriptions.is_empty();
             let remote = &match has_selection {
                 true => remote.clone(),
@@ -132,11 +155,22 @@ impl Admin {
                 options,
                 comparisons,
                 has_selection,
-                flags: OnceLock::new(),
+                flags: Mutex::default(),
+                progress: Mutex::default(),
+                replications: Mutex::default(),
+                attendance: Mutex::default(),
                 has_other_map: false.into(),
             };
             let mut found = Found::default();
-            if let Err(error) = self.switch(&run, topics, &mut found).await {
+            let result = if options.rehearse {
+                self.examine(&run, topics, Pass::Live, &mut found).await.map(drop)
+            } else if options.wait {
+                self.switch_when_stopped(&run, topics, &mut found).boxed().await
+            } else {
+                self.switch(&run, topics, &mut found).await
+            };
+            run.stop_replications().await;
+            if let Err(error) = result {
                 let reason = match error.kind() {
                     ErrorKind::NotFound => BlockerReason::NoMatch,
                     _ => BlockerReason::Unchecked,
@@ -144,7 +178,8 @@ impl Admin {
                 found.blockers.push(Blocker::new(reason, None, error));
                 found.is_unfinished = true;
             }
-            let flags = || run.flags.get().into_iter().flat_map(BTreeMap::values);
+            let flags = run.flags.into_inner();
+            let flags = || flags.values();
             let omitted = match (flags().any(|it| it.policies), flags().all(|it| it.policies)) {
                 (false, _) => Some("policies, properties and permissions"),
                 (_, false) => Some("the policies, properties and permissions of some topics"),
@@ -152,8 +187,18 @@ impl Admin {
                 _ if flags().any(|it| it.permissions) => Some("the permissions of some topics"),
                 _ => Some("permissions"),
             };
+            let is_clear = found.is_go(&options.accept);
+            let attendance = run.attendance.into_inner();
+            let stopped = attendance.last_seen().filter(|_| attendance.awaited().is_empty());
             Ok(Cutover {
-                go: found.is_go(&options.accept),
+                go: is_clear && !options.rehearse,
+                ready: if options.rehearse {
+                    Some(is_clear)
+                } else {
+                    options.wait.then(|| options.progress.borrow().ready)
+                },
+                downtime_seconds: stopped.map(|time| time.elapsed().as_secs_f64()),
+                consumers_only: options.consumers_only,
                 dry_run: options.dry_run,
                 from: source.name().to_string(),
                 to: remote.name().to_owned(),
@@ -174,8 +219,32 @@ impl Admin {
         topics: &[String],
         found: &mut Found<'a>,
     ) -> Result<(), Error> {
+        let names = self.examine(run, topics, Pass::Last, found).boxed().await?;
+        self.confirm(run, (topics, &names), found, false).await?;
+        found.release(run.options).await;
+        let moves = |found: &Found<'_>| !run.options.dry_run && found.is_go(&run.options.accept);
+        // A termination cannot be undone, so it comes after everything that can fail.
+        if run.options.terminate && moves(found) {
+            self.confirm(run, (topics, &names), found, true).await?;
+        }
+        if moves(found) {
+            let record =
+                |topic: String| run.record_go(found.partition(&topic).facts.clone()).boxed();
+            found.partitions = self
+                .step("recording GO", run.options)
+                .for_topics(&Vec::from_iter(names), record)
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Lists the partitions, and learns the options of their earlier runs.
+    async fn select(&self, run: &Run<'_>, topics: &[String]) -> Result<BTreeSet<String>, Error> {
         run.options.progress.send_modify(|it| it.step = "listing the topics");
         let names = self.selected(topics).await?;
+        if run.flags.lock().keys().eq(&names) {
+            return Ok(names);
+        }
         let unreachable = |it| Error::other(format!("remote cluster: {it}"));
         run.client.log_in().await.map_err(unreachable)?;
         let all = Vec::from_iter(names.iter().cloned());
@@ -183,11 +252,24 @@ impl Admin {
             .step("reading the anchors", run.options)
             .for_topics(&all, |it| run.earlier(it).boxed())
             .await?;
-        let earlier = BTreeMap::from_iter(all.iter().cloned().zip(earlier));
         let given = Flags { policies: run.remote.policies, permissions: run.remote.permissions };
-        run.flags.get_or_init(|| implied(&earlier, given));
+        *run.flags.lock() = implied(&BTreeMap::from_iter(all.into_iter().zip(earlier)), given);
+        Ok(names)
+    }
+
+    /// One pass over all partitions and the policies. It replaces what was `found`, and returns the partitions' names.
+    async fn examine<'a>(
+        &'a self,
+        run: &Run<'_>,
+        topics: &[String],
+        pass: Pass,
+        found: &mut Found<'a>,
+    ) -> Result<BTreeSet<String>, Error> {
+        *found = Found { is_rehearsal: run.options.rehearse, ..Found::default() };
+        let names = self.select(run, topics).await?;
+        let all = Vec::from_iter(names.iter().cloned());
         let admin = self.step("copying and comparing", run.options);
-        found.partitions = admin.for_topics(&all, |it| run.examine(it).boxed()).await?;
+        found.partitions = admin.for_topics(&all, |it| run.examine(it, pass).boxed()).await?;
         let carried = || found.partitions.iter().flat_map(|it| &it.verdict.evidence.subscriptions);
         let is_unmatched = |glob: &&String| {
             let pattern = WildMatch::new(glob);
@@ -205,15 +287,11 @@ impl Admin {
             found.warnings.push(defaults.detail);
         }
         self.carry_policies(run, topics, found).await;
-        let left_behind = unselected::left_behind(run, &names, &found.policies()).await?;
-        found.warnings.extend(left_behind);
-        self.confirm(run, (topics, &names), found, false).await?;
-        found.release(run.options).await;
-        // A termination cannot be undone, so it comes after everything that can fail.
-        if run.options.terminate && !run.options.dry_run && found.is_go(&run.options.accept) {
-            self.confirm(run, (topics, &names), found, true).await?;
+        if !run.options.consumers_only {
+            let left_behind = unselected::left_behind(run, &names, &found.policies()).await?;
+            found.warnings.extend(left_behind);
         }
-        Ok(())
+        Ok(names)
     }
 
     /// Checks that the source has not changed since `names` were listed and examined.
@@ -225,10 +303,8 @@ impl Admin {
         terminates: bool,
     ) -> Result<(), Error> {
         let all = Vec::from_iter(names.iter().cloned());
-        let confirm = |topic: String| {
-            let index = all.binary_search(&topic).expect("it is one of them");
-            run.confirm(found.partitions[index].clone(), terminates).boxed()
-        };
+        let confirm =
+            |topic: String| run.confirm(found.partition(&topic).clone(), terminates).boxed();
         let step = if terminates { "terminating the source" } else { "checking the source again" };
         found.partitions = self.step(step, run.options).for_topics(&all, confirm).await?;
         if let Some(new) = self.selected(topics).await?.difference(names).next() {
@@ -268,7 +344,9 @@ impl Admin {
         {
             found.blockers.push(Blocker::new(BlockerReason::Policies, None, error));
         }
-        sync.hold(&names).await;
+        if !run.options.consumers_only {
+            sync.hold(&names).await;
+        }
         found.policies = Some((sync, names));
     }
 

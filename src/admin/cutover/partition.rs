@@ -1,99 +1,90 @@
 //! Drives the cut-over of one partition. It moves what remains, and collects the [`Facts`] that
-//! [`decide`] judges.
+//! [`decide`](super::verdict::decide) judges.
 
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
+use georepl_replicator::pulsar::Threat;
 use georepl_replicator::pulsar::failover::{Compaction, SubscriptionSync, Subscriptions};
-use georepl_replicator::pulsar::policies::{Policies, Resource, TERMINATED};
+use georepl_replicator::pulsar::policies::Policies;
 use georepl_replicator::pulsar::source::{AnchorState, Begin, CursorError};
-use georepl_replicator::pulsar::{PulsarRemote, PulsarSource, Threat, partition_of};
-use tokio::sync::Semaphore;
-use tokio::time::Instant;
 
-use super::comparison;
-use super::facts::{Anchor, Exclusion, Facts, RemoteTopic, Replication, SourceState, Survey};
-use super::implied::Flags;
-use super::report::{BlockerReason, CutoverOptions};
-use super::verdict::{Request, Verdict, decide};
-use crate::admin::Admin;
+use super::facts::{Anchor, Exclusion, Facts, Pass, RemoteTopic, Replication};
+use super::report::BlockerReason;
+use super::run::{Progress, Run, recorded_flags};
+use super::verdict::Verdict;
 use crate::error::{Error, ErrorKind};
-use crate::manager::{Handover, Remote, Retries};
+use crate::manager::{Handover, HandoverPlan, Retries};
 use crate::source::RunOptions;
 use crate::source::pulsar::{Notes, describe_gap};
 
 /// How often a handover is repeated after the cut-over itself has changed a topic.
 const CORRECTIONS_MAX: usize = 2;
 
-/// What the partitions of one cut-over share.
-pub(super) struct Run<'a> {
-    pub(super) admin: &'a Admin,
-    pub(super) source: &'a Arc<PulsarSource>,
-    pub(super) client: &'a Arc<PulsarRemote>,
-    pub(super) remote: &'a Remote,
-    pub(super) options: &'a CutoverOptions,
-    pub(super) comparisons: Semaphore,
-    /// The caller has selected subscriptions.
-    pub(super) has_selection: bool,
-    /// A partition was replicated under another name than this run gives it.
-    pub(super) has_other_map: AtomicBool,
-    /// By partition.
-    pub(super) flags: OnceLock<BTreeMap<String, Flags>>,
-}
-
 #[derive(Clone)]
 pub(super) struct Partition {
-    facts: Facts,
+    pub(super) facts: Facts,
     pub(super) verdict: Verdict,
 }
 
 impl Run<'_> {
-    /// The flags of the earlier runs. The examination reports an anchor that cannot be read.
-    pub(super) async fn earlier(&self, topic: String) -> Option<Flags> {
-        let mut retries = Retries::default();
-        loop {
-            let anchor = self.anchor(&topic).await;
-            if !retries.follow(anchor.as_ref().err()).await {
-                let anchor = anchor.ok()??;
-                // An interrupted run may have left an anchor without its options.
-                let differs =
-                    RunOptions::of(&anchor.progress).topic? != self.remote.topic_name(&topic);
-                self.has_other_map.fetch_or(differs, Ordering::Relaxed);
-                return Some(recorded_flags(&anchor));
-            }
-        }
-    }
-
-    pub(super) fn flags_of(&self, topic: &str) -> Flags {
-        self.flags.get().and_then(|it| it.get(topic)).copied().unwrap_or_default()
-    }
-
-    /// Copies the rest, carries the subscriptions and compares both sides.
-    pub(super) async fn examine(&self, topic: String) -> Partition {
+    /// Copies the rest, carries the subscriptions and compares both sides. Cancel-safe.
+    pub(super) async fn examine(&self, topic: String, pass: Pass) -> Partition {
+        use BlockerReason::{Differs, WouldLose};
+        let progress = match self.options.wait {
+            true => self.progress.lock().entry(topic.clone()).or_default().clone(),
+            false => Arc::default(),
+        };
+        let progress = &mut *progress.lock().await;
+        // Traffic between two readings can look like a loss, so such a finding has to appear again from scratch.
+        let mut is_provisional = self.options.wait || pass == Pass::Live;
         let mut retries = Retries::default();
         let mut baseline = None;
         loop {
             let remote_topic = self.remote.topic_name(&topic);
             let mut facts =
-                Facts { topic: topic.clone(), remote_topic, baseline, ..Facts::default() };
-            facts.failure = Box::pin(self.collect(&mut facts)).await.err();
+                Facts { topic: topic.clone(), remote_topic, pass, baseline, ..Facts::default() };
+            facts.failure = Box::pin(self.collect(&mut facts, progress)).await.err();
             if self.has_vanished(&facts).await {
                 facts.failure =
                     facts.failure.map(|error| Error::new(ErrorKind::Unreachable, error));
             }
-            if !retries.follow(facts.failure.as_ref()).await {
-                return Partition { verdict: self.decide(&facts), facts };
+            baseline = facts.baseline.clone().filter(|_| pass == Pass::Last);
+            if retries.follow(facts.failure.as_ref()).await {
+                continue;
             }
-            baseline = facts.baseline;
+            let verdict = self.decide(&facts);
+            let mut reasons = verdict.blockers.iter().map(|it| it.reason);
+            let has_loss = reasons
+                .any(|it| matches!(it, WouldLose | Differs) && !self.options.accept.contains(&it));
+            if !has_loss || verdict.is_in_use || !std::mem::take(&mut is_provisional) {
+                return Partition { facts, verdict };
+            }
+            *progress = Progress::default();
         }
+    }
+
+    /// Ends the sync of the subscriptions that have moved. A failure is a warning, because the source may be terminated.
+    pub(super) async fn record_go(&self, mut facts: Facts) -> Partition {
+        if let (Some(handover), Some(Ok(last))) = (&facts.handover, facts.rechecks.last()) {
+            let (sync, mut retries) = (self.sync(&facts), Retries::default());
+            while let Err(error) =
+                sync.record_go(&handover.settlement, &last.usage, self.options.consumers_only).await
+            {
+                if let Err(error) = retries.wait_or_fail(error.into()).await {
+                    facts.unrecorded = Some(error);
+                    break;
+                }
+            }
+        }
+        Partition { verdict: self.decide(&facts), facts }
     }
 
     /// Whether the examination has failed because the remote has deleted an inactive topic meanwhile.
     async fn has_vanished(&self, facts: &Facts) -> bool {
         facts.failure.is_some()
             && facts.is_copied()
-            && self.remote_topic(facts).await == Ok(RemoteTopic::Missing)
+            && matches!(self.sync(facts).remote_state(None).await, Ok(None))
     }
 
     /// Checks that the source is still as it was examined. If it `terminates`, it does so before and after that.
@@ -113,7 +104,7 @@ impl Run<'_> {
             && let Some(Ok(last)) = facts.rechecks.last()
             && last.state.change_since(&baseline).is_some()
         {
-            let mut again = self.examine(facts.topic).await;
+            let mut again = self.examine(facts.topic, Pass::Last).await;
             again.facts.is_terminated = true;
             again.verdict = self.decide(&again.facts);
             return Box::pin(self.confirm(again, false)).await;
@@ -124,33 +115,25 @@ impl Run<'_> {
     async fn recheck(&self, facts: &mut Facts, terminates: bool) -> Result<(), Error> {
         let mut subscriptions =
             Subscriptions::beside(self.source, &facts.topic, self.remote.name());
-        facts.rechecks.push(Ok(survey(&mut subscriptions).await?));
+        facts.rechecks.push(Ok(self
+            .survey(&facts.topic, &mut subscriptions, facts.baseline.as_ref())
+            .await?
+            .0));
         // A transaction that is open at the termination can never end.
         let blockers = self.decide(facts).blockers;
         if terminates && blockers.iter().all(|it| self.options.accept.contains(&it.reason)) {
             Policies::of_source(self.source).note_cut_over(&facts.topic).await?;
             subscriptions.terminate().await?;
             facts.is_terminated = true;
-            facts.rechecks.push(Ok(survey(&mut subscriptions).await?));
+            facts.rechecks.push(Ok(self
+                .survey(&facts.topic, &mut subscriptions, facts.baseline.as_ref())
+                .await?
+                .0));
         }
         Ok(())
     }
 
-    fn decide(&self, facts: &Facts) -> Verdict {
-        let request = Request {
-            source: self.source.name(),
-            remote: self.remote.name(),
-            selection: &self.remote.subscriptions,
-            is_selection_explicit: self.has_selection,
-            accepted: &self.options.accept,
-            is_dry: self.options.dry_run,
-            is_full: self.options.full,
-            carries_policies: self.flags_of(&facts.topic).policies,
-        };
-        decide(facts, request)
-    }
-
-    async fn collect(&self, facts: &mut Facts) -> Result<(), Error> {
+    async fn collect(&self, facts: &mut Facts, progress: &mut Progress) -> Result<(), Error> {
         match self.source.refuse_scalable(&facts.topic).await {
             Err(CursorError::Refused(refusal)) => {
                 facts.exclusion = Some(Exclusion::Unsupported(refusal));
@@ -160,7 +143,13 @@ impl Run<'_> {
         }
         let mut subscriptions =
             Subscriptions::beside(self.source, &facts.topic, self.remote.name());
-        facts.source = survey(&mut subscriptions).await?;
+        let (survey, positions) =
+            self.survey(&facts.topic, &mut subscriptions, facts.baseline.as_ref()).await?;
+        facts.source = survey;
+        // The run returns to waiting.
+        if self.options.wait && self.decide(facts).is_in_use {
+            return Ok(());
+        }
         // In this order, the anchor's backlog includes each entry of the survey.
         let anchor = self.anchor(&facts.topic).await?;
         facts.baseline.get_or_insert_with(|| facts.source.state.clone());
@@ -172,38 +161,34 @@ impl Run<'_> {
         if let Some(anchor) = &anchor {
             facts.earlier_selection = RunOptions::of(&anchor.progress).subscriptions;
         }
-        if !self.options.dry_run {
-            facts.remote_clients = self.sync(facts).clients().await?;
-            if self.decide(facts).must_not_move {
-                return Ok(());
-            }
+        let sync = progress.sync.get_or_insert_with(|| {
+            self.sync(facts).two_way(self.source, &facts.topic, self.remote.name())
+        });
+        self.survey_remote(facts, sync, positions.as_ref()).await?;
+        if !self.options.dry_run && self.decide(facts).must_not_move {
+            return Ok(());
         }
         if let Some(anchor) = &anchor {
             self.require_same_options(&facts.topic, anchor)?;
         }
 
-        facts.remote = self.remote_topic(facts).await?;
         let anchor = Box::pin(self.replicate(facts, anchor)).await?;
-        Box::pin(self.hand_over(facts, &mut subscriptions, anchor.as_ref())).await?;
+        Box::pin(self.hand_over(facts, sync, &mut subscriptions, anchor.as_ref())).await?;
         for _ in 0..CORRECTIONS_MAX {
             let has_compacted = self.compact_evenly(facts).await?;
             if !self.has_dropped_markers(facts, &mut subscriptions).await? && !has_compacted {
                 break;
             }
-            Box::pin(self.hand_over(facts, &mut subscriptions, anchor.as_ref())).await?;
+            Box::pin(self.hand_over(facts, sync, &mut subscriptions, anchor.as_ref())).await?;
         }
         // Only a replication creates a missing topic.
         let has_topic = facts.remote != RemoteTopic::Missing || !self.options.dry_run;
-        if facts.is_copied() && has_topic {
-            Box::pin(self.compare(facts)).await?;
+        if (facts.is_copied() || (facts.is_live() && anchor.is_some())) && has_topic {
+            Box::pin(self.compare(facts, &mut progress.compared)).await?;
             Box::pin(self.compare_table(facts)).await?;
             self.find_threats(facts).await?;
         }
         Ok(())
-    }
-
-    pub(super) async fn anchor(&self, topic: &str) -> Result<Option<AnchorState>, Error> {
-        Ok(self.source.inspect(topic).await?.anchors.remove(self.remote.name()))
     }
 
     fn sync(&self, facts: &Facts) -> SubscriptionSync {
@@ -243,23 +228,6 @@ impl Run<'_> {
         Ok(())
     }
 
-    async fn remote_topic(&self, facts: &Facts) -> Result<RemoteTopic, Error> {
-        match Policies::of_remote(self.client).is_terminated(&facts.remote_topic).await? {
-            None => return Ok(RemoteTopic::Missing),
-            Some(false) => return Ok(RemoteTopic::Open),
-            Some(true) => {}
-        }
-        // The settings leave out a termination by an earlier cut-over.
-        let partition = Resource::Partition(facts.topic.clone());
-        let source = Policies::of_source(self.source);
-        Ok(match source.read(&partition, (false, None), Instant::now()).await? {
-            Some((settings, _)) if settings.contains_key(TERMINATED) => {
-                RemoteTopic::TerminatedLikeSource
-            }
-            _ => RemoteTopic::Terminated,
-        })
-    }
-
     /// Returns the anchor as it is afterwards.
     async fn replicate(
         &self,
@@ -267,6 +235,7 @@ impl Run<'_> {
         anchor: Option<AnchorState>,
     ) -> Result<Option<AnchorState>, Error> {
         let (anchor, failure) = match self.options.dry_run {
+            true if facts.is_live() => self.await_progress(facts, anchor).await?,
             true => (anchor, None),
             false => self.catch_up(facts, anchor).await?,
         };
@@ -276,10 +245,11 @@ impl Run<'_> {
             backlog: anchor.backlog,
             gap: anchor.gap.map(|gap| describe_gap(gap, link).text),
             has_filtered: Notes::parse(&anchor.notes).has_filtered,
+            is_running: self.is_running(facts, anchor),
         });
         facts.replication = Some(Replication { anchor: summary, failure });
         if let Some(anchor) = &anchor
-            && facts.is_copied()
+            && (facts.is_copied() || facts.is_live())
         {
             let source = (&**self.source, &*facts.topic);
             match self.client.require_copies(&facts.remote_topic, source, &anchor.progress).await {
@@ -293,6 +263,7 @@ impl Run<'_> {
     async fn hand_over(
         &self,
         facts: &mut Facts,
+        sync: &mut SubscriptionSync,
         subscriptions: &mut Subscriptions,
         anchor: Option<&AnchorState>,
     ) -> Result<(), Error> {
@@ -300,21 +271,18 @@ impl Run<'_> {
         if anchor.is_none() && subscriptions.clients().await?.is_none() {
             return Ok(());
         }
-        let positions = subscriptions.positions().await?;
-        facts.is_compacted = positions.has_compactor;
-        let sync = self.sync(facts).two_way(self.source, &facts.topic, self.remote.name());
-        let globs = &self.remote.subscriptions;
-        facts.handover = Some(
-            Handover::run(
-                sync,
-                positions,
-                globs,
-                anchor,
-                &facts.source.clients,
-                self.options.dry_run,
-            )
-            .await?,
-        );
+        let plan = HandoverPlan {
+            globs: &self.remote.subscriptions,
+            left_out: facts.departures.keys().collect(),
+            anchor,
+            at_source: &facts.source.clients,
+            at_remote: sync.clients().await?,
+            is_dry: self.options.dry_run,
+            is_live: facts.is_live(),
+        };
+        let handover = plan.run(sync, subscriptions).await?;
+        facts.is_compacted = handover.is_compacted;
+        facts.handover = Some(handover);
         Ok(())
     }
 
@@ -322,7 +290,7 @@ impl Run<'_> {
     async fn compact_evenly(&self, facts: &Facts) -> Result<bool, Error> {
         let Some(Handover { settlement, .. }) = &facts.handover else { return Ok(false) };
         let is_needed = settlement.subscriptions.values().any(|it| it.is_compacted_unevenly);
-        if !is_needed || self.options.dry_run || !self.is_at_rest(facts) {
+        if !is_needed || self.options.dry_run || facts.is_live() || !self.is_at_rest(facts) {
             return Ok(false);
         }
         let compaction = self.compaction(facts);
@@ -343,7 +311,7 @@ impl Run<'_> {
         if !facts.handover.as_ref().is_some_and(|it| it.settlement.has_received) {
             return Ok(false);
         }
-        let now = SourceState::of(&subscriptions.positions().await?).backlogs;
+        let now = self.state(&subscriptions.positions().await?, facts.baseline.as_ref()).backlogs;
         let Some(baseline) = facts.baseline.as_mut().filter(|it| it.backlogs != now) else {
             return Ok(false);
         };
@@ -375,36 +343,6 @@ impl Run<'_> {
         Compaction::new(self.source, &facts.topic, self.client, &facts.remote_topic)
     }
 
-    /// Of the source's topic that has this partition, or 0.
-    pub(super) async fn partition_count(&self, topic: &str) -> Result<u32, Error> {
-        let root = partition_of(topic).map_or(topic, |(root, _)| root);
-        Ok(self.source.partitions(root).await?.unwrap_or(0))
-    }
-
-    async fn compare(&self, facts: &mut Facts) -> Result<(), Error> {
-        let topic = &*facts.topic;
-        let root = partition_of(topic).map_or(topic, |it| it.0);
-        let count = self.partition_count(topic).await?;
-        // The replication of a new partition may not have raised it yet.
-        if count > 0 && !self.options.dry_run {
-            self.client.grow_topic(&self.remote.topic_name(root), count).await?;
-        }
-        let oldest = facts.handover.as_ref().and_then(|it| it.oldest);
-        if oldest.is_none() && !self.options.full {
-            let reader = self.remote.names.copies(self.client.clone());
-            facts.differences = reader.differences(topic, count).await?;
-            return Ok(());
-        }
-        let _turn = self.comparisons.acquire().await;
-        let sides = (self.admin, self.remote, self.client);
-        let starts = if self.options.full { None } else { oldest };
-        let on_entry = || self.options.progress.send_modify(|it| it.compared += 1);
-        let report = comparison::compare(sides, topic, starts, on_entry).await?;
-        facts.differences = report.problems.clone();
-        facts.comparison = Some(report);
-        Ok(())
-    }
-
     async fn find_threats(&self, facts: &mut Facts) -> Result<(), Error> {
         let verdict = self.decide(facts);
         // A subscription that the remote lacks is reported already.
@@ -420,21 +358,4 @@ impl Run<'_> {
         }
         Ok(())
     }
-}
-
-pub(super) fn recorded_flags(anchor: &AnchorState) -> Flags {
-    let RunOptions { policies, permissions, .. } = RunOptions::of(&anchor.progress);
-    Flags { policies, permissions }
-}
-
-async fn survey(subscriptions: &mut Subscriptions) -> Result<Survey, Error> {
-    let Some(clients) = subscriptions.clients().await? else { return Ok(Survey::default()) };
-    let positions = subscriptions.positions().await?;
-    let mut pending_acks = Vec::new();
-    for name in positions.mark_deletes.keys() {
-        if positions.backlog(name) > 0 && subscriptions.has_pending_acks(name).await? {
-            pending_acks.push(name.clone());
-        }
-    }
-    Ok(Survey { clients, pending_acks, state: SourceState::of(&positions) })
 }

@@ -1,5 +1,7 @@
 //! The options and the answer of a cut-over.
 
+use std::time::Duration;
+
 use georepl_replicator::pulsar::policies::PolicyFinding;
 use georepl_replicator::verify::Report;
 use serde::{Deserialize, Serialize};
@@ -10,6 +12,14 @@ use serde::{Deserialize, Serialize};
 pub struct CutoverOptions {
     /// Changes nothing, and reports what a switch now would lose and repeat.
     pub dry_run: bool,
+    /// Changes nothing, and answers with [`Cutover::ready`] while the applications run. It overrides `wait`.
+    pub rehearse: bool,
+    /// Prepares while the applications run, sets [`CutoverProgress::ready`], and switches once they have stopped.
+    pub wait: bool,
+    /// With `wait`, the answer is NO-GO if they have not stopped within this time from the start.
+    pub timeout: Option<Duration>,
+    /// Moves only the selected subscriptions. The producers and the other consumers stay, and so does a replication.
+    pub consumers_only: bool,
     /// Also compares the entries that no subscription needs.
     pub full: bool,
     /// Also sends the messages of other clusters. An earlier run with that option implies it.
@@ -36,14 +46,29 @@ pub struct CutoverProgress {
     pub copied: u64,
     /// The entries that it has found on both sides.
     pub compared: u64,
+    /// With [`CutoverOptions::wait`], the applications can be stopped now.
+    pub ready: bool,
+    /// The first few clients that it waits for.
+    pub connected: Vec<String>,
+    /// Their number, with one for each partition of a client.
+    pub connections: usize,
 }
 
 /// Whether the applications can move to the remote, with the evidence.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Cutover {
-    /// True if each blocker is accepted.
+    /// True if each blocker is accepted, except in a rehearsal.
     pub go: bool,
+    /// In a rehearsal or a run that waits: whether it has found nothing that stopping the applications will not cure.
+    #[serde(default)]
+    pub ready: Option<bool>,
+    /// In a run that waits: from when it last saw an application to the answer.
+    #[serde(default)]
+    pub downtime_seconds: Option<f64>,
+    /// As in the options.
+    #[serde(default)]
+    pub consumers_only: bool,
     /// Whether nothing was changed.
     pub dry_run: bool,
     /// The source's name.
@@ -95,6 +120,18 @@ pub struct PartitionEvidence {
     pub last_entry: Option<String>,
     /// The position up to which the replication has acknowledged it.
     pub replicated: Option<String>,
+    /// The entries that the replication has not acknowledged.
+    #[serde(default)]
+    pub in_flight: u64,
+    /// Whether a healthy replication runs beside the cut-over.
+    #[serde(default)]
+    pub replicating: bool,
+    /// The producers that are connected to the source.
+    #[serde(default)]
+    pub producers: usize,
+    /// The consumers and readers that are connected to the source.
+    #[serde(default)]
+    pub consumers: usize,
     /// The carried subscriptions.
     pub subscriptions: Vec<SubscriptionEvidence>,
     /// The comparison by content, unless no subscription needs an entry.
@@ -213,11 +250,7 @@ impl BlockerReason {
             Self::WouldRepeat => {
                 "run cutover again; if they remain, accept this for consumers that tolerate repeats"
             }
-            Self::Differs => {
-                "see georepl verify; if the remote's topic has nothing that the source lacks, delete \
-                 it there, run georepl remote remove for it, and run cutover again, with --forward if you \
-                 are moving back"
-            }
+            Self::Differs => "find the cause with georepl verify, and copy the topic again",
             Self::Trimmed => {
                 "raise the remote's retention and copy the topic again, or accept this if nothing reads the history"
             }

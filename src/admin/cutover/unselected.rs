@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use georepl_replicator::pulsar::policies::{Policies, PolicyFinding, PolicyOutcome, Resource};
 
-use super::partition::Run;
+use super::run::Run;
 use crate::error::Error;
 use crate::source::pulsar::namespaces;
 

@@ -22,6 +22,7 @@ pub(super) struct Request<'a> {
     pub(super) accepted: &'a [Reason],
     pub(super) is_dry: bool,
     pub(super) is_full: bool,
+    pub(super) is_consumers_only: bool,
     pub(super) carries_policies: bool,
 }
 
@@ -35,6 +36,8 @@ pub(super) struct Verdict {
     pub(super) must_not_move: bool,
     /// A dry run has found that the remote lacks a subscription.
     pub(super) lacks_subscription: bool,
+    /// A blocker is due to an application that has not stopped.
+    pub(super) is_in_use: bool,
 }
 
 /// The driver also calls it between its steps, to learn whether it may continue.
@@ -46,6 +49,8 @@ pub(super) fn decide(facts: &Facts, request: Request<'_>) -> Verdict {
         last_entry: last_entry.map(|position| position.to_string()),
         comparison: facts.comparison.clone(),
         terminated: facts.is_terminated,
+        producers: facts.source.clients.producers.len(),
+        consumers: facts.source.clients.consumers.len(),
         ..PartitionEvidence::default()
     };
     let mut judge = Judge { facts, request, verdict: Verdict { evidence, ..Verdict::default() } };
@@ -53,6 +58,7 @@ pub(super) fn decide(facts: &Facts, request: Request<'_>) -> Verdict {
     judge.exclusion();
     judge.remote_clients();
     judge.remote_topic();
+    judge.departures();
     judge.replication();
     judge.subscriptions();
     judge.content();
@@ -60,6 +66,46 @@ pub(super) fn decide(facts: &Facts, request: Request<'_>) -> Verdict {
     judge.failures();
     judge.rechecks();
     judge.verdict
+}
+
+/// What has to stop at the source before the switch.
+pub(super) fn applications(topic: &str, survey: &Survey, request: Request<'_>) -> Vec<Blocker> {
+    let Survey { clients, pending_acks, .. } = survey;
+    let mut found = Vec::new();
+    let mut add = |reason, subscription: Option<&String>, detail: &str| {
+        if !request.is_consumers_only
+            || subscription.is_some_and(|name| selects(request.selection, name))
+        {
+            found.push(Blocker {
+                subscription: subscription.cloned(),
+                ..Blocker::new(reason, Some(topic), detail)
+            });
+        }
+    };
+    for producer in &clients.producers {
+        add(Reason::ProducerConnected, None, &format!("{producer} is connected to the source"));
+    }
+    for (cluster, address) in &clients.inbound {
+        if cluster != request.remote {
+            let detail =
+                format!("the replicator of {cluster} at {address} is connected to the source");
+            add(Reason::ProducerConnected, None, &detail);
+        }
+    }
+    for (name, consumer) in &clients.consumers {
+        add(
+            Reason::ConsumerConnected,
+            Some(name),
+            &format!("{consumer} is connected to the source"),
+        );
+    }
+    if clients.transactions > 0 {
+        add(Reason::OpenTransaction, None, "an open transaction has published to it");
+    }
+    for name in pending_acks {
+        add(Reason::OpenTransaction, Some(name), "an open transaction has acknowledged entries");
+    }
+    found
 }
 
 struct Judge<'a> {
@@ -70,27 +116,28 @@ struct Judge<'a> {
 
 impl Judge<'_> {
     fn source_clients(&mut self, survey: &Survey) {
-        for producer in &survey.clients.producers {
-            self.block(Reason::ProducerConnected, format!("{producer} is connected to the source"));
-        }
-        for (cluster, address) in &survey.clients.inbound {
-            if cluster != self.request.remote {
-                let detail =
-                    format!("the replicator of {cluster} at {address} is connected to the source");
-                self.block(Reason::ProducerConnected, detail);
+        if self.facts.is_live() {
+            for (cluster, _) in &survey.clients.inbound {
+                if cluster != self.request.remote && !self.request.is_consumers_only {
+                    self.warn(format!(
+                        "the replicator of {cluster} has to stop with the applications"
+                    ));
+                }
             }
+            return;
         }
-        for (name, consumer) in &survey.clients.consumers {
-            let detail = format!("{consumer} is connected to the source");
-            self.block_subscription(name, Reason::ConsumerConnected, detail);
+        for blocker in applications(&self.facts.topic, survey, self.request) {
+            self.await_stop(blocker);
         }
-        if survey.clients.transactions > 0 {
-            self.block(Reason::OpenTransaction, "an open transaction has published to it");
+        if survey.may_reconnect {
+            let detail = "it was unloaded, and its applications may connect again";
+            self.await_stop(Blocker::new(Reason::SourceMoved, Some(&self.facts.topic), detail));
         }
-        for name in &survey.pending_acks {
-            let detail = "an open transaction has acknowledged entries";
-            self.block_subscription(name, Reason::OpenTransaction, detail);
-        }
+    }
+
+    fn await_stop(&mut self, blocker: Blocker) {
+        self.verdict.is_in_use |= !self.request.accepted.contains(&blocker.reason);
+        self.add(blocker);
     }
 
     fn exclusion(&mut self) {
@@ -119,12 +166,13 @@ impl Judge<'_> {
         let Facts { source, remote_clients, earlier_selection, .. } = self.facts;
         let earlier_blockers = self.verdict.blockers.len();
         for name in source.state.subscriptions() {
-            if !selects(self.request.selection, name) {
+            if !selects(self.request.selection, name) || self.facts.departures.contains_key(name) {
                 continue;
             }
             self.remote_consumers(name, &remote_clients.consumers);
             let was_left_out = !earlier_selection.is_empty() && !selects(earlier_selection, name);
             if was_left_out
+                && (!self.request.is_dry || self.facts.is_live())
                 && !self.request.is_selection_explicit
                 && remote_clients.subscriptions.contains(name)
             {
@@ -154,13 +202,31 @@ impl Judge<'_> {
                 "it is terminated at the remote, so no producer can move there",
             ),
             RemoteTopic::TerminatedLikeSource => self.warn("it is terminated in both clusters"),
-            RemoteTopic::Missing if self.request.is_dry && self.facts.is_copied() => {
+            RemoteTopic::Missing
+                if self.request.is_dry && self.facts.is_copied() && !self.facts.is_live() =>
+            {
                 self.block(
                     Reason::NotCopied,
                     "the remote lacks the topic; a run without --dry-run creates it again",
                 );
             }
             RemoteTopic::Missing | RemoteTopic::Open => {}
+        }
+    }
+
+    fn departures(&mut self) {
+        for (name, departure) in &self.facts.departures {
+            let is_consumed_there =
+                self.facts.remote_clients.consumers.iter().any(|it| it.0 == *name);
+            if departure.is_cleared && !is_consumed_there {
+                let detail = "the source has acknowledged entries since its GO, perhaps in a clean-up; select it with \
+                              --subscription to acknowledge them at the remote too";
+                self.block_subscription(name, Reason::Unchecked, detail);
+            } else {
+                self.warn(format!(
+                    "the subscription {name} has moved earlier, and is left as it is"
+                ));
+            }
         }
     }
 
@@ -171,6 +237,14 @@ impl Judge<'_> {
                 .block(Reason::NotCopied, failure.as_deref().unwrap_or("it was never replicated"));
         };
         self.verdict.evidence.replicated = Some(anchor.place.to_string());
+        self.verdict.evidence.in_flight = anchor.backlog;
+        self.verdict.evidence.replicating = anchor.is_running;
+        if self.request.is_consumers_only && !anchor.is_running {
+            self.block(
+                Reason::NotCopied,
+                "its consumers would get no new messages; keep replicate --follow running",
+            );
+        }
         if anchor.has_filtered {
             let detail = "the entries that came from other clusters were not copied; only a copy \
                           that has had --forward from its start has them";
@@ -182,7 +256,12 @@ impl Judge<'_> {
         if let Some(gap) = &anchor.gap {
             self.block(Reason::Gap, gap);
         }
-        if !self.facts.is_copied() {
+        let may_be_behind = self.facts.is_live()
+            && (self.request.is_dry || self.facts.source.clients.transactions > 0);
+        if !self.facts.is_copied() && may_be_behind && !anchor.is_running {
+            self.warn("no replication is running, so cutover has to copy the rest itself");
+        }
+        if !self.facts.is_copied() && !may_be_behind {
             let behind = format!("{} entries are not replicated", anchor.backlog);
             self.block(Reason::NotCopied, failure.as_ref().unwrap_or(&behind));
         }
@@ -213,13 +292,10 @@ impl Judge<'_> {
         if settlement.has_lower_ids {
             self.warn(PulsarRemote::LOWER_IDS);
         }
-        if settlement.is_unrecorded {
-            self.warn(
-                "the role may not set a topic property at the remote, so a move back may not know \
-                 what was consumed there; make it an administrator of the tenant",
-            );
+        if let Some(error) = &self.facts.unrecorded {
+            self.warn(format!("GO is not recorded at the remote, so stop replicate before any clean-up; a move back may repeat messages: {error}"));
         }
-        for name in unselected {
+        for name in unselected.iter().filter(|name| !self.facts.departures.contains_key(*name)) {
             self.warn(format!("the subscription {name} is not selected"));
         }
         for name in &clients.subscriptions {
@@ -239,15 +315,24 @@ impl Judge<'_> {
         }
     }
 
+    /// Whether the entries that follow the anchor will reach the remote.
+    fn expects_entries_in_flight(&self) -> bool {
+        let is_healthy = self.verdict.evidence.replicating && self.facts.is_copied();
+        self.facts.is_live() || (is_healthy && !self.request.is_dry)
+    }
+
     fn cost(&mut self, backlog: u64, cost: &Failover, settled: &Settled) {
-        let Failover { subscription: ref name, would_lose, would_repeat, .. } = *cost;
+        let mut cost = cost.clone();
+        if self.expects_entries_in_flight() {
+            cost.would_lose = cost.would_lose.saturating_sub(settled.in_flight);
+        }
+        let Failover { subscription: ref name, would_lose, would_repeat, .. } = cost;
         let lost = format!("the remote would not deliver {would_lose} entries of its backlog");
-        match Shortfall::of(cost) {
+        match Shortfall::of(&cost) {
             Some(Shortfall::Acknowledged(would_skip)) => {
                 let detail = format!(
-                    "{lost}, and has acknowledged {would_skip} of them. If its consumer has moved and has \
-                 processed them, accept this. If they are past the TTL, expire them at the source too. \
-                 Otherwise reset it there to the earliest message, and unload the topic"
+                    "{lost}, and has acknowledged {would_skip} of them; unless its consumer has moved, \
+                     reset it there to the earliest message, and unload the topic"
                 );
                 self.block_subscription(name, Reason::WouldLose, detail);
             }
@@ -271,7 +356,7 @@ impl Judge<'_> {
             let mut detail = format!(
                 "the remote would deliver {would_repeat} entries that it may have acknowledged"
             );
-            if self.request.is_dry {
+            if self.request.is_dry && !self.facts.is_live() {
                 detail += "; a run without --dry-run carries most acknowledgements";
             }
             self.block_subscription(name, Reason::WouldRepeat, detail);
@@ -303,13 +388,19 @@ impl Judge<'_> {
                  acknowledge one more message at the source"
             ));
         }
-        if settled.is_compacted_unevenly {
+        // The last pass compacts, and a running consumer leaves the start of a ledger.
+        let is_last = !self.facts.is_live();
+        let is_at_rest =
+            is_last || self.facts.source.clients.consumers.iter().all(|it| it.0 != name);
+        if settled.is_compacted_unevenly && !is_last {
+            self.warn("the switch has to compact it; without a compactionThreshold, compact the source after its producers have stopped");
+        } else if settled.is_compacted_unevenly {
             repeats.push(
                 "only one cluster has compacted a part of its backlog, so readCompacted would deliver \
                  other values; run pulsar-admin topics compact at the source".into(),
             );
         }
-        if settled.replays_unevenly && settled.has_read_history {
+        if settled.replays_unevenly && settled.has_read_history && is_at_rest {
             repeats.push(
                 "with readCompacted, the remote would deliver the compacted history again; let it \
                  acknowledge one more message at the source"
@@ -337,7 +428,9 @@ impl Judge<'_> {
     }
 
     fn content(&mut self) {
-        if let messages @ 1.. = self.facts.compacted_view.keyless {
+        if let messages @ 1.. = self.facts.compacted_view.keyless
+            && !self.facts.is_live()
+        {
             let detail = format!(
                 "with readCompacted, only one cluster would deliver {messages} messages without a key; \
                  give the remote's brokers the source's topicCompactionRetainNullKey"
@@ -415,7 +508,11 @@ impl Judge<'_> {
                 Ok(survey) => {
                     self.source_clients(survey);
                     if let Some(change) = survey.state.change_since(baseline) {
-                        self.block(Reason::SourceMoved, change);
+                        self.await_stop(Blocker::new(
+                            Reason::SourceMoved,
+                            Some(&self.facts.topic),
+                            change,
+                        ));
                     }
                 }
                 Err(error) => self.block(Reason::Unchecked, error),
@@ -443,7 +540,7 @@ impl Judge<'_> {
     }
 }
 
-fn selects(globs: &[String], name: &str) -> bool {
+pub(super) fn selects(globs: &[String], name: &str) -> bool {
     globs.iter().any(|glob| WildMatch::new(glob).matches(name))
 }
 

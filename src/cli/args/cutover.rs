@@ -1,18 +1,21 @@
 //! The arguments of `cutover`.
 
+use std::time::Duration;
+
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{ArgGroup, Args};
 use georepl::admin::BlockerReason;
 
 use super::common::{MapArg, Output, location, topic};
 use super::reading::BookieArgs;
-use super::settings::{PolicyArgs, glob};
+use super::settings::{ExceptArg, PolicyArgs, glob};
 use crate::config::{Location, Pulsar};
 
 pub(super) const EXAMPLES: &str = "\
 Examples:
-  georepl cutover --from \"$WEST\" --to \"$EAST\" --match 'shop/*' --dry-run
-  georepl cutover --from \"$WEST\" --to \"$EAST\" --match 'shop/*'
+  georepl cutover --from \"$WEST\" --to \"$EAST\" --match 'shop/*' --rehearse
+  georepl cutover --from \"$WEST\" --to \"$EAST\" --match 'shop/*' --wait --timeout 30m
+  georepl cutover --from \"$WEST\" --to \"$EAST\" --match 'shop/*' --wait --consumers-only --subscription billing
   georepl cutover --from \"$WEST\" --to \"$EAST\" --match 'shop/*' --terminate --yes --json";
 
 #[derive(Args)]
@@ -30,6 +33,20 @@ pub(crate) struct CutoverArgs {
     /// Switch the topics that match a glob with * and ?, such as 'shop/eu/*'. May be repeated
     #[arg(long = "match", value_name = "GLOB", value_parser = glob, group = "selection")]
     pub(crate) patterns: Vec<String>,
+    #[command(flatten)]
+    pub(crate) except: ExceptArg,
+    /// Prepare while the applications run, print "ready: stop the applications", and switch once they have stopped
+    #[arg(long, conflicts_with = "dry_run")]
+    pub(crate) wait: bool,
+    /// Answer NO-GO if the applications have not stopped this long after the start, such as 30m [default: never]
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, requires = "wait")]
+    pub(crate) timeout: Option<Duration>,
+    /// Change nothing, and answer READY or NOT READY while the applications run
+    #[arg(long, conflicts_with_all = ["wait", "timeout", "dry_run", "terminate"])]
+    pub(crate) rehearse: bool,
+    /// Move only the selected subscriptions. The producers, the other consumers and replicate --follow keep running
+    #[arg(long, conflicts_with = "terminate")]
+    pub(crate) consumers_only: bool,
     /// Carry only the subscriptions that match a glob. May be repeated [default: all]
     #[arg(long = "subscription", value_name = "GLOB")]
     pub(crate) subscriptions: Vec<String>,
@@ -53,6 +70,9 @@ pub(crate) struct CutoverArgs {
     /// Confirm --terminate, which cannot be undone
     #[arg(long, requires = "terminate")]
     pub(crate) yes: bool,
+    /// Show each finding by itself
+    #[arg(long, short)]
+    pub(crate) verbose: bool,
     #[command(flatten)]
     pub(crate) bookies: Box<BookieArgs>,
     #[command(flatten)]

@@ -385,9 +385,11 @@ pub(crate) struct CheckArgs {
     /// Topics to check [default: all topics of --from]
     #[arg(value_name = "TOPIC", value_parser = topic)]
     pub(crate) topics: Vec<String>,
-    /// Check a Pulsar source's topics that match a glob, such as 'shop/eu/*'. May be repeated
-    #[arg(long = "match", value_name = "GLOB", value_parser = super::settings::glob, conflicts_with = "topics")]
-    pub(crate) patterns: Vec<String>,
+    #[command(flatten)]
+    pub(crate) matching: MatchArg,
+    /// Show each finding by itself, also those that are ok
+    #[arg(long, short)]
+    pub(crate) verbose: bool,
     #[command(flatten)]
     pub(crate) policies: super::settings::PolicyArgs,
     #[command(flatten)]

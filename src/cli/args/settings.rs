@@ -8,7 +8,7 @@ use georepl::manager::{self, Pattern};
 
 use super::common::MapArg;
 use crate::config::file::{ByteRate, FromText};
-use crate::control::protocol::{InitialPosition, Move, PolicyFlags, ReplicateSettings};
+use crate::control::protocol::{Globs, InitialPosition, Move, PolicyFlags, ReplicateSettings};
 
 #[derive(Args)]
 pub(crate) struct SettingsArgs {
@@ -19,6 +19,8 @@ pub(crate) struct SettingsArgs {
     /// --follow, also those that are created later. May be repeated
     #[arg(long = "match", value_name = "GLOB", value_parser = glob, group = "selection")]
     patterns: Vec<String>,
+    #[command(flatten)]
+    except: ExceptArg,
     /// Where to start in a topic that was never replicated to this remote: earliest, latest, a time
     /// such as 2026-03-01T12:00:00Z, or a duration such as '2h ago'. With a Pulsar source, `replicator`
     /// starts where Pulsar's own replicator is [default: earliest]
@@ -67,7 +69,7 @@ pub(crate) struct SettingsArgs {
 impl From<SettingsArgs> for ReplicateSettings {
     fn from(args: SettingsArgs) -> Self {
         Self {
-            patterns: if args.all { vec!["*".to_owned()] } else { args.patterns },
+            patterns: args.except.from(if args.all { vec!["*".to_owned()] } else { args.patterns }),
             start: match args.start {
                 Some(manager::Start::Latest) => InitialPosition::Latest,
                 Some(manager::Start::Time(time)) => InitialPosition::Time(time),
@@ -115,7 +117,28 @@ impl From<PolicyArgs> for PolicyFlags {
 pub(crate) struct MatchArg {
     /// Only the topics that match a glob with * and ?, such as 'shop/eu/*'. May be repeated
     #[arg(long = "match", value_name = "GLOB", value_parser = glob, conflicts_with = "topics")]
-    pub(crate) patterns: Vec<String>,
+    patterns: Vec<String>,
+    #[command(flatten)]
+    except: ExceptArg,
+}
+
+impl MatchArg {
+    pub(crate) fn globs(self) -> Globs {
+        self.except.from(self.patterns)
+    }
+}
+
+#[derive(Args)]
+pub(crate) struct ExceptArg {
+    /// Leave out the topics that match a glob. May be repeated
+    #[arg(long, value_name = "GLOB", value_parser = glob, conflicts_with = "topics")]
+    except: Vec<String>,
+}
+
+impl ExceptArg {
+    pub(crate) fn from(self, matching: Vec<String>) -> Globs {
+        Globs::new(matching, self.except)
+    }
 }
 
 pub(super) fn seek_target(text: &str) -> Result<Move, String> {

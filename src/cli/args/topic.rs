@@ -18,6 +18,9 @@ pub(crate) enum TopicCommand {
         /// Only the topics that match a glob with * and ?, such as 'shop/eu/*'. May be repeated
         #[arg(long = "match", value_name = "GLOB", value_parser = super::settings::glob)]
         patterns: Vec<String>,
+        /// Leave out the topics that match a glob. May be repeated
+        #[arg(long, value_name = "GLOB", value_parser = super::settings::glob)]
+        except: Vec<String>,
         #[command(flatten)]
         output: Output,
     },

@@ -5,7 +5,7 @@ use clap::builder::{OsStringValueParser, TypedValueParser};
 
 use super::common::{MapArg, Output, location, topic};
 use super::reading::BookieArgs;
-use super::settings::glob;
+use super::settings::MatchArg;
 use crate::config::{Location, Remote};
 
 pub(super) const EXAMPLES: &str = "\
@@ -26,9 +26,8 @@ pub(crate) struct VerifyArgs {
     /// Topics to compare [default: all]
     #[arg(value_name = "TOPIC", value_parser = topic)]
     pub(crate) topics: Vec<String>,
-    /// Compare the topics that match a glob with * and ?, such as 'shop/eu/*'. May be repeated
-    #[arg(long = "match", value_name = "GLOB", value_parser = glob, conflicts_with = "topics")]
-    pub(crate) patterns: Vec<String>,
+    #[command(flatten)]
+    pub(crate) matching: MatchArg,
     /// Do not fail because of entries that are not replicated yet. For topics with live publishers
     #[arg(long)]
     pub(crate) ignore_backlog: bool,

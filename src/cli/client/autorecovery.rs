@@ -9,8 +9,8 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::connection::{Connection, Response, with_connection};
-use super::monitored;
-use super::show::{self, table};
+use super::layout::table;
+use super::{monitored, show};
 use crate::cli::args::{DecommissionArgs, RecoveryCommand, Target};
 use crate::cli::exit::Health;
 use crate::cli::interrupt::Interrupt;

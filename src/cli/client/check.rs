@@ -1,10 +1,15 @@
 //! The `check` command.
 
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+
 use georepl::Absent;
+use georepl::replicator::pulsar::source::Checked;
 use georepl::replicator::pulsar::{Aspect, Finding, Grade, Needs};
 use serde::Deserialize;
 
 use super::connection::{call, print_response};
+use super::findings::Group;
 use super::show;
 use crate::cli::args::CheckArgs;
 use crate::cli::exit::Health;
@@ -14,7 +19,12 @@ use crate::control::protocol::{Command, PolicyFlags, Renames};
 use crate::control::{Exit, Failure};
 
 pub(super) async fn run(args: CheckArgs, mut interrupt: Interrupt) -> Result<Health, Failure> {
-    let CheckArgs { from, to, topics, patterns, policies, map, output } = args;
+    let CheckArgs { from, to, topics, matching, policies, map, verbose, output } = args;
+    let patterns = matching.globs();
+    let format: show::Format<Vec<Checked>> = match verbose {
+        true => |out, all| findings(out, all, true),
+        false => |out, all| findings(out, all, false),
+    };
     let (map, policies) = (Renames::from(map), PolicyFlags::from(policies));
     let usage = |why| Failure::new(Exit::Usage, why);
     let to = match to {
@@ -26,7 +36,7 @@ pub(super) async fn run(args: CheckArgs, mut interrupt: Interrupt) -> Result<Hea
                 usage("a peer admits a region by its name; add --from or --config")
             })?;
             let command = Command::CheckPeer { to: to.absolute(), map, topics, patterns };
-            return print_response(&from, command, &output, interrupt, show::findings).await;
+            return print_response(&from, command, &output, interrupt, format).await;
         }
         Some(Remote::Region(_)) => {
             return Err(usage(
@@ -44,7 +54,7 @@ pub(super) async fn run(args: CheckArgs, mut interrupt: Interrupt) -> Result<Hea
     }
     if let Some(from @ Location::Pulsar(_)) = &from {
         let command = Command::CheckSource { to, policies, map, topics, patterns };
-        return print_response(from, command, &output, interrupt, show::findings).await;
+        return print_response(from, command, &output, interrupt, format).await;
     }
     let to = to.ok_or_else(|| usage("check needs --to, unless --from is a Pulsar cluster"))?;
     if from.is_none() && !(map.is_empty() && patterns.is_empty()) {
@@ -66,11 +76,39 @@ pub(super) async fn run(args: CheckArgs, mut interrupt: Interrupt) -> Result<Hea
             }
         }
     };
-    let health = show::print(&report, &output, show::findings)?;
+    let health = show::print(&report, &output, format)?;
     match Vec::deserialize(report).map_err(Failure::failed)?[..] {
         [Finding { aspect: Aspect::Connection, grade: Grade::Failed, .. }] => {
             Err(Failure::new(Exit::Unreachable, format!("{} is unreachable", to.url())))
         }
         _ => Ok(health),
     }
+}
+
+/// The worst come first.
+fn findings(out: &mut dyn Write, all: &[Checked], is_verbose: bool) -> io::Result<Health> {
+    let mut groups = BTreeMap::<_, Group>::new();
+    let mut counts = [0; 3];
+    for Checked { topic, aspect, grade, detail, .. } in all {
+        let rank = match grade {
+            Grade::Failed => 0,
+            Grade::Ok => 2,
+            _ => 1,
+        };
+        counts[rank] += 1;
+        if is_verbose || *grade != Grade::Ok {
+            let heading = format!("{} ({aspect})", show::name(grade));
+            groups
+                .entry((rank, heading))
+                .or_default()
+                .add(topic.as_deref().unwrap_or_default(), detail);
+        }
+    }
+    for ((_, heading), group) in groups {
+        group.write_under(out, &heading, is_verbose)?;
+    }
+    let [failed, warnings, passed] = counts;
+    let hint = if is_verbose { "" } else { "; --verbose shows all" };
+    writeln!(out, "{passed} checks ok, {warnings} with a warning, {failed} failed{hint}")?;
+    Ok(if failed > 0 { Health::Unhealthy } else { Health::Healthy })
 }

@@ -151,7 +151,7 @@ impl Connection {
                 Response::Done(report) => return Ok(report),
                 Response::Progress(progress) => {
                     spinner.show(&progress);
-                    on_progress(progress);
+                    spinner.0.suspend(|| on_progress(progress));
                 }
                 Response::Data(_) => return Err(Failure::failed("unexpected data frame")),
             }
@@ -198,7 +198,7 @@ pub(super) struct Spinner(ProgressBar);
 impl Spinner {
     pub(super) fn new() -> Self {
         let bar = ProgressBar::new_spinner();
-        let style = ProgressStyle::with_template("{spinner} {msg}");
+        let style = ProgressStyle::with_template("{spinner} {wide_msg}");
         bar.set_style(style.expect("the template is well formed"));
         Self(bar)
     }

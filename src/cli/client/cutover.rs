@@ -3,15 +3,23 @@
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 
-use georepl::admin::{Blocker, Cutover, PolicyOutcome};
+use georepl::Absent;
+use georepl::admin::{BlockerReason, Cutover, PartitionEvidence, PolicyOutcome};
+use serde_json::Value;
 
-use super::connection::print_response;
-use super::show::{policies, some_of, table};
+use super::connection::{Connection, with_connection};
+use super::findings::Group;
+use super::layout::{paragraph, table};
+use super::progress_log::ProgressLog;
+use super::show::{self, Format, policies};
 use crate::cli::args::CutoverArgs;
 use crate::cli::exit::Health;
 use crate::cli::interrupt::Interrupt;
-use crate::control::protocol::{Command, CutoverRequest, Run};
-use crate::control::{Exit, Failure};
+use crate::control::protocol::{Command, CutoverRequest, LiveFlags, Run};
+use crate::control::{ATTACH_TIMEOUT, Exit, Failure};
+
+/// Scripts wait for this line.
+const READY: &str = "ready: stop the applications";
 
 pub(super) async fn run(args: CutoverArgs, interrupt: Interrupt) -> Result<Health, Failure> {
     let CutoverArgs { from, to, topics, subscriptions, accept, forward, full, terminate, .. } =
@@ -37,63 +45,195 @@ pub(super) async fn run(args: CutoverArgs, interrupt: Interrupt) -> Result<Healt
         full,
         terminate,
         policies: args.policies.into(),
+        live: LiveFlags {
+            rehearse: args.rehearse,
+            wait: args.wait,
+            timeout: args.timeout,
+            consumers_only: args.consumers_only,
+        },
     };
-    let command = Command::Cutover(request).matching(args.patterns);
-    print_response(&from, command, &args.output, interrupt, show).await
+    let command = Command::Cutover(request).matching(args.except.from(args.patterns));
+    let mut announcer = Announcer { is_json: args.output.json, ..Announcer::default() };
+    let exchange = async |connection: &mut Connection| {
+        if !args.wait {
+            return connection.report().await;
+        }
+        let report = connection.report_with(|progress| announcer.on_progress(&progress)).await?;
+        announcer.announce_ready(&report);
+        Ok(report)
+    };
+    let report =
+        with_connection(&from, Absent::Refuse, ATTACH_TIMEOUT, command, interrupt, exchange)
+            .await?;
+    let format: Format<Cutover> = match args.verbose {
+        true => |out, report| write(out, report, true),
+        false => |out, report| write(out, report, false),
+    };
+    show::print(&report, &args.output, format)
 }
 
-fn show(out: &mut dyn Write, report: &Cutover) -> io::Result<Health> {
+/// Prints what an operator or a script needs to know during `--wait`.
+#[derive(Default)]
+struct Announcer {
+    is_json: bool,
+    is_ready: bool,
+    log: ProgressLog,
+}
+
+impl Announcer {
+    fn on_progress(&mut self, progress: &Value) {
+        if progress["step"].is_string() {
+            self.announce_ready(progress);
+            self.log.update(show::progress(progress));
+        }
+    }
+
+    fn announce_ready(&mut self, state: &Value) {
+        if self.is_ready || state["ready"] != true {
+            return;
+        }
+        self.is_ready = true;
+        self.log = ProgressLog::default();
+        let out: &mut dyn Write = if self.is_json { &mut io::stderr() } else { &mut io::stdout() };
+        // The switch goes on if a script has closed the pipe.
+        let _ = writeln!(out, "{READY}");
+    }
+}
+
+fn write(out: &mut dyn Write, report: &Cutover, is_verbose: bool) -> io::Result<Health> {
+    blockers(out, report, is_verbose)?;
+    warnings(out, report, is_verbose)?;
+    counts(out, report)?;
+    if report.go && !report.dry_run {
+        next_steps(out, report)?;
+    }
+    if let Some(seconds) = report.downtime_seconds {
+        writeln!(out, "{seconds:.1} s from the last disconnection to this answer")?;
+    }
+    let (answer, health) = match (report.dry_run, report.ready, report.go) {
+        (true, Some(true), _) => ("READY", Health::Healthy),
+        (true, Some(false), _) => ("NOT READY", Health::Unhealthy),
+        (true, None, true) => ("GO (dry run)", Health::Healthy),
+        (true, None, false) => ("NO-GO (dry run)", Health::Unhealthy),
+        (false, _, true) => ("GO", Health::Healthy),
+        (false, _, false) => ("NO-GO", Health::Unhealthy),
+    };
+    writeln!(out, "{answer}").map(|()| health)
+}
+
+/// Those that stopping the applications cures come after the others.
+fn blockers(out: &mut dyn Write, report: &Cutover, is_verbose: bool) -> io::Result<()> {
+    use BlockerReason::{ConsumerConnected, OpenTransaction, ProducerConnected, SourceMoved};
+    let mut groups = BTreeMap::<_, Group>::new();
+    for it in &report.blockers {
+        let is_traffic = matches!(
+            it.reason,
+            ProducerConnected | ConsumerConnected | OpenTransaction | SourceMoved
+        );
+        let rank = (is_traffic, BlockerReason::ALL.iter().position(|reason| *reason == it.reason));
+        let text = match &it.subscription {
+            Some(name) => format!("subscription {name}: {}", it.detail),
+            None => it.detail.clone(),
+        };
+        groups
+            .entry((it.accepted, rank, it.reason.name(), &it.remedy))
+            .or_default()
+            .add(it.topic.as_deref().unwrap_or_default(), text);
+    }
+    for ((is_accepted, _, reason, remedy), group) in groups {
+        let verb = if is_accepted { "accepted" } else { "blocked" };
+        group.write_under(out, &format!("{verb} ({reason})"), is_verbose)?;
+        if !is_accepted {
+            writeln!(out, "{}", paragraph(&format!("  remedy: {remedy}")))?;
+        }
+    }
+    Ok(())
+}
+
+fn warnings(out: &mut dyn Write, report: &Cutover, is_verbose: bool) -> io::Result<()> {
+    use PolicyOutcome::{ClusterSpecific, Copied, Kept, Waiting};
+    let mut group = Group::default();
+    for partition in &report.partitions {
+        for text in &partition.warnings {
+            group.add(&partition.topic, text);
+        }
+    }
+    for text in &report.warnings {
+        group.add("", text);
+    }
+    group.write(out, "warning: ", is_verbose)?;
+    // The others are blockers.
+    policies(
+        out,
+        report
+            .policies
+            .iter()
+            .filter(|it| matches!(it.outcome, Copied | Waiting | Kept | ClusterSpecific)),
+    )?;
+    writeln!(out, "{}", paragraph(&format!("not carried over: {}", report.not_carried.join("; "))))
+}
+
+fn counts(out: &mut dyn Write, report: &Cutover) -> io::Result<()> {
     let Cutover { from, to, partitions, .. } = report;
+    let total = |count: fn(&PartitionEvidence) -> u64| partitions.iter().map(count).sum::<u64>();
+    let compared = total(|it| it.comparison.as_ref().map_or(0, |it| it.matched));
+    writeln!(
+        out,
+        "from {from} to {to}: {} partitions, {compared} entries compared",
+        partitions.len()
+    )?;
+
     let mut sums = BTreeMap::<_, [u64; 4]>::new();
     for it in partitions.iter().flat_map(|it| &it.subscriptions) {
         let counts = [1, it.backlog, it.would_lose, it.would_repeat];
         let sum = sums.entry(&it.subscription).or_default();
         sum.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count);
     }
-    let compared: u64 = partitions.iter().flat_map(|it| &it.comparison).map(|it| it.matched).sum();
-    writeln!(
-        out,
-        "from {from} to {to}: {} partitions, {compared} entries compared",
-        partitions.len()
-    )?;
-    if !sums.is_empty() {
-        let mut rows =
-            table(&["subscription", "partitions", "backlog", "would lose", "would repeat"]);
-        for (name, sum) in sums {
-            rows.add_row([name.clone()].into_iter().chain(sum.map(|it| it.to_string())));
-        }
-        writeln!(out, "{rows}")?;
+    let mut rows =
+        table(&["subscription", "partitions", "backlog (entries)", "would lose", "would repeat"]);
+    for (name, sum) in sums {
+        rows.add_row([name.clone()].into_iter().chain(sum.map(|it| it.to_string())));
     }
-    let mut warnings = BTreeMap::<_, Vec<_>>::new();
-    for it in partitions {
-        it.warnings.iter().for_each(|text| warnings.entry(text).or_default().push(&*it.topic));
+    if !rows.is_empty() {
+        writeln!(out, "{rows}\nan entry is one message or a whole batch")?;
     }
-    for (text, topics) in warnings {
-        writeln!(out, "warning: {}: {text}", some_of(&topics))?;
+
+    let producers = total(|it| it.producers as u64);
+    let consumers = total(|it| it.consumers as u64);
+    let in_flight = total(|it| it.in_flight);
+    if producers + consumers + in_flight > 0 {
+        writeln!(
+            out,
+            "{from} has {producers} producer and {consumers} consumer connections, and {in_flight} entries in flight"
+        )?;
     }
-    report.warnings.iter().try_for_each(|text| writeln!(out, "warning: {text}"))?;
-    // The others are blockers.
-    let passed = report.policies.iter().filter(|it| {
-        use PolicyOutcome::{ClusterSpecific, Copied, Kept, Waiting};
-        matches!(it.outcome, Copied | Waiting | Kept | ClusterSpecific)
-    });
-    policies(out, passed)?;
-    writeln!(out, "not carried over: {}", report.not_carried.join("; "))?;
-    for Blocker { reason, topic, subscription, detail, remedy, accepted, .. } in &report.blockers {
-        let topic = topic.as_ref().map(|it| format!(" {it}")).unwrap_or_default();
-        let name =
-            subscription.as_ref().map(|it| format!(", subscription {it}")).unwrap_or_default();
-        let (verb, reason) = (if *accepted { "accepted" } else { "blocked" }, reason.name());
-        writeln!(out, "{verb} ({reason}){topic}{name}: {detail}")?;
-        if !accepted {
-            writeln!(out, "  remedy: {remedy}")?;
-        }
-    }
-    let terminated = partitions.iter().filter(|it| it.terminated).count();
-    if terminated > 0 {
+    if let terminated @ 1.. = total(|it| it.terminated.into()) {
         writeln!(out, "{terminated} partitions are terminated in {from}")?;
     }
-    let answer = if report.go { "GO" } else { "NO-GO" };
-    writeln!(out, "{answer}{}", if report.dry_run { " (dry run)" } else { "" })?;
-    Ok(if report.go { Health::Healthy } else { Health::Unhealthy })
+    Ok(())
+}
+
+fn next_steps(out: &mut dyn Write, report: &Cutover) -> io::Result<()> {
+    let Cutover { from, to, partitions, .. } = report;
+    let mut steps = Vec::new();
+    if report.consumers_only || partitions.iter().any(|it| it.producers > 0) {
+        steps.push(format!("start the consumers of these subscriptions on {to}"));
+        steps.push("keep replicate --follow running, which no longer syncs them".into());
+        steps.push("run cutover again when the other applications move".into());
+    } else {
+        steps.push(format!("start the consumers on {to}, and then the producers"));
+        if partitions.iter().any(|it| it.replicating) {
+            steps.push(
+                "stop the running replication, which no longer syncs these subscriptions".into(),
+            );
+        }
+        steps.push(format!(
+            "run georepl remote remove {to} for these topics, with {from} as --region"
+        ));
+    }
+    writeln!(out, "next steps:")?;
+    for (number, step) in (1..).zip(steps) {
+        writeln!(out, "{}", paragraph(&format!("  {number}. {step}")))?;
+    }
+    Ok(())
 }

@@ -5,9 +5,12 @@ mod check;
 mod connection;
 mod consume;
 mod cutover;
+mod findings;
 mod input;
+mod layout;
 mod ledger;
 mod monitored;
+mod progress_log;
 mod publish;
 mod reload;
 mod relocate;
@@ -30,7 +33,7 @@ use super::args::{
 use super::exit::Health;
 use super::interrupt::Interrupt;
 use crate::control::Failure;
-use crate::control::protocol::{Command, ConsumeRequest, Move, Settle};
+use crate::control::protocol::{Command, ConsumeRequest, Globs, Move, Settle};
 
 pub(crate) async fn run(command: RegionCommand, interrupt: Interrupt) -> Result<Health, Failure> {
     use RegionCommand as On;
@@ -50,7 +53,7 @@ pub(crate) async fn run(command: RegionCommand, interrupt: Interrupt) -> Result<
         On::Cutover(args) => cutover::run(args, interrupt).await,
         On::Reload(args) => reload::run(args, interrupt).await,
         On::Status { at, watch, topics, matching, output } => {
-            let command = Command::Status { topics }.matching(matching.patterns);
+            let command = Command::Status { topics }.matching(matching.globs());
             match watch {
                 true => status::watch(&at.region, command, &output, interrupt).await,
                 false => status::run(&at.region, command, &output, interrupt).await,
@@ -62,7 +65,7 @@ pub(crate) async fn run(command: RegionCommand, interrupt: Interrupt) -> Result<
             show::print(&report, &output, show::quorums)
         }
         On::Why { at, topics, matching, output } => {
-            let command = Command::Why { topics }.matching(matching.patterns);
+            let command = Command::Why { topics }.matching(matching.globs());
             print_response(&at.region, command, &output, interrupt, show::why).await
         }
         On::StatsInternal { at, topic: Some(topic), .. } => {
@@ -112,8 +115,8 @@ async fn move_cursor(
 
 async fn topic(command: TopicCommand, interrupt: Interrupt) -> Result<Health, Failure> {
     let (at, output, command) = match command {
-        TopicCommand::List { at, patterns, output } => {
-            let command = Command::Topics.matching(patterns);
+        TopicCommand::List { at, patterns, except, output } => {
+            let command = Command::Topics.matching(Globs::new(patterns, except));
             return print_response(&at.region, command, &output, interrupt, show::topics).await;
         }
         TopicCommand::Retention {

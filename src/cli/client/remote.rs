@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use georepl::admin::{RemoteChange, RemoteSummary, Remotes};
 
 use super::connection::print_response;
+use super::layout::table;
 use super::show;
 use crate::cli::args::{Confirmation, PauseArgs, RemoteCommand};
 use crate::cli::exit::Health;
@@ -20,7 +21,7 @@ pub(super) async fn run(command: RemoteCommand, interrupt: Interrupt) -> Result<
         RemoteCommand::Remove { at, remote, topics, matching, confirm, output } => {
             let (run, consent) = (confirm.run(), confirm.consent());
             let command =
-                Command::RemoveRemote { remote, topics, run, consent }.matching(matching.patterns);
+                Command::RemoveRemote { remote, topics, run, consent }.matching(matching.globs());
             print_response(&at.region, command, &output, interrupt, removed).await
         }
     }
@@ -35,7 +36,7 @@ pub(super) async fn set_paused(
         true => |out, report| changes(out, report, "paused", "was already paused"),
         false => |out, report| changes(out, report, "resumed", "was not paused"),
     };
-    let command = Command::Pause { remote, topics, paused }.matching(matching.patterns);
+    let command = Command::Pause { remote, topics, paused }.matching(matching.globs());
     print_response(&at.region, command, &output, interrupt, format).await
 }
 
@@ -47,8 +48,7 @@ pub(super) async fn resend(
     let PauseArgs { at, topics, matching, remote, output } = args;
     let command =
         Command::Resend { remote, topics, run: confirm.run(), consent: confirm.consent() };
-    print_response(&at.region, command.matching(matching.patterns), &output, interrupt, resent)
-        .await
+    print_response(&at.region, command.matching(matching.globs()), &output, interrupt, resent).await
 }
 
 fn resent(out: &mut dyn Write, report: &RemoteChange) -> io::Result<Health> {
@@ -67,7 +67,8 @@ fn resent(out: &mut dyn Write, report: &RemoteChange) -> io::Result<Health> {
 }
 
 fn remotes(out: &mut dyn Write, report: &Remotes) -> io::Result<Health> {
-    let mut table = show::table(&["remote", "topics", "replicating", "paused", "backlog", "stuck"]);
+    let mut table =
+        table(&["remote", "topics", "replicating", "paused", "backlog (entries)", "stuck"]);
     for RemoteSummary { remote, topics, replicating, paused, backlog, stuck, .. } in &report.remotes
     {
         let counts = [topics, replicating, paused].map(ToString::to_string);

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IsTerminal};
-use std::time::SystemTime;
+use std::time::{Instant, SystemTime};
 
 use georepl::Absent;
 use georepl::manager::Progress;
@@ -10,6 +10,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::connection::{Connection, with_connection};
+use super::progress_log::{INTERVAL, ProgressLog};
 use super::show;
 use crate::cli::args::{ReplicateArgs, until};
 use crate::cli::exit::Health;
@@ -56,7 +57,8 @@ pub(super) async fn run(args: ReplicateArgs, interrupt: Interrupt) -> Result<Hea
     let outlasts_failures = follow && (topics.len() > 1 || !settings.patterns.is_empty());
     let mut request =
         ReplicateRequest { to, topics, until, quarantine_after, rate, create_topics, settings };
-    let (mut timeout, mut logged) = (ATTACH_TIMEOUT, BTreeMap::new());
+    let (mut timeout, mut logged) = (ATTACH_TIMEOUT, Stalls::default());
+    let mut log = ProgressLog::default();
     let mut failures = BTreeSet::new();
     // What earlier owners have replicated.
     let mut earlier: Option<Replicated> = None;
@@ -70,6 +72,17 @@ pub(super) async fn run(args: ReplicateArgs, interrupt: Interrupt) -> Result<Hea
                     .filter_map(Value::as_str)
                     .for_each(|it| say(format_args!("warning: {it}")));
                 log_stalls(&progress, follow, &mut logged);
+                if let (Some(topics), Some(from), Some(to)) = (
+                    progress["topics"].as_array(),
+                    progress["from"].as_str(),
+                    progress["to"].as_str(),
+                ) && (follow || started.elapsed().is_ok_and(|time| time > INTERVAL))
+                {
+                    log.update(format!(
+                        "replicating from {from} to {to}, {}",
+                        show::totals(topics)
+                    ));
+                }
                 if outlasts_failures {
                     log_failures(&progress, &mut failures);
                 }
@@ -155,6 +168,16 @@ fn log_failures(progress: &Value, logged: &mut BTreeSet<String>) {
     }
 }
 
+/// The progress log counts the other stalls.
+const STALLS_PER_MINUTE: usize = 5;
+
+#[derive(Default)]
+struct Stalls {
+    topics: BTreeMap<String, Logged>,
+    /// When the lines of the last minute were logged.
+    recent: Vec<Instant>,
+}
+
 /// What was last logged for a topic.
 #[derive(Default)]
 struct Logged {
@@ -163,19 +186,21 @@ struct Logged {
     gap: Option<String>,
 }
 
-/// Without a terminal there is no progress line, so each stall gets one line in the log. With
+/// Without a terminal there is no progress line, so a stall gets one line in the log. With
 /// `--follow`, a gap always gets one.
-fn log_stalls(progress: &Value, follow: bool, logged: &mut BTreeMap<String, Logged>) {
+fn log_stalls(progress: &Value, follow: bool, logged: &mut Stalls) {
+    logged.recent.retain(|time| time.elapsed().as_secs() < 60);
     let topics = progress["topics"].as_array().into_iter().flatten();
     let topics = topics.filter(|topic| topic["retrying"] == true || topic["gap"].is_string());
     for it in topics.flat_map(Progress::deserialize) {
         let Progress { topic, published, why, retrying, waiting, gap, .. } = it;
-        let last = logged.entry(topic.clone()).or_default();
+        let last = logged.topics.entry(topic.clone()).or_default();
         let stall = Some((published, waiting));
         if let Some(gap) = gap.as_ref().filter(|_| follow && gap != last.gap) {
             say(format_args!("{topic}: {gap}"));
         }
-        if retrying && stall != last.stall {
+        if retrying && stall != last.stall && logged.recent.len() < STALLS_PER_MINUTE {
+            logged.recent.push(Instant::now());
             if gap.as_ref() != Some(&why) && !io::stderr().is_terminal() {
                 say(format_args!("{topic}: {why}"));
             }

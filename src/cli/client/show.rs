@@ -6,19 +6,16 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::time::{Duration, UNIX_EPOCH};
 
-use comfy_table::Table;
-use comfy_table::presets::ASCII_BORDERS_ONLY_CONDENSED;
 use georepl::admin::{
     Arrival, CursorMove, InternalStats, LedgerCheck, LedgerInfo, QuarantineSummary,
     QuarantinedEntry, Quorums, Replicas, ReplicationStatus, Status,
 };
 use georepl::cursor::OWN_CURSORS;
-use georepl::replicator::pulsar::Grade;
-use georepl::replicator::pulsar::source::Checked;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
+use super::layout::{paragraph, table};
 use crate::cli::args::Output;
 use crate::cli::exit::Health;
 use crate::control::protocol::{
@@ -66,7 +63,7 @@ pub(super) fn interrupted(left: u64) -> Health {
 }
 
 /// The name that a value has in JSON.
-fn name(value: impl Serialize) -> String {
+pub(super) fn name(value: impl Serialize) -> String {
     json!(value).as_str().unwrap_or_default().to_owned()
 }
 
@@ -87,6 +84,10 @@ pub(super) fn progress(progress: &Value) -> String {
     if let Some(looked_at) = progress["looked_at"].as_u64() {
         return format!("{looked_at} of {} topics inspected", progress["of"]);
     }
+    if let Some(connections @ 1..) = progress["connections"].as_u64() {
+        let first = progress["connected"][0].as_str().unwrap_or_default();
+        return format!("waiting for {connections} connections: {first}");
+    }
     if let Some(step) = progress["step"].as_str() {
         let [done, of, copied, compared] =
             ["done", "of", "copied", "compared"].map(|it| &progress[it]);
@@ -103,19 +104,22 @@ pub(super) fn progress(progress: &Value) -> String {
     }
     let topics = progress["topics"].as_array().map_or(&[][..], Vec::as_slice);
     if topics.len() > 3 {
-        let sum = |field| topics.iter().filter_map(|it| it[field].as_u64()).sum::<u64>();
-        let stalled = topics.iter().filter(|it| it["retrying"] == true || !it["failed"].is_null());
-        let (published, backlog, stalled) = (sum("published"), sum("backlog"), stalled.count());
-        let topics = topics.len();
-        return format!(
-            "{topics} topics: {published} published, {backlog} behind, {stalled} stalled"
-        );
+        return totals(topics);
     }
     let topics = topics.iter().map(|it| {
         let topic = it["topic"].as_str().unwrap_or_default();
         format!("{topic}: {}", it["why"].as_str().unwrap_or_default())
     });
     topics.collect::<Vec<_>>().join("; ")
+}
+
+/// The progress of several replications.
+pub(super) fn totals(topics: &[Value]) -> String {
+    let sum = |field| topics.iter().filter_map(|it| it[field].as_u64()).sum::<u64>();
+    let stalled = topics.iter().filter(|it| it["retrying"] == true || !it["failed"].is_null());
+    let (published, backlog, stalled) = (sum("published"), sum("backlog"), stalled.count());
+    let topics = topics.len();
+    format!("{topics} topics: {published} entries published, {backlog} behind, {stalled} stalled")
 }
 
 pub(super) fn published(out: &mut dyn Write, report: &Published) -> Shown {
@@ -139,7 +143,7 @@ pub(super) fn published(out: &mut dyn Write, report: &Published) -> Shown {
 
 pub(super) fn replicated(out: &mut dyn Write, report: &Replicated) -> Shown {
     let Replicated { from, to, topics, .. } = report;
-    writeln!(out, "from {from} to {to}:")?;
+    writeln!(out, "entries from {from} to {to}:")?;
     let mut table = table(&["topic", "published", "duplicates", "filtered", "rewinds", "backlog"]);
     for it in topics {
         let numbers = [it.published, it.duplicate, it.filtered, it.rewinds];
@@ -206,41 +210,27 @@ pub(super) fn policies<'a>(
             Failed => "failed",
             _ => "warning",
         };
-        writeln!(out, "{label}: {}: {}: {detail}", some_of(resources), settings.join(", "))?;
+        let text = format!("{label}: {}: {}: {detail}", some_of(resources), settings.join(", "));
+        writeln!(out, "{}", paragraph(&text))?;
     }
     Ok(if lines.keys().any(|it| it.0 == Failed) { Health::Unhealthy } else { Health::Healthy })
 }
 
+/// One line for each distinct text, with its topics. It is not wrapped, because it may have a command to copy.
+fn by_text(out: &mut dyn Write, notes: Vec<(&str, String)>) -> io::Result<()> {
+    let mut topics = BTreeMap::<_, Vec<_>>::new();
+    for (topic, text) in notes {
+        topics.entry(text).or_default().push(topic);
+    }
+    topics.iter().try_for_each(|(text, topics)| writeln!(out, "{}: {text}", some_of(topics)))
+}
+
 /// Names the first few.
-pub(super) fn some_of(names: &[&str]) -> String {
+fn some_of(names: &[&str]) -> String {
     match names.split_at_checked(3) {
         Some((first, rest @ [_, _, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
         _ => names.join(", "),
     }
-}
-
-pub(super) fn findings(out: &mut dyn Write, findings: &Vec<Checked>) -> Shown {
-    // Each distinct finding gets its topics, and those with the same topics share a table.
-    let mut distinct = Vec::<(Vec<Option<&str>>, [String; 3])>::new();
-    let mut indexes = std::collections::HashMap::new();
-    for Checked { topic, aspect, grade, detail, .. } in findings {
-        let row = [aspect.clone(), name(grade), detail.clone()];
-        let index = *indexes.entry((topic.is_some(), row.clone())).or_insert(distinct.len());
-        if index == distinct.len() {
-            distinct.push((Vec::new(), row));
-        }
-        distinct[index].0.push(topic.as_deref());
-    }
-    distinct
-        .sort_by(|(a, _), (b, _)| (a[0].is_some(), b.len(), a).cmp(&(b[0].is_some(), a.len(), b)));
-    for about in distinct.chunk_by(|a, b| a.0 == b.0) {
-        let mut table = table(&["check", "result", "detail"]);
-        table.add_rows(about.iter().map(|it| it.1.clone()));
-        let topics = Vec::from_iter(about[0].0.iter().map(|it| it.unwrap_or("the cluster")));
-        writeln!(out, "{}\n{table}", some_of(&topics))?;
-    }
-    let fails = findings.iter().any(|finding| finding.grade == Grade::Failed);
-    Ok(if fails { Health::Unhealthy } else { Health::Healthy })
 }
 
 /// The shards and the read paths of a Pulsar source, if it uses either.
@@ -305,8 +295,15 @@ pub(super) fn status(out: &mut dyn Write, report: &Status) -> Shown {
         "backlog",
         "quarantine",
     ]);
+    let mut reasons = Vec::new();
     for topic in topics {
-        let state = with_reason(&topic.state, topic.reason.as_deref());
+        reasons.extend(
+            topic
+                .reason
+                .as_ref()
+                .map(|reason| (&*topic.topic, format!("{}: {reason}", topic.state))),
+        );
+        let state = topic.state.clone();
         let mut first =
             [topic.topic.clone(), state, topic.entries.to_string(), topic.bytes.to_string()];
         // Internal cursors are shown only if they have a problem.
@@ -322,13 +319,17 @@ pub(super) fn status(out: &mut dyn Write, report: &Status) -> Shown {
         for cursor in cursors {
             let mark_delete =
                 cursor.mark_delete.map_or_else(|| "none".to_owned(), |at| at.to_string());
-            let backlog = match (cursor.backlog, cursor.reason.as_deref()) {
-                (Some(backlog), reason) if cursor.paused => {
-                    with_reason(&format!("{backlog}, paused"), reason)
-                }
-                (Some(backlog), reason) => with_reason(&backlog.to_string(), reason),
-                (None, reason) => reason.unwrap_or_default().to_owned(),
+            let backlog = match cursor.backlog {
+                Some(backlog) if cursor.paused => format!("{backlog}, paused"),
+                Some(backlog) => backlog.to_string(),
+                None => "unknown".into(),
             };
+            reasons.extend(
+                cursor
+                    .reason
+                    .as_ref()
+                    .map(|reason| (&*topic.topic, format!("{}: {reason}", cursor.cursor))),
+            );
             let quarantine = cursor.quarantine.as_ref();
             let quarantine = quarantine.map_or_else(String::new, |it| it.entries.to_string());
             let rest = [cursor.cursor.clone(), mark_delete, backlog, quarantine];
@@ -338,6 +339,7 @@ pub(super) fn status(out: &mut dyn Write, report: &Status) -> Shown {
         }
     }
     writeln!(out, "{rows}")?;
+    by_text(out, reasons)?;
     arrivals(out, report)?;
     processes(out, report)?;
     failovers(out, report)?;
@@ -379,7 +381,7 @@ fn failovers(out: &mut dyn Write, report: &Status) -> io::Result<()> {
             }
         }
     }
-    if rows.is_empty() { Ok(()) } else { writeln!(out, "after a failover now:\n{rows}") }
+    if rows.is_empty() { Ok(()) } else { writeln!(out, "entries after a failover now:\n{rows}") }
 }
 
 pub(super) fn quorums(out: &mut dyn Write, Quorums { ensemble, write, ack }: &Quorums) -> Shown {
@@ -624,13 +626,6 @@ pub(super) fn changed(out: &mut dyn Write, report: &Changed) -> Shown {
     Ok(Health::Healthy)
 }
 
-pub(super) fn table(header: &[&str]) -> Table {
-    let mut table = Table::new();
-    table.load_style(ASCII_BORDERS_ONLY_CONDENSED);
-    table.set_header(header);
-    table
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -651,7 +646,7 @@ mod tests {
             (json!({ "topics": [{ "topic": "a", "why": "b" }] }), "a: b"),
             (
                 json!({ "topics": [{ "published": 2 }, { "backlog": 3 }, { "failed": "c" }, {}] }),
-                "4 topics: 2 published, 3 behind, 1 stalled",
+                "4 topics: 2 entries published, 3 behind, 1 stalled",
             ),
         ] {
             assert_eq!(progress(&report), text);

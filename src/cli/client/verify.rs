@@ -5,7 +5,8 @@ use std::io::{self, Write};
 use georepl::replicator::verify::FindingKind;
 
 use super::connection::print_response;
-use super::show::{Format, table};
+use super::layout::table;
+use super::show::Format;
 use crate::cli::args::VerifyArgs;
 use crate::cli::exit::Health;
 use crate::cli::interrupt::Interrupt;
@@ -13,14 +14,15 @@ use crate::control::Failure;
 use crate::control::protocol::{Command, Verified, VerifiedTopic};
 
 pub(super) async fn run(args: VerifyArgs, interrupt: Interrupt) -> Result<Health, Failure> {
-    let VerifyArgs { from, to, topics, patterns, ignore_backlog, bookies, map, output } = args;
+    let VerifyArgs { from, to, topics, matching, ignore_backlog, bookies, map, output } = args;
     let from = bookies.apply(from, None)?;
     let format: Format<Verified> = if ignore_backlog {
         |out, report| show(out, report, true)
     } else {
         |out, report| show(out, report, false)
     };
-    let command = Command::Verify { to: to.absolute(), map: map.into(), topics, patterns };
+    let command =
+        Command::Verify { to: to.absolute(), map: map.into(), topics, patterns: matching.globs() };
     print_response(&from, command, &output, interrupt, format).await
 }
 
@@ -85,7 +87,8 @@ fn show(out: &mut dyn Write, report: &Verified, ignore_backlog: bool) -> io::Res
         failed += usize::from(differs || it.backlog > 0 && !ignore_backlog);
         matched += it.matched;
     }
-    writeln!(out, "from {from} to {to}:\n{table}")?;
+    table.omit_columns(4, "0");
+    writeln!(out, "entries from {from} to {to}:\n{table}")?;
     lines.iter().try_for_each(|line| writeln!(out, "{line}"))?;
     if failed > 0 {
         writeln!(out, "{failed} of {} topics failed the comparison", topics.len())?;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use georepl::Region;
 use georepl::manager::Pattern;
 
-use crate::control::protocol::{ReplicateRequest, Until};
+use crate::control::protocol::{Globs, ReplicateRequest, Until};
 
 /// It must outlast an outage of the metadata store, during which no command can renew its lease.
 const LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
@@ -21,7 +21,7 @@ const NAMELESS_DELAY: Duration = Duration::from_millis(200);
 pub(super) struct Hold<'a> {
     /// `None` if the command stores no lease.
     region: Option<&'a Region>,
-    patterns: Vec<String>,
+    patterns: Globs,
     to: String,
     name: Option<String>,
     in_memory: Option<Box<dyn Send + Sync>>,
@@ -29,8 +29,8 @@ pub(super) struct Hold<'a> {
 
 impl<'a> Hold<'a> {
     pub(super) fn new(region: Option<&'a Region>, request: &ReplicateRequest) -> Self {
-        let patterns = [&request.topics[..], &request.settings.patterns].concat();
-        let parsed = patterns.iter().flat_map(|it| Pattern::new(it)).collect();
+        let patterns = request.settings.patterns.and(&request.topics);
+        let parsed = patterns.matching.iter().flat_map(|it| Pattern::new(it)).collect();
         let in_memory = region.map(|it| Box::new(it.hold_trimming(parsed)) as _);
         let region = region.filter(|_| request.until == Until::Stopped);
         Self { region, patterns, to: request.to.label(), name: None, in_memory }
@@ -64,9 +64,9 @@ impl<'a> Hold<'a> {
     }
 
     async fn store(&self, time: Duration) {
-        let wait = (&self.patterns[..], &*self.to, self.name.as_deref());
+        let wait = (&self.patterns.matching[..], &*self.to, self.name.as_deref());
         if let Some(region) = self.region
-            && let Err(error) = region.hold_for(wait, time).await
+            && let Err(error) = region.hold_except(wait, &self.patterns.except, time).await
         {
             tracing::warn!("cannot store which topics wait for {}: {error}", self.to);
         }

@@ -5,15 +5,16 @@ use std::sync::Arc;
 use georepl::Error;
 use georepl::manager::{Manager, Pattern, TopicWatch};
 
+use crate::control::protocol::Globs;
+
 pub(super) struct Selection {
     patterns: Vec<Pattern>,
     watch: TopicWatch,
 }
 
 impl Selection {
-    pub(super) fn new(manager: &Manager, globs: &[String]) -> Result<Self, Error> {
-        let patterns =
-            globs.iter().map(|glob| Pattern::new(glob)).collect::<Result<Vec<_>, _>>()?;
+    pub(super) fn new(manager: &Manager, globs: &Globs) -> Result<Self, Error> {
+        let patterns = globs.parse()?;
         let mut watch = manager.watch_topics();
         watch.restrict(patterns.clone());
         Ok(Self { patterns, watch })

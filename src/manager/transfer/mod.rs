@@ -25,7 +25,7 @@ use georepl_cursor::{ManagedCursor, ManagedLedger, Offset};
 use georepl_replicator::Replicator;
 
 #[cfg(feature = "pulsar")]
-pub(crate) use self::{migration::Handover, parts::shortfall::Shortfall};
+pub(crate) use self::{migration::Handover, migration::HandoverPlan, parts::shortfall::Shortfall};
 #[cfg(feature = "pulsar")]
 pub(super) use self::{
     migration::Pair,

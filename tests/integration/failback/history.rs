@@ -275,7 +275,7 @@ impl World {
             for (from, to) in self.topology.links() {
                 assert!(
                     self.is_verified(from, to, topic).await
-                        || self.accepted_holes.borrow().contains(topic),
+                        || self.accepted_holes.borrow().contains(*topic),
                     "{from} to {to}, {topic}"
                 );
             }

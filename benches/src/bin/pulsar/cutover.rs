@@ -1,121 +1,209 @@
-//! How long applications are down for `cutover`, on partitions whose replication has caught up.
+//! How long applications are down for `cutover --wait` beside `replicate --follow`.
 //!
-//! Each partition has ten messages and two subscriptions, of which one has consumed none. The limit is
-//! curl reading each partition's `stats` and `internalStats` once from both clusters.
+//! Each partition has two subscriptions, of which one is behind, and a producer. The limit is curl reading each
+//! partition's `stats` and `internalStats` once from both clusters.
 
+use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
 
 use georepl_benches::binary::run;
-use georepl_benches::{Failed, Figure, Report, Unit, count, cpu_of, progress, spread};
+use georepl_benches::{Failed, Figure, Report, Unit, count, progress, spread};
 
 use super::like_for_like::{Process, namespace};
 use super::{Case, Clusters};
 
 const PARTITIONS_PER_TOPIC: u64 = 10;
-const MESSAGES_PER_PARTITION: u64 = 10;
+/// Messages of 1 KiB.
+const BATCH: u64 = 10;
 
-pub(crate) fn measure(binary: &Path, partitions: u64, report: &mut Report) -> Result<(), Failed> {
-    let (clusters, topics) = (Clusters::up(), partitions.div_ceil(PARTITIONS_PER_TOPIC));
-    let (first, partitions) = (clusters.topic("west"), topics * PARTITIONS_PER_TOPIC);
-    clusters.java(format!("admin west delete {first}"));
-    let namespace = namespace(&first);
-    clusters.java(format!("admin west retain {namespace}"));
-    clusters.java(format!("admin west ttl {namespace} 86400"));
-    let progress = progress(topics as usize + 2 * report.rounds);
-    for topic in (0..topics).map(|it| format!("{first}{it}")) {
-        clusters.java(format!("admin west partitioned {topic} {PARTITIONS_PER_TOPIC}"));
-        for subscription in ["behind", "current"] {
-            clusters.java(format!("admin west subscribe {topic} {subscription}"));
+#[derive(Debug, clap::Args)]
+pub(crate) struct Backlog {
+    /// With --cutover: the backlog of all partitions, in batches [default: ten single messages in each]
+    #[arg(long, value_name = "MIB", requires = "cutover")]
+    backlog_mib: Option<u64>,
+    /// Also measure with so many partly acknowledged batches in each partition
+    #[arg(long, value_name = "BATCHES", requires = "backlog_mib")]
+    partial: Option<u64>,
+}
+
+struct Migration<'a> {
+    binary: &'a Path,
+    clusters: Clusters,
+    namespace: String,
+    topics: Vec<String>,
+}
+
+pub(crate) fn measure(
+    binary: &Path,
+    partitions: u64,
+    backlog: &Backlog,
+    report: &mut Report,
+) -> Result<(), Failed> {
+    let migration = Migration::new(binary, partitions.div_ceil(PARTITIONS_PER_TOPIC));
+    migration.fill(backlog.backlog_mib);
+    run(&mut [&mut migration.georepl("replicate --policies --subscriptions")], partitions)?;
+    let _follower =
+        Process(migration.georepl("replicate --policies --subscriptions --follow").spawn()?);
+    migration.await_follower();
+    migration.measure(&format!("{} partitions", count(partitions)), report)?;
+    if let Some(batches) = backlog.partial {
+        let left = Vec::from_iter((0..batches).map(|batch| (batch * BATCH).to_string())).join(",");
+        for partition in migration.partitions() {
+            migration.clusters.java(format!(
+                "consume west {partition} behind --count {} --leave {left}",
+                batches * BATCH
+            ));
         }
-        let entries = PARTITIONS_PER_TOPIC * MESSAGES_PER_PARTITION;
-        clusters.produce(&topic, Case { bytes: 1 << 10, batch: 1, entries });
-        clusters.java(format!("admin west clear {topic} current"));
-        progress.inc(1);
+        migration.measure(
+            &format!("{} partly acknowledged batches", count(batches * partitions)),
+            report,
+        )?;
     }
-    let variable = |cluster: &str, name| {
-        clusters.servers.variable(&format!("{}_{name}", cluster.to_uppercase()))
-    };
-    let [from, to] = ["west", "east"]
-        .map(|it| format!("{}?admin={}#{it}", variable(it, "BROKER"), variable(it, "ADMIN")));
-    let georepl = |words: &str| {
-        let mut command = Command::new(binary);
-        command.args(words.split(' ')).args([
-            "--from",
-            &from,
-            "--to",
-            &to,
-            "--match",
-            &format!("{namespace}/*"),
-        ]);
-        command.stdout(Stdio::null());
+    Ok(())
+}
+
+impl<'a> Migration<'a> {
+    fn new(binary: &'a Path, topics: u64) -> Self {
+        let clusters = Clusters::up();
+        let first = clusters.topic("west");
+        clusters.java(format!("admin west delete {first}"));
+        let namespace = namespace(&first).to_owned();
+        clusters.java(format!("admin west retain {namespace}"));
+        clusters.java(format!("admin west ttl {namespace} 86400"));
+        Self {
+            binary,
+            clusters,
+            namespace,
+            topics: (0..topics).map(|it| format!("{first}{it}")).collect(),
+        }
+    }
+
+    fn partitions(&self) -> impl Iterator<Item = String> {
+        self.topics.iter().flat_map(|topic| {
+            (0..PARTITIONS_PER_TOPIC).map(move |it| format!("{topic}-partition-{it}"))
+        })
+    }
+
+    fn for_each_topic(&self, line: &str) {
+        for topic in &self.topics {
+            self.clusters.java(line.replace("TOPIC", topic));
+        }
+    }
+
+    fn fill(&self, mib: Option<u64>) {
+        self.for_each_topic(&format!("admin west partitioned TOPIC {PARTITIONS_PER_TOPIC}"));
+        self.for_each_topic("admin west subscribe TOPIC behind");
+        self.for_each_topic("admin west subscribe TOPIC current");
+        match mib {
+            Some(mib) => {
+                let entries = ((mib << 10) / BATCH).div_ceil(self.partitions().count() as u64);
+                for partition in self.partitions() {
+                    self.clusters
+                        .produce(&partition, Case { bytes: 1 << 10, batch: BATCH, entries });
+                }
+            }
+            None => self.for_each_topic(&format!(
+                "produce west TOPIC --size 1024 --count {}",
+                10 * PARTITIONS_PER_TOPIC
+            )),
+        }
+        self.for_each_topic("admin west clear TOPIC current");
+    }
+
+    fn variable(&self, cluster: &str, name: &str) -> String {
+        self.clusters.servers.variable(&format!("{}_{name}", cluster.to_uppercase()))
+    }
+
+    fn georepl(&self, words: &str) -> Command {
+        let [from, to] = ["west", "east"].map(|it| {
+            format!("{}?admin={}#{it}", self.variable(it, "BROKER"), self.variable(it, "ADMIN"))
+        });
+        let mut command = Command::new(self.binary);
+        command.args(words.split(' ')).args(["--from", &from, "--to", &to]);
+        command.args(["--match", &format!("{}/*", self.namespace)]).stdout(Stdio::null());
         command
-    };
-    let mut curl = Command::new("curl");
-    curl.args(["-sSfZ", "--no-progress-meter", "--parallel-max", "32", "--noproxy", "*"])
-        .stdout(Stdio::null());
-    curl.args(["west", "east"].map(|it| {
-        let partitions = format!("t[0-{}]-partition-[0-{}]", topics - 1, PARTITIONS_PER_TOPIC - 1);
-        format!(
-            "{}/admin/v2/persistent/{namespace}/{partitions}/{{stats,internalStats}}",
-            variable(it, "ADMIN")
-        )
-    }));
-    let clusters_cpu = || {
-        Ok::<_, Failed>(
-            cpu_of(variable("west", "PID").parse()?)? + cpu_of(variable("east", "PID").parse()?)?,
-        )
-    };
-    run(&mut [&mut georepl("replicate --policies --subscriptions")], partitions)?;
-    for (what, follows) in [("replicate has ended", false), ("replicate --follow runs", true)] {
-        let follower =
-            follows.then(|| georepl("replicate --policies --subscriptions --follow").spawn());
-        let _follower = follower.transpose()?.map(Process);
-        // It starts its topics in order.
-        let last = format!(
-            "admin west stats {first}{}-partition-{}",
-            (0..topics).map(|it| it.to_string()).max().unwrap_or_default(),
+    }
+
+    fn curl(&self) -> Command {
+        let mut curl = Command::new("curl");
+        curl.args(["-sSfZ", "--no-progress-meter", "--parallel-max", "32", "--noproxy", "*"])
+            .stdout(Stdio::null());
+        let partitions = format!(
+            "{}/t[0-{}]-partition-[0-{}]",
+            self.namespace,
+            self.topics.len() - 1,
             PARTITIONS_PER_TOPIC - 1
         );
-        while follows
-            && clusters.java(last.clone())["subscriptions"]["georepl.east"]["consumers"][0]
-                .is_null()
+        curl.args(["west", "east"].map(|it| {
+            format!(
+                "{}/admin/v2/persistent/{partitions}/{{stats,internalStats}}",
+                self.variable(it, "ADMIN")
+            )
+        }));
+        curl
+    }
+
+    /// It starts its topics in order.
+    fn await_follower(&self) {
+        let last = format!("admin west stats {}", self.partitions().max().unwrap_or_default());
+        while self.clusters.java(last.clone())["subscriptions"]["georepl.east"]["consumers"][0]
+            .is_null()
         {
-            std::thread::sleep(std::time::Duration::from_secs(1));
+            std::thread::sleep(Duration::from_secs(1));
         }
-        let mut rounds = Vec::new();
-        for _ in 0..report.rounds {
-            let before = clusters_cpu()?;
-            let usage = run(&mut [&mut georepl("cutover")], partitions)?;
-            let (theirs, limit) =
-                (clusters_cpu()? - before, run(&mut [&mut curl], partitions)?.sample.wall);
-            let [wall, own, theirs] =
-                [usage.sample.wall, usage.sample.cpu, theirs].map(|it| it.as_nanos() as f64);
-            rounds.push([
-                wall,
-                wall / limit.as_nanos() as f64,
-                own,
-                theirs,
-                usage.peak_bytes as f64,
-            ]);
-            progress.inc(1);
-        }
+    }
+
+    fn measure(&self, what: &str, report: &mut Report) -> Result<(), Failed> {
+        let progress = progress(report.rounds);
+        let rounds = progress
+            .wrap_iter(0..report.rounds)
+            .map(|_| self.round())
+            .collect::<Result<Vec<_>, _>>()?;
+        progress.finish_and_clear();
         let figures = [
-            ("time to GO", Unit::Nanoseconds),
-            ("time to GO ÷ curl", Unit::Ratio),
-            ("processor time of cutover", Unit::Nanoseconds),
-            ("processor time of both clusters", Unit::Nanoseconds),
+            ("time to ready", Unit::Nanoseconds),
+            ("downtime", Unit::Nanoseconds),
+            ("downtime ÷ curl", Unit::Ratio),
             ("peak resident memory", Unit::Bytes),
         ];
         for (index, (name, unit)) in figures.into_iter().enumerate() {
-            let what = format!("{} partitions, {what}: {name}", count(partitions));
-            report.figures.push(Figure {
-                what,
-                unit,
-                value: spread(rounds.iter().map(|it| it[index])),
-            });
+            let value = spread(rounds.iter().map(|it| it[index]));
+            report.figures.push(Figure { what: format!("{what}: {name}"), unit, value });
         }
+        Ok(())
     }
-    progress.finish_and_clear();
-    Ok(())
+
+    /// Each partition gets one more message after "ready".
+    fn round(&self) -> Result<[f64; 4], Failed> {
+        self.for_each_topic("connect west TOPIC");
+        let (output, input) = std::io::pipe()?;
+        let mut command = self.georepl("cutover --wait");
+        command.stdout(input);
+        let start = Instant::now();
+        let cutover =
+            std::thread::spawn(move || run(&mut [&mut command], 1).map_err(|it| it.to_string()));
+        let mut lines = BufReader::new(output).lines().map_while(Result::ok);
+        let mut said = Vec::from_iter(lines.next());
+        let preparation = start.elapsed();
+        self.for_each_topic(&format!(
+            "produce west TOPIC --size 1024 --count {PARTITIONS_PER_TOPIC}"
+        ));
+        self.for_each_topic("detach west TOPIC");
+        let stopped = Instant::now();
+        said.extend(lines);
+        let downtime = stopped.elapsed();
+        let usage = cutover
+            .join()
+            .map_err(|_| "cutover's thread has panicked")?
+            .map_err(|it| format!("{it}: {}", said.join("\n")))?;
+        let limit = run(&mut [&mut self.curl()], 1)?.sample.wall;
+        Ok([
+            preparation.as_nanos() as f64,
+            downtime.as_nanos() as f64,
+            downtime.div_duration_f64(limit),
+            usage.peak_bytes as f64,
+        ])
+    }
 }

@@ -54,6 +54,8 @@ struct Arguments {
     /// With --georepl: measure only cutover, on so many partitions
     #[arg(long, value_name = "PARTITIONS", requires = "georepl", value_parser = at_least_one)]
     cutover: Option<usize>,
+    #[command(flatten)]
+    backlog: cutover::Backlog,
     /// Print the report as JSON
     #[arg(long)]
     json: bool,
@@ -84,7 +86,8 @@ const NULL_CASES: [(usize, u64); 4] =
 
 #[tokio::main]
 async fn main() -> Result<(), Failed> {
-    let Arguments { rounds, null_only, like_for_like, cutover, json, serve } = Arguments::parse();
+    let Arguments { rounds, null_only, like_for_like, cutover, backlog, json, serve } =
+        Arguments::parse();
     if let Some(to) = serve {
         let url = if to == NULL { null_broker::start().await } else { long_link::start(to).await };
         println!("{}", url?);
@@ -96,7 +99,7 @@ async fn main() -> Result<(), Failed> {
         Report { bench: "pulsar", rounds, limits, rows: Vec::new(), figures: Vec::new() };
     if let Some(binary) = &like_for_like.georepl {
         match cutover {
-            Some(partitions) => cutover::measure(binary, partitions as u64, &mut report)?,
+            Some(partitions) => cutover::measure(binary, partitions as u64, &backlog, &mut report)?,
             None => like_for_like.measure(binary, &mut report).await?,
         }
         return Ok(report.print(json)?);

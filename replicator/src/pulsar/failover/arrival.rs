@@ -1,4 +1,4 @@
-//! What a cut-over records in the remote's topic, so that the subscriptions can move back.
+//! What a cut-over records in the remote's topic, so that the sync ends and the subscriptions can move back.
 //!
 //! The new cluster trims the copies that its consumers have acknowledged. Only this record then shows
 //! that they have had the originals. It is a topic property, so it is deleted with the copies.
@@ -9,7 +9,7 @@ use georepl_cursor::Place;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::report::place_text;
+use super::place_text;
 use crate::pulsar::client::ledgers::ORIGIN;
 
 /// The old cluster's name follows it.
@@ -28,6 +28,30 @@ pub(super) struct Arrival {
     pub(super) subscriptions: BTreeMap<String, Option<End>>,
     /// The place after the last copy in the new cluster.
     pub(super) copies_end: End,
+    /// By subscription.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) moves: BTreeMap<String, Move>,
+}
+
+/// One subscription's GO.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Move {
+    /// It counts the moves in both directions, so the cluster with the higher number has the subscription.
+    pub(super) number: u64,
+    /// The producers have stayed.
+    pub(super) is_early: bool,
+    #[serde(flatten)]
+    pub(super) usage: Usage,
+}
+
+/// How far a subscription was used at some time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Usage {
+    /// The topic's end.
+    pub(super) end: End,
+    pub(super) backlog: i64,
+    /// When a consumer had last asked for messages.
+    pub(super) flow_ms: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -53,6 +77,7 @@ impl Arrival {
             end: start,
             subscriptions: BTreeMap::new(),
             copies_end: start,
+            moves: BTreeMap::new(),
         }
     }
 
@@ -89,7 +114,7 @@ mod tests {
     use super::*;
 
     /// Format 1. Every later release must read it.
-    const STORED: &str = r#"{"format":1,"topic":"persistent://a/b/c","created_ms":7,"end":"3:9","subscriptions":{"earlier":"3:4","stayed":null},"copies_end":"8:9"}"#;
+    const STORED: &str = r#"{"format":1,"topic":"persistent://a/b/c","created_ms":7,"end":"3:9","subscriptions":{"earlier":"3:4","stayed":null},"copies_end":"8:9","moves":{"earlier":{"number":1,"is_early":true,"end":"3:4","backlog":2,"flow_ms":9}}}"#;
 
     #[test]
     fn stored_record_hands_over_nothing_of_a_subscription_that_has_stayed() {

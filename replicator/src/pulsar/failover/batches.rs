@@ -17,7 +17,7 @@ use super::runs::plus;
 use super::topic::Topic;
 use crate::message::Frame;
 use crate::pulsar::PulsarError;
-use crate::pulsar::client::admin::Policy;
+use crate::pulsar::client::admin::{Policy, SubscriptionStats};
 use crate::pulsar::client::broker_text::Phrase;
 use crate::pulsar::client::connection::Heard;
 use crate::pulsar::client::consumer::{EXCLUSIVE, FAILOVER, KEY_SHARED, SHARED, Subscribe};
@@ -40,6 +40,15 @@ pub(super) struct Backlog<'a> {
     pub(super) runs: Vec<(Place, Range<Place>)>,
     /// Set if its position at the source is in the compacted history.
     pub(super) history_end: Option<Place>,
+    pub(super) inspection: Option<Inspection>,
+}
+
+/// An earlier read of a source's whole backlog. It holds until a consumer asks for messages.
+#[derive(Clone, Copy)]
+pub(super) struct Inspection {
+    pub(super) flow_ms: u64,
+    /// No later batch is partly acknowledged.
+    partial_end: Place,
 }
 
 /// How the remote's batches differ from the source's.
@@ -55,30 +64,8 @@ impl Backlog<'_> {
     /// The source's partly acknowledged batches, by the places of their copies. `None` if an
     /// application is consuming there.
     pub(super) async fn read_source(&self, source: &Topic) -> Result<Option<Parts>, PulsarError> {
-        let Some(stats) = source.stats().await?.subscriptions.remove(self.name) else {
-            return Ok(None);
-        };
-        if stats.consumers.iter().any(|consumer| !consumer.is_georepl) {
-            return Ok(None);
-        }
-        let filters = source.admin().policies(&source.name).entry_filters().await?;
-        if stats.is_filtered || matches!(filters, Policy::Set(_)) {
-            let cause = "the source has an entry filter, which could consume the messages that it keeps from georepl";
-            return Err(PulsarError::Unfit(cause.into()));
-        }
-        let end = self.runs.iter().map(|(_, source)| source.end).max().unwrap_or(ORIGIN);
-        let mut originals = self.read_history(source).await?;
-        let visit = |delivery: Delivery| {
-            originals.extend(delivery.open.map(|open| (delivery.end, open)));
-            ControlFlow::Continue(())
-        };
-        if Some(end) > self.history_end {
-            receive(source, Subscribe::durable(&source.name, self.name), end, visit).await?;
-        }
-        // The stats show the last consumer's type.
-        if stats.is_shared {
-            source.attach(self.name).await?.leave().await?;
-        }
+        let Some(stats) = self.unused(source).await? else { return Ok(None) };
+        let originals = self.read_originals(source, &stats).await?;
         let mut copies = Parts::new();
         for (remote, source) in &self.runs {
             for (end, open) in originals.range(plus(source.start, 1)..=source.end) {
@@ -86,6 +73,61 @@ impl Backlog<'_> {
             }
         }
         Ok(Some(copies))
+    }
+
+    /// Reads the source's backlog ahead of the switch. `None` if a consumer has asked for messages after `flow_ms`.
+    pub(super) async fn inspect(
+        &self,
+        source: &Topic,
+        flow_ms: u64,
+    ) -> Result<Option<Inspection>, PulsarError> {
+        let Some(stats) = self.unused(source).await?.filter(|it| it.flow_ms == flow_ms) else {
+            return Ok(None);
+        };
+        let partial_end =
+            self.read_originals(source, &stats).await?.into_keys().next_back().unwrap_or(ORIGIN);
+        let after = self.unused(source).await?.filter(|it| it.flow_ms > 0);
+        Ok(after.map(|stats| Inspection { flow_ms: stats.flow_ms, partial_end }))
+    }
+
+    /// `None` if an application is consuming. Fails if georepl must not receive the backlog.
+    pub(super) async fn unused(
+        &self,
+        source: &Topic,
+    ) -> Result<Option<SubscriptionStats>, PulsarError> {
+        let Some(stats) = source.stats().await?.subscriptions.remove(self.name) else {
+            return Ok(None);
+        };
+        let filters = source.admin().policies(&source.name).entry_filters().await?;
+        if stats.is_filtered || matches!(filters, Policy::Set(_)) {
+            let cause = "the source has an entry filter, which could consume the messages that it keeps from georepl";
+            return Err(PulsarError::Unfit(cause.into()));
+        }
+        Ok(stats.consumers.iter().all(|consumer| consumer.is_georepl).then_some(stats))
+    }
+
+    async fn read_originals(
+        &self,
+        source: &Topic,
+        stats: &SubscriptionStats,
+    ) -> Result<Parts, PulsarError> {
+        let mut end = self.runs.iter().map(|(_, source)| source.end).max().unwrap_or(ORIGIN);
+        if let Some(inspection) = self.inspection.filter(|it| it.flow_ms == stats.flow_ms) {
+            end = end.min(inspection.partial_end);
+        }
+        let mut originals = self.read_history(source).await?;
+        let visit = |delivery: Delivery| {
+            originals.extend(delivery.open.map(|open| (delivery.end, open)));
+            ControlFlow::Continue(())
+        };
+        if end > self.history_end.unwrap_or(ORIGIN) {
+            receive(source, Subscribe::durable(&source.name, self.name), end, visit).await?;
+            // The stats show the last consumer's type.
+            if stats.is_shared {
+                source.attach(self.name).await?.leave().await?;
+            }
+        }
+        Ok(originals)
     }
 
     /// The partly acknowledged batches that only `readCompacted` delivers, with their copies' indexes.
@@ -314,8 +356,12 @@ mod tests {
     #[test]
     fn batch_is_exact_only_with_the_same_open_messages() {
         let at = |ledger, entries| Place { ledger: LedgerId(ledger), entries };
-        let backlog =
-            Backlog { name: "app", runs: vec![(at(9, 0), at(3, 5)..at(3, 8))], history_end: None };
+        let backlog = Backlog {
+            name: "app",
+            runs: vec![(at(9, 0), at(3, 5)..at(3, 8))],
+            history_end: None,
+            inspection: None,
+        };
         let parts =
             |open: Option<&[i64]>| Parts::from_iter(open.map(|it| (at(9, 2), AckSet(it.into()))));
         for (source, remote, repeated, skips) in [

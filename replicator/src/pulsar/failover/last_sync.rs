@@ -4,21 +4,26 @@ use std::collections::BTreeMap;
 
 use georepl_cursor::Place;
 
-use super::arrival::{self, Arrival, End};
+use super::arrival::{Arrival, End};
 use super::audit::Audit;
-use super::batches::{Backlog, Parts};
+use super::batches::{Backlog, Inspection, Parts};
 use super::foreign::FirstSync;
 use super::limits;
 use super::machine::Machine;
-use super::report::{Settled, Settlement, Synced};
+use super::moves::Moves;
+use super::report::{Record, Settled, Settlement, Synced};
 use super::runs::entries_in;
 use super::scans::{Census, Findings};
 use super::subscriptions::Positions;
 use super::topic::Topic;
 use crate::pulsar::PulsarError;
-use crate::pulsar::client::admin::{InternalStats, found, permitted};
+use crate::pulsar::client::acked::Acked;
+use crate::pulsar::client::admin::InternalStats;
 use crate::pulsar::client::ledgers::ORIGIN;
 use crate::pulsar::wire::ServerError;
+
+/// A shorter backlog is read quickly after the applications have stopped.
+const INSPECTED_ENTRIES_MIN: u64 = 32;
 
 /// The remote's topic, apart from its subscriptions.
 #[derive(Clone)]
@@ -28,7 +33,7 @@ pub(super) struct RemoteView {
     /// How far georepl or Pulsar has replicated it to the source.
     pub(super) sent_back: Option<Place>,
     /// The record of an earlier cut-over in the same direction.
-    arrival: Option<Arrival>,
+    pub(super) arrival: Option<Arrival>,
 }
 
 impl RemoteView {
@@ -57,13 +62,18 @@ pub(super) struct LastSync<'a> {
     /// `None` in a restore.
     pub(super) source: Option<&'a Topic>,
     pub(super) remote: &'a Topic,
-    pub(super) sender: &'a str,
+    pub(super) remote_name: &'a str,
     /// `None` if no subscription was synced.
     pub(super) view: Option<&'a RemoteView>,
     pub(super) machines: &'a BTreeMap<String, Machine>,
     pub(super) audits: &'a BTreeMap<String, Audit>,
     pub(super) found: &'a Findings,
+    pub(super) inspections: &'a BTreeMap<String, Inspection>,
+    /// The source had the remote's messages before this place when its positions were read.
+    pub(super) sent_back: Option<Place>,
     pub(super) is_read_only: bool,
+    /// The applications may still be running, so nothing final is done.
+    pub(super) is_live: bool,
 }
 
 impl LastSync<'_> {
@@ -98,6 +108,7 @@ impl LastSync<'_> {
         };
         let mut settlement = Settlement {
             has_uncompacted: census.has_uncompacted,
+            copies_end: (!self.machines.is_empty()).then_some(census.copies_end),
             has_lower_ids: self.view.is_some_and(|remote| remote.end < positions.ledgers.end()),
             ..Settlement::default()
         };
@@ -113,7 +124,12 @@ impl LastSync<'_> {
             }
             let mut settled = self.count(name, machine, positions, census);
             settled.exceeded_limit = exceeded_limits.remove(name);
-            if !in_use.contains(name)
+            if self.is_live {
+                if !in_use.contains(name) {
+                    settled.exceeded_limit = self.exceeded_limit(&positions.acked[name]).await?;
+                }
+                settled.unread_batches = self.why_unreadable(source, name, result).await?;
+            } else if !in_use.contains(name)
                 && let Some(backlog) = self.batched_backlog(name, result).await?
             {
                 settlement.has_received = true;
@@ -128,23 +144,63 @@ impl LastSync<'_> {
             }
             settlement.subscriptions.insert(name.clone(), settled);
         }
-        if !self.is_read_only && positions.retained_end().is_some() {
-            settlement.is_unrecorded = !self.record(source, positions, moved, census).await?;
+        if positions.retained_end().is_some() || !self.machines.is_empty() {
+            settlement.record = Some(self.record(source, positions, moved, census));
         }
         Ok(settlement)
+    }
+
+    /// Reads the long backlogs without a consumer, unless an earlier inspection still holds.
+    pub(super) async fn inspect(
+        &self,
+        positions: &Positions,
+        synced: &BTreeMap<String, Synced>,
+        in_use: &[String],
+    ) -> BTreeMap<String, Inspection> {
+        let mut inspections = BTreeMap::new();
+        for (name, result) in synced {
+            // After a failure, the switch reads the whole backlog.
+            if let (Some(source), Some(&flow_ms)) = (self.source, positions.flows.get(name))
+                && !in_use.contains(name)
+                && positions.backlog(name) >= INSPECTED_ENTRIES_MIN
+                && self.inspections.get(name).is_none_or(|earlier| earlier.flow_ms != flow_ms)
+                && let Ok(Some(backlog)) = self.batched_backlog(name, result).await
+                && let Ok(Some(inspection)) = backlog.inspect(source, flow_ms).await
+            {
+                inspections.insert(name.clone(), inspection);
+            }
+        }
+        inspections
+    }
+
+    async fn why_unreadable(
+        &self,
+        source: &Topic,
+        name: &str,
+        result: &Synced,
+    ) -> Result<Option<String>, PulsarError> {
+        let Some(backlog) = self.batched_backlog(name, result).await? else { return Ok(None) };
+        match backlog.unused(source).await {
+            Err(error) if error.is_transient() => Err(error),
+            checked => Ok(checked.err().map(|error| error.to_string())),
+        }
     }
 
     pub(super) async fn exceeded_limits(&self) -> Result<BTreeMap<String, String>, PulsarError> {
         let mut exceeded = BTreeMap::new();
         for (name, machine) in self.machines {
-            if !machine.acked().ranges.is_empty() {
-                let settings = self.remote.admin().broker_settings().await?;
-                exceeded.extend(
-                    limits::exceeded(machine.acked(), &settings).map(|it| (name.clone(), it)),
-                );
-            }
+            exceeded
+                .extend(self.exceeded_limit(machine.acked()).await?.map(|it| (name.clone(), it)));
         }
         Ok(exceeded)
+    }
+
+    async fn exceeded_limit(&self, cursor: &Acked) -> Result<Option<String>, PulsarError> {
+        if cursor.ranges.is_empty() {
+            return Ok(None);
+        }
+        let settings = self.remote.admin().broker_settings().await?;
+        Ok(limits::exceeded(cursor, &settings))
     }
 
     fn count(
@@ -168,11 +224,17 @@ impl LastSync<'_> {
         settled.has_read_history = positions.in_history.contains_key(name) && !is_at_start;
         // Later ones are from producers that have moved first.
         let first_sync = self.found.foreign.first.map(FirstSync::remote_end);
-        let earlier_end = first_sync.max(self.view.and_then(|remote| remote.sent_back));
+        let earlier_end = first_sync.max(self.sent_back);
         let mut others = census.local.before(earlier_end.unwrap_or(ORIGIN));
         others.extend(census.foreign.ranges());
         let matched = self.audits.get(name).map_or(0, |audit| audit.matched);
         settled.strays = entries_in(machine.without_echo(&others)).saturating_sub(matched);
+        if self.is_live {
+            // A real run acknowledges these.
+            settled.strays = settled
+                .strays
+                .saturating_sub(entries_in(machine.without_echo(machine.handed_over())));
+        }
         settled
     }
 
@@ -193,7 +255,12 @@ impl LastSync<'_> {
         let last_batch = self.found.last_batch.map(Place::before);
         let has_batch = runs.iter().any(|(start, _)| Some(*start) <= last_batch);
         let history_end = self.found.in_history.get(name).copied();
-        Ok((has_batch || history_end.is_some()).then_some(Backlog { name, runs, history_end }))
+        Ok((has_batch || history_end.is_some()).then_some(Backlog {
+            name,
+            runs,
+            history_end,
+            inspection: self.inspections.get(name).copied(),
+        }))
     }
 
     /// Returns the source place up to which the remote is ahead.
@@ -216,33 +283,43 @@ impl LastSync<'_> {
         Ok(difference.ahead)
     }
 
-    /// Returns false if the role may not.
-    async fn record(
+    fn record(
         &self,
         source: &Topic,
         positions: &Positions,
-        moved: Vec<String>,
+        mut moved: Vec<String>,
         census: &Census,
-    ) -> Result<bool, PulsarError> {
-        let created_ms = positions.start.created_ms;
-        let earlier = self.view.and_then(|remote| remote.arrival.clone());
-        let earlier = earlier.filter(|arrival| arrival.is_from(&source.name, created_ms));
-        let mut arrival = earlier.clone().unwrap_or_else(|| Arrival::new(&source.name, created_ms));
-        arrival.end = End::at(positions.replicated);
-        arrival.copies_end = arrival.copies_end.max(End::at(census.copies_end));
+    ) -> Record {
+        let moves = Moves::new(
+            source,
+            positions,
+            self.remote_name,
+            self.view.and_then(|remote| remote.arrival.as_ref()),
+        );
+        let mut next = moves
+            .stored()
+            .unwrap_or_else(|| Arrival::new(&source.name, positions.start.created_ms));
+        next.end = End::at(positions.replicated);
+        next.copies_end = next.copies_end.max(End::at(census.copies_end));
         for name in positions.mark_deletes.keys().chain(&positions.unselected) {
-            arrival.subscriptions.entry(name.clone()).or_default();
+            next.subscriptions.entry(name.clone()).or_default();
+        }
+        // Those that have moved earlier have got the later copies too.
+        for name in &positions.unselected {
+            if next.has_moved(name)
+                && next.moves.get(name).is_some_and(|it| it.number >= moves.next_number(name))
+            {
+                next.copies_end =
+                    next.copies_end.max(End::at(self.view.map_or(ORIGIN, |remote| remote.end)));
+                moved.push(name.clone());
+            }
         }
         for name in moved {
-            arrival.subscriptions.insert(name, Some(arrival.end));
+            next.subscriptions.insert(name, Some(next.end));
         }
-        if earlier.as_ref() == Some(&arrival) {
-            return Ok(true);
-        }
-        let key = format!("{}{}", arrival::PROPERTY, self.sender);
-        let value = serde_json::json!(arrival).to_string();
-        let written = self.remote.admin().set_property(&self.remote.name, &key, &value).await;
-        Ok(permitted(found(written))?.is_some())
+        let numbers =
+            self.machines.keys().map(|name| (name.clone(), moves.next_number(name))).collect();
+        Record { stored: moves.stored(), next, numbers }
     }
 }
 

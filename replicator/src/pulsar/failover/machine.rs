@@ -235,6 +235,10 @@ impl Machine {
         runs
     }
 
+    pub(super) fn handed_over(&self) -> &[Range<Place>] {
+        &self.handed_over
+    }
+
     pub(super) fn acked(&self) -> &Acked {
         &self.acked
     }

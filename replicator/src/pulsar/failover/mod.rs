@@ -6,11 +6,13 @@ mod runs;
 #[doc(hidden)]
 pub mod machine;
 
-mod report;
+mod place_text;
 
 mod arrival;
 mod limits;
 mod origin;
+
+mod report;
 
 mod clients;
 mod topic;
@@ -21,6 +23,7 @@ mod subscriptions;
 
 mod audit;
 mod foreign;
+mod moves;
 
 mod scans;
 
@@ -29,11 +32,15 @@ mod last_sync;
 mod sync;
 
 #[doc(hidden)]
+pub use self::arrival::Usage;
+#[doc(hidden)]
 pub use self::clients::Clients;
 #[doc(hidden)]
 pub use self::compaction::{Compaction, ViewDifference};
 #[doc(hidden)]
 pub use self::foreign::FirstSync;
+#[doc(hidden)]
+pub use self::moves::Departure;
 pub use self::report::Failover;
 #[doc(hidden)]
 pub use self::report::{Settled, Settlement};
@@ -48,4 +55,4 @@ pub use self::report::Synced;
 #[doc(hidden)]
 pub use self::subscriptions::{Positions, Subscriptions};
 #[doc(hidden)]
-pub use self::sync::SubscriptionSync;
+pub use self::sync::{RemoteState, SubscriptionSync};

@@ -3,7 +3,7 @@
 use georepl_cursor::{Place, Position};
 use serde::{Deserialize, Serialize};
 
-use super::report::place_text;
+use super::place_text;
 use crate::message::Facts;
 use crate::verify::{Provenance, Route};
 

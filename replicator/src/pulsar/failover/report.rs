@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use georepl_cursor::Place;
 use serde::{Deserialize, Serialize};
 
+use super::arrival::Arrival;
+use super::place_text;
 use crate::pulsar::client::acked::Acked;
 use crate::pulsar::client::ledgers::{Ledgers, ORIGIN};
 
@@ -35,6 +37,12 @@ pub struct Synced {
     /// The remote replicates back, so it is ahead whenever its own consumer is.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_two_way: bool,
+    /// A cut-over has ended its sync.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_moved: bool,
+    /// A consumer has used it at the source since that cut-over.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_stayed: bool,
 }
 
 fn is_zero(count: &u64) -> bool {
@@ -75,8 +83,19 @@ pub struct Settlement {
     pub oldest_compacted: Option<(Place, Place)>,
     /// The remote may deliver a message with a lower ID than one that was acknowledged at the source.
     pub has_lower_ids: bool,
-    /// The role may not record the cut-over in the remote's topic.
-    pub is_unrecorded: bool,
+    /// The remote's place after the last copy.
+    pub copies_end: Option<Place>,
+    /// What GO adds to the remote's topic.
+    pub(super) record: Option<Record>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Record {
+    pub(super) stored: Option<Arrival>,
+    /// It lacks this cut-over's moves.
+    pub(super) next: Arrival,
+    /// The number that each subscription's move gets.
+    pub(super) numbers: BTreeMap<String, u64>,
 }
 
 /// One subscription of a [`Settlement`]. The counts are entries.
@@ -102,9 +121,15 @@ pub struct Settled {
     pub strays: u64,
     /// The broker setting that keeps the remote from storing the acknowledgements.
     pub exceeded_limit: Option<String>,
+    /// The part of `would_lose` that the replication has not reached.
+    pub in_flight: u64,
 }
 
 impl Synced {
+    /// The warning for [`has_stayed`](Self::has_stayed).
+    pub const STAYED: &str = "a consumer has stayed at the source after the cut-over, which has ended the sync; \
+        run cutover again before it moves";
+
     /// A subscription that is synced up to this place.
     pub fn through(place: Place) -> Self {
         Self { through: Some(place), ..Self::default() }
@@ -127,6 +152,16 @@ impl Synced {
         let would_skip = unacked_between(ORIGIN, passed).max(history.into());
         let backlog = if passed == ORIGIN { u64::MAX } else { unacked_between(passed, replicated) };
         let missing = self.missing.min(backlog);
+        if self.has_moved && !self.has_stayed {
+            let would_lose = ledgers.count(replicated, ledgers.end());
+            return Failover {
+                subscription: name.into(),
+                would_lose,
+                would_repeat: 0,
+                would_skip: 0,
+                problem: self.problem.clone(),
+            };
+        }
         Failover {
             subscription: name.into(),
             would_lose: would_skip
@@ -136,31 +171,8 @@ impl Synced {
                 + self.unmatched
                 + u64::from(self.through == Some(ORIGIN) && !history),
             would_skip,
-            problem: self.problem.clone(),
+            problem: self.problem.clone().or_else(|| self.has_stayed.then(|| Self::STAYED.into())),
         }
-    }
-}
-
-/// A place as Pulsar prints a mark-delete position.
-pub(super) mod place_text {
-    use georepl_cursor::Place;
-    use serde::de::Error;
-    use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-    use crate::pulsar::client::ledgers::parse_place;
-
-    pub(crate) fn serialize<S: Serializer>(
-        place: &Option<Place>,
-        to: S,
-    ) -> Result<S::Ok, S::Error> {
-        place.map(|place| place.to_string()).serialize(to)
-    }
-
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
-        from: D,
-    ) -> Result<Option<Place>, D::Error> {
-        let place = serde_json::Value::deserialize(from)?.as_str().and_then(parse_place);
-        place.map(Some).ok_or_else(|| D::Error::custom("expected LEDGER:ENTRY"))
     }
 }
 

@@ -48,11 +48,14 @@ pub(super) struct Census {
     /// The remote's place after the last entry that only one cluster has compacted.
     pub(super) uneven_end: Place,
     pub(super) has_uncompacted: bool,
+    /// How far the source and the remote were compacted during the scans.
+    pub(super) horizons: (Place, Place),
 }
 
 impl Census {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(horizons: (Place, Place)) -> Self {
         Self {
+            horizons,
             local: Runs::new(ORIGIN),
             foreign: Runs::new(ORIGIN),
             has_unplaced_echo: false,

@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use georepl_cursor::{Place, Position};
 
-use super::arrival::Arrival;
+use super::arrival::{Arrival, End, Usage};
 use super::clients::{Clients, is_carried};
 use super::origin::TopicStart;
 use super::report::{Failover, Synced};
@@ -28,6 +28,7 @@ pub struct Subscriptions {
     anchor: Option<String>,
     created_ms: u64,
     shared: BTreeSet<String>,
+    flows: BTreeMap<String, u64>,
 }
 
 /// The mark-delete positions of a topic's subscriptions.
@@ -67,6 +68,9 @@ pub struct Positions {
     pub(super) in_history: BTreeMap<String, Place>,
     /// The cut-overs to this cluster, by their source.
     pub(super) arrivals: BTreeMap<String, Arrival>,
+    /// When each subscription's consumer had last asked for messages, as of [`Subscriptions::clients`].
+    pub(super) flows: BTreeMap<String, u64>,
+    added: u64,
 }
 
 impl Positions {
@@ -157,6 +161,38 @@ impl Positions {
         self.backlog_in(subscription, &(ORIGIN..self.ledgers.end()))
     }
 
+    /// The entries before `end`, less all that a subscription has acknowledged. A producer does not change it.
+    #[doc(hidden)]
+    pub fn backlog_as_of(&self, subscription: &str, end: Place) -> i64 {
+        let acked = self
+            .acked
+            .get(subscription)
+            .map_or(0, |acked| acked.count(&self.ledgers, ORIGIN, self.ledgers.end()));
+        self.ledgers.count(ORIGIN, end).cast_signed() - acked.cast_signed()
+    }
+
+    /// By subscription.
+    #[doc(hidden)]
+    pub fn usage(&self) -> BTreeMap<String, Usage> {
+        let end = self.ledgers.end();
+        let usage = |name: &String| Usage {
+            end: End::at(end),
+            backlog: self.backlog_as_of(name, end),
+            flow_ms: self.flows.get(name).copied().unwrap_or(0),
+        };
+        self.acked.keys().map(|name| (name.clone(), usage(name))).collect()
+    }
+
+    pub(super) fn has_acked_since(&self, subscription: &str, earlier: Usage) -> bool {
+        self.backlog_as_of(subscription, earlier.end.place()) < earlier.backlog
+    }
+
+    /// The open ledger's ID, and the entries that were published since the broker loaded the topic.
+    #[doc(hidden)]
+    pub fn load(&self) -> (u64, u64) {
+        (self.ledgers.end().ledger.get(), self.added)
+    }
+
     /// The place after the topic's last retained entry, or else after its compacted history.
     #[doc(hidden)]
     pub fn retained_end(&self) -> Option<Place> {
@@ -188,6 +224,8 @@ impl From<BTreeMap<String, Place>> for Positions {
             shared: BTreeSet::new(),
             in_history: BTreeMap::new(),
             arrivals: BTreeMap::new(),
+            flows: BTreeMap::new(),
+            added: 0,
         }
     }
 }
@@ -203,6 +241,7 @@ impl Subscriptions {
             replicators,
             anchor: None,
             created_ms: 0,
+            flows: BTreeMap::new(),
             shared: BTreeSet::new(),
         }
     }
@@ -278,6 +317,8 @@ impl Subscriptions {
         self.is_wanted =
             subscriptions.map(|(name, it)| (name.clone(), is_carried(name, it))).collect();
         self.created_ms = stats.created_ms;
+        self.flows =
+            stats.subscriptions.iter().map(|(name, it)| (name.clone(), it.flow_ms)).collect();
         let shared = stats.subscriptions.iter().filter(|(_, it)| it.is_shared);
         self.shared = shared.map(|(name, _)| name.clone()).collect();
     }
@@ -321,6 +362,8 @@ impl Subscriptions {
             has_compactor: stats.cursors.contains_key(COMPACTION_CURSOR),
             horizon: stats.horizon,
             shared: self.shared.clone(),
+            flows: self.flows.clone(),
+            added: stats.added,
             arrivals: Arrival::all_in(&stats.properties),
             ..Positions::of(acked)
         })

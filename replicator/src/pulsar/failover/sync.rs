@@ -1,5 +1,7 @@
 //! Drives one [`Machine`] per subscription of a partition. The machines share each scan.
 
+mod cutover;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
@@ -10,12 +12,15 @@ use georepl_cursor::{Place, Position};
 use georepl_storage::Backoff;
 use tokio::time::Instant;
 
+pub use self::cutover::RemoteState;
 use super::audit::{self, Audit, Sides};
+use super::batches::Inspection;
 use super::clients::Clients;
 use super::foreign::FirstSync;
 use super::last_sync::{LastSync, RemoteView};
 use super::machine::{Acked, Acks, Machine, Side};
-use super::report::{Failover, Settlement, Synced};
+use super::moves::Moves;
+use super::report::{Failover, Synced};
 use super::runs::entries_in;
 use super::scans::{Census, Findings, Scans};
 use super::subscriptions::Positions;
@@ -51,6 +56,9 @@ pub struct SubscriptionSync {
     created_ms: Option<u64>,
     /// The remote's topic at the last refresh.
     latest: Option<RemoteView>,
+    /// The results of the subscriptions whose sync a cut-over has ended.
+    ended: BTreeMap<String, Synced>,
+    inspections: BTreeMap<String, Inspection>,
 }
 
 /// Per topic, subscription and side. A run takes about 64 bytes.
@@ -89,6 +97,8 @@ impl SubscriptionSync {
             copied_end: None,
             created_ms: None,
             latest: None,
+            ended: BTreeMap::new(),
+            inspections: BTreeMap::new(),
         }
     }
 
@@ -143,7 +153,14 @@ impl SubscriptionSync {
     #[doc(hidden)]
     pub async fn clients(&mut self) -> Result<Clients, PulsarError> {
         let Some(stats) = found(self.remote.stats().await)? else { return Ok(Clients::default()) };
-        self.created_ms.get_or_insert(stats.created_ms);
+        if self
+            .created_ms
+            .replace(stats.created_ms)
+            .is_some_and(|earlier| earlier != stats.created_ms)
+        {
+            self.machines.clear();
+            self.found = Findings::new();
+        }
         Ok(Clients::of(&stats))
     }
 
@@ -218,7 +235,10 @@ impl SubscriptionSync {
             synced.retain(|name, _| names.contains_key(name));
             let mut pending = BTreeMap::new();
             for (name, &consumed) in names {
-                synced.entry(name.clone()).or_default();
+                let result = synced.entry(name.clone()).or_default();
+                if self.found.census.is_some() {
+                    (result.has_moved, result.has_stayed) = (false, false);
+                }
                 pending.insert(
                     name.as_str(),
                     Pending { consumed, acks: Acks::default(), attempts: 0, blocker: None },
@@ -231,6 +251,10 @@ impl SubscriptionSync {
                 }
                 let scanned = self.refresh(&pending, positions, synced).await;
                 for (name, mut state) in std::mem::take(&mut pending) {
+                    if let Some(result) = self.ended.get(name) {
+                        synced.insert(name.into(), result.clone());
+                        continue;
+                    }
                     let is_done = match &scanned {
                         Ok(ledgers) => self.step(name, &mut state, ledgers).await,
                         Err(error) => Err(error.clone()),
@@ -295,26 +319,6 @@ impl SubscriptionSync {
         Box::pin(self.last_sync().find_partial_acks(synced)).await
     }
 
-    /// The sync of a cut-over, for a value that has not synced before. It also carries individual and
-    /// batch acknowledgements, and records the move at the remote. It leaves the batches of the
-    /// subscriptions that are `in_use` alone, because reading them would disturb a consumer.
-    #[doc(hidden)]
-    pub async fn settle(
-        &mut self,
-        positions: &Positions,
-        synced: &mut BTreeMap<String, Synced>,
-        in_use: &[String],
-    ) -> Result<Settlement, PulsarError> {
-        self.examine_everything();
-        self.carry_individual_acks();
-        self.found.census = Some(Census::new());
-        self.advance(positions, synced).await;
-        if synced.values().any(|result| result.is_transient) {
-            return Ok(Settlement::default());
-        }
-        Box::pin(self.last_sync().settle(positions, synced, in_use)).await
-    }
-
     /// By subscription, the broker setting that keeps the remote from storing its acknowledgements.
     #[doc(hidden)]
     pub async fn exceeded_limits(&self) -> Result<BTreeMap<String, String>, PulsarError> {
@@ -325,7 +329,10 @@ impl SubscriptionSync {
         LastSync {
             source: self.echoes.as_ref().map(|(source, _)| source),
             remote: &self.remote,
-            sender: &self.sender,
+            remote_name: self.echoes.as_ref().map_or("", |(_, name)| name),
+            inspections: &self.inspections,
+            sent_back: None,
+            is_live: false,
             view: self.latest.as_ref(),
             machines: &self.machines,
             audits: &self.audits,
@@ -395,8 +402,19 @@ impl SubscriptionSync {
         let stats = self.remote.internal_stats().await?;
         self.latest = Some(RemoteView::of(&stats, &self.remote, &self.sender));
         let InternalStats { ledgers, mut cursors, horizon, .. } = stats;
-        for &name in pending.keys() {
-            match cursors.remove(name) {
+        match &mut self.found.census {
+            Some(census) if census.horizons == (positions.horizon, horizon) => {}
+            Some(census) => {
+                *census = Census::new((positions.horizon, horizon));
+                self.machines.clear();
+            }
+            None => Box::pin(self.find_ended(positions, synced)).await?,
+        }
+        for name in positions.mark_deletes.keys() {
+            if self.machines.contains_key(name) && !pending.contains_key(&**name) {
+                continue;
+            }
+            match cursors.remove(name).filter(|_| !self.ended.contains_key(name)) {
                 Some(cursor) => self.on_cursor(name, cursor.acked, positions, &synced[name]),
                 None => drop(self.machines.remove(name)),
             }
@@ -422,6 +440,20 @@ impl SubscriptionSync {
         self.take_back(positions);
         Box::pin(self.find_hidden(&ledgers)).await?;
         Ok(ledgers)
+    }
+
+    async fn find_ended(
+        &mut self,
+        positions: &Positions,
+        synced: &BTreeMap<String, Synced>,
+    ) -> Result<(), PulsarError> {
+        let (Some((source, remote_name)), Some(remote)) = (&self.echoes, &self.latest) else {
+            return Ok(());
+        };
+        let moves = Moves::new(source, positions, remote_name, remote.arrival.as_ref());
+        self.ended = moves.results(source, synced, remote.sent_back.is_some()).await?;
+        self.audits.retain(|name, _| !self.ended.contains_key(name));
+        Ok(())
     }
 
     fn on_cursor(&mut self, name: &str, cursor: Acked, positions: &Positions, synced: &Synced) {

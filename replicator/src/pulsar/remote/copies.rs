@@ -120,6 +120,22 @@ impl PulsarRemote {
 }
 
 impl PulsarRemote {
+    /// Makes the next [`differences`](CopyReader::differences) also check the schema versions of an earlier scan.
+    /// Returns those of both scans, each with one of its entries.
+    #[doc(hidden)]
+    pub fn add_scanned_schemas(
+        &self,
+        topic: &str,
+        earlier: &BTreeMap<u64, Position>,
+    ) -> BTreeMap<u64, Position> {
+        let scanned = self.scanned_schemas.lock().entry(topic.into()).or_default().clone();
+        let mut scanned = scanned.lock();
+        for (version, entry) in earlier {
+            scanned.entry(*version).or_insert(*entry);
+        }
+        scanned.clone()
+    }
+
     /// The [copies](CopyReader::copies) after a place in this cluster's topic.
     #[doc(hidden)]
     pub async fn copies_from(

@@ -2,7 +2,7 @@ use georepl_replicator::verify::Report;
 use georepl_storage::LedgerId;
 use serde_json::json;
 
-use super::super::facts::{Anchor, SourceState};
+use super::super::facts::{Anchor, Pass, SourceState};
 use super::*;
 use crate::error::Error;
 
@@ -17,7 +17,8 @@ fn place(entries: u64) -> Place {
 fn healthy() -> Facts {
     let state = SourceState { end: Some(place(9)), backlogs: Some([("app".into(), 4)].into()) };
     let source = Survey { state: state.clone(), ..Survey::default() };
-    let anchor = Anchor { place: place(9), backlog: 0, gap: None, has_filtered: false };
+    let anchor =
+        Anchor { place: place(9), backlog: 0, gap: None, has_filtered: false, is_running: false };
     let cost = json!({"subscription": "app", "would_lose": 0, "would_repeat": 0, "would_skip": 0});
     let costs = vec![(4, serde_json::from_value(cost).unwrap())];
     Facts {
@@ -75,6 +76,7 @@ fn verdict(options: fn(&mut Request<'_>), change: fn(&mut Facts)) -> Verdict {
         accepted: &[],
         is_dry: false,
         is_full: false,
+        is_consumers_only: false,
         carries_policies: false,
     };
     let mut facts = healthy();
@@ -203,4 +205,47 @@ fn evidence_has_the_positions_and_the_counts() {
     assert_eq!([&evidence["last_entry"], &evidence["replicated"]], ["3:8"; 2]);
     let app = json!({"subscription": "app", "backlog": 4, "would_lose": 0, "would_repeat": 2});
     assert_eq!(evidence["subscriptions"], json!([app]));
+}
+
+fn with_traffic(facts: &mut Facts) -> &mut Facts {
+    facts.source.clients.producers.push("p".into());
+    facts.source.clients.consumers.push(client("other"));
+    facts.anchor().is_running = true;
+    facts.cost().would_lose = 2;
+    facts.settled().in_flight = 2;
+    facts
+}
+
+fn live(facts: &mut Facts) -> &mut Facts {
+    facts.pass = Pass::Live;
+    facts.anchor().place = place(7);
+    facts.anchor().backlog = 2;
+    with_traffic(facts)
+}
+
+#[test]
+fn rehearsal_blocks_only_for_what_a_stop_will_not_cure() {
+    let cases: &[Case] = &[
+        (|it| live(it).source.clients.transactions = 1, ""),
+        (|it| live(it).anchor().is_running = false, "warning"),
+        (|it| live(it).source.clients.inbound.push(client("north")), "warning"),
+        (|it| live(it).cost().would_lose = 3, "would-lose"),
+        (|it| live(it).run().failure = Some("paused".into()), "not-copied"),
+        (|it| live(it).remote_clients.consumers.push(client("app")), "consumer-connected"),
+        (|it| live(it).report().missing = 1, "differs"),
+    ];
+    check(|request| request.is_dry = true, cases);
+    check(|_| {}, &[(|it| live(it).source.clients.transactions = 0, "not-copied")]);
+}
+
+#[test]
+fn consumers_move_first_only_beside_a_healthy_replication() {
+    static APP: std::sync::LazyLock<[String; 1]> = std::sync::LazyLock::new(|| ["app".into()]);
+    let cases: &[Case] = &[
+        (|it| with_traffic(it).source.clients.transactions = 1, ""),
+        (|it| with_traffic(it).cost().would_lose = 3, "would-lose"),
+        (|it| with_traffic(it).anchor().is_running = false, "not-copied would-lose"),
+        (|it| with_traffic(it).source.clients.consumers.push(client("app")), "consumer-connected"),
+    ];
+    check(|request| (request.is_consumers_only, request.selection) = (true, &*APP), cases);
 }

@@ -16,7 +16,7 @@ use georepl_replicator::pulsar::{PulsarCursor, PulsarRemote, PulsarSource, parti
 use georepl_replicator::source::LogSource;
 use georepl_replicator::verify::Unsearched;
 
-pub(crate) use self::handover::Handover;
+pub(crate) use self::handover::{Handover, HandoverPlan};
 use self::mirror::Mirror;
 pub(crate) use self::preconditions::Pair;
 use self::preconditions::{Copies, Found};

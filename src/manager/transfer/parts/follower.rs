@@ -22,6 +22,7 @@ const FIRST_DELAY: Duration = Duration::from_secs(1);
 const POLLS_PER_CHECK: u32 = 12;
 const REPEATED_HISTORY: &str = "Pulsar does not show whether a subscription has consumed the \
     compacted history, so the remote delivers it; a consumer that has had it gets it again";
+const MOVED: &str = "the subscriptions that have had their cut-over are no longer synced";
 const UNMATCHED: &str = "the remote has earlier messages of the source that match no entry of the \
     topic by position, as those of a broker before 4.0.4, a deleted topic or a restore; a consumer \
     there gets all of them, and may have had some; would_repeat in georepl status is an upper bound";
@@ -96,6 +97,7 @@ impl<'a> Follower<'a> {
             if failure.is_none()
                 && let Ok(found) = Box::pin(self.ahead(Round::Periodic, cursor)).await
             {
+                let found = found.or(stayed(cursor).await);
                 if let (Some(warning), None) = (&found, &ahead) {
                     self.job.log_notice(warning);
                 }
@@ -121,6 +123,11 @@ impl<'a> Follower<'a> {
             return Err(Error::other(cause));
         }
         let results = Notes::of(cursor).await.subscriptions;
+        if results.values().any(|result| result.has_stayed) {
+            self.job.replication.add_notice(Synced::STAYED);
+        } else if results.values().any(|result| result.has_moved) {
+            self.job.replication.add_notice(MOVED);
+        }
         if results.values().any(|result| result.through == Some(ORIGIN))
             && Box::pin(self.source.count_history(self.job.topic(), ORIGIN..cursor.place())).await?
                 > 0
@@ -130,7 +137,11 @@ impl<'a> Follower<'a> {
         if results.values().any(|result| result.unmatched > 0) {
             self.job.replication.add_notice(UNMATCHED);
         }
-        Ok(results.into_keys().collect())
+        Ok(results
+            .into_iter()
+            .filter(|(_, result)| !result.has_moved)
+            .map(|(name, _)| name)
+            .collect())
     }
 
     /// Describes a subscription whose consumer would skip entries at the remote.
@@ -144,10 +155,8 @@ impl<'a> Follower<'a> {
         for cost in self.subscriptions.failover(&results, cursor.place()).await? {
             if let Some(Shortfall::Acknowledged(entries)) = Shortfall::of(&cost) {
                 return Ok(Some(format!(
-                    "the remote's subscription {} has acknowledged {entries} entries that the source's \
-                     has not, through a consumer, a TTL or a backlog quota; if its consumer is to get \
-                     them, reset it at the remote to the earliest message, unload the topic there and \
-                     sync again; if the consumer has moved, do not select the subscription",
+                    "the remote's subscription {} has acknowledged {entries} entries that the source's has not; \
+                     unless its consumer has moved, reset it at the remote to the earliest message, and unload the topic there",
                     cost.subscription
                 )));
             }
@@ -231,6 +240,12 @@ impl<'a> Follower<'a> {
         }
         problem.map_or(Ok(()), Err)
     }
+}
+
+async fn stayed(cursor: &PulsarCursor) -> Option<String> {
+    let (name, _) =
+        Notes::of(cursor).await.subscriptions.into_iter().find(|(_, result)| result.has_stayed)?;
+    Some(format!("subscription {name}: {}", Synced::STAYED))
 }
 
 /// Reduces the positions to the selected subscriptions and to what the anchor has passed. Returns the

@@ -150,9 +150,18 @@ fn operations_take_a_pattern_and_check_groups_equal_findings() {
     let other = route.topic("other");
     route.create_partitions("p", 8);
     let [said, _] = shell.run(&route.line("check", &format!("--match {namespace}/p")), 0);
-    assert!(said.lines().count() < 40 && said.contains("and 5 more"), "{said}");
+    assert!(said.lines().count() < 40 && said.contains("and 7 more"), "{said}");
     route.replicate(&format!("--match {namespace}/*"), 0);
 
+    let rest = format!("--match {namespace}/* --except {other}");
+    assert_eq!(
+        route.cutover(&format!(" --except {other} --rehearse"), 0)["partitions"]
+            .as_array()
+            .unwrap()
+            .len(),
+        8
+    );
+    assert!(!shell.report(&route.line("check", &rest)).to_string().contains(&other));
     let selection = format!("--region {west} --match {namespace}/p*");
     for (command, list) in [
         ("topic list", ""),

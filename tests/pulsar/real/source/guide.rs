@@ -7,6 +7,7 @@ use georepl_tests::daemon::until;
 
 use super::super::DEFAULTS;
 use super::Route;
+use super::live::Waiting;
 use crate::shell::{Background, Shell};
 
 const GUIDE: &str = include_str!("../../../../docs/migrate-pulsar.md");
@@ -29,7 +30,7 @@ impl Route<'_> {
         bash.envs([("WEST", &self.west), ("EAST", &self.east), ("NAMESPACE", &self.namespace)]);
         // The other tests' namespaces are in the tenant `public`.
         let scope = Some(self.tenant()).filter(|it| *it != "public").unwrap_or(&self.namespace);
-        bash.env("TOPICS", format!("{scope}/*")).env("no_proxy", "*");
+        bash.env_remove("COLUMNS").env("TOPICS", format!("{scope}/*")).env("no_proxy", "*");
         bash
     }
 
@@ -65,9 +66,15 @@ fn namespace_is_migrated_and_moved_back() {
     let following = route.follow(blocks::<1>("Copy and follow")[0]);
     route.arrive(&topic, 0..5);
     route.until_synced();
+    DEFAULTS.java(format!("connect west {topic}"));
+    assert!(route.run(blocks::<1>("Rehearse")[0]).ends_with("\nREADY\n"));
+    let waiting =
+        Waiting::start(route.bash(&format!("exec {}", blocks::<1>("Switch the applications")[0])));
     DEFAULTS.java(format!("produce west {topic} --from 5 --count 6 --batch 3"));
     route.consume(&topic, "app --count 9 --leave 2,6");
-    route.run(blocks::<1>("Switch the applications")[0]);
+    DEFAULTS.java(format!("detach west {topic}"));
+    let said = waiting.go();
+    assert!(said.lines().all(|line| line.len() <= 120), "{said}");
     drop(following);
     until("the anchor to be free", || (route.why(&topic)["reason"] == "not-running").then_some(()));
     assert_eq!(DEFAULTS.numbers("east", &topic), Vec::from_iter(0..11));

@@ -11,6 +11,7 @@ mod gaps;
 mod guide;
 mod in_place;
 mod interrupted;
+mod live;
 mod merges;
 mod operating;
 mod options;

@@ -7,6 +7,8 @@
 //! order, also after an unload, and a table view has the same values. Two seeds in ten leave the last copy
 //! to `cutover`. Two others then use east for a while, and move back.
 //!
+//! Three seeds in ten use `cutover --wait` under traffic, with further events after "ready".
+//!
 //! Two seeds in ten go through a backup directory and a restore, and some of those through a copy of it.
 //!
 //! Half of the seeds publish longer runs, and read closed ledgers from the bookies.
@@ -20,6 +22,7 @@ use fastrand::Rng;
 use georepl_tests::daemon::until;
 use serde_json::{Value, json};
 
+use super::live::Waiting;
 use super::rest;
 use crate::real::{Clusters, DELETES_INACTIVE};
 use crate::shell::Shell;
@@ -87,6 +90,7 @@ struct Run<'a> {
     /// What may rightly make a command fail.
     harm: Vec<&'static str>,
     story: Vec<String>,
+    waits: bool,
 }
 
 impl Site {
@@ -317,9 +321,8 @@ impl Run<'_> {
 
     /// Moves the first ledgers of each partition from the bookies to files.
     fn offload(&mut self) {
-        let settings = format!("PUT namespaces/{}/offloadDeletionLagMs", self.namespace);
-        self.admin(WEST, &settings, &json!(0));
         for partition in Vec::from_iter(self.topics.iter().flat_map(Topic::partitions)) {
+            self.roll_over(WEST, &partition);
             let internals = self.java(format!("admin west internals {partition}"));
             let Some(second) = internals["ledgers"].get(1) else { continue };
             let end = json!({ "ledgerId": second["ledgerId"], "entryId": 0, "partitionIndex": -1 });
@@ -583,13 +586,42 @@ impl Run<'_> {
 
     /// Returns whether the answer is GO.
     fn cut_over(&mut self) -> bool {
-        let mut is_go = self.georepl("cutover");
+        let mut is_go = if std::mem::take(&mut self.waits) {
+            self.wait_under_traffic()
+        } else {
+            self.georepl("cutover")
+        };
         if let Some(table) = self.table.clone().filter(|_| self.has_said("topics compact")) {
             self.java(format!("admin {} compact {table}", NAMES[self.home]));
             is_go = self.georepl("cutover");
         }
         self.commit();
         assert!(is_go || !self.harm.is_empty(), "a harmless cut-over is NO-GO");
+        is_go
+    }
+
+    fn wait_under_traffic(&mut self) -> bool {
+        self.commit();
+        let busy = format!("persistent://{}/busy", self.namespace);
+        self.admin(WEST, &format!("PUT {}", path(&busy)), &Value::Null);
+        self.java(format!("admin west subscribe {busy} app"));
+        self.java(format!("load west {busy} --rate 5"));
+        let waiting = Waiting::start(self.shell.command(&self.line("cutover --wait")));
+        self.story.push(format!("ready: {}", waiting.is_ready()));
+        self.java(format!("consume west {busy} app --count 3 --leave 1"));
+        self.use_topics(1);
+        let side = self.rng.usize(..2);
+        self.roll_over(side, &busy);
+        self.events();
+        self.java(format!("finish west {busy}"));
+        self.topics.push(Topic {
+            name: busy,
+            partitions: 0,
+            subscriptions: vec!["app"],
+            schemas: &[],
+        });
+        let (is_go, said) = waiting.answer();
+        self.story.push(format!("georepl cutover --wait: {said}"));
         is_go
     }
 
@@ -749,6 +781,7 @@ fn play(site: &Site, seed: u64) -> Option<bool> {
         open_transaction: None,
         harm: Vec::new(),
         story: Vec::new(),
+        waits: matches!(seed % 10, 1 | 3 | 8),
     };
     let played = catch_unwind(AssertUnwindSafe(|| {
         run.prepare();

@@ -25,6 +25,8 @@ pub(crate) struct InternalStats {
     pub(crate) cursors: BTreeMap<String, CursorStats>,
     pub(crate) bytes: u64,
     pub(crate) is_terminated: bool,
+    /// The entries that were published since the broker loaded the topic.
+    pub(crate) added: u64,
     pub(crate) is_compacted: bool,
     /// The entries of the compacted ledger. The retained ledgers may have some of them too.
     pub(crate) compacted: u64,
@@ -87,6 +89,7 @@ impl InternalStats {
             confirmed,
             cursors: cursors.collect(),
             bytes: count(&stats["totalSize"]),
+            added: stats["entriesAddedCounter"].as_u64().unwrap_or(0),
             is_terminated: stats["state"] == "Terminated",
             is_compacted: compacted > 0,
             compacted,

@@ -42,6 +42,8 @@ pub(crate) struct SubscriptionStats {
     pub(crate) is_blocked: bool,
     /// An entry filter has examined messages for it.
     pub(crate) is_filtered: bool,
+    /// When a consumer last asked for messages, in Unix milliseconds. An unload resets it to 0.
+    pub(crate) flow_ms: u64,
     /// An entry filter has rejected or rescheduled some.
     pub(crate) has_withheld: bool,
     pub(crate) consumers: Vec<Client>,
@@ -102,6 +104,7 @@ impl SubscriptionStats {
             expired: count(&stats["totalMsgExpired"]),
             is_blocked: stats["blockedSubscriptionOnUnackedMsgs"] == true
                 || stats["consumers"][0]["blockedConsumerOnUnackedMsgs"] == true,
+            flow_ms: count(&stats["lastConsumedFlowTimestamp"]),
             is_filtered: count(&stats["filterProcessedMsgCount"]) > 0,
             has_withheld: count(&stats["filterRejectedMsgCount"]) > 0
                 || count(&stats["filterRescheduledMsgCount"]) > 0,

@@ -1,0 +1,122 @@
+//! The subscriptions that a cut-over has moved to the remote. Only another cut-over changes them there, because a
+//! clean-up of the source looks like consumption.
+
+use std::collections::BTreeMap;
+
+use super::arrival::{self, Arrival, Move, Usage};
+use super::report::{Record, Synced};
+use super::subscriptions::Positions;
+use super::topic::Topic;
+use crate::pulsar::PulsarError;
+
+/// A subscription that has had its GO, and that no consumer is known to have used at the source since.
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct Departure {
+    /// It has moved ahead of the producers.
+    pub is_early: bool,
+    /// The source has acknowledged entries since.
+    pub is_cleared: bool,
+}
+
+/// The records of both clusters.
+pub(super) struct Moves<'a> {
+    positions: &'a Positions,
+    forth: Option<&'a Arrival>,
+    back: Option<&'a Arrival>,
+}
+
+impl<'a> Moves<'a> {
+    pub(super) fn new(
+        source: &Topic,
+        positions: &'a Positions,
+        remote_name: &str,
+        at_remote: Option<&'a Arrival>,
+    ) -> Self {
+        let forth = at_remote.filter(|it| it.is_from(&source.name, positions.start.created_ms));
+        Self { positions, forth, back: positions.arrivals.get(remote_name) }
+    }
+
+    pub(super) fn stored(&self) -> Option<Arrival> {
+        self.forth.cloned()
+    }
+
+    pub(super) fn next_number(&self, name: &str) -> u64 {
+        1 + self.back.and_then(|back| back.moves.get(name)).map_or(0, |it| it.number)
+    }
+
+    /// Those that no move back has followed.
+    pub(super) fn current(&self) -> impl Iterator<Item = (&String, &Move)> {
+        let all = self.forth.into_iter().flat_map(|forth| &forth.moves);
+        all.filter(|(name, it)| {
+            it.number >= self.next_number(name) && self.positions.acked.contains_key(*name)
+        })
+    }
+
+    pub(super) fn departures(&self) -> BTreeMap<String, Departure> {
+        let mut departures = BTreeMap::new();
+        for (name, &Move { is_early, usage, .. }) in self.current() {
+            if self.positions.flows.get(name) <= Some(&usage.flow_ms) {
+                let is_cleared = self.positions.has_acked_since(name, usage);
+                departures.insert(name.clone(), Departure { is_early, is_cleared });
+            }
+        }
+        departures
+    }
+
+    /// What a sync reports in place of moving them.
+    pub(super) async fn results(
+        &self,
+        source: &Topic,
+        earlier: &BTreeMap<String, Synced>,
+        is_two_way: bool,
+    ) -> Result<BTreeMap<String, Synced>, PulsarError> {
+        let mut results = BTreeMap::new();
+        if self.current().next().is_none() {
+            return Ok(results);
+        }
+        let stats = source.stats().await?;
+        for (name, moved) in self.current() {
+            let has_acked = self.positions.has_acked_since(name, moved.usage);
+            let has_stayed = stats.subscriptions.get(name).is_some_and(|now| {
+                // The sync in the other direction also receives and acknowledges here.
+                let was_consumed = has_acked && now.flow_ms > moved.usage.flow_ms && !is_two_way;
+                was_consumed || now.consumers.iter().any(|consumer| !consumer.is_georepl)
+            });
+            let through = match has_acked {
+                true => earlier.get(name).and_then(|it| it.through),
+                false => self.positions.mark_deletes.get(name).copied(),
+            };
+            results.insert(
+                name.clone(),
+                Synced { through, has_moved: true, has_stayed, ..Synced::default() },
+            );
+        }
+        Ok(results)
+    }
+}
+
+impl Record {
+    pub(super) async fn store(
+        &self,
+        remote: &Topic,
+        sender: &str,
+        usage: &BTreeMap<String, Usage>,
+        is_early: bool,
+    ) -> Result<(), PulsarError> {
+        let mut arrival = self.next.clone();
+        for (name, &number) in &self.numbers {
+            if let Some(&usage) = usage.get(name) {
+                arrival.moves.insert(name.clone(), Move { number, is_early, usage });
+            }
+        }
+        if self.stored.as_ref() == Some(&arrival) {
+            return Ok(());
+        }
+        let key = format!("{}{sender}", arrival::PROPERTY);
+        Ok(remote
+            .admin()
+            .set_property(&remote.name, &key, &serde_json::json!(arrival).to_string())
+            .await?)
+    }
+}

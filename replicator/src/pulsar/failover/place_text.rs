@@ -1,0 +1,16 @@
+//! A place as Pulsar prints a mark-delete position.
+
+use georepl_cursor::Place;
+use serde::de::Error;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::pulsar::client::ledgers::parse_place;
+
+pub(crate) fn serialize<S: Serializer>(place: &Option<Place>, to: S) -> Result<S::Ok, S::Error> {
+    place.map(|place| place.to_string()).serialize(to)
+}
+
+pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Place>, D::Error> {
+    let place = serde_json::Value::deserialize(from)?.as_str().and_then(parse_place);
+    place.map(Some).ok_or_else(|| D::Error::custom("expected LEDGER:ENTRY"))
+}

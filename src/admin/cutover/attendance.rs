@@ -1,0 +1,115 @@
+//! Tells when the applications have stopped. It does no I/O.
+//!
+//! An unload also leaves a topic without clients. They come back with a delay that doubles, so they get as much time
+//! again as they may have been away.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::report::Blocker;
+
+/// The longest delay of Pulsar's clients.
+const BACKOFF_MAX: Duration = Duration::from_secs(60);
+const RECONNECTION: Duration = Duration::from_secs(2);
+/// A broker disconnects the clients up to this long before an unload shows.
+const CLOSING: Duration = Duration::from_secs(10);
+
+/// The partitions that have had an application.
+#[derive(Default)]
+pub(super) struct Attendance(BTreeMap<String, Presence>);
+
+/// The open ledger's ID, and the entries since the broker loaded the topic.
+type Load = (u64, u64);
+
+struct Presence {
+    clients: Vec<Blocker>,
+    load: Load,
+    surveyed: Instant,
+    /// When it last had a client.
+    seen: Instant,
+    expected_until: Instant,
+}
+
+impl Attendance {
+    /// Returns whether an application may be about to reconnect.
+    pub(super) fn on_survey(
+        &mut self,
+        topic: &str,
+        now: Instant,
+        load: Load,
+        clients: Vec<Blocker>,
+    ) -> bool {
+        let mut new = Presence { clients, load, surveyed: now, seen: now, expected_until: now };
+        match self.0.get(topic) {
+            None if new.clients.is_empty() => return false,
+            None => {}
+            Some(old) => {
+                let ((old_ledger, old_entries), (ledger, entries)) = (old.load, load);
+                let was_unloaded = ledger != old_ledger && entries <= old_entries;
+                let was_expected = old.surveyed < (old.seen + CLOSING).max(old.expected_until);
+                new.expected_until = match was_unloaded && was_expected {
+                    true => now + (now - old.seen).min(BACKOFF_MAX) + RECONNECTION,
+                    false => old.expected_until,
+                };
+                if new.clients.is_empty() {
+                    new.seen = old.seen;
+                }
+            }
+        }
+        let may_reconnect = new.expected_until > now;
+        self.0.insert(topic.into(), new);
+        may_reconnect
+    }
+
+    /// The partitions whose last survey does not show that their applications have stopped.
+    pub(super) fn awaited(&self) -> Vec<String> {
+        let awaited = self
+            .0
+            .iter()
+            .filter(|(_, it)| !it.clients.is_empty() || it.expected_until > it.surveyed);
+        awaited.map(|(topic, _)| topic.clone()).collect()
+    }
+
+    pub(super) fn clients(&self) -> impl Iterator<Item = &Blocker> {
+        self.0.values().flat_map(|it| &it.clients)
+    }
+
+    pub(super) fn last_seen(&self) -> Option<Instant> {
+        self.0.values().map(|it| it.seen).max()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::report::BlockerReason;
+    use super::*;
+
+    /// A producer is there at second 0, and at none of these surveys.
+    fn is_awaited_after(surveys: &[(u64, Load)]) -> bool {
+        let (mut attendance, start) = (Attendance::default(), Instant::now());
+        attendance.on_survey(
+            "t",
+            start,
+            (7, 100),
+            vec![Blocker::new(BlockerReason::ProducerConnected, None, "p")],
+        );
+        for &(second, load) in surveys {
+            attendance.on_survey("t", start + Duration::from_secs(second), load, Vec::new());
+        }
+        assert_eq!(attendance.last_seen(), Some(start));
+        attendance.awaited() == ["t"]
+    }
+
+    #[test]
+    fn only_an_unload_gives_the_clients_time_to_return() {
+        assert!(is_awaited_after(&[]));
+        assert!(!is_awaited_after(&[(1, (7, 100))]));
+        assert!(!is_awaited_after(&[(1, (8, 120))]), "a rollover");
+        assert!(is_awaited_after(&[(20, (8, 0)), (41, (8, 0))]));
+        assert!(!is_awaited_after(&[(20, (8, 0)), (42, (8, 0))]));
+        assert!(is_awaited_after(&[(1, (7, 100)), (2, (8, 0))]), "the topic was closing");
+        assert!(!is_awaited_after(&[(30, (7, 100)), (31, (8, 0))]), "they had stopped before");
+    }
+}

@@ -1,0 +1,197 @@
+//! `cutover` while the applications run.
+
+use std::io::{BufRead, BufReader, Read};
+use std::process::{Child, ChildStdout, Command, Stdio};
+
+use georepl_tests::daemon::until;
+
+use super::Route;
+use crate::real::SHARED;
+use crate::shell::Background;
+
+/// A `cutover --wait` that is ready, or has ended before that.
+pub(super) struct Waiting {
+    child: Child,
+    output: BufReader<ChildStdout>,
+    said: String,
+}
+
+impl Waiting {
+    pub(super) fn start(mut command: Command) -> Self {
+        let mut child = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+        let (mut output, mut said) = (BufReader::new(child.stdout.take().unwrap()), String::new());
+        output.read_line(&mut said).unwrap();
+        Self { child, output, said }
+    }
+
+    pub(super) fn is_ready(&self) -> bool {
+        self.said == "ready: stop the applications\n"
+    }
+
+    /// Whether it is GO, and the output.
+    pub(super) fn answer(mut self) -> (bool, String) {
+        self.output.read_to_string(&mut self.said).unwrap();
+        let status = self.child.wait().unwrap();
+        assert!(matches!(status.code(), Some(0 | 1)), "it hung or crashed: {}", self.said);
+        (status.success(), std::mem::take(&mut self.said))
+    }
+
+    #[track_caller]
+    pub(super) fn go(self) -> String {
+        let (is_go, said) = self.answer();
+        assert!(is_go && said.starts_with("ready"), "{said}");
+        said
+    }
+}
+
+impl Drop for Waiting {
+    fn drop(&mut self) {
+        if self.child.try_wait().unwrap().is_none() {
+            georepl_tests::signal(self.child.id(), "TERM");
+            self.child.wait().unwrap();
+        }
+    }
+}
+
+impl Route<'_> {
+    fn wait(&self, arguments: &str) -> Waiting {
+        Waiting::start(self.shell.command(&self.line("cutover --wait", arguments)))
+    }
+
+    fn follow_subscriptions(&self, topic: &str) -> Background {
+        let following =
+            self.shell.spawn(&self.line("replicate", &format!("{topic} --subscriptions --follow")));
+        self.until_noted(topic, "through");
+        following
+    }
+
+    fn until_noted(&self, topic: &str, word: &str) {
+        until(word, || {
+            self.show("west", topic, "stats")["subscriptions"]["georepl.east"]
+                .to_string()
+                .contains(word)
+                .then_some(())
+        });
+    }
+}
+
+fn finish_load(cluster: &str, topic: &str) -> u64 {
+    SHARED.java(format!("finish {cluster} {topic}")).as_u64().unwrap()
+}
+
+#[test]
+fn waiting_reads_an_idle_backlog_once_and_carries_what_is_acknowledged_after_ready() {
+    let route = Route::new(&SHARED);
+    let topic = route.topic("t");
+    for name in ["idle", "late"] {
+        route.admin(format!("subscribe {topic} {name}"));
+    }
+    SHARED.java(format!("produce west {topic} --count 100 --batch 2"));
+    SHARED.java(format!("load west {topic} --from 100 --rate 20"));
+    let waiting = route.wait(&topic);
+    let delivered =
+        || route.show("west", &topic, "stats")["subscriptions"]["idle"]["msgOutCounter"].take();
+    let before = delivered();
+    route.consume(&topic, "late --count 99 --leave 4");
+    let end = finish_load("west", &topic);
+    let said = waiting.go();
+    assert!(
+        said.contains(&format!(" {} entries compared", end - 50))
+            && said.contains("last disconnection"),
+        "{said}"
+    );
+    assert_eq!(delivered(), before);
+    assert_eq!(route.deliveries("east", &topic, "idle"), Vec::from_iter(0..end));
+    assert_eq!(
+        route.deliveries("east", &topic, "late"),
+        Vec::from_iter([4].into_iter().chain(99..end))
+    );
+}
+
+#[test]
+fn loss_after_ready_is_no_go_and_ends_the_next_run_before_ready() {
+    let route = Route::new(&SHARED);
+    let topic = route.with_holes();
+    SHARED.java(format!("connect west {topic}"));
+    let (is_go, said) = route.wait(&format!("{topic} --timeout 1s")).answer();
+    assert!(!is_go && said.contains("timeout"), "{said}");
+
+    let waiting = route.wait(&topic);
+    assert!(waiting.is_ready(), "{:?}", waiting.answer());
+    SHARED.java(format!("admin east clear {topic} app"));
+    SHARED.java(format!("detach west {topic}"));
+    let (is_go, said) = waiting.answer();
+    assert!(!is_go && said.contains("would-lose"), "{said}");
+    assert!(!route.wait(&topic).is_ready());
+    assert_eq!(route.blocked(" --rehearse"), ["would-lose"]);
+}
+
+#[test]
+fn one_consumer_moves_first_and_the_rest_follows() {
+    let route = Route::new(&SHARED);
+    let topic = route.with_holes();
+    route.admin(format!("subscribe {topic} other"));
+    let first = " --consumers-only --subscription app";
+    let _following = route.follow_subscriptions(&topic);
+    SHARED.java(format!("load west {topic} --from 6 --rate 50"));
+    SHARED.java(format!("attach west {topic} other"));
+    let rehearsal = route.cutover(" --rehearse", 0);
+    assert_eq!([&rehearsal["ready"], &rehearsal["go"]], [true, false]);
+    assert_eq!(
+        route.show("east", &topic, "internalStats")["cursors"]["app"]["individuallyDeletedMessages"],
+        "[]"
+    );
+
+    route.cutover(first, 0);
+    SHARED.java(format!("consume east {topic} app --count 2"));
+    let waiting = route.wait(&topic);
+    SHARED.java(format!("detach west {topic}"));
+    let end = finish_load("west", &topic);
+    waiting.go();
+    assert_eq!(route.deliveries("east", &topic, "app"), Vec::from_iter(5..end));
+    assert_eq!(route.deliveries("east", &topic, "other"), Vec::from_iter(0..end));
+}
+
+#[test]
+fn producers_move_first() {
+    let route = Route::new(&SHARED);
+    let topic = route.with_holes();
+    let _following = route.follow_subscriptions(&topic);
+    route.arrive(&topic, 0..6);
+    let _back = route
+        .shell
+        .spawn(&format!("replicate --from {} --to {} {topic} --follow", route.east, route.west));
+    SHARED.java(format!("load east {topic} --from 6 --rate 50"));
+    route.consume(&topic, "app --count 8 --leave 7");
+    route.wait(&format!("{topic} --consumers-only")).go();
+    let end = finish_load("east", &topic);
+    assert_eq!(
+        route.deliveries("east", &topic, "app"),
+        Vec::from_iter([7].into_iter().chain(11..end))
+    );
+}
+
+#[test]
+fn go_ends_the_sync_and_a_consumer_that_stays_is_reported() {
+    let route = Route::new(&SHARED);
+    let topic = route.with_holes();
+    let sync = || {
+        route.shell.run(&route.line("replicate", &format!("{topic} --subscriptions")), 0).concat()
+    };
+    route.cutover("", 0);
+    route.consume(&topic, "app --count 1");
+    assert!(sync().contains("has stayed"));
+    assert!(
+        route
+            .shell
+            .report(&format!("status --region {} {topic}", route.west))
+            .to_string()
+            .contains("has stayed")
+    );
+    route.cutover("", 0);
+
+    route.admin(format!("clear {topic} app"));
+    assert!(sync().contains("no longer synced"));
+    assert_eq!(route.blocked(""), ["unchecked"]);
+    assert_eq!(route.deliveries("east", &topic, "app"), [4, 5]);
+}
