@@ -1,14 +1,16 @@
 //! Lists, pauses, resumes and removes the remotes of topics.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
+use tokio::time::{sleep, timeout};
 
 use super::Admin;
 use super::why::{Assessed, Unopened};
 use crate::error::{Error, ErrorKind};
-use crate::manager::Cause;
+use crate::manager::{Cause, State};
 use crate::region::{Action, Request};
 use crate::source::region::plan_resend;
 use crate::source::{Depth, Mode, never_replicated};
@@ -185,15 +187,19 @@ impl Admin {
         let region = self.try_region()?;
         let (mut plan, _) = self.plan_change(remote, topics).await?;
         let topics = std::mem::take(&mut plan.changed);
-        let plan_one =
-            |topic: String| Box::pin(async move { plan_resend(region, (&topic, remote)).await });
+        let plan_one = |topic: String| {
+            Box::pin(async move {
+                self.repeat_handshake(&topic, remote).await?;
+                plan_resend(region, (&topic, remote)).await
+            })
+        };
         let moves = self.for_topics(&topics, plan_one).await?;
         plan.backlog = 0;
         for (topic, planned) in topics.into_iter().zip(moves) {
             match planned {
                 Ok(Some((_, effect))) => {
                     plan.backlog += effect.sent_again;
-                    plan.lost += effect.dropped;
+                    plan.lost += effect.dropped - effect.given_up;
                     plan.changed.push(topic);
                 }
                 Ok(None) => plan.unchanged.push(topic),
@@ -214,6 +220,32 @@ impl Admin {
         mode.guard(cost)?;
         self.carry_out(plan, |topic| self.at_owner(Request::new(Action::Resend, &topic, remote)))
             .await
+    }
+
+    /// An idle replication has no session, so it has not noticed a recent loss.
+    async fn repeat_handshake(&self, topic: &str, remote: &str) -> Result<(), Error> {
+        const TIMEOUT: Duration = Duration::from_secs(10);
+        const POLL_INTERVAL: Duration = Duration::from_millis(50);
+        let idle = self
+            .manager
+            .replication(topic, remote)
+            .filter(|it| it.assessment().state == State::Idle);
+        let Some(replication) = idle else { return Ok(()) };
+        let turn = self.manager.slots().access(topic, remote).await?;
+        replication.reload();
+        drop(turn);
+        let handshake = async {
+            replication.reloaded().await;
+            while replication
+                .why()
+                .is_some_and(|why| matches!(why.reason.name(), "connecting" | "stopped"))
+            {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        timeout(TIMEOUT, handshake)
+            .await
+            .map_err(|_| Error::other(format!("{remote} does not respond; see georepl why")))
     }
 
     /// Deletes a remote's cursor from these topics, or from all if none is given. Retention can then

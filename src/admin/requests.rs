@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
+use georepl_replicator::failback::announce_resend;
 
 use super::{Admin, CONCURRENT_TOPICS};
 use crate::error::Error;
@@ -55,7 +56,13 @@ impl Admin {
                 Action::Pause => self.set_paused_here(topic, remote, true).await,
                 Action::Resume => self.set_paused_here(topic, remote, false).await,
                 Action::Resend => match plan_resend(self.try_region()?, (topic, remote)).await? {
-                    Some((to, _)) => self.seek(topic, remote, to, Mode::Force).await.map(|_| true),
+                    Some((to, _)) => {
+                        let access = self.manager.slots().access(topic, remote).await?;
+                        let cursor = self.cursor_for(topic, remote, Mode::Force).await?;
+                        cursor.store_progress(announce_resend).await.map_err(Error::other)?;
+                        drop((cursor, access));
+                        self.seek(topic, remote, to, Mode::Force).await.map(|_| true)
+                    }
                     None => Ok(false),
                 },
             }

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use super::Admin;
 use crate::error::{Error, ErrorKind};
 use crate::manager::Retries;
-use crate::source::{Link, RunOptions};
+use crate::source::{Depth, Link, RunOptions, TopicRecord};
 
 impl Admin {
     /// Compares a topic, by content, with what the cluster `remote` has received of it. That
@@ -31,6 +31,33 @@ impl Admin {
         on_entry: impl FnMut() + Send + 'a,
     ) -> BoxFuture<'a, Result<Report, Error>> {
         self.verify_boxed(topic, remote, reader, Box::new(on_entry))
+    }
+
+    /// If `remote` is a spare that this region has restored: the topics with entries that it has never got.
+    #[doc(hidden)]
+    pub fn unrestored_topics<'a>(
+        &'a self,
+        remote: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<String>, Error>> {
+        let examine = move |topic: String| async move {
+            // The comparison reports a topic that does not open.
+            let record = self.assess(&topic, Depth::Everything, false).await.ok()?;
+            let stored = record.replications.iter().find(|it| it.0 == remote);
+            let TopicRecord { entries, arrivals, .. } = &record.record;
+            let is_absent =
+                stored.is_none() && *entries > 0 && arrivals.iter().all(|it| it.peer != remote);
+            Some((stored.is_some_and(|it| it.1.is_spare), is_absent.then_some(topic)))
+        };
+        async move {
+            let found = self.for_topics(&[], examine).await?;
+            let is_spare = found.iter().flatten().any(|(is_spare, _)| *is_spare);
+            Ok(found
+                .into_iter()
+                .flatten()
+                .filter_map(|(_, absent)| absent.filter(|_| is_spare))
+                .collect())
+        }
+        .boxed()
     }
 
     fn verify_boxed<'a>(

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::{StreamExt, TryStreamExt, stream};
 use georepl::manager::NameMap;
-use georepl::replicator::verify::CopyReader;
+use georepl::replicator::verify::{CopyReader, Report};
 use georepl::{Error, ErrorKind};
 use serde_json::{Value, json};
 
@@ -68,6 +68,15 @@ async fn verify(
         count(done, 1);
         Ok(VerifiedTopic { topic, report, error })
     };
-    let topics = stream::iter(topics).map(verify).buffered(CONCURRENT_TOPICS).try_collect().await?;
+    let mut topics: Vec<_> =
+        stream::iter(topics).map(verify).buffered(CONCURRENT_TOPICS).try_collect().await?;
+    if owner.region().is_ok() && topics.iter().any(|it| it.report == Some(Report::default())) {
+        let absent = owner.admin.unrestored_topics(name).await?;
+        for report in
+            topics.iter_mut().filter(|it| absent.contains(&it.topic)).flat_map(|it| &mut it.report)
+        {
+            report.problems.push(format!("no restore of {name} has included it; restore it too"));
+        }
+    }
     Ok(Verified { from: owner.name().to_owned(), to: name.to_owned(), topics })
 }

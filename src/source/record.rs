@@ -71,6 +71,8 @@ pub(crate) struct ReplicationRecord {
     pub(crate) is_unchecked: bool,
     /// The cursor has not reached the end of its restore.
     pub(crate) is_restoring: bool,
+    /// The last run has restored a region that replaces none.
+    pub(crate) is_spare: bool,
     /// The remote of a region has lost entries, and no failback is blocked.
     pub(crate) can_resend: bool,
     /// How many the remote has lost.

@@ -13,7 +13,7 @@ fn ended(mut child: Child) -> (Option<i32>, String) {
     let mut said = String::new();
     child.stderr.take().expect("it was piped").read_to_string(&mut said).expect("text");
     let said = said.lines().filter(|line| !line.contains("shutting down; a second signal"));
-    let said = said.collect::<Vec<_>>().join("\n");
+    let said = said.filter(|line| !super::is_progress(line)).collect::<Vec<_>>().join("\n");
     (child.wait().expect("it ends").code(), said)
 }
 

@@ -2,6 +2,7 @@
 
 mod addresses;
 mod autorecovery;
+mod drills;
 mod failback;
 mod failed_commands;
 mod input;
@@ -61,6 +62,11 @@ fn file(name: &str, content: &[u8]) -> PathBuf {
     path
 }
 
+/// A `--follow` logs such lines if it runs long enough.
+fn is_progress(line: &str) -> bool {
+    line.starts_with("georepl: replicating from ")
+}
+
 fn words(output: &Output) -> (String, String) {
     let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).expect("words are text");
     (text(&output.stdout), text(&output.stderr))
@@ -75,7 +81,7 @@ fn report(output: &Output) -> Value {
 fn assert_refused(output: &Output, status: i32, named: &str) {
     let (stdout, stderr) = words(output);
     assert_eq!((output.status.code(), stdout.as_str()), (Some(status), ""), "{stderr}");
-    assert_eq!(stderr.lines().count(), 1, "{stderr}");
+    assert_eq!(stderr.lines().filter(|line| !is_progress(line)).count(), 1, "{stderr}");
     assert!(stderr.starts_with("georepl: ") && stderr.contains(named), "{stderr}");
 }
 

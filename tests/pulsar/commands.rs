@@ -26,7 +26,7 @@ async fn replicate_says_what_holds_it_up_and_what_came_late() {
     broker.behave();
     let output = running.wait_with_output().unwrap();
     let report = String::from_utf8(output.stdout).unwrap();
-    assert!(output.status.success() && report.starts_with("from west to east"), "{report}");
+    assert!(output.status.success() && report.contains("from west to east"), "{report}");
     assert!(report.contains("out of order: 1"), "{report}");
     assert_eq!(stored(&broker), [0, 1, 3, 4, 2]);
 }

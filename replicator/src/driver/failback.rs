@@ -111,6 +111,12 @@ pub(super) async fn examine(
                 return Ok(Outcome::Reload);
             }
         }
+        if let Some(watermark) = handshake.overtakes_resend()
+            && let Fetched::Entry(own) = shared.source.fetch(watermark.position).await?
+            && crc32c::crc32c(&own) == watermark.checksum
+        {
+            return Ok(Outcome::Resync(Resync::after(watermark)));
+        }
         let instance = shared.region.as_ref().map_or(0, |region| region.instance);
         let is_same_region = progress.last_published.is_some()
             || !theirs.is_some_and(|theirs| theirs.knows_other_instance(local, instance));
@@ -121,7 +127,11 @@ pub(super) async fn examine(
             // Only these skip entries that no watermark of theirs covers.
             let skips = shared.log_id() != 0 || (own.is_some() && Record::of(&progress).forwards);
             if let Some(theirs) = theirs.filter(|_| skips) {
-                shared.source.store(&|progress| Record::note_had(progress, theirs, local)).await?;
+                let note = |progress: &mut Progress| {
+                    Record::note_had(progress, theirs, local);
+                    Record::note_others(progress, theirs, local, shared.log_id());
+                };
+                shared.source.store(&note).await?;
             }
             return Ok(Outcome::Resync(resync));
         }
@@ -234,8 +244,11 @@ pub(super) fn store(shared: &Arc<Shared>, resync: Resync) {
     }
     super::commands::call_source(shared, move |shared| async move {
         let apply = |progress: &mut Progress| resync.apply(progress);
+        let start = resync.continues_after.map_or(StartAt::Earliest, |last| {
+            StartAt::Position(Position::new(last.position.ledger, last.position.entry.next()))
+        });
         let stored = match resync.rewinds {
-            true => shared.source.seek(StartAt::Earliest, &apply).await,
+            true => shared.source.seek(start, &apply).await,
             false => shared.source.store(&apply).await,
         };
         Event::Stored(stored)

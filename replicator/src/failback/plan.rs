@@ -53,7 +53,7 @@ pub(crate) enum Decision {
 
 /// A change of the cursor that adapts it to new logs. The incarnation stays, because the remote
 /// holds nothing of it if the cursor is rewound.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Resync {
     /// Whether the cursor returns to the first entry.
     pub(crate) rewinds: bool,
@@ -64,6 +64,8 @@ pub(crate) struct Resync {
     /// Whether the remote has lost what it had confirmed, and has `mark` instead.
     is_refilled: bool,
     mark: Option<Position>,
+    /// The cursor moves past this watermark instead, and nothing else changes.
+    pub(crate) continues_after: Option<Published>,
 }
 
 /// A change of the cursor, because the remote has less of this cluster's lost logs than it had.
@@ -141,6 +143,16 @@ impl Handshake<'_> {
         let skipped = Published { incarnation: left.map_or(0, |_| incarnation), position };
         let skipped = Some(skipped).filter(|_| self.progress.last_published <= left);
         noticed.is_none().then_some(Recheck::Lost { skipped, left })
+    }
+
+    /// The watermark of a remote that has got a backup since a resend has chosen its position.
+    pub(crate) fn overtakes_resend(&self) -> Option<Watermark> {
+        let earlier = self.own_log().max(1)..self.progress.incarnation;
+        self.watermark.filter(|it| {
+            Record::resends(self.progress)
+                && earlier.contains(&it.incarnation.0)
+                && Some(it.position) > self.acknowledged
+        })
     }
 
     /// The watermark that the remote's restore has rebuilt, until this source has sent it an entry.
@@ -241,6 +253,7 @@ impl Handshake<'_> {
             passed: record.passed,
             is_refilled: false,
             mark: None,
+            continues_after: None,
         };
         let (own_log, remote_log) = (self.own_log(), self.theirs.map(|theirs| theirs.log));
         let adapted = Resync { own_log, remote_log: remote_log.or(record.remote_log), ..unchanged };
@@ -343,6 +356,10 @@ const fn rebuilt(position: Position) -> Published {
 }
 
 impl Resync {
+    pub(crate) fn after(watermark: Watermark) -> Self {
+        Self { rewinds: true, continues_after: Some(watermark.into()), ..Self::default() }
+    }
+
     /// Turns the log into a backlog again, if a remote was restored and then terminated before this
     /// cursor learnt what it has.
     pub(crate) fn for_terminated(progress: &Progress, refusal: &str) -> Option<Self> {
@@ -355,11 +372,25 @@ impl Resync {
             passed: None,
             is_refilled: false,
             mark: None,
+            continues_after: None,
         })
     }
 
     pub(crate) fn apply(&self, progress: &mut Progress) {
-        let Self { rewinds, own_log, remote_log, skips, passed, is_refilled, mark } = *self;
+        let Self {
+            rewinds,
+            own_log,
+            remote_log,
+            skips,
+            passed,
+            is_refilled,
+            mark,
+            continues_after,
+        } = *self;
+        if continues_after.is_some() {
+            progress.last_published = continues_after;
+            return;
+        }
         if rewinds {
             Scope::end_restore(progress);
         }

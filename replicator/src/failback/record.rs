@@ -16,6 +16,9 @@ const HAD: &str = "failback.had/";
 const HAD_ONLY: &str = "failback.had-only";
 /// The value is the incarnation.
 const LOST: &str = "failback.lost";
+/// The value is the incarnation that the seek of a resend starts.
+const RESENDS: &str = "failback.resends";
+const OF_OTHERS: &str = "failback.others/";
 const FORWARDS: &str = "forward";
 const SKIPS: &str = "restore.skip";
 const PASSED: &str = "restore.passed/";
@@ -232,6 +235,22 @@ impl Record {
         set(progress, LOST, is_lost.then_some(progress.incarnation));
     }
 
+    /// Records what a remote has of other clusters, when a topic that was restored under a new name first connects.
+    pub(crate) fn note_others(progress: &mut Progress, theirs: &History, local: &str, log: u64) {
+        progress.others.retain(|name, _| !name.starts_with(OF_OTHERS));
+        if log != 0 && !theirs.knew_before(local, log) && theirs.log == 0 {
+            progress.others.extend(theirs.marks.to_properties(OF_OTHERS));
+        }
+    }
+
+    pub(super) fn others(progress: &Progress) -> Marks {
+        Marks::from_properties(OF_OTHERS, &progress.others).unwrap_or_default()
+    }
+
+    pub(super) fn resends(progress: &Progress) -> bool {
+        progress.others.get(RESENDS) == Some(&progress.incarnation.cast_signed())
+    }
+
     pub(super) fn had(progress: &Progress) -> Marks {
         Marks::from_properties(HAD, &progress.others).unwrap_or_default()
     }
@@ -250,6 +269,11 @@ impl Record {
         set(progress, SKIPS, self.skips.then_some(1));
         progress.others.extend(self.passed.map(|last| position_property(PASSED, last)));
     }
+}
+
+/// Makes the next seek send only what the remote lacks at the following handshake.
+pub fn announce_resend(progress: &mut Progress) {
+    set(progress, RESENDS, Some(progress.incarnation.max(progress.newest_incarnation) + 1));
 }
 
 fn set(progress: &mut Progress, name: &str, value: Option<u64>) {

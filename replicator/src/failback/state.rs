@@ -1,8 +1,11 @@
 //! What reports and operators need to know of a topic's restores.
 
+use std::cmp::Ordering;
+
 use georepl_cursor::{Position, Progress, Published};
 
 use super::history::{History, LOG_STEP};
+use super::marks::Mark;
 use super::record::Record;
 
 /// A topic's stored restore state. Each `progress` is that of one of its replication cursors.
@@ -65,6 +68,22 @@ impl RestoreState {
                         .is_none_or(|own| own.position < theirs.position)
                 },
             )
+    }
+
+    /// For a topic that was restored under a new name: a cluster that it stands in for, and of which the cursor's
+    /// `remote` has more messages, or fewer.
+    pub fn uneven_origin(&self, progress: &Progress, remote: &str) -> Option<(String, Ordering)> {
+        let (own, theirs) = (&self.0, Record::others(progress));
+        for Mark { origin, id, .. } in own.restored.iter() {
+            let [theirs, ours] =
+                [&theirs, &own.marks].map(|marks| marks.last(origin, id.log).map(|it| it.position));
+            let is_gone = **origin != *remote && !own.knew_before(origin, u64::MAX);
+            let will_get = theirs < ours && Record::of(progress).forwards;
+            if is_gone && theirs.is_some() && theirs != ours && !will_get {
+                return Some((origin.to_string(), theirs.cmp(&ours)));
+            }
+        }
+        None
     }
 
     /// Whether the restored `remote` replaces no cluster that has replicated to this topic. No other

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use crate::control::say;
 
-pub(super) const INTERVAL: Duration = Duration::from_secs(10);
+const INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub(super) struct ProgressLog {

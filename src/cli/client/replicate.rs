@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::connection::{Connection, with_connection};
-use super::progress_log::{INTERVAL, ProgressLog};
+use super::progress_log::ProgressLog;
 use super::show;
 use crate::cli::args::{ReplicateArgs, until};
 use crate::cli::exit::Health;
@@ -76,7 +76,7 @@ pub(super) async fn run(args: ReplicateArgs, interrupt: Interrupt) -> Result<Hea
                     progress["topics"].as_array(),
                     progress["from"].as_str(),
                     progress["to"].as_str(),
-                ) && (follow || started.elapsed().is_ok_and(|time| time > INTERVAL))
+                ) && (follow || logged.recent.len() == STALLS_PER_MINUTE)
                 {
                     log.update(format!(
                         "replicating from {from} to {to}, {}",

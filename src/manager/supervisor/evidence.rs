@@ -18,7 +18,8 @@ use crate::source::region::restores::Restores;
 
 /// While a gap is open, or a write has failed.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-const GAP: &str = "the remote has messages of this region that its restore lacked; replicate in the other direction too";
+const GAP: &str =
+    "one side lacks some of the lost region's messages; georepl why shows how to send them";
 
 pub(super) struct Evidence<'a> {
     pub(super) job: &'a Job,
@@ -83,7 +84,7 @@ impl Evidence<'_> {
         // A single run has done its part. In a mesh, the next one returns the messages.
         if !options.until_drained {
             replication.set_gap(gap);
-        } else if has_gap {
+        } else if has_gap && !options.restore {
             replication.add_notice(GAP);
         }
         recorded.is_ok() && !has_gap

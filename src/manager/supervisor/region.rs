@@ -264,8 +264,8 @@ impl<'a> RegionAttempt<'a> {
             && let Some(earlier) = RunOptions::other_topic(&cursor.progress(), &remote_topic)
         {
             let refusal = describe_mapping(&earlier, &remote_topic);
-            // The region's other daemons report only what is stored.
-            if self.region.is_shared() && !self.job.options.until_drained {
+            // Other processes report only what is stored.
+            if self.region.is_shared() || self.job.options.until_drained {
                 stops::record_retry(cursor.ledger(), self.job.remote.name(), &refusal).await;
             }
             return Err(Error::refusal(refusal));

@@ -287,12 +287,16 @@ async fn stored_with(
     cursor: &ManagedCursor,
     remote: &str,
 ) -> Result<ReplicationRecord, Error> {
-    let mut gap = None;
+    let (mut gap, mut is_spare) = (None, false);
+    let mut options = super::RunOptions::of(&cursor.progress());
     // Reading the state of a topic that is not open needs its last entries.
-    if failback::is_restored(&cursor.progress()) {
+    if failback::is_restored(&cursor.progress()) || options.was_restore {
         let state = &restores::state(region, cursor.ledger()).await?;
         gap = Restores { state, cursor, local: region.name(), remote }.gap();
+        is_spare = options.was_restore && state.is_spare(&cursor.progress(), remote);
     }
+    // Only forwarding brings a spare up to date.
+    options.forwards |= is_spare && !restores::is_in_progress(cursor);
     Ok(ReplicationRecord {
         reached: Some(cursor.mark_delete_offset()),
         loss: loss::unresolved(cursor, remote).await,
@@ -305,7 +309,8 @@ async fn stored_with(
             && failback::last_kept(&cursor.progress()).is_ok(),
         is_restoring: restores::is_in_progress(cursor),
         is_unchecked: checks::is_due(region, cursor, remote).await?,
-        options: super::RunOptions::of(&cursor.progress()),
+        options,
+        is_spare,
         quarantine: cursor.progress().kept,
         ..ReplicationRecord::default()
     })

@@ -1,5 +1,6 @@
 //! What a topic's restores have left undone. `replicate`, `status`, `why` and `verify` all read it here.
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use georepl_cursor::{ManagedCursor, ManagedLedger, Offset, Progress};
@@ -67,17 +68,29 @@ pub(crate) struct Restores<'a> {
 }
 
 impl Restores<'_> {
-    /// The messages of this cluster that its restore lacked, and that the remote has.
+    /// The messages of a lost cluster that only one side has after this topic's restore.
     pub(crate) fn gap(&self) -> Option<Gap> {
         let Self { state, cursor, local, remote } = *self;
         let progress = cursor.progress();
-        if !state.is_behind(&progress, local) || progress.others.contains_key(GAP_ACCEPTED) {
+        if progress.others.contains_key(GAP_ACCEPTED) {
             return None;
         }
+        let finding = match state.uneven_origin(&progress, remote) {
+            _ if state.is_behind(&progress, local) => format!(
+                "{remote} has messages of {local} that the restore lacked; replicate this topic from {remote} to {local} once"
+            ),
+            Some((origin, Ordering::Greater)) => format!(
+                "{remote} has messages of {origin} that the restore lacked; replicate this topic from {remote} to {local} with --forward"
+            ),
+            Some((origin, _)) => format!(
+                "{remote} lacks messages of {origin} that {local} has; once {remote} has replicated its own, delete \
+                 this topic there and restore it from {local}"
+            ),
+            None => return None,
+        };
         let topic = shlex::try_quote(cursor.ledger().name()).unwrap_or_default();
         let text = format!(
-            "{remote} has messages of {local} that the restore lacked; replicate this topic from {remote} \
-             to {local} once, or do without them with georepl skip --gap --yes --remote {remote} {topic}"
+            "{finding}, or do without them with georepl skip --gap --yes --remote {remote} {topic}"
         );
         Some(Gap { text, blocks: false })
     }

@@ -34,6 +34,7 @@ pub(super) struct RemoteView {
     pub(super) sent_back: Option<Place>,
     /// The record of an earlier cut-over in the same direction.
     pub(super) arrival: Option<Arrival>,
+    shows_properties: bool,
 }
 
 impl RemoteView {
@@ -54,6 +55,7 @@ impl RemoteView {
             is_compacted: stats.is_compacted,
             sent_back: back.map(|(_, cursor)| cursor.acked.mark_delete).max(),
             arrival: Arrival::all_in(&stats.properties).remove(sender),
+            shows_properties: stats.properties.is_object(),
         }
     }
 }
@@ -319,7 +321,12 @@ impl LastSync<'_> {
         }
         let numbers =
             self.machines.keys().map(|name| (name.clone(), moves.next_number(name))).collect();
-        Record { stored: moves.stored(), next, numbers }
+        Record {
+            stored: moves.stored(),
+            next,
+            numbers,
+            is_readable: self.view.is_none_or(|remote| remote.shows_properties),
+        }
     }
 }
 

@@ -104,6 +104,11 @@ impl Record {
         usage: &BTreeMap<String, Usage>,
         is_early: bool,
     ) -> Result<(), PulsarError> {
+        if !self.is_readable {
+            return Err(PulsarError::Unfit(
+                "its brokers do not show a topic's properties in internalStats".into(),
+            ));
+        }
         let mut arrival = self.next.clone();
         for (name, &number) in &self.numbers {
             if let Some(&usage) = usage.get(name) {

@@ -59,8 +59,9 @@ impl Route<'_> {
     }
 
     fn follow_subscriptions(&self, topic: &str) -> Background {
-        let following =
+        let mut following =
             self.shell.spawn(&self.line("replicate", &format!("{topic} --subscriptions --follow")));
+        following.says("replicating from west to east");
         self.until_noted(topic, "through");
         following
     }

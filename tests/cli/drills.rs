@@ -1,0 +1,84 @@
+//! Spare regions, and mistakes on the way back from a loss.
+
+use tempfile::TempDir;
+
+use super::{georepl, words};
+
+struct Regions(TempDir);
+
+impl Regions {
+    /// West has sent five messages of `orders` to east.
+    fn new() -> Self {
+        let regions = Self(tempfile::tempdir().unwrap());
+        std::fs::write(regions.0.path().join("lines"), "m\n".repeat(5)).unwrap();
+        regions.send("orders", "east");
+        regions
+    }
+
+    #[track_caller]
+    fn run(&self, line: &str, status: i32) -> String {
+        let output =
+            georepl(&Vec::from_iter(line.split(' '))).current_dir(&self.0).output().unwrap();
+        assert_eq!(output.status.code(), Some(status), "{line}: {:?}", words(&output));
+        words(&output).0
+    }
+
+    fn send(&self, topic: &str, to: &str) {
+        self.run(&format!("publish --region west {topic} --input lines"), 0);
+        self.run(&format!("replicate --from west --to {to} --all"), 0);
+    }
+
+    fn orders(&self, region: &str) -> usize {
+        self.run(&format!("consume --region {region} orders"), 0).lines().count()
+    }
+}
+
+#[test]
+fn resend_skips_what_the_remote_has_got_back_and_still_notices_its_loss() {
+    let regions = Regions::new();
+    for _ in 0..2 {
+        regions.run("replicate --from west --to typo/east --all", 1);
+        regions.run("resend --region west --remote east --yes", 0);
+        regions.run("replicate --from west --to east --all", 0);
+    }
+    regions.send("orders", "east");
+    assert_eq!(regions.orders("east"), 10);
+}
+
+#[test]
+fn spare_that_is_out_of_date_is_reported_with_a_command_that_works() {
+    let regions = Regions::new();
+    regions.run("replicate --from east --to spare --all --restore", 0);
+    regions.send("payments", "east");
+    assert!(regions.run("verify --from east --to spare", 1).contains("payments: no restore"));
+    regions.send("orders", "east");
+    assert!(regions.run("why --region east", 1).contains("orders --forward --restore"));
+    regions.run("replicate --from east --to spare --all --restore --forward", 0);
+    regions.run("verify --from east --to spare", 0);
+}
+
+#[test]
+fn promoted_spare_names_the_remotes_with_more_or_fewer_of_the_lost_messages() {
+    let regions = Regions::new();
+    regions.send("orders", "north");
+    regions.run("replicate --from east --to spare --all --restore", 0);
+    regions.run("replicate --from spare --to east --all", 0);
+    regions.run("replicate --from spare --to north --all", 0);
+    assert!(regions.run("why --region spare", 1).contains("north has messages of west"));
+    regions.run("replicate --from north --to spare --all --forward", 0);
+    assert!(regions.run("status --region spare", 1).contains("east lacks messages of west"));
+    std::fs::remove_dir_all(regions.0.path().join("east")).unwrap();
+    regions.run("replicate --from spare --to east --all --restore", 0);
+    regions.run("replicate --from spare --to north --all", 0);
+    regions.run("status --region spare", 0);
+    assert_eq!(["spare", "east", "north"].map(|it| regions.orders(it)), [10; 3]);
+}
+
+#[test]
+fn refused_mapping_shows_until_a_run_succeeds() {
+    let regions = Regions::new();
+    regions.run("replicate --from west --to east --all --map public/default=dr/west", 1);
+    assert!(regions.run("status --region west", 1).contains("same mapping"));
+    regions.send("orders", "east");
+    regions.run("status --region west", 0);
+}
