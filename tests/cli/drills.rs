@@ -75,10 +75,11 @@ fn promoted_spare_names_the_remotes_with_more_or_fewer_of_the_lost_messages() {
 }
 
 #[test]
-fn refused_mapping_shows_until_a_run_succeeds() {
+fn topic_that_a_reverted_mapping_has_sent_elsewhere_is_reported() {
     let regions = Regions::new();
+    regions.run("publish --region west payments --input lines", 0);
     regions.run("replicate --from west --to east --all --map public/default=dr/west", 1);
-    assert!(regions.run("status --region west", 1).contains("same mapping"));
-    regions.send("orders", "east");
-    regions.run("status --region west", 0);
+    regions.run("replicate --from west --to east --all", 1);
+    assert!(regions.run("status --region west payments", 1).contains("same mapping"));
+    regions.run("status --region west orders", 0);
 }

@@ -132,8 +132,8 @@ fn show_clients(run: &Run<'_>) {
     let describe = |client: &Blocker| {
         let topic = client.topic.as_deref().unwrap_or_default();
         match &client.subscription {
-            Some(name) => format!("{topic}, subscription {name}: {}", client.detail),
-            None => format!("{topic}: {}", client.detail),
+            Some(name) => format!("{} ({topic}, subscription {name})", client.detail),
+            None => format!("{} ({topic})", client.detail),
         }
     };
     run.options.progress.send_modify(|progress| {

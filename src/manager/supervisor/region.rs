@@ -264,8 +264,13 @@ impl<'a> RegionAttempt<'a> {
             && let Some(earlier) = RunOptions::other_topic(&cursor.progress(), &remote_topic)
         {
             let refusal = describe_mapping(&earlier, &remote_topic);
-            // Other processes report only what is stored.
-            if self.region.is_shared() || self.job.options.until_drained {
+            // Other processes report only what is stored. A single run leaves no trace, unless the
+            // earlier mapping may have been the mistake.
+            let is_lasting = match self.job.options.until_drained {
+                true => earlier != self.job.topic(),
+                false => self.region.is_shared(),
+            };
+            if is_lasting {
                 stops::record_retry(cursor.ledger(), self.job.remote.name(), &refusal).await;
             }
             return Err(Error::refusal(refusal));
