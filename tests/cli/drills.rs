@@ -9,16 +9,18 @@ struct Regions(TempDir);
 impl Regions {
     /// West has sent five messages of `orders` to east.
     fn new() -> Self {
-        let regions = Self(tempfile::tempdir().unwrap());
-        std::fs::write(regions.0.path().join("lines"), "m\n".repeat(5)).unwrap();
+        let regions = Self(tempfile::tempdir().expect("there is room"));
+        std::fs::write(regions.0.path().join("lines"), "m\n".repeat(5)).expect("there is room");
         regions.send("orders", "east");
         regions
     }
 
     #[track_caller]
     fn run(&self, line: &str, status: i32) -> String {
-        let output =
-            georepl(&Vec::from_iter(line.split(' '))).current_dir(&self.0).output().unwrap();
+        let output = georepl(&Vec::from_iter(line.split(' ')))
+            .current_dir(&self.0)
+            .output()
+            .expect("the binary runs");
         assert_eq!(output.status.code(), Some(status), "{line}: {:?}", words(&output));
         words(&output).0
     }
