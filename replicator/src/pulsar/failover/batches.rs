@@ -46,7 +46,7 @@ pub(super) struct Backlog<'a> {
 /// An earlier read of a source's whole backlog. It holds until a consumer asks for messages.
 #[derive(Clone, Copy)]
 pub(super) struct Inspection {
-    pub(super) flow_ms: u64,
+    flow_ms: u64,
     /// No later batch is partly acknowledged.
     partial_end: Place,
 }

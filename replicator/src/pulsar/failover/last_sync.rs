@@ -152,7 +152,7 @@ impl LastSync<'_> {
         Ok(settlement)
     }
 
-    /// Reads the long backlogs without a consumer, unless an earlier inspection still holds.
+    /// Reads the long backlogs without a consumer.
     pub(super) async fn inspect(
         &self,
         positions: &Positions,
@@ -165,7 +165,6 @@ impl LastSync<'_> {
             if let (Some(source), Some(&flow_ms)) = (self.source, positions.flows.get(name))
                 && !in_use.contains(name)
                 && positions.backlog(name) >= INSPECTED_ENTRIES_MIN
-                && self.inspections.get(name).is_none_or(|earlier| earlier.flow_ms != flow_ms)
                 && let Ok(Some(backlog)) = self.batched_backlog(name, result).await
                 && let Ok(Some(inspection)) = backlog.inspect(source, flow_ms).await
             {

@@ -54,6 +54,7 @@ impl SubscriptionSync {
         is_live: bool,
     ) -> Result<Settlement, PulsarError> {
         let sent_back = self.latest.as_ref().and_then(|remote| remote.sent_back);
+        let is_first = self.found.census.is_none();
         self.examine_everything();
         self.carries_individual = !is_live;
         self.copied_end = None;
@@ -63,9 +64,9 @@ impl SubscriptionSync {
         if synced.values().any(|result| result.is_transient) {
             return Ok(Settlement::default());
         }
-        if is_live && !self.is_read_only {
-            let inspections = Box::pin(self.last_sync().inspect(positions, synced, in_use)).await;
-            self.inspections.extend(inspections);
+        // An inspection locks a consumer out, so it is not repeated for one that comes and goes.
+        if is_live && is_first && !self.is_read_only {
+            self.inspections = Box::pin(self.last_sync().inspect(positions, synced, in_use)).await;
         }
         Box::pin(
             LastSync { sent_back, is_live, ..self.last_sync() }.settle(positions, synced, in_use),
