@@ -73,6 +73,7 @@ impl Quota {
 #[async_trait]
 pub(super) trait Diagnostics: Send + Sync {
     /// Fails if the topic cannot be replicated until the remote is reconfigured.
+    #[cfg(feature = "pulsar")]
     async fn preflight(&self, topic: &str) -> Result<(), Error>;
 
     /// Why the remote could not be searched for duplicates.

@@ -2,6 +2,7 @@
 //!
 //! A source reports what it has stored, and changes cursors. It decides nothing about health.
 
+#[cfg(feature = "pulsar")]
 mod messages;
 mod mode;
 mod moves;
@@ -21,6 +22,7 @@ use georepl_replicator::pulsar::PulsarSource;
 use georepl_replicator::verify::{Scan, Stored};
 use georepl_replicator::{Replicator, SchemaSource};
 
+#[cfg(feature = "pulsar")]
 pub(crate) use self::messages::select;
 pub use self::mode::Mode;
 pub use self::moves::CursorMove;

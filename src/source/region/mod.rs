@@ -193,6 +193,7 @@ impl TopicSource for RegionSource {
         if super::RunOptions::of(&progress).was_restore {
             problems.extend(restores.left_out(ledger.end(), false).await?);
         }
+        #[cfg_attr(not(feature = "pulsar"), expect(clippy::needless_update))]
         Ok(Replicated {
             log_id,
             progress,
