@@ -257,7 +257,7 @@ impl Admin {
         Ok(names)
     }
 
-    /// One pass over all partitions and the policies. It replaces what was `found`, and returns the partitions' names.
+    /// Examines all partitions and the policies once. It replaces what was `found`, and returns the partitions' names.
     async fn examine<'a>(
         &'a self,
         run: &Run<'_>,

@@ -218,14 +218,12 @@ fn next_steps(out: &mut dyn Write, report: &Cutover) -> io::Result<()> {
     let mut steps = Vec::new();
     if report.consumers_only || partitions.iter().any(|it| it.producers > 0) {
         steps.push(format!("start the consumers of these subscriptions on {to}"));
-        steps.push("keep replicate --follow running, which no longer syncs them".into());
+        steps.push("keep replicate --follow running".into());
         steps.push("run cutover again when the other applications move".into());
     } else {
         steps.push(format!("start the consumers on {to}, and then the producers"));
         if partitions.iter().any(|it| it.replicating) {
-            steps.push(
-                "stop the running replication, which no longer syncs these subscriptions".into(),
-            );
+            steps.push("stop the running replication".into());
         }
         steps.push(format!(
             "run georepl remote remove {to} for these topics, with {from} as --region"
