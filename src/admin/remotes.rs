@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use georepl_replicator::Reason;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
@@ -236,10 +237,9 @@ impl Admin {
         drop(turn);
         let handshake = async {
             replication.reloaded().await;
-            while replication
-                .why()
-                .is_some_and(|why| matches!(why.reason.name(), "connecting" | "stopped"))
-            {
+            while replication.why().is_some_and(|why| {
+                matches!(why.reason, Reason::Connecting { .. } | Reason::Stopped(_))
+            }) {
                 sleep(POLL_INTERVAL).await;
             }
         };

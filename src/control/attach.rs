@@ -168,11 +168,8 @@ fn recovery_steps(directory: &Path, lacking: usize, missing: &[MissingBookie]) -
     let names: Vec<_> = missing.iter().map(|missing| missing.bookie.to_string()).collect();
     let bookies = if lacking == 1 { "bookie" } else { "bookies" };
     format!(
-        "1. restore the files that were only moved, and free space if the disk is full; 2. if the \
-         region still does not open, renew {lacking} {bookies} whose files are permanently lost, \
-         out of {}: georepl bookie renew --region {at} BOOKIE --yes (entries stored only there \
-         are lost); 3. find under-replicated ledgers: georepl ledger check --region {at}; 4. renew \
-         the others",
+        "restore the files that were only moved, and free space if the disk is full; if they are lost, \
+         renew {lacking} {bookies} out of {}: georepl bookie renew --region {at} BOOKIE",
         names.join(", ")
     )
 }

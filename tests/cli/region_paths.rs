@@ -275,12 +275,9 @@ fn region_with_too_few_bookies_opens_again_by_what_it_says() {
     let output = site.on_west(&["ledger", "check"]);
     let steps = [
         "has 2 of the 3 bookies",
-        "1. restore the files that were only moved",
-        "2. if the region still does not open, renew 1 bookie whose files are permanently lost, out of west-bookie-1, \
-         west-bookie-2",
-        &format!("georepl bookie renew --region {} BOOKIE --yes", site.west),
-        &format!("3. find under-replicated ledgers: georepl ledger check --region {}", site.west),
-        "4. renew the others",
+        "restore the files that were only moved",
+        "renew 1 bookie out of west-bookie-1, west-bookie-2",
+        &format!("georepl bookie renew --region {} BOOKIE", site.west),
     ];
     for step in steps {
         assert_refused(&output, 1, step);

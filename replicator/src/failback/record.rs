@@ -79,29 +79,24 @@ impl Cause {
         match self {
             Self::TrimmedHere => {
                 "the remote was restored from a region that may have lacked entries which are trimmed here; \
-                 if another region has messages that the remote lacks, let the remote replicate its own \
-                 messages, delete its topic and restore it from there; otherwise continue with a seek to \
-                 earliest, which repeats no restored message"
+                 see \"When a failback blocks\" in docs/operations/failback.md"
             }
             Self::HoleInLostLog => {
                 "this topic was restored, and it lacks the next messages that the remote needs, or cannot \
-                 rule that out, because entries were trimmed here or before the restore; if another region has \
-                 messages that the remote lacks, let the remote replicate its own messages, delete its topic and \
-                 restore it from there; otherwise continue with a seek to earliest, which repeats no restored message"
+                 rule that out; see \"When a failback blocks\" in docs/operations/failback.md"
             }
             Self::HoleInRestore => {
                 "the remote was restored from a region that never received some messages which this \
-                 topic has, for example after a start at latest, a skip or a TTL, or that had trimmed them; once the remote has \
-                 replicated its own messages, delete its topic and restore it from this region, or \
-                 do without them with a seek to earliest, which repeats no restored message"
+                 topic has; to restore it from this region, \
+                 see \"When a failback blocks\" in docs/operations/failback.md"
             }
             Self::OtherLog => {
                 "the remote was restored with messages of this cluster that this topic does not have"
             }
             Self::TwoLogs => {
                 "the replaced region published to this topic before the topic was restored, so georepl \
-                 cannot tell those messages from the lost region's; continue with a seek to earliest, \
-                 then compare all regions with georepl consume, and publish again what one of them lacks"
+                 cannot tell those messages from the lost region's; \
+                 see \"When a failback blocks\" in docs/operations/failback.md"
             }
             Self::Unidentified => {
                 "after a restore, georepl cannot tell which messages the remote has, because a \

@@ -66,7 +66,7 @@ pub use self::checks::preflight::session::Needs;
 #[doc(hidden)]
 pub use self::checks::retention::{Doomed, Threat};
 #[doc(hidden)]
-pub use self::client::admin::NOT_LOGGED_IN;
+pub use self::client::admin::{NOT_LOGGED_IN, readings};
 #[doc(hidden)]
 pub use self::read::reader::Reader;
 #[doc(hidden)]

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use georepl_replicator::pulsar::readings;
 use georepl_replicator::pulsar::source::AnchorState;
 use tokio::time::{Instant, sleep, timeout};
 use wildmatch::WildMatch;
@@ -72,12 +73,12 @@ impl Run<'_> {
                 return Ok((anchor, stall(facts, &stored)));
             }
             sleep(POLL_INTERVAL).await;
-            anchor = self.anchor(topic).await?;
+            anchor = self.later_anchor(topic).await?;
         }
         let replication = self.start(facts, anchor.as_ref(), Options::new().until_drained())?;
         let end = drain(&replication, self.options).await;
         self.replications.lock().remove(topic);
-        let anchor = self.anchor(topic).await?;
+        let anchor = self.later_anchor(topic).await?;
         match end {
             End::Finished { failure } => {
                 if keeps_up && failure.is_none() {
@@ -118,7 +119,7 @@ impl Run<'_> {
                 return Ok((anchor, Some(cause)));
             }
             sleep(POLL_INTERVAL).await;
-            anchor = self.anchor(&facts.topic).await?;
+            anchor = self.later_anchor(&facts.topic).await?;
         }
         Ok((anchor, None))
     }
@@ -137,6 +138,12 @@ impl Run<'_> {
         for replication in Vec::from_iter(started.into_values().map(|it| it.0.clone())) {
             replication.finished().await;
         }
+    }
+
+    /// The remote has to be read after the anchor, or the latest copies would look lost.
+    async fn later_anchor(&self, topic: &str) -> Result<Option<AnchorState>, Error> {
+        readings::forget();
+        self.anchor(topic).await
     }
 
     fn has_started(&self, topic: &str) -> bool {

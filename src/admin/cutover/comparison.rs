@@ -16,6 +16,9 @@ use super::run::{Compared, Places, Run};
 use crate::error::Error;
 use crate::source::pulsar::ORIGIN;
 
+/// So many entries take little memory, so their comparison waits for no other.
+const SHORT_TAIL: u64 = 64;
+
 /// Reads the copies that follow a part, and extends it.
 #[derive(Clone)]
 struct Rest {
@@ -26,7 +29,11 @@ struct Rest {
 
 impl Compared {
     const fn empty(start: Places) -> Self {
-        Self { start, end: start, matched: 0, schemas: BTreeMap::new() }
+        Self { start, end: start, matched: 0, trimmed_at_remote: 0, schemas: BTreeMap::new() }
+    }
+
+    fn is_near(&self, source_end: Place) -> bool {
+        source_end <= Place { entries: self.end.0.entries + SHORT_TAIL, ..self.end.0 }
     }
 
     fn contains(&self, (here, there): Places) -> bool {
@@ -88,6 +95,7 @@ impl Run<'_> {
             {
                 let mut report = Report::default();
                 report.matched = part.matched;
+                report.trimmed_at_remote = part.trimmed_at_remote;
                 report.problems =
                     self.rest_after(part).differences(&facts.remote_topic, count).await?;
                 report
@@ -110,7 +118,6 @@ impl Run<'_> {
         earlier: Option<Compared>,
         start: Places,
     ) -> Result<(Report, Compared), Error> {
-        let _turn = self.comparisons.acquire().await;
         let (topic, remote) = (&*facts.topic, self.remote.name());
         let mut on_entry = || self.options.progress.send_modify(|it| it.compared += 1);
         let is_growing = facts.is_live()
@@ -118,6 +125,10 @@ impl Run<'_> {
             || !facts.source.clients.producers.is_empty();
         let backlog = (!self.options.full).then(|| Compared::empty(start));
         for part in earlier.into_iter().chain(backlog) {
+            let _turn = match facts.source.state.end.is_some_and(|end| part.is_near(end)) {
+                true => None,
+                false => Some(self.comparisons.acquire().await),
+            };
             let rest = self.rest_after(part.clone());
             let reader = self.remote.names.copies(Arc::new(rest.clone()));
             let report = self
@@ -132,6 +143,7 @@ impl Run<'_> {
                 return Ok(rest.finish(report));
             }
         }
+        let _turn = self.comparisons.acquire().await;
         let whole = self.rest_after(Compared::empty((ORIGIN, ORIGIN)));
         let reader = self.remote.names.copies(Arc::new(whole.clone()));
         Ok(whole.finish(self.admin.verify(topic, remote, &*reader, on_entry).await?))
@@ -146,6 +158,8 @@ impl Rest {
     fn finish(self, mut report: Report) -> (Report, Compared) {
         let mut part = self.part.lock().clone();
         part.matched += report.matched;
+        part.trimmed_at_remote += report.trimmed_at_remote;
+        report.trimmed_at_remote = part.trimmed_at_remote;
         report.matched = part.matched;
         (report, part)
     }

@@ -26,6 +26,8 @@ pub(super) struct Facts {
     /// The applications at the remote before anything is moved.
     pub(super) remote_clients: Clients,
     pub(super) remote: RemoteTopic,
+    /// The remote has trimmed the entries before this place.
+    pub(super) remote_start: Option<Place>,
     /// The subscriptions that an earlier GO has moved, and that this run leaves alone.
     pub(super) departures: BTreeMap<String, Departure>,
     pub(super) replication: Option<Replication>,
@@ -41,6 +43,8 @@ pub(super) struct Facts {
     /// After so many seconds without a producer, the remote deletes the topic.
     pub(super) inactive_lifetime: Option<u64>,
     pub(super) threats: Vec<Threat>,
+    /// The partition's own properties and grants need no sync.
+    pub(super) has_equal_settings: bool,
     /// The error that has ended the examination.
     pub(super) failure: Option<Error>,
     /// The later readings of the source.

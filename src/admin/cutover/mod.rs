@@ -329,6 +329,9 @@ impl Admin {
             (PolicySync::new(self.source(), remote, !run.options.dry_run), Vec::new());
         for partition in included().filter(|it| flags(it).policies) {
             names.push(partition.verdict.evidence.topic.clone());
+            if partition.facts.has_equal_settings {
+                sync.skip_partition(&partition.facts.topic);
+            }
             if flags(partition).permissions {
                 sync.permit(&partition.verdict.evidence.topic);
             }

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use georepl_replicator::pulsar::Threat;
 use georepl_replicator::pulsar::failover::{Compaction, SubscriptionSync, Subscriptions};
 use georepl_replicator::pulsar::policies::Policies;
+use georepl_replicator::pulsar::readings::{self, recording, reusing};
 use georepl_replicator::pulsar::source::{AnchorState, Begin, CursorError};
 
 use super::facts::{Anchor, Exclusion, Facts, Pass, RemoteTopic, Replication};
@@ -14,7 +15,7 @@ use super::report::BlockerReason;
 use super::run::{Progress, Run, recorded_flags};
 use super::verdict::Verdict;
 use crate::error::{Error, ErrorKind};
-use crate::manager::{Handover, HandoverPlan, Retries};
+use crate::manager::{Handover, HandoverPlan, PolicySync, Retries};
 use crate::source::RunOptions;
 use crate::source::pulsar::{Notes, describe_gap};
 
@@ -44,7 +45,7 @@ impl Run<'_> {
             let remote_topic = self.remote.topic_name(&topic);
             let mut facts =
                 Facts { topic: topic.clone(), remote_topic, pass, baseline, ..Facts::default() };
-            facts.failure = Box::pin(self.collect(&mut facts, progress)).await.err();
+            facts.failure = recording(Box::pin(self.collect(&mut facts, progress))).await.err();
             if self.has_vanished(&facts).await {
                 facts.failure =
                     facts.failure.map(|error| Error::new(ErrorKind::Unreachable, error));
@@ -151,7 +152,7 @@ impl Run<'_> {
             return Ok(());
         }
         // In this order, the anchor's backlog includes each entry of the survey.
-        let anchor = self.anchor(&facts.topic).await?;
+        let anchor = reusing(self.anchor(&facts.topic)).await?;
         facts.baseline.get_or_insert_with(|| facts.source.state.clone());
         facts.exclusion = self.exclusion(facts, anchor.as_ref()).await?;
         if facts.exclusion.is_some() {
@@ -165,6 +166,11 @@ impl Run<'_> {
             self.sync(facts).two_way(self.source, &facts.topic, self.remote.name())
         });
         self.survey_remote(facts, sync, positions.as_ref()).await?;
+        if std::mem::replace(&mut progress.remote_start, facts.remote_start) != facts.remote_start
+            && self.options.full
+        {
+            progress.compared = None;
+        }
         if !self.options.dry_run && self.decide(facts).must_not_move {
             return Ok(());
         }
@@ -179,6 +185,7 @@ impl Run<'_> {
             if !self.has_dropped_markers(facts, &mut subscriptions).await? && !has_compacted {
                 break;
             }
+            readings::forget();
             Box::pin(self.hand_over(facts, sync, &mut subscriptions, anchor.as_ref())).await?;
         }
         // Only a replication creates a missing topic.
@@ -187,8 +194,22 @@ impl Run<'_> {
             Box::pin(self.compare(facts, &mut progress.compared)).await?;
             Box::pin(self.compare_table(facts)).await?;
             self.find_threats(facts).await?;
+            facts.has_equal_settings = Box::pin(self.has_equal_settings(facts)).await;
         }
         Ok(())
+    }
+
+    /// Confirms the sync of the partition's own settings that an earlier pass has made.
+    async fn has_equal_settings(&self, facts: &Facts) -> bool {
+        let flags = self.flags_of(&facts.topic);
+        if !(flags.policies && self.options.progress.borrow().ready) {
+            return false;
+        }
+        let remote = self.remote.clone().permissions(flags.permissions);
+        reusing(
+            PolicySync::new(self.admin.source(), remote, false).is_partition_equal(&facts.topic),
+        )
+        .await
     }
 
     fn sync(&self, facts: &Facts) -> SubscriptionSync {
@@ -252,7 +273,9 @@ impl Run<'_> {
             && (facts.is_copied() || facts.is_live())
         {
             let source = (&**self.source, &*facts.topic);
-            match self.client.require_copies(&facts.remote_topic, source, &anchor.progress).await {
+            match reusing(self.client.require_copies(&facts.remote_topic, source, &anchor.progress))
+                .await
+            {
                 Err(error) if !error.is_transient() => facts.lost_copies = Some(error.to_string()),
                 checked => checked?,
             }
@@ -276,7 +299,7 @@ impl Run<'_> {
             left_out: facts.departures.keys().collect(),
             anchor,
             at_source: &facts.source.clients,
-            at_remote: sync.clients().await?,
+            at_remote: reusing(sync.clients()).await?,
             is_dry: self.options.dry_run,
             is_live: facts.is_live(),
         };
@@ -351,7 +374,8 @@ impl Run<'_> {
             false => verdict.evidence.subscriptions.iter().map(|it| &*it.subscription).collect(),
         };
         facts.threats = self.client.threats(&facts.remote_topic, &names).await?;
-        facts.inactive_lifetime = self.client.inactive_lifetime(&facts.remote_topic).await?;
+        facts.inactive_lifetime =
+            reusing(self.client.inactive_lifetime(&facts.remote_topic)).await?;
         // The subscriptions have been idle at the remote since the copy began.
         if facts.threats.contains(&Threat::IdleExpiry) && !self.options.dry_run {
             self.sync(facts).mark_active().await?;

@@ -46,6 +46,8 @@ pub(super) struct Run<'a> {
 pub(super) struct Progress {
     pub(super) sync: Option<SubscriptionSync>,
     pub(super) compared: Option<Compared>,
+    /// A full comparison holds only until the remote trims.
+    pub(super) remote_start: Option<Place>,
 }
 
 /// The same place at the source and at the remote.
@@ -57,6 +59,7 @@ pub(super) struct Compared {
     pub(super) start: Places,
     pub(super) end: Places,
     pub(super) matched: u64,
+    pub(super) trimmed_at_remote: u64,
     /// The schema versions that its copies name.
     pub(super) schemas: BTreeMap<u64, Position>,
 }

@@ -65,6 +65,7 @@ impl Run<'_> {
     ) -> Result<(), Error> {
         facts.remote_clients = sync.clients().await?;
         let Some(state) = sync.remote_state(source).await? else { return Ok(()) };
+        facts.remote_start = Some(state.start);
         facts.remote =
             if state.is_terminated { self.termination(facts).await? } else { RemoteTopic::Open };
         if !self.has_selection {

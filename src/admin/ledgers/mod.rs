@@ -143,7 +143,8 @@ impl Ledgers {
             self.require_members(ledger, &metadata)?;
             let bookies: Vec<_> = assume_intact.iter().map(ToString::to_string).collect();
             mode.guard(format!(
-                "ledger {ledger} would be fenced, and can lose acknowledged entries if {} lost data",
+                "ledger {ledger} would be fenced, and can lose acknowledged entries if {} lost data, \
+                 even later ones that other bookies have; start all other bookies first",
                 bookies.join(" or ")
             ))?;
         }

@@ -134,7 +134,7 @@ pub(super) async fn run(args: ReplicateArgs, interrupt: Interrupt) -> Result<Hea
     let (filtered, sent) = (sum(|it| it.filtered), sum(|it| it.published + it.duplicate));
     if filtered > 0 && sent == 0 && !request.settings.restore && !request.settings.forward {
         say(format_args!(
-            "nothing was sent: all entries ({filtered}) came from other clusters, reached {} in a restore or are not meant for it, which is normal in two-way replication; if that cluster lost its data, use --restore; if it is the end of a chain, seek --to earliest and use --forward",
+            "nothing was sent: all entries ({filtered}) came from other clusters or are not meant for {}; if it needs them, see --restore and --forward",
             total.to
         ));
     }

@@ -118,8 +118,12 @@ pub(super) fn totals(topics: &[Value]) -> String {
     let sum = |field| topics.iter().filter_map(|it| it[field].as_u64()).sum::<u64>();
     let stalled = topics.iter().filter(|it| it["retrying"] == true || !it["failed"].is_null());
     let (published, backlog, stalled) = (sum("published"), sum("backlog"), stalled.count());
+    let bound =
+        if topics.iter().any(|it| it["backlog_unknown"] == true) { "at least " } else { "" };
     let topics = topics.len();
-    format!("{topics} topics: {published} entries published, {backlog} behind, {stalled} stalled")
+    format!(
+        "{topics} topics: {published} entries published, {bound}{backlog} behind, {stalled} stalled"
+    )
 }
 
 pub(super) fn published(out: &mut dyn Write, report: &Published) -> Shown {
@@ -153,36 +157,40 @@ pub(super) fn replicated(out: &mut dyn Write, report: &Replicated) -> Shown {
     }
     writeln!(out, "{table}")?;
     let mut health = policies(out, report.policies.iter())?;
+    let mut notes = Vec::new();
+    let mut failures = BTreeMap::<_, Vec<_>>::new();
     for it in topics {
+        let mut note = |text| notes.push((&*it.topic, text));
         if it.repeats_possible || it.unresolved_doubts > 0 {
             let text = "repeats are possible: entries may have arrived twice, because read-back was incomplete";
             let cause = it.read_back_problem.as_deref().unwrap_or("see georepl check");
-            writeln!(out, "{}: {text}: {cause}", it.topic)?;
+            note(format!("{text}: {cause}"));
         }
-        if it.quarantined > 0 {
-            let text =
-                "entries that were quarantined and not replicated (see georepl quarantine list)";
-            writeln!(out, "{}: {text}: {}", it.topic, it.quarantined)?;
-        }
-        if it.expired > 0 {
-            let text = "entries that were older than the TTL and not replicated";
-            writeln!(out, "{}: {text}: {}", it.topic, it.expired)?;
-        }
-        if it.out_of_order > 0 {
-            let text = "entries that were rejected at first and arrived out of order";
-            writeln!(out, "{}: {text}: {}", it.topic, it.out_of_order)?;
+        for (count, text) in [
+            (it.quarantined, "quarantined and not replicated (see georepl quarantine list)"),
+            (it.expired, "older than the TTL and not replicated"),
+            (it.out_of_order, "rejected at first and arrived out of order"),
+        ] {
+            if count > 0 {
+                note(format!("entries that were {text}: {count}"));
+            }
         }
         if let Some(gap) = it.gap.as_ref().filter(|_| it.gap != it.failed) {
-            writeln!(out, "{}: {gap}", it.topic)?;
+            note(gap.clone());
             health = Health::Unhealthy;
         }
         if let Some(reason) = &it.failed {
-            writeln!(out, "{} is not replicated: {reason}", it.topic)?;
+            failures.entry(reason).or_default().push(&*it.topic);
             health = Health::Unhealthy;
         } else if it.backlog > 0 {
-            writeln!(out, "{}: {}", it.topic, it.why)?;
+            note(it.why.clone());
         }
     }
+    for (reason, topics) in failures {
+        let verb = if topics.len() == 1 { "is" } else { "are" };
+        writeln!(out, "{} {verb} not replicated: {reason}", some_of(&topics))?;
+    }
+    by_text(out, notes)?;
     Ok(health)
 }
 
@@ -225,9 +233,11 @@ fn by_text(out: &mut dyn Write, notes: Vec<(&str, String)>) -> io::Result<()> {
     topics.iter().try_for_each(|(text, topics)| writeln!(out, "{}: {text}", some_of(topics)))
 }
 
-/// Names the first few.
+const NAMES_MAX: usize = 4;
+
+/// Names the first few. The JSON report has all.
 fn some_of(names: &[&str]) -> String {
-    match names.split_at_checked(3) {
+    match names.split_at_checked(NAMES_MAX - 1) {
         Some((first, rest @ [_, _, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
         _ => names.join(", "),
     }
@@ -393,12 +403,24 @@ pub(super) fn why(out: &mut dyn Write, statuses: &Vec<ReplicationStatus>) -> Sho
     if statuses.is_empty() {
         writeln!(out, "no selected topic is replicated; see georepl replicate --help")?;
     }
-    for ReplicationStatus { topic, remote, why, quarantine, .. } in statuses {
+    let mut alike = BTreeMap::<_, Vec<_>>::new();
+    for it in statuses {
+        alike.entry((!it.stuck, &it.remote, &it.why)).or_default().push(&*it.topic);
+    }
+    for ((_, remote, why), topics) in alike {
+        let to = remote.as_ref().map_or_else(String::new, |remote| format!(" to {remote}"));
+        if topics.len() > NAMES_MAX {
+            writeln!(out, "{}{to}: {why}", some_of(&topics))?;
+        } else {
+            topics.iter().try_for_each(|topic| writeln!(out, "{topic}{to}: {why}"))?;
+        }
+    }
+    for ReplicationStatus { topic, remote, quarantine, .. } in statuses {
         let it = match remote {
             Some(remote) => format!("{topic} to {remote}"),
             None => topic.clone(),
         };
-        writeln!(out, "{it}: {why}")?;
+
         match quarantine {
             None => {}
             Some(QuarantineSummary { entries: 1, first, list, .. }) => {

@@ -35,6 +35,8 @@ pub(crate) struct PolicySync<'a> {
     writes: bool,
     /// These get their permissions although the remote has none.
     permitted: BTreeSet<Resource>,
+    /// The partitions that the caller has just compared.
+    equal: BTreeSet<String>,
     /// A sync that has started since then need not be repeated.
     since: Instant,
 }
@@ -48,6 +50,7 @@ impl<'a> PolicySync<'a> {
             log: Arc::default(),
             writes,
             permitted: BTreeSet::new(),
+            equal: BTreeSet::new(),
             since: Instant::now(),
         }
     }
@@ -60,6 +63,19 @@ impl<'a> PolicySync<'a> {
     /// Includes the permissions of a topic and of its namespace.
     pub(crate) fn permit(&mut self, topic: &str) {
         self.permitted.extend(resources(topic).into_iter().flatten());
+    }
+
+    /// Whether a partition's own settings were read in both clusters, and do not differ.
+    pub(crate) async fn is_partition_equal(&self, topic: &str) -> bool {
+        let Ok(pairs) = self.pairs(topic) else { return false };
+        self.try_copy(&pairs[2], &Settings::new(), self.since)
+            .await
+            .is_ok_and(|found| found.is_empty())
+    }
+
+    /// Makes [`examine`](Self::examine) cover only the partition's topic and namespace.
+    pub(crate) fn skip_partition(&mut self, topic: &str) {
+        self.equal.insert(topic.into());
     }
 
     fn has_permissions(&self, resource: &Resource) -> bool {
@@ -103,6 +119,7 @@ impl<'a> PolicySync<'a> {
     /// As [`require`](Self::require), with each failure as a finding.
     pub(crate) async fn examine(&self, topic: &str) {
         match self.pairs(topic) {
+            Ok(pairs) if self.equal.contains(topic) => self.examine_each(&pairs[..2], topic).await,
             Ok(pairs) => self.examine_each(&pairs, topic).await,
             Err(error) => {
                 self.note(&[(); 2].map(|()| Resource::Partition(topic.into())).into(), &error)

@@ -11,6 +11,7 @@ use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt, stream};
 use georepl_cursor::{Loss, Place, Position, Progress, StartAt};
 use georepl_replicator::pulsar::failover::{Failover, Subscriptions, Synced};
+use georepl_replicator::pulsar::readings::reusing;
 use georepl_replicator::pulsar::source::{
     AnchorState, CursorError, CursorOptions, GapKind, Ledgers, TopicState, gaps_found,
 };
@@ -333,14 +334,14 @@ impl TopicSource for ClusterSource {
 
     async fn replicated(&self, (topic, remote): Link<'_>) -> Result<Replicated, Error> {
         self.0.refuse_scalable(topic).await?;
-        let TopicState { ledgers, mut anchors, .. } = self.0.inspect(topic).await?;
+        let TopicState { ledgers, mut anchors, .. } = reusing(self.0.inspect(topic)).await?;
         let anchor = anchors.remove(remote);
         let place = anchor.as_ref().map_or_else(|| ledgers.start(), |anchor| anchor.place);
         let notes = anchor.as_ref().map(|anchor| Notes::parse(&anchor.notes)).unwrap_or_default();
         let selected = notes.subscriptions;
         let mut subscriptions = match selected.is_empty() {
             true => BTreeMap::new().into(),
-            false => Subscriptions::of(&self.0, topic).positions().await?,
+            false => reusing(Subscriptions::of(&self.0, topic).positions()).await?,
         };
         subscriptions.restrict(|name| selected.contains_key(name), place);
         subscriptions.skipped = notes.unsent;

@@ -187,10 +187,7 @@ pub(crate) fn remedy(ledger: LedgerId, answers: &Answers, usual: &str) -> String
     }
     let changed = changed.join(",");
     format!(
-        "{usual}; if {changed} kept all data (added later, or only the ZooKeeper cookie was \
-         recreated), run georepl ledger recover {ledger} --assume-intact {changed} --yes with this \
-         --region or --metadata; after a wipe or a renewal, start all other bookies first: that command \
-         then ends the ledger at the first gap, which drops acknowledged entries that only {changed} \
-         had, and can drop all later entries, even those that other bookies have"
+        "{usual}; if {changed} kept all data, run georepl ledger recover {ledger} --assume-intact \
+         {changed} with this --region or --metadata"
     )
 }

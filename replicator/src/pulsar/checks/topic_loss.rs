@@ -24,6 +24,7 @@ use crate::pulsar::client::admin::{
     AdminError, Inactivity, Policy, Retention, TopicStats, found, permitted,
 };
 use crate::pulsar::client::cluster::{Cluster, partitions};
+use crate::pulsar::remote::progress::behind_topics;
 use crate::pulsar::wire::ServerError;
 use crate::pulsar::{PulsarError, PulsarRemote, PulsarSource, Remedy};
 use crate::session::{OpenError, Outgoing};
@@ -236,7 +237,7 @@ impl RemoteProducer for Guard {
             None => Origin::Log(&*self.cursor),
         };
         let check = Check { cluster: &self.cluster, origin, topic: &topic };
-        let checked = Box::pin(check.run(&progress, known, last)).await;
+        let checked = behind_topics(&events, Box::pin(check.run(&progress, known, last))).await;
         let lost = match (&checked, known) {
             (Ok(lost), _) => *lost,
             (Err(error), _) if self.is_last_chance => {
@@ -265,7 +266,7 @@ impl RemoteProducer for Guard {
             return Err(OpenError::NotWritable(describe_loss(&topic).into()));
         }
         let OpenedSession { watermark, session: inner } =
-            self.producer.open(opening, events).await?;
+            self.producer.open(opening, events.clone()).await?;
         // The producer may have created the topic.
         Box::pin(self.cluster.verify_admin(&topic)).await.map_err(not_writable)?;
         // Only a topic that has passed the check may become the known one.
@@ -273,7 +274,7 @@ impl RemoteProducer for Guard {
             checked?;
             identify(&self.cluster, &topic, incarnation, known.filter(|_| last.is_some())).await
         };
-        match Box::pin(found).await {
+        match behind_topics(&events, Box::pin(found)).await {
             Ok(Some(found)) if !known.is_some_and(|known| known.is_as_good_as(found)) => {
                 self.cursor.store(&|progress| found.write(progress)).await.map_err(unstored)?;
             }

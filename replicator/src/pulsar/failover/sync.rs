@@ -25,6 +25,7 @@ use super::runs::entries_in;
 use super::scans::{Census, Findings, Scans};
 use super::subscriptions::Positions;
 use super::topic::Topic;
+use crate::pulsar::client::admin::readings::reusing;
 use crate::pulsar::client::admin::{InternalStats, found};
 use crate::pulsar::client::ledgers::{Ledgers, ORIGIN};
 use crate::pulsar::wire::ServerError;
@@ -399,7 +400,10 @@ impl SubscriptionSync {
         synced: &BTreeMap<String, Synced>,
     ) -> Result<Ledgers, PulsarError> {
         Box::pin(self.remote.cluster.require_admin(&self.remote.name)).await?;
-        let stats = self.remote.internal_stats().await?;
+        let stats = match pending.values().all(|state| state.attempts == 0) {
+            true => reusing(self.remote.internal_stats()).await?,
+            false => self.remote.internal_stats().await?,
+        };
         self.latest = Some(RemoteView::of(&stats, &self.remote, &self.sender));
         let InternalStats { ledgers, mut cursors, horizon, .. } = stats;
         match &mut self.found.census {

@@ -5,7 +5,7 @@ mod lane;
 mod machine;
 pub(super) mod name;
 pub(super) mod producer;
-mod progress;
+pub(super) mod progress;
 pub(super) mod read_back;
 pub(super) mod schemas;
 mod session;

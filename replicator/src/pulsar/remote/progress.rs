@@ -41,8 +41,8 @@ pub(super) async fn behind_entries<T>(
     reporting(events, advances, request).await
 }
 
-/// Awaits a permit that other topics hold, each for a bounded time.
-pub(super) async fn behind_topics<T>(events: &SessionEvents, permit: impl Future<Output = T>) -> T {
+/// Awaits a permit, or requests that need one. Other topics hold each for a bounded time.
+pub(crate) async fn behind_topics<T>(events: &SessionEvents, permit: impl Future<Output = T>) -> T {
     reporting(events, || true, permit).await
 }
 

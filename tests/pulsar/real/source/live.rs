@@ -145,6 +145,10 @@ fn one_consumer_moves_first_and_the_rest_follows() {
 
     route.cutover(first, 0);
     SHARED.java(format!("consume east {topic} app --count 2"));
+    let interrupted = route.wait(&topic);
+    assert!(interrupted.is_ready());
+    georepl_tests::signal(interrupted.child.id(), "INT");
+    assert!(!interrupted.answer().0);
     let waiting = route.wait(&topic);
     SHARED.java(format!("detach west {topic}"));
     let end = finish_load("west", &topic);
@@ -159,13 +163,15 @@ fn producers_move_first() {
     let topic = route.with_holes();
     let _following = route.follow_subscriptions(&topic);
     route.arrive(&topic, 0..6);
-    let _back = route
+    let back = route
         .shell
         .spawn(&format!("replicate --from {} --to {} {topic} --follow", route.east, route.west));
     SHARED.java(format!("load east {topic} --from 6 --rate 50"));
     route.consume(&topic, "app --count 8 --leave 7");
     route.wait(&format!("{topic} --consumers-only")).go();
     let end = finish_load("east", &topic);
+    drop(back);
+    route.wait(&topic).go();
     assert_eq!(
         route.deliveries("east", &topic, "app"),
         Vec::from_iter([7].into_iter().chain(11..end))
@@ -195,4 +201,49 @@ fn go_ends_the_sync_and_a_consumer_that_stays_is_reported() {
     assert!(sync().contains("no longer synced"));
     assert_eq!(route.blocked(""), ["unchecked"]);
     assert_eq!(route.deliveries("east", &topic, "app"), [4, 5]);
+}
+
+#[test]
+fn full_comparison_notices_a_trim_after_ready() {
+    let route = Route::new(&SHARED);
+    let topic = format!("persistent://{}/t", route.namespace);
+    route.admin(format!("retain {}", route.namespace));
+    route.produce(&topic, 0..6);
+    SHARED.java(format!("connect west {topic}"));
+    let waiting = route.wait(&format!("{topic} --full"));
+    assert!(waiting.is_ready(), "{:?}", waiting.answer());
+    route.trim_in("east", &topic);
+    SHARED.java(format!("detach west {topic}"));
+    let (is_go, said) = waiting.answer();
+    assert!(!is_go && said.contains("blocked (trimmed)"), "{said}");
+}
+
+#[test]
+fn topics_move_one_by_one_and_the_last_brings_the_namespaces_ttl() {
+    let route = Route::new(&SHARED);
+    let (first, last, namespace) = (route.with_holes(), route.topic("last"), &route.namespace);
+    route.admin(format!("subscribe {last} app"));
+    route.admin(format!("ttl {namespace} 86400"));
+    route.shell.run(
+        &route.line("replicate", &format!("--match {namespace}/* --policies --subscriptions")),
+        0,
+    );
+    route.wait(&format!("{first} --accept policies")).go();
+    route.shell.run(&format!("remote remove --region {} east {first} --yes", route.west), 0);
+
+    SHARED.java(format!("connect west {last}"));
+    let waiting = route.wait(&format!("--match {namespace}/* --except {first}"));
+    let admin = SHARED.servers.variable("WEST_ADMIN");
+    let properties = serde_json::json!({ "team": "billing" });
+    super::rest(
+        "PUT",
+        &format!("{admin}/admin/v2/persistent/{namespace}/last/subscription/app/properties"),
+        &properties,
+    )
+    .unwrap();
+    SHARED.java(format!("detach west {last}"));
+    waiting.go();
+    assert_eq!(route.show("east", &last, "messageTTL?applied=true"), 86400);
+    assert_eq!(route.show("east", &last, "subscription/app/properties"), properties);
+    assert_eq!(route.deliveries("east", &first, "app"), [1, 4, 5]);
 }

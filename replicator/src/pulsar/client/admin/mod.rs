@@ -8,6 +8,7 @@ mod internal_stats;
 mod paths;
 mod policies;
 mod policy_values;
+pub mod readings;
 mod scalable;
 mod stats;
 #[cfg(test)]

@@ -1,7 +1,10 @@
+use futures::FutureExt;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
+use tokio::sync::Semaphore;
 
+use super::readings::{forget, recording, reusing};
 use super::{Admin, Policy, offered};
 use crate::pulsar::client::settings::Settings;
 use crate::pulsar::{PulsarConfig, PulsarError};
@@ -91,4 +94,23 @@ async fn outage_is_no_request_that_the_broker_does_not_offer() {
         let response = offered(Admin::of(&config).terminate(TOPIC).await);
         assert_eq!(response == Ok(None), is_ruled_out, "{status}");
     }
+}
+
+#[tokio::test]
+async fn recorded_stats_serve_only_the_first_request_of_a_reusing_step() {
+    let stats = json!({ "subscriptions": {} });
+    let config = admin_api((200, stats), (0, Value::Null)).await;
+    let admin = Admin::of(&config);
+    let is_reused =
+        async || admin.limited_by(&Semaphore::new(0)).stats(TOPIC).now_or_never().is_some();
+    recording(async {
+        admin.stats(TOPIC).await.unwrap();
+        tokio::time::pause();
+        assert!(!is_reused().await);
+        assert_eq!(reusing(async { [is_reused().await, is_reused().await] }).await, [true, false]);
+        assert!(reusing(is_reused()).await);
+        forget();
+        assert!(!reusing(is_reused()).await);
+    })
+    .await;
 }

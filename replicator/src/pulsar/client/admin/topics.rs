@@ -7,11 +7,11 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::Admin;
 use super::error::{AdminError, permitted};
 use super::internal_stats::{InternalStats, cursor_name};
 use super::paths::{TRANSACTIONS, escaped, topic_path, topic_resource};
 use super::stats::{TopicStats, entries};
+use super::{Admin, Reply, readings};
 use crate::pulsar::client::broker_text::Phrase;
 use crate::pulsar::client::error::{PulsarError, one_line};
 use crate::pulsar::wire::ServerError;
@@ -19,6 +19,7 @@ use crate::pulsar::wire::ServerError;
 /// The partitions of a topic share a response for so long. A broker takes longer to restart.
 pub(super) const SHARED_TIME: Duration = Duration::from_secs(2);
 
+const STATS: &str = "stats?subscriptionBacklogSize=false";
 const COMPACTION_POLL: Duration = Duration::from_millis(200);
 
 /// When a broker last responded that its transaction coordinator is disabled.
@@ -96,28 +97,38 @@ impl Admin<'_> {
 
     /// The stats without the size and the age of each backlog.
     pub(crate) async fn stats(self, topic: &str) -> Result<TopicStats, AdminError> {
-        self.query_stats(topic, "subscriptionBacklogSize=false").await
+        let path = topic_resource(topic, STATS)?;
+        parse_stats(self.reading(&path).await?, &path)
     }
 
     /// The stats with them. The broker reads an entry per subscription for that.
     pub(crate) async fn backlog_stats(self, topic: &str) -> Result<TopicStats, AdminError> {
-        self.query_stats(topic, "subscriptionBacklogSize=true&getEarliestTimeInBacklog=true").await
+        let path = topic_resource(
+            topic,
+            "stats?subscriptionBacklogSize=true&getEarliestTimeInBacklog=true",
+        )?;
+        let reply = self.request(Method::GET, &path, &Value::Null).await?;
+        readings::record(self.key(&topic_resource(topic, STATS)?), &reply);
+        parse_stats(reply, &path)
     }
 
-    async fn query_stats(self, topic: &str, query: &str) -> Result<TopicStats, AdminError> {
-        let path = topic_resource(topic, &format!("stats?{query}"))?;
-        let mut reply = self.request(Method::GET, &path, &Value::Null).await?;
-        let owner_address = reply.redirected_to.take();
-        let stats = reply.ok()?;
-        if !stats["subscriptions"].is_object() {
-            return Err(AdminError::unexpected("stats", &path));
+    async fn reading(self, path: &str) -> Result<Reply, AdminError> {
+        let key = self.key(path);
+        if let Some(reply) = readings::reuse(&key) {
+            return Ok(reply);
         }
-        Ok(TopicStats { owner_address, ..TopicStats::parse(&stats) })
+        let reply = self.request(Method::GET, path, &Value::Null).await?;
+        readings::record(key, &reply);
+        Ok(reply)
+    }
+
+    fn key(self, path: &str) -> readings::Key {
+        readings::Key { admin_url: self.config.admin_url.clone(), path: path.into() }
     }
 
     pub(crate) async fn internal_stats(self, topic: &str) -> Result<InternalStats, AdminError> {
         let path = topic_resource(topic, "internalStats")?;
-        let reply = self.request(Method::GET, &path, &Value::Null).await?;
+        let reply = self.reading(&path).await?;
         let response_bytes = reply.bytes;
         match InternalStats::parse(&reply.ok()?) {
             Some(stats) => Ok(InternalStats { response_bytes, ..stats }),
@@ -168,4 +179,13 @@ impl Admin<'_> {
         }
         Ok(stats["ongoingTxnSize"].as_u64() > Some(0))
     }
+}
+
+fn parse_stats(mut reply: Reply, path: &str) -> Result<TopicStats, AdminError> {
+    let owner_address = reply.redirected_to.take();
+    let stats = reply.ok()?;
+    if !stats["subscriptions"].is_object() {
+        return Err(AdminError::unexpected("stats", path));
+    }
+    Ok(TopicStats { owner_address, ..TopicStats::parse(&stats) })
 }

@@ -26,6 +26,7 @@ const REDIRECTS_MAX: usize = 8;
 const BODY_BYTES_MAX: usize = 64 << 20;
 
 /// A response of the admin API.
+#[derive(Clone)]
 pub(crate) struct Reply {
     pub(crate) status: StatusCode,
     pub(crate) headers: HeaderMap,

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use georepl_cursor::Place;
+
 use super::super::arrival::Usage;
 use super::super::last_sync::{LastSync, RemoteView};
 use super::super::moves::{Departure, Moves};
@@ -14,11 +16,13 @@ use crate::pulsar::client::admin::found;
 use crate::pulsar::client::ledgers::ORIGIN;
 
 /// The remote's topic before a handover.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 #[non_exhaustive]
 pub struct RemoteState {
     /// No producer can move there.
     pub is_terminated: bool,
+    /// The start of its first ledger.
+    pub start: Place,
     /// By subscription.
     pub departures: BTreeMap<String, Departure>,
 }
@@ -39,7 +43,11 @@ impl SubscriptionSync {
                 Moves::new(topic, positions, remote_name, view.arrival.as_ref()).departures();
             departures.retain(|name, _| stats.cursors.contains_key(name));
         }
-        Ok(Some(RemoteState { is_terminated: stats.is_terminated, departures }))
+        Ok(Some(RemoteState {
+            is_terminated: stats.is_terminated,
+            start: stats.ledgers.start(),
+            departures,
+        }))
     }
 
     /// The sync of a cut-over. A further call reads only the new entries.
