@@ -49,6 +49,8 @@ pub(super) struct Inspection {
     flow_ms: u64,
     /// No later batch is partly acknowledged.
     partial_end: Place,
+    /// The remote's `flow_ms`, if neither cluster had a partly acknowledged batch.
+    remote_flow_ms: Option<u64>,
 }
 
 /// How the remote's batches differ from the source's.
@@ -79,6 +81,7 @@ impl Backlog<'_> {
     pub(super) async fn inspect(
         &self,
         source: &Topic,
+        remote: &Topic,
         flow_ms: u64,
     ) -> Result<Option<Inspection>, PulsarError> {
         let Some(stats) = self.unused(source).await?.filter(|it| it.flow_ms == flow_ms) else {
@@ -87,7 +90,31 @@ impl Backlog<'_> {
         let partial_end =
             self.read_originals(source, &stats).await?.into_keys().next_back().unwrap_or(ORIGIN);
         let after = self.unused(source).await?.filter(|it| it.flow_ms > 0);
-        Ok(after.map(|stats| Inspection { flow_ms: stats.flow_ms, partial_end }))
+        let mut remote_flow_ms = None;
+        if partial_end == ORIGIN && self.read_remote(remote, &Parts::new()).await?.is_empty() {
+            remote_flow_ms = self.flow_ms(remote).await?;
+        }
+        Ok(after.map(|stats| Inspection { flow_ms: stats.flow_ms, partial_end, remote_flow_ms }))
+    }
+
+    /// Whether the inspection has found no partly acknowledged batch, and no consumer has come since.
+    pub(super) async fn is_untouched(
+        &self,
+        source: &Topic,
+        remote: &Topic,
+    ) -> Result<bool, PulsarError> {
+        let Some(Inspection { flow_ms, remote_flow_ms: Some(remote_flow_ms), .. }) =
+            self.inspection
+        else {
+            return Ok(false);
+        };
+        Ok(self.flow_ms(source).await? == Some(flow_ms)
+            && self.flow_ms(remote).await? == Some(remote_flow_ms))
+    }
+
+    async fn flow_ms(&self, topic: &Topic) -> Result<Option<u64>, PulsarError> {
+        let stats = topic.stats().await?;
+        Ok(stats.subscriptions.get(self.name).map(|it| it.flow_ms).filter(|time| *time > 0))
     }
 
     /// `None` if an application is consuming. Fails if georepl must not receive the backlog.

@@ -19,6 +19,7 @@ use super::topic::Topic;
 use crate::pulsar::PulsarError;
 use crate::pulsar::client::acked::Acked;
 use crate::pulsar::client::admin::InternalStats;
+use crate::pulsar::client::admin::readings::reusing;
 use crate::pulsar::client::ledgers::ORIGIN;
 use crate::pulsar::wire::ServerError;
 
@@ -133,6 +134,7 @@ impl LastSync<'_> {
                 settled.unread_batches = self.why_unreadable(source, name, result).await?;
             } else if !in_use.contains(name)
                 && let Some(backlog) = self.batched_backlog(name, result).await?
+                && !reusing(backlog.is_untouched(source, self.remote)).await?
             {
                 settlement.has_received = true;
                 match self.carry_batches(source, &backlog, &mut settled).await {
@@ -166,7 +168,7 @@ impl LastSync<'_> {
                 && !in_use.contains(name)
                 && positions.backlog(name) >= INSPECTED_ENTRIES_MIN
                 && let Ok(Some(backlog)) = self.batched_backlog(name, result).await
-                && let Ok(Some(inspection)) = backlog.inspect(source, flow_ms).await
+                && let Ok(Some(inspection)) = backlog.inspect(source, self.remote, flow_ms).await
             {
                 inspections.insert(name.clone(), inspection);
             }
@@ -181,7 +183,7 @@ impl LastSync<'_> {
         result: &Synced,
     ) -> Result<Option<String>, PulsarError> {
         let Some(backlog) = self.batched_backlog(name, result).await? else { return Ok(None) };
-        match backlog.unused(source).await {
+        match reusing(backlog.unused(source)).await {
             Err(error) if error.is_transient() => Err(error),
             checked => Ok(checked.err().map(|error| error.to_string())),
         }

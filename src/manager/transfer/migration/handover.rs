@@ -4,6 +4,7 @@ use georepl_cursor::Place;
 use georepl_replicator::pulsar::failover::{
     Clients, Failover, Positions, Settlement, SubscriptionSync, Subscriptions,
 };
+use georepl_replicator::pulsar::readings::reusing;
 use georepl_replicator::pulsar::source::AnchorState;
 
 use crate::error::{Error, ErrorKind};
@@ -49,7 +50,7 @@ impl HandoverPlan<'_> {
         source: &mut Subscriptions,
     ) -> Result<Handover, Error> {
         let anchor = self.anchor.map_or_else(|| Anchor::planned(ORIGIN), Anchor::stored);
-        let mut positions = self.positions(source, &anchor).await?;
+        let mut positions = reusing(self.positions(source, &anchor)).await?;
         *sync.first_sync() = anchor.first_sync();
         if self.is_dry {
             sync.only_observe();

@@ -12,7 +12,7 @@ use super::super::scans::Census;
 use super::super::subscriptions::Positions;
 use super::SubscriptionSync;
 use crate::pulsar::PulsarError;
-use crate::pulsar::client::admin::found;
+use crate::pulsar::client::admin::{found, readings};
 use crate::pulsar::client::ledgers::ORIGIN;
 
 /// The remote's topic before a handover.
@@ -37,6 +37,10 @@ impl SubscriptionSync {
         self.latest = None;
         let Some(stats) = found(self.remote.internal_stats().await)? else { return Ok(None) };
         let view = self.latest.insert(RemoteView::of(&stats, &self.remote, &self.sender));
+        // The source's positions must include what the remote has sent back by now.
+        if view.sent_back.is_some() {
+            readings::forget();
+        }
         let mut departures = BTreeMap::new();
         if let (Some((topic, remote_name)), Some(positions)) = (&self.echoes, source) {
             departures =
