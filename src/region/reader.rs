@@ -156,6 +156,11 @@ impl<'a> TopicReader<'a> {
                     ReadEntriesError::Terminated
                     | ReadEntriesError::Refused(ReadRefused::Terminated { .. }),
                 ) => return Ok(None),
+                // A trim has overtaken the read.
+                Err(ReadEntriesError::Failed(_)) if at < self.ledger.start() => {
+                    self.cursor =
+                        ManagedCursor::reader(&self.ledger, self.next.0).map_err(Error::other)?;
+                }
                 // An owner may have trimmed the topic since the view was opened.
                 Err(ReadEntriesError::Failed(_))
                     if is_view && self.failed.is_none_or(|(before, _)| before != self.next.0) =>
